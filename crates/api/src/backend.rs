@@ -1,4 +1,4 @@
-//! What the REST data API asks of whatever holds the data.
+//! The interface between the HTTP data API and the store.
 
 use scatter_auth::Allowed;
 use scatter_core::command::{Found, Idempotency, Operation, Outcome};
@@ -10,25 +10,25 @@ use std::borrow::Cow;
 use std::future::Future;
 use std::time::{Duration, Instant};
 
-/// Reads and writes keys: a node over its replicas, a gateway over the client library.
+/// Reads and writes keys. A node implements this with its replicas, and a gateway with the client library.
 ///
-/// Each call must resolve by its request's deadline, within some milliseconds: the API sets no timer of its own. A call
-/// is dropped when its client goes away; a write that was begun may then still happen.
+/// Each call must finish within a few milliseconds of its request's deadline, because the API sets no timer. The future
+/// is dropped if the client disconnects. A write that has started may still be applied after that.
 pub trait Backend: Clone + Send + Sync + 'static {
-    /// Reads one key. A read that can be answered at once should be, in the first poll: the API never hands it to another
-    /// task.
+    /// Reads one key. The future runs on the connection's task, and should complete on its first poll if the result is
+    /// available immediately.
     fn read(&self, request: Allowed<ReadRequest>) -> impl Future<Output = Result<ReadReply, Failure>> + Send;
 
-    /// Carries out one write, exactly once.
+    /// Applies one write exactly once.
     ///
-    /// The outcomes `Forgotten`, `StampAhead` and `NotOwner` are the backend's to deal with (another stamp, another
-    /// attempt, another group); one that reaches the API counts as a fault.
+    /// The backend must handle the outcomes `Forgotten`, `StampAhead` and `NotOwner` itself, by retrying with a new
+    /// revision or at another group. The API reports these outcomes as internal errors.
     fn write(&self, request: Allowed<WriteRequest>) -> impl Future<Output = Result<WriteReply, Failure>> + Send;
 
     /// Reads the first page of a scan.
     fn scan(&self, request: Allowed<ScanRequest>) -> impl Future<Output = Result<ScanReply, Failure>> + Send;
 
-    /// Reads a key, linearizably, as soon as its version is wanted, or as it is at `until`.
+    /// Long poll: waits until `is_wanted` accepts the key's version or `until` passes, and returns a linearizable read.
     fn read_when(
         &self,
         request: Allowed<ReadRequest>,
@@ -36,8 +36,10 @@ pub trait Backend: Clone + Send + Sync + 'static {
         until: Instant,
     ) -> impl Future<Output = Result<ReadReply, Failure>> + Send;
 
-    /// Carries out a write as soon as its condition holds and it has the turn, or tries it at `until`. `stop` ends the wait with a
-    /// refusal, but no attempt that is under way.
+    /// Long poll: applies a write once its condition holds and it is first in the key's wait queue. Makes a last
+    /// attempt at `until`.
+    ///
+    /// When `stop` completes, the wait fails, but an attempt in progress is not cancelled.
     fn write_when(
         &self,
         request: Allowed<WriteRequest>,
@@ -46,23 +48,23 @@ pub trait Backend: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<WriteReply, Failure>> + Send;
 }
 
-/// How fresh a read must be.
+/// The consistency level of a read.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub enum Consistency {
-    /// It sees every write that was acknowledged before it began.
+    /// The read sees every write that was acknowledged before the read began.
     #[default]
     Linearizable,
-    /// It sees every write that was acknowledged longer ago than this.
+    /// The read sees every write that was acknowledged more than `max_staleness` ago.
     Bounded {
-        /// How long.
+        /// The bound on staleness.
         max_staleness: Duration,
     },
-    /// Whatever the nearest replica has.
+    /// The read returns the nearest replica's state, which may be arbitrarily stale.
     Any,
 }
 
 impl Consistency {
-    /// Its name in `?consistency=` and `Scatter-Consistency`.
+    /// Returns the name used in `?consistency=` and `Scatter-Consistency`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -73,35 +75,35 @@ impl Consistency {
     }
 }
 
-/// One read.
+/// A request to read one key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReadRequest {
-    /// What to read.
+    /// The key to read.
     pub key: Key,
-    /// How fresh.
+    /// The consistency level.
     pub consistency: Consistency,
-    /// By when to answer.
+    /// The deadline for the reply.
     pub deadline: Instant,
 }
 
-/// Which way a read was answered.
+/// The mechanism that served a read.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum ReadPath {
-    /// By the leader under its lease.
+    /// The leader served the read under its lease.
     Lease,
-    /// By a primary under its lease.
+    /// A primary replica served the read under its lease.
     Primary,
-    /// After asking a majority.
+    /// A majority confirmed the read (ReadIndex).
     Quorum,
-    /// By a replica that may lag.
+    /// A replica served the read from possibly stale state.
     Stale,
 }
 
 impl ReadPath {
-    /// Every path, in the order of their numbers.
+    /// All variants, in discriminant order.
     pub const ALL: [Self; 4] = [Self::Lease, Self::Primary, Self::Quorum, Self::Stale];
 
-    /// Its name in metrics.
+    /// Returns the value of the metric label.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -113,136 +115,136 @@ impl ReadPath {
     }
 }
 
-/// The versions of a group that answered.
+/// The versions of a group's membership and key range, as sent in `Scatter-Epoch`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Epoch {
-    /// Of its members.
+    /// The version of the group's membership.
     pub configuration: ConfigurationVersion,
-    /// Of its range.
+    /// The version of the group's key range.
     pub range: RangeVersion,
 }
 
-/// The answer to a read.
+/// The result of a read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReadReply {
-    /// The value, if the key has one.
+    /// The value, if the key exists.
     pub found: Option<Found>,
-    /// Who answered.
+    /// The group that served the read.
     pub group: GroupId,
-    /// At which versions.
+    /// The group's epoch at the time of the read.
     pub epoch: Epoch,
-    /// How old the answer may be; `None` if it is linearizable.
+    /// An upper bound on staleness, or `None` for a linearizable read.
     pub staleness: Option<Duration>,
-    /// Which way it came.
+    /// The mechanism that served the read.
     pub path: ReadPath,
 }
 
-/// A request for one page.
+/// A request for one page of a scan.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ScanRequest {
-    /// The keys that are yet to be listed.
+    /// The keys that remain to be listed.
     pub scan: Scan,
-    /// The most rows.
+    /// The maximum number of rows.
     pub limit: u32,
-    /// Values are left out.
+    /// True if values are omitted.
     pub keys_only: bool,
-    /// How fresh.
+    /// The consistency level.
     pub consistency: Consistency,
-    /// By when to answer.
+    /// The deadline for the reply.
     pub deadline: Instant,
 }
 
-/// One page.
+/// One page of a scan.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ScanReply {
-    /// The keys.
+    /// The rows of the page.
     pub rows: Rows,
-    /// The scan to go on with; `None` at the end.
+    /// The remainder of the scan, or `None` on the last page.
     pub rest: Option<Scan>,
-    /// Who answered.
+    /// The group that served the page.
     pub group: GroupId,
-    /// At which versions.
+    /// The group's epoch at the time of the read.
     pub epoch: Epoch,
-    /// How old the page may be; `None` if it is linearizable.
+    /// An upper bound on staleness, or `None` for a linearizable read.
     pub staleness: Option<Duration>,
 }
 
-/// One write.
+/// A request to write one key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WriteRequest {
     /// A put or a delete.
     pub operation: Operation,
     /// The client's `Idempotency-Key`.
     pub idempotency: Option<Idempotency>,
-    /// By when to answer.
+    /// The deadline for the reply.
     pub deadline: Instant,
 }
 
-/// The answer to a write that was decided.
+/// The result of a decided (committed) write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WriteReply {
-    /// What became of it.
+    /// The result of applying the write.
     pub outcome: Outcome,
-    /// Who decided.
+    /// The group that decided the write.
     pub group: GroupId,
-    /// At which versions.
+    /// The group's epoch at the time of the write.
     pub epoch: Epoch,
 }
 
-/// Why a request has no answer.
+/// The reason a request failed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Reason {
-    /// The request does not mean anything (400).
+    /// The request is invalid (400).
     Malformed,
-    /// A node does not let this program's certificate do it (403).
+    /// A node denied the request because this program's certificate lacks the permission (403).
     Forbidden,
-    /// Something else is in the way (409).
+    /// The request conflicts with another operation (409).
     Conflict,
-    /// It is over a limit that the detail names (413).
+    /// The request exceeds a size limit, which the detail names (413).
     TooLarge,
-    /// Another node owns the key and this one was told not to forward (421).
+    /// Another node owns the key, and forwarding is disabled (421).
     Misdirected,
-    /// The client has used up what it may use (429).
+    /// The client has exceeded a quota (429).
     Quota,
-    /// A fault (500).
+    /// An internal error (500).
     Internal,
-    /// Nobody can serve the key at the moment: no leader, no majority, sealed (503).
+    /// The key's group has no leader or quorum, or the key range is sealed for a transfer (503).
     Unavailable,
-    /// Too much work is under way (503).
+    /// Too many requests are in flight (503).
     Overloaded,
-    /// There is no space for writes (503).
+    /// There is no disk space for writes (503).
     StorageFull,
-    /// The program is about to end (503).
+    /// The program is shutting down (503).
     Draining,
     /// The deadline passed (504).
     Deadline,
 }
 
-/// A request that has no answer.
+/// An error from the backend.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
-    /// Why.
+    /// The category of the error.
     pub reason: Reason,
-    /// Why, in this case, for a person.
+    /// A human-readable explanation.
     pub detail: Cow<'static, str>,
-    /// When to try again.
+    /// The suggested delay before a retry.
     pub retry_after: Option<Duration>,
-    /// For writes, what became of it. `NotApplied` only if every attempt was definitely refused.
+    /// The effect of a failed write. `NotApplied` requires that every attempt was definitely rejected.
     pub outcome: WriteOutcome,
 }
 
 impl Failure {
-    /// A failure of something that certainly did not happen: every read, and a write that was refused.
+    /// Creates the failure of a request that had no effect: any read, or a rejected write.
     pub fn refused(reason: Reason, detail: impl Into<Cow<'static, str>>) -> Self {
         Self { reason, detail: detail.into(), retry_after: None, outcome: WriteOutcome::NotApplied }
     }
 
-    /// A failure of a write that may have happened or may yet.
+    /// Creates the failure of a write that may have been applied, or may still be applied later.
     pub fn unknown(reason: Reason, detail: impl Into<Cow<'static, str>>) -> Self {
         Self { reason, detail: detail.into(), retry_after: None, outcome: WriteOutcome::Unknown }
     }
 
-    /// The same failure with a time to wait.
+    /// Sets the suggested delay before a retry.
     #[must_use]
     pub const fn after(mut self, wait: Duration) -> Self {
         self.retry_after = Some(wait);

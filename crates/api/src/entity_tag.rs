@@ -1,33 +1,33 @@
-//! Entity tags: `"version"`, alone or in the lists of `If-Match` and `If-None-Match`.
+//! Parses and compares the entity tags (ETags) in `If-Match` and `If-None-Match`. A tag is a quoted key version.
 
 use scatter_core::types::Version;
 
-/// One member of a list.
+/// One entity tag.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Tag {
-    /// `"7"`: a version.
+    /// A strong tag, such as `"7"`.
     Strong(Version),
-    /// `W/"7"`: a version, weakly.
+    /// A weak tag, such as `W/"7"`.
     Weak(Version),
-    /// Well formed, but never given out by this system: it matches nothing.
+    /// A valid tag that is not a Scatter version. It matches nothing.
     Foreign,
-    /// `""`, which curl sends when it has no saved tag. It matches nothing either.
+    /// The tag `""`, which curl sends when it has no saved tag. It matches nothing.
     Empty,
 }
 
-/// What `If-Match` or `If-None-Match` says.
+/// The value of `If-Match` or `If-None-Match`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Tags {
-    /// `*`
+    /// The wildcard `*`.
     Any,
     /// A list with at least one member.
     List(Vec<Tag>),
 }
 
-/// Most tags in one list.
+/// The maximum number of tags in one list.
 const MAX_TAGS: usize = 64;
 
-/// Not a list of entity tags.
+/// The error for an invalid list of entity tags.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum TagError {
     #[error("is not `*` or a list of entity tags, each in double quotes such as \"42\"")]
@@ -37,7 +37,7 @@ pub(crate) enum TagError {
 }
 
 impl Tags {
-    /// Reads the value of one header line.
+    /// Parses the value of one header line.
     pub(crate) fn parse(value: &[u8]) -> Result<Self, TagError> {
         let value = value.trim_ascii();
         if value == b"*" {
@@ -53,7 +53,7 @@ impl Tags {
             tags.push(tag);
             match after.trim_ascii_start() {
                 [] => return Ok(Self::List(tags)),
-                // Empty members of a list mean nothing.
+                // Skip empty list items.
                 [b',', more @ ..] => {
                     rest = more;
                     while let [b',' | b' ' | b'\t', more @ ..] = rest {
@@ -68,7 +68,7 @@ impl Tags {
         }
     }
 
-    /// Joins two header lines of the same name, which mean one list.
+    /// Merges the lists from two lines of the same header.
     pub(crate) fn join(self, other: Self) -> Result<Self, TagError> {
         match (self, other) {
             (Self::List(mut one), Self::List(other)) if one.len() + other.len() <= MAX_TAGS => {
@@ -76,17 +76,17 @@ impl Tags {
                 Ok(Self::List(one))
             }
             (Self::List(_), Self::List(_)) => Err(TagError::TooMany),
-            // `*` stands alone.
+            // `*` cannot be combined with other tags.
             (Self::Any, _) | (_, Self::Any) => Err(TagError::Malformed),
         }
     }
 
-    /// Whether the client says that it has no value.
+    /// Returns true if all tags are `""`, which means that the client has no cached value.
     pub(crate) fn is_empty(&self) -> bool {
         matches!(self, Self::List(tags) if tags.iter().all(|tag| *tag == Tag::Empty))
     }
 
-    /// The versions that are meant, weak tags never, the latest first.
+    /// Returns the distinct versions of the strong tags, newest first.
     pub(crate) fn strong_versions(&self) -> Vec<Version> {
         let Self::List(tags) = self else { return Vec::new() };
         let strong = |tag: &Tag| match tag {
@@ -99,7 +99,7 @@ impl Tags {
         versions
     }
 
-    /// Whether a value of this version is meant, weak tags included: for `If-None-Match`.
+    /// Returns true if a strong or weak tag matches `version`. `If-None-Match` uses this comparison.
     pub(crate) fn matches_weakly(&self, version: Version) -> bool {
         match self {
             Self::Any => true,
@@ -107,7 +107,7 @@ impl Tags {
         }
     }
 
-    /// Whether a value of this version is meant, weak tags never: for `If-Match`.
+    /// Returns true if a strong tag matches `version`. `If-Match` uses this comparison.
     pub(crate) fn matches_strongly(&self, version: Version) -> bool {
         match self {
             Self::Any => true,
@@ -116,7 +116,7 @@ impl Tags {
     }
 }
 
-/// Reads one tag and returns what comes after it.
+/// Parses one tag, and returns it with the remaining input.
 fn tag(text: &[u8]) -> Result<(Tag, &[u8]), TagError> {
     let (weak, text) = match text {
         [b'W', b'/', rest @ ..] => (true, rest),
@@ -137,7 +137,7 @@ fn tag(text: &[u8]) -> Result<(Tag, &[u8]), TagError> {
     Ok((tag, after))
 }
 
-/// A version exactly as [`write`] writes it: no sign, no leading zero.
+/// Parses a version in canonical form: decimal digits without a sign or leading zeros.
 fn version(digits: &[u8]) -> Option<Version> {
     if !digits.iter().all(u8::is_ascii_digit) || (digits.len() > 1 && digits[0] == b'0') {
         return None;

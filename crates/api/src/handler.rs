@@ -25,13 +25,12 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// What all keys' paths begin with.
+/// The path prefix of single-key routes.
 const PREFIX: &str = "/v1/kv/";
 
-/// The path of scans.
 const KEYS: &str = "/v1/kv";
 
-/// The methods of a key's path.
+/// The methods that single-key routes allow.
 const METHODS: &str = "GET, HEAD, PUT, DELETE";
 
 /// The data API over a backend; all other paths go to a [`Site`].
@@ -50,7 +49,7 @@ pub struct Api<B> {
 }
 
 impl<B: Backend> Api<B> {
-    /// The data API with these limits.
+    /// Creates the handler with the limits in `settings` and `http`.
     pub fn new(backend: B, settings: &ApiSettings, http: &HttpSettings, metrics: ApiMetrics, site: Site) -> Self {
         let bodies = Budget::with_gauge(
             settings.maximum_buffered_bytes,
@@ -83,7 +82,8 @@ impl<B: Backend> Api<B> {
         T: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Send + Unpin + 'static,
     {
         if !request.uri().path().starts_with(PREFIX) {
-            // Boxed, because they are rare and large, and each request's future is moved into its connection. So are waits.
+            // Box the large futures of less common requests, here and for long polls. Otherwise they would enlarge the
+            // future that is moved for every request.
             if request.uri().path() == KEYS {
                 return Box::pin(self.scan(request.into_parts().0, caller)).await;
             }
@@ -112,7 +112,7 @@ impl<B: Backend> Api<B> {
         self.answered(Called::Scan, answer, started)
     }
 
-    /// Counts a request, and makes a reply of its problem.
+    /// Converts an error into a response, and records the request in the metrics.
     fn answered(&self, called: Called, answer: Result<Response<Body>, Problem>, started: Instant) -> Response<Body> {
         let response = answer.unwrap_or_else(|problem| {
             self.metrics.refused(called, problem.kind);
@@ -122,7 +122,8 @@ impl<B: Backend> Api<B> {
         response
     }
 
-    /// A read that waits is counted apart, under what `called` is afterwards: it is meant to take long.
+    /// Handles GET and HEAD. For a long poll, sets `kind` to `Wait`, so that its duration does not distort the read
+    /// latency metric.
     async fn read(
         &self,
         head: &Parts,
@@ -137,7 +138,7 @@ impl<B: Backend> Api<B> {
         let timeout = headers.timeout(&self.settings)?;
         let mut deadline = started + timeout;
         let mut answer = if let Some(wait) = wait {
-            // Only the leader knows that nothing has changed.
+            // Long polls are always linearizable, because only the leader knows that the key has not changed.
             (*called, consistency) = (Called::Wait, Consistency::Linearizable);
             let answer = Box::pin(self.read_when(key, caller, &headers, wait, started)).await?;
             if !headers.has_timeout() {
@@ -162,8 +163,8 @@ impl<B: Backend> Api<B> {
         Ok(response)
     }
 
-    /// Charges a large value to the reply budget. If there is no room, the request drops the value, queues, and reads
-    /// `again`: queued requests must not hold memory.
+    /// Charges a large value to the reply budget. If the budget is full, drops the value, queues, and repeats the read,
+    /// because queued requests must not hold memory.
     async fn charge(
         &self,
         answer: &mut ReadReply,
@@ -298,8 +299,8 @@ impl<B: Backend> Api<B> {
         self.write(caller, WriteRequest { operation, idempotency, deadline }, others).await
     }
 
-    /// Carries out a write. If the key turns out to have one of the other versions that will do, that is the condition
-    /// of the next attempt.
+    /// Applies a write. `others` holds the further versions listed in `If-Match`. If the condition fails and the key
+    /// has one of these versions, retries with that version as the condition.
     async fn write(
         &self,
         caller: &Caller,
@@ -325,7 +326,7 @@ impl<B: Backend> Handler for Api<B> {
     }
 }
 
-/// The value of `answer`, if a GET would send it and it needs a lease.
+/// Returns the value if a GET would send it and it is large enough to need a memory lease.
 fn large_value<'a>(answer: &'a mut ReadReply, headers: &Headers) -> Option<&'a mut Found> {
     answer.found.as_mut().filter(|found| found.value.len() > SMALL_REPLY_BYTES && headers.hold_for(Some(found.version)))
 }
@@ -345,7 +346,7 @@ fn written(answer: Result<WriteReply, Failure>, is_repeatable: bool) -> Result<R
     }
 }
 
-/// A write that never reached the backend was not applied.
+/// Marks an error without an outcome as `NotApplied`, because such a write never reached the backend.
 fn not_applied(mut problem: Problem) -> Problem {
     problem.outcome.get_or_insert(WriteOutcome::NotApplied);
     problem

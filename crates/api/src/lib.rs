@@ -1,8 +1,11 @@
-//! The REST data API: `PUT`, `GET`, `HEAD` and `DELETE` on `/v1/kv/{key}`, and scans on `/v1/kv`, over any [`Backend`].
+//! The HTTP data API: `PUT`, `GET`, `HEAD` and `DELETE` on `/v1/kv/{key}`, and scans on `/v1/kv`.
 //!
-//! One request: the path becomes a key, query and headers become a [`ReadRequest`] or [`WriteRequest`], its caller
-//! is allowed it, the backend answers, and the answer becomes a reply. What a request may say is checked in `request`; each answer becomes HTTP in
-//! `reply` and nowhere else.
+//! [`Api`] handles a request in four steps:
+//!
+//! 1. `request` parses and validates the path, query and headers for a [`ReadRequest`] or [`WriteRequest`].
+//! 2. The request is authorized. `permissions` defines the permissions that each request needs.
+//! 3. A [`Backend`] executes the request.
+//! 4. `reply` converts the result into an HTTP response.
 
 mod backend;
 mod entity_tag;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// What was called, for metrics.
+/// The value of the `operation` metric label.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Called {
     Get,
@@ -37,7 +37,7 @@ impl From<&Method> for Called {
     }
 }
 
-/// The statuses that are counted apart; all others share the last counter.
+/// The statuses that have their own counter. All other statuses share the last counter.
 const STATUSES: [(u16, &str); 21] = [
     (200, "200"),
     (201, "201"),
@@ -69,13 +69,13 @@ pub struct ApiMetrics {
     seconds: Durations,
     pub(crate) reads: Counters,
     shed: Counters,
-    /// Bytes of request bodies in memory; the budget counts here.
+    /// Bytes of request bodies in memory. The request body budget also updates this gauge.
     pub(crate) body_bytes: Arc<AtomicUsize>,
     /// Bytes of the reply budget in use.
     pub(crate) reply_bytes: Arc<AtomicUsize>,
 }
 
-/// Bytes that are added to a gauge until this is dropped.
+/// A drop guard that subtracts its bytes from a gauge.
 pub(crate) struct Counted<'a>(&'a AtomicUsize, usize);
 
 impl Drop for Counted<'_> {
@@ -133,7 +133,7 @@ impl ApiMetrics {
         Ok(metrics)
     }
 
-    /// Counts a request body that is too small for the budget to count it.
+    /// Adds a small request body, which bypasses the budget, to the gauge of body bytes.
     pub(crate) fn small_body(&self, bytes: usize) -> Counted<'_> {
         self.body_bytes.fetch_add(bytes, Ordering::Relaxed);
         Counted(&self.body_bytes, bytes)

@@ -1,4 +1,4 @@
-//! The OpenAPI 3.1 document of what a program serves.
+//! Builds the OpenAPI 3.1 document that a program serves at `/openapi.json`.
 
 mod scan;
 
@@ -10,7 +10,7 @@ use scatter_core::ring::MAX_KEY_BYTES;
 use scatter_service::{Kind, Program};
 use serde_json::{Map, Value, json};
 
-/// The document of a program that serves the data API, as JSON. `more` are path items of the program's own, by path.
+/// Returns the JSON document for a program that serves the data API. `more` maps additional paths to their path items.
 #[must_use]
 pub fn openapi(program: &Program, more: &Value) -> Bytes {
     let mut paths = service_paths();
@@ -19,7 +19,7 @@ pub fn openapi(program: &Program, more: &Value) -> Bytes {
     document(program, paths, more)
 }
 
-/// The document of a program without the data API.
+/// Returns the JSON document for a program without the data API. `more` maps additional paths to their path items.
 #[must_use]
 pub fn openapi_of_service(program: &Program, more: &Value) -> Bytes {
     document(program, service_paths(), more)
@@ -51,14 +51,14 @@ fn document(program: &Program, mut paths: Map<String, Value>, more: &Value) -> B
         } },
         "security": [{}, { "token": [] }],
     });
-    // Values always serialize.
+    // Serializing a `Value` cannot fail.
     serde_json::to_vec(&document).unwrap_or_default().into()
 }
 
-/// The paths that take no right.
+/// The paths that need no permission.
 const OPEN: [&str; 3] = ["/livez", "/readyz", "/"];
 
-/// Adds the refusals of the judge to an operation.
+/// Adds the 401, 403 and 429 responses to an operation, or marks a public operation as needing no credentials.
 fn guard(operation: &mut Value, is_open: bool) {
     if is_open {
         operation["security"] = json!([]);
@@ -77,7 +77,7 @@ fn guard(operation: &mut Value, is_open: bool) {
     }
 }
 
-/// What concerns a request before its path does.
+/// The description of behaviour common to all routes.
 const ANY_REQUEST: &str = "Any request may be refused with 400 if it does not name one `Host`, with 417 if it expects \
     more than `100-continue`, with 431 if its head is too large, with 501 if its `Transfer-Encoding` is not `chunked` \
     alone, and with 503 if there is no room for its connection. Every reply has a header X-Request-Id: the one of its \
@@ -110,14 +110,14 @@ fn problem_schema() -> Value {
     })
 }
 
-/// One reply in the document.
+/// An OpenAPI response object.
 struct Reply {
     status: u16,
     description: &'static str,
     media_type: Option<&'static str>,
-    /// Headers that are always there.
+    /// The required response headers.
     always: &'static [&'static str],
-    /// Headers that may be there.
+    /// The optional response headers.
     sometimes: &'static [&'static str],
 }
 
@@ -185,7 +185,7 @@ fn replies(replies: &[Reply]) -> Value {
     Value::Object(replies.iter().map(|reply| (reply.status.to_string(), reply.document())).collect())
 }
 
-/// What reads and writes of a key share.
+/// Appends the error responses common to all single-key operations.
 fn common(more: Vec<Reply>) -> Vec<Reply> {
     let mut all = more;
     all.extend([
@@ -225,7 +225,8 @@ fn span_schema() -> Value {
     json!({ "type": "string", "pattern": "^[0-9]+(ms|s|m|h|d)$" })
 }
 
-/// Without a default: clients that are made from the document would send it, and cut every wait short.
+/// Describes `Request-Timeout`. The schema has no default, because generated clients would send it and cut long polls
+/// short.
 fn request_timeout() -> Value {
     let description = "Bounds the whole request, such as 2s or 500ms. Without it api.default_timeout_ms does, from the end \
         of a wait.";
@@ -325,7 +326,7 @@ fn write_replies(more: Vec<Reply>) -> Value {
         sometimes: &[],
     });
     for reply in &mut all {
-        // A decided write tells who decided, whatever came of it.
+        // An error for a decided write also names the group that decided it.
         if matches!(reply.status, 500 | 504) {
             reply.sometimes = ORIGIN;
         }

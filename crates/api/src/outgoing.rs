@@ -9,15 +9,15 @@ use scatter_service::http::{Budget, Lease};
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
-/// The most bytes that are read again at a time after queuing for the reply budget. That budget can become free all at
-/// once, and so many reads together would delay the small requests on the same connection to a node.
+/// The limit on bytes being re-read by requests that queued for the reply budget. The whole budget can become free at
+/// once, and the burst of large reads would delay small requests on the same node connection.
 const REREAD_BYTES: usize = 4 << 20;
 
 pub(crate) fn reread_budget() -> Budget {
     Budget::new(REREAD_BYTES, "too many large replies are queued (`api.maximum_buffered_bytes`)")
 }
 
-/// Version and length. Different values can have the same, so a match is confirmed by comparing the bytes.
+/// A value's version and length. Fingerprints can collide, so a match is confirmed by comparing the bytes.
 type Fingerprint = (Version, usize);
 
 /// The values that at least one reply refers to. Clones share the table.
@@ -35,8 +35,8 @@ struct Value {
 struct Handle(Arc<Value>);
 
 impl Outgoing {
-    /// Replaces the value by a shared copy and returns the lease that covers it. A value that is not being sent yet is
-    /// charged to `own`; `None` means that the budget has no room for it.
+    /// Replaces the value with a shared copy and returns the lease for its memory. A value that is not being sent yet
+    /// is charged to `own`. Returns `None` if the budget is full.
     pub(crate) fn share(&self, found: &mut Found, caller: &Caller, own: &Arc<Lease>) -> Option<Arc<Lease>> {
         let fingerprint = (found.version, found.value.len());
         let known = self.0.lock().get(&fingerprint).and_then(Weak::upgrade);

@@ -1,4 +1,4 @@
-//! Answers as HTTP: the one place where outcomes and failures become statuses and headers.
+//! Maps backend results and failures to HTTP statuses and headers.
 
 use crate::backend::{Consistency, Epoch, Failure, ReadReply, Reason, WriteReply};
 use crate::request::Headers;
@@ -18,19 +18,19 @@ pub(crate) const GROUP: HeaderName = HeaderName::from_static("scatter-group");
 pub(crate) const EPOCH: HeaderName = HeaderName::from_static("scatter-epoch");
 pub(crate) const STALENESS: HeaderName = HeaderName::from_static("scatter-staleness");
 
-/// Headers of the fullest reply, so that the map is allocated once, with its content length, date and connection.
+/// The maximum number of headers in a reply, including those that the server adds. Reserving it avoids reallocation.
 const HEADERS: usize = 12;
 
-/// When a client should come back if the backend does not say.
+/// The `Retry-After` delay if the backend suggests none.
 const DEFAULT_RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// What HTTP dates count in.
+/// The resolution of HTTP dates.
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The latest time that an HTTP date can tell: the end of the year 9999, in seconds.
+/// The latest time that an HTTP date can represent (the end of the year 9999), in Unix seconds.
 const LAST_HTTP_DATE: u64 = 253_402_300_799;
 
-/// The reply to a GET.
+/// Builds the response to a GET.
 pub(crate) fn read(reply: ReadReply, consistency: Consistency, conditions: &Headers) -> Response<Body> {
     let mut response = match reply.found {
         None => Problem::new(Kind::KeyNotFound, "the key has no value").response(),
@@ -40,7 +40,7 @@ pub(crate) fn read(reply: ReadReply, consistency: Consistency, conditions: &Head
     response
 }
 
-/// Adds who answered a read, and how fresh it is.
+/// Adds the headers for a read's consistency, group, epoch and staleness.
 pub(crate) fn read_origin(
     headers: &mut HeaderMap,
     consistency: Consistency,
@@ -51,7 +51,7 @@ pub(crate) fn read_origin(
     headers.insert(CONSISTENCY, HeaderValue::from_static(consistency.name()));
     origin(headers, group, epoch);
     if let Some(staleness) = staleness {
-        // It is never older than that.
+        // Round up, because the header is an upper bound.
         let millis = staleness.as_micros().div_ceil(1_000);
         headers.insert(STALENESS, text(format_args!("{millis}ms")));
     }
@@ -59,8 +59,8 @@ pub(crate) fn read_origin(
 
 fn value(found: Found, conditions: &Headers) -> Response<Body> {
     let (version, modified) = (found.version, whole_seconds(found.modified));
-    // Conditions on time are ignored: a group's clock may lag behind others and jumps at a merger, so a later write may have
-    // an earlier date.
+    // `If-Modified-Since` and `If-Unmodified-Since` are ignored. A group's clock can lag behind other groups and jumps
+    // in a merge, so a later write may have an earlier date.
     if conditions.if_match.as_ref().is_some_and(|tags| !tags.matches_strongly(version)) {
         return condition_failed(Some(version)).response();
     }
@@ -68,7 +68,7 @@ fn value(found: Found, conditions: &Headers) -> Response<Body> {
     let mut headers = HeaderMap::with_capacity(HEADERS);
     headers.insert(header::ETAG, entity_tag(version));
     headers.insert(header::LAST_MODIFIED, last_modified(modified, SystemTime::now()));
-    // A cache may keep the value but must ask each time whether it still is the one.
+    // Caches may store the value but must revalidate it on every use.
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     let (status, body) = if is_known {
         (StatusCode::NOT_MODIFIED, Body::empty())
@@ -83,7 +83,7 @@ fn value(found: Found, conditions: &Headers) -> Response<Body> {
     response
 }
 
-/// The reply to a write that was decided. `is_repeatable` tells that it came with an `Idempotency-Key`.
+/// Builds the response to a decided write. `is_idempotent` is true if the request had an `Idempotency-Key`.
 pub(crate) fn write(reply: WriteReply, is_repeatable: bool) -> Response<Body> {
     let refused =
         |kind, detail: &'static str| Problem::new(kind, detail).with_outcome(WriteOutcome::NotApplied).response();
@@ -122,7 +122,7 @@ pub(crate) fn write(reply: WriteReply, is_repeatable: bool) -> Response<Body> {
             problem.with_outcome(WriteOutcome::Unknown).response()
         }
     };
-    // If nobody answered in time, nobody knows which group would have.
+    // The group is unknown if no group replied before the deadline.
     if reply.group != GroupId::default() {
         origin(response.headers_mut(), reply.group, reply.epoch);
     }
@@ -137,19 +137,17 @@ fn condition_failed(current: Option<Version>) -> Problem {
     }
 }
 
-/// What a failure means for the kind of request that met it.
+/// The kind of request that failed, which determines how the failure is reported.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Asked {
-    /// A read.
     Read,
-    /// A write.
     Write {
-        /// It came with an `Idempotency-Key`, so sending it again is safe whatever became of it.
+        /// True if the write had an `Idempotency-Key`, which makes a retry safe after any outcome.
         is_repeatable: bool,
     },
 }
 
-/// The problem of a request without an answer.
+/// Converts a backend failure into an error reply.
 pub(crate) fn failure(failure: Failure, asked: Asked) -> Problem {
     let is_unknown = asked != Asked::Read && failure.outcome == WriteOutcome::Unknown;
     let kind = match failure.reason {
@@ -172,7 +170,7 @@ pub(crate) fn failure(failure: Failure, asked: Asked) -> Problem {
     let mut problem = Problem::new(kind, failure.detail).with_retry_after(retry_after);
     if let Asked::Write { is_repeatable } = asked {
         problem.outcome = Some(failure.outcome);
-        // Sending a write again that may have happened is for the client to decide, unless the repeat is harmless.
+        // A write that may have been applied is retryable only if it has an idempotency key.
         if is_unknown {
             problem.retryable = is_repeatable && (kind.retryable() || kind == Kind::OutcomeUnknown);
         }
@@ -180,7 +178,7 @@ pub(crate) fn failure(failure: Failure, asked: Asked) -> Problem {
     problem
 }
 
-/// The same head without the body, for HEAD.
+/// Turns a GET response into a HEAD response.
 pub(crate) fn without_body(response: Response<Body>) -> Response<Body> {
     let (mut head, body) = response.into_parts();
     if head.status != StatusCode::NOT_MODIFIED
@@ -191,10 +189,10 @@ pub(crate) fn without_body(response: Response<Body>) -> Response<Body> {
     Response::from_parts(head, Body::empty())
 }
 
-/// Adds who answered.
+/// Adds the `Scatter-Group` and `Scatter-Epoch` headers.
 fn origin(headers: &mut HeaderMap, group: GroupId, epoch: Epoch) {
     thread_local! {
-        /// The last origin's headers: replies in a row mostly come from the same group.
+        /// A cache of the last header values, because consecutive replies usually come from the same group.
         static LAST: RefCell<Option<(GroupId, Epoch, HeaderValue, HeaderValue)>> = const { RefCell::new(None) };
     }
     let (group, epoch) = LAST.with_borrow_mut(|last| match last {
@@ -220,29 +218,28 @@ pub(crate) fn whole_seconds(time: LogTime) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs(seconds(time))
 }
 
-/// The same as a number.
+/// Converts a log time to Unix seconds, capped at the latest HTTP date.
 pub(crate) fn seconds(time: LogTime) -> u64 {
     (time.0 / 1_000_000).min(LAST_HTTP_DATE)
 }
 
-/// When a value was written, as clients are told.
+/// Returns the `Last-Modified` value, capped at one second before `now`.
 ///
-/// A value of this very second may be followed by another one before it is over, and a cache on the way may compare their
-/// dates. So the second before is told. Then it is never after the reply's own date either, whatever the group's clock
-/// says.
+/// The key may be written again within the current second, and a cache that compares dates would miss that write. The
+/// cap also keeps the value from exceeding the `Date` header when the group's clock is ahead.
 fn last_modified(modified: SystemTime, now: SystemTime) -> HeaderValue {
     let told = modified.min(now.checked_sub(SECOND).unwrap_or(now)).max(SystemTime::UNIX_EPOCH);
     text(format_args!("{}", httpdate::HttpDate::from(told)))
 }
 
-/// The longest text of [`text`], in bytes: twice what the longest, a date, has.
+/// The buffer size for formatted header values, about twice the length of the longest value (a date).
 const TEXT_BYTES: usize = 64;
 
-/// A short header value of ASCII.
+/// Formats a short ASCII header value.
 fn text(arguments: std::fmt::Arguments<'_>) -> HeaderValue {
     let mut buffer = [0; TEXT_BYTES];
     let mut rest = &mut buffer[..];
-    // Digits, letters and quotes that fit are always good in a header.
+    // The write cannot fail, because all callers' values fit in the buffer.
     let _ = rest.write_fmt(arguments);
     let length = TEXT_BYTES - rest.len();
     short_value(&buffer[..length])
@@ -259,7 +256,7 @@ mod tests {
             (5000, 9999, "Thu, 01 Jan 1970 00:00:05 GMT"),
             (5000, 6000, "Thu, 01 Jan 1970 00:00:05 GMT"),
             (5000, 5999, "Thu, 01 Jan 1970 00:00:04 GMT"),
-            // The group's clock is ahead of this one.
+            // The group's clock is ahead of the server's clock.
             (9000, 5000, "Thu, 01 Jan 1970 00:00:04 GMT"),
             (9000, 0, "Thu, 01 Jan 1970 00:00:00 GMT"),
         ] {

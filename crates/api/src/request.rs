@@ -1,4 +1,4 @@
-//! What a request says: its key, query and headers, checked. Everything here refuses rather than guesses.
+//! Parses and validates a request's key, query and headers. Ambiguous input is rejected.
 
 use crate::backend::Consistency;
 use crate::entity_tag::{TagError, Tags};
@@ -19,8 +19,10 @@ pub(crate) fn malformed(detail: impl Into<std::borrow::Cow<'static, str>>) -> Pr
     Problem::new(Kind::Malformed, detail)
 }
 
-/// The raw key and the query of a request whose path goes on with `rest`. A key that clients would take for a step in the path, such as
-/// `..`, may stand first in the query instead: `/v1/kv/?key=..`.
+/// Returns the percent-encoded key and the remaining query. `rest` is the path after `/v1/kv/`.
+///
+/// HTTP clients normalize path segments such as `..`, so the key may instead be the first query parameter:
+/// `/v1/kv/?key=..`.
 pub(crate) fn addressed<'a>(rest: &'a str, query: Option<&'a str>) -> (&'a str, Option<&'a str>) {
     match query.filter(|_| rest.is_empty()).and_then(|query| query.strip_prefix("key=")) {
         Some(named) => named.split_once('&').map_or((named, None), |(key, query)| (key, Some(query))),
@@ -28,7 +30,7 @@ pub(crate) fn addressed<'a>(rest: &'a str, query: Option<&'a str>) -> (&'a str, 
     }
 }
 
-/// The key that the rest of a raw path names.
+/// Decodes and validates a percent-encoded key.
 pub(crate) fn key(raw: &str) -> Result<Key, Problem> {
     let bytes =
         decode(raw).ok_or_else(|| malformed("the key has a `%` that is not followed by two hexadecimal digits"))?;
@@ -40,7 +42,7 @@ pub(crate) fn key(raw: &str) -> Result<Key, Problem> {
 fn decode(raw: &str) -> Option<Bytes> {
     let raw = raw.as_bytes();
     if !raw.contains(&b'%') {
-        // One allocation holds a short key and the count of its clones.
+        // `SmallVec` puts a short key and its reference count in a single allocation.
         return Some(Bytes::from_owner(SmallVec::<[u8; 64]>::from_slice(raw)));
     }
     let mut bytes = Vec::with_capacity(raw.len());
@@ -63,12 +65,12 @@ fn digit(byte: u8) -> Option<u8> {
     }
 }
 
-/// [`raw_parameters`] whose values are text.
+/// Like [`raw_parameters`], but converts the values to strings.
 fn parameters<const N: usize>(query: Option<&str>, names: [&'static str; N]) -> Result<[Option<String>; N], Problem> {
     Ok(raw_parameters(query, names)?.map(|value| value.map(|value| String::from_utf8_lossy(&value).into_owned())))
 }
 
-/// The value of each of `names` in the query, in their order. Any other name, and any name twice, is refused.
+/// Returns the decoded query parameters in the order of `names`. Rejects unknown and duplicate parameters.
 pub(crate) fn raw_parameters<const N: usize>(
     query: Option<&str>,
     names: [&'static str; N],
@@ -96,7 +98,7 @@ pub(crate) fn brief(text: &str) -> String {
     text.chars().take(64).collect()
 }
 
-/// The consistency that a read's query asks for, and how long it may wait.
+/// Parses the query of a read. Returns the consistency level and the long poll duration.
 pub(crate) fn read_query(query: Option<&str>) -> Result<(Consistency, Option<Duration>), Problem> {
     if query.is_none() {
         return Ok((Consistency::Linearizable, None));
@@ -109,7 +111,7 @@ fn wait_of(text: Option<String>) -> Result<Option<Duration>, Problem> {
     text.map(|text| parse_span("query parameter", "wait", &text)).transpose()
 }
 
-/// The consistency that the values of `consistency` and `max_staleness` ask for.
+/// Parses the query parameters `consistency` and `max_staleness`.
 pub(crate) fn consistency_of(
     consistency: Option<String>,
     max_staleness: Option<String>,
@@ -128,14 +130,14 @@ pub(crate) fn consistency_of(
     }
 }
 
-/// The time-to-live that a put's query asks for, in milliseconds, and how long it may wait.
+/// Parses the query of a PUT. Returns the time to live in milliseconds and the long poll duration.
 pub(crate) fn put_query(query: Option<&str>) -> Result<(Option<u64>, Option<Duration>), Problem> {
     let [ttl, wait] = parameters(query, ["ttl", "wait"])?;
     let ttl = ttl.map(|text| parse_span("query parameter", "ttl", &text)).transpose()?;
     Ok((ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)), wait_of(wait)?))
 }
 
-/// For requests that take no parameter.
+/// Rejects any query parameter.
 pub(crate) fn no_parameters(query: Option<&str>) -> Result<(), Problem> {
     parameters(query, []).map(|[]| ())
 }
@@ -144,23 +146,23 @@ fn parse_span(what: &str, name: &str, text: &str) -> Result<Duration, Problem> {
     span::parse(text).map_err(|error| malformed(format!("the {what} `{name}` = `{}` {error}", brief(text))))
 }
 
-/// The headers that matter, of any request.
+/// The parsed request headers that the data API uses.
 #[derive(Default, Debug)]
 pub(crate) struct Headers {
     pub(crate) if_match: Option<Tags>,
     pub(crate) if_none_match: Option<Tags>,
     pub(crate) idempotency_key: Option<Bytes>,
     timeout: Option<Duration>,
-    /// What is not supported, and must not be ignored on a write.
+    /// True if the request has `If-Unmodified-Since`, which writes do not support and must not silently ignore.
     has_time_condition: bool,
     has_content_range: bool,
 }
 
-/// What must hold for a write to happen.
+/// The precondition of a write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Wanted {
     pub(crate) condition: Condition,
-    /// Further versions that will do in place of the condition's.
+    /// Further versions from `If-Match` that also satisfy the precondition.
     pub(crate) others: Vec<Version>,
 }
 
@@ -170,7 +172,7 @@ impl From<Condition> for Wanted {
     }
 }
 
-/// The version of no key: they begin with 1.
+/// A version that matches no key, because versions start at 1.
 const NO_VERSION: Version = Version(0);
 
 impl Headers {
@@ -190,7 +192,7 @@ impl Headers {
         Ok(read)
     }
 
-    /// How long the whole request may take.
+    /// Returns the timeout for the whole request.
     pub(crate) fn timeout(&self, settings: &ApiSettings) -> Result<Duration, Problem> {
         let Some(timeout) = self.timeout else { return Ok(Duration::from_millis(settings.default_timeout_ms)) };
         if timeout > Duration::from_millis(settings.maximum_timeout_ms) {
@@ -200,17 +202,17 @@ impl Headers {
         Ok(timeout)
     }
 
-    /// Whether the client has said how long that is.
+    /// Returns true if the client sent `Request-Timeout`.
     pub(crate) const fn has_timeout(&self) -> bool {
         self.timeout.is_some()
     }
 
-    /// Whether the conditions of a read hold for a key of this version, or for one that is not there.
+    /// Returns true if a read's preconditions hold for a key at `version`. `None` means that the key does not exist.
     pub(crate) fn hold_for(&self, version: Option<Version>) -> bool {
         let is_wanted = |tags: &Tags| version.is_some_and(|version| tags.matches_strongly(version));
         let is_known = |tags: &Tags| match version {
             Some(version) => tags.matches_weakly(version),
-            // A client that names no version has no value, so a missing key is no change for it.
+            // A client that sends only `""` has no cached value, so a missing key counts as unchanged.
             None => tags.is_empty(),
         };
         self.if_match.as_ref().is_none_or(is_wanted) && !self.if_none_match.as_ref().is_some_and(is_known)
@@ -220,13 +222,13 @@ impl Headers {
         self.if_match.is_some() || self.if_none_match.is_some()
     }
 
-    /// The condition of a write.
+    /// Derives a write's precondition from the headers, and rejects unsupported combinations.
     pub(crate) fn condition(&self, write: WriteKind) -> Result<Wanted, Problem> {
         if self.has_content_range {
             return Err(malformed("the header `Content-Range` is not supported: a write is of the whole value"));
         }
         match (&self.if_match, &self.if_none_match) {
-            // Beside If-Match it means nothing (RFC 9110, 13.1.4).
+            // `If-Unmodified-Since` must be ignored if `If-Match` is present (RFC 9110, 13.1.4).
             (None, _) if self.has_time_condition => Err(malformed(
                 "the header `If-Unmodified-Since` is not supported on writes; use If-Match with a version",
             )),
@@ -239,12 +241,12 @@ impl Headers {
         }
     }
 
-    /// The key must have one of these versions. A list of none is one that no key matches.
+    /// Returns the precondition that the key has one of `versions`. An empty list matches no key.
     fn one_of(&self, versions: Vec<Version>) -> Result<Wanted, Problem> {
         let mut versions = versions.into_iter();
         let version = versions.next().unwrap_or(NO_VERSION);
         let wanted = Wanted { condition: Condition::VersionIs { version }, others: versions.collect() };
-        // Each is an attempt of its own, and what a repeat hears is what the first attempt heard.
+        // Each version needs a separate attempt, but an idempotency key would replay the first attempt's result.
         if !wanted.others.is_empty() && self.idempotency_key.is_some() {
             return Err(malformed("with an `Idempotency-Key`, `If-Match` on a write takes one version or `*`"));
         }
@@ -252,7 +254,7 @@ impl Headers {
     }
 }
 
-/// Which write; the number is what [`Idempotency::method`] holds.
+/// The method of a write. The discriminant is stored in [`Idempotency::method`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum WriteKind {
     Put = b'P' as isize,
@@ -276,7 +278,7 @@ fn once<T>(place: &mut Option<T>, name: &str, value: T) -> Result<(), Problem> {
     }
 }
 
-/// The key with or without the double quotes that a structured header field has.
+/// Parses an `Idempotency-Key`. The double quotes of a structured header field are optional.
 fn idempotency_key(value: &HeaderValue) -> Result<Bytes, Problem> {
     let value = value.as_bytes().trim_ascii();
     let key = match value {
@@ -297,8 +299,8 @@ fn timeout(value: &HeaderValue) -> Result<Duration, Problem> {
     parse_span("header", "Request-Timeout", text.trim_ascii())
 }
 
-/// The record of an `Idempotency-Key`: the digest covers all that the request asks for, each part of a known length or
-/// preceded by it.
+/// Builds the idempotency record of a write. The digest covers the method, key, condition, TTL and body. Every part
+/// before the body has a fixed length or a length prefix, so the encoding is unambiguous.
 pub(crate) fn idempotency(
     idempotency_key: Bytes,
     write: WriteKind,

@@ -1,4 +1,4 @@
-//! The rights that the requests of the data API take, told by the very values that are carried out.
+//! The permissions that data API requests require. They are derived from the same values that the backend executes.
 
 use crate::backend::{ReadRequest, ScanRequest, WriteRequest};
 use scatter_auth::{Need, Needs};
@@ -26,7 +26,7 @@ impl Needs for ScanRequest {
     }
 }
 
-/// Calls `need` for each right that a write takes.
+/// Calls `check` for each permission that `operation` requires.
 pub fn needs_of<E>(operation: &Operation, need: &mut impl FnMut(Need<'_>) -> Result<(), E>) -> Result<(), E> {
     match operation {
         Operation::Put { key, value: _, ttl_ms: _, condition } | Operation::Delete { key, condition } => {
@@ -42,7 +42,8 @@ pub fn needs_of<E>(operation: &Operation, need: &mut impl FnMut(Need<'_>) -> Res
     }
 }
 
-/// A condition tells of existence and version, which any write does too. One on a value would have to take the right to read.
+/// Returns the permission needed to evaluate a condition. Write permission is enough, because any write also reveals a
+/// key's existence and version. A condition on the value would need read permission.
 fn to_test<'a>(key: &'a Key, condition: &Condition) -> Need<'a> {
     match condition {
         Condition::Always | Condition::VersionIs { version: _ } | Condition::Exists | Condition::Absent => {

@@ -1,4 +1,4 @@
-//! `GET /v1/kv?…`: one page of keys as a JSON document or as Protocol Buffers, or page after page as JSON lines.
+//! Scans (`GET /v1/kv?…`). Returns one page as JSON or Protocol Buffers, or streams all pages as JSON lines.
 
 mod form;
 mod json;
@@ -32,7 +32,8 @@ const END_LINE: &[u8] = b"{\"end\":true}\n";
 pub struct Scans<B> {
     backend: B,
     settings: ApiSettings,
-    /// One slot for each page that is being read. A slow client holds none.
+    /// Limits the number of pages being read. A slot is released before its page is sent, so slow clients hold no
+    /// slots.
     slots: Budget,
     replies: Budget,
     rereads: Budget,
@@ -41,14 +42,14 @@ pub struct Scans<B> {
 }
 
 impl<B: Backend> Scans<B> {
-    /// Scans within these limits. Large pages are charged to `replies` until they are sent.
+    /// Creates the scan handler. Large pages are charged to `replies` until they are sent.
     pub fn new(backend: B, settings: &ApiSettings, http: &HttpSettings, replies: Budget, shutdown: Shutdown) -> Self {
         let slots = Budget::new(settings.maximum_scans, "too many scans are under way (`api.maximum_scans`)");
         let linger = Duration::from_millis(http.linger_ms);
         Self { backend, settings: settings.clone(), slots, replies, rereads: reread_budget(), shutdown, linger }
     }
 
-    /// Answers a request with this query and these headers.
+    /// Handles one scan request.
     pub async fn respond(
         &self,
         query: Option<&str>,
@@ -78,23 +79,24 @@ impl<B: Backend> Scans<B> {
     }
 }
 
-/// One scan under way.
+/// A scan in progress.
 struct Scanning<B> {
     backend: B,
-    /// Judged anew for each page.
+    /// The user, who is authorized again for each page.
     caller: Caller,
     question: Question,
-    /// For each page.
+    /// The timeout for each page.
     timeout: Duration,
     form: Form,
     slots: Budget,
     rereads: Budget,
-    /// Covers the page that is being sent.
+    /// The memory lease for the page being sent.
     memory: Arc<Lease>,
 }
 
 impl<B: Backend> Scanning<B> {
-    /// The next page, encoded, and its reply without the rows. A problem has the cursor to resume from.
+    /// Reads the next page. Returns the encoded page and the backend's reply without its rows. Errors include the
+    /// cursor to resume from.
     async fn page(&self, rest: &Scan) -> Result<(Vec<u8>, ScanReply), Problem> {
         let resumable = |problem: Problem| problem.with_cursor(self.question.cursor(rest));
         self.memory.release();
@@ -109,7 +111,7 @@ impl<B: Backend> Scanning<B> {
                 self.memory.start_transfer();
                 return Ok((bytes, reply));
             }
-            // Queued requests must not hold memory, so the page is read again once there is room.
+            // Queued requests must not hold memory, so drop the page and read it again once the budget allows.
             drop((bytes, reply, reread.take()));
             self.memory.release();
             self.memory.hold(length, deadline.into()).await.map_err(resumable)?;
@@ -130,7 +132,8 @@ impl<B: Backend> Scanning<B> {
             problem = slot.revoked() => return Err(problem),
         };
         page.map_err(|failure| {
-            // A group whose members are silent lacks a majority no less than one whose members say so.
+            // Report a timeout as 503: a group that does not respond is unavailable, like one that reports a lost
+            // quorum.
             let is_late = failure.reason == Reason::Deadline;
             let failure = if is_late { Failure { reason: Reason::Unavailable, ..failure } } else { failure };
             reply::failure(failure, Asked::Read)

@@ -3,14 +3,14 @@
 use scatter_service::Unacceptable;
 use serde::{Deserialize, Serialize};
 
-/// The `[api]` section with its defaults, as commented TOML, for the samples of programs that serve the data API.
+/// The `[api]` section with its defaults and comments, for the sample files of programs that serve the data API.
 pub const API_SAMPLE: &str = include_str!("../api.toml");
 
-/// The most that [`ApiSettings::maximum_value_bytes`] may be: a value, its key and what goes with it fit one log entry
-/// with room to spare.
+/// The upper bound for [`ApiSettings::maximum_value_bytes`]. A value with its key and metadata must fit comfortably in
+/// one log entry.
 const MAX_VALUE_BYTES: u64 = 8 << 20;
 
-/// The `[api]` section. [`API_SAMPLE`] says what each key means.
+/// The `[api]` section. [`API_SAMPLE`] documents each key.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 #[allow(missing_docs, reason = "the sample explains each key")]
@@ -25,7 +25,7 @@ pub struct ApiSettings {
 }
 
 impl Default for ApiSettings {
-    /// What [`API_SAMPLE`] says.
+    /// Returns the defaults in [`API_SAMPLE`].
     fn default() -> Self {
         Self {
             maximum_value_bytes: 1 << 20,
@@ -40,7 +40,7 @@ impl Default for ApiSettings {
 }
 
 impl ApiSettings {
-    /// Checks the bounds; for `Settings::check`.
+    /// Validates the section. Call this from `Settings::check`.
     pub fn check(&self) -> Result<(), Unacceptable> {
         let within = Unacceptable::unless_within;
         within("api.maximum_value_bytes", self.maximum_value_bytes as u64, 1..=MAX_VALUE_BYTES)?;

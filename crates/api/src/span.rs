@@ -1,8 +1,8 @@
-//! Spans of time as users write them: `500ms`, `30s`, `2m`, `1h`, `1d`.
+//! Parses durations such as `500ms`, `30s`, `2m`, `1h` and `1d`.
 
 use std::time::Duration;
 
-/// A text is not a span.
+/// The error for an invalid duration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum SpanError {
     #[error("is not a whole number with one of the units ms, s, m, h, d, such as 500ms or 30s")]
@@ -13,12 +13,12 @@ pub(crate) enum SpanError {
     TooLong(u64),
 }
 
-/// The longest span: a hundred years.
+/// The maximum duration: 100 years.
 const MAX_DAYS: u64 = 36_500;
 
 const DAY_MS: u64 = 86_400_000;
 
-/// Reads a span of at least a millisecond.
+/// Parses a duration of at least one millisecond.
 pub(crate) fn parse(text: &str) -> Result<Duration, SpanError> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
@@ -33,7 +33,7 @@ pub(crate) fn parse(text: &str) -> Result<Duration, SpanError> {
     if number.is_empty() {
         return Err(SpanError::Malformed);
     }
-    // Only digits are left, so what does not parse is too large a number.
+    // `number` contains only digits, so a parse error means overflow.
     let ms = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit_ms));
     match ms {
         Some(0) => Err(SpanError::Zero),

@@ -1,4 +1,4 @@
-//! A backend in memory, for tests and for measuring the API by itself.
+//! An in-memory backend for tests.
 
 use crate::backend::{
     Backend, Consistency, Epoch, Failure, ReadPath, ReadReply, ReadRequest, Reason, ScanReply, ScanRequest, WriteReply,
@@ -16,16 +16,16 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The group that [`Memory`] says it is.
+/// The group ID that [`Memory`] reports.
 pub const GROUP: GroupId = GroupId(0xabc);
 
-/// The versions that [`Memory`] says its group has.
+/// The epoch that [`Memory`] reports.
 pub const EPOCH: Epoch = Epoch { configuration: ConfigurationVersion(3), range: RangeVersion(2) };
 
 /// The log time of [`Memory`]'s first write: the end of 2023.
 const FIRST: LogTime = LogTime(1_704_067_199_000_000);
 
-/// Keys in a map. Clones share it.
+/// A backend that stores keys in a hash map. Clones share the map.
 #[derive(Clone, Default, Debug)]
 pub struct Memory {
     state: Arc<Mutex<State>>,
@@ -48,33 +48,33 @@ struct Stored {
     expires: Option<Instant>,
 }
 
-/// What the next request gets instead of an answer from the map.
+/// An injected result that replaces the normal handling of one request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Planned {
-    /// This failure.
+    /// The request fails with this error.
     Failure(Failure),
-    /// For a write, this outcome.
+    /// A write returns this outcome. A read or scan consumes the entry and runs normally.
     Outcome(Outcome),
 }
 
 impl Memory {
-    /// An empty map.
+    /// Creates an empty store.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Has a later request meet this; each plan is used once, in order.
+    /// Queues an injected result. Each request consumes one queued result, in order.
     pub fn plan(&self, planned: Planned) {
         self.state.lock().planned.push_back(planned);
     }
 
-    /// Keeps writes from here on, for [`Self::writes`].
+    /// Starts recording write requests for [`Self::writes`].
     pub fn keep_writes(&self) {
         self.state.lock().keeps_writes = true;
     }
 
-    /// Returns once a key's version is wanted, or at `until`.
+    /// Waits until `is_wanted` accepts the key's version or `until` passes.
     async fn until(&self, key: &Key, is_wanted: impl Fn(Option<Version>) -> bool, until: Instant) {
         loop {
             let written = self.written.notified();
@@ -85,7 +85,7 @@ impl Memory {
         }
     }
 
-    /// The writes that came since [`Self::keep_writes`].
+    /// Returns the write requests recorded since [`Self::keep_writes`].
     #[must_use]
     pub fn writes(&self) -> Vec<WriteRequest> {
         self.state.lock().writes.clone()

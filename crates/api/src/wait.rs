@@ -1,4 +1,4 @@
-//! `?wait=`: how long a request may wait, how many may, and when they are sent away.
+//! Admission of long polls (`?wait=`): limits their duration, number and memory, and ends them at shutdown.
 
 use crate::request::{Headers, malformed};
 use crate::settings::ApiSettings;
@@ -7,31 +7,31 @@ use scatter_service::http::{Budget, HttpSettings, Lease, SMALL_REQUEST_BYTES};
 use scatter_service::{Problem, Shutdown};
 use std::time::{Duration, Instant};
 
-/// The most of a `Request-Timeout` that is kept for the last read or write.
+/// The maximum part of a `Request-Timeout` reserved for the final read or write after the wait.
 const LAST_WORD: Duration = Duration::from_secs(1);
 
-/// Room for requests that wait.
+/// The limits shared by all long polls.
 pub(crate) struct WaitingRoom {
     places: Budget,
-    /// Half of what all bodies may take: writes that do not wait have the rest.
+    /// The budget for bodies of waiting writes. It is half of the total, so that other writes can still proceed.
     bodies: Budget,
     settings: ApiSettings,
     shutdown: Shutdown,
     linger: Duration,
 }
 
-/// One request's share of the room.
+/// The deadlines and leases of one admitted long poll.
 pub(crate) struct Seat {
-    /// When the wait ends.
+    /// The end of the wait.
     pub(crate) until: Instant,
-    /// When the request does.
+    /// The deadline of the whole request.
     pub(crate) deadline: Instant,
     place: Lease,
     body: Option<Lease>,
 }
 
 impl Seat {
-    /// Resolves when the seat was given to a client with a smaller share.
+    /// Waits until a client with a smaller share preempts this long poll, and returns the error to send.
     pub(crate) async fn revoked(&self) -> Problem {
         let Some(body) = &self.body else { return self.place.revoked().await };
         tokio::select! {
@@ -56,7 +56,8 @@ impl WaitingRoom {
         }
     }
 
-    /// Lets a request wait with a body of so many bytes. The default timeout comes on top of the wait; a `Request-Timeout` bounds both.
+    /// Admits a long poll whose body has the size `bytes`. The default timeout starts after the wait, but an explicit
+    /// `Request-Timeout` includes the wait.
     pub(crate) fn seat(
         &self,
         caller: &Caller,
@@ -65,7 +66,7 @@ impl WaitingRoom {
         started: Instant,
         bytes: usize,
     ) -> Result<Seat, Problem> {
-        // Else a lock whose header was forgotten would be taken from its holder.
+        // Without this check, a lock request that forgot its precondition would overwrite the current holder.
         if !headers.has_condition() {
             return Err(malformed("`wait` needs something to wait for: `If-None-Match` or `If-Match`"));
         }
@@ -81,7 +82,8 @@ impl WaitingRoom {
         Ok(Seat { until: started + wait, deadline: started + whole, place, body })
     }
 
-    /// Resolves when the program takes no more connections: those who wait are to come again, and find another.
+    /// Waits until the server stops accepting connections. Long polls then fail, so that clients retry at another
+    /// server.
     pub(crate) async fn closes(&self) {
         self.shutdown.after(self.linger).await;
     }

@@ -1,5 +1,5 @@
-//! The OpenAPI document and the server say the same: every reply that the server gives is in the document with its
-//! headers and media type, and every reply in the document is given here.
+//! Checks that the server conforms to its OpenAPI document. Every response must be documented with its headers and
+//! media type, and the test must trigger every documented response.
 
 use bytes::Bytes;
 use http::{Request, Response};
@@ -132,9 +132,9 @@ async fn the_server_does_what_the_document_says_and_nothing_else() {
     checked.is_ready.store(false, Ordering::Relaxed);
     assert_eq!(checked.send("GET /readyz", &[], "").await.status(), 503);
     assert_eq!(checked.send("GET /livez", &[], "").await.status(), 200, "whether it can serve is another question");
-    // A body that comes too slowly needs a connection: another test has one.
+    // A body timeout needs a real connection, so `wire.rs` tests it.
     checked.seen.insert(("/v1/kv/{key}".into(), "put".into(), "408".into()));
-    // So do the refusals of callers: the tests over processes hold those against the document.
+    // The end-to-end tests check the authentication and quota errors against the document.
     let documented = checked.documented();
     checked.seen.extend(documented.iter().filter(|(.., status)| ["401", "403", "429"].contains(&&**status)).cloned());
     assert_eq!(checked.seen, documented);

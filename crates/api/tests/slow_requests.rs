@@ -1,4 +1,4 @@
-//! Requests that take long: uploads, unread replies, waits and streams. The tests run on a paused clock.
+//! Tests long-running requests on a paused clock: uploads, unread replies, long polls and streams.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -66,7 +66,7 @@ impl Server {
         assert!(status.is_success(), "{status}");
     }
 
-    /// Uploads a large value piece by piece, and stalls after `pieces` unless these are all.
+    /// Uploads a large value in pieces. Stalls after `pieces` pieces if the value is still incomplete.
     async fn upload(&self, pieces: usize) -> u16 {
         let frames = stream::iter(0..PIECES).then(move |nth| async move {
             sleep(if nth < pieces { Duration::from_millis(1) } else { Duration::from_secs(3600) }).await;

@@ -1,5 +1,7 @@
-//! Two stores differ only in keys that a caller may not read. Every request of every route and method gets the same bytes from both, and changes only
-//! keys that the caller may write.
+//! Authorization tests for the data API.
+//!
+//! The main property is non-interference. Two stores differ only in keys that a user may not read. Every request of
+//! that user must get identical responses from both stores, and may change only keys that the user may write.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -19,7 +21,7 @@ use std::sync::Arc;
 
 const PROGRAM: Program = Program { name: "scatter-test", about: "A test.", version: "1", flags: &[] };
 
-/// Prefixes of each other, dots, encoded slashes, and other bytes than text.
+/// Edge-case keys: prefixes of other keys, dot segments, encoded slashes and binary bytes.
 const KEYS: [&[u8]; 14] = [
     b"a",
     b"ab",
@@ -39,7 +41,7 @@ const KEYS: [&[u8]; 14] = [
 const PATTERNS: [&str; 11] = ["a", "a*", "a/", "a/b", "a/b*", "a/b/", "ab/", "b/", "a%2Fb", "..", "*"];
 const METHODS: [&str; 10] = ["GET", "GET", "GET", "PUT", "DELETE", "HEAD", "POST", "PATCH", "OPTIONS", "TRACE"];
 
-/// The manual's rule, said once more.
+/// An independent implementation of the pattern matching described in `docs/reference/auth.md`.
 fn covers(patterns: &[&str], key: &[u8]) -> bool {
     patterns.iter().any(|pattern| match pattern.as_bytes() {
         [prefix @ .., b'*'] | prefix @ [.., b'/'] => key.starts_with(prefix),
@@ -60,7 +62,8 @@ struct World {
 }
 
 impl World {
-    /// Both take as many versions for each key, so that those of the others are the same.
+    /// Creates and fills a store. Every key is written twice, even if it ends up deleted, so versions match across
+    /// stores.
     async fn new(value_of: impl Fn(&[u8]) -> Option<&'static str>) -> Self {
         let site = Site::new(&PROGRAM, prometheus::Registry::new(), Arc::new(|| Ok(())), "{}", Shutdown::new());
         let (memory, metrics) = (Memory::new(), ApiMetrics::register(&prometheus::Registry::new()).unwrap());
@@ -105,7 +108,7 @@ fn key() -> impl Strategy<Value = String> {
     (select(&KEYS[..]), any::<bool>()).prop_map(|(key, slashes_too)| encoded(key, slashes_too))
 }
 
-/// A path of the OpenAPI document, with a query of the kind that it takes.
+/// Generates a request target: a path from the OpenAPI document with a suitable query.
 fn target() -> impl Strategy<Value = String> {
     let document: Value = serde_json::from_slice(&openapi(&PROGRAM, &Value::Null)).unwrap();
     let paths: Vec<String> =
@@ -160,7 +163,8 @@ proptest! {
         let caller = auth.visit(None, None).caller(if is_named { Credentials::One(bearer.as_bytes()) } else { Credentials::None });
         tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap().block_on(async {
             let one = World::new(|_| Some("one")).await;
-            // A writer learns existence and version, so those differ only where it may neither read nor write.
+            // A write reveals whether a key exists, so only keys that the user can neither read nor write may be
+            // missing.
             let is_gone = |key: &[u8]| !covers(&write, key) && gone >> KEYS.iter().position(|known| *known == key).unwrap() & 1 == 1;
             let other = World::new(|key| if covers(&read, key) { Some("one") } else { (!is_gone(key)).then_some("another") }).await;
             for (method, target, header) in &requests {
@@ -175,7 +179,7 @@ proptest! {
                 let (Operation::Put { key, .. } | Operation::Delete { key, .. }) = &request.operation else { panic!("a batch") };
                 assert!(covers(&write, key.bytes()), "{key:?}");
             }
-            // Refusing everything would pass so far.
+            // Also check that permitted requests succeed. A server that rejects everything would pass the checks above.
             for key in KEYS {
                 let path = format!("/v1/kv/{}", encoded(key, false));
                 assert_eq!(one.ask(&caller, "PUT", &path, None, "").await.0.is_success(), covers(&write, key));

@@ -1,4 +1,4 @@
-//! The data API over real sockets: what only shows on the wire.
+//! Tests the HTTP-level behaviour of the data API over real sockets.
 
 use scatter_api::testing::Memory;
 use scatter_api::{Api, ApiMetrics, ApiSettings};
@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 
 const PROGRAM: Program = Program { name: "scatter-test", about: "A test.", version: "0.0.0", flags: &[] };
 
-/// Long enough for anything that should happen, on any machine.
+/// A generous timeout, so that slow hosts do not fail the tests.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 async fn start(change: impl FnOnce(&mut HttpSettings, &mut ApiSettings)) -> (SocketAddr, Memory) {
@@ -50,10 +50,10 @@ async fn until(stream: &mut TcpStream, end: &str) -> String {
     }
 }
 
-/// Sends text on a connection of its own and returns the reply.
+/// Sends `text` on a new connection and returns the reply.
 async fn talk(address: SocketAddr, text: &str) -> String {
     let mut stream = connect(address).await;
-    // The server may answer and close before it has taken everything.
+    // The server may reply and close before it has read the whole request.
     let _ = stream.write_all(text.replacen("\r\n", "\r\nhost: t\r\nconnection: close\r\n", 1).as_bytes()).await;
     until(&mut stream, "").await
 }
@@ -143,7 +143,7 @@ async fn too_large_a_value_is_refused_before_it_is_sent() {
     let declared = "PUT /v1/kv/a HTTP/1.1\r\nexpect: 100-continue\r\ncontent-length: 100001\r\n\r\n";
     let reply = talk(address, declared).await;
     is_problem(&reply, 413, &["api.maximum_value_bytes", "100000 bytes", NOT_APPLIED]);
-    // Streamed, without a length: refused as soon as it is over, though more comes.
+    // A chunked body is rejected as soon as it exceeds the limit, before it ends.
     let mut streamed = "PUT /v1/kv/a HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\n".to_owned();
     for _ in 0..64 {
         streamed += &format!("2000\r\n{}\r\n", "x".repeat(0x2000));
@@ -190,7 +190,7 @@ async fn a_slow_body_is_given_up() {
     let (address, memory) = start(|http, _| http.body_idle_ms = 100).await;
     let stalled = "PUT /v1/kv/a HTTP/1.1\r\ncontent-length: 5\r\n\r\nhel";
     is_problem(&talk(address, stalled).await, 408, &["body-too-slow", NOT_APPLIED]);
-    // One that drips ends with the request's time.
+    // A trickling body fails at the request's deadline.
     let mut stream = connect(address).await;
     let head = "PUT /v1/kv/a HTTP/1.1\r\nhost: t\r\nrequest-timeout: 200ms\r\ncontent-length: 50000\r\n\r\n";
     stream.write_all(head.as_bytes()).await.expect("sent");
@@ -228,7 +228,7 @@ async fn an_upload_is_charged_as_it_arrives_and_gives_way_when_it_stalls() {
     let (address, _) = start(|http, api| (http.body_idle_ms, api.maximum_buffered_bytes) = (60_000, 200_000)).await;
     let head = "PUT /v1/kv/a HTTP/1.1\r\nrequest-timeout: 60s\r\ncontent-length: 100000\r\n";
     let mut stalled = [connect(address).await, connect(address).await];
-    // The second one reaches into the upper half of the budget, so it reserves its whole length.
+    // The second upload would fill more than half of the budget, so it reserves its whole length.
     for (stream, charged) in stalled.iter_mut().zip([10_000, 110_000]) {
         stream.write_all(format!("{head}host: t\r\n\r\n{}", "x".repeat(10_000)).as_bytes()).await.expect("sent");
         until_metric(address, &format!("scatter_request_body_bytes {charged}\n")).await;

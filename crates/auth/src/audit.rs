@@ -1,4 +1,5 @@
-//! The audit log: JSON lines to a file or the program's log. It holds nothing up: lines that do not fit are counted.
+//! The audit log: JSON lines written to a file or to the program's log. Writing never blocks. Lines that do not fit in
+//! the queue are dropped and counted.
 
 use crate::escape_controls;
 use crate::refusal::{Refusal, RefusalKind};
@@ -14,25 +15,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender};
 
-/// The size at which a file takes the place of the one older file.
+/// The size at which the file is rotated. One rotated file is kept.
 const FILE_BYTES: u64 = 64 << 20;
 
-/// The most lines that wait for the disk.
 const MOST_WAITING: usize = 4096;
 
-/// The most callers whose refusals are told apart in a minute. Those of further ones are counted together.
+/// The maximum number of separate rejection counters per minute. Further clients are counted together as `(others)`.
 const MOST_TALLIED: usize = 1024;
 
-/// A caller, its address, and the ground.
+/// The user name, client address and kind by which rejections are grouped.
 type Tallied = (String, Option<IpAddr>, RefusalKind);
 
 /// The audit log of a program.
 #[derive(Default)]
 pub struct Audit {
-    /// To the file's thread; without a file lines go to the log.
+    /// The queue to the file writer thread, or `None` if lines go to the program's log.
     lines: Option<SyncSender<String>>,
     lost: Arc<AtomicU64>,
-    /// Refusals since the last line about their like.
+    /// The number of repeated rejections that were not logged, since the last summary.
     repeats: Mutex<HashMap<Tallied, u64>>,
 }
 
@@ -54,7 +54,8 @@ impl Audit {
         Ok(audit)
     }
 
-    /// Writes a line: `facts`, an object that holds no value and no credential, with the time and `event`.
+    /// Writes an audit line with the time, `event` and the members of the JSON object `fields`. The fields must not
+    /// contain stored values or credentials.
     pub fn tell(&self, event: &str, mut facts: Value) {
         facts["at"] = humantime::format_rfc3339_millis(std::time::SystemTime::now()).to_string().into();
         facts["event"] = event.into();
@@ -66,13 +67,13 @@ impl Audit {
         }
     }
 
-    /// Lines that the file did not take.
+    /// Returns the number of lines that could not be written to the audit file.
     #[must_use]
     pub fn lost(&self) -> u64 {
         self.lost.load(Ordering::Relaxed)
     }
 
-    /// Tells of the first refusal of its like, and counts the others.
+    /// Logs the first rejection for each user, address and kind. Repeats are only counted until the next summary.
     pub(crate) fn refused(&self, event: &str, caller: &str, from: Option<IpAddr>, refusal: &Refusal) {
         let mut repeats = self.repeats.lock();
         let mut like = (caller.to_owned(), from, refusal.kind);
@@ -89,7 +90,7 @@ impl Audit {
         }
     }
 
-    /// Tells the counts of refusals, and begins anew. To be called each minute.
+    /// Logs and resets the counts of repeated rejections. Call this once a minute.
     pub fn sum_up(&self) {
         let repeats = std::mem::take(&mut *self.repeats.lock());
         for ((caller, from, kind), count) in repeats.into_iter().filter(|(_, count)| *count > 0) {
@@ -102,7 +103,7 @@ fn append(path: &Path) -> io::Result<File> {
     File::options().create(true).append(true).open(path)
 }
 
-/// Opens the file for each burst of lines, so that it may be moved or removed meanwhile.
+/// Writes queued lines to the file. Reopens the file for each batch, so that other tools can move or delete it.
 fn keep(path: &Path, waiting: &Receiver<String>, lost: &AtomicU64, file_bytes: u64) {
     while let Ok(first) = waiting.recv() {
         let lines: Vec<String> = std::iter::once(first).chain(waiting.try_iter().take(MOST_WAITING)).collect();
@@ -120,7 +121,7 @@ fn write(path: &Path, lines: &str, file_bytes: u64) -> io::Result<()> {
     }
     let mut file = append(path)?;
     let length = file.metadata()?.len();
-    // Half a line would spoil the next one too.
+    // Truncate after a failed write, because a partial line would also corrupt the next line.
     file.write_all(lines.as_bytes()).inspect_err(|_| drop(file.set_len(length)))
 }
 

@@ -1,4 +1,4 @@
-//! A program's view of its callers: the file in force, and the way from a credential to a [`Caller`].
+//! Authentication: holds the active auth file and resolves credentials to a [`Caller`].
 
 use crate::audit::Audit;
 use crate::caller::{Caller, Identified, Who};
@@ -20,23 +20,23 @@ use std::sync::{Arc, Weak};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// The most bytes of an `Authorization` header.
+/// The maximum size of an `Authorization` header.
 const MOST_HEADER_BYTES: usize = 16 << 10;
 
-/// Clones share everything. The default has the mode off.
+/// A shared handle to a program's authentication state. By default authentication is off.
 #[derive(Clone)]
 pub struct Auth(Arc<Inner>);
 
 struct Inner {
     settings: AuthSettings,
     in_force: ArcSwap<InForce>,
-    /// Rises after each change of the file or of an issuer's keys.
+    /// Incremented whenever the auth file or an issuer's keys change.
     generation: AtomicU64,
     changes: watch::Sender<()>,
     verifier: Verifier,
-    /// All issuers have had keys at some time since the start.
+    /// True if all issuers have had keys at some point since startup.
     had_all_keys: AtomicBool,
-    /// The header of the last caller that came with one.
+    /// The most recently interned `Authorization` header.
     last_header: Mutex<Option<Weak<[u8]>>>,
     ledger: Ledger,
     audit: Audit,
@@ -46,7 +46,7 @@ struct Inner {
 #[derive(Default)]
 struct InForce {
     policy: Policy,
-    /// Seconds since 1970; `None` without a file.
+    /// The Unix time in seconds at which the file was loaded, or `None` without a file.
     since: Option<u64>,
     issuers: Vec<Arc<Issuer>>,
 }
@@ -54,25 +54,25 @@ struct InForce {
 /// The `Authorization` headers of a request.
 #[derive(Clone, Copy)]
 pub enum Credentials<'a> {
-    /// None.
+    /// No header.
     None,
-    /// One.
+    /// The value of the only header.
     One(&'a [u8]),
-    /// More, which is a fault.
+    /// More than one header, which is invalid.
     Several,
 }
 
-/// The proof of a caller, kept so that it can be judged again.
+/// The credential that a client presented, kept so that the client can be authenticated again.
 #[derive(Clone)]
 pub(crate) enum Credential {
-    /// It needs none: the mode is off, or it came plain to the peer port.
+    /// No credential is required: authentication is off, or this is a plaintext connection to the peer port.
     Unasked,
-    /// An `Authorization` header. It goes before a certificate, which may be a proxy's.
+    /// An `Authorization` header. It takes precedence over a client certificate, which may belong to a proxy.
     Header(Arc<[u8]>),
     SeveralHeaders,
-    /// The names in a certificate that came to the HTTP port; none without one.
+    /// The names in a client certificate on the HTTP port. Empty if the client sent no certificate.
     Names(Vec<String>),
-    /// A certificate that came to the peer port.
+    /// A client certificate on the peer port.
     Peer(Peer),
 }
 
@@ -104,14 +104,15 @@ impl Auth {
         }))
     }
 
-    /// Reads the auth file, if one is named, and opens the audit log. JWTs are known after [`Auth::fetch_keys`].
+    /// Loads the auth file, if configured, and opens the audit log. JWTs can be verified only after
+    /// [`Auth::fetch_keys`].
     pub fn load(settings: &AuthSettings) -> Result<Self, FileError> {
         let auth = Self::new(settings, Audit::open(&settings.audit_file)?);
         auth.reload()?;
         Ok(auth)
     }
 
-    /// Reads the file again. True if it has changed and is taken.
+    /// Reloads the auth file. Returns true if it changed. On error the previous version stays active.
     pub fn reload(&self) -> Result<bool, FileError> {
         if self.0.settings.file.as_os_str().is_empty() {
             return Ok(false);
@@ -130,7 +131,7 @@ impl Auth {
         Ok(true)
     }
 
-    /// Fetches the keys of those issuers for which it is time. To be called each second, by one task.
+    /// Fetches the keys of all issuers that are due for a refresh. Call this once a second from a single task.
     pub async fn fetch_keys(&self) {
         let in_force = self.0.in_force.load_full();
         let mut fetches = JoinSet::new();
@@ -146,8 +147,8 @@ impl Auth {
         self.0.had_all_keys.fetch_or(in_force.issuers.iter().all(|issuer| issuer.has_keys()), Ordering::Relaxed);
     }
 
-    /// Fails after a start until every issuer has keys, so that a rolling restart does not replace the gateways that
-    /// still have them. An issuer that is added later does not count: it would take all gateways out at once.
+    /// Fails after startup until every issuer has keys, so that a rolling restart does not replace the gateways that
+    /// still have keys. Issuers added later are ignored, because they would make all gateways unready at once.
     pub fn issuers_ready(&self) -> Result<(), String> {
         if self.mode() != Mode::On || self.0.had_all_keys.load(Ordering::Relaxed) {
             return Ok(());
@@ -171,13 +172,13 @@ impl Auth {
         self.0.changes.subscribe()
     }
 
-    /// The treatment of HTTP callers.
+    /// Returns the authentication mode of the HTTP port.
     #[must_use]
     pub fn mode(&self) -> Mode {
         self.0.settings.mode
     }
 
-    /// The hash of the file in force, and the second since which it is.
+    /// Returns the hash of the active auth file and the Unix time in seconds at which it was loaded.
     #[must_use]
     pub fn file(&self) -> Option<(String, u64)> {
         let in_force = self.0.in_force.load();
@@ -190,13 +191,13 @@ impl Auth {
         self.0.in_force.load().policy.tokens_end()
     }
 
-    /// A sentence for each issuer whose keys could not be fetched the last time, or are the wrong ones.
+    /// Returns an error message for each issuer whose last key fetch failed or returned the wrong keys.
     #[must_use]
     pub fn issuer_faults(&self) -> Vec<String> {
         self.0.in_force.load().issuers.iter().filter_map(|issuer| issuer.fault()).collect()
     }
 
-    /// The audit log.
+    /// Returns the audit log.
     #[must_use]
     pub fn audit(&self) -> &Audit {
         &self.0.audit
@@ -206,7 +207,7 @@ impl Auth {
         self.mode() != Mode::Off || !self.0.settings.audit_file.as_os_str().is_empty()
     }
 
-    /// Refusals of a kind so far, those that were only observed included.
+    /// Returns the number of rejections of `kind`, including those that `observe` mode let through.
     #[must_use]
     pub fn refusals(&self, kind: RefusalKind) -> u64 {
         self.0.refusals[kind as usize].load(Ordering::Relaxed)
@@ -217,12 +218,12 @@ impl Auth {
         self.0.audit.refused(event, caller, from, refusal);
     }
 
-    /// Counts and audits a connection that was refused before any request.
+    /// Counts and audits a connection that was rejected before its first request.
     pub fn turned_away(&self, from: Option<IpAddr>, why: &str) {
         self.refused("refused", "(connection)", from, &Refusal::unauthenticated(why));
     }
 
-    /// Audits a credential that came where others may have seen it, under the name of its holder.
+    /// Audits a token that was sent insecurely, under the name of the token's owner.
     pub fn exposed(&self, credentials: Credentials<'_>, from: Option<IpAddr>, how: &str) {
         if let Credentials::One(header) = credentials {
             let name = self
@@ -232,21 +233,22 @@ impl Auth {
         }
     }
 
-    /// A connection to the HTTP port.
+    /// Creates the authentication state for a new HTTP connection.
     #[must_use]
     pub fn visit(&self, peer: Option<&Peer>, from: Option<IpAddr>) -> Visit {
         let names = peer.map(|peer| peer.names.clone()).unwrap_or_default();
         Visit { auth: self.clone(), names, from, last: None, seat: None }
     }
 
-    /// The caller behind a connection to the peer port, whatever the mode. A plain one may do everything: only `tls.peers` keeps it out.
+    /// Authenticates a connection to the peer port, regardless of `auth.mode`. A plaintext connection gets all
+    /// permissions, so only `tls.peers` can keep it out.
     #[must_use]
     pub fn peer(&self, peer: Option<&Peer>, from: Option<IpAddr>) -> Caller {
         self.caller(peer.cloned().map_or(Credential::Unasked, Credential::Peer), from)
     }
 
     pub(crate) fn caller(&self, credential: Credential, from: Option<IpAddr>) -> Caller {
-        // In this order, so that a caller is never newer by its number than by its rights.
+        // Read the generation first. After a concurrent reload, old permissions then never carry the new generation.
         let (generation, in_force) = (self.generation(), self.0.in_force.load());
         let policy = &in_force.policy;
         let who = match &credential {
@@ -269,7 +271,7 @@ impl Auth {
         let who = who.unwrap_or_else(Who::unknown);
         let is_http = !matches!(credential, Credential::Unasked | Credential::Peer(_));
         let account = (is_http && who.fault.is_none()).then(|| match from.filter(|_| !who.is_named) {
-            // Else any stranger could use up the limits of `anyone`.
+            // Limit anonymous clients per address. Otherwise one client could exhaust the limits of `anyone`.
             Some(from) => self.0.ledger.account(&format!("{ANYONE} at {from}"), who.limits),
             None => self.0.ledger.account(&who.name, who.limits),
         });
@@ -277,7 +279,8 @@ impl Auth {
         Caller(Arc::new(Identified { auth: self.clone(), credential, from, generation, who, account, is_held_to_it }))
     }
 
-    /// A client's connections share one copy of its header: each request is compared with it, and one copy stays in the processor's cache.
+    /// Interns a header, so that a client's connections share one copy. Every request is compared with that copy, and a
+    /// single copy stays in the CPU cache.
     fn keep(&self, header: &[u8]) -> Arc<[u8]> {
         let header = &header[..header.len().min(MOST_HEADER_BYTES + 1)];
         let mut last = self.0.last_header.lock();
@@ -318,7 +321,8 @@ fn bearer(header: &[u8]) -> Option<&[u8]> {
     (scheme.eq_ignore_ascii_case(b"Bearer ") && token.iter().all(u8::is_ascii_graphic)).then_some(token)
 }
 
-/// One HTTP connection. It remembers its last caller, and counts as that one's; a proxy's carries many.
+/// The authentication state of one HTTP connection. It caches the last user and counts against that user's connection
+/// limit. The user can change between requests, for example behind a proxy.
 pub struct Visit {
     auth: Auth,
     names: Vec<String>,
@@ -328,13 +332,13 @@ pub struct Visit {
 }
 
 impl Visit {
-    /// The address that it comes from.
+    /// Returns the client's IP address.
     #[must_use]
     pub const fn from(&self) -> Option<IpAddr> {
         self.from
     }
 
-    /// The caller of its next request.
+    /// Authenticates a request. Reuses the cached result if the credentials are unchanged and still valid.
     pub fn caller(&mut self, credentials: Credentials<'_>) -> Caller {
         let is_same = |last: &&Caller| match (&last.0.credential, credentials) {
             (Credential::Unasked, _) => true,
@@ -357,7 +361,7 @@ impl Visit {
         self.last.insert(self.auth.caller(credential, self.from)).clone()
     }
 
-    /// Counts the connection as this caller's. After a refusal it is to be closed.
+    /// Counts this connection against the user's connection limit. On error the connection must be closed.
     pub fn seat(&mut self, caller: &Caller) -> Result<(), Refusal> {
         let Some(account) = &caller.0.account else { return Ok(()) };
         if !self.seat.as_ref().is_some_and(|seat| seat.is_of(account)) {

@@ -1,4 +1,4 @@
-//! The judge: a caller, and the requests that it is allowed.
+//! Authorization: checks each request against the user's roles and limits.
 
 use crate::auth::{Auth, Credential};
 use crate::limits::{Account, Limits, Meter, Turn};
@@ -12,20 +12,21 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The longest that a stream or wait goes without a look at the clock, which may be set meanwhile.
+/// The maximum interval between expiry checks for a stream or long poll, in case the wall clock is adjusted.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
 
-/// The holder of a credential, as the auth file has it.
+/// A user with the roles and limits that the auth file assigns.
 #[derive(Default)]
 pub(crate) struct Who {
     pub(crate) name: String,
-    /// False without a good credential.
+    /// True if the user presented a valid credential.
     pub(crate) is_named: bool,
     pub(crate) roles: Vec<Arc<Role>>,
     pub(crate) limits: Limits,
-    /// The second at which its credential ends.
+    /// The Unix time in seconds at which the credential expires.
     pub(crate) until: Option<u64>,
-    /// The fault of its credential. Such a caller does not count as `anyone`: it is to notice.
+    /// The error if the credential is invalid. Such a user does not get the roles of `anyone`, so that the client
+    /// notices the error.
     pub(crate) fault: Option<Refusal>,
 }
 
@@ -58,7 +59,7 @@ impl Who {
         }
     }
 
-    /// It tells nothing but the request and the caller's own rules.
+    /// Builds the error for a missing permission. The message reveals only the request and the user's own rules.
     pub(crate) fn refusal(&self, need: Need<'_>) -> Refusal {
         if let Some(fault) = &self.fault {
             return fault.clone();
@@ -78,12 +79,12 @@ impl Who {
     }
 }
 
-/// A request that its caller may make. [`Caller::allow`] alone makes one, and it cannot be changed.
+/// An authorized request. Only [`Caller::allow`] creates this type, and the request inside is immutable.
 #[derive(Clone, Debug)]
 pub struct Allowed<T>(T);
 
 impl<T> Allowed<T> {
-    /// The request, to be carried out.
+    /// Returns the request for execution.
     pub fn into_inner(self) -> T {
         self.0
     }
@@ -97,7 +98,7 @@ impl<T> std::ops::Deref for Allowed<T> {
     }
 }
 
-/// The sender of a request, as of one auth file. Clones are cheap.
+/// The sender of a request, with its permissions under one version of the auth file. Clones are cheap.
 #[derive(Clone)]
 pub struct Caller(pub(crate) Arc<Identified>);
 
@@ -105,11 +106,11 @@ pub(crate) struct Identified {
     pub(crate) auth: Auth,
     pub(crate) credential: Credential,
     pub(crate) from: Option<IpAddr>,
-    /// Of the file and the issuers' keys.
+    /// The generation of the auth file and issuer keys at the time of authentication.
     pub(crate) generation: u64,
     pub(crate) who: Who,
     pub(crate) account: Option<Arc<Account>>,
-    /// False while refusals are only observed.
+    /// True if rejections are enforced. In `observe` mode they are only logged.
     pub(crate) is_held_to_it: bool,
 }
 
@@ -120,22 +121,22 @@ impl std::fmt::Debug for Caller {
 }
 
 impl Caller {
-    /// Its name in the audit log.
+    /// Returns the user name, as it appears in the audit log.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.0.who.name
     }
 
-    /// Judges a request.
+    /// Checks that the user has every permission that `request` requires.
     pub fn allow<T: Needs>(&self, request: T) -> Result<Allowed<T>, Refusal> {
-        // Its role is `everything`, and some requests have to be decoded to tell their needs.
+        // Skip the check if authentication is off, because some requests must be decoded to list their permissions.
         if !matches!(self.0.credential, Credential::Unasked) {
             request.needs(|need| self.judge(need)).or_else(|refusal| self.refuse(refusal))?;
         }
         Ok(Allowed(request))
     }
 
-    /// Refuses ahead of [`Caller::allow`], before a body is read for a request that will not pass.
+    /// Checks a permission ahead of [`Caller::allow`], to avoid reading the body of a request that will be rejected.
     pub fn foresee(&self, need: Need<'_>) -> Result<(), Refusal> {
         if self.0.is_held_to_it { self.allow(need).map(drop) } else { Ok(()) }
     }
@@ -144,32 +145,34 @@ impl Caller {
         if self.0.who.may(need) { Ok(()) } else { Err(self.0.who.refusal(need)) }
     }
 
-    /// Counts and audits a refusal, and lets it pass where it is only observed.
+    /// Counts and audits a rejection. Returns `Ok` in `observe` mode.
     pub(crate) fn refuse(&self, refusal: Refusal) -> Result<(), Refusal> {
         let holds = self.0.is_held_to_it;
         self.0.auth.refused(if holds { "refused" } else { "would_refuse" }, self.name(), self.0.from, &refusal);
         if holds { Err(refusal) } else { Ok(()) }
     }
 
-    /// Counts a request against its limits. One that waits for a key takes no turn: it has bounds of its own.
+    /// Counts a request against the user's rate limits and acquires an in-flight permit.
+    ///
+    /// Set `skip_permit` for long polls, which have their own limits, and for uploads, which acquire the permit later.
     pub fn admit(&self, waits: bool) -> Result<Option<Turn>, Refusal> {
         let Some(account) = &self.0.account else { return Ok(None) };
         let turn = || (!waits).then(|| account.turn()).transpose();
         account.admit().and_then(|()| turn()).or_else(|refusal| self.refuse(refusal).map(|()| None))
     }
 
-    /// Takes the turn of an upload that was admitted without one, once its body has arrived.
+    /// Acquires the in-flight permit for an upload, once its body has arrived.
     pub fn turn(&self) -> Result<Option<Turn>, Refusal> {
         self.0.account.as_ref().map(Account::turn).transpose().or_else(|refusal| self.refuse(refusal).map(|()| None))
     }
 
-    /// Distinguishes clients for fair sharing: users by name, all others by address.
+    /// Returns the key for fair sharing: the name of an authenticated user, plus the IP address for other clients.
     #[must_use]
     pub fn identity(&self) -> (&str, Option<IpAddr>) {
         (self.name(), self.0.from.filter(|_| !self.0.who.is_named || self.name() == ANYONE))
     }
 
-    /// Waits until it is no longer over its limit on bytes: between the pages of a stream.
+    /// Waits until the user is back within the bandwidth limit. Streams call this between pages.
     pub async fn pace(&self) {
         if let Some(debt) = self.0.account.as_ref().filter(|_| self.0.is_held_to_it).and_then(|account| account.debt())
         {
@@ -177,29 +180,29 @@ impl Caller {
         }
     }
 
-    /// The meter of its bytes, if it has a limit on them.
+    /// Returns the user's bandwidth meter, if the user has a bandwidth limit.
     #[must_use]
     pub fn meter(&self) -> Option<Meter> {
         self.0.account.as_ref()?.meter()
     }
 
-    /// Whether the file, the keys and its credential are as they were.
+    /// Returns true if the auth file and issuer keys are unchanged and the credential has not expired.
     pub(crate) fn is_current(&self) -> bool {
         self.0.generation == self.0.auth.generation() && self.0.who.until.is_none_or(|until| crate::now() < until)
     }
 
-    /// The same caller as it stands at this moment.
+    /// Returns the caller with up-to-date permissions, authenticating again if necessary.
     #[must_use]
     pub fn renewed(&self) -> Self {
         if self.is_current() { self.clone() } else { self.0.auth.caller(self.0.credential.clone(), self.0.from) }
     }
 
-    /// Resolves once a request that was allowed is no longer: for streams and waits.
+    /// Waits until the user loses the permission, and returns the error. Streams and long polls use this to end early.
     pub async fn loses(&self, need: Need<'_>) -> Refusal {
         let (mut caller, mut changes) = (self.clone(), self.0.auth.changes());
         loop {
             let renewed = caller.renewed();
-            // Its JWT could not be verified at the moment, which says nothing about it.
+            // JWT verification was rate-limited. The token may still be valid, so try again later.
             let throttled = renewed.0.who.fault.as_ref().filter(|fault| fault.kind == RefusalKind::Quota);
             if let Some(wait) = throttled.and_then(|fault| fault.retry_after) {
                 tokio::time::sleep(wait).await;
@@ -217,7 +220,8 @@ impl Caller {
         }
     }
 
-    /// Writes a line about it to the audit log, unless callers have no names.
+    /// Writes an audit line with the user's name and address. Does nothing if authentication is off and no audit file
+    /// is set.
     pub fn audit(&self, event: &str, mut facts: Value) {
         if self.0.auth.is_audited() {
             (facts["caller"], facts["from"]) = (self.name().into(), json!(self.0.from));
@@ -225,7 +229,7 @@ impl Caller {
         }
     }
 
-    /// The answer to `GET /v1/auth`.
+    /// Returns the response body for `GET /v1/auth`.
     #[must_use]
     pub fn describe(&self) -> Value {
         let Identified { auth, who, .. } = &*self.0;

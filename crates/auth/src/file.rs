@@ -1,4 +1,4 @@
-//! The auth file as it is written.
+//! The TOML structure of the auth file, before validation.
 
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -43,14 +43,14 @@ pub(crate) struct Who {
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Issuer {
     pub(crate) audience: String,
-    /// The claim `iss`.
+    /// The expected `iss` claim.
     pub(crate) issuer: Option<String>,
-    /// The file or URL of its JWK set.
+    /// The path or URL of the issuer's JWK set.
     pub(crate) keys: Option<String>,
-    /// The roots of that URL's server.
+    /// The CA certificates for verifying the server of the `keys` URL.
     pub(crate) authority: Option<PathBuf>,
-    /// The three above come from the pod's service account.
+    /// True if `issuer`, `keys` and `authority` are derived from the pod's service account.
     pub(crate) kubernetes: bool,
-    /// The folder of that account's `token` and `ca.crt`.
+    /// The directory that holds the service account's `token` and `ca.crt`.
     pub(crate) account: Option<PathBuf>,
 }

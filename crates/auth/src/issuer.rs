@@ -1,4 +1,4 @@
-//! An issuer of JWTs, and its keys, which are fetched beside requests.
+//! JWT issuers. Their public keys (JWKS) are fetched in the background, never during a request.
 
 use crate::file;
 use crate::jwk::{self, Key};
@@ -15,11 +15,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often keys are fetched, and how often at most when one is missed or the last attempt failed.
+/// The normal interval between key fetches. The shorter interval below applies after a failure or an unknown key ID.
 const FETCH_EVERY: Duration = Duration::from_secs(300);
 const FETCH_AT_MOST_EVERY: Duration = Duration::from_secs(30);
 
-/// The delay between attempts while an issuer has no keys. It doubles from the first value to the second.
+/// The initial delay between fetches while an issuer has no keys. The delay doubles up to [`MAX_RETRY`].
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const MAX_RETRY: Duration = Duration::from_secs(8);
 
@@ -29,7 +29,7 @@ const MOST_BYTES: usize = 1 << 20;
 /// Web application firewalls reject requests without this header.
 const USER_AGENT: &str = concat!("scatter/", env!("CARGO_PKG_VERSION"));
 
-/// The folder in which Kubernetes puts a pod's service account.
+/// The directory where Kubernetes mounts a pod's service account.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 pub(crate) fn check(issuer: &file::Issuer) -> Result<(), &'static str> {
@@ -56,14 +56,14 @@ fn is_here(url: &Url) -> bool {
     host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
 }
 
-/// The result of the last good fetch.
+/// The result of the last successful key fetch.
 #[derive(Default, PartialEq)]
 pub(crate) struct Known {
-    /// The claim `iss`. For Kubernetes it is `None` before the first fetch.
+    /// The expected `iss` claim. For Kubernetes it is `None` before the first fetch.
     pub(crate) issuer: Option<String>,
-    /// Empty before the first fetch.
+    /// The public keys. Empty before the first fetch.
     pub(crate) keys: Vec<Key>,
-    /// The API server does not publish the key that signed this pod's own token.
+    /// True if the Kubernetes API server does not publish the key that signed this pod's own token.
     pub(crate) lacks_own_key: bool,
 }
 
@@ -79,13 +79,13 @@ pub(crate) struct Issuer {
     pub(crate) name: String,
     pub(crate) written: file::Issuer,
     pub(crate) known: ArcSwap<Known>,
-    /// A JWT has named a key that is not known.
+    /// True if a JWT has referred to an unknown key since the last fetch.
     pub(crate) is_missed: AtomicBool,
     attempt: Mutex<Option<Attempt>>,
 }
 
 impl Issuer {
-    /// Until its first fetch it has the keys of an earlier entry for the same issuer.
+    /// Creates an issuer. If `earlier` has an entry with the same `iss`, its keys are reused until the first fetch.
     pub(crate) fn new(name: &str, written: &file::Issuer, earlier: &[Arc<Self>]) -> Self {
         let same = earlier.iter().find(|earlier| earlier.written.issuer == written.issuer);
         let empty = || Arc::new(Known { issuer: written.issuer.clone(), ..Known::default() });
@@ -98,7 +98,7 @@ impl Issuer {
         !self.known.load().keys.is_empty()
     }
 
-    /// The answer to this issuer's JWTs while it has no keys.
+    /// Returns the error for this issuer's JWTs while its keys have not been fetched.
     pub(crate) fn unavailable(&self) -> Refusal {
         let text = format!("the keys of `[issuer.{}]` are not fetched yet; the server's log has the cause", self.name);
         Refusal { kind: RefusalKind::Unavailable, text, retry_after: Some(FIRST_RETRY) }
@@ -117,7 +117,7 @@ impl Issuer {
         ))
     }
 
-    /// Whether it is time to fetch the keys.
+    /// Returns true if it is time to fetch the keys.
     pub(crate) fn is_due(&self) -> bool {
         self.attempt.lock().as_ref().is_none_or(|attempt| {
             let delay = if !self.has_keys() {
@@ -160,7 +160,8 @@ async fn read(path: PathBuf) -> Result<Vec<u8>, String> {
     read.await.map_err(|error| error.to_string())?
 }
 
-/// The pod's own token names the issuer, and lets it ask the API server.
+/// Fetches the keys from the Kubernetes API server. The pod's own token supplies the issuer name and authenticates the
+/// request.
 async fn from_kubernetes(account: &Path) -> Result<Known, String> {
     let token = read(account.join("token")).await?;
     let token = std::str::from_utf8(token.trim_ascii()).unwrap_or_default();

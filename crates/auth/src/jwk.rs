@@ -6,18 +6,18 @@ use jsonwebtoken::Algorithm::{self, ES256, ES384, EdDSA, PS256, PS384, PS512, RS
 use jsonwebtoken::DecodingKey;
 use serde_json::Value;
 
-/// The most keys that are taken from one set.
+/// The maximum number of keys loaded from one set.
 const MAX_KEYS: usize = 64;
 
 pub(crate) const ALGORITHMS: &str = "RS256/384/512, PS256/384/512, ES256, ES384, EdDSA or Ed25519";
 
-/// The algorithm that an `alg` member names.
+/// Parses the value of an `alg` member.
 pub(crate) fn algorithm(name: &str) -> Option<Algorithm> {
     // RFC 9864 replaces the name `EdDSA`.
     if name == "Ed25519" { Some(EdDSA) } else { name.parse().ok() }
 }
 
-/// The signature keys of a set; at least one. Other keys are skipped.
+/// Returns the signature keys of a JWK set, and skips other keys. Fails if there is no signature key.
 pub(crate) fn parse_set(bytes: &[u8]) -> Result<Vec<Key>, String> {
     let set: Value = serde_json::from_slice(bytes).unwrap_or_default();
     let keys = set["keys"].as_array().ok_or("the document is not a JWK set; set `keys` to the issuer's `jwks_uri`")?;
@@ -58,7 +58,7 @@ impl Key {
             ("EC", Some("P-256")) => (point(32)?, vec![ES256]),
             ("EC", Some("P-384")) => (point(48)?, vec![ES384]),
             ("OKP", Some("Ed25519")) => (DecodingKey::from_ed_der(&bytes(&jwk["x"])?), vec![EdDSA]),
-            // This includes shared secrets, which anyone could read from the set.
+            // Unsupported types include symmetric keys, which anyone could read from the published set.
             _ => return None,
         };
         algorithms.retain(|&allowed| jwk["alg"].is_null() || jwk["alg"].as_str().and_then(algorithm) == Some(allowed));
@@ -67,7 +67,7 @@ impl Key {
 }
 
 fn is_for_signatures(jwk: &Value) -> bool {
-    // A public key may carry the `sign` of its private key, and serializers write an empty list for an unset member.
+    // Be lenient with `key_ops`: some issuers copy `sign` from the private key, or write an empty list for "unset".
     let allows = |all: &Vec<Value>| all.is_empty() || all.iter().any(|name| name == "verify" || name == "sign");
     (jwk["use"].is_null() || jwk["use"] == "sig")
         && (jwk["key_ops"].is_null() || jwk["key_ops"].as_array().is_some_and(allows))
@@ -78,12 +78,12 @@ fn bytes(member: &Value) -> Option<Vec<u8>> {
     URL_SAFE_NO_PAD.decode(member.as_str()?.trim_end_matches('=').replace('+', "-").replace('/', "_")).ok()
 }
 
-/// A big-endian integer without leading zeros. Java's `BigInteger` adds one as a sign byte.
+/// Decodes a big-endian integer and strips leading zeros. Java's `BigInteger` adds a zero as a sign byte.
 fn integer(member: &Value) -> Option<Vec<u8>> {
     Some(bytes(member)?.into_iter().skip_while(|byte| *byte == 0).collect())
 }
 
-/// A curve coordinate of exactly `length` bytes, in base64url.
+/// Returns a curve coordinate padded to exactly `length` bytes, in base64url.
 fn coordinate(member: &Value, length: usize) -> Option<String> {
     let digits = integer(member)?;
     Some(URL_SAFE_NO_PAD.encode([vec![0; length.checked_sub(digits.len())?], digits].concat()))

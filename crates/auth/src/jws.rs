@@ -26,7 +26,7 @@ pub(crate) struct Jws<'a> {
 }
 
 impl<'a> Jws<'a> {
-    /// `None` if the JWT is malformed or needs a header extension.
+    /// Parses a JWT. Returns `None` if it is malformed or requires an unsupported header extension.
     pub(crate) fn parse(jwt: &'a [u8]) -> Option<Self> {
         let (message, signature) = std::str::from_utf8(jwt).ok()?.rsplit_once('.')?;
         let (header, claims) = message.split_once('.')?;
@@ -43,7 +43,7 @@ impl<'a> Jws<'a> {
         self.claims.get("iss")?.as_str()
     }
 
-    /// The keys with the JWT's `kid`, of which there may be several. A JWT without one also matches an only key.
+    /// Returns all keys that match the JWT's `kid`. If the set has just one key, a JWT without a `kid` also matches it.
     pub(crate) fn candidates<'k>(&self, keys: &'k [Key]) -> Vec<&'k Key> {
         let id = self.header.kid.as_deref();
         keys.iter().filter(|key| key.id() == id || (id.is_none() && keys.len() == 1)).collect()

@@ -1,4 +1,4 @@
-//! The verification of JWTs, and the memory of those that passed.
+//! JWT verification, with a cache of verified tokens and rate limits on signature checks.
 
 use crate::issuer::{Issuer, Known};
 use crate::jwk;
@@ -13,13 +13,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// The most JWTs that are remembered.
 const MOST_REMEMBERED: usize = 16_384;
 
-/// The most signatures that are checked in a second: a tenth of a processor with RSA.
+/// The global limit on signature checks. With RSA it amounts to about a tenth of a CPU core.
 const SIGNATURES_PER_SECOND: NonZeroU32 = NonZeroU32::new(2000).expect("not zero");
 
-/// The most JWTs from one address that may fail that check in a second, so that forgeries do not use it up; and the most addresses remembered.
+/// The limit on failed signature checks per client address, so that forged tokens cannot exhaust the global limit.
 const FAILURES_PER_SECOND: u32 = 50;
 const MOST_ADDRESSES: usize = 4096;
 
@@ -27,13 +26,13 @@ const MOST_ADDRESSES: usize = 4096;
 /// the 24-hour tokens of Azure managed identities span 24 hours and 5 minutes.
 const LONGEST_LIFE: u64 = 25 * 3600;
 
-/// Seconds by which the issuer's clock may be ahead.
+/// The tolerated clock skew between this host and the issuer, in seconds.
 const LEEWAY: u64 = 60;
 
-/// A JWT whose signature is good.
+/// A JWT with a valid signature and valid claims.
 pub(crate) struct Verified {
     pub(crate) issuer: Arc<Issuer>,
-    /// It holds only as long as these are the issuer's keys.
+    /// The key set used for verification. The cached result is invalid once the issuer's keys change.
     by: Arc<Known>,
     pub(crate) subject: String,
     pub(crate) claims: Map<String, Value>,
@@ -43,7 +42,7 @@ pub(crate) struct Verified {
 pub(crate) struct Verifier {
     passed: quick_cache::sync::Cache<Hash, Arc<Verified>>,
     signatures: DefaultDirectRateLimiter,
-    /// A second, and the failures in it.
+    /// For each client address: a Unix time in seconds, and the number of failures during that second.
     failures: quick_cache::sync::Cache<Option<IpAddr>, (u64, u32)>,
 }
 
@@ -86,7 +85,8 @@ impl Verifier {
                         self.passed.insert(hash, verified.clone());
                         return Ok(verified);
                     }
-                    // Entries may share an `iss`. A refusal is final only if it is final for all of them.
+                    // Several entries may share an `iss`. Prefer a retryable error, because that entry may accept the
+                    // JWT later.
                     Err(next) => refusal = refusal.filter(|last| last.retry_after.is_some()).or(Some(next)),
                 },
                 Some(_) => {}

@@ -1,13 +1,17 @@
-//! Callers and their rights. `docs/how-to/secure.md` is the manual.
+//! Authentication, authorization, per-user limits and the audit log. See `docs/reference/auth.md` for the auth file.
 //!
 //! ```text
-//!   header, certificate ──► Visit::caller ───► Caller ──► Caller::allow(request) ──► Allowed<request> ──► backend
-//!                               │                              │
-//!                          the auth file,                 Needs: the request itself
-//!                          issuers' keys                  says which rights it takes
+//! token or certificate ──► authenticate ──► authorize ──► backend
+//!                               │               │
+//!                          auth file,      permissions that
+//!                          issuer keys     the request needs
 //! ```
 //!
-//! Nothing central is asked while a request waits. With [`Mode::Off`] requests take the same way, and every caller has the role *everything*.
+//! [`Visit::caller`] resolves credentials to a [`Caller`]. [`Caller::allow`] checks a request and wraps it in
+//! [`Allowed`], the only form that backends accept.
+//!
+//! All checks are local: a request never waits for another service. With [`Mode::Off`], requests follow the same code
+//! path and every client has all permissions.
 
 mod audit;
 mod auth;
@@ -37,14 +41,14 @@ pub use policy::Policy;
 pub use refusal::{Refusal, RefusalKind};
 pub use settings::{AuthSettings, Mode};
 
-/// Seconds since 1970.
+/// Returns the current Unix time in seconds.
 fn now() -> u64 {
     std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
-/// Such seconds as a date and time.
+/// Formats a Unix time in seconds as RFC 3339.
 fn moment(seconds: u64) -> String {
-    /// The last second that the format has room for.
+    /// The latest time that RFC 3339 can represent: the end of the year 9999.
     const LAST: u64 = 253_402_300_799;
     let moment = std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds.min(LAST));
     humantime::format_rfc3339_seconds(moment).to_string()

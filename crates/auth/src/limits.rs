@@ -1,4 +1,4 @@
-//! Limits of one caller at one program, and fair shares among callers.
+//! Per-user rate and connection limits, and fair sharing of in-flight requests. Limits apply per process.
 
 use crate::refusal::Refusal;
 use governor::clock::Clock as _;
@@ -9,13 +9,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::{Duration, Instant};
 
-/// The most callers whose accounts are remembered. One that is forgotten begins afresh.
+/// The capacity of the account cache. An evicted user's usage restarts from zero.
 const MOST_ACCOUNTS: usize = 16_384;
 
-/// A caller may be ahead of its rates by so much.
+/// The burst allowance: a user may run ahead of a rate limit by this much time.
 const BURST: Duration = Duration::from_secs(1);
 
-/// `None` is no limit.
+/// A user's limits. `None` means unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Limits {
     pub(crate) requests_per_second: Option<NonZeroU32>,
@@ -24,7 +24,7 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    /// The limits of a caller that fits two entries: it has all that either gives.
+    /// Combines the limits of two entries that match one user, taking the higher value of each limit.
     pub(crate) fn wider(self, other: Self) -> Self {
         fn wider<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
             Some(one?.max(other?))
@@ -37,27 +37,28 @@ impl Limits {
     }
 }
 
-/// All accounts of a program. They outlive a new auth file that leaves their limits as they are.
+/// The usage accounts of all users. An account survives a reload of the auth file if its limits are unchanged.
 pub(crate) struct Ledger {
     accounts: quick_cache::sync::Cache<(String, Limits), Arc<Account>>,
     load: Arc<Load>,
 }
 
-/// The requests under way of all callers.
+/// The number of in-flight requests, and of users that have any.
 struct Load {
-    /// From so many on, shares count.
+    /// Half of `auth.maximum_in_flight`. Fair shares are enforced once this many requests are in flight.
     half: usize,
     requests: AtomicUsize,
     callers: AtomicUsize,
 }
 
-/// One caller's use.
+/// One user's current usage.
 pub(crate) struct Account {
     name: String,
     limits: Limits,
     requests: Option<DefaultDirectRateLimiter>,
     opened: Instant,
-    /// The bytes so far are paid for at so many nanoseconds after `opened`. They are known only afterwards, so a caller may be in debt.
+    /// The time by which the bandwidth limit covers all bytes transferred so far, in nanoseconds since the account was
+    /// created. Bytes are charged after the transfer, so a user can temporarily exceed the limit.
     paid_at: AtomicU64,
     connections: AtomicUsize,
     in_flight: AtomicUsize,
@@ -89,13 +90,13 @@ impl Ledger {
 }
 
 impl Account {
-    /// The time until its bytes are within their limit again.
+    /// Returns the time until the user is back within the bandwidth limit, or `None` if the user is within it.
     pub(crate) fn debt(&self) -> Option<Duration> {
         self.limits.bytes_per_second?;
         Duration::from_nanos(self.paid_at.load(Relaxed)).checked_sub(self.opened.elapsed() + BURST)
     }
 
-    /// Counts a request against the rates.
+    /// Checks the bandwidth limit and counts one request against the request rate limit.
     pub(crate) fn admit(&self) -> Result<(), Refusal> {
         let over = |limit: &str, most: u64, wait| {
             Refusal::quota(format!("{} is over its `{limit}` of {most}", self.name), wait)
@@ -109,8 +110,8 @@ impl Account {
             .map_err(|not| over("requests_per_second", most.get().into(), not.wait_time_from(limiter.clock().now())))
     }
 
-    /// Counts a request as under way. Once half of the room is taken, a caller with its share of that half gets no more: the other half is for those
-    /// that have less.
+    /// Acquires an in-flight permit. Once half of the capacity is in use, each user is limited to an equal share of
+    /// that half. The other half stays available for users below their share.
     pub(crate) fn turn(self: &Arc<Self>) -> Result<Turn, Refusal> {
         let load = &self.load;
         let (own, all) = (self.in_flight.fetch_add(1, Relaxed), load.requests.fetch_add(1, Relaxed));
@@ -125,7 +126,7 @@ impl Account {
         Ok(turn)
     }
 
-    /// Counts a connection.
+    /// Counts a connection, or fails at the user's connection limit.
     pub(crate) fn seat(self: &Arc<Self>) -> Result<Seat, Refusal> {
         let (before, seat) = (self.connections.fetch_add(1, Relaxed), Seat(self.clone()));
         match self.limits.connections {
@@ -141,7 +142,7 @@ impl Account {
     }
 }
 
-/// A request under way.
+/// A permit for one in-flight request, released on drop.
 pub struct Turn(Arc<Account>);
 
 impl Drop for Turn {
@@ -153,7 +154,7 @@ impl Drop for Turn {
     }
 }
 
-/// An open connection.
+/// A permit for one open connection, released on drop.
 pub(crate) struct Seat(Arc<Account>);
 
 impl Seat {
@@ -168,11 +169,11 @@ impl Drop for Seat {
     }
 }
 
-/// Takes the bytes of a caller that has a limit on them.
+/// Counts transferred bytes against a user's bandwidth limit.
 pub struct Meter(Arc<Account>, NonZeroU64);
 
 impl Meter {
-    /// So many have come or gone.
+    /// Records bytes that were sent or received.
     pub fn charge(&self, bytes: u64) {
         let cost = u64::try_from(u128::from(bytes) * 1_000_000_000 / u128::from(self.1.get())).unwrap_or(u64::MAX);
         let now = u64::try_from(self.0.opened.elapsed().as_nanos()).unwrap_or(u64::MAX);

@@ -1,8 +1,9 @@
-//! The rights that a request takes.
+//! The permissions that requests can require.
 
 use std::fmt;
 
-/// An operator's order. Its dry run takes the same right.
+/// An admin operation, as listed under `orders` in the auth file. A dry run requires the same permission as the real
+/// operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "the orders of docs/reference/admin-api.md")]
 pub enum Order {
@@ -18,7 +19,7 @@ pub enum Order {
 }
 
 impl Order {
-    /// All orders.
+    /// All admin operations.
     pub const ALL: [Self; 9] = [
         Self::Split,
         Self::Merge,
@@ -31,7 +32,7 @@ impl Order {
         Self::Recover,
     ];
 
-    /// Its name in the auth file, which is the end of its path.
+    /// Returns the operation's name in the auth file, which is also the last segment of its URL path.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -47,19 +48,19 @@ impl Order {
         }
     }
 
-    /// The order of that name; else a sentence that lists the names.
+    /// Parses the name of an operation. The error message lists the valid names.
     pub fn named(name: &str) -> Result<Self, String> {
         let known = || format!("there is no order `{name}`; known are {}", Self::ALL.map(Self::name).join(", "));
         Self::ALL.into_iter().find(|order| order.name() == name).ok_or_else(known)
     }
 }
 
-/// The keys that a scan looks at. Its cursor may name any of them.
+/// The keys that a scan examines. All of them need read permission, because the cursor may reveal any of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Keys<'a> {
-    /// The whole ring.
+    /// All keys.
     All,
-    /// Those from the first on and below the second.
+    /// The half-open range `[start, end)`.
     Between(&'a [u8], &'a [u8]),
 }
 
@@ -69,31 +70,33 @@ impl<'a> From<Option<(&'a [u8], &'a [u8])>> for Keys<'a> {
     }
 }
 
-/// One right.
+/// A permission that a request requires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Need<'a> {
-    /// None: probes and the page.
+    /// No permission. Used for health checks and the static admin page.
     Nothing,
-    /// To be somebody, whoever.
+    /// Granted to every authenticated user.
     Name,
-    /// To read a key.
+    /// Permission to read a key.
     Read(&'a [u8]),
-    /// To write a key, and to learn its version.
+    /// Permission to write a key, which also reveals its version.
     Write(&'a [u8]),
-    /// To read all of some keys.
+    /// Permission to read every key in a range.
     List(Keys<'a>),
-    /// To see ring, nodes and events.
+    /// Permission to view the ring, nodes and events.
     Status,
-    /// To see metrics.
+    /// Permission to view metrics.
     Metrics,
-    /// To give an order.
+    /// Permission to run an admin operation.
     Order(Order),
 }
 
-/// A request that tells its rights. An implementation names every field of the request, so that a new one does not compile before somebody has
-/// decided who may.
+/// A request that can list the permissions it requires.
+///
+/// Implementations must destructure every field of the request. Adding a field then causes a compile error, which
+/// forces a decision about its permissions.
 pub trait Needs {
-    /// Calls `need` for each right, and stops at the first error.
+    /// Calls `check` for each required permission, and stops at the first error.
     fn needs<E>(&self, need: impl FnMut(Need<'_>) -> Result<(), E>) -> Result<(), E>;
 }
 
@@ -103,7 +106,7 @@ impl Needs for Need<'_> {
     }
 }
 
-/// The most bytes of a key that a sentence repeats.
+/// The maximum length of a key quoted in an error message.
 const MOST_SHOWN: usize = 200;
 
 fn shown(key: &[u8]) -> String {
@@ -115,7 +118,7 @@ fn shown(key: &[u8]) -> String {
     }
 }
 
-/// The words behind "may".
+/// Formats the permission as a verb phrase that completes "the user may …".
 impl fmt::Display for Need<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

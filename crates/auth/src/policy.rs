@@ -1,4 +1,4 @@
-//! The auth file, checked and made ready to be asked.
+//! Validates the auth file and indexes its users by token, certificate name and JWT claims.
 
 use crate::caller::Who;
 use crate::file::{self, Written};
@@ -14,10 +14,10 @@ use std::path::Path;
 use std::sync::Arc;
 use toml::Spanned;
 
-/// The entry for callers without a credential. Its roles are everybody's.
+/// The name of the entry for anonymous clients. Authenticated users also get its roles.
 pub(crate) const ANYONE: &str = "anyone";
 
-/// A `[who.NAME]`.
+/// A user entry, `[who.NAME]` in the auth file.
 #[derive(Debug, Default)]
 pub(crate) struct Entry {
     pub(crate) name: String,
@@ -25,7 +25,7 @@ pub(crate) struct Entry {
     pub(crate) limits: Limits,
 }
 
-/// The claims that a JWT of an issuer must have for an entry.
+/// The issuer and claims that a JWT must have to match a user entry.
 #[derive(Debug)]
 struct Claims {
     issuer: String,
@@ -38,14 +38,14 @@ struct Claims {
 pub struct Policy {
     pub(crate) hash: Hash,
     entries: BTreeMap<String, Arc<Entry>>,
-    /// With the second at which each ends.
+    /// Maps a token hash to its user and its expiry in Unix seconds.
     pub(crate) tokens: HashMap<Hash, (Arc<Entry>, u64)>,
     certificates: HashMap<String, Arc<Entry>>,
     claims: Vec<Claims>,
     pub(crate) issuers: BTreeMap<String, file::Issuer>,
 }
 
-/// A place in the text, and its fault.
+/// A byte offset in the auth file and an error message.
 type Fault = (usize, String);
 
 fn at<T>(place: &Spanned<T>, fault: impl Into<String>) -> Fault {
@@ -53,7 +53,7 @@ fn at<T>(place: &Spanned<T>, fault: impl Into<String>) -> Fault {
 }
 
 impl Policy {
-    /// Reads and checks a file.
+    /// Reads and validates an auth file.
     pub fn read(setting: Option<&'static str>, path: &Path) -> Result<Self, FileError> {
         let bytes = FileError::read(setting, path)?;
         let located = |(offset, fault): Fault| {
@@ -64,7 +64,7 @@ impl Policy {
             std::str::from_utf8(&bytes).map_err(|error| located((error.valid_up_to(), "it is not UTF-8".into())))?;
         let policy = Self::parse(text).map_err(located)?;
         if policy.entries.is_empty() {
-            // An editor that saves in place leaves it so for a moment.
+            // Reject an empty file, because an editor that saves in place truncates the file briefly.
             return Err(FileError::new(setting, path, "it has no `[who.NAME]`, so nobody could do anything"));
         }
         Ok(policy)
@@ -131,7 +131,7 @@ impl Policy {
         self.entries.get(ANYONE)
     }
 
-    /// The entry of the first of a certificate's names that has one.
+    /// Returns the user entry for the first certificate name that matches an entry.
     pub(crate) fn by_names(&self, names: &[String]) -> Option<&Arc<Entry>> {
         names.iter().find_map(|name| self.certificates.get(name))
     }
@@ -143,13 +143,13 @@ impl Policy {
         self.claims.iter().filter(fits).map(|rule| &*rule.entry).collect()
     }
 
-    /// The hash of the file, in hexadecimal.
+    /// Returns the SHA-256 hash of the file in hexadecimal.
     #[must_use]
     pub fn hash(&self) -> String {
         token::hexadecimal(&self.hash)
     }
 
-    /// Each caller's name, its roles, and the last days of its tokens.
+    /// Returns each user's name, roles, and the last valid day of each token.
     #[must_use]
     pub fn callers(&self) -> Vec<(String, Vec<String>, Vec<String>)> {
         let describe = |entry: &Arc<Entry>| {
@@ -161,7 +161,7 @@ impl Policy {
         self.entries.values().map(describe).collect()
     }
 
-    /// The first second at which one of the callers that have tokens has no good one.
+    /// Returns the earliest Unix time at which all tokens of some user have expired, or `None` if there are no tokens.
     #[must_use]
     pub fn tokens_end(&self) -> Option<u64> {
         let mut ends = HashMap::<&str, u64>::new();
@@ -172,7 +172,8 @@ impl Policy {
         ends.into_values().min()
     }
 
-    /// Judges for the caller of an entry, and says by which rule. `None` if there is no such entry.
+    /// Checks a permission for the named user, and explains which rules allow or deny it. Returns `None` for an unknown
+    /// user.
     #[must_use]
     pub fn explain(&self, caller: &str, need: Need<'_>) -> Option<Result<String, String>> {
         let entry = self.entries.get(caller)?;
@@ -192,7 +193,8 @@ fn has_claim(claims: &Map<String, Value>, name: &str, wanted: &Value) -> bool {
     holds(claim, wanted) || holds(scopes.as_ref(), wanted)
 }
 
-/// Whether a claim has a wanted value. A list must hold it, or all of several; a table must have all that is wanted of it.
+/// Returns true if `claim` matches `wanted`. An array claim must contain the wanted value. If `wanted` is an array or a
+/// table, all its members must match.
 fn holds(claim: Option<&Value>, wanted: &Value) -> bool {
     match (claim, wanted) {
         (None, _) => false,
@@ -205,7 +207,7 @@ fn holds(claim: Option<&Value>, wanted: &Value) -> bool {
     }
 }
 
-/// A parser's message without the strings that it quotes: a token may have been pasted where it does not belong.
+/// Removes quoted strings from a parser message, because they could contain a token pasted into the wrong field.
 fn without_quotations(message: &str) -> String {
     message.split('"').step_by(2).collect::<Vec<_>>().join("…")
 }
@@ -218,7 +220,7 @@ fn role(name: String, written: file::Role) -> Result<Role, Fault> {
     let mut orders = Vec::new();
     for order in &named {
         match order.get_ref().as_str() {
-            // It loses data, so it must be named.
+            // `*` excludes `recover`, which can lose data and must be granted explicitly.
             "*" => orders.extend(Order::ALL.into_iter().filter(|order| *order != Order::Recover)),
             name => orders.push(Order::named(name).map_err(|fault| at(order, fault))?),
         }

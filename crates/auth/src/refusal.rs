@@ -1,25 +1,25 @@
-//! The answer to a caller that may not.
+//! The error for a request that fails authentication, authorization or a limit.
 
 use std::time::Duration;
 
-/// The ground of a refusal.
+/// The reason for a rejection.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum RefusalKind {
-    /// The caller has no name, or its credential is not good.
+    /// The credentials are missing or invalid.
     Unauthenticated,
-    /// None of its roles allows it.
+    /// None of the user's roles allows the request.
     Forbidden,
-    /// It is over a limit.
+    /// The user has exceeded a limit.
     Quota,
-    /// Its JWT cannot be verified yet, because the issuer's keys have not been fetched.
+    /// The JWT cannot be verified yet, because the issuer's keys have not been fetched.
     Unavailable,
 }
 
 impl RefusalKind {
-    /// All kinds, in the order of their numbers.
+    /// All kinds, in discriminant order.
     pub const ALL: [Self; 4] = [Self::Unauthenticated, Self::Forbidden, Self::Quota, Self::Unavailable];
 
-    /// Its name in problems, metrics and the audit log.
+    /// Returns the name used in problem types, metrics and the audit log.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -31,15 +31,15 @@ impl RefusalKind {
     }
 }
 
-/// A refusal. Its text repeats no credential.
+/// The error for a rejected request. Its message never contains a credential.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{text}")]
 pub struct Refusal {
-    /// The ground.
+    /// The reason for the rejection.
     pub kind: RefusalKind,
-    /// A sentence for the caller.
+    /// The error message for the client.
     pub text: String,
-    /// The time after which the same request may pass.
+    /// The delay after which a retry may succeed.
     pub retry_after: Option<Duration>,
 }
 

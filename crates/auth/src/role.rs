@@ -1,12 +1,13 @@
-//! A role: rights under a name. No rule forbids, so their order never matters.
+//! Roles: named sets of permissions. There are no deny rules, so the order of rules does not matter.
 
 use crate::need::{Keys, Need, Order};
 use scatter_tls::Program;
 
-/// The most patterns of a role that a refusal names.
+/// The maximum number of a role's patterns listed in an error message.
 const MOST_TOLD: usize = 8;
 
-/// Keys as the auth file writes them: with `/` or `*` at the end all that begin so, else this one.
+/// A key pattern from the auth file. A pattern that ends in `/` or `*` matches a prefix. Any other pattern matches one
+/// key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Pattern(String);
 
@@ -34,7 +35,7 @@ impl Pattern {
             (Some([]), _) => true,
             (_, Keys::All) => false,
             (None, Keys::Between(from, to)) => self.has(from) && to.strip_suffix(&[0]) == Some(from),
-            // The last byte of UTF-8 is never the highest.
+            // `last + 1` cannot overflow, because UTF-8 never contains the byte 0xff.
             (Some(prefix @ [head @ .., last]), Keys::Between(from, to)) => {
                 prefix <= from && to <= &[head, &[last + 1]].concat()[..]
             }
@@ -59,7 +60,7 @@ impl Role {
         Self { name, read: all.clone(), write: all, status: true, metrics: true, orders: Order::ALL.to_vec() }
     }
 
-    /// The role that a program's certificate gives at a node.
+    /// Returns the built-in role that a program's certificate grants on the peer port.
     pub(crate) fn of(program: Program) -> Self {
         let all = Self { name: format!("the certificate of {}s", program.label()), ..Self::everything() };
         match program {
@@ -81,7 +82,7 @@ impl Role {
         }
     }
 
-    /// Its rule for needs of this kind, in words; `None` if it has none.
+    /// Describes what the role grants for this kind of permission. Returns `None` if it grants nothing of that kind.
     pub(crate) fn rule(&self, need: Need<'_>) -> Option<String> {
         let (verb, names): (_, Vec<&str>) = match need {
             Need::Read(_) | Need::List(_) => ("reads", self.read.iter().map(|pattern| &*pattern.0).collect()),

@@ -3,20 +3,20 @@
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
-/// The treatment of HTTP callers.
+/// The authentication mode of the HTTP port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
-    /// Everybody may do everything.
+    /// Every client has all permissions.
     #[default]
     Off,
-    /// Requests are judged, refusals counted and audited, and all pass.
+    /// A dry run: requests that would be rejected are counted and audited, but still served.
     Observe,
-    /// Refusals hold.
+    /// Authentication, permissions and limits are enforced.
     On,
 }
 
-/// The `[auth]` section. An empty path names no file.
+/// The `[auth]` section. An empty path means that the file is not configured.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 #[allow(missing_docs, reason = "the sample files explain each key")]
@@ -34,7 +34,7 @@ impl Default for AuthSettings {
 }
 
 impl AuthSettings {
-    /// Checks the keys without reading a file. The error is a setting and its fault.
+    /// Validates the section without reading any file. The error holds the setting's name and a message.
     pub fn check(&self) -> Result<(), (&'static str, String)> {
         if self.mode != Mode::Off && self.file.as_os_str().is_empty() {
             return Err(("auth.file", "`auth.mode` needs this file".to_owned()));

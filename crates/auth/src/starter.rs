@@ -1,4 +1,4 @@
-//! A first auth file with its tokens, for a cluster that has none.
+//! Generates an initial auth file and tokens for a new cluster.
 
 use crate::token;
 use scatter_tls::FileError;
@@ -8,7 +8,7 @@ use std::path::Path;
 /// The name of the auth file.
 pub const FILE: &str = "auth.toml";
 
-/// Its callers, with their roles.
+/// The users in the generated file, with their roles.
 pub const CALLERS: [(&str, &str); 3] =
     [("operator", r#""operator", "data", "scrape""#), ("app", r#""data""#), ("prometheus", r#""scrape""#)];
 
@@ -27,7 +27,8 @@ orders = ["*", "recover"]
 metrics = true
 "#;
 
-/// Writes `auth.toml` into a folder that has none, and for each caller `NAME.token` and `NAME.header`, which is for `curl -H @FILE`.
+/// Writes `auth.toml`, plus `NAME.token` and `NAME.header` (for `curl -H @FILE`) for each user. Fails if `auth.toml`
+/// already exists.
 pub fn create(folder: &Path, days: u64) -> Result<(), FileError> {
     let path = folder.join(FILE);
     if path.exists() {

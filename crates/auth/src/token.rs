@@ -1,18 +1,18 @@
-//! Tokens, and the lines that stand for them in the auth file.
+//! Static bearer tokens, and their entries in the auth file (`YYYY-MM-DD sha256:HASH`).
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use std::time::UNIX_EPOCH;
 
-/// The life of a token, unless another is asked for.
+/// The default lifetime of a token in days.
 pub const DAYS: u64 = 90;
 
-/// The characters of 32 bytes in base 64. Nothing shorter is taken for a token, so a fast hash is enough.
+/// The minimum token length: 32 bytes in base64. Tokens this long cannot be brute-forced, so a fast hash is enough.
 pub(crate) const LEAST_LENGTH: usize = 43;
 
 const DAY: u64 = 86_400;
 
-/// SHA-256.
+/// A SHA-256 hash.
 pub(crate) type Hash = [u8; 32];
 
 pub(crate) fn hash(bytes: &[u8]) -> Hash {
@@ -25,22 +25,22 @@ pub(crate) fn hexadecimal(hash: &Hash) -> String {
     hash.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// A new token, and its line for `tokens`, which lets it live for so many days.
+/// Generates a token that is valid for `days` days. Returns the token and its entry for the auth file.
 #[must_use]
 pub fn generate(days: u64) -> (String, String) {
-    // The beginning lets scanners of secrets know it.
+    // The prefix lets secret scanners recognize the token.
     let token = format!("scatter_{}", URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>()));
     let line = line(&token, crate::now().saturating_add(days.saturating_mul(DAY)));
     (token, line)
 }
 
-/// The line of a token whose last day has this second since 1970.
+/// Returns the auth file entry for a token that is valid through the UTC day containing the Unix time `last`.
 #[must_use]
 pub fn line(token: &str, last: u64) -> String {
     format!("{} sha256:{}", &crate::moment(last)[..10], hexadecimal(&hash(token.as_bytes())))
 }
 
-/// The hash of a line, and the second at which its token is good no more.
+/// Parses an auth file entry. Returns the token's hash and its expiry in Unix seconds.
 pub(crate) fn read_line(line: &str) -> Option<(Hash, u64)> {
     let (day, digits) = line.split_once(" sha256:")?;
     let begins = humantime::parse_rfc3339(&format!("{day}T00:00:00Z")).ok()?.duration_since(UNIX_EPOCH).ok()?;

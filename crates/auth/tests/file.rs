@@ -1,4 +1,4 @@
-//! The auth file, and the callers that it makes of tokens and certificates.
+//! Tests validation of the auth file, and authentication by token and certificate.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

@@ -1,4 +1,4 @@
-//! JWTs against an issuer of the test's own.
+//! Tests JWT authentication against a mock issuer.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -21,7 +21,7 @@ fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
 }
 
-/// Good claims with these changed; null takes one out.
+/// Returns valid claims with `changes` applied. A null value removes a claim.
 fn claims(changes: Value) -> Value {
     let mut all =
         json!({ "iss": "test", "aud": "scatter", "sub": "billing", "exp": now() + 3600, "groups": ["a", "b"] });
@@ -45,7 +45,7 @@ fn with_header(key: &Ed25519KeyPair, header: Value, claims: &Value) -> String {
 
 #[derive(Default)]
 struct Served {
-    /// `None` while the issuer is gone.
+    /// The JWK set to serve, or `None` to simulate an outage.
     keys: Option<Value>,
     asked: usize,
 }
@@ -132,7 +132,7 @@ async fn a_jwt_has_the_roles_of_all_entries_that_it_fits() {
         (json!({ "sub": "other", "scope": "x y" }), "own:other", json!(["b", "a"])),
         (json!({ "sub": "other", "scp": "y z x" }), "own:other", json!(["b", "a"])),
         (json!({ "sub": "other", "scope": "openid kv2", "scp": "x z" }), "own:other", json!(["b"])),
-        // The times of an Azure managed identity.
+        // Tokens of Azure managed identities have these timestamps.
         (json!({ "iat": now() - 300, "exp": now() + 86_400 }), "own:billing", json!(["a", "b"])),
     ] {
         let told = world.caller(&signed(&world.key, "1", &claims(changes))).describe();
@@ -248,7 +248,7 @@ async fn an_issuer_without_keys_is_retried_quickly_and_its_jwts_are_not_finally_
     world.after(8).await;
     assert!(world.reads(&jwt("test")) && world.auth.issuers_ready().is_ok());
 
-    // A failing issuer that is added later neither affects readiness nor keeps the streams of a removed one open.
+    // Replace the issuer with one that fails. The server stays ready, and streams of the removed issuer's users end.
     let open = world.caller(&jwt("test"));
     let missing = world.file.path().join("missing");
     let text = format!("[who.a]\n[issuer.new]\nkubernetes = true\naudience = \"a\"\naccount = {missing:?}");

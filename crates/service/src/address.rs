@@ -1,4 +1,4 @@
-//! Where something listens or is reached.
+//! Network addresses of the form `host:port`, for listening and connecting.
 
 use serde::{Deserialize, Deserializer, Serialize};
 use std::fmt;
@@ -15,53 +15,52 @@ pub struct Address {
     port: u16,
 }
 
-/// A text is not an [`Address`].
+/// The error for a string that is not a valid [`Address`].
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("`{0}` is not a host and port such as 127.0.0.1:8080, [::1]:8080 or node-1.example:7000")]
 pub struct AddressError(String);
 
-/// The longest host name of the domain name system.
+/// The maximum length of a DNS name.
 const MAX_HOST_BYTES: usize = 253;
 
-/// How long a program waits for the name on which it is to listen: a container's own may come a little after the container.
+/// How long to retry resolving a listen address. A container's DNS name may appear shortly after the container starts.
 const NAME_PATIENCE: Duration = Duration::from_secs(30);
 
-/// The pause before it is looked up again.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
 impl Address {
-    /// The host: a name, or an IP address without brackets.
+    /// Returns the host name, or the IP address without brackets.
     #[must_use]
     pub fn host(&self) -> &str {
         &self.host
     }
 
-    /// The port.
+    /// Returns the port.
     #[must_use]
     pub const fn port(&self) -> u16 {
         self.port
     }
 
-    /// The same host with another port.
+    /// Returns this address with a different port.
     #[must_use]
     pub fn with_port(&self, port: u16) -> Self {
         Self { host: self.host.clone(), port }
     }
 
-    /// Whether the host means all addresses of the machine, which is a place to listen and none to be reached.
+    /// Returns true for a wildcard address (`0.0.0.0` or `::`), which can be bound but not advertised.
     #[must_use]
     pub fn is_everywhere(&self) -> bool {
         self.host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified())
     }
 
-    /// Whether only this machine reaches the host.
+    /// Returns true for a loopback address or `localhost`.
     #[must_use]
     pub fn is_loopback(&self) -> bool {
         let address = self.host().parse::<std::net::IpAddr>();
         address.map_or_else(|_| self.host().eq_ignore_ascii_case("localhost"), |ip| ip.to_canonical().is_loopback())
     }
 
-    /// Where a program on the same machine reaches what listens here.
+    /// Returns the address at which a local process reaches this listener. A wildcard address becomes loopback.
     #[must_use]
     pub fn from_here(&self) -> Self {
         let host = match self.host.parse() {
@@ -72,8 +71,7 @@ impl Address {
         Self { host, port: self.port }
     }
 
-    /// The socket addresses the host stands for, asking the resolver if it is a name; never empty. A name that cannot be found yet is
-    /// waited for, for a while.
+    /// Resolves the host to at least one socket address. Failed DNS lookups are retried for 30 s.
     pub async fn resolve(&self) -> std::io::Result<Vec<SocketAddr>> {
         let until = Instant::now() + NAME_PATIENCE;
         let mut told = false;
@@ -98,7 +96,7 @@ impl Address {
         Ok(found)
     }
 
-    /// For settings where the empty string means "none": `#[serde(deserialize_with = "Address::optional")]`.
+    /// Deserializes the empty string as `None`. Use with `#[serde(deserialize_with = "Address::optional")]`.
     pub fn optional<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Self>, D::Error> {
         let text = String::deserialize(deserializer)?;
         if text.is_empty() {

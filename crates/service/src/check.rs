@@ -1,5 +1,4 @@
-//! `--check`: a program asks the running one that its settings describe how it is. An image without a shell has nothing else to ask
-//! with.
+//! The `--check` flag: a health check of a running program, for container images that have no shell or curl.
 
 use crate::{Address, Program};
 use serde::Deserialize;
@@ -8,23 +7,22 @@ use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::sync::mpsc;
 use std::time::Duration;
 
-/// How long the answer may take, finding a name included.
+/// The timeout for the whole check, including the DNS lookup.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Most bytes of a reply that are read.
 const MOST_BYTES: u64 = 64 << 10;
 
-/// What a running program is asked.
+/// The kind of health check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Probe {
-    /// Whether it answers at all.
+    /// Liveness: the program responds.
     Live,
-    /// Whether it is able to serve.
+    /// Readiness: the program can serve requests.
     Ready,
 }
 
 impl Probe {
-    /// Every probe's name on the command line.
+    /// The values that `--check` accepts.
     pub(crate) const NAMES: [&str; 2] = ["live", "ready"];
 
     pub(crate) fn named(name: &str) -> Option<Self> {
@@ -46,20 +44,20 @@ impl Probe {
     }
 }
 
-/// A reply, as far as a check needs it.
+/// The parts of an HTTP response that a check uses.
 #[derive(PartialEq, Eq, Debug)]
 struct Reply {
     status: u16,
-    /// The body's own explanation, on one line.
+    /// The problem's `detail`, or else the whole body, joined into one line.
     detail: String,
 }
 
-/// Asks the program that listens on `listen` (the setting `http.listen`). Either way the answer is one line for a person.
+/// Probes the program that listens on `listen` (the setting `http.listen`). Both `Ok` and `Err` hold a line to print.
 pub(crate) fn check(program: &Program, listen: &Address, probe: Probe) -> Result<String, String> {
     let address = listen.from_here();
     let (tell, told) = mpsc::channel();
     let asked = address.clone();
-    // On a thread that nobody waits for: a name server may take as long as it likes.
+    // Use a detached thread, because a DNS lookup can block past the timeout.
     std::thread::spawn(move || tell.send(ask(&asked, probe)));
     let reply = told.recv_timeout(PATIENCE).unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
     let (name, what) = (program.name, probe.name());
@@ -81,11 +79,11 @@ fn explain(error: &io::Error) -> String {
 fn ask(address: &Address, probe: Probe) -> io::Result<Reply> {
     let found: Vec<SocketAddr> = (address.host(), address.port()).to_socket_addrs()?.collect();
     let mut stream = TcpStream::connect(&found[..])?;
-    // The older version, in which a reply is over when the connection is.
+    // With HTTP/1.0 the response ends when the connection closes, so there are no chunks to parse.
     write!(stream, "GET {} HTTP/1.0\r\nHost: {address}\r\n\r\n", probe.path())?;
     let mut bytes = Vec::new();
     let read = stream.take(MOST_BYTES).read_to_end(&mut bytes);
-    // A reply that is whole counts, however the connection ended.
+    // Ignore a read error if the bytes received so far are a valid response.
     parse(&bytes)
         .ok_or_else(|| read.err().unwrap_or_else(|| io::Error::other("what answers there does not speak HTTP")))
 }

@@ -1,10 +1,9 @@
-//! What every Scatter program shares: settings from file, environment and flags; logs; signals; the HTTP server; the
-//! routes every program answers (`/livez`, `/readyz`, `/metrics`, `/version`, `/openapi.json`); and the one shape of an
-//! error reply. [`trace`] follows requests, and a [`Guard`] keeps TLS and callers.
+//! The framework shared by all Scatter server programs: settings, logging, signals, metrics, tracing, error replies and
+//! the HTTP server. [`Guard`] holds the TLS and authentication state.
 //!
-//! A program's `main` is [`process::run`] with a [`configuration::Program`] and a [`configuration::Settings`] type. What
-//! it serves is an [`http::Handler`]: [`http::Site`] for the common routes and optional [`http::Routes`], or something
-//! faster in front of it.
+//! A program's `main` calls [`process::run`] with a [`Program`] and a [`Settings`] type, and then serves an
+//! [`http::Handler`]. [`http::Site`] handles the common routes (`/livez`, `/readyz`, `/metrics`, `/version`,
+//! `/openapi.json`, `/v1/auth`) and optional [`http::Routes`]. The data API wraps it with a faster handler for keys.
 
 pub mod address;
 pub mod check;

@@ -1,5 +1,4 @@
-//! Counters and histograms that many threads raise at once without touching each other's cache lines. All series exist
-//! from the start, so raising one is an addition and nothing else.
+//! Prometheus metrics: sharded counters and histograms, metrics sampled at scrape time, and the common registry.
 
 mod process;
 mod reference;
@@ -16,11 +15,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// How many threads can raise a number before two share a cache line.
+/// The number of shards per metric. With more threads than this, some threads share a shard.
 const SHARDS: usize = 8;
 
-/// Upper bounds of the buckets of durations, in nanoseconds: 50 µs to 10 s. Fixed for good, so that dashboards over
-/// versions compare.
+/// The upper bounds of duration buckets in nanoseconds, from 50 µs to 10 s. Do not change them: dashboards compare
+/// histograms across releases.
 const DURATION_BOUNDS: [u64; 17] = [
     50_000,
     100_000,
@@ -41,31 +40,31 @@ const DURATION_BOUNDS: [u64; 17] = [
     10_000_000_000,
 ];
 
-/// Upper bounds of the buckets of sizes of batches. Fixed for good, too.
+/// The upper bounds of batch size buckets. Do not change them: dashboards compare histograms across releases.
 const SIZE_BOUNDS: [u64; 13] = [1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024, 2048, 4096];
 
-/// The shard of the calling thread.
+/// Returns the calling thread's shard index.
 fn shard() -> usize {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
     thread_local! {
         static MINE: usize = NEXT.fetch_add(1, Ordering::Relaxed) % SHARDS;
     }
-    // A thread that is being torn down shares the first.
+    // Use shard 0 if the thread-local has already been destroyed.
     MINE.try_with(|mine| *mine).unwrap_or(0)
 }
 
-/// The counts of one thread, apart from those of others.
+/// One shard of a metric's counters.
 struct Line(Box<[AtomicU64]>);
 
 impl Line {
     fn new(cells: usize) -> Self {
-        // Whole cache lines, so that the next allocation does not share the last one.
+        // Pad the allocation to avoid false sharing with the next one.
         let cells = cells.next_multiple_of(16) + 16;
         Self(std::iter::repeat_with(AtomicU64::default).take(cells).collect())
     }
 }
 
-/// Numbers that only rise, one for each combination of label values given at the start. Clones share them.
+/// A family of counters with a fixed set of label values. Clones share the counters.
 #[derive(Clone)]
 pub struct Counters {
     description: Arc<Desc>,
@@ -74,7 +73,7 @@ pub struct Counters {
 }
 
 impl Counters {
-    /// One counter for each of `series`, each a list of values for `labels`.
+    /// Creates one counter for each entry of `series`. An entry holds one value for each of `labels`.
     pub fn new(name: &str, help: &str, labels: &[&str], series: &[Vec<&str>]) -> prometheus::Result<Self> {
         Ok(Self {
             description: Arc::new(describe(name, help, labels)?),
@@ -83,17 +82,17 @@ impl Counters {
         })
     }
 
-    /// Raises the counter of `series[index]` by one.
+    /// Increments the counter of `series[index]`.
     pub fn raise(&self, index: usize) {
         self.add(index, 1);
     }
 
-    /// Raises the counter of `series[index]`.
+    /// Adds `amount` to the counter of `series[index]`.
     pub fn add(&self, index: usize, amount: u64) {
         self.shards[shard()].0[index].fetch_add(amount, Ordering::Relaxed);
     }
 
-    /// The value of `series[index]`.
+    /// Returns the value of `series[index]`, summed over all shards.
     #[must_use]
     pub fn value(&self, index: usize) -> u64 {
         self.shards.iter().map(|line| line.0[index].load(Ordering::Relaxed)).sum()
@@ -118,14 +117,14 @@ impl Collector for Counters {
     }
 }
 
-/// Distributions of whole numbers, one for each combination of label values given at the start. Clones share them.
+/// A family of integer histograms with a fixed set of label values. Clones share the histograms.
 #[derive(Clone)]
 struct Distributions {
     description: Arc<Desc>,
     labels: Arc<[Vec<LabelPair>]>,
     shards: Arc<[Line]>,
     bounds: &'static [u64],
-    /// How many of what is counted make one of what is shown.
+    /// The divisor from recorded to exported units, such as 1e9 from nanoseconds to seconds.
     per_unit: f64,
 }
 
@@ -141,7 +140,7 @@ impl Distributions {
         }
     }
 
-    /// Cells of one series: each bucket, the one above all bounds, and the sum.
+    /// Returns the number of counters per series: one per bound, one for the `+Inf` bucket, and one for the sum.
     fn cells(&self) -> usize {
         self.bounds.len() + 2
     }
@@ -168,12 +167,12 @@ impl Distributions {
     }
 }
 
-/// Distributions of durations in seconds, one for each combination of label values given at the start. Clones share them.
+/// A family of duration histograms, in seconds, with a fixed set of label values. Clones share the histograms.
 #[derive(Clone)]
 pub struct Durations(Distributions);
 
 impl Durations {
-    /// One histogram for each of `series`, each a list of values for `labels`.
+    /// Creates one histogram for each entry of `series`. An entry holds one value for each of `labels`.
     pub fn new(name: &str, help: &str, labels: &[&str], series: &[Vec<&str>]) -> prometheus::Result<Self> {
         let pairs = series.iter().map(|values| pairs(labels, values)).collect();
         Ok(Self(Distributions::new(describe(name, help, labels)?, pairs, &DURATION_BOUNDS, 1e9)))
@@ -195,12 +194,12 @@ impl Collector for Durations {
     }
 }
 
-/// A distribution of sizes of batches. Clones share it.
+/// A histogram of batch sizes. Clones share the histogram.
 #[derive(Clone)]
 pub struct Sizes(Distributions);
 
 impl Sizes {
-    /// One histogram without labels.
+    /// Creates a histogram without labels.
     pub fn new(name: &str, help: &str) -> prometheus::Result<Self> {
         Ok(Self(Distributions::new(describe(name, help, &[])?, [Vec::new()].into(), &SIZE_BOUNDS, 1.0)))
     }
@@ -237,7 +236,7 @@ fn pairs(labels: &[&str], values: &[&str]) -> Vec<LabelPair> {
     labels.iter().zip(values).map(pair).collect()
 }
 
-/// A histogram from the counts of its buckets, the one above all bounds included.
+/// Builds a histogram from non-cumulative bucket counts. The last count is for the `+Inf` bucket.
 fn histogram(labels: Vec<LabelPair>, bounds: &[f64], counts: &[u64], sum: f64) -> Metric {
     let mut below = 0;
     let mut buckets = Vec::with_capacity(bounds.len());
@@ -267,8 +266,8 @@ fn family(description: &Desc, kind: MetricType, metrics: Vec<Metric>) -> MetricF
     family
 }
 
-/// A registry that has what every program shows: its own processor time, memory, files and threads, its release, and what its
-/// log lost.
+/// Returns a registry with the metrics common to all programs: process resources, version, dropped log lines and
+/// exported spans.
 #[must_use]
 pub fn registry() -> prometheus::Registry {
     let registry = prometheus::Registry::new();
@@ -277,7 +276,7 @@ pub fn registry() -> prometheus::Registry {
         "Lines of the log that could not be written to standard error.",
         |dropped: &u64| *dropped as f64,
     );
-    // All programs of a release have one version.
+    // This crate's version is also the program's version, because the workspace has only one.
     let build =
         Reading::gauges("scatter_build_info", "Always 1; the label says which release runs.", "version", |_| {
             vec![(env!("CARGO_PKG_VERSION").to_owned(), 1.0)]
@@ -292,7 +291,7 @@ pub fn registry() -> prometheus::Registry {
     registry
 }
 
-/// What became of the spans of traced requests.
+/// Returns the counters of sent and dropped spans.
 fn spans() -> Vec<Reading<Counts>> {
     vec![
         Reading::counter(

@@ -1,5 +1,5 @@
-//! Tells the service manager how the program is, in systemd's protocol: a datagram of lines to the socket that `NOTIFY_SOCKET`
-//! names. A unit of `Type=notify` counts as started only once the program says so. Where nobody listens, nothing is said.
+//! The systemd notification protocol (`sd_notify`). A unit with `Type=notify` counts as started once the program calls
+//! [`ready`]. Nothing is sent if `NOTIFY_SOCKET` is unset.
 
 use std::ffi::OsStr;
 use std::io;
@@ -10,12 +10,12 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 /// The variable that names the service manager's socket.
 const SOCKET: &str = "NOTIFY_SOCKET";
 
-/// The program has begun to serve.
+/// Notifies systemd that the program has started serving.
 pub fn ready() {
     say("READY=1\nSTATUS=");
 }
 
-/// What the program waits for before it serves, in one line; `systemctl status` shows it.
+/// Sets the line that `systemctl status` shows, to explain what startup is waiting for.
 pub fn waits(what: &str) {
     say(&format!("STATUS={}", what.replace('\n', " ")));
 }
@@ -27,14 +27,14 @@ fn say(state: &str) {
     }
 }
 
-/// Sends to a path, or after an `@` to an abstract name.
+/// Sends `state` to a Unix socket. A leading `@` denotes an abstract socket name.
 fn send(socket: &OsStr, state: &str) -> io::Result<()> {
     let address = match socket.as_bytes() {
         [b'@', name @ ..] => SocketAddr::from_abstract_name(name),
         _ => SocketAddr::from_pathname(socket),
     }?;
     let from = UnixDatagram::unbound()?;
-    // A service manager that does not read must not hold up the program.
+    // Do not block if the service manager has stopped reading.
     from.set_nonblocking(true)?;
     from.send_to_addr(state.as_bytes(), &address).map(drop)
 }

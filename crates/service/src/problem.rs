@@ -1,6 +1,6 @@
-//! The one shape of an error reply: `application/problem+json` (RFC 9457).
+//! Error replies in the problem details format, `application/problem+json` (RFC 9457).
 //!
-//! Beside the members of the RFC it has `retryable`, the `request_id`, for writes `outcome`, and for scans `cursor`.
+//! The extension members are `retryable`, `request_id`, `outcome` (for writes) and `cursor` (for scans).
 
 use crate::http::Body;
 use crate::trace;
@@ -16,35 +16,35 @@ pub const MEDIA_TYPE: &str = "application/problem+json";
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $name:ident = $urn:literal, $status:ident, $title:literal, $retryable:literal;)*) => {
-        /// What went wrong. Each kind has a stable `type` URI, a status and a title.
+        /// The problem type. Each type has a stable URI, an HTTP status and a title.
         #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
         pub enum Kind {
             $($(#[$doc])* $name,)*
         }
 
         impl Kind {
-            /// Every kind.
+            /// All problem types.
             pub const ALL: &'static [Self] = &[$(Self::$name,)*];
 
-            /// The `type` URI. Never changes.
+            /// Returns the `type` URI, which is stable across releases.
             #[must_use]
             pub const fn uri(self) -> &'static str {
                 match self { $(Self::$name => concat!("urn:scatter:problem:", $urn),)* }
             }
 
-            /// The status of a reply with this problem.
+            /// Returns the HTTP status.
             #[must_use]
             pub const fn status(self) -> StatusCode {
                 match self { $(Self::$name => StatusCode::$status,)* }
             }
 
-            /// The same words for each problem of the kind.
+            /// Returns the short summary shared by all problems of this type.
             #[must_use]
             pub const fn title(self) -> &'static str {
                 match self { $(Self::$name => $title,)* }
             }
 
-            /// Whether the same request, sent again as it is, may succeed.
+            /// Returns true if an unchanged retry of the request may succeed.
             #[must_use]
             pub const fn retryable(self) -> bool {
                 match self { $(Self::$name => $retryable,)* }
@@ -54,23 +54,23 @@ macro_rules! kinds {
 }
 
 kinds! {
-    /// The request does not mean anything: a bad key, parameter, header or body.
+    /// The key, a parameter, a header or the body is invalid.
     Malformed = "malformed", BAD_REQUEST, "The request is malformed", false;
-    /// The caller has no name, or its credential is not good.
+    /// The credentials are missing or invalid.
     Unauthenticated = "unauthenticated", UNAUTHORIZED, "The caller is not known", false;
-    /// No role of the caller allows the request, or it is not taken from where it comes.
+    /// The user's roles do not allow the request, or its origin or host name is not allowed.
     Forbidden = "forbidden", FORBIDDEN, "The request is not allowed", false;
-    /// There is nothing at this path.
+    /// No route matches the path.
     UnknownPath = "unknown-path", NOT_FOUND, "There is nothing at this path", false;
-    /// The key has no value.
+    /// The key does not exist.
     KeyNotFound = "key-not-found", NOT_FOUND, "The key does not exist", false;
-    /// What the path names does not exist: a group, a node.
+    /// The group or node named in the path does not exist.
     NotFound = "not-found", NOT_FOUND, "What the path names does not exist", false;
-    /// The path does not take this method; `Allow` says which.
+    /// The route does not support the method. The `Allow` header lists the supported methods.
     MethodNotAllowed = "method-not-allowed", METHOD_NOT_ALLOWED, "The path does not take this method", false;
-    /// The body came too slowly.
+    /// Reading the request body timed out.
     BodyTooSlow = "body-too-slow", REQUEST_TIMEOUT, "The request's body came too slowly", true;
-    /// Something else is under way or in the way.
+    /// The request conflicts with the current state or with another operation in progress.
     Conflict = "conflict", CONFLICT, "The request conflicts with the present state", true;
     /// `If-Match` or `If-None-Match` does not hold.
     ConditionFailed = "condition-failed", PRECONDITION_FAILED, "A condition of the request does not hold", false;
@@ -78,56 +78,57 @@ kinds! {
     TooLarge = "too-large", PAYLOAD_TOO_LARGE, "The request's body is over the limit", false;
     /// The body has a `Content-Encoding`.
     UnsupportedEncoding = "unsupported-encoding", UNSUPPORTED_MEDIA_TYPE, "The request's body is encoded", false;
-    /// `Expect` asks for something else than `100-continue`.
+    /// `Expect` has a value other than `100-continue`.
     ExpectationFailed = "expectation-failed", EXPECTATION_FAILED, "An expectation of the request cannot be met", false;
-    /// This node does not own the key and was told not to forward.
+    /// This node does not own the key, and forwarding is disabled.
     Misdirected = "misdirected", MISDIRECTED_REQUEST, "Another node owns the key", true;
     /// The idempotency key was used for another request.
     IdempotencyMismatch = "idempotency-mismatch", UNPROCESSABLE_ENTITY, "The idempotency key was used for another request", false;
-    /// The client has used up what it may use.
+    /// The client has exceeded a rate or concurrency limit.
     Quota = "quota", TOO_MANY_REQUESTS, "A quota is used up", true;
-    /// A mistake of ours, or damage.
+    /// The server hit a bug or corrupt data.
     Internal = "internal", INTERNAL_SERVER_ERROR, "The server failed", false;
-    /// `Transfer-Encoding` is not `chunked` alone.
+    /// `Transfer-Encoding` has a value other than `chunked`.
     NotImplemented = "not-implemented", NOT_IMPLEMENTED, "The request needs what the server does not have", false;
-    /// Nobody can serve the key, or carry out the order, at the moment: no leader, no majority, a seal.
+    /// The request cannot be served now, for example because the group has no leader or quorum, or the key range is
+    /// being transferred.
     Unavailable = "unavailable", SERVICE_UNAVAILABLE, "The request cannot be served at the moment", true;
-    /// Too much work is under way.
+    /// Too many requests are in flight.
     Overloaded = "overloaded", SERVICE_UNAVAILABLE, "The server is overloaded", true;
-    /// A majority has no room for the write. Reads and deletes go on.
+    /// Too few replicas have disk space for the write. Reads and deletes still work.
     StorageFull = "storage-full", SERVICE_UNAVAILABLE, "There is no space left for writes", true;
-    /// The program is not able to serve, or is about to end.
+    /// The program cannot serve yet, or is shutting down.
     NotReady = "not-ready", SERVICE_UNAVAILABLE, "The program is not ready", true;
-    /// The request's time was over.
+    /// The request timed out.
     DeadlineExceeded = "deadline-exceeded", GATEWAY_TIMEOUT, "The request's time is over", true;
-    /// Whether a write happened, or an order was carried out, cannot be told.
+    /// The write or admin operation may or may not have been applied.
     OutcomeUnknown = "outcome-unknown", GATEWAY_TIMEOUT, "Whether the request was carried out is not known", false;
 }
 
-/// What became of a write that did not succeed.
+/// The effect of a write that returned an error.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WriteOutcome {
-    /// It certainly did not happen and will not.
+    /// The write was not applied and never will be.
     NotApplied,
-    /// It may have happened, or may yet.
+    /// The write may have been applied, or may still be applied later.
     Unknown,
 }
 
 /// An error reply.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Problem {
-    /// What went wrong.
+    /// The problem type.
     pub kind: Kind,
-    /// What went wrong in this case, for a person.
+    /// A human-readable explanation of this occurrence.
     pub detail: Cow<'static, str>,
-    /// Whether the same request may succeed later; by default what the kind says.
+    /// True if a retry may succeed. Defaults to [`Kind::retryable`].
     pub retryable: bool,
-    /// For writes.
+    /// The effect of a failed write.
     pub outcome: Option<WriteOutcome>,
-    /// For scans: where to go on.
+    /// The cursor from which a failed scan can resume.
     pub cursor: Option<String>,
-    /// When to try again, as `Retry-After`.
+    /// The delay to send in the `Retry-After` header.
     pub retry_after: Option<Duration>,
     /// Further headers, such as `Allow` or the current `ETag`.
     pub headers: Vec<(HeaderName, HeaderValue)>,
@@ -149,7 +150,7 @@ struct Document<'a> {
 }
 
 impl Problem {
-    /// A problem with what its kind says by default.
+    /// Creates a problem with the defaults of `kind`.
     pub fn new(kind: Kind, detail: impl Into<Cow<'static, str>>) -> Self {
         Self {
             kind,
@@ -162,48 +163,48 @@ impl Problem {
         }
     }
 
-    /// A method that a path does not take.
+    /// Returns a 405 problem with an `Allow` header.
     #[must_use]
     pub fn method_not_allowed(method: &http::Method, allow: &'static str) -> Self {
         Self::new(Kind::MethodNotAllowed, format!("this path takes {allow}, not {method}"))
             .with_header(header::ALLOW, HeaderValue::from_static(allow))
     }
 
-    /// A path with nothing behind it.
+    /// Returns a 404 problem for a path that matches no route.
     #[must_use]
     pub fn unknown_path(path: &str) -> Self {
         Self::new(Kind::UnknownPath, format!("there is nothing at {}", shortened(path)))
     }
 
-    /// The same problem of a write with this outcome.
+    /// Sets the outcome of the failed write.
     #[must_use]
     pub const fn with_outcome(mut self, outcome: WriteOutcome) -> Self {
         self.outcome = Some(outcome);
         self
     }
 
-    /// The same problem of a scan that can go on from here.
+    /// Sets the cursor from which the scan can resume.
     #[must_use]
     pub fn with_cursor(mut self, cursor: String) -> Self {
         self.cursor = Some(cursor);
         self
     }
 
-    /// The same problem with a time to wait.
+    /// Sets the `Retry-After` delay.
     #[must_use]
     pub const fn with_retry_after(mut self, retry_after: Option<Duration>) -> Self {
         self.retry_after = retry_after;
         self
     }
 
-    /// The same problem with one more header.
+    /// Adds a response header.
     #[must_use]
     pub fn with_header(mut self, name: HeaderName, value: HeaderValue) -> Self {
         self.headers.push((name, value));
         self
     }
 
-    /// The reply's body: JSON. While a request is answered it names that request.
+    /// Returns the JSON body. It includes the request ID if the current task is handling a request.
     #[must_use]
     pub fn document(&self) -> Vec<u8> {
         trace::with_id(|id| self.document_of(Some(id))).unwrap_or_else(|| self.document_of(None))
@@ -220,11 +221,11 @@ impl Problem {
             cursor: self.cursor.as_deref(),
             request_id,
         };
-        // Strings, a number and booleans always serialize.
+        // Serializing strings, numbers and booleans cannot fail.
         serde_json::to_vec(&document).unwrap_or_default()
     }
 
-    /// The reply.
+    /// Builds the HTTP response.
     #[must_use]
     pub fn response(&self) -> Response<Body> {
         let mut response = Response::new(Body::from(self.document()));
@@ -233,7 +234,7 @@ impl Problem {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         if let Some(wait) = self.retry_after {
-            // Whole seconds, at least one: the header has no fractions.
+            // Round up to at least one second, because `Retry-After` takes whole seconds.
             headers
                 .insert(header::RETRY_AFTER, HeaderValue::from(wait.as_millis().div_ceil(1000).clamp(1, 3600) as u64));
         }
@@ -257,14 +258,14 @@ impl From<Refusal> for Problem {
     }
 }
 
-/// For handlers of an `axum` router.
+/// Allows `axum` handlers to return a `Problem`.
 impl axum::response::IntoResponse for Problem {
     fn into_response(self) -> axum::response::Response {
         self.response().map(axum::body::Body::new)
     }
 }
 
-/// The text, cut to what fits a message.
+/// Truncates `text` for use in an error message.
 fn shortened(text: &str) -> Cow<'_, str> {
     const MOST: usize = 100;
     match text.char_indices().nth(MOST) {

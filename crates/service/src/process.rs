@@ -1,4 +1,4 @@
-//! A program's life: settings, logs, runtime, signals, end.
+//! The process lifecycle: loads settings, starts logging and the runtime, handles signals, and sets the exit code.
 
 use crate::check::{Probe, check};
 use crate::configuration::{self, Loaded, Program, Settings};
@@ -12,77 +12,86 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-/// How much longer than its drain a program may take to end before it is ended. With the drain that is set by default it stays
-/// below the ten seconds after which Docker kills.
+/// The extra time after the drain timeout before the process exits regardless. With the default drain timeout, the
+/// total stays below the 10 s after which Docker sends SIGKILL.
 pub const GRACE: Duration = Duration::from_secs(4);
 
-/// Exit code for wrong settings or a wrong command line.
+/// The exit code for invalid settings or an invalid command line.
 const EXIT_USAGE: u8 = 2;
 
-/// Tells everybody in the process that it is about to end. Clones share one state.
+/// A signal that the process is shutting down. Clones share the signal.
 #[derive(Clone, Default, Debug)]
 pub struct Shutdown(CancellationToken, std::sync::Arc<std::sync::OnceLock<std::time::Instant>>);
 
 impl Shutdown {
-    /// A process that goes on.
+    /// Creates a signal that has not been triggered.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Asks for the end. Repeats change nothing.
+    /// Requests shutdown. Later calls have no effect.
     pub fn request(&self) {
         self.1.get_or_init(std::time::Instant::now);
         self.0.cancel();
     }
 
-    /// How long ago the end was asked for; zero if it was not.
+    /// Returns the time since shutdown was requested, or zero if it has not been requested.
     #[must_use]
     pub fn requested_ago(&self) -> Duration {
         self.1.get().map(std::time::Instant::elapsed).unwrap_or_default()
     }
 
-    /// Whether the end was asked for.
+    /// Returns true if shutdown has been requested.
     #[must_use]
     pub fn is_requested(&self) -> bool {
         self.0.is_cancelled()
     }
 
-    /// Resolves once the end was asked for.
+    /// Waits until shutdown is requested.
     pub async fn requested(&self) {
         self.0.cancelled().await;
     }
 
-    /// Resolves `delay` after the shutdown was requested.
+    /// Waits until `delay` has passed since shutdown was requested.
     pub async fn after(&self, delay: Duration) {
         self.requested().await;
         let left = delay.saturating_sub(self.requested_ago());
-        // Even a timer of zero is pending until the next tick, and would lose against work that is always ready.
+        // Skip a zero sleep. It stays pending until the next timer tick, so a `select!` could keep choosing other work.
         if !left.is_zero() {
             tokio::time::sleep(left).await;
         }
     }
 }
 
-/// What a program's main function is handed beside its settings.
+/// The context passed to a program's main function.
 #[derive(Clone, Debug)]
 pub struct Process {
-    /// Who the program is.
+    /// The program's name, version and flags.
     pub program: Program,
-    /// Requested by SIGTERM and SIGINT.
+    /// The shutdown signal, triggered by SIGTERM or SIGINT.
     pub shutdown: Shutdown,
 }
 
-/// Signals that would end or stop a program, and are ignored: a closed terminal, tools that rotate logs and reload
-/// services, a terminal that stops whoever writes in the background, and a limit on the size of files, which is an
-/// error of the write that meets it. (SIGPIPE is ignored by every program in Rust.) A [`crate::Guard`] with files to read takes SIGHUP.
+/// Signals that are ignored because their default action would terminate or stop the process.
+///
+/// - SIGHUP, SIGUSR1 and SIGUSR2 come from closed terminals, log rotation and service reloads. [`crate::Guard`] later
+///   installs a SIGHUP handler if it has files to reload.
+/// - SIGTTOU stops a background process that writes to the terminal.
+/// - SIGXFSZ reports the file size limit. With the signal ignored, the write returns an error.
+///
+/// The Rust runtime already ignores SIGPIPE.
 const IGNORED: [libc::c_int; 5] = [libc::SIGHUP, libc::SIGUSR1, libc::SIGUSR2, libc::SIGTTOU, libc::SIGXFSZ];
 
-/// Runs a program: loads its settings from the real command line and environment, starts logs, a multi-threaded runtime
-/// and the watch on signals, then `main`. To be returned from the binary's `fn main`.
+/// Loads the settings, starts logging, a multi-threaded runtime and signal handling, and then runs `main`.
 ///
-/// The exit code is 0 after `main` succeeds, and after a signal even if `main` does not end within its drain; 1 after
-/// `main` fails, 2 for wrong settings or files that they name. A second signal ends the process at once.
+/// Returns the exit code:
+///
+/// - 0 if `main` succeeds, or if draining times out after a signal.
+/// - 1 if `main` fails.
+/// - 2 if the settings, or the files that they name, are invalid.
+///
+/// A second SIGTERM or SIGINT makes the process exit immediately.
 pub fn run<T, F>(program: Program, main: impl FnOnce(T, Process) -> F) -> ExitCode
 where
     T: Settings,
@@ -105,18 +114,18 @@ where
 
 fn ignore_signals() {
     for signal in IGNORED {
-        // SAFETY: no handler is installed, and none of ours is replaced: nothing else runs yet. It fails for unknown
-        // signals alone.
+        // SAFETY: `SIG_IGN` runs no code, and no handler has been installed yet. The call fails only for invalid signal
+        // numbers.
         unsafe { libc::signal(signal, libc::SIG_IGN) };
     }
 }
 
 fn close_files_to_others() {
-    // SAFETY: umask takes a number and cannot fail. Nothing else runs yet, so no file is made between the two calls.
+    // SAFETY: `umask` cannot fail. No other thread is running yet, so no file is created between the two calls.
     unsafe { libc::umask(libc::umask(0) | 0o027) };
 }
 
-/// Asks the running program that these settings describe, for `--check`.
+/// Runs `--check` against the program that listens on `http.listen`, and prints the result.
 fn ask(program: Program, settings: &impl Settings, probe: Probe) -> ExitCode {
     let answer = match settings.http() {
         Some(http) => check(&program, &http.listen, probe),
@@ -131,7 +140,7 @@ fn print(program: Program, text: &str) -> ExitCode {
     let mut out = io::stdout();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Ok(()) => ExitCode::SUCCESS,
-        // A reader that has gone away wants no more of it.
+        // A reader that exits early, such as `head`, is not an error.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(error) => {
             log::say(&format!("{}: cannot write to standard output: {error}", program.name));
@@ -154,7 +163,7 @@ where
         }
     };
     let code = runtime.block_on(live(program, settings, main));
-    // Work that is stuck in a blocking call does not keep the process.
+    // Do not wait for tasks that are stuck in blocking calls.
     runtime.shutdown_background();
     code
 }
@@ -195,7 +204,8 @@ where
         }
         () = overdue => {
             tracing::warn!(?drain, "ended with work under way: it took longer than the drain");
-            // One that ends by itself does so because it failed, and whoever watches it is to start it again.
+            // A shutdown without a signal means that the program failed. Exit with 1 so that the supervisor restarts
+            // it.
             if signalled.load(Ordering::Relaxed) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
     }

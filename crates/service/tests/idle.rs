@@ -1,4 +1,4 @@
-//! Ten thousand idle connections, in a process of their own because its memory is measured.
+//! Checks the memory cost of 10,000 idle connections. The test has its own binary because it measures process memory.
 
 use scatter_service::http::{HttpSettings, ServerMetrics, Site, bind, serve};
 use scatter_service::{Program, Shutdown, metrics};
@@ -7,7 +7,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// What the programs use.
+/// The allocator that the shipped programs use.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -15,17 +15,17 @@ const PROGRAM: Program = Program { name: "scatter-test", about: "A test.", versi
 
 const WANTED: u64 = 10_000;
 
-/// Files that the process keeps open beside connections.
+/// File descriptors reserved for uses other than connections.
 const OTHER_FILES: u64 = 200;
 
-/// Long enough for anything that should happen, on any machine.
+/// A generous timeout, so that slow hosts do not fail the test.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// More than a connection may cost before its first request. What one that has spoken costs is only printed: its buffers
-/// are given back to the allocator, which gives pages back as it likes.
+/// The memory bound per connection before its first request. Later usage is printed but not asserted, because the
+/// allocator decides when to return freed pages to the OS.
 const MOST_BYTES: u64 = 4096;
 
-/// Resident bytes of this process. The clients' ends are bare sockets, which cost it nothing.
+/// Returns the resident memory of this process. The client sockets use only kernel memory, so they do not count.
 fn resident_bytes() -> u64 {
     let status = std::fs::read_to_string("/proc/self/statm").expect("statm");
     status.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).expect("a number") * 4096
@@ -100,7 +100,7 @@ fn ten_thousand_idle_connections_are_cheap() {
         std::thread::sleep(Duration::from_millis(50));
     }
     println!("{} bytes after they gave their buffers back", resident_bytes().saturating_sub(before) / count);
-    // A parked connection is as good as any.
+    // A parked connection still serves requests.
     clients[0].write_all(b"GET /livez HTTP/1.1\r\nhost: t\r\n\r\n").expect("sent");
     assert!(clients[0].read(&mut reply).expect("a reply") > 0);
 }

@@ -1,9 +1,9 @@
-//! Every relative link in the documents leads to a file that is there, and to a heading in it.
+//! Checks that every relative link in the Markdown files points to an existing file and heading.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// Where documents are, from the top of the repository.
+/// The paths to search for Markdown files, relative to the repository root.
 const PLACES: [&str; 5] = ["README.md", "CONTRIBUTING.md", "docs", "crates", "k8s"];
 
 fn documents(place: &Path, found: &mut Vec<PathBuf>) {
@@ -16,7 +16,7 @@ fn documents(place: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// The lines of a document without its blocks and pieces of code.
+/// Returns the lines of a document without code blocks and inline code.
 fn prose(document: &str) -> Vec<String> {
     let mut in_code = false;
     let outside = document.lines().filter(|line| {
@@ -27,7 +27,7 @@ fn prose(document: &str) -> Vec<String> {
     outside.map(|line| line.split('`').step_by(2).collect()).collect()
 }
 
-/// The anchors of a document's headings, as GitHub names them.
+/// Returns the anchors that GitHub generates for a document's headings.
 fn anchors(document: &str) -> BTreeSet<String> {
     let mut anchors = BTreeSet::new();
     let mut in_code = false;
@@ -43,7 +43,7 @@ fn anchors(document: &str) -> BTreeSet<String> {
     anchors
 }
 
-/// Why a link that stands in `from` leads nowhere.
+/// Returns the reason why `link` in the file `from` is broken, or `None` if the link is valid.
 fn fault(from: &Path, link: &str) -> Option<&'static str> {
     let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
     let target = if path.is_empty() { from.to_owned() } else { from.parent()?.join(path) };

@@ -1,5 +1,5 @@
-//! A real process from start to end: exit codes, what it prints, signals. Run without arguments this is the test; with the
-//! variable `PROCESS_TEST_CHILD` set it is the program under test.
+//! Tests the exit codes, output and signal handling of a real process. The binary starts itself with
+//! `PROCESS_TEST_CHILD` set, and then acts as the program under test.
 
 use scatter_service::http::{HttpSettings, Routes, ServerMetrics, Site, bind, serve};
 use scatter_service::{LogSettings, Process, Program, Settings, TraceSettings, Unacceptable, metrics, process};
@@ -12,7 +12,8 @@ use std::time::Duration;
 
 const CHILD: &str = "PROCESS_TEST_CHILD";
 
-/// What the program says it needs beside connections, and how many connections are left of a limit of [`FILES`].
+/// The file descriptors that the child reserves. With an open file limit of [`FILES`], it accepts [`CONNECTIONS`]
+/// connections.
 const OTHER_FILES: u64 = 200;
 const FILES: u64 = 400;
 const CONNECTIONS: usize = 168;
@@ -78,7 +79,7 @@ fn main() -> ExitCode {
     if std::env::var_os(CHILD).is_some() {
         return process::run(PROGRAM, child);
     }
-    // Lists of tests ask for none of these.
+    // Do not run the tests when the test runner only lists them.
     if std::env::args().any(|argument| argument == "--list") {
         return ExitCode::SUCCESS;
     }
@@ -146,7 +147,7 @@ fn a_check_says_how_the_running_program_is() {
     end(child, log);
     let said = format!("scatter-child at {address} (`http.listen`) is not live: nobody listens there\n");
     assert_eq!(ended(&["--set", &listen, "--check", "live"]), (Some(1), said, String::new()));
-    // Somebody who never answers.
+    // A server that never responds.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("bound");
     let listen = format!("http.listen={}", silent.local_addr().expect("an address"));
     let (code, said, _) = ended(&["--set", &listen, "--check", "live"]);
@@ -162,7 +163,7 @@ fn a_port_in_use_ends_with_1() {
     assert!(stderr.contains(&address) && stderr.contains("in use"), "{stderr}");
 }
 
-/// Starts the program on a port of its choice and returns it with its log and address.
+/// Starts the program on a free port. Returns the process, its log and its address.
 fn start(arguments: &[&str]) -> (Child, BufReader<std::process::ChildStderr>, String) {
     let mut child = command(&[&["--set", "http.listen=127.0.0.1:0"], arguments].concat()).spawn().expect("started");
     let mut log = BufReader::new(child.stderr.take().expect("its log"));
@@ -184,7 +185,7 @@ fn terminate(child: &Child) {
 
 fn send(child: &Child, signal: libc::c_int) {
     let id = i32::try_from(child.id()).expect("a process id");
-    // SAFETY: sends a signal to a child that was not waited for yet, so the id is still its own.
+    // SAFETY: the child has not been reaped, so its PID cannot have been reused.
     assert_eq!(unsafe { libc::kill(id, signal) }, 0);
 }
 
@@ -196,7 +197,7 @@ fn get(address: &str, path: &str) -> String {
     reply
 }
 
-/// Ends the program and returns what it has said since it was started.
+/// Terminates the program and returns the rest of its log.
 fn end(mut child: Child, mut log: BufReader<std::process::ChildStderr>) -> String {
     terminate(&child);
     let mut rest = String::new();
@@ -211,7 +212,7 @@ fn signals_of_shells_and_terminals_are_survived() {
         send(&child, signal);
         assert!(get(&address, "/livez").ends_with("ok\n"), "after signal {signal}");
     }
-    // Stopped it answers nobody, and goes on where it was.
+    // The program keeps working after it is suspended and resumed.
     send(&child, libc::SIGTSTP);
     send(&child, libc::SIGCONT);
     assert!(get(&address, "/livez").ends_with("ok\n"));
@@ -248,7 +249,7 @@ fn connections_leave_files_for_the_rest() {
     let metrics = get(&address, "/metrics");
     assert!(metrics.contains(&format!("\nscatter_http_connections {CONNECTIONS}\n")), "{metrics}");
     assert!(metrics.contains("ended_total{reason=\"made_room\"} 102\n"), "{metrics}");
-    // Who has asked before is not driven out by a crowd that never does.
+    // The flood of silent connections has not evicted the client that sent a request earlier.
     ask();
     drop(idle);
     let said = end(child, log);
@@ -258,7 +259,7 @@ fn connections_leave_files_for_the_rest() {
 fn sigterm_drains_and_ends_with_0() {
     let (mut child, mut log, address) = start(&[]);
     let mut stream = TcpStream::connect(&address).expect("connected");
-    // Two requests in one packet: once the first is answered, the second is under way.
+    // Pipeline two requests, so that the second is in flight once the first is answered.
     stream.write_all(b"GET /livez HTTP/1.1\r\nhost: t\r\n\r\nGET /slow HTTP/1.1\r\nhost: t\r\n\r\n").expect("sent");
     let mut first = [0; 8];
     stream.read_exact(&mut first).expect("a reply");

@@ -1,4 +1,4 @@
-//! The server over real sockets: slow, idle, many and bad clients, and its end.
+//! Tests the HTTP server over real sockets: timeouts, connection limits, invalid requests and shutdown.
 
 use futures::{StreamExt as _, stream};
 use http::{Request, Response};
@@ -16,10 +16,10 @@ use tokio::task::JoinHandle;
 
 const PROGRAM: Program = Program { name: "scatter-test", about: "A test.", version: "9.8.7", flags: &[] };
 
-/// Long enough for anything that should happen, on any machine.
+/// A generous timeout, so that slow hosts do not fail the tests.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Answers `/wait` when told to, `/big` with many bytes, all else like any program.
+/// A handler with extra test routes. `/wait` blocks until the test releases it, and `/big` returns 64 MiB.
 struct Test {
     site: Site,
     entered: Semaphore,
@@ -83,10 +83,10 @@ impl Server {
         TcpStream::connect(self.address).await.expect("connected")
     }
 
-    /// Sends text on a connection of its own and returns all that comes until the server closes it.
+    /// Sends `text` on a new connection and returns everything received until the server closes the connection.
     async fn talk(&self, text: &str) -> String {
         let mut stream = self.connect().await;
-        // The server may answer and close before it has taken everything.
+        // The server may reply and close before it has read the whole request.
         let _ = stream.write_all(text.as_bytes()).await;
         rest(&mut stream).await
     }
@@ -95,12 +95,12 @@ impl Server {
 async fn rest(stream: &mut TcpStream) -> String {
     let mut all = Vec::new();
     let read = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut all));
-    // A reset is an end too.
+    // Treat a connection reset like a normal close.
     let _ = read.await.expect("the server ends the connection");
     String::from_utf8_lossy(&all).into_owned()
 }
 
-/// One request on a connection that stays open; returns the reply's bytes as text once `end` is seen.
+/// Sends `text` and reads until the reply contains `end`. The connection stays open.
 async fn exchange(stream: &mut TcpStream, text: &str, end: &str) -> String {
     stream.write_all(text.as_bytes()).await.expect("sent");
     let mut all = Vec::new();
@@ -205,7 +205,7 @@ async fn a_request_longer_than_the_idle_limit_is_not_idle() {
     let server = start(|settings| settings.keep_alive_idle_ms = 100).await;
     let mut stream = server.connect().await;
     stream.write_all(b"GET /wait HTTP/1.1\r\nhost: t\r\n\r\n").await.expect("sent");
-    // Another connection that becomes idle later is closed while this one waits.
+    // A newer idle connection times out while the first connection's request is still running.
     server.test.entered.acquire().await.expect("open").forget();
     let mut other = server.connect().await;
     exchange(&mut other, LIVE, "ok\n").await;
@@ -234,7 +234,7 @@ async fn a_request_ends_when_its_client_goes() {
 #[tokio::test]
 async fn requests_that_come_while_one_waits_are_answered_after_it() {
     let server = start(|_| {}).await;
-    // More than is read ahead, too.
+    // 1,000 pipelined requests exceed the server's read-ahead limit.
     for count in [1, 1000] {
         let mut stream = server.connect().await;
         stream.write_all(WAIT.as_bytes()).await.expect("sent");
@@ -265,7 +265,7 @@ async fn a_reply_that_nobody_takes_ends_the_connection() {
     let mut stream = server.connect().await;
     stream.write_all(b"GET /big HTTP/1.1\r\nhost: t\r\n\r\n").await.expect("sent");
     let closed = async {
-        // The server's gauge tells without taking a byte of the reply.
+        // Poll the metric, because reading from the connection would unblock the server's write.
         while !server
             .talk("GET /metrics HTTP/1.1\r\nhost: t\r\nconnection: close\r\n\r\n")
             .await
@@ -290,7 +290,7 @@ async fn the_longest_idle_connection_makes_room() {
     exchange(&mut third, "GET /wait HTTP/1.1\r\nhost: t\r\n\r\n", "").await;
     server.test.entered.acquire().await.expect("open").forget();
     assert_eq!(rest(&mut first).await, "", "the idle one is closed");
-    // It hears so although it says a lot that nobody reads.
+    // The rejected client receives the 503 even though it sends a large body.
     let refused = server
         .talk(&format!("PUT /x HTTP/1.1\r\nhost: t\r\ncontent-length: 100000\r\n\r\n{}", "x".repeat(100_000)))
         .await;
@@ -404,7 +404,7 @@ async fn a_drain_lets_who_still_sends_hear_the_answer() {
     server.shutdown.request();
     server.test.go.add_permits(1);
     stream.readable().await.expect("an answer");
-    // More than the kernel's buffers take: somebody reads it.
+    // The body exceeds the kernel's buffers, so this write succeeds only if the server keeps reading.
     stream.write_all(&vec![b'x'; length]).await.expect("heard out");
     let reply = rest(&mut stream).await;
     assert!(reply.starts_with("HTTP/1.1 200 ") && reply.ends_with("waited"), "{reply}");
@@ -466,7 +466,7 @@ async fn a_stalled_connection_makes_room() {
     tokio::time::timeout(PATIENCE, served).await.expect("the server makes room");
 }
 
-/// Authentication that allows everybody one split at a time, and nothing else.
+/// Returns an auth setup that lets anonymous clients run one split at a time and nothing else.
 fn splitters(file: &tempfile::NamedTempFile) -> Guard {
     std::fs::write(file, "[role.a]\norders = [\"split\"]\n[who.anyone]\nroles = [\"a\"]").expect("written");
     let settings =

@@ -1,6 +1,6 @@
-//! `docs/reference/settings.md` lists every setting as the sample files have it, and the schema of the Helm chart's values knows each.
+//! Checks that `docs/reference/settings.md` and the Helm chart's values schema match the sample files.
 //!
-//! `make settings` (which sets `WRITE_SETTINGS`) writes both; the tests only compare.
+//! `make settings` sets `WRITE_SETTINGS`, which makes these tests regenerate both files.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ const SAMPLES: [(&str, &str); 3] = [
 const BEGIN: &str = "<!-- settings: begin";
 const END: &str = "<!-- settings: end -->";
 const SCHEMA: &str = "k8s/chart/values.schema.json";
-/// The first line of the schema that is written here, up to its end.
+/// The first line of the schema's generated part, which extends to the end of the file.
 const DEFINITIONS: &str = "    \"scatter-node\": {";
 
 fn top() -> PathBuf {
@@ -25,12 +25,12 @@ fn read(path: &str) -> String {
     std::fs::read_to_string(top().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// One line `key = default` of a sample.
+/// One `key = default` line of a sample file.
 struct Setting<'a> {
     section: &'a str,
     key: &'a str,
     default: &'a str,
-    /// The comment above it.
+    /// The comment above the key.
     meaning: String,
 }
 
@@ -53,7 +53,7 @@ fn settings(sample: &str) -> Vec<Setting<'_>> {
     out
 }
 
-/// A table of one sample's keys.
+/// Formats a sample file's keys as a Markdown table.
 fn table(program: &str, sample: &str) -> String {
     let mut out = format!("\n## {program}\n\n| key | default | meaning |\n| --- | --- | --- |\n");
     for Setting { section, key, default, meaning } in settings(sample) {
@@ -63,7 +63,7 @@ fn table(program: &str, sample: &str) -> String {
     out
 }
 
-/// One sample's keys as a JSON schema that knows no others.
+/// Formats a sample file's keys as a JSON schema that rejects unknown keys.
 fn definition(program: &str, sample: &str) -> String {
     let settings = settings(sample);
     let of_section = |section: &[Setting<'_>]| {
@@ -94,7 +94,7 @@ fn property(setting: &Setting<'_>) -> String {
     format!("          \"{}\": {{{kind}, \"description\": {meaning}}}", setting.key)
 }
 
-/// Writes `wanted` in place of a part of a file, or sees that it stands there.
+/// Asserts that `part` of the file equals `wanted`. If `WRITE_SETTINGS` is set, replaces that part instead.
 fn settle(path: &str, part: std::ops::Range<usize>, wanted: &str) {
     let document = read(path);
     if std::env::var_os("WRITE_SETTINGS").is_some() {

@@ -1,4 +1,4 @@
-//! The facts of a certificate that people and the judge need.
+//! Extracts the X.509 certificate fields needed for diagnostics and authentication.
 
 use crate::files::{File, FileError};
 use std::fmt;
@@ -10,30 +10,30 @@ use x509_parser::oid_registry::OID_KEY_TYPE_EC_PUBLIC_KEY;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 use x509_parser::time::ASN1Time;
 
-/// The life of a certificate.
+/// The validity period of a certificate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Validity {
-    /// Its first moment.
+    /// The start of the period (`notBefore`).
     pub from: SystemTime,
-    /// Its last.
+    /// The inclusive end of the period (`notAfter`).
     pub until: SystemTime,
 }
 
 impl Validity {
-    /// Whether a moment lies inside.
+    /// Returns true if `now` is within the period.
     #[must_use]
     pub fn contains(self, now: SystemTime) -> bool {
         (self.from..=self.until).contains(&now)
     }
 
-    /// The share of it that is left, 0 to 1.
+    /// Returns the fraction of the period that remains, from 0 to 1.
     #[must_use]
     pub fn left(self, now: SystemTime) -> f64 {
         let seconds = |from| self.until.duration_since(from).unwrap_or_default().as_secs_f64();
         (seconds(now) / seconds(self.from).max(1.0)).min(1.0)
     }
 
-    /// The dates beside this machine's clock, which may be the one at fault.
+    /// Formats the period together with the current time, so that a wrong clock is easy to spot.
     #[must_use]
     pub fn beside(self, now: SystemTime) -> String {
         format!("valid {self}, and this machine's clock says {}", humantime::format_rfc3339_seconds(now))
@@ -47,25 +47,25 @@ impl fmt::Display for Validity {
     }
 }
 
-/// A certificate in short.
+/// The main fields of a certificate.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Summary {
-    /// Its subject.
+    /// The subject name.
     pub subject: String,
-    /// The subject of its signer.
+    /// The issuer name.
     pub issuer: String,
-    /// Its serial number, by which it is revoked.
+    /// The serial number, which revocation lists refer to.
     pub serial: Vec<u8>,
-    /// Its DNS names in lower case, URIs and addresses.
+    /// The subject alternative names: lower-case DNS names, URIs and IP addresses.
     pub names: Vec<String>,
-    /// Its life.
+    /// The validity period.
     pub validity: Validity,
-    /// Whether it may sign others.
+    /// True for a CA certificate.
     pub is_authority: bool,
 }
 
 impl Summary {
-    /// All certificates of a PEM file; at least one.
+    /// Reads all certificates in a PEM file. Fails if there are none.
     pub fn read(path: &Path) -> Result<Vec<Self>, FileError> {
         let file = File::read(None, path)?;
         file.certificates()?.iter().map(|der| Self::of(der).ok_or_else(|| file.malformed())).collect()
@@ -88,7 +88,7 @@ impl Summary {
     }
 }
 
-/// Whether a certificate's EC key spells out its curve instead of naming it.
+/// Returns true if the certificate's EC key has explicit curve parameters instead of a named curve.
 pub(crate) fn has_explicit_curve(der: &[u8]) -> bool {
     let Ok((_, certificate)) = X509Certificate::from_der(der) else { return false };
     let key = &certificate.public_key().algorithm;

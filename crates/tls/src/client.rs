@@ -1,4 +1,4 @@
-//! The TLS of a program that asks an HTTPS server.
+//! TLS configuration and error messages for HTTPS clients.
 
 use crate::files::{File, FileError};
 use crate::{explain, provider};
@@ -8,7 +8,8 @@ use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Trusts the roots in `authority`, or without it those of the system, and shows the certificate and key of `identity` if asked.
+/// Builds a client configuration that trusts the roots in `authority`, or the system roots by default. `identity` holds
+/// the paths of an optional client certificate and its key.
 pub fn config(authority: Option<&Path>, identity: Option<(&Path, &Path)>) -> Result<ClientConfig, FileError> {
     let roots = match authority {
         Some(path) => File::read(None, path)?.roots()?,
@@ -25,7 +26,8 @@ pub fn config(authority: Option<&Path>, identity: Option<(&Path, &Path)>) -> Res
     Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))))
 }
 
-/// Trusts nobody: for a client that is to speak plain HTTP alone, and need not read the system's roots.
+/// Builds a configuration that trusts no server. Clients that use only plain HTTP can thus skip loading the system
+/// roots.
 #[must_use]
 pub fn without_roots() -> ClientConfig {
     let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
@@ -35,7 +37,8 @@ pub fn without_roots() -> ClientConfig {
         .with_no_client_auth()
 }
 
-/// The root cause of a failed request, with the remedy if TLS failed. `roots` names the source of the trusted roots.
+/// Describes the root cause of a failed request, with a suggested fix for TLS errors. `roots` names the source of the
+/// trusted roots.
 #[must_use]
 pub fn cause(error: &(dyn Error + 'static), roots: &str) -> String {
     if let Some(error) = explain::find(error) {
@@ -58,7 +61,7 @@ pub fn cause(error: &(dyn Error + 'static), roots: &str) -> String {
     .to_owned()
 }
 
-/// Whether a request failed because the server is not trusted or does not speak TLS, so that a retry cannot help.
+/// Returns true if the server is not trusted or does not speak TLS. A retry cannot fix either error.
 #[must_use]
 pub fn is_mismatch(error: &(dyn Error + 'static)) -> bool {
     matches!(

@@ -13,10 +13,10 @@ pub(crate) const KEY_TYPES: &str = "RSA of 2048 to 8192 bits, ECDSA on P-256, P-
 
 pub(crate) const MALFORMED: &str = "is not well-formed X.509; check it with `openssl x509 -text` and reissue it";
 
-/// The most names of a certificate that a message lists.
+/// The maximum number of certificate names listed in a message.
 const MAX_NAMES: usize = 8;
 
-/// The rustls error among the causes of `error`.
+/// Finds the rustls error in the source chain of `error`.
 pub(crate) fn find<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Error> {
     // `io::Error::source` skips the wrapped error itself.
     match error.downcast_ref::<io::Error>() {
@@ -153,7 +153,7 @@ fn wrong_name(expected: &str, presented: &[String]) -> String {
     format!("is for {}, not for {expected}; check the address, or add that name to subjectAltName", names.join(", "))
 }
 
-/// The certificate errors for which rustls has no variant of its own.
+/// Explains the webpki errors for which rustls has no variant of its own.
 fn constraint(error: &webpki::Error) -> &'static str {
     use webpki::Error as Fault;
     match error {

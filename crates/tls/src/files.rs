@@ -1,4 +1,4 @@
-//! PEM files as they lie on disk.
+//! Reads certificates, keys and revocation lists from PEM files, and diagnoses common mistakes.
 
 use crate::certificate::has_explicit_curve;
 use crate::{explain, provider};
@@ -11,7 +11,7 @@ use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-/// The most bytes of a file. All public roots together have a quarter of a MiB.
+/// The maximum file size. For comparison, a bundle of all public roots is about 256 KiB.
 const MOST_BYTES: u64 = 16 << 20;
 
 /// PEM labels that are found in place of the expected one, each with a description and the remedy.
@@ -26,26 +26,26 @@ const OTHER_CONTENTS: [(&str, &str); 8] = [
     ("CERTIFICATE-", "a certificate; check the file name"),
 ];
 
-/// A file that cannot be used.
+/// The error for a file that is invalid or cannot be read or written.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub struct FileError {
-    /// The file.
+    /// The path of the file.
     pub path: PathBuf,
-    /// The setting that names it.
+    /// The setting that holds the path, if any.
     pub setting: Option<&'static str>,
-    /// The line at fault, from 1.
+    /// The 1-based line number of the error, if known.
     pub line: Option<usize>,
-    /// The fault. It quotes nothing of the file.
+    /// The error message. It never quotes secrets from the file.
     pub fault: String,
 }
 
 impl FileError {
-    /// A fault of a whole file.
+    /// Creates an error without a line number.
     pub fn new(setting: Option<&'static str>, path: &Path, fault: impl fmt::Display) -> Self {
         Self { path: path.to_owned(), setting, line: None, fault: fault.to_string() }
     }
 
-    /// The bytes of a file of settings, which is not huge.
+    /// Reads a configuration file of at most 16 MiB.
     pub fn read(setting: Option<&'static str>, path: &Path) -> Result<Vec<u8>, Self> {
         let mut bytes = Vec::new();
         let read = std::fs::File::open(path).and_then(|file| file.take(MOST_BYTES + 1).read_to_end(&mut bytes));
@@ -66,13 +66,13 @@ impl fmt::Display for FileError {
     }
 }
 
-/// Whether every user of the machine may read a file.
+/// Returns true if the file is world-readable.
 #[must_use]
 pub fn is_open_to_all(path: &Path) -> bool {
     std::fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & 0o004 != 0)
 }
 
-/// The contents of a file at one moment.
+/// A snapshot of a file's contents.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct File {
     pub(crate) setting: Option<&'static str>,
@@ -83,7 +83,7 @@ pub(crate) struct File {
 impl File {
     pub(crate) fn read(setting: Option<&'static str>, path: &Path) -> Result<Self, FileError> {
         let mut bytes = FileError::read(setting, path)?;
-        // Some editors begin a file with it.
+        // Strip the byte order mark that some editors add.
         if bytes.starts_with("\u{feff}".as_bytes()) {
             bytes.drain(..3);
         }
@@ -109,7 +109,8 @@ impl File {
         self.bytes.windows(text.len()).any(|part| part == text.as_bytes())
     }
 
-    /// The error for a file without the `expected` block. `command` is the openssl command that converts such blocks.
+    /// Builds the error for a file without the `expected` PEM block. `command` is the openssl subcommand that converts
+    /// such blocks.
     fn lacks(&self, expected: &str, command: &str) -> FileError {
         let other = OTHER_CONTENTS.iter().find(|(label, _)| self.contains(label));
         let reason = match (other, self.bytes.trim_ascii()) {
@@ -126,7 +127,7 @@ impl File {
         self.fault(format!("no PEM {expected} was found: {reason}"))
     }
 
-    /// All blocks of one kind. A block that is damaged is named by its first line.
+    /// Parses all PEM blocks of type `T`. The error for a corrupt block gives the block's first line number.
     fn blocks<T: PemObject>(&self) -> Result<Vec<T>, FileError> {
         let mut blocks: Vec<(usize, String)> = Vec::new();
         for (line, number) in String::from_utf8_lossy(&self.bytes).lines().zip(1..) {
@@ -141,7 +142,7 @@ impl File {
             }
         }
         let mut found = Vec::new();
-        // The parser takes the headers of an encrypted PKCS#1 or SEC1 key for damage.
+        // Skip encrypted PKCS#1 and SEC1 keys, whose headers the parser would report as corruption.
         for (line, block) in blocks.into_iter().filter(|(_, block)| !block.contains("-\nProc-Type: 4,ENCRYPTED")) {
             let fault = "the PEM block is damaged or cut short; copy the file again";
             let damaged = |_| FileError { line: Some(line), ..self.fault(fault) };
@@ -150,7 +151,7 @@ impl File {
         Ok(found)
     }
 
-    /// At least one.
+    /// Returns the certificates in the file. Fails if there are none.
     pub(crate) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, FileError> {
         Some(self.blocks()?).filter(|all| !all.is_empty()).ok_or_else(|| self.lacks("certificate", "x509"))
     }
@@ -166,7 +167,7 @@ impl File {
         }
     }
 
-    /// The certificate chain in this file, with the matching private key from `key`.
+    /// Returns the certificate chain in this file, with the matching private key from `key`.
     pub(crate) fn with_key(&self, key: &Self) -> Result<CertifiedKey, FileError> {
         let chain = self.certificates()?;
         CertifiedKey::from_der(chain.clone(), key.key()?, &provider()).map_err(|error| match error {
@@ -183,12 +184,12 @@ impl File {
         })
     }
 
-    /// The error for a certificate in this file that fails verification against `roots`.
+    /// Builds the error for a certificate in this file that fails verification against `roots`.
     pub(crate) fn rejected(&self, error: &rustls::Error, roots: &str) -> FileError {
         self.fault(format!("it {}", explain::certificate(error, roots)))
     }
 
-    /// None if the file is empty.
+    /// Returns the revocation lists in the file. An empty file is valid and has no lists.
     pub(crate) fn revocations(&self) -> Result<Vec<CertificateRevocationListDer<'static>>, FileError> {
         let lists = self.blocks()?;
         if lists.is_empty() && !self.bytes.trim_ascii().is_empty() {
@@ -197,7 +198,7 @@ impl File {
         Ok(lists)
     }
 
-    /// At least one.
+    /// Returns the certificates in the file as trust roots. Fails if there are none.
     pub(crate) fn roots(&self) -> Result<RootCertStore, FileError> {
         let mut roots = RootCertStore::empty();
         for certificate in self.certificates()? {

@@ -1,4 +1,5 @@
-//! The thread for the handshakes of one port. On the thread of the consensus a flood of them would cost leases.
+//! Runs a port's TLS handshakes on a dedicated thread. On the consensus thread, a flood of handshakes could make leader
+//! leases expire.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -10,16 +11,18 @@ use std::sync::{Arc, OnceLock, Weak};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
-/// The most handshakes whose computing is lined up on the thread; further ones wait. None holds a seat while it waits for the other side, which costs
-/// strangers nothing: the port's bound on connections and a time limit see to those.
+/// The maximum number of handshakes scheduled for computation at a time.
+///
+/// A handshake holds no permit while it waits for the peer, because an attacker could stall it at no cost. The
+/// connection limit and the handshake timeout bound stalled handshakes.
 const MOST_HANDSHAKES: usize = 16;
 
-/// The most of them from one address, so that addresses take turns.
+/// The maximum number of permits per IP address, so that one address cannot starve the others.
 const MOST_OF_ONE_ADDRESS: usize = 2;
 
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// The thread begins with the first handshake, and ends with this.
+/// A handle to the handshake thread. The thread starts on first use and exits when the handle is dropped.
 pub(crate) struct Handshakes {
     tasks: OnceLock<mpsc::UnboundedSender<Task>>,
     seats: Arc<Semaphore>,
@@ -33,7 +36,7 @@ impl Default for Handshakes {
 }
 
 impl Handshakes {
-    /// Waits for the turn of somebody at this address to have its hello answered.
+    /// Acquires the per-address and global permits needed to answer a ClientHello.
     pub(crate) async fn seat(&self, from: IpAddr) -> io::Result<[OwnedSemaphorePermit; 2]> {
         let own = self.seats_of(from).acquire_owned().await.map_err(io::Error::other)?;
         Ok([own, self.seats.clone().acquire_owned().await.map_err(io::Error::other)?])
@@ -44,7 +47,7 @@ impl Handshakes {
         if let Some(seats) = by_address.get(&from).and_then(Weak::upgrade) {
             return seats;
         }
-        // So it grows only with the connections that are open, which their ports bound.
+        // Prune unused entries before the map grows, so that the number of open connections bounds its size.
         if by_address.len() == by_address.capacity() {
             by_address.retain(|_, seats| seats.strong_count() > 0);
         }
@@ -53,7 +56,8 @@ impl Handshakes {
         seats
     }
 
-    /// Lends a socket to the thread for `shake`. It is closed if the caller gives up.
+    /// Runs `handshake` on the handshake thread, and returns the socket with the result. Dropping the future closes the
+    /// socket.
     pub(crate) async fn run<T, F>(
         &self,
         socket: TcpStream,
@@ -100,7 +104,7 @@ impl Handshakes {
             });
         })?;
         started.recv().map_err(io::Error::other)??;
-        // Of two that begin at once, one thread ends again.
+        // If two callers race to start the thread, the unused sender is dropped and its thread exits.
         Ok(self.tasks.get_or_init(|| tasks))
     }
 }

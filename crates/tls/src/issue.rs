@@ -1,4 +1,4 @@
-//! An authority in a folder: its root, the certificates that it signs, and its list of revoked ones.
+//! A minimal certificate authority (CA), stored in a directory. It issues and revokes certificates.
 
 use crate::certificate::{Summary, Validity};
 use crate::files::{File, FileError};
@@ -18,17 +18,17 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certific
 
 pub use crate::replace::write;
 
-/// The file of the root.
+/// The file name of the root certificate.
 pub const AUTHORITY: &str = "authority.pem";
-/// The file of its key, which no program needs.
+/// The file name of the CA's private key, which servers do not need.
 pub const AUTHORITY_KEY: &str = "authority.key";
-/// The file of its revocation list.
+/// The file name of the certificate revocation list (CRL).
 pub const REVOKED: &str = "revoked.pem";
 
-/// The names by which a machine reaches itself.
+/// The loopback host name and addresses.
 pub const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
-/// The life of a certificate, unless another is asked for.
+/// The default lifetime of a certificate in days.
 pub const DAYS: u64 = 365;
 const ROOT_DAYS: u64 = 3652;
 const DAY: u64 = 86_400;
@@ -36,7 +36,8 @@ const DAY: u64 = 86_400;
 const UNSUPPORTED_ROOT: &str =
     "scatterctl does not support this root's subject or extensions; sign and revoke with the tool that made it";
 
-/// From yesterday, for clocks that are behind, to noon (UTC) of the first Wednesday after so many days, when people are at work.
+/// Returns a validity period of about `days` days. It starts a day early to tolerate slow clocks. The end is moved to
+/// noon UTC on the next Wednesday, so that certificates expire on a working day.
 #[must_use]
 pub fn validity(now: SystemTime, days: u64) -> Validity {
     let last = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() / DAY + days;
@@ -48,7 +49,7 @@ pub fn validity(now: SystemTime, days: u64) -> Validity {
     }
 }
 
-/// A root with its key.
+/// A root certificate with its private key.
 pub struct Authority {
     folder: PathBuf,
     issuer: Issuer<'static, KeyPair>,
@@ -56,7 +57,7 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Makes a new root in a folder that has none, and a list that revokes nobody.
+    /// Creates a CA with an empty revocation list. Fails if the directory already holds a CA.
     pub fn create(folder: &Path, cluster: &str) -> Result<Self, FileError> {
         let fault = |fault: &dyn std::fmt::Display| FileError::new(None, folder, fault);
         check_cluster(cluster).map_err(|error| fault(&error))?;
@@ -64,7 +65,7 @@ impl Authority {
             return Err(fault(&"it has an authority already, which is not overwritten"));
         }
         std::fs::create_dir_all(folder).map_err(|error| fault(&error))?;
-        // Lists are matched to roots by name, so two roots of one cluster must differ in it.
+        // Revocation lists are matched to roots by name, so the random suffix keeps a cluster's roots distinct.
         let name = format!("Scatter {cluster} authority {:08x}", rand::random::<u32>());
         let mut params = params(&name, validity(SystemTime::now(), ROOT_DAYS));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -78,7 +79,7 @@ impl Authority {
         Ok(authority)
     }
 
-    /// The authority of a folder: the first root of its file that the key belongs to.
+    /// Opens the CA in a directory. If the file has several roots, uses the first that matches the private key.
     pub fn open(folder: &Path) -> Result<Self, FileError> {
         let (roots, key) = (File::read(None, &folder.join(AUTHORITY))?, File::read(None, &folder.join(AUTHORITY_KEY))?);
         let pair = KeyPair::try_from(&key.key()?).map_err(|_| key.unsupported_key())?;
@@ -95,13 +96,14 @@ impl Authority {
         Ok(Self { folder: folder.to_owned(), issuer, root })
     }
 
-    /// The cluster that it was made for, if this program made it.
+    /// Returns the cluster name from the root's subject, if [`Self::create`] made the root.
     #[must_use]
     pub fn cluster(&self) -> Option<&str> {
         Some(self.root.subject.strip_prefix("CN=Scatter ")?.split_once(" authority ")?.0)
     }
 
-    /// Writes `node.pem`, `node.key` and their like for all three programs, valid for these hosts too.
+    /// Issues certificates for the node, gateway and admin programs (`node.pem`, `node.key` and so on). Each is also
+    /// valid for `hosts`.
     pub fn sign_programs(&self, cluster: &str, hosts: &[String]) -> Result<(), FileError> {
         Program::ALL.into_iter().try_for_each(|program| {
             let names = [&[program.name(cluster)], hosts].concat();
@@ -109,7 +111,8 @@ impl Authority {
         })
     }
 
-    /// Writes `STEM.key` and `STEM.pem`, a certificate for servers and clients of these DNS names, addresses and URIs. Returns the latter's path.
+    /// Issues a server and client certificate for `names` (DNS names, IP addresses or URIs). Writes `STEM.key` and
+    /// `STEM.pem`, and returns the certificate's path.
     pub fn sign(&self, stem: &str, names: &[String], validity: Validity) -> Result<PathBuf, FileError> {
         let [path, key_path] = ["pem", "key"].map(|end| self.folder.join(format!("{stem}.{end}")));
         let fault = |fault: &dyn std::fmt::Display| FileError::new(None, &path, fault);
@@ -126,7 +129,7 @@ impl Authority {
         params.is_ca = IsCa::ExplicitNoCa;
         let key = KeyPair::generate().map_err(|error| fault(&error))?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(|error| fault(&error))?;
-        // Prepare both first: a new key beside the old certificate would be unusable.
+        // Prepare both files before replacing either: a new key with the old certificate would be unusable.
         let files = [
             Replacement::prepare(&key_path, &key.serialize_pem(), true)?,
             Replacement::prepare(&path, &certificate.pem(), false)?,
@@ -135,8 +138,8 @@ impl Authority {
         Ok(path)
     }
 
-    /// Adds the certificate of a file to the list. Returns how many are on it. Several lists of this authority are
-    /// merged into one, and the lists of other authorities are kept.
+    /// Revokes the certificate at `path`, and returns the number of certificates that this CA has revoked. Merges this
+    /// CA's revocation lists into one, and keeps the lists of other CAs.
     pub fn revoke(&self, path: &Path) -> Result<usize, FileError> {
         let certificate = Summary::read(path)?.swap_remove(0);
         if certificate.issuer != self.root.subject || certificate.is_authority {
@@ -192,8 +195,8 @@ impl Authority {
     }
 }
 
-/// Whether a subject is like `DC=com, DC=example`. rcgen keeps one value per attribute, so it would write another
-/// issuer name, and its revocation list would silently match no certificate.
+/// Returns true if the subject repeats an attribute, as in `DC=com, DC=example`. rcgen keeps one value per attribute.
+/// It would write a different issuer name, and the revocation list would silently match no certificate.
 fn repeats_an_attribute(der: &[u8]) -> bool {
     let Ok((_, root)) = X509Certificate::from_der(der) else { return false };
     let mut seen = HashSet::new();
@@ -215,7 +218,7 @@ fn params(name: &str, validity: Validity) -> CertificateParams {
     params
 }
 
-/// Checks that a text can stand in a certificate.
+/// Checks that `name` is a valid subject alternative name.
 pub fn check_name(name: &str) -> Result<(), String> {
     alternative_name(name).map(drop)
 }

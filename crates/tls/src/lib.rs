@@ -1,8 +1,9 @@
-//! TLS for both ports of Scatter's programs. `docs/how-to/secure.md` is the manual.
+//! TLS for the peer and HTTP ports. See `docs/how-to/secure.md` for setup.
 //!
-//! A [`Tls`] holds what the PEM files of [`TlsSettings`] said when they last fitted together. It turns sockets into [`Stream`]s, plain or
-//! not as its [`Mode`]s allow, and tells who is at the other end ([`Peer`]). When [`Tls::reload`] takes new files it cuts off whoever they no longer
-//! trust. [`issue`] makes certificates, and [`client`] the settings of an HTTPS client.
+//! [`Tls`] holds the last valid set of the PEM files named in [`TlsSettings`]. It turns sockets into plaintext or
+//! encrypted [`Stream`]s, depending on the port's [`Mode`], and identifies the remote [`Peer`]. [`Tls::reload`] loads
+//! changed files and closes connections that are no longer trusted. [`issue`] creates certificates, and [`client`]
+//! configures HTTPS clients.
 
 mod certificate;
 pub mod client;

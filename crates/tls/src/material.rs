@@ -1,4 +1,4 @@
-//! From the files of the settings to configurations of rustls, if they fit together.
+//! Validates the configured certificates, keys and revocation lists, and builds rustls configurations from them.
 
 use crate::certificate::{Summary, Validity};
 use crate::files::{File, FileError};
@@ -18,12 +18,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The files that the modes need, read at about one moment.
+/// The contents of the files that the enabled TLS modes need. The files are not read atomically as a set.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub(crate) struct Files {
-    /// Certificate, key and authority.
+    /// The certificate, key and CA file for peer connections.
     peers: Option<[File; 3]>,
-    /// Certificate and key.
+    /// The certificate and key for the HTTP port.
     http: Option<[File; 2]>,
     http_clients: Option<File>,
     revoked: Option<File>,
@@ -58,19 +58,19 @@ impl Files {
     }
 }
 
-/// The side that the other end has in a connection.
+/// The role of the remote end of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Side {
-    /// It was dialled.
+    /// A node that this program connected to.
     Node,
-    /// It came to the peer port.
+    /// A client of the peer port.
     PeerClient,
-    /// It came to the HTTP port.
+    /// A client of the HTTP port.
     HttpClient,
 }
 
 impl Side {
-    /// The setting with the roots for this side's certificate.
+    /// Returns the name of the setting whose roots verify the remote certificate.
     pub(crate) const fn roots(self) -> &'static str {
         match self {
             Self::Node | Self::PeerClient => "`tls.authority`",
@@ -79,7 +79,7 @@ impl Side {
     }
 }
 
-/// A certificate that this program shows or relies on.
+/// A certificate that this program presents.
 #[derive(Clone)]
 pub(crate) struct Own {
     pub(crate) file: File,
@@ -88,7 +88,7 @@ pub(crate) struct Own {
 }
 
 impl Own {
-    /// The error for a certificate that is outside its validity period at `now`.
+    /// Builds the error for a certificate that is outside its validity period at `now`.
     pub(crate) fn out_of_date(&self, now: SystemTime) -> FileError {
         self.file.fault(format!("it is {}; renew it, or correct the clock", self.validity.beside(now)))
     }
@@ -102,7 +102,7 @@ pub(crate) struct Peers {
     clients: Arc<dyn ClientCertVerifier>,
 }
 
-/// All that is in force.
+/// The rustls configurations and verifiers built from one set of files.
 #[derive(Default)]
 pub(crate) struct Material {
     pub(crate) files: Files,
@@ -113,7 +113,8 @@ pub(crate) struct Material {
 }
 
 impl Material {
-    /// The dates of its own certificates are left to the caller. A node's must name a node.
+    /// Validates `files` and builds the configurations. A node's certificate must have the cluster's node DNS name. The
+    /// caller must check the validity periods of the program's own certificates.
     pub(crate) fn new(files: Files, cluster: &str, is_node: bool) -> Result<Self, FileError> {
         let mut material = Self { files: files.clone(), ..Self::default() };
         let revoked = &files.revoked.as_ref().map(Revocations::read).transpose()?.unwrap_or_default();
@@ -159,7 +160,7 @@ impl Material {
         Ok(material)
     }
 
-    /// Whether a chain was to be trusted at a moment.
+    /// Verifies a certificate chain as of the time `at`.
     pub(crate) fn verify(&self, side: Side, chain: &[CertificateDer<'_>], at: SystemTime) -> Result<(), rustls::Error> {
         let at = UnixTime::since_unix_epoch(at.duration_since(UNIX_EPOCH).unwrap_or_default());
         let (end, above) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
@@ -179,7 +180,8 @@ fn identity(certificate: &File, key: &File) -> Result<(Arc<CertifiedKey>, Own), 
     Ok((Arc::new(identity), Own { file: certificate.clone(), validity: summary.validity, is_revoked: false }))
 }
 
-/// An authority without a list has revoked nobody, and a list holds past its date: a forgotten one must not stop a cluster.
+/// Builds a verifier for client certificates. A CA needs no revocation list, and an expired list still applies, so that
+/// a forgotten list cannot cause an outage.
 fn clients(roots: &File, revoked: &Revocations, is_optional: bool) -> Result<Arc<dyn ClientCertVerifier>, FileError> {
     let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots.roots()?), provider());
     let builder = builder.with_crls(revoked.lists.clone()).allow_unknown_revocation_status();
@@ -212,7 +214,8 @@ fn peers(identity: Arc<CertifiedKey>, roots: &File, revoked: &Revocations, clust
     Ok(Peers { server: Arc::new(server), client: Arc::new(client), node, nodes, clients })
 }
 
-/// A resumed session shows no certificate, so a ticket would outlive the one that it was given for.
+/// Disables session resumption. A resumed session presents no certificate, so a ticket would still work after the
+/// certificate expired or was revoked.
 fn forbid_resumption(config: &mut ServerConfig) {
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;

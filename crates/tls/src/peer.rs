@@ -1,25 +1,25 @@
-//! The names of programs, and the other end of a connection.
+//! Identifies the remote end of a connection from the names in its certificate.
 
 use crate::certificate::Summary;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
 
-/// One of Scatter's programs, as a certificate names it.
+/// The kind of Scatter program that a certificate identifies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Program {
-    /// It votes and holds data.
+    /// A node, which takes part in consensus and stores data.
     Node,
-    /// It reads and writes keys.
+    /// A gateway, which reads and writes keys.
     Gateway,
-    /// It sees the ring and gives orders.
+    /// The admin program, which reads the cluster's status and runs admin operations.
     Admin,
 }
 
 impl Program {
-    /// All programs, the mightiest first.
+    /// All programs, most privileged first.
     pub const ALL: [Self; 3] = [Self::Node, Self::Gateway, Self::Admin];
 
-    /// The first label of its name.
+    /// Returns the first label of the program's DNS name.
     #[must_use]
     pub const fn label(self) -> &'static str {
         match self {
@@ -29,13 +29,13 @@ impl Program {
         }
     }
 
-    /// Its DNS name in a cluster. No public authority signs such a name.
+    /// Returns the DNS name that identifies the program in `cluster`. Public CAs do not sign `.internal` names.
     #[must_use]
     pub fn name(self, cluster: &str) -> String {
         format!("{}.{}.scatter.internal", self.label(), cluster.to_ascii_lowercase())
     }
 
-    /// The program of this cluster that a certificate names.
+    /// Returns the program of `cluster` whose DNS name is in the certificate, if any.
     pub(crate) fn of(certificate: &CertificateDer<'_>, cluster: &str) -> Option<Self> {
         let parsed = ParsedCertificate::try_from(certificate).ok()?;
         let has = |name: ServerName<'_>| rustls::client::verify_server_name(&parsed, &name).is_ok();
@@ -43,7 +43,7 @@ impl Program {
     }
 }
 
-/// Checks that a cluster's name can stand in a certificate.
+/// Checks that the cluster name is a valid DNS label, as certificates require.
 pub(crate) fn check_cluster(cluster: &str) -> Result<(), String> {
     let is_plain = cluster.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
     if is_plain && ServerName::try_from(Program::Node.name(cluster)).is_ok() {
@@ -52,12 +52,12 @@ pub(crate) fn check_cluster(cluster: &str) -> Result<(), String> {
     Err("in a certificate a cluster's name is a DNS label: 1 to 63 letters, digits and inner hyphens".to_owned())
 }
 
-/// The holder of a certificate that was verified.
+/// The identity in a verified certificate.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Peer {
-    /// The program of this cluster that it is. Nobody is one on the HTTP port.
+    /// The program of this cluster that the certificate identifies. Always `None` on the HTTP port.
     pub program: Option<Program>,
-    /// Its DNS names, URIs and addresses.
+    /// The certificate's DNS names, URIs and IP addresses.
     pub names: Vec<String>,
 }
 

@@ -59,13 +59,14 @@ fn unwritable(path: &Path, error: io::Error) -> FileError {
     FileError::new(None, path, format!("it cannot be written: {error}"))
 }
 
-/// The file to replace for `path`. Unlike `fs::canonicalize`, this accepts a link whose target does not exist yet.
+/// Follows symbolic links and returns the final path. Unlike `fs::canonicalize`, this accepts a link whose target does
+/// not exist yet.
 pub fn follow_links(path: &Path) -> io::Result<PathBuf> {
     let mut path = path.to_owned();
     for _ in 0..MAX_LINKS {
         let Ok(target) = fs::read_link(&path) else { break };
         path.pop();
-        // `/dev/stdout` leads to the file that the shell opened, perhaps for appending.
+        // Reject `/dev/stdout` and similar links: they lead to a file that the shell may have opened for appending.
         if path.canonicalize().is_ok_and(|folder| folder.starts_with("/proc")) {
             return Err(io::Error::other("it names an open file descriptor; give the path of a file"));
         }

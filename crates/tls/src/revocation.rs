@@ -1,7 +1,7 @@
-//! Revocation lists. A certificate is revoked if any list of its issuer names it.
+//! Certificate revocation lists (CRLs). A certificate is revoked if any list of its issuer names it.
 //!
 //! rustls consults only the first list of each issuer, so [`AllLists`] checks the others. Choosing the newest list
-//! instead would lose entries: two copies of an authority's folder produce different lists with the same number.
+//! instead would lose entries: two copies of a CA's directory produce different lists with the same number.
 
 use crate::explain;
 use crate::files::{File, FileError};
@@ -18,7 +18,7 @@ use webpki::{CertRevocationList, EndEntityCert, OwnedCertRevocationList};
 #[derive(Default)]
 pub(crate) struct Revocations {
     pub(crate) lists: Vec<CertificateRevocationListDer<'static>>,
-    /// The lists that follow another of the same issuer.
+    /// All lists except the first of each issuer.
     further: Arc<[CertRevocationList<'static>]>,
 }
 

@@ -3,29 +3,29 @@
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
-/// Which connections a port takes.
+/// The kinds of connection that a port accepts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
-    /// Plain ones.
+    /// Plaintext only.
     #[default]
     Off,
-    /// Both kinds.
+    /// Both plaintext and TLS.
     Allow,
-    /// TLS alone.
+    /// TLS only.
     Require,
 }
 
 /// One of a program's ports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Port {
-    /// For nodes, gateways and admin programs.
+    /// The port for the internal protocol, used by nodes, gateways and admin programs.
     Peer,
-    /// For HTTP.
+    /// The HTTP port.
     Http,
 }
 
-/// The `[tls]` section. An empty path names no file.
+/// The `[tls]` section. An empty path means that the file is not configured.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 #[allow(missing_docs, reason = "the sample files explain each key")]
@@ -42,7 +42,7 @@ pub struct TlsSettings {
 }
 
 impl TlsSettings {
-    /// The mode of a port.
+    /// Returns the TLS mode of `port`.
     #[must_use]
     pub const fn mode(&self, port: Port) -> Mode {
         match port {
@@ -51,7 +51,8 @@ impl TlsSettings {
         }
     }
 
-    /// Checks that the modes have the files they need, without reading any. The error is a setting and its fault.
+    /// Checks that all required paths are set, without reading any file. The error holds the setting's name and a
+    /// message.
     pub fn check(&self, cluster: &str) -> Result<(), (&'static str, String)> {
         let is_set = |path: &PathBuf| !path.as_os_str().is_empty();
         let needs =

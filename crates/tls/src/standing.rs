@@ -1,4 +1,4 @@
-//! Connections that rest on a certificate, kept in sight so that they can be cut off.
+//! Tracks connections authenticated by a certificate, so that a reload can close those that are no longer trusted.
 
 use crate::material::{Material, Side};
 use parking_lot::Mutex;
@@ -11,20 +11,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
-/// The grounds on which a connection was made.
+/// The certificate chain that authenticated a connection.
 pub(crate) struct Grounds {
     pub(crate) side: Side,
     pub(crate) chain: Vec<CertificateDer<'static>>,
-    /// Certificates are judged as of then: one that has merely expired since goes on.
+    /// The time of the handshake. The chain is verified again as of this time, so expiry alone does not close a
+    /// connection.
     pub(crate) at: SystemTime,
     pub(crate) is_cut: AtomicBool,
 }
 
-/// All such connections of a program, by their sockets.
+/// All certificate-authenticated connections of a program, by file descriptor.
 #[derive(Clone, Default)]
 pub(crate) struct Standing(Arc<Mutex<HashMap<RawFd, Arc<Grounds>>>>);
 
-/// A connection's place among them. It must be dropped before its socket is closed.
+/// A connection's entry in the registry. It must be dropped before the socket is closed.
 pub(crate) struct Place {
     standing: Standing,
     socket: RawFd,
@@ -38,7 +39,7 @@ impl Standing {
         Place { standing: self.clone(), socket, grounds }
     }
 
-    /// Cuts off the connections that `material` does not trust. Returns how many.
+    /// Closes the connections that `material` does not trust, and returns their number.
     pub(crate) fn verify(&self, material: &Material) -> usize {
         let all: Vec<_> = self.0.lock().values().cloned().collect();
         all.iter().filter(|grounds| self.cut_unless_trusted(grounds, material)).count()
@@ -51,9 +52,9 @@ impl Standing {
         grounds.is_cut.store(true, Ordering::Relaxed);
         let standing = self.0.lock();
         if let Some((socket, _)) = standing.iter().find(|(_, known)| Arc::ptr_eq(known, grounds)) {
-            // SAFETY: the socket is open as long as its place is listed, and the list is locked.
+            // SAFETY: a socket stays open while it is registered, and the registry is locked.
             let socket = unsafe { BorrowedFd::borrow_raw(*socket) };
-            // This wakes its task. It fails if the other side has gone already.
+            // The shutdown wakes the connection's task. It fails harmlessly if the peer has already disconnected.
             drop(SockRef::from(&socket).shutdown(Shutdown::Both));
         }
         true
@@ -65,14 +66,14 @@ impl Place {
         self.grounds.is_cut.load(Ordering::Relaxed)
     }
 
-    /// The connection has another descriptor from here on. The earlier one may be closed afterwards.
+    /// Registers the connection under a new file descriptor. The old descriptor may be closed afterwards.
     pub(crate) fn move_to(&mut self, socket: RawFd) {
         let mut standing = self.standing.0.lock();
         standing.remove(&std::mem::replace(&mut self.socket, socket));
         standing.insert(socket, self.grounds.clone());
     }
 
-    /// As [`Standing::verify`], for this one.
+    /// Closes this connection if `material` does not trust it.
     pub(crate) fn verify(&self, material: &Material) {
         self.standing.cut_unless_trusted(&self.grounds, material);
     }

@@ -1,7 +1,7 @@
-//! A connection, plain or TLS, that is written to at once and from any thread.
+//! A plaintext or TLS connection that supports non-blocking writes from any thread.
 //!
-//! TLS may take bytes that the socket does not. The stream is then blocked ([`Stream::has_unsent`]): it takes no more, and whoever wrote last sees to
-//! it that [`Stream::try_flush`] is called once the socket is writable.
+//! rustls may buffer bytes that the socket cannot accept yet ([`Stream::has_unsent`]). Further writes then return
+//! `WouldBlock`. The last writer must arrange a call to [`Stream::try_flush`] once the socket is writable.
 
 use crate::peer::Peer;
 use crate::standing::Place;
@@ -18,29 +18,30 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 
-/// The most bytes of records that one read takes from the socket.
+/// The maximum size of one socket read of TLS records.
 const READ_BYTES: usize = 64 << 10;
 
 thread_local! {
-    /// Records on their way from a socket to rustls, which by itself would read 4 KiB at a time. No idle connection keeps it.
+    /// The read buffer for TLS records, because rustls alone reads only 4 KiB at a time. The buffer is per thread, so
+    /// idle connections do not pay for it.
     static RECORDS: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
 }
 
-/// A connection.
+/// A TCP connection with or without TLS.
 pub struct Stream {
-    // Dropped before the socket: see `Place`.
+    // Declared first so that its `Place` is dropped before the socket closes.
     kind: Kind,
     socket: TcpStream,
 }
 
-/// A connection on its way to another runtime.
+/// A connection that is being moved to another tokio runtime.
 pub struct Detached {
     kind: Kind,
     socket: std::net::TcpStream,
 }
 
 enum Kind {
-    /// It may hold a token by which its port counts it.
+    /// A plaintext connection. For accepted connections, the `Arc`'s reference count tracks how many are open.
     Plain(Option<Arc<()>>),
     Tls(Box<Session>),
 }
@@ -52,7 +53,7 @@ struct Session {
 
 struct State {
     tls: Connection,
-    /// Records that were read, and for whose contents the reader had no room.
+    /// Records that were read from the socket but not decrypted, because the reader's buffer was full.
     rest: Vec<u8>,
 }
 
@@ -84,27 +85,27 @@ impl Stream {
         }
     }
 
-    /// Whether it is encrypted.
+    /// Returns true if the connection is encrypted.
     #[must_use]
     pub fn is_tls(&self) -> bool {
         self.session().is_some()
     }
 
-    /// The other end, if it has shown a certificate.
+    /// Returns the identity of the remote end, if it presented a certificate.
     #[must_use]
     pub fn peer(&self) -> Option<&Peer> {
         self.session()?.peer.as_ref().map(|(peer, _)| peer)
     }
 
-    /// The socket, for its options and readiness. Bytes go through the stream.
+    /// Returns the socket, for setting options and polling readiness. Do not read or write it directly.
     #[must_use]
     pub const fn socket(&self) -> &TcpStream {
         &self.socket
     }
 
-    /// Takes it from the runtime that it was made on.
+    /// Detaches the connection from its tokio runtime.
     pub fn detach(self) -> io::Result<Detached> {
-        // By a second descriptor: a failure of `into_std` would close the socket before its place is gone.
+        // Duplicate the descriptor. A failing `into_std` would close the socket while it is still in the registry.
         let twin = socket2::SockRef::from(&self.socket).try_clone()?;
         let Self { mut kind, socket } = self;
         kind.move_to(&twin);
@@ -112,41 +113,42 @@ impl Stream {
         Ok(Detached { kind, socket: twin.into() })
     }
 
-    /// Whether TLS has taken bytes that the socket has not.
+    /// Returns true if rustls has buffered bytes that are not yet written to the socket.
     #[must_use]
     pub fn has_unsent(&self) -> bool {
         self.session().is_some_and(|session| session.state.lock().tls.wants_write())
     }
 
-    /// Hands those to the socket; `WouldBlock` if some are left.
+    /// Writes buffered TLS records to the socket. Returns `WouldBlock` if some remain.
     pub fn try_flush(&self) -> io::Result<()> {
         self.session().map_or(Ok(()), |session| session.state.lock().send(&self.socket))
     }
 
-    /// Writes what is taken at once; `WouldBlock` if nothing is.
+    /// Writes as many bytes as possible without blocking. Returns `WouldBlock` if nothing can be written.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         if self.is_tls() { self.try_write_vectored(&[IoSlice::new(bytes)]) } else { self.socket.try_write(bytes) }
     }
 
-    /// The same from several places.
+    /// The vectored version of [`Self::try_write`].
     pub fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let Some(session) = self.session() else { return self.socket.try_write_vectored(slices) };
         let mut state = session.state.lock();
         state.send(&self.socket)?;
         let taken = state.tls.writer().write_vectored(slices)?;
-        // The bytes are taken whatever the socket says, and it will say the same to the next attempt.
+        // rustls has accepted the bytes, so report success. A socket error will recur on the next call.
         drop(state.send(&self.socket));
         Ok(taken)
     }
 
-    /// Reads into the spare room of a buffer; zero at the end. Nothing is lost if the future is dropped. One task reads.
+    /// Reads into the spare capacity of `buffer`. Returns the number of bytes, or zero at EOF. This method is cancel
+    /// safe. Only one task may read at a time.
     pub async fn receive(&self, buffer: &mut bytes::BytesMut) -> io::Result<usize> {
         poll_fn(|cx| {
-            // SAFETY: `ReadBuf` never writes uninitialised bytes, and tells how many it has filled.
+            // SAFETY: `ReadBuf` never writes uninitialised bytes to the slice.
             let mut room = ReadBuf::uninit(unsafe { buffer.chunk_mut().as_uninit_slice_mut() });
             ready!(self.poll_receive(cx, &mut room))?;
             let length = room.filled().len();
-            // SAFETY: so many are filled.
+            // SAFETY: `ReadBuf` has initialised `length` bytes.
             unsafe { buffer.advance_mut(length) };
             Poll::Ready(Ok(length))
         })
@@ -170,7 +172,7 @@ impl Stream {
             let is_over = ready!(RECORDS.with_borrow_mut(|records| {
                 let mut records = ReadBuf::new(records);
                 ready!(poll_socket(&self.socket, cx, &mut records))?;
-                // Frames and HTTP tell by themselves whether they are whole, so an end without TLS's own notice is an end.
+                // Accept EOF without `close_notify`, because the peer protocol and HTTP detect truncation themselves.
                 Poll::Ready(if records.filled().is_empty() { Ok(true) } else { state.decrypt(records.filled(), to) })
             }))?;
             if is_over || to.filled().len() > before {
@@ -200,7 +202,7 @@ impl Kind {
 }
 
 impl Detached {
-    /// Gives it to the runtime that calls.
+    /// Attaches the connection to the current tokio runtime.
     pub fn attach(self) -> io::Result<Stream> {
         let socket = TcpStream::from_std(self.socket.try_clone()?)?;
         let Self { mut kind, socket: earlier } = self;
@@ -210,7 +212,8 @@ impl Detached {
     }
 }
 
-/// Reads once. A short read has emptied the socket, which spares the system call that would say so.
+/// Reads once from the socket. A short read clears the readiness flag, which saves a system call that would return
+/// `WouldBlock`.
 fn poll_socket(socket: &TcpStream, cx: &mut Context<'_>, to: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
     loop {
         ready!(socket.poll_read_ready(cx))?;
@@ -229,7 +232,8 @@ fn poll_socket(socket: &TcpStream, cx: &mut Context<'_>, to: &mut ReadBuf<'_>) -
 }
 
 impl State {
-    /// Turns records into contents as far as there is room, and keeps the rest. True once the other side has said that it ends.
+    /// Decrypts `records` until `to` is full, and saves the remaining records. Returns true after the peer's
+    /// `close_notify`.
     fn decrypt(&mut self, mut records: &[u8], to: &mut ReadBuf<'_>) -> io::Result<bool> {
         while to.remaining() > 0 {
             let mut reader = self.tls.reader();
@@ -325,7 +329,7 @@ impl AsyncWrite for Stream {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if let Some(session) = self.session() {
-            // It is sent once, however often this is called.
+            // rustls sends `close_notify` only once, even if this is polled repeatedly.
             session.state.lock().tls.send_close_notify();
         }
         ready!(self.as_mut().poll_flush(cx))?;

@@ -1,4 +1,4 @@
-//! A program's TLS: its modes, the files in force, and the making of connections.
+//! Accepts and opens TLS connections, and reloads certificates.
 
 use crate::certificate::Validity;
 use crate::files::{FileError, is_open_to_all};
@@ -23,17 +23,18 @@ use tokio::net::TcpStream;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 use tokio_util::io::InspectReader;
 
-/// The first byte of a TLS connection. Frames begin with `S`, and HTTP with a letter.
+/// The first byte of a TLS connection. The peer protocol starts with `S`, and HTTP with a letter.
 const HANDSHAKE: u8 = 0x16;
 
-/// The longest that a handshake may take from its first byte.
+/// The timeout for a handshake, counted from its first byte.
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
 
-/// A refused client is heard out for so long and so many bytes: closing with bytes unread would destroy the alert on its way.
+/// How long to discard input after a failed handshake. Closing with unread input sends a TCP reset, which can destroy
+/// the TLS alert in transit.
 const LINGER: Duration = Duration::from_millis(200);
 const LINGER_BYTES: u64 = 64 << 10;
 
-/// Clones share everything. The default has both modes off.
+/// A shared handle to a program's TLS state. By default TLS is off on both ports.
 #[derive(Clone, Default)]
 pub struct Tls(Arc<Inner>);
 
@@ -44,9 +45,9 @@ struct Inner {
     is_node: bool,
     material: ArcSwap<Material>,
     standing: Standing,
-    /// By port.
+    /// The handshake threads, indexed by [`Port`].
     handshakes: [Handshakes; 2],
-    /// By port; each plain connection that was accepted holds a clone.
+    /// Counters of accepted plaintext connections, indexed by [`Port`]. Each connection holds a clone of the `Arc`.
     plain: [Arc<()>; 2],
 }
 
@@ -57,14 +58,16 @@ impl std::fmt::Debug for Tls {
 }
 
 impl Tls {
-    /// Reads the files of a program of this cluster. A certificate outside its dates is taken: see [`Tls::unusable`].
+    /// Loads the configured files. An expired or not yet valid certificate is accepted here, and reported by
+    /// [`Tls::unusable`].
     pub fn load(settings: &TlsSettings, cluster: &str, is_node: bool) -> Result<Self, FileError> {
         let material = ArcSwap::from_pointee(Material::new(Files::read(settings)?, cluster, is_node)?);
         let (settings, cluster) = (settings.clone(), cluster.to_owned());
         Ok(Self(Arc::new(Inner { settings, cluster, is_node, material, ..Inner::default() })))
     }
 
-    /// Reads the files again, and takes them if they have changed and fit together. Then it tells how many connections that cut off.
+    /// Reloads the files. Returns `None` if they are unchanged, or else the number of connections closed as no longer
+    /// trusted. On error the previous files stay active.
     pub fn reload(&self) -> Result<Option<usize>, FileError> {
         let (files, before) = (Files::read(&self.0.settings)?, self.0.material.load_full());
         if files == before.files {
@@ -80,19 +83,19 @@ impl Tls {
         Ok(Some(self.0.standing.verify(&material)))
     }
 
-    /// The mode of a port.
+    /// Returns the TLS mode of `port`.
     #[must_use]
     pub fn mode(&self, port: Port) -> Mode {
         self.0.settings.mode(port)
     }
 
-    /// The certificates that this program shows: their files and lives.
+    /// Returns the path and validity period of each certificate that this program presents.
     #[must_use]
     pub fn certificates(&self) -> Vec<(PathBuf, Validity)> {
         self.0.material.load().own.iter().map(|own| (own.file.path.clone(), own.validity)).collect()
     }
 
-    /// The reason why others refuse a certificate of this program's, if they do.
+    /// Returns an error if one of this program's certificates is expired, not yet valid or revoked.
     #[must_use]
     pub fn unusable(&self) -> Option<FileError> {
         let now = SystemTime::now();
@@ -102,7 +105,7 @@ impl Tls {
         })
     }
 
-    /// Files of private keys that every user of the machine may read.
+    /// Returns the paths of private keys that are world-readable.
     #[must_use]
     pub fn open_keys(&self) -> Vec<PathBuf> {
         let mut paths: Vec<_> = self.0.material.load().files.keys().map(|key| key.path.clone()).collect();
@@ -111,14 +114,16 @@ impl Tls {
         paths
     }
 
-    /// How many plain connections that others made are open.
+    /// Returns the number of open inbound plaintext connections on `port`.
     #[must_use]
     pub fn plain_connections(&self, port: Port) -> usize {
         Arc::strong_count(&self.0.plain[port as usize]) - 1
     }
 
-    /// Waits for the first byte of a connection, and shakes hands if that asks for it. A plain one is returned in every mode, so that it can be told why it is
-    /// refused. The wait for that byte is the caller's to end.
+    /// Waits for the first byte of a connection, and performs the handshake if the client speaks TLS.
+    ///
+    /// A plaintext connection is returned in every mode, so that the caller can reject it with an explanation. The
+    /// caller must apply a timeout to the wait for the first byte.
     pub async fn accept(&self, port: Port, socket: TcpStream) -> io::Result<Stream> {
         let mut first = [0];
         if socket.peek(&mut first).await? == 0 {
@@ -127,7 +132,7 @@ impl Tls {
         if first != [HANDSHAKE] || self.mode(port) == Mode::Off {
             return Ok(Stream::counted(socket, self.0.plain[port as usize].clone()));
         }
-        // Boxed: an idle connection is not to carry the room for it.
+        // Boxed so that the handshake state does not enlarge the task of every idle connection.
         Box::pin(self.answer(port, socket)).await
     }
 
@@ -142,7 +147,7 @@ impl Tls {
         let shake = async move |socket| {
             let hello = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
             let seat = tls.0.handshakes[port as usize].seat(from).await?;
-            // Other handshakes get on meanwhile, and other addresses in line.
+            // Yield so that other handshakes make progress and other addresses can queue for a permit.
             tokio::task::yield_now().await;
             let rest = hello.into_stream(config).into_fallible();
             drop(seat);
@@ -159,8 +164,10 @@ impl Tls {
         Ok(self.secured(socket, tls.into(), side, &material))
     }
 
-    /// Makes the connection to a node that the mode asks for. `None` if the node hangs up without a byte and plain ones are allowed: it knows no
-    /// TLS, and is to be dialled again.
+    /// Sets up an outgoing connection to a node, with TLS unless `tls.peers` is off.
+    ///
+    /// In `allow` mode, returns `None` if the node closes the connection without sending a byte. Such a node has TLS
+    /// off, and the caller should reconnect in plaintext.
     pub async fn connect(&self, socket: TcpStream) -> io::Result<Option<Stream>> {
         let material = self.0.material.load_full();
         let Some(peers) = &material.peers else { return Ok(Some(socket.into())) };
@@ -196,7 +203,7 @@ impl Tls {
             let peer = Peer::of(chain.first()?, (side != Side::HttpClient).then_some(&self.0.cluster));
             let grounds = Grounds { side, chain: chain.to_vec(), at: SystemTime::now(), is_cut: false.into() };
             let place = self.0.standing.enter(socket.as_raw_fd(), grounds);
-            // Files that were taken during the handshake did not find it listed.
+            // A reload during the handshake missed this connection, so verify it against the new files.
             let material = self.0.material.load();
             if !Arc::ptr_eq(&material, by) {
                 place.verify(&material);

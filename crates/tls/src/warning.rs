@@ -1,4 +1,5 @@
-//! The log line for TLS failures towards nodes. Diallers retry silently, so a gateway would otherwise show no cause.
+//! A rate-limited warning for failed TLS connections to nodes. Connections are retried silently, so a gateway would
+//! otherwise never log the cause.
 
 use parking_lot::Mutex;
 use std::io;

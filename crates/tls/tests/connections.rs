@@ -1,4 +1,4 @@
-//! Connections over real sockets, with files that an authority of the test's own has made.
+//! Tests TLS connections over real sockets, with certificates from a temporary CA.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -80,7 +80,7 @@ async fn bad_certificates_are_refused_in_both_directions() {
     let (ours, theirs, now, name) = (Folder::new(), Folder::new(), SystemTime::now(), Program::Node.name("test"));
     let revoked = ours.sign("revoked-node", &name, usual());
     ours.1.revoke(&ours.path("revoked-node.pem")).unwrap();
-    // It trusts both roots, so only the other side objects.
+    // The foreign node trusts both roots, so only our node rejects the handshake.
     append(&theirs.path(issue::AUTHORITY), &ours.path(issue::AUTHORITY));
     let good = ours.tls("node");
     for (bad, words) in [
@@ -194,7 +194,7 @@ async fn a_writer_never_waits_and_nothing_is_lost_while_it_is_blocked() {
         sent += taken;
     }
     assert!(writer.has_unsent() && sent < bytes.len(), "{sent}");
-    // Both move as connections for what is large do, in the middle of a record.
+    // Detach and attach both ends in the middle of a record, as a node does with connections for bulk transfers.
     let mut received = BytesMut::with_capacity(1000);
     reader.receive(&mut received).await.unwrap();
     let (mut writer, reader) = (writer.detach().unwrap().attach().unwrap(), reader.detach().unwrap().attach().unwrap());
@@ -254,7 +254,7 @@ async fn files_that_do_not_fit_together_are_not_taken() {
         pair(&gateway, &node).await;
         write(&before);
     }
-    // As an editor on another system saves it.
+    // A file with a byte order mark and CRLF line endings, as Windows editors save it, is valid.
     std::fs::write(folder.path("node.pem"), format!("\u{feff}{}", read(&folder, "node.pem").replace('\n', "\r\n")))
         .unwrap();
     assert_eq!(node.reload(), Ok(Some(0)));
@@ -274,7 +274,7 @@ async fn no_ticket_outlives_a_clients_certificate() {
         );
         let (mut client, mut server) = (client.unwrap(), server.unwrap());
         assert_eq!(server.peer().unwrap().program, None, "nobody is a program on this port");
-        // With it the client takes in any ticket.
+        // Send a byte so that the client also processes any session ticket.
         server.write_all(b"x").await.unwrap();
         server.flush().await.unwrap();
         client.read_u8().await.unwrap();

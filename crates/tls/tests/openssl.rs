@@ -1,4 +1,5 @@
-//! Certificates, keys and revocation lists as people make them with openssl: each loads, or the error has the remedy.
+//! Tests certificates, keys and revocation lists made with openssl. Each must load, or fail with a message that
+//! suggests a fix.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -6,7 +7,7 @@ use scatter_tls::issue::Authority;
 use scatter_tls::{Mode, Tls, TlsSettings};
 use std::process::Command;
 
-/// Makes a working set of files, and defines the commands with which each case changes it.
+/// A shell script that creates valid files and defines the functions with which the test cases modify them.
 const SETUP: &str = r#"
 key() { openssl ecparam -genkey -name "${2:-prime256v1}" -out "$1.key"; }
 root() { key ca; openssl req -x509 -key ca.key -subj "/CN=$1" -out ca.pem; }
@@ -21,7 +22,7 @@ list() {
 root one; key a; leaf; : >list.pem
 "#;
 
-/// The commands, and a part of the error; `None` if the files load.
+/// The shell commands of each case and a substring of the expected error, or `None` if the files must load.
 const CASES: &[(&str, Option<&str>)] = &[
     ("key a secp521r1; leaf; list crlnumber=number", None),
     ("printf %s \"$(cat a.key)\" \"$(cat a.pem)\" >new; mv new a.pem", None),
@@ -39,7 +40,7 @@ const CASES: &[(&str, Option<&str>)] = &[
     ("leaf -sha1", Some("SHA-1")),
     ("leaf -addext extendedKeyUsage=serverAuth", Some("does not allow client authentication")),
     ("leaf -addext 1.2.3.4=critical,ASN1:NULL", Some("a.pem (`tls.certificate`): it has an unsupported critical")),
-    // Version 1 before OpenSSL 3.2, and version 3 without names since.
+    // This creates an X.509 v1 certificate before OpenSSL 3.2, and a v3 certificate without names in later versions.
     (
         "openssl req -new -key a.key -subj /CN=a | openssl x509 -req -CA ca.pem -CAkey ca.key -out a.pem",
         Some("subjectAltName"),
@@ -50,7 +51,7 @@ const CASES: &[(&str, Option<&str>)] = &[
     ("list crlnumber=number; root one; leaf", Some("regenerate the list")),
 ];
 
-/// The folder in which the commands ran; `None` without openssl.
+/// Runs `commands` in a temporary directory and returns the directory. Returns `None` if openssl is not installed.
 fn run(commands: &str) -> Option<tempfile::TempDir> {
     if Command::new("openssl").arg("version").output().is_err() {
         assert!(std::env::var_os("SCATTER_RUN_ALL").is_none(), "openssl is not installed");

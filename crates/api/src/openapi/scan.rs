@@ -1,11 +1,11 @@
-//! The part of the document about scans.
+//! The OpenAPI description of scans.
 
 use super::{Reply, consistency_parameters, later, problem, replies, request_timeout};
 use crate::scan::{Form, SCHEMA};
 use scatter_core::scan::{MAX_PAGE_BYTES, MAX_PAGE_RECORDS, MAX_PAGE_ROWS};
 use serde_json::{Value, json};
 
-/// The path item of a scan.
+/// Returns the OpenAPI path item for scans.
 #[must_use]
 pub fn scan_path() -> Value {
     let parameter = |name, description: &str, schema| json!({ "name": name, "in": "query", "description": description, "schema": schema });

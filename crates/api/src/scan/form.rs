@@ -1,15 +1,15 @@
-//! The forms that an answer to a scan can have, and the one that `Accept` asks for.
+//! Content negotiation for scans.
 
 use http::header::{self, HeaderMap};
 
-/// How rows are written.
+/// The response format of a scan.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Form {
     /// One page as a JSON document.
     Json,
     /// One page as Protocol Buffers.
     Protobuf,
-    /// Page after page as JSON lines.
+    /// A stream of rows as JSON lines.
     Lines,
 }
 
@@ -22,7 +22,8 @@ impl Form {
         }
     }
 
-    /// The form that is named with the greatest weight. JSON gives way to one of the same weight, and stands in for all that are unknown.
+    /// Returns the format with the highest `q` value in `Accept`. JSON loses ties, and is the default if no supported
+    /// format is listed.
     pub(super) fn accepted(headers: &HeaderMap) -> Self {
         let values = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
         let named = values.flat_map(|value| value.split(',')).filter_map(|range| {

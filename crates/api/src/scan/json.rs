@@ -1,24 +1,24 @@
-//! Rows as JSON. Bytes come back as they were: as text where they are UTF-8, else in base64 under another name.
+//! Encodes scan rows as JSON. Keys and values that are not UTF-8 go into `key_base64` and `value_base64`.
 
 use crate::reply::whole_seconds;
 use base64::Engine as _;
 use scatter_core::scan::{Row, Rows};
 use std::sync::LazyLock;
 
-/// About how many bytes a row has more as JSON than packed.
+/// The approximate extra size of a JSON row over its binary encoding in [`Rows`].
 const NAMES_BYTES: usize = 80;
 
-/// So many bytes show of most binary values that they are no plain text.
+/// The length of the prefix that is checked first. It is enough to recognize most binary values.
 const FIRST_LOOK_BYTES: usize = 32;
 
-/// Standard base64, by the vector instructions that the processor has.
+/// A standard base64 encoder that uses SIMD instructions where available.
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
 static BASE64: LazyLock<base64::engine::Simd> =
     LazyLock::new(|| base64::engine::Simd::standard(base64::engine::general_purpose::PAD));
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
 static BASE64: LazyLock<base64::engine::GeneralPurpose> = LazyLock::new(|| base64::engine::general_purpose::STANDARD);
 
-/// A page: `{"keys": […], "cursor": "…"}`.
+/// Encodes a page as `{"keys": […], "cursor": "…"}`.
 pub(super) fn document(rows: &Rows, cursor: Option<&str>) -> Vec<u8> {
     let mut writer = Writer::new(rows);
     writer.put(r#"{"keys":["#);
@@ -37,7 +37,7 @@ pub(super) fn document(rows: &Rows, cursor: Option<&str>) -> Vec<u8> {
     writer.out
 }
 
-/// A line for each row.
+/// Encodes each row as one JSON line.
 pub(super) fn lines(rows: &Rows) -> Vec<u8> {
     let mut writer = Writer::new(rows);
     for row in rows.iter() {
@@ -49,13 +49,13 @@ pub(super) fn lines(rows: &Rows) -> Vec<u8> {
 
 struct Writer {
     out: Vec<u8>,
-    /// The last second that was written, and its text: neighbours are often of the same one.
+    /// The last timestamp in seconds and its formatted text, cached because adjacent rows often share a timestamp.
     modified: (Option<u64>, String),
 }
 
 impl Writer {
     fn new(rows: &Rows) -> Self {
-        // As much as base64 takes.
+        // Reserve enough for base64 encoding.
         let bytes = rows.bytes() / 3 * 4 + (rows.len() + 2) * NAMES_BYTES;
         Self { out: Vec::with_capacity(bytes), modified: (None, String::new()) }
     }
@@ -96,7 +96,8 @@ impl Writer {
         self.put("}");
     }
 
-    /// Ends the name that was begun, which tells how the bytes are written, and writes them.
+    /// Closes the field name that the caller opened, and writes `bytes` as its value. Appends `_base64` to the name if
+    /// the bytes are not UTF-8.
     fn bytes(&mut self, bytes: &[u8]) {
         let (first, rest) = bytes.split_at(bytes.len().min(FIRST_LOOK_BYTES));
         if is_plain(first) && is_plain(rest) {
@@ -107,26 +108,27 @@ impl Writer {
             && let Ok(text) = std::str::from_utf8(bytes)
         {
             self.put(r#"":"#);
-            // A text always goes into a vector.
+            // Writing a string to a `Vec` cannot fail.
             let _ = serde_json::to_writer(&mut self.out, text);
         } else {
             self.put(r#"_base64":""#);
             let at = self.out.len();
             self.out.resize(at + bytes.len().div_ceil(3) * 4, 0);
-            // There is just the room that it takes.
+            // Encoding cannot fail, because the slice has exactly the required size.
             let _ = BASE64.encode_slice(bytes, &mut self.out[at..]);
             self.put("\"");
         }
     }
 }
 
-/// Whether the bytes are a JSON string as they are. Without an early end many are looked at in one step.
+/// Returns true if the bytes are ASCII and need no JSON escaping. The loop has no early exit so that it vectorizes.
 #[inline]
 fn is_plain(bytes: &[u8]) -> bool {
     bytes.iter().fold(true, |all, byte| all & (b' '..0x80).contains(byte) & !matches!(byte, b'"' | b'\\'))
 }
 
-/// Whether a byte that continues a character follows one of ASCII. That rules out UTF-8, and takes no branch that random bytes would mislead.
+/// Returns true if a UTF-8 continuation byte follows an ASCII byte, which rules out valid UTF-8. The check is
+/// branch-free to avoid mispredictions on random data.
 #[inline]
 fn has_stray_continuation(bytes: &[u8]) -> bool {
     let pairs = bytes.iter().zip(bytes.get(1..).unwrap_or_default());

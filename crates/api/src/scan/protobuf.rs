@@ -1,20 +1,21 @@
-//! Rows as Protocol Buffers, by `page.proto`. Generated messages would own their keys and values; these are copied once.
+//! Encodes scan rows according to `page.proto`. Generated message types would need an extra copy of each key and value,
+//! so this module encodes directly.
 
 use crate::reply::seconds;
 use scatter_core::scan::{Row, Rows};
 
-/// The messages, for those who make a client.
+/// The schema, which the OpenAPI document includes for client authors.
 pub(crate) const SCHEMA: &str = include_str!("../../page.proto");
 
-/// The most bytes that a row has more than packed.
+/// The maximum extra size of a protobuf row over its binary encoding in [`Rows`].
 const TAGS_BYTES: usize = 16;
 
-/// The kinds of fields, as the lowest bits of a tag tell them.
+/// The protobuf wire types, stored in the low three bits of a tag.
 const VARINT: u8 = 0;
 const FIXED_64: u8 = 1;
 const WITH_LENGTH: u8 = 2;
 
-/// A `Page`.
+/// Encodes a `Page` message.
 pub(super) fn page(rows: &Rows, cursor: Option<&str>) -> Vec<u8> {
     let mut out = Vec::with_capacity(rows.bytes() + (rows.len() + 1) * TAGS_BYTES + cursor.map_or(0, str::len));
     rows.iter().for_each(|row| put_row(&row, &mut out));
@@ -40,7 +41,7 @@ fn put_row(row: &Row<'_>, out: &mut Vec<u8>) {
     parts.iter().for_each(|part| out.extend_from_slice(part));
 }
 
-/// Up to five tags with their numbers.
+/// A stack buffer for up to five field tags, each followed by a number.
 struct Numbers {
     room: [u8; 5 * 11],
     used: usize,

@@ -1,4 +1,4 @@
-//! The query of a scan, checked.
+//! Parses and validates the query string of a scan.
 
 use crate::backend::Consistency;
 use crate::request::{self, brief, malformed};
@@ -7,26 +7,26 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use scatter_core::scan::{MAX_PAGE_ROWS, Scan, ScanError};
 use scatter_service::Problem;
 
-/// The most rows of a page if the query does not say.
+/// The page size if the query has no `limit`.
 pub(super) const DEFAULT_LIMIT: u32 = 1_000;
 
-/// One request for keys.
+/// The parameters of a scan request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Question {
-    /// All that is asked for.
+    /// The full scan, ignoring the cursor.
     whole: Scan,
-    /// That from the cursor on.
+    /// The remainder of the scan, starting at the cursor.
     pub(super) rest: Scan,
     pub(super) limit: Option<u32>,
     pub(super) keys_only: bool,
-    /// A complete listing as JSON lines gets a last line that says so.
+    /// True if a complete JSON lines response must end with `{"end":true}`.
     pub(super) end_marker: bool,
     pub(super) consistency: Consistency,
 }
 
 impl Question {
     pub(super) fn read(query: Option<&str>) -> Result<Self, Problem> {
-        // Libraries write a space in a query so.
+        // HTTP libraries encode a space in a query as `+`.
         let query = query.map(|query| query.replace('+', "%20"));
         let names = [
             "prefix",
@@ -68,7 +68,7 @@ impl Question {
         })
     }
 
-    /// The text by which the same question goes on with `rest`.
+    /// Returns the cursor that resumes this scan at `rest`.
     pub(super) fn cursor(&self, rest: &Scan) -> String {
         URL_SAFE_NO_PAD.encode(self.whole.cursor(rest))
     }

@@ -1,18 +1,18 @@
-//! What can be wrong with settings. Every message names the key, the value, where it came from and what is allowed.
+//! Configuration errors. Messages name the key, the value, the source of the value, and the allowed values.
 
 use std::fmt;
 use std::path::PathBuf;
 
-/// Where a value came from.
+/// The source of a setting's value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Origin {
-    /// The program's own defaults.
+    /// The built-in default.
     Default,
-    /// A file; the line if it is known.
+    /// A file, with the line number if known.
     File(PathBuf, Option<usize>),
     /// An environment variable.
     Environment(String),
-    /// A flag, as given.
+    /// A command-line flag, as the user typed it.
     Flag(String),
 }
 
@@ -28,61 +28,61 @@ impl fmt::Display for Origin {
     }
 }
 
-/// Why a program does not start with the settings it was given.
+/// A configuration error that prevents the program from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigurationError {
-    /// The command line is wrong; the text says how to use it.
+    /// The command line is invalid. The string is the usage message.
     #[error("{0}")]
     Usage(String),
     /// The file cannot be read.
     #[error("cannot read the settings file {}: {source}", path.display())]
     Unreadable {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         source: std::io::Error,
     },
     /// The file is not TOML.
     #[error("the settings file {} is not valid TOML: {problem}", path.display())]
     Syntax {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// Where and why.
+        /// The parser's message, including the position.
         problem: String,
     },
-    /// A key that no setting has.
+    /// The key is not a known setting.
     #[error("unknown setting `{key}` = {value} {origin}; {allowed}")]
     UnknownKey {
         /// The key.
         key: String,
-        /// Its value, as text.
+        /// The value as text.
         value: String,
-        /// Who says so.
+        /// The source of the value.
         origin: Origin,
-        /// Which keys there are.
+        /// A message that lists the valid keys.
         allowed: String,
     },
-    /// A value that its key does not take.
+    /// The value is invalid for its key.
     #[error(transparent)]
     BadValue(Box<BadValue>),
-    /// The sample that the program carries is wrong: a mistake of its authors, not of its user.
+    /// The built-in sample file is invalid, which is a bug in the program.
     #[error("the program's own sample of settings is wrong: {0}")]
     Sample(String),
 }
 
-/// A value that its key does not take.
+/// An invalid value of a setting.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("bad value for the setting `{key}` = {value} {origin}: {problem}{}", explained(meaning))]
 pub struct BadValue {
     /// The key.
     pub key: String,
-    /// Its value, as text.
+    /// The value as text.
     pub value: String,
-    /// Who says so.
+    /// The source of the value.
     pub origin: Origin,
-    /// What is wrong.
+    /// The reason the value is invalid.
     pub problem: String,
-    /// What the sample says about the key.
+    /// The key's description from the sample file.
     pub meaning: String,
 }
 

@@ -1,5 +1,4 @@
-//! What a package of the program brings beside it, written from the command line's own definition and the samples: the manual page
-//! and completions for shells.
+//! The `--generate` flag: builds the man page and shell completions from the clap definition and the sample files.
 
 use super::layers::Known;
 use clap::{Arg, Command, ValueEnum};
@@ -7,13 +6,12 @@ use clap_complete::Shell;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, italic, roman};
 
-/// The flag that asks for one of these.
 pub(super) const FLAG: &str = "generate";
 
-/// Section of the manual for programs that run on their own.
+/// The manual section for daemons.
 const SECTION: &str = "8";
 
-/// What `--generate` takes.
+/// The values that `--generate` accepts.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Document {
     Man,
@@ -30,7 +28,7 @@ pub(super) fn argument() -> Arg {
         .help("Prints the manual page, or completions for a shell, and ends")
 }
 
-/// Writes one document about the program whose command line this is.
+/// Returns the man page or completion script for `command`.
 pub(super) fn generate(document: Document, mut command: Command, known: &Known) -> String {
     let shell = match document {
         Document::Man => return manual(command, known),
@@ -73,7 +71,7 @@ fn settings(known: &Known) -> Roff {
     roff
 }
 
-/// What all programs have in common around their settings.
+/// Returns the man page sections that are the same for all programs.
 fn around() -> Roff {
     let mut roff = Roff::new();
     roff.control("SH", ["ENVIRONMENT"]);

@@ -1,4 +1,4 @@
-//! The layers of settings, one over the other, each value with its origin.
+//! Merges defaults, the settings file, environment variables and flags, and tracks the source of each value.
 
 use super::error::{BadValue, ConfigurationError, Origin};
 use config::{Config, FileFormat, Value, ValueKind};
@@ -7,22 +7,22 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use toml::de::{DeTable, DeValue};
 
-/// Every key there is, from the samples.
+/// All valid keys, as defined by the sample files.
 pub(super) struct Known {
     samples: Vec<&'static str>,
     keys: BTreeMap<String, Entry>,
 }
 
-/// One key of a sample.
+/// The definition of one key in a sample file.
 struct Entry {
-    /// Its default, which also tells the type.
+    /// The default value, which also determines the key's type.
     default: toml::Value,
-    /// The comment above it, as one line.
+    /// The comment above the key, joined into one line.
     meaning: String,
 }
 
 impl Known {
-    /// Reads samples; a later one overrides an earlier one.
+    /// Parses the sample files. Later files override earlier ones.
     pub(super) fn new(samples: &[&'static str]) -> Result<Self, ConfigurationError> {
         let mut keys = BTreeMap::new();
         for sample in samples {
@@ -45,17 +45,17 @@ impl Known {
         self.keys.keys().map(String::as_str)
     }
 
-    /// What the sample says about a key.
+    /// Returns the description of `key` from the sample file.
     pub(super) fn meaning(&self, key: &str) -> Option<&str> {
         self.keys.get(key).map(|entry| entry.meaning.as_str())
     }
 
-    /// All keys with their defaults and meanings.
+    /// Returns every key with its default and description.
     pub(super) fn settings(&self) -> impl Iterator<Item = (&str, &toml::Value, &str)> {
         self.keys.iter().map(|(key, entry)| (key.as_str(), &entry.default, entry.meaning.as_str()))
     }
 
-    /// The same as text, for `--help`.
+    /// Formats all keys, defaults and descriptions for `--help`.
     pub(super) fn list(&self) -> String {
         let mut text = String::new();
         for (key, default, meaning) in self.settings() {
@@ -86,7 +86,7 @@ impl Known {
     }
 }
 
-/// A settings file as read.
+/// A parsed settings file.
 pub(super) struct File {
     path: PathBuf,
     text: String,
@@ -118,14 +118,14 @@ pub(super) struct Override {
     pub(super) origin: Origin,
 }
 
-/// All layers together.
+/// The result of merging all sources of settings.
 pub(super) struct Merged<'a> {
     known: &'a Known,
     config: Config,
     origins: BTreeMap<String, (String, Origin)>,
 }
 
-/// Lays the file over the samples and `overrides` over both. Refuses keys that no sample has.
+/// Applies `file` and then `overrides` on top of the defaults. Rejects unknown keys.
 pub(super) fn merge<'a>(
     known: &'a Known,
     file: Option<&File>,
@@ -168,7 +168,7 @@ fn split(list: &str) -> Vec<Value> {
 }
 
 impl Merged<'_> {
-    /// The settings as their type.
+    /// Deserializes the merged settings.
     pub(super) fn read<T: serde::de::DeserializeOwned>(&self) -> Result<T, ConfigurationError> {
         serde_path_to_error::deserialize(self.config.clone()).map_err(|error| {
             let path = error.path().to_string();
@@ -178,7 +178,7 @@ impl Merged<'_> {
         })
     }
 
-    /// The error for a value that is not accepted.
+    /// Builds the error for an invalid value of `key`.
     pub(super) fn refuse(&self, key: &str, problem: &str) -> ConfigurationError {
         let by_default = || {
             let default = self.known.keys.get(key).map(|entry| entry.default.to_string()).unwrap_or_default();
@@ -194,7 +194,7 @@ impl Merged<'_> {
         }))
     }
 
-    /// The settings in effect as TOML, each of the type that the sample gives it.
+    /// Formats the effective settings as TOML. Each value is converted to the type of its default.
     pub(super) fn print(&self) -> Result<String, ConfigurationError> {
         let mut table = toml::Table::new();
         for (key, entry) in &self.known.keys {
@@ -206,7 +206,7 @@ impl Merged<'_> {
     }
 }
 
-/// What is wrong, without the places that `config` names: origins are told better here.
+/// Returns the error message without the location that the `config` crate adds, because [`Origin`] is more precise.
 fn plain(error: &config::ConfigError) -> String {
     match error {
         config::ConfigError::Type { unexpected, expected, .. } => format!("{unexpected} is not {expected}"),
@@ -247,7 +247,7 @@ fn insert(table: &mut toml::Table, key: &str, value: toml::Value) {
     }
 }
 
-/// All leaves of a table under their dotted keys.
+/// Collects all leaf values of `table` into `out`, under their dotted keys.
 fn flatten(table: &toml::Table, prefix: &str, out: &mut BTreeMap<String, toml::Value>) {
     for (name, value) in table {
         let key = if prefix.is_empty() { name.clone() } else { format!("{prefix}.{name}") };
@@ -260,7 +260,7 @@ fn flatten(table: &toml::Table, prefix: &str, out: &mut BTreeMap<String, toml::V
     }
 }
 
-/// The line of every leaf, from 1.
+/// Collects the 1-based line number of every leaf key into `out`.
 fn find_lines(table: &DeTable<'_>, text: &str, prefix: &str, out: &mut BTreeMap<String, usize>) {
     for (name, value) in table {
         let key = if prefix.is_empty() { name.get_ref().to_string() } else { format!("{prefix}.{}", name.get_ref()) };
@@ -273,7 +273,7 @@ fn find_lines(table: &DeTable<'_>, text: &str, prefix: &str, out: &mut BTreeMap<
     }
 }
 
-/// The comment lines right above a line (counted from 1), as one line.
+/// Returns the comment directly above the 1-based `line`, joined into one line.
 fn comment_above(text: &str, line: usize) -> String {
     let before: Vec<_> = text.lines().take(line.saturating_sub(1)).collect();
     let comment = before.iter().rev().map_while(|line| line.trim().strip_prefix('#'));

@@ -1,6 +1,8 @@
-//! Settings: the program's sample file holds every key with its default; a file, then the environment, then flags
-//! override it. A key that the sample does not have is an error that lists what it has, so a misspelt key never passes
-//! for a default.
+//! Loads a program's settings.
+//!
+//! The program's sample file defines every key and its default. The settings file, environment variables and flags
+//! override the defaults, in that order. An unknown key is an error, so a typo cannot silently leave a default in
+//! effect.
 
 mod error;
 mod generate;
@@ -18,11 +20,11 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// What environment variables that hold settings begin with.
+/// The prefix of environment variables that hold settings.
 const PREFIX: &str = "SCATTER_";
 
-/// The sections of all of Scatter's programs. In an environment that several of them share, a variable for a section of another
-/// one is none of this program's business, and only one for a section that none of them has is a mistake.
+/// The sections of all Scatter programs. Several programs may share one environment, so each ignores the variables for
+/// other programs' sections. A variable for an unknown section is an error.
 const SECTIONS: &[&str] = &[
     "admin",
     "api",
@@ -41,16 +43,16 @@ const SECTIONS: &[&str] = &[
     "trace",
 ];
 
-/// Who the program is, for `--help`, `--version` and `/version`.
+/// Program metadata for `--help`, `--version` and `/version`.
 #[derive(Clone, Copy, Debug)]
 pub struct Program {
     /// The binary's name.
     pub name: &'static str,
-    /// One sentence.
+    /// A one-sentence description.
     pub about: &'static str,
     /// Usually `env!("CARGO_PKG_VERSION")`.
     pub version: &'static str,
-    /// Flags beside `--set` for settings that are often set by hand.
+    /// Shorthand flags for common settings, as an alternative to `--set`.
     pub flags: &'static [Flag],
 }
 
@@ -59,7 +61,7 @@ pub struct Program {
 pub struct Flag {
     /// The flag without its dashes.
     pub name: &'static str,
-    /// The key it sets, as `section.key`.
+    /// The key that the flag sets, as `section.key`.
     pub key: &'static str,
     /// One line for `--help`.
     pub help: &'static str,
@@ -67,43 +69,43 @@ pub struct Flag {
 
 /// A program's settings.
 pub trait Settings: DeserializeOwned {
-    /// The program's commented TOML file: each key that it has beside [`crate::COMMON_SAMPLE`], or with another default
-    /// than there, under comments that say what it is and what is allowed.
+    /// The program's sample TOML file, which adds to and overrides [`crate::COMMON_SAMPLE`]. Each key needs a comment
+    /// that describes it and its allowed values.
     const SAMPLE: &'static str;
 
-    /// The `[log]` section.
+    /// Returns the `[log]` section.
     fn log(&self) -> &LogSettings;
 
-    /// The `[trace]` section; a program without it sends no spans.
+    /// Returns the `[trace]` section, or `None` if the program does not export spans.
     fn trace(&self) -> Option<&TraceSettings> {
         None
     }
 
-    /// The `[http]` section, by which `--check` finds the running program; a program without it cannot be asked.
+    /// Returns the `[http]` section, which `--check` needs to find the running program.
     fn http(&self) -> Option<&HttpSettings> {
         None
     }
 
-    /// How long requests under way get after SIGTERM.
+    /// Returns the time that in-flight requests get to finish after SIGTERM.
     fn drain(&self) -> Duration;
 
-    /// What types alone cannot tell: bounds, and keys that go together.
+    /// Validates value ranges and dependencies between keys.
     fn check(&self) -> Result<(), Unacceptable> {
         Ok(())
     }
 }
 
-/// A value that [`Settings::check`] refuses.
+/// A validation error from [`Settings::check`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Unacceptable {
     /// The key, as `section.key`.
     pub key: &'static str,
-    /// What is wrong with its value, or what is allowed.
+    /// The reason the value is invalid, or the allowed values.
     pub problem: String,
 }
 
 impl Unacceptable {
-    /// Refuses `value` under `key` unless it lies within `allowed`.
+    /// Returns an error for `key` if `value` is outside `allowed`.
     pub fn unless_within(key: &'static str, value: u64, allowed: std::ops::RangeInclusive<u64>) -> Result<(), Self> {
         if allowed.contains(&value) {
             return Ok(());
@@ -112,20 +114,20 @@ impl Unacceptable {
     }
 }
 
-/// What the command line asks for.
+/// The action that the command line requests.
 #[derive(Debug)]
 pub enum Loaded<T> {
-    /// To run with these settings.
+    /// Run with these settings.
     Run(Box<T>),
-    /// To ask the running program that these settings describe.
+    /// Check the health of the program that is running with these settings.
     Check(Box<T>, Probe),
-    /// To print this on standard output and end well.
+    /// Print this text to standard output and exit with code 0.
     Print(String),
 }
 
-/// Reads the settings of `program`: its sample, `--config FILE`, environment, flags; the later wins.
+/// Loads settings from the sample file, `--config FILE`, the environment and flags. Later sources take precedence.
 ///
-/// `arguments` begin with the program's own name, as `std::env::args_os` gives them.
+/// The first item of `arguments` is the program's name, as in `std::env::args_os`.
 pub fn load<T: Settings>(
     program: &Program,
     arguments: impl IntoIterator<Item = OsString>,
@@ -157,8 +159,8 @@ pub fn load<T: Settings>(
     })
 }
 
-/// Checks that a sample reads as its settings, that every key in it is explained by a comment above it, and that it has
-/// every common key. For a test of each program.
+/// Checks that a program's sample file is valid, includes all common keys, and has a comment above each key. Each
+/// program calls this from a test.
 pub fn check_sample<T: Settings>() -> Result<(), ConfigurationError> {
     let known = Known::new(&[crate::COMMON_SAMPLE, T::SAMPLE])?;
     let merged = layers::merge(&known, None, &[])?;
@@ -243,8 +245,8 @@ fn from_flags(program: &Program, matches: &ArgMatches) -> Result<Vec<Override>, 
     Ok(overrides)
 }
 
-/// Variables of the form `SCATTER_<SECTION>__<KEY>`. Others with the prefix are somebody else's, such as those that
-/// Kubernetes makes for a service named `scatter`; so are those for another program's section.
+/// Collects variables of the form `SCATTER_<SECTION>__<KEY>`, except those for other programs' sections. Variables
+/// without `__` are ignored, because Kubernetes creates such variables for a service named `scatter`.
 fn from_environment(
     known: &Known,
     environment: impl IntoIterator<Item = (OsString, OsString)>,
@@ -266,7 +268,7 @@ fn from_environment(
         };
         overrides.push(Override { key, value, origin });
     }
-    // The environment has no order; errors should not depend on it.
+    // Sort so that the reported error does not depend on the order of the environment.
     overrides.sort_by(|one, other| one.key.cmp(&other.key));
     Ok(overrides)
 }

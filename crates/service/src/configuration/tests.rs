@@ -156,7 +156,7 @@ fn variables_of_another_form_are_somebody_elses() {
 fn variables_for_another_program_are_left_to_it() {
     let environment = [("SCATTER_POLICY__SPLIT", "false"), ("SCATTER_GROUP__ZONE", "b")];
     assert_eq!(run(&[], &environment).group.zone, "b");
-    // A flag is given to this program alone.
+    // Flags are not shared between programs, so a flag for another program's section is an error.
     refused(&["--set", "policy.split=false"], &[], &["unknown setting `policy.split`"]);
 }
 

@@ -1,4 +1,4 @@
-//! The metrics of a program's security.
+//! Metrics for TLS, authentication and the audit log.
 
 use super::Guard;
 use crate::metrics::{Reading, Sampled};
@@ -7,7 +7,7 @@ use scatter_tls::Port;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 impl Guard {
-    /// Registers its metrics.
+    /// Registers the security metrics.
     pub fn register(&self, registry: &prometheus::Registry) -> prometheus::Result<()> {
         let guard = self.clone();
         Sampled::register(registry, readings(), move || guard.clone())

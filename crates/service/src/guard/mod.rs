@@ -1,4 +1,4 @@
-//! A program's security: its TLS and its callers, their files read anew, and the problems of both.
+//! Loads a program's TLS and authentication files, reloads them periodically, and reports security problems.
 
 mod metrics;
 mod problems;
@@ -15,30 +15,31 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// How often the files are read: their contents count, since events and dates mislead on mounted secrets.
+/// The interval between reloads. Changes are detected by comparing contents, because file events and modification times
+/// are unreliable for mounted secrets.
 const RELOAD_EVERY: Duration = Duration::from_secs(10);
 
-/// How often issuers are looked after, and repeated refusals summed up.
+/// The interval between checks for JWT issuers whose keys are due for a refresh.
 const ISSUERS_EVERY: Duration = Duration::from_secs(1);
 const SUM_UP_EVERY: Duration = Duration::from_secs(60);
 
-/// The settings that concern a guard.
+/// The settings that [`Guard::start`] needs.
 #[derive(Clone, Copy, Debug)]
 pub struct Guarded<'a> {
     /// The section `[tls]`.
     pub tls: &'a TlsSettings,
     /// The section `[auth]`.
     pub auth: &'a AuthSettings,
-    /// `cluster.name`.
+    /// The setting `cluster.name`.
     pub cluster: &'a str,
-    /// `http.listen`.
+    /// The setting `http.listen`.
     pub http: &'a Address,
-    /// `peer.listen` of a node.
+    /// The setting `peer.listen`, which only nodes have.
     pub peer: Option<&'a Address>,
 }
 
 impl Guarded<'_> {
-    /// For [`crate::Settings::check`]. It reads no file.
+    /// Validates the settings without reading any file. Call this from [`crate::Settings::check`].
     pub fn check(self) -> Result<(), Unacceptable> {
         self.tls
             .check(self.cluster)
@@ -47,7 +48,7 @@ impl Guarded<'_> {
     }
 }
 
-/// Clones share everything. The default has all modes off.
+/// A shared handle to a program's TLS and authentication state. By default both are off.
 #[derive(Clone, Default, Debug)]
 pub struct Guard(Arc<Inner>);
 
@@ -55,15 +56,16 @@ pub struct Guard(Arc<Inner>);
 struct Inner {
     tls: Tls,
     auth: Auth,
-    /// The ports that listen beyond this machine: HTTP, peers.
+    /// The HTTP and peer listen addresses, in that order. Loopback addresses are `None`.
     open: [Option<Address>; 2],
-    /// The faults of the files that were last not taken: of TLS, of callers.
+    /// The errors from the last reload of the TLS files and the auth file, in that order.
     not_taken: Mutex<[Option<FileError>; 2]>,
 }
 
 impl Guard {
-    /// Reads the files, says what stands open, and reads them again from time to time and on SIGHUP. A [`FileError`] ends a program with the exit
-    /// code of wrong settings.
+    /// Loads the TLS and auth files, logs security problems, and starts reloading periodically and on SIGHUP.
+    ///
+    /// A [`FileError`] makes the program exit with code 2, like an invalid setting.
     pub async fn start(settings: Guarded<'_>) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
         let tls = Tls::load(settings.tls, settings.cluster, settings.peer.is_some())?;
         let beyond = |address: &&Address| !address.is_loopback();
@@ -100,25 +102,25 @@ impl Guard {
         Ok(guard)
     }
 
-    /// A guard of parts that its maker reloads.
+    /// Wraps existing state without starting background tasks. The caller is responsible for reloading.
     #[must_use]
     pub fn of(tls: Tls, auth: Auth) -> Self {
         Self(Arc::new(Inner { tls, auth, ..Inner::default() }))
     }
 
-    /// Its TLS.
+    /// Returns the TLS state.
     #[must_use]
     pub fn tls(&self) -> &Tls {
         &self.0.tls
     }
 
-    /// Its callers.
+    /// Returns the authentication state.
     #[must_use]
     pub fn auth(&self) -> &Auth {
         &self.0.auth
     }
 
-    /// A program whose certificate others refuse is not ready, whatever `otherwise` says.
+    /// Wraps a readiness check so that it also fails while the program's certificate is invalid or revoked.
     #[must_use]
     pub fn readiness(&self, otherwise: Readiness) -> Readiness {
         let tls = self.tls().clone();
@@ -140,7 +142,7 @@ impl Guard {
                 _ = hangups.recv() => {}
             }
             let guard = self.clone();
-            // A panic there is in the log.
+            // Ignore a panic in the task: the panic hook has already logged it.
             drop(tokio::task::spawn_blocking(move || guard.reload()).await);
         }
     }

@@ -1,4 +1,4 @@
-//! The problems of a program's security, for its log, `/v1/ring`, the page and `scatterctl doctor`.
+//! Detects security problems. They appear in the log, `/v1/ring`, the admin page and `scatterctl doctor`.
 
 use super::Guard;
 use scatter_tls::{Mode, Port};
@@ -12,20 +12,20 @@ pub(super) const FILES_NOT_TAKEN: &str = "files_not_taken";
 /// Every kind of [`SecurityProblem`].
 pub const SECURITY_PROBLEM_KINDS: [&str; 3] = [UNPROTECTED, CERTIFICATE, FILES_NOT_TAKEN];
 
-/// A certificate is to be replaced when less than this share of its life is left.
+/// A certificate is due for renewal when less than this fraction of its lifetime remains.
 const LAST_SHARE: f64 = 0.25;
 
-/// One problem of one program.
+/// A security problem of one program, such as an unprotected port or an expiring certificate.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SecurityProblem {
     /// One of [`SECURITY_PROBLEM_KINDS`].
     pub kind: String,
-    /// A sentence with the remedy.
+    /// A description of the problem and how to fix it.
     pub text: String,
 }
 
 impl Guard {
-    /// All problems at this moment.
+    /// Returns the current security problems.
     #[must_use]
     pub fn problems(&self) -> Vec<SecurityProblem> {
         let mut problems = Vec::new();
@@ -52,7 +52,8 @@ impl Guard {
         files.map(|fault| format!("the earlier files stay, for {fault}")).chain(self.auth().issuer_faults()).collect()
     }
 
-    /// The ways in from other machines that nothing guards, with the lines that close them. `allow` and `observe` guard nothing.
+    /// Describes the non-loopback ports that lack TLS or authentication, and the settings that would protect them. The
+    /// modes `allow` and `observe` count as unprotected.
     pub(super) fn unprotected(&self) -> Option<String> {
         let ([http, peer], tls) = (&self.0.open, self.tls());
         let (mut open, mut lines) = (Vec::new(), Vec::new());

@@ -1,4 +1,4 @@
-//! Bodies of replies and requests.
+//! The response body type, and reading of request bodies with size and time limits.
 
 use super::{Budget, Lease};
 use crate::problem::{Kind, Problem};
@@ -11,19 +11,19 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The body of a reply: bytes at hand, or a stream.
+/// A response body: either bytes in memory or a stream.
 #[derive(Debug)]
 pub struct Body(Inner);
 
 #[derive(Debug)]
 enum Inner {
-    /// Bytes at hand, until they are taken.
+    /// The complete body, or `None` once hyper has taken it.
     Whole(Option<Bytes>),
-    /// A stream, and what is told when it ends.
+    /// A stream, with an optional callback for when it ends.
     Stream(axum::body::Body, Option<OnEnd>),
 }
 
-/// Runs when the stream of a body is dropped.
+/// A callback that runs when a streaming body is dropped.
 pub(super) struct OnEnd(pub(super) Box<dyn Fn() + Send + Sync>);
 
 impl std::fmt::Debug for OnEnd {
@@ -39,24 +39,23 @@ impl Drop for OnEnd {
 }
 
 impl Body {
-    /// No bytes.
+    /// Returns an empty body.
     #[must_use]
     pub const fn empty() -> Self {
         Self(Inner::Whole(None))
     }
 
-    /// Bytes that come by and by. Prefer `From` for bytes at hand: they need no box.
+    /// Returns a streaming body. For bytes already in memory use `From`, which avoids boxing.
     #[must_use]
     pub fn stream(stream: axum::body::Body) -> Self {
         Self(Inner::Stream(stream, None))
     }
 
-    /// Whether more may come after the reply's head.
     pub(super) const fn is_stream(&self) -> bool {
         matches!(self.0, Inner::Stream(..))
     }
 
-    /// Calls `told` when the stream ends. For bytes at hand it is called at once.
+    /// Runs `callback` when the stream ends, or immediately if the body is not a stream.
     pub(super) fn on_end(&mut self, told: OnEnd) {
         match &mut self.0 {
             Inner::Whole(_) => {}
@@ -115,21 +114,21 @@ impl HttpBody for Body {
     }
 }
 
-/// How much of a request's body is taken, and how long it may need.
+/// Size and time limits for reading a request body.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BodyLimits {
-    /// Most bytes.
+    /// The maximum size of the body in bytes.
     pub maximum_bytes: usize,
-    /// The name of the setting that gives [`Self::maximum_bytes`], if one does.
+    /// The setting that controls [`Self::maximum_bytes`], if any. Error messages name it.
     pub setting: Option<&'static str>,
-    /// Longest time without a byte.
+    /// The maximum pause between two reads.
     pub idle: Duration,
-    /// When the whole body must be there.
+    /// The deadline for receiving the whole body.
     pub deadline: Instant,
 }
 
 impl BodyLimits {
-    /// The problem of a body with more than the most bytes.
+    /// Returns the 413 error for a body over the size limit.
     #[must_use]
     pub fn too_large(&self) -> Problem {
         let Self { maximum_bytes, setting, .. } = self;
@@ -185,7 +184,7 @@ where
     let mut next = Some(piece);
     while let Some(piece) = next {
         if !lease.try_hold_part(buffer.length_with(&piece, limits)?, buffer.most) {
-            // Memory is scarce, so the upload continues only with enough to finish.
+            // Memory is scarce, so reserve the full length before reading more.
             lease.hold(buffer.most, limits.deadline).await?;
             lease.start_transfer();
         }
@@ -206,7 +205,7 @@ where
 struct Buffer {
     first: Bytes,
     joined: Vec<u8>,
-    /// The declared length, or else the limit.
+    /// The `Content-Length`, or the size limit if the header is absent.
     most: usize,
 }
 
@@ -239,7 +238,7 @@ where
     B: HttpBody<Data = Bytes> + Unpin,
 {
     loop {
-        // Most often the bytes are there already, and a timer would cost more than taking them.
+        // Poll once before creating a timer. The data has usually arrived, and the timer costs more than the read.
         let at_hand = poll_fn(|cx| match Pin::new(&mut *body).poll_frame(cx) {
             Poll::Ready(frame) => Poll::Ready(Some(frame)),
             Poll::Pending => Poll::Ready(None),
@@ -254,7 +253,7 @@ where
         };
         match frame {
             None => return Ok(None),
-            // Trailers carry nothing for us.
+            // Trailers are ignored.
             Some(Ok(frame)) => match frame.into_data() {
                 Ok(piece) if piece.is_empty() => {}
                 Ok(piece) => return Ok(Some(piece)),
@@ -333,7 +332,7 @@ mod tests {
         let mut stalled = StreamBody::new(futures::StreamExt::chain(first, futures::stream::pending()));
         let problem = read_small(&mut stalled, limits()).await.expect_err("too slow");
         assert_eq!(problem.kind, Kind::BodyTooSlow);
-        // A body that drips is never idle but ends with the deadline.
+        // A trickling body never hits the idle timeout, but still fails at the deadline.
         let drip = futures::stream::unfold((), |()| async {
             tokio::time::sleep(Duration::from_millis(40)).await;
             Some((Item::Ok(Frame::data(Bytes::from_static(b"a"))), ()))

@@ -1,11 +1,11 @@
-//! A limited resource, such as bytes of memory or slots, that the clients of an HTTP port share fairly.
+//! Fair sharing of a limited resource, such as memory or request slots, among the clients of an HTTP port.
 //!
-//! A client is a user, or an IP address if the request has no user. One client may use the whole budget while nobody
-//! else needs it. When the budget is exhausted:
+//! A client is a user, or an IP address for anonymous requests. One client may use the whole budget while there is no
+//! contention. When the budget is exhausted:
 //!
-//! 1. Requests queue. The client that holds least goes first, and of its requests the smallest.
-//! 2. Leases of stalled transfers are revoked. This needs no identity, so it also works behind a proxy.
-//! 3. A request that has queued for [`GRACE`] preempts the client that holds most, down to an equal share.
+//! 1. Requests queue. The client that holds the least is served first, starting with its smallest request.
+//! 2. Leases of stalled transfers are revoked. This needs no client identity, so it also works behind a proxy.
+//! 3. A request that has queued for [`GRACE`] preempts the client that holds the most, down to an equal share.
 
 mod ledger;
 #[cfg(test)]
@@ -21,7 +21,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Replies up to this size need no lease. A connection has one at a time, so `http.maximum_connections` bounds them.
+/// Replies up to this size need no lease. A connection sends one reply at a time, so `http.maximum_connections` bounds
+/// their memory.
 pub const SMALL_REPLY_BYTES: usize = 64 << 10;
 
 /// A transfer is stalled if it has moved less than `PROGRESS_BYTES` within `GRACE`.
@@ -42,7 +43,7 @@ struct Shared {
 }
 
 impl Budget {
-    /// A budget of `capacity` units. `detail` is the error message for a request that gets none.
+    /// Creates a budget of `capacity` units. `detail` is the error message for rejected requests.
     #[must_use]
     pub fn new(capacity: usize, detail: &'static str) -> Self {
         Self::with_gauge(capacity, detail, Arc::default())
@@ -54,7 +55,7 @@ impl Budget {
         Self(Arc::new(Shared { ledger: Mutex::new(Ledger::new(capacity, gauge)), hasher: RandomState::new(), detail }))
     }
 
-    /// An empty lease for one request of `caller`.
+    /// Returns an empty lease for one request of `caller`.
     #[must_use]
     pub fn lease(&self, caller: &Caller) -> Lease {
         let (client, signal) = (self.0.hasher.hash_one(caller.identity()), Arc::<Signal>::default());
@@ -62,7 +63,8 @@ impl Budget {
         Lease { budget: self.clone(), id, client, signal }
     }
 
-    /// Takes `amount` without queuing, and revokes other leases at once if the rules allow it.
+    /// Acquires `amount` without queuing. If necessary, immediately revokes leases that are stalled or over their
+    /// client's fair share.
     pub fn take_now(&self, caller: &Caller, amount: usize) -> Result<Lease, Problem> {
         let lease = self.lease(caller);
         let is_granted = lease.ledger().take_now(lease.id, amount);
@@ -90,19 +92,19 @@ impl Lease {
         Problem::new(Kind::Overloaded, self.budget.0.detail).with_retry_after(Some(GRACE))
     }
 
-    /// Grows to `amount` if that much is free.
+    /// Grows the lease to `amount`. Returns false if too few units are free.
     #[must_use]
     pub fn try_hold(&self, amount: usize) -> bool {
         self.ledger().try_hold(self.id, amount)
     }
 
-    /// Grows to `part` of an eventual `whole`, if the whole would fit into the first half of the budget. The other half
-    /// stays available for finishing transfers, so partial holdings cannot deadlock.
+    /// Grows the lease to `part` of its final size `whole`, but only if `whole` would keep the budget at most half
+    /// full. The other half stays available for finishing transfers, so partial leases cannot deadlock.
     pub(super) fn try_hold_part(&self, part: usize, whole: usize) -> bool {
         self.ledger().try_hold_part(self.id, part, whole)
     }
 
-    /// Grows to `amount`, and queues for it until `deadline`. Time in the queue does not count as a stall.
+    /// Grows the lease to `amount`, queuing until `deadline` if necessary. Time in the queue does not count as a stall.
     pub async fn hold(&self, amount: usize, deadline: Instant) -> Result<(), Problem> {
         self.ledger().request(self.id, amount);
         loop {
@@ -119,7 +121,7 @@ impl Lease {
         }
     }
 
-    /// Returns all units. The lease can grow again afterwards.
+    /// Releases all units. The lease can grow again afterwards.
     pub fn release(&self) {
         self.ledger().shrink(self.id, 0);
     }
@@ -139,8 +141,9 @@ impl Lease {
         self.ledger().transferred(self.id, bytes);
     }
 
-    /// Adds a transfer of the same bytes to `caller`. A lease that serves several clients is never preempted, and is
-    /// stalled only if all its transfers are. Returns false if it is already revoked.
+    /// Shares the lease with a reply that sends the same bytes to `caller`. Returns false if the lease is revoked.
+    ///
+    /// A lease that serves several clients is never preempted. It counts as stalled only if all its transfers stall.
     #[must_use]
     pub fn join(&self, caller: &Caller) -> bool {
         let mut ledger = self.ledger();
@@ -163,7 +166,7 @@ impl Lease {
         self.signal.is_revoked.load(Ordering::Acquire)
     }
 
-    /// Resolves with the error for the client once the units were given to another request.
+    /// Waits until the lease is revoked, and returns the error to send to the client.
     pub async fn revoked(&self) -> Problem {
         loop {
             let changed = self.signal.changed.notified();

@@ -1,4 +1,4 @@
-//! One connection: what it is doing, and its task.
+//! The task that serves one HTTP connection: TLS handshake, request dispatch, parking while idle, and closing.
 
 use super::body::OnEnd;
 use super::cors::Cors;
@@ -31,51 +31,52 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::TcpStream;
 
-/// Most bytes of a reply whose parts are joined: the system takes one piece for less than it takes several.
+/// Vectored writes up to this size are copied into one buffer, because a plain write is cheaper in the kernel.
 const JOINED_BYTES: usize = 2048;
 
-/// Most bytes that are read ahead to see whether a client has gone, and how many at a time. One that has sent more is missed until it is answered.
+/// The limit on bytes read ahead to detect a client disconnect. If a client has sent more, its disconnect is detected
+/// only after the reply.
 const MOST_AHEAD_BYTES: usize = 16 << 10;
 const AHEAD_PIECE_BYTES: usize = 2048;
 
-/// What a connection is doing.
+/// The position of a connection in the request cycle.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub(super) enum Phase {
-    /// Nothing: no byte of a request is there.
+    /// Waiting for the first byte of a request.
     Idle = 0,
-    /// Reading a request's head.
+    /// Reading the request line and headers.
     Head = 1,
-    /// Answering.
+    /// Running the handler or streaming its response.
     Busy = 2,
-    /// The answer is made, not all of it is sent.
+    /// Sending the rest of a complete response.
     Answered = 3,
-    /// All is said, and the client still sends: it is heard out, so that the answer is not lost.
+    /// Discarding input before closing, so that a TCP reset does not destroy the response.
     Lingers = 4,
 }
 
-/// What the sweep sees of a connection. Written by the connection's task alone.
+/// Connection state that the connection's task shares with the server's periodic timeout sweep.
 #[derive(Default)]
 pub(super) struct Watch {
-    /// The phase in the low byte, above it the tick at which it began.
+    /// The [`Phase`] in the low byte, and the tick at which the phase began in the other bytes.
     phase: AtomicU64,
-    /// The tick since which the client takes no byte, or zero.
+    /// The tick at which writes to the client blocked, or zero if they are not blocked.
     blocked: AtomicU64,
-    /// Set by the sweep to have hyper's buffers given back.
+    /// Set by the sweep to ask the task to park, that is, to free hyper's buffers.
     park: AtomicBool,
-    /// Wakes the task to see `park`.
+    /// Wakes the task after a request to park.
     waker: OnceLock<Waker>,
-    /// Not all of the request's body was read.
+    /// True if the request body has not been read to its end.
     unread: AtomicBool,
-    /// The handler waits for more of it.
+    /// True while the handler waits for more of the request body.
     awaits_body: AtomicBool,
-    /// What the handler has left of it.
+    /// The part of the request body that the handler did not read.
     rest: Mutex<Option<Incoming>>,
-    /// Of the last request's caller, if its bytes are limited.
+    /// The bandwidth meter of the last request's user, if that user has a bandwidth limit.
     meter: Mutex<Option<Meter>>,
     /// The lease for the memory of the reply that is being sent.
     reply: Mutex<Option<Arc<Lease>>>,
-    /// The reply has neither a length nor chunks, so it ends where the connection does (HTTP/1.0).
+    /// True if the reply has neither a length nor chunks, so that closing the connection marks its end (HTTP/1.0).
     is_unframed: AtomicBool,
 }
 
@@ -96,24 +97,24 @@ impl Watch {
         self.phase.store(phase as u64 | tick << 8, Ordering::Relaxed);
     }
 
-    /// Since when the client takes no byte.
+    /// Returns the tick at which writes blocked because the client stopped reading.
     pub(super) fn blocked_since(&self) -> Option<u64> {
         Some(self.blocked.load(Ordering::Relaxed)).filter(|tick| *tick != 0)
     }
 
-    /// The tick since which the server waits for the client to send its request or to read the reply.
+    /// Returns the tick at which the server began waiting for the client to finish its request or read the reply.
     pub(super) fn awaits_client_since(&self) -> Option<u64> {
         let (phase, since) = self.phase();
         let is_receiving = phase == Phase::Head || self.awaits_body.load(Ordering::Relaxed);
         self.blocked_since().or(is_receiving.then_some(since))
     }
 
-    /// Whether the memory of the reply was given to another request.
+    /// Returns true if the memory lease of the current reply was revoked.
     pub(super) fn is_evicted(&self) -> bool {
         self.reply.lock().as_ref().is_some_and(|lease| lease.is_revoked())
     }
 
-    /// Asks an idle connection to give buffers back.
+    /// Asks the task of an idle connection to free its buffers.
     pub(super) fn ask_to_park(&self) {
         if let Some(waker) = self.waker.get()
             && !self.park.swap(true, Ordering::Relaxed)
@@ -122,7 +123,7 @@ impl Watch {
         }
     }
 
-    /// Whether no byte of a request has ever come: before one there is nobody to wake.
+    /// Returns true if the client has never started a request. The waker is set when the first request begins.
     pub(super) fn is_silent(&self) -> bool {
         self.waker.get().is_none()
     }
@@ -132,9 +133,9 @@ impl Watch {
     }
 }
 
-/// The body of a request. Its connection sees whether it is read to the end.
+/// A request body that reports to its connection whether it was read to the end.
 pub struct RequestBody {
-    /// There until it is dropped.
+    /// Always `Some` until the drop.
     body: Option<Incoming>,
     watch: Arc<Watch>,
 }
@@ -173,11 +174,11 @@ impl HttpBody for RequestBody {
     }
 }
 
-/// A socket that notes progress in its connection's [`Watch`].
+/// A stream that records I/O progress in its connection's [`Watch`].
 struct Watched {
     stream: Stream,
     door: Arc<Mutex<Door>>,
-    /// Bytes that came and went since the meter last heard.
+    /// Bytes read and written that have not been charged to the bandwidth meter yet.
     moved: u64,
     /// Bytes read before hyper asked for them.
     before: Bytes,
@@ -185,7 +186,7 @@ struct Watched {
     shared: Arc<Shared>,
     blocked: bool,
     ended: bool,
-    /// Closing the socket sends a TCP reset.
+    /// True if closing the socket sends a TCP reset.
     resets: bool,
     large_write: Place,
 }
@@ -205,7 +206,8 @@ impl Watched {
         Ok(())
     }
 
-    /// Waits until the socket is writable, and then for a turn. Only the first wait counts against the client.
+    /// Waits until the socket is writable, and then for a large-write permit. Waiting for the permit does not count as
+    /// a client stall.
     fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<impl Sized + use<>> {
         let writable = self.stream.socket().poll_write_ready(cx);
         if self.note(writable).is_pending() {
@@ -230,10 +232,12 @@ impl Watched {
         self.note(result)
     }
 
-    /// Whether the client has closed its side while it is answered; else the task is woken when it does. hyper could see to that, but takes a new read
-    /// buffer for it with every request, and looks no further than the first byte that comes ahead of time.
+    /// Returns true if the client disconnected while the handler is running. Otherwise arranges a wake-up for that
+    /// event.
+    ///
+    /// hyper's own detection allocates a new read buffer for each request, and stops at the first pipelined byte.
     fn has_left(&mut self, cx: &mut Context<'_>) -> bool {
-        // The end of a body that somebody waits for is hyper's to tell.
+        // While the handler waits for the body, hyper reports the disconnect as a body error.
         if self.watch.phase().0 != Phase::Busy || self.watch.awaits_body.load(Ordering::Relaxed) {
             return false;
         }
@@ -246,7 +250,7 @@ impl Watched {
             Poll::Pending => false,
             Poll::Ready(Ok(())) if !ahead.filled().is_empty() => {
                 self.before = [&self.before, ahead.filled()].concat().into();
-                // hyper may wait for these bytes, and the end may lie behind them.
+                // Poll again: hyper may be waiting for these bytes, and EOF may follow them.
                 cx.waker().wake_by_ref();
                 false
             }
@@ -333,7 +337,7 @@ impl AsyncWrite for Watched {
         self.stream.is_write_vectored()
     }
 
-    /// Called by hyper when it has written all it has, also while it waits for an answer.
+    /// hyper calls this whenever its write buffer is empty, including while the handler is running.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.stream.is_tls() {
             let flushed = Pin::new(&mut self.stream).poll_flush(cx);
@@ -360,15 +364,15 @@ impl AsyncWrite for Watched {
     }
 }
 
-/// How a connection's turn in hyper ended.
+/// The reason hyper stopped driving a connection.
 enum Turn {
-    /// It is idle and gave its buffers back.
+    /// The connection is idle, and its buffers were freed.
     Parked,
-    /// It is over.
+    /// The connection has finished or failed.
     Over,
 }
 
-/// Counts a parked connection for as long as it is one, however it ends.
+/// A drop guard that counts a connection in the gauge of parked connections.
 struct Parked(prometheus::IntGauge);
 
 impl Parked {
@@ -387,7 +391,7 @@ impl Drop for Parked {
 
 /// Serves one connection until it ends.
 pub(super) async fn run<H: Handler>(socket: TcpStream, watch: Arc<Watch>, shared: Arc<Shared>, handler: Arc<H>) {
-    // A handshake counts as idleness, so a crowd of them makes room for others.
+    // A connection counts as idle during the TLS handshake, so a full server can evict it.
     let from = socket.peer_addr().ok().map(|address| address.ip().to_canonical());
     let stream = match shared.guard.tls().accept(Port::Http, socket).await {
         Ok(stream) => stream,
@@ -411,7 +415,7 @@ pub(super) async fn run<H: Handler>(socket: TcpStream, watch: Arc<Watch>, shared
     };
     let mut parked = None;
     loop {
-        // Before the first byte of a request, hyper and its buffers need not exist.
+        // Wait for the first byte of a request before allocating hyper's state and buffers.
         if io.before.is_empty() && !has_more(&mut io).await {
             return;
         }
@@ -425,19 +429,19 @@ pub(super) async fn run<H: Handler>(socket: TcpStream, watch: Arc<Watch>, shared
         }
     }
     if !io.ended && !io.resets {
-        // Boxed, so that its buffer is no part of every idle connection.
+        // The linger future is boxed so that its buffer does not enlarge the task of every idle connection.
         io.watch.enter(Phase::Lingers, io.shared.tick());
         Box::pin(linger(&mut io.stream)).await;
     }
 }
 
-/// Waits for a byte. False at the end.
+/// Waits until a byte is available. Returns false on EOF or error.
 async fn has_more(io: &mut Watched) -> bool {
     if !io.stream.is_tls() {
-        // Readiness alone is no sign of a byte: tokio takes a new socket for ready until a read says otherwise.
+        // Peek instead of waiting for readiness: tokio treats a new socket as readable until a read would block.
         return matches!(io.stream.socket().peek(&mut [0]).await, Ok(1));
     }
-    // Neither is a byte on the socket, and TLS may hold some already.
+    // Peeking does not work with TLS: a record may contain no data, and rustls may already have data buffered.
     let Ok(first) = io.stream.read_u8().await else { return false };
     io.before = Bytes::copy_from_slice(&[first]);
     true
@@ -446,7 +450,7 @@ async fn has_more(io: &mut Watched) -> bool {
 async fn turn<H: Handler>(io: Watched, handler: Arc<H>) -> (Turn, Watched) {
     let (watch, shared) = (Arc::clone(&io.watch), Arc::clone(&io.shared));
     watch.park.store(false, Ordering::Relaxed);
-    // One count of references for each request, and none that other connections touch.
+    // Bundle the state so that each request updates one reference count, which no other connection contends on.
     let own = Arc::new((handler, Arc::clone(&io.door), Arc::clone(&watch), Arc::clone(&shared)));
     let service = service_fn(move |request| {
         let own = Arc::clone(&own);
@@ -465,7 +469,7 @@ async fn turn<H: Handler>(io: Watched, handler: Arc<H>) -> (Turn, Watched) {
     let turn = poll_fn(|cx| {
         watch.waker.get_or_init(|| cx.waker().clone());
         match Pin::new(&mut connection).poll(cx) {
-            // What went wrong concerns the client alone, who knows.
+            // Ignore connection errors: they affect only this client, which sees them itself.
             Poll::Ready(_) => Poll::Ready(Turn::Over),
             Poll::Pending if watch.park.load(Ordering::Relaxed) => {
                 watch.park.store(false, Ordering::Relaxed);
@@ -492,7 +496,7 @@ async fn answer<H: Handler>(
 ) -> Response<Body> {
     watch.enter(Phase::Busy, shared.tick());
     watch.unread.store(!request.body().is_end_stream(), Ordering::Relaxed);
-    // Who waits for a word before the body would be told to send it.
+    // With `Expect: 100-continue`, reading an unwanted body would prompt the client to send it.
     let is_sent = !request.headers().contains_key(EXPECT);
     let has_chunks = request.version() >= Version::HTTP_11;
     let cors = Cors::of(request.headers(), &shared.settings.cors_origins);
@@ -515,7 +519,7 @@ async fn answer<H: Handler>(
     cors.add_headers(response.headers_mut());
     *watch.reply.lock() = response.extensions_mut().remove();
     watch.is_unframed.store(!has_chunks && response.body().size_hint().exact().is_none(), Ordering::Relaxed);
-    // Behind a body that nobody has read no other request can be found.
+    // A connection with an unread body cannot be reused, because the next request starts after that body.
     if shared.is_leaving() || watch.unread.load(Ordering::Relaxed) {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
@@ -528,13 +532,13 @@ async fn answer<H: Handler>(
     response
 }
 
-/// Most bytes of a body that nobody wanted which are read so that its connection can be kept.
+/// The maximum size of an unread body that is discarded to keep the connection alive.
 const SMALL_BODY_BYTES: u64 = 64 << 10;
 
-/// How often such a body is looked at: hyper hands over what has arrived piece by piece, between two looks.
+/// The number of times to poll an unread body and yield. hyper delivers buffered data in pieces between the polls.
 const LOOKS: u32 = 8;
 
-/// Whether all that is left of a body has arrived and is small; it is read then, and the next request is found behind it.
+/// Discards the rest of a body if it is small and has already arrived. Returns true if the connection can be reused.
 async fn is_at_hand(mut body: Incoming) -> bool {
     let mut left = SMALL_BODY_BYTES;
     if body.size_hint().lower() > left {
@@ -557,8 +561,8 @@ async fn is_at_hand(mut body: Incoming) -> bool {
     false
 }
 
-/// Most bytes and longest time that are spent on a client which still sends after its reply was sent and the
-/// connection's sending side closed. Closing with bytes unread would destroy the reply on its way.
+/// The limit on input discarded during a lingering close. Closing a socket with unread input sends a TCP reset, which
+/// can destroy the reply in transit.
 const LINGER_BYTES: usize = 4 << 20;
 const LINGER: Duration = Duration::from_secs(2);
 
@@ -576,6 +580,6 @@ pub(super) async fn linger(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
             }
         }
     };
-    // Time over is as good as the end: the socket is closed either way.
+    // Ignore a timeout: the socket is closed either way.
     let _ = tokio::time::timeout(LINGER, drained).await;
 }

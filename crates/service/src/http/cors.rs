@@ -38,7 +38,8 @@ impl Cors {
         }
     }
 
-    /// The reply if the request is a preflight. Browsers send those without credentials.
+    /// Returns the reply to a preflight request, or `None` for other requests. Browsers send preflights without
+    /// credentials.
     pub(super) fn preflight<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
         let asked = request.headers();
         if request.method() != Method::OPTIONS || !asked.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD) {

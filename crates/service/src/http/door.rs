@@ -1,4 +1,4 @@
-//! The first look at each request of a connection: who asks, by which way, and whether within its limits.
+//! Request admission: TLS enforcement, header checks, authentication and rate limits, before any handler runs.
 
 use super::cors::Cors;
 use super::{Body, head};
@@ -9,23 +9,23 @@ use http::{Method, Request, Response};
 use scatter_auth::{Caller, Credentials, Turn, Visit};
 use scatter_tls::{Mode, Port, Stream};
 
-/// The paths that supervisors ask for. They take no credential, count against no limit, and are answered without TLS too.
+/// The health check paths. They need no credentials, count against no limit, and also work without TLS.
 const PROBES: [&str; 2] = ["/livez", "/readyz"];
 
-/// The parameters in which other servers take tokens.
+/// Query parameters that other servers use for tokens. Scatter rejects tokens in URLs.
 const TOKEN_PARAMETERS: [&str; 2] = ["token", "access_token"];
 
-/// One connection's.
+/// The admission state of one connection.
 pub(super) struct Door {
     visit: Visit,
-    /// It is plain, and TLS is required.
+    /// True if the connection is plaintext although TLS is required.
     is_exposed: bool,
 }
 
 /// A request that may go to the handler.
 pub(super) struct Admitted {
     pub(super) caller: Caller,
-    /// Held until it is answered.
+    /// The request's in-flight permit, held until the handler returns.
     pub(super) _turn: Option<Turn>,
 }
 
@@ -36,8 +36,8 @@ impl Door {
         Self { visit: guard.auth().visit(stream.peer(), from), is_exposed }
     }
 
-    /// Admits a request and removes its credential, so that no handler sees it. `Err` is the reply to a request that
-    /// does not reach the handler: a refusal or a CORS preflight.
+    /// Admits a request and removes its `Authorization` header, so that no handler sees the token. Returns `Err` with
+    /// the reply for a rejected request or a CORS preflight.
     pub(super) fn admit<B>(
         &mut self,
         guard: &Guard,
@@ -97,10 +97,10 @@ impl Door {
         if is_probe {
             return Ok(Admitted { caller: self.visit.caller(Credentials::None), _turn: None });
         }
-        // No page has a token that it was not given, and the page itself holds nothing.
+        // A DNS rebinding attacker has no valid token, and the admin page at `/` contains no data.
         let has_proof =
             auth.mode() == scatter_auth::Mode::On && (path == "/" || !matches!(credentials, Credentials::None));
-        // A page cannot forge its origin, not even by DNS rebinding, so a listed one may use any host name.
+        // A page cannot forge its origin, even by DNS rebinding, so a listed origin may use any host name.
         if !matches!(cors, Cors::Listed(_)) {
             head::check_browser(request, hosts, has_proof)?;
         }
@@ -110,7 +110,8 @@ impl Door {
     }
 }
 
-/// Whether the handler reads the request's body. It takes the turn afterwards, so a stalled upload holds none.
+/// Returns true for methods with a body. Their handlers acquire the in-flight permit after reading the body, so a
+/// stalled upload holds no permit.
 pub(super) const fn is_upload(method: &Method) -> bool {
     matches!(*method, Method::PUT | Method::POST)
 }

@@ -1,5 +1,6 @@
-//! What a request's head must say, whatever it asks for. What would change the meaning of the request or of its body
-//! and is not understood is refused, never ignored (RFC 9110, RFC 9112).
+//! Header validation for all routes, including protection against CSRF and DNS rebinding.
+//!
+//! An unsupported header that would change the meaning of the request or its body is rejected (RFC 9110, RFC 9112).
 
 use crate::problem::{Kind, Problem};
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
@@ -7,17 +8,18 @@ use http::uri::Authority;
 use http::{Request, Version};
 use std::net::IpAddr;
 
-/// Checks what concerns the connection: host, transfer coding, expectations.
+/// Validates the `Host`, `Transfer-Encoding` and `Expect` headers.
 pub(super) fn check<B>(request: &Request<B>) -> Result<(), Problem> {
     let headers = request.headers();
     let is_new = request.version() >= Version::HTTP_11;
     check_host(headers, is_new).and_then(|()| check_transfer(headers))?;
-    // Older clients know of no expectations, so theirs mean nothing.
+    // `Expect` must be ignored in HTTP/1.0 requests.
     if is_new { check_expectations(headers) } else { Ok(()) }
 }
 
-/// Keeps other sites' pages out. Browsers may ask by the names in `hosts`, beside those that nobody else can have; by any name with a proof that no
-/// such page has.
+/// Rejects cross-site writes (CSRF) and untrusted host names (DNS rebinding) in requests from browsers.
+///
+/// `hosts` lists extra trusted names. `allow_any_host` skips the host check where authentication protects the request.
 pub(super) fn check_browser<B>(request: &Request<B>, hosts: &[String], has_proof: bool) -> Result<(), Problem> {
     let headers = request.headers();
     if !is_browser(headers) {
@@ -33,10 +35,13 @@ pub(super) fn check_browser<B>(request: &Request<B>, hosts: &[String], has_proof
     Ok(())
 }
 
-/// A page's own GET over plain HTTP has neither `Origin` nor `Sec-Fetch-Site`. Tools that call themselves Mozilla name no language.
+/// Returns true if the request appears to come from a browser.
+///
+/// A same-origin GET over plain HTTP has neither `Origin` nor `Sec-Fetch-Site`, so the user agent is checked too. Other
+/// tools may claim to be Mozilla, but they send no `Accept-Language`.
 fn is_browser(headers: &HeaderMap) -> bool {
     let is_mozilla = || headers.get(header::USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"));
-    // One look at each name costs less than three searches.
+    // One pass over the header names is faster than three lookups.
     headers.keys().any(|name| match name.as_str() {
         "origin" | "sec-fetch-site" => true,
         "accept-language" => is_mozilla(),
@@ -44,8 +49,10 @@ fn is_browser(headers: &HeaderMap) -> bool {
     })
 }
 
-/// Whether a browser sends a request for another site's page. Where the page was not fetched safely, it does not say how the sites
-/// relate, but does say whose page it is. A proxy in front may have given the host another name, and says which it was.
+/// Returns true if a browser sent the request for a page of another origin.
+///
+/// Browsers omit `Sec-Fetch-Site` over plain HTTP, so the fallback compares `Origin` with `Host`. `X-Forwarded-Host`
+/// also counts, because a proxy may have rewritten `Host`.
 fn is_foreign(headers: &HeaderMap) -> bool {
     let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
     if let Some(site) = text("sec-fetch-site") {
@@ -68,20 +75,21 @@ fn check_host(headers: &HeaderMap, is_needed: bool) -> Result<(), Problem> {
     Err(Problem::new(Kind::Malformed, format!("the header `Host` {wrong}")))
 }
 
-/// Empty where the target names no host.
+/// Returns true for a valid `Host` value. HTTP allows an empty value for a target without a host.
 fn is_host(host: &HeaderValue) -> bool {
     let host = host.as_bytes();
     let port = host.iter().rev().take_while(|byte| byte.is_ascii_digit()).count();
     let name = host[..host.len() - port].strip_suffix(b":").unwrap_or(host);
-    // Nearly all are plain, and parsing allocates.
+    // Fast path for simple names, because parsing an `Authority` allocates.
     let is_plain = name.iter().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(byte));
     is_plain || (!host.contains(&b'@') && Authority::try_from(host).is_ok())
 }
 
-/// Ends of names that only a network's own name server gives out.
+/// Domain suffixes that only private DNS servers resolve.
 const PRIVATE_ENDS: [&str; 3] = [".svc", ".cluster.local", ".internal"];
 
-/// Refuses a name that may be a stranger's: a site can point its own name at an address that only this browser reaches, and its page then counts as ours.
+/// Rejects a host name that an attacker could own. With DNS rebinding, the attacker points such a name at this server,
+/// and the browser then treats the attacker's page as same-origin.
 fn check_name(headers: &HeaderMap, hosts: &[String]) -> Result<(), Problem> {
     let host = headers.get(header::HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
     let name = host.as_ref().map_or("", Authority::host);
@@ -95,12 +103,13 @@ fn check_name(headers: &HeaderMap, hosts: &[String]) -> Result<(), Problem> {
     Err(Problem::new(Kind::Forbidden, detail))
 }
 
-/// Whether a text is the name of a host.
+/// Returns true if `text` is non-empty and contains only characters allowed in a host name.
 pub(super) fn is_name(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
 }
 
-/// The connection has undone the one coding that there must be; anything below it would be taken for the body.
+/// Rejects any transfer coding other than a single `chunked`. hyper decodes nothing else, so the handler would mistake
+/// encoded bytes for the body.
 fn check_transfer(headers: &HeaderMap) -> Result<(), Problem> {
     let mut codings = members(headers, &header::TRANSFER_ENCODING);
     match (codings.next(), codings.next()) {
@@ -119,8 +128,8 @@ fn check_expectations(headers: &HeaderMap) -> Result<(), Problem> {
     Err(Problem::new(Kind::ExpectationFailed, "`Expect` may be `100-continue` and nothing else"))
 }
 
-/// Refuses a body that is encoded: it would be read, or come back, without anybody being told. For requests that have
-/// one.
+/// Rejects a body with a `Content-Encoding`. The server does not decode bodies or store their encoding, so readers
+/// would misinterpret the bytes.
 pub fn refuse_encoded(headers: &HeaderMap) -> Result<(), Problem> {
     if members(headers, &header::CONTENT_ENCODING).all(|coding| coding.eq_ignore_ascii_case(b"identity")) {
         return Ok(());
@@ -130,7 +139,7 @@ pub fn refuse_encoded(headers: &HeaderMap) -> Result<(), Problem> {
     Err(Problem::new(Kind::UnsupportedEncoding, detail).with_header(header::ACCEPT_ENCODING, identity))
 }
 
-/// The members of a header's list, over all of its lines; empty ones mean nothing.
+/// Returns the non-empty items of a comma-separated header, across all its lines.
 fn members<'h>(headers: &'h HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'h [u8]> {
     let lines = headers.get_all(name).iter();
     let members = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b',')).map(<[u8]>::trim_ascii);

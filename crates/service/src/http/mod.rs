@@ -1,8 +1,8 @@
-//! The HTTP server: HTTP/1.1 on hyper, made for many small requests and many idle connections.
+//! The HTTP/1.1 server, built on hyper and optimized for many small requests and many idle connections.
 //!
-//! A request costs no timer. Each connection notes in one word what it is doing and since when; one task looks at all of
-//! them a few times a second and ends those that take too long. An idle connection gives hyper's buffers back and keeps
-//! only its socket and a small task.
+//! There are no per-request timers. Each connection stores its phase and the phase's start time in one atomic. A
+//! periodic sweep closes the connections that have timed out. An idle connection is *parked*: it frees hyper's buffers
+//! and keeps only its socket and a small task.
 
 mod body;
 mod budget;
@@ -34,13 +34,13 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The `[http]` section. The sample file says what each key means.
+/// The `[http]` section. The sample file documents each key.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 #[allow(missing_docs, reason = "the sample file explains each key")]
 pub struct HttpSettings {
     pub listen: Address,
-    /// Where others reach the program; for programs whose sample has it, else none. Empty means `listen`.
+    /// The address advertised to other programs, or `None` to advertise `listen`. Not every program has this key.
     #[serde(default, deserialize_with = "Address::optional")]
     pub advertise: Option<Address>,
     pub maximum_connections: usize,
@@ -56,7 +56,7 @@ pub struct HttpSettings {
 }
 
 impl Default for HttpSettings {
-    /// What [`crate::COMMON_SAMPLE`] says.
+    /// Returns the defaults in [`crate::COMMON_SAMPLE`].
     fn default() -> Self {
         Self {
             listen: Address::from(std::net::SocketAddr::from(([127, 0, 0, 1], 8080))),
@@ -75,17 +75,17 @@ impl Default for HttpSettings {
     }
 }
 
-/// The longest any of the times may be: a day.
+/// The upper bound for all durations in this section: one day.
 const MAX_MS: u64 = 86_400_000;
 
 impl HttpSettings {
-    /// How long after SIGTERM clients may be served; for [`crate::Settings::drain`].
+    /// Returns how long clients may still be served after SIGTERM. Use this for [`crate::Settings::drain`].
     #[must_use]
     pub const fn ending(&self) -> Duration {
         Duration::from_millis(self.linger_ms + self.drain_ms)
     }
 
-    /// Checks the bounds; for [`crate::Settings::check`].
+    /// Validates the section. Call this from [`crate::Settings::check`].
     pub fn check(&self) -> Result<(), Unacceptable> {
         Unacceptable::unless_within("http.maximum_connections", self.maximum_connections as u64, 1..=1_000_000)?;
         Unacceptable::unless_within("http.maximum_head_bytes", self.maximum_head_bytes as u64, 8192..=1 << 20)?;
@@ -113,9 +113,9 @@ impl HttpSettings {
     }
 }
 
-/// What answers requests.
+/// An HTTP request handler.
 pub trait Handler: Send + Sync + 'static {
-    /// Answers one request. The connection waits for it; dropped if the client goes away.
+    /// Handles one request. The future is dropped if the client disconnects.
     fn handle(&self, request: Request<RequestBody>, caller: Caller) -> impl Future<Output = Response<Body>> + Send;
 }
 

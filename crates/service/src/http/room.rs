@@ -1,4 +1,4 @@
-//! How many connections there is room for, and what those hear for which there is none.
+//! Derives the connection limit from the open file limit, and rejects connections over the limit.
 
 use super::connection;
 use crate::problem::{self, Kind, Problem, WriteOutcome};
@@ -9,18 +9,18 @@ use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// Files that a program has open beside its HTTP connections, unless it says otherwise.
+/// The default number of file descriptors reserved for uses other than HTTP connections.
 pub(super) const OTHER_FILES: u64 = 256;
 
-/// Most connections at a time that are kept until they have heard that there is no room. Beyond, a reset may destroy
-/// the reply.
+/// The maximum number of rejected connections kept open to deliver their 503. Beyond that, the oldest is closed early,
+/// and a TCP reset may destroy its reply.
 pub(super) const MOST_REFUSED: usize = 32;
 
-/// How often the same trouble is logged.
+/// The minimum interval between log lines about a recurring error.
 const COMPLAIN_EVERY: Duration = Duration::from_secs(60);
 
-/// Of the connections that are `wanted`, those for which the process may open files beside `other_files`. Raises its
-/// limit as far as it may.
+/// Raises the open file limit to its maximum. Returns `wanted`, reduced if necessary to leave `other_files` descriptors
+/// free.
 pub(super) fn most_connections(wanted: usize, other_files: u64) -> usize {
     let files = match rlimit::increase_nofile_limit(u64::MAX) {
         Ok(files) => files,
@@ -40,24 +40,24 @@ pub(super) fn most_connections(wanted: usize, other_files: u64) -> usize {
     wanted.min(most)
 }
 
-/// A program that nobody can ask is of no use, so connections have a quarter of the files however many the program
-/// needs.
+/// Returns the number of connections that fit in a limit of `files` descriptors. Connections get at least a quarter of
+/// the limit, so that the program stays reachable.
 fn within(files: u64, other_files: u64) -> usize {
     let most = files.saturating_sub(other_files + MOST_REFUSED as u64).max(files / 4).max(1);
     usize::try_from(most).unwrap_or(usize::MAX)
 }
 
-/// How the request begins by which a supervisor asks whether the program is alive. A busy one is, and a restart would not help it.
+/// The start of a liveness probe. A full server still passes the probe, because a restart would not help.
 const ASKS_FOR_LIFE: &[u8] = b"GET /livez ";
 
 const ALIVE: &[u8] =
     b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-type: text/plain; charset=utf-8\r\ncache-control: no-store\r\n\
     content-length: 3\r\n\r\nok\n";
 
-/// How long a client for which there is no room may take to say what it wants.
+/// How long to wait for the request line of a rejected connection.
 const FIRST_WORDS: Duration = Duration::from_secs(1);
 
-/// Clients for which there is no room, until they have heard so.
+/// Connections over the limit that are still receiving their reply, oldest first.
 #[derive(Default)]
 pub(super) struct Refused(VecDeque<Seat>);
 
@@ -67,15 +67,17 @@ struct Seat {
 }
 
 impl Refused {
-    /// Tells a client that there is no room, or, if it asks for no more than that, that the program is alive. Where all seats are taken
-    /// whoever has had one for longest gives way: what a newcomer asks it asks at once.
+    /// Replies with 503, or with 200 to a liveness probe, and closes the connection.
+    ///
+    /// If too many rejected connections are open, the oldest is closed first. Normal clients send their request
+    /// immediately, so the oldest is the most likely to be stalled.
     pub(super) async fn refuse(&mut self, stream: TcpStream) {
         self.0.retain(|seat| !seat.task.is_finished());
         if self.0.len() >= MOST_REFUSED
             && let Some(Seat { leave, task }) = self.0.pop_front()
         {
             leave.cancel();
-            // Its file is closed by then. That it panicked would be known from the log.
+            // Wait until the task has closed its socket. The panic hook logs any panic.
             drop(task.await);
         }
         let leave = CancellationToken::new();
@@ -86,15 +88,15 @@ impl Refused {
 
 async fn hear(mut stream: TcpStream, leave: CancellationToken) {
     let asks_for_life = tokio::select! {
-        // What has arrived is heard even by one that has to leave.
+        // Read a request that has already arrived, even if the task is cancelled.
         biased;
         asks = tokio::time::timeout(FIRST_WORDS, asks_for_life(&mut stream)) => asks.unwrap_or(false),
         () = leave.cancelled() => false,
     };
-    // As much as the fresh socket's buffer takes, which is all of it.
+    // One write is enough, because the reply fits in the empty send buffer.
     let _ = if asks_for_life { stream.try_write(ALIVE) } else { stream.try_write(&no_room()) };
     tokio::select! {
-        // Even then what has arrived is read: else the system would take the reply back.
+        // Drain received input even if cancelled. Otherwise the kernel sends a reset that can destroy the reply.
         biased;
         () = connection::linger(&mut stream) => {}
         () = leave.cancelled() => {}
@@ -125,7 +127,7 @@ fn no_room() -> Vec<u8> {
     [head.into_bytes(), body].concat()
 }
 
-/// Trouble that comes again and again, and is logged now and then.
+/// Rate-limits log lines about a recurring error.
 #[derive(Default)]
 pub(super) struct Complaint {
     logged: Option<Instant>,
@@ -133,7 +135,7 @@ pub(super) struct Complaint {
 }
 
 impl Complaint {
-    /// Counts one more time. Returns how many times it came since it was logged last, if it is to be logged again.
+    /// Records one occurrence. If a log line is due, returns the number of occurrences since the previous line.
     pub(super) fn due(&mut self) -> Option<u64> {
         self.times += 1;
         if self.logged.is_some_and(|at| at.elapsed() < COMPLAIN_EVERY) {

@@ -1,4 +1,4 @@
-//! A program's own routes. Each is added with the right that it takes, and judged before its body is read or its handler sees it.
+//! Program-specific routes. Each route declares a permission, which is checked before the body is read.
 
 use super::door::is_upload;
 use super::{BodyLimits, Budget, read_body, refuse_encoded};
@@ -16,14 +16,13 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Most bytes of a request's body, and how long it may take in all.
 const MAX_BODY_BYTES: usize = 1 << 20;
 const MAX_BODY_TIME: Duration = Duration::from_secs(60);
 
-/// The most bytes of an order, or of its answer, in a line of the audit log.
+/// The maximum size of an admin operation's path, body or response in an audit line.
 const MOST_AUDITED: usize = 8 << 10;
 
-/// The circumstances of a request, which the site adds to it.
+/// Per-request state that [`super::Site`] passes to the routes as a request extension.
 #[derive(Clone)]
 pub(super) struct Asked {
     pub(super) caller: Caller,
@@ -31,7 +30,10 @@ pub(super) struct Asked {
     pub(super) bodies: Budget,
 }
 
-/// Routes whose handlers share `S`. They get bodies read whole, none where no right is needed, and the [`Caller`] as an extension.
+/// A set of routes whose handlers share the state `S`.
+///
+/// Handlers receive a fully buffered body, and the [`Caller`] as an extension. Routes that need no permission always
+/// receive an empty body.
 pub struct Routes<S = ()>(Router<S>);
 
 impl<S: Clone + Send + Sync + 'static> Default for Routes<S> {
@@ -45,7 +47,7 @@ impl<S: Clone + Send + Sync + 'static> Default for Routes<S> {
 }
 
 impl<S: Clone + Send + Sync + 'static> Routes<S> {
-    /// Adds a path.
+    /// Adds a route that requires the given permission.
     #[must_use]
     pub fn route(self, path: &str, need: Need<'static>, methods: MethodRouter<S>) -> Self {
         let wrong_method = async |Extension(caller): Extension<Caller>, method: Method| match caller.allow(Need::Name) {
@@ -65,7 +67,7 @@ impl<S: Clone + Send + Sync + 'static> Routes<S> {
 }
 
 impl Routes {
-    /// Has every reply go through `change`, refusals and unknown paths included.
+    /// Applies `change` to every reply, including authorization errors and the 404 for unknown paths.
     #[must_use]
     pub fn map_replies(self, change: fn(Response) -> Response) -> Self {
         Self(self.0.layer(axum::middleware::map_response(move |response| std::future::ready(change(response)))))
@@ -115,7 +117,7 @@ async fn judge(
     let (Need::Order(order), &Method::POST) = (need, &head.method) else {
         return next.run(Request::from_parts(head, body.into())).await;
     };
-    // Two lines, since an order goes on when its caller has gone.
+    // Audit the start and the end separately, because an admin operation continues if its client disconnects.
     let id = crate::trace::with_id(str::to_owned);
     let path = head.uri.path_and_query().map(|path| path.as_str().chars().take(MOST_AUDITED).collect::<String>());
     caller.audit("order", json!({ "order": order.name(), "request_id": id, "path": path, "body": audited(&body) }));
@@ -130,7 +132,7 @@ async fn judge(
     Response::from_parts(head, Body::from(body))
 }
 
-/// Audits the end of an order, however its request ends.
+/// A drop guard that audits the end of an admin operation's request, even if the request is cancelled.
 struct Ended {
     caller: Caller,
     facts: Value,

@@ -1,4 +1,4 @@
-//! Accepting connections, watching over them, and letting them go.
+//! The accept loop and graceful shutdown of the HTTP server.
 
 use super::connection::{self, Phase, Watch};
 use super::large_writes::LargeWrites;
@@ -21,35 +21,36 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
-/// How often the sweep looks at all connections, and the unit of its clock.
+/// The interval of the timeout sweep, and the resolution of the server's coarse clock.
 const TICK: Duration = Duration::from_millis(100);
 
-/// How often, while draining.
+/// The interval of the timeout sweep while draining.
 const DRAIN_TICK: Duration = Duration::from_millis(10);
 
-/// After how many ticks of idleness a connection gives its buffers back.
+/// The number of idle ticks after which a connection frees its buffers.
 const PARK_TICKS: u64 = 20;
 
-/// A full server waits for a client only for `http.body_idle_ms` divided by this, a second by default.
+/// A full server treats a connection as stalled after `http.body_idle_ms` divided by this number (1 s by default).
 const FULL_IDLE_DIVISOR: u64 = 10;
 
-/// The limit on unsent bytes in a socket. By default the kernel buffers megabytes for each client that does not read,
-/// outside of every budget. It wakes the writer when half is sent, which must not exceed a budget's unit of progress.
+/// The value of `TCP_NOTSENT_LOWAT`. Without it the kernel buffers megabytes, outside any budget, for each client that
+/// does not read. The kernel wakes the writer after sending half of this amount. That half must not exceed
+/// `PROGRESS_BYTES` in `budget.rs`, or a healthy transfer could look stalled.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES: u32 = 128 << 10;
 
-/// Connections that the kernel may hold until they are accepted.
+/// The length of the kernel's accept queue.
 const BACKLOG: u32 = 4096;
 
-/// A program cannot listen where it should.
+/// A failure to bind a listen address.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on {address} (the setting `{setting}`): {}", explain(source))]
 pub struct BindError {
-    /// Where.
+    /// The address that could not be bound.
     pub address: Address,
-    /// The setting that says so.
+    /// The name of the setting that holds the address.
     pub setting: &'static str,
-    /// Why.
+    /// The I/O error.
     pub source: io::Error,
 }
 
@@ -62,48 +63,49 @@ fn explain(error: &io::Error) -> String {
     }
 }
 
-/// A bound socket.
+/// The bound sockets of an HTTP server.
 #[derive(Debug)]
 pub struct Listener {
-    /// One for each address of a name; never none.
+    /// One socket for each local address that the host resolves to. Never empty.
     listeners: Vec<TcpListener>,
-    /// The first one's.
+    /// The address of the first socket.
     local: SocketAddr,
     other_files: u64,
     guard: Guard,
 }
 
 impl Listener {
-    /// The address it is bound to; tells the port where the setting says 0.
+    /// Returns the bound address, with the actual port if port 0 was requested.
     #[must_use]
     pub const fn local_address(&self) -> SocketAddr {
         self.local
     }
 
-    /// Says how many files the program may have open beside its HTTP connections: only as many connections are taken as
-    /// the process may open files for beside these. Without it there are 256.
+    /// Reserves `files` file descriptors (default 256) for uses other than HTTP connections. The connection limit is
+    /// lowered to fit the remaining descriptors.
     #[must_use]
     pub const fn with_other_files(mut self, files: u64) -> Self {
         self.other_files = files;
         self
     }
 
-    /// Has connections and requests pass this guard. Without it all modes are off.
+    /// Sets the TLS and authentication state. By default both are off.
     #[must_use]
     pub fn with_guard(self, guard: Guard) -> Self {
         Self { guard, ..self }
     }
 }
 
-/// Binds the address of `setting`, of a name all addresses that are this machine's, so that a port in use is known before
-/// anything else starts.
+/// Binds every local address that `address` resolves to. `setting` names the setting in error messages.
+///
+/// Binding is separate from serving so that a program detects a port conflict before it starts anything else.
 pub async fn bind(address: &Address, setting: &'static str) -> Result<Listener, BindError> {
     let wrong = |source| BindError { address: address.clone(), setting, source };
     let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
     let mut listeners = Vec::new();
     let mut local: Option<SocketAddr> = None;
     for mut socket_address in address.resolve().await.map_err(wrong)? {
-        // A port that the system chooses is the same on all.
+        // If the OS chose the port of the first socket, use that port for the other sockets too.
         socket_address.set_port(local.map_or(socket_address.port(), |first| first.port()));
         match listen(socket_address) {
             Ok(listener) => {
@@ -114,14 +116,14 @@ pub async fn bind(address: &Address, setting: &'static str) -> Result<Listener, 
         }
     }
     let Some(local) = local else { return Err(wrong(failure)) };
-    // A name may have addresses that are others'.
+    // `AddrNotAvailable` is expected: a name may also resolve to addresses of other hosts.
     if failure.kind() != io::ErrorKind::AddrNotAvailable {
         tracing::warn!(%address, error = %failure, "not all addresses of `{setting}` are listened on");
     }
     Ok(Listener { listeners, local, other_files: OTHER_FILES, guard: Guard::default() })
 }
 
-/// The next connection, whichever listener it comes to.
+/// Accepts the next connection from any of the listeners.
 async fn next(listeners: &[TcpListener]) -> io::Result<TcpStream> {
     poll_fn(|context| {
         let mut accepted = listeners.iter().map(|listener| listener.poll_accept(context));
@@ -132,13 +134,13 @@ async fn next(listeners: &[TcpListener]) -> io::Result<TcpStream> {
 
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    // Lets a restarted program bind while old connections linger in the kernel; never beside a living listener.
+    // Allows a restart while old connections are in TIME_WAIT. Binding still fails if another listener has the port.
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
 }
 
-/// The server's own metrics.
+/// The connection metrics of the HTTP server.
 #[derive(Clone)]
 pub struct ServerMetrics {
     connections: prometheus::IntGauge,
@@ -146,7 +148,7 @@ pub struct ServerMetrics {
     ended: Counters,
 }
 
-/// Why the server ended a connection; the index of the counter.
+/// The reason the server closed a connection. The discriminant is the index of its counter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Ended {
     IdleTooLong,
@@ -186,19 +188,19 @@ impl ServerMetrics {
     }
 }
 
-/// What all connections of a server share.
+/// The state shared by all connections of a server.
 pub(super) struct Shared {
     pub(super) settings: HttpSettings,
     pub(super) guard: Guard,
-    /// Of [`HttpSettings::maximum_connections`] what the process may open files for.
+    /// [`HttpSettings::maximum_connections`], capped by the open file limit.
     most_connections: usize,
     started: Instant,
     tick: AtomicU64,
-    /// The program is about to end: with each reply clients are asked to go elsewhere.
+    /// True once shutdown has begun. Every reply then has `Connection: close`.
     leaving: AtomicBool,
     draining: AtomicBool,
     connections: Mutex<Connections>,
-    /// Told of each connection that is gone.
+    /// Notified whenever a connection is removed.
     gone: Notify,
     pub(super) large_writes: LargeWrites,
     pub(super) metrics: ServerMetrics,
@@ -208,7 +210,7 @@ pub(super) struct Shared {
 struct Connections {
     open: HashMap<u64, Open>,
     next: u64,
-    /// How many of them were ended and are about to go.
+    /// The number of connections in `open` whose task was aborted but has not exited yet.
     ending: usize,
 }
 
@@ -235,7 +237,7 @@ impl Connections {
 }
 
 impl Shared {
-    /// Ticks since the server started. Read from memory: far cheaper than a clock.
+    /// Returns the ticks since the server started. The cached value is much cheaper than reading a clock.
     pub(super) fn tick(&self) -> u64 {
         self.tick.load(Ordering::Relaxed)
     }
@@ -258,7 +260,7 @@ impl Shared {
         }
     }
 
-    /// Ends connections that take too long and has idle ones give buffers back.
+    /// Advances the tick, closes connections that have timed out, and parks idle connections.
     fn sweep(&self) {
         let tick = self.started.elapsed().as_millis() / TICK.as_millis();
         let tick = u64::try_from(tick).unwrap_or(u64::MAX);
@@ -271,7 +273,7 @@ impl Shared {
         }
     }
 
-    /// Why a connection is to be ended, if it is. An idle one is asked to give its buffers back.
+    /// Returns the reason to close a connection, if any. Also asks a long-idle connection to park.
     fn overdue(&self, watch: &Watch, tick: u64) -> Option<Ended> {
         let ticks = |ms: u64| ms.div_ceil(TICK.as_millis() as u64);
         let settings = &self.settings;
@@ -299,15 +301,17 @@ impl Shared {
         }
     }
 
-    /// Whether one more connection is too many, those that are about to go not counted.
+    /// Returns true at the connection limit. Connections that are already closing do not count.
     fn is_full(&self) -> bool {
         let connections = self.connections.lock();
         connections.open.len() - connections.ending >= self.most_connections
     }
 
-    /// Ends the connection that has been idle for longest, if any is. Where most have never asked for anything, it is
-    /// one of those: a crowd of them drives nobody out who has. A stalled connection is closed in preference to one
-    /// that has only just become idle.
+    /// Closes one connection to free a slot. Returns false if all connections are busy.
+    ///
+    /// Prefers a long-idle connection, then a stalled one, then a recently idle one, and takes the oldest of its kind.
+    /// If over half of the connections have never sent a request, other idle connections are spared. This keeps a
+    /// connection flood from evicting real clients.
     fn make_room(&self) -> bool {
         let mut connections = self.connections.lock();
         let staying = || connections.open.iter().filter(|(_, open)| !open.is_ending);
@@ -327,7 +331,7 @@ impl Shared {
     }
 }
 
-/// Takes a connection off the list however its task ends.
+/// A drop guard that removes a connection from the table when its task exits or is aborted.
 struct Listed {
     shared: Arc<Shared>,
     id: u64,
@@ -341,8 +345,10 @@ impl Drop for Listed {
     }
 }
 
-/// Serves `handler` on `listener` until `shutdown` is requested. Then it goes on for `http.linger_ms`, for those who have not heard of
-/// it yet, and ends once requests under way are answered, or when `http.drain_ms` are over as well.
+/// Serves `handler` on `listener` until `shutdown` is requested, and then shuts down gracefully.
+///
+/// The server keeps accepting connections for `http.linger_ms`, so that load balancers have time to react. It then
+/// waits up to `http.drain_ms` for in-flight requests.
 pub async fn serve<H: Handler>(
     listener: Listener,
     settings: &HttpSettings,
@@ -382,7 +388,7 @@ pub async fn serve<H: Handler>(
         () = sweeps => {}
         () = end => {}
     }
-    // No new connections: they are refused from here on and go to another instance.
+    // Close the listener so that new connections are refused and clients try another instance.
     drop(listener);
     drain(&shared).await;
 }
@@ -392,10 +398,10 @@ async fn accept<H: Handler>(listeners: &[TcpListener], shared: &Arc<Shared>, han
     loop {
         match next(listeners).await {
             Ok(stream) => admit(stream, shared, handler, &mut refused).await,
-            // One client went away before its turn.
+            // The client disconnected before it was accepted.
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             Err(error) => {
-                // Out of files or memory: room comes only with time.
+                // The process is out of file descriptors or memory. Evict a connection and back off.
                 let made_room = shared.make_room();
                 if let Some(times) = complaint.due() {
                     tracing::warn!(%error, made_room, times, "cannot accept connections");
@@ -411,7 +417,7 @@ async fn admit<H: Handler>(stream: TcpStream, shared: &Arc<Shared>, handler: &Ar
         shared.metrics.ended.raise(Ended::NoRoom as usize);
         return refused.refuse(stream).await;
     }
-    // What makes room has its file open until its task is gone.
+    // An evicted connection keeps its file descriptor until its task has exited.
     while shared.open() >= shared.most_connections {
         shared.gone.notified().await;
     }
@@ -438,7 +444,7 @@ async fn admit<H: Handler>(stream: TcpStream, shared: &Arc<Shared>, handler: &Ar
     connections.open.insert(id, Open { watch, task: task.abort_handle(), is_ending: false });
 }
 
-/// Lets requests under way end, idle connections at once, the rest when time is over.
+/// Closes idle connections and waits for in-flight requests. Aborts the remaining requests after `http.drain_ms`.
 async fn drain(shared: &Shared) {
     shared.draining.store(true, Ordering::Relaxed);
     let deadline = Instant::now() + Duration::from_millis(shared.settings.drain_ms);

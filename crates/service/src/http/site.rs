@@ -1,4 +1,4 @@
-//! The routes that every program has, and those that it adds.
+//! Serves the routes common to all programs (health, metrics, version) and dispatches to program-specific routes.
 
 use super::routes::Asked;
 use super::{Body, Budget, Handler, Lease, RequestBody, Routes, SMALL_REPLY_BYTES};
@@ -15,18 +15,19 @@ use std::sync::Arc;
 use std::time::Duration;
 use tower::ServiceExt as _;
 
-/// Says whether the program is able to serve, and if not, why. Must be quick: it is asked on a request's thread.
+/// A readiness check that returns the reason if the program cannot serve. It runs on a runtime thread and must not
+/// block.
 pub type Readiness = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
 
 type Answer = fn(&Site, &Caller) -> Response<Body>;
 
-/// What reads take.
+/// The methods that the common routes allow.
 const READS: &str = "GET, HEAD";
 
-/// The memory for large request bodies of these routes, and again for their large replies.
+/// The size of each of the two memory budgets: one for large request bodies and one for large replies.
 const BUFFERED_BYTES: usize = 64 << 20;
 
-/// The common routes and, for the rest, the program's own.
+/// The handler for the common routes and the program's own [`Routes`].
 pub struct Site {
     registry: Registry,
     readiness: Readiness,
@@ -46,7 +47,7 @@ struct Version {
 }
 
 impl Site {
-    /// The common routes alone. `openapi` is the OpenAPI document as JSON.
+    /// Creates a handler with only the common routes. `openapi` is the OpenAPI document as JSON.
     #[must_use]
     pub fn new(
         program: &Program,
@@ -60,7 +61,7 @@ impl Site {
             registry,
             readiness,
             shutdown,
-            // Two strings always serialize.
+            // Serializing two strings cannot fail.
             version: serde_json::to_vec(&version).unwrap_or_default().into(),
             openapi: openapi.into(),
             body_idle: Duration::from_secs(10),
@@ -70,20 +71,20 @@ impl Site {
         }
     }
 
-    /// Answers other paths with these routes.
+    /// Sets the program-specific routes.
     #[must_use]
     pub fn with_routes(self, routes: Routes) -> Self {
         Self { router: routes.finish(), ..self }
     }
 
-    /// Gives up bodies of requests to the router that pause for longer than this.
+    /// Sets the maximum pause within a request body for the program-specific routes.
     #[must_use]
     pub const fn with_body_idle(mut self, idle: Duration) -> Self {
         self.body_idle = idle;
         self
     }
 
-    /// Tells when the program is about to end.
+    /// Returns the program's shutdown signal.
     #[must_use]
     pub const fn shutdown(&self) -> &Shutdown {
         &self.shutdown
@@ -181,7 +182,7 @@ fn with_type(body: Body, media_type: &'static str) -> Response<Body> {
     response
 }
 
-/// Makes the reply to GET the reply to HEAD: the same head, with the length that the body would have.
+/// Turns a GET response into a HEAD response: drops the body and keeps its `Content-Length`.
 fn without_body(response: &mut Response<Body>) {
     if let Some(length) = http_body::Body::size_hint(response.body()).exact() {
         response.headers_mut().entry(header::CONTENT_LENGTH).or_insert(HeaderValue::from(length));

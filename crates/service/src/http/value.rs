@@ -1,13 +1,14 @@
-//! Short values of headers that are made for each reply.
+//! Cheap allocation of the short header values that every reply needs.
 
 use bytes::BytesMut;
 use http::HeaderValue;
 use std::cell::RefCell;
 
-/// Bytes of values that share one allocation.
+/// The size of the thread-local block from which values are allocated.
 const BLOCK_BYTES: usize = 4096;
 
-/// A header's value, mostly without an allocation of its own. It is empty if the text is no good in a header.
+/// Copies `text` into a header value, usually without allocating. Returns an empty value if `text` is not valid in a
+/// header.
 #[must_use]
 pub fn short_value(text: &[u8]) -> HeaderValue {
     thread_local! {

@@ -1,7 +1,7 @@
-//! Lines on their way to standard error.
+//! A non-blocking log writer.
 //!
-//! Whoever logs puts a line in a queue and goes on; one thread writes. So a pipe that nobody empties holds up that
-//! thread alone, and a line that cannot be written is dropped and counted.
+//! Logging threads push lines onto a bounded queue, and a dedicated thread writes them to standard error. A full pipe
+//! therefore blocks only that thread. Lines that cannot be queued or written are dropped and counted.
 
 use parking_lot::{Condvar, Mutex};
 use std::collections::VecDeque;
@@ -11,25 +11,25 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Most bytes of lines that wait to be written. Bursts fit; what a pipe that stands still collects beyond is dropped.
+/// The capacity of the queue, sized to absorb bursts. Lines that do not fit are dropped.
 const MOST_WAITING_BYTES: usize = 4 << 20;
 
-/// When a standard error that takes nothing at the moment, and does not wait by itself, is asked again.
+/// The delay before retrying a write that returned `WouldBlock`.
 const ASK_AGAIN: Duration = Duration::from_millis(20);
 
 /// The program's log.
 pub(super) static LOG: Lines = Lines::new();
 
-/// A queue of lines and the thread that writes them, which starts with the first.
+/// A queue of log lines. Its writer thread starts when the first line is pushed.
 pub(super) struct Lines {
     queue: Mutex<Queue>,
-    /// Tells the thread of a line.
+    /// Wakes the writer thread when a line is queued.
     came: Condvar,
-    /// Tells those who wait for the end that all is written.
+    /// Wakes callers of `flush` when all lines have been written.
     written: Condvar,
     has_thread: OnceLock<bool>,
     dropped: AtomicU64,
-    /// The audit lines among the dropped ones.
+    /// The number of dropped lines that were audit lines.
     dropped_audit: AtomicU64,
 }
 
@@ -42,7 +42,7 @@ pub(super) struct Entry {
 struct Queue {
     waiting: VecDeque<Entry>,
     bytes: usize,
-    /// The thread has taken a line and is not done with it.
+    /// True while a dequeued line is being written.
     is_writing: bool,
 }
 
@@ -58,7 +58,7 @@ impl Lines {
         }
     }
 
-    /// Has a line written, its end included. Never waits for standard error.
+    /// Queues a line, or drops it if the queue is full. Never blocks on standard error.
     pub(super) fn push(&'static self, line: Entry) {
         self.has_thread.get_or_init(|| {
             let write = move || self.write_for_ever(Place::new(io::stderr()));
@@ -75,7 +75,7 @@ impl Lines {
         self.came.notify_one();
     }
 
-    /// How many lines could not be written.
+    /// Returns the number of dropped lines.
     pub(super) fn dropped(&self) -> u64 {
         self.dropped.load(Ordering::Relaxed)
     }
@@ -93,7 +93,7 @@ impl Lines {
     pub(super) fn flush(&self, limit: Duration) {
         let end = Instant::now() + limit;
         if self.has_thread.get() == Some(&false) {
-            // Whoever has no thread left still tells why it ends.
+            // The writer thread could not be spawned. Write directly, so that the reason for exiting is still logged.
             let mut place = Place::new(Until { out: io::stderr(), end });
             while let Some(line) = self.take() {
                 self.write(&mut place, &line);
@@ -119,7 +119,7 @@ impl Lines {
                 continue;
             };
             let dropped = self.dropped();
-            // Once all can be written again, the log says that it has a hole.
+            // Report dropped lines once writing works again and the queue is empty.
             if self.write(&mut place, &line) && dropped > told && self.queue.lock().waiting.is_empty() {
                 tracing::warn!(lines = dropped - told, "lines before this one could not be written and are lost");
                 told = dropped;
@@ -127,7 +127,7 @@ impl Lines {
         }
     }
 
-    /// The next line. Without one, those who wait for the end are told.
+    /// Dequeues the next line. If the queue is empty, wakes callers of `flush`.
     fn take(&self) -> Option<Entry> {
         let mut queue = self.queue.lock();
         let line = queue.waiting.pop_front();
@@ -148,7 +148,7 @@ impl Lines {
     }
 }
 
-/// Writes as long as somebody takes it, and no longer than until `end`.
+/// A writer that fails with `TimedOut` instead of blocking past a deadline.
 struct Until<W> {
     out: W,
     end: Instant,
@@ -158,10 +158,10 @@ impl<W: Write + AsRawFd> Write for Until<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let left = self.end.saturating_duration_since(Instant::now()).as_millis();
         let mut asked = libc::pollfd { fd: self.out.as_raw_fd(), events: libc::POLLOUT, revents: 0 };
-        // SAFETY: the one entry that it is told of is there until it returns.
+        // SAFETY: the pointer refers to exactly one `pollfd`, which outlives the call.
         match unsafe { libc::poll(&raw mut asked, 1, libc::c_int::try_from(left).unwrap_or(libc::c_int::MAX)) } {
             0 => Err(io::ErrorKind::TimedOut.into()),
-            // So much a pipe takes that takes anything.
+            // A writable pipe accepts `PIPE_BUF` bytes without blocking.
             1.. => self.out.write(&bytes[..bytes.len().min(libc::PIPE_BUF)]),
             _ => Err(io::Error::last_os_error()),
         }
@@ -172,10 +172,10 @@ impl<W: Write + AsRawFd> Write for Until<W> {
     }
 }
 
-/// Where lines go: it may fail at any of them, and in the middle of one.
+/// A log destination whose writes may fail, even in the middle of a line.
 struct Place<W> {
     out: W,
-    /// The last thing written is the beginning of a line.
+    /// True if the last line was only partly written.
     is_torn: bool,
 }
 
@@ -184,7 +184,7 @@ impl<W: Write> Place<W> {
         Self { out, is_torn: false }
     }
 
-    /// Writes a line. Behind one that was torn it begins on a line of its own.
+    /// Writes a line. If the previous line was only partly written, writes a line break first.
     fn write_line(&mut self, line: &[u8]) -> io::Result<()> {
         if self.is_torn {
             self.write_all(b"\n")?;
@@ -201,7 +201,7 @@ impl<W: Write> Place<W> {
                     self.is_torn = !bytes.is_empty();
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                // Another program has made the terminal or pipe that it shares with this one non-blocking.
+                // Another process that shares the terminal or pipe has made it non-blocking.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => std::thread::sleep(ASK_AGAIN),
                 Err(error) => return Err(error),
             }
@@ -214,7 +214,7 @@ impl<W: Write> Place<W> {
 mod tests {
     use super::*;
 
-    /// Takes what is planned of each write: so many bytes, or an error.
+    /// A mock writer. Each entry of `plan` scripts one write: the number of bytes to accept, or an error.
     struct Planned {
         plan: VecDeque<Result<usize, io::ErrorKind>>,
         taken: Vec<u8>,

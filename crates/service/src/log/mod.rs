@@ -1,5 +1,4 @@
-//! Logs: `tracing` events as lines on standard error. No program waits for them, and none ends because they cannot be
-//! written.
+//! Writes `tracing` events to standard error. Logging never blocks, and write errors never stop the program.
 
 mod lines;
 mod panics;
@@ -15,20 +14,20 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::Directive;
 use tracing_subscriber::fmt::MakeWriter;
 
-/// How long a program that ends waits for its last lines to be written.
+/// How long an exiting program waits for queued lines to be written.
 const LAST_LINES: Duration = Duration::from_secs(1);
 
 /// The `[log]` section.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct LogSettings {
-    /// What is logged.
+    /// The log filter.
     pub level: Level,
-    /// How a line looks.
+    /// The output format.
     pub format: LogFormat,
 }
 
-/// A filter such as `info` or `warn,scatter_core=debug`, known to be well formed.
+/// A validated log filter, such as `info` or `warn,scatter_core=debug`.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Level(String);
@@ -37,12 +36,13 @@ impl TryFrom<String> for Level {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        // Read one by one: as a whole, the subscriber would write what it thinks of them to standard error.
+        // Parse each directive separately, because `EnvFilter` would print its own warnings to standard error.
         if text.split(',').all(is_directive) { Ok(Self(text)) } else { Err(wrong(&text)) }
     }
 }
 
-/// A bare word that is no level would pass as the name of a target and silence everything else.
+/// Returns true for a valid directive that ends in a level. `EnvFilter` would treat a misspelt level as a target name
+/// and silence all other targets.
 fn is_directive(part: &str) -> bool {
     let level = part.rsplit('=').next().unwrap_or(part);
     let is_level =
@@ -62,17 +62,17 @@ impl From<Level> for String {
     }
 }
 
-/// How a log line looks.
+/// The format of log lines.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// For a person.
+    /// Human-readable text.
     Text,
-    /// One JSON object.
+    /// One JSON object per line.
     Json,
 }
 
-/// Sends events and the messages of panics to standard error from here on. A second call changes nothing.
+/// Installs the global subscriber and the panic hook. Later calls have no effect.
 pub fn start(settings: &LogSettings) {
     let filter = within(&settings.level.0, STATIC_MAX_LEVEL);
     let filter = EnvFilter::try_new(filter).unwrap_or_else(|_| EnvFilter::new("info"));
@@ -83,14 +83,13 @@ pub fn start(settings: &LogSettings) {
         LogFormat::Text => lines.with_ansi(writer.has_colour).try_init(),
         LogFormat::Json => lines.json().flatten_event(true).try_init(),
     };
-    // An error means that a subscriber is there: a test's, or a first call's.
+    // Initialization fails if a test or an earlier call has already installed a subscriber.
     if started.is_ok() {
         panics::log(format);
     }
 }
 
-/// The filter without levels finer than those that the build has: of such the subscriber would complain to standard
-/// error.
+/// Caps all levels in `filter` at `finest`. `EnvFilter` warns on standard error about levels that are compiled out.
 fn within(filter: &str, finest: LevelFilter) -> String {
     let part = |part: &str| {
         let (target, level) = part.rsplit_once('=').map_or((None, part), |(target, level)| (Some(target), level));
@@ -103,27 +102,27 @@ fn within(filter: &str, finest: LevelFilter) -> String {
     filter.split(',').map(part).collect::<Vec<_>>().join(",")
 }
 
-/// Says something for which no event would do: settings that cannot be read also say how to log.
+/// Writes a raw line to standard error, for errors that occur before logging is configured.
 pub(crate) fn say(text: &str) {
     LOG.push(Entry { bytes: format!("{text}\n").into_bytes(), is_audit: false });
 }
 
-/// Waits a moment for the last lines to be written: before the process ends.
+/// Waits briefly for queued lines to be written. Call this before the process exits.
 pub(crate) fn flush() {
     LOG.flush(LAST_LINES);
 }
 
-/// How many lines could not be written.
+/// Returns the number of log lines that could not be written.
 pub(crate) fn dropped() -> u64 {
     LOG.dropped()
 }
 
-/// The number of audit lines that could not be written to the log.
+/// Returns the number of audit lines that could not be written to the log.
 pub(crate) fn dropped_audit_lines() -> u64 {
     LOG.dropped_audit()
 }
 
-/// Takes one event, which the subscriber writes in one piece.
+/// The subscriber's writer. Each `write` call receives one complete event.
 #[derive(Clone, Copy)]
 struct Line {
     format: LogFormat,
@@ -132,7 +131,7 @@ struct Line {
 }
 
 impl Line {
-    /// Escapes control characters, and indents continuation lines so that none can pass for an event.
+    /// Escapes control characters and indents continuation lines, so that logged input cannot forge an event.
     fn escaped(self, line: &[u8]) -> Vec<u8> {
         let keep: &[char] = if self.has_colour { &['\n', '\x1b'] } else { &['\n'] };
         let text = escape_controls(&String::from_utf8_lossy(line), keep);
@@ -167,7 +166,7 @@ impl Write for Line {
     }
 }
 
-/// The line with the id of the request for which it was written, unless it has one.
+/// Returns `line` with a `request_id` field appended, unless the line already has one.
 fn named(line: &[u8], format: LogFormat, id: &str) -> Vec<u8> {
     const NAME: &[u8] = b"request_id";
     let end: &[u8] = match format {

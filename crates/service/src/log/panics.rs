@@ -1,4 +1,4 @@
-//! The last words of a thread that panics.
+//! The panic hook, which writes panic messages to the log.
 
 use super::LogFormat;
 use super::lines::{Entry, LOG};
@@ -7,15 +7,15 @@ use std::fmt::Write as _;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 
-/// Sends the messages of panics the way of all lines, whatever is filtered. Written right here, they would hold up the
-/// thread that panics, and with it the process that should end, for as long as nobody empties the pipe.
+/// Installs a hook that sends panic messages to the log queue, regardless of the log level. A direct write could block
+/// on a full pipe and keep the process from exiting.
 pub(super) fn log(format: LogFormat) {
     std::panic::set_hook(Box::new(move |panic| {
         let backtrace = Backtrace::capture();
         let thread = std::thread::current();
         let mut text = format!("thread '{}' {panic}", thread.name().unwrap_or("?"));
         if backtrace.status() == BacktraceStatus::Captured {
-            // A string takes whatever is written to it.
+            // Writing to a string cannot fail.
             let _ = write!(text, "\n{backtrace}");
         }
         LOG.push(Entry { bytes: line(format, &text), is_audit: false });
@@ -27,7 +27,7 @@ pub(super) fn log(format: LogFormat) {
 
 fn line(format: LogFormat, text: &str) -> Vec<u8> {
     let mut time = String::new();
-    // A time that cannot be told is no reason to say nothing.
+    // Log the panic even if the time cannot be formatted.
     let _ = SystemTime.format_time(&mut Writer::new(&mut time));
     let line = match format {
         LogFormat::Text => format!("{time} ERROR panic: {text}\n"),

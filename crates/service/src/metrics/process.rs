@@ -1,4 +1,4 @@
-//! What the process itself uses, under the names that all libraries of Prometheus give it.
+//! The standard Prometheus `process_*` metrics.
 
 use super::sampled::counter;
 use prometheus::core::{Collector, Desc};
@@ -7,8 +7,7 @@ use prometheus::proto::MetricFamily;
 
 const PROCESSOR_TIME: &str = "process_cpu_seconds_total";
 
-/// The library's collector, which counts the processor's time in whole seconds, so that rates of a quiet process jump;
-/// here it has fractions.
+/// Wraps [`ProcessCollector`] to report fractional CPU seconds. Whole seconds make the rate of an idle process jump.
 pub(super) struct OwnProcess(ProcessCollector);
 
 impl OwnProcess {
@@ -33,10 +32,10 @@ impl Collector for OwnProcess {
     }
 }
 
-/// Time that processors spent on this process.
+/// Returns the CPU time that this process has used.
 fn processor_seconds() -> Option<f64> {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: the call writes one `timespec`, which is there.
+    // SAFETY: the pointer refers to a valid, writable `timespec`.
     let result = unsafe { libc::clock_gettime(libc::CLOCK_PROCESS_CPUTIME_ID, &raw mut time) };
     (result == 0).then(|| time.tv_sec as f64 + time.tv_nsec as f64 / 1e9)
 }

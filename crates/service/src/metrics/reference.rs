@@ -1,12 +1,12 @@
-//! The list of metrics in the documents, held against what a program shows.
+//! Checks the metrics reference in the docs against a program's `/metrics` output.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-/// What begins the name of every metric of ours; others come from libraries under the names that dashboards know.
+/// The prefix of Scatter's own metrics. Standard metrics from libraries are not checked.
 const PREFIX: &str = "scatter_";
 
-/// One metric, as a row of the document and as a program shows it.
+/// The description of one metric, parsed from either the reference or `/metrics`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Row {
     labels: String,
@@ -21,9 +21,10 @@ impl Row {
     }
 }
 
-/// Compares what a program shows at `/metrics` with the document's rows of it. A row reads
-/// ``| `name{label,…}` | kind | meaning | programs |``, and its meaning is the metric's own help text. Says what to change
-/// if a metric of ours is missing on either side or differs.
+/// Compares a program's `/metrics` output with its rows in `document`. The error lists every Scatter metric that
+/// differs or is missing on one side.
+///
+/// A row has the form ``| `name{label,…}` | type | help text | programs |``.
 pub fn check_reference(document: &str, program: &str, shown: &str) -> Result<(), String> {
     let shown = shown_rows(shown);
     let documented = documented_rows(document, program);
@@ -35,7 +36,7 @@ pub fn check_reference(document: &str, program: &str, shown: &str) -> Result<(),
             continue;
         }
         let row = |row: Option<&Row>| row.map_or_else(|| "nothing".to_owned(), |row| row.text(name));
-        // A string takes whatever is written to it.
+        // Writing to a string cannot fail.
         let _ = write!(wrong, "\n{program} shows  {}\nthe list has  {}", row(ours), row(theirs));
     }
     if wrong.is_empty() { Ok(()) } else { Err(wrong) }
@@ -69,7 +70,7 @@ fn shown_rows(text: &str) -> BTreeMap<String, Row> {
         } else if let Some((sample, rest)) = line.split_once('{') {
             let parts = ["", "_bucket", "_sum", "_count"];
             let name = parts.iter().filter_map(|part| sample.strip_suffix(part)).find(|name| rows.contains_key(*name));
-            // Values of labels of ours hold neither commas nor equals signs.
+            // Scatter's label values contain no commas or equals signs, so simple splitting works.
             let labels = rest.split(',').filter_map(|pair| pair.split_once('=')).map(|(label, _)| label);
             let labels: Vec<&str> = labels.filter(|label| *label != "le").collect();
             if let Some(row) = name.and_then(|name| rows.get_mut(name)) {

@@ -1,21 +1,21 @@
-//! Metrics that are read off something whenever somebody asks: one look at it gives all of them.
+//! Metrics that are computed at scrape time from one snapshot of a component's state.
 
 use super::{describe, family, histogram, pairs};
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
 
-/// A histogram as its owner counts it.
+/// A snapshot of a histogram that another component maintains.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Spread {
-    /// Upper bounds of the buckets, rising.
+    /// The upper bounds of the buckets, in ascending order.
     pub bounds: Vec<f64>,
-    /// Observations in each bucket, and last those above all bounds.
+    /// The non-cumulative count of each bucket, followed by the count of the `+Inf` bucket.
     pub counts: Vec<u64>,
     /// The sum of all observations.
     pub sum: f64,
 }
 
-/// How a value is read off a look `S`.
+/// A function that extracts a value from a snapshot `S`.
 type Read<S, V> = Box<dyn Fn(&S) -> V + Send + Sync>;
 
 enum Kind<S> {
@@ -23,12 +23,12 @@ enum Kind<S> {
     Counter(Read<S, f64>),
     /// One gauge for each value of a label.
     Gauges(&'static str, Read<S, Vec<(String, f64)>>),
-    /// The same for counters.
+    /// One counter for each value of a label.
     Counters(&'static str, Read<S, Vec<(String, f64)>>),
     Spread(Read<S, Spread>),
 }
 
-/// One metric: its name, what it means, how it is read.
+/// The definition of a metric: its name, its help text, and a function that reads it from a snapshot `S`.
 pub struct Reading<S> {
     name: String,
     help: &'static str,
@@ -40,7 +40,7 @@ impl<S> Reading<S> {
         Self { name: name.into(), help, kind }
     }
 
-    /// A number that rises and falls.
+    /// Defines a gauge.
     pub fn gauge(
         name: impl Into<String>,
         help: &'static str,
@@ -49,7 +49,7 @@ impl<S> Reading<S> {
         Self::new(name, help, Kind::Gauge(Box::new(read)))
     }
 
-    /// A number that only rises while the process lives; its source must see to that.
+    /// Defines a counter. The value that `read` returns must never decrease while the process runs.
     pub fn counter(
         name: impl Into<String>,
         help: &'static str,
@@ -58,7 +58,7 @@ impl<S> Reading<S> {
         Self::new(name, help, Kind::Counter(Box::new(read)))
     }
 
-    /// A counter for each value of `label`.
+    /// Defines a counter for each value of `label`.
     pub fn counters(
         name: impl Into<String>,
         help: &'static str,
@@ -68,7 +68,7 @@ impl<S> Reading<S> {
         Self::new(name, help, Kind::Counters(label, Box::new(read)))
     }
 
-    /// A gauge for each value of `label`.
+    /// Defines a gauge for each value of `label`.
     pub fn gauges(
         name: impl Into<String>,
         help: &'static str,
@@ -78,7 +78,7 @@ impl<S> Reading<S> {
         Self::new(name, help, Kind::Gauges(label, Box::new(read)))
     }
 
-    /// A histogram.
+    /// Defines a histogram.
     pub fn spread(
         name: impl Into<String>,
         help: &'static str,
@@ -95,7 +95,7 @@ impl<S> Reading<S> {
     }
 }
 
-/// Metrics of one thing.
+/// A collector that reads several metrics from one snapshot `S`.
 pub struct Sampled<S: 'static> {
     look: Box<dyn Fn() -> S + Send + Sync>,
     readings: Vec<Reading<S>>,
@@ -103,7 +103,7 @@ pub struct Sampled<S: 'static> {
 }
 
 impl<S> Sampled<S> {
-    /// Registers `readings`, all taken of what one call of `look` returns.
+    /// Registers `readings`. Each scrape calls `snapshot` once and reads all the metrics from its result.
     pub fn register(
         registry: &prometheus::Registry,
         readings: Vec<Reading<S>>,

@@ -1,4 +1,4 @@
-//! A request that is followed: why it is, what is learned of it, and what is said in the end.
+//! Decides whether a request is traced, and produces its `Server-Timing` header, log line and server span.
 
 use super::id::{self, Parent};
 use super::spans::{self, Call, Context, Kind, Span};
@@ -11,33 +11,33 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The headers that say something of following.
+/// The request headers that can enable tracing.
 const TELLING: [&str; 3] = ["x-request-id", "traceparent", "scatter-trace"];
 
-/// The header by which a client asks where the time of its request went, and what it says.
+/// The header with which a client requests a timing breakdown.
 const ASK: HeaderName = HeaderName::from_static("scatter-trace");
 const ASK_TIMES: &[u8] = b"times";
 
-/// The header that tells it (W3C Server Timing).
+/// The response header that carries the timing breakdown (W3C Server Timing).
 const TIMING: HeaderName = HeaderName::from_static("server-timing");
 
-/// What the paths begin with that are no program's common ones.
+/// The path prefix of API routes, which excludes health checks and metrics.
 const API: &str = "/v1/";
 
-/// What the paths of all keys begin with. Keys are the users' own, and too many to be told apart.
+/// The path prefix of keys. Keys are left out of logs and spans, because they are user data and have high cardinality.
 const KEYS: &str = "/v1/kv/";
 
-/// The most characters of a path in logs and spans.
+/// The maximum length of a path in logs and spans.
 const MOST_PATH: usize = 100;
 
-/// A request that is followed.
+/// The trace state of one request.
 #[derive(Debug)]
 pub struct Followed {
     id: HeaderValue,
     asks_times: bool,
-    /// The span that those of others belong under.
+    /// The parent for downstream spans, or `None` if the request is not sampled.
     context: Option<Context>,
-    /// Whether the span of that id is this program's, and what it belongs under.
+    /// `Some` if this program records the span in `context`. The inner value is the ID of that span's parent.
     own: Option<Option<u64>>,
     method: Method,
     path: Cow<'static, str>,
@@ -45,28 +45,28 @@ pub struct Followed {
     notes: Mutex<Vec<(&'static str, Note)>>,
 }
 
-/// One thing that is learned of a request on its way.
+/// An annotation on a traced request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Note {
-    /// A step took so long.
+    /// The duration of a step.
     Took(Duration),
-    /// Something that is so, in letters and digits.
+    /// An alphanumeric attribute value.
     Is(String),
 }
 
 impl Followed {
-    /// The request, if it is to be followed: its client gave an id or asks for times, or it was chosen for the trace.
+    /// Starts a trace if the request is sampled, has a request ID or `traceparent`, or asks for timings.
     pub(super) fn of<B>(request: &Request<B>) -> Option<Self> {
         let (headers, path) = (request.headers(), request.uri().path());
-        // Probes and whoever collects metrics come too often to tell anything.
+        // Sample only API requests. Health checks and metric scrapes would add noise.
         let is_drawn = path.starts_with(API) && spans::draw();
-        // Most say nothing of it, and one look at each name costs less than a search for each header.
+        // Fast path for untraced requests: one pass over the header names is faster than three lookups.
         if !is_drawn && !headers.keys().any(|name| TELLING.contains(&name.as_str())) {
             return None;
         }
         let (given, parent) = (id::given(headers), Parent::of(headers));
         let asks_times = headers.get(&ASK).is_some_and(|asked| asked.as_bytes() == ASK_TIMES);
-        // Who sends a parent has decided already.
+        // The sampling decision in `traceparent` overrides the local one.
         let is_sampled = parent.map_or(is_drawn, |parent| parent.is_sampled);
         if given.is_none() && parent.is_none() && !asks_times && !is_sampled {
             return None;
@@ -94,13 +94,13 @@ impl Followed {
         &self.id
     }
 
-    /// Its id: 1 to 128 visible characters of ASCII.
+    /// Returns the request ID, which has 1 to 128 visible ASCII characters.
     #[must_use]
     pub fn id(&self) -> &str {
         self.id.to_str().unwrap_or_default()
     }
 
-    /// The span that others are to put theirs under, if there are to be any.
+    /// Returns the parent for downstream spans, or `None` if the request is not sampled.
     #[must_use]
     pub const fn context(&self) -> Option<Context> {
         self.context
@@ -112,27 +112,29 @@ impl Followed {
         self.own.and(self.context).map(|parent| Call::begin(parent, name))
     }
 
-    /// Whether its client wants to know where the time goes.
+    /// Returns true if the client requested a timing breakdown.
     #[must_use]
     pub const fn asks_times(&self) -> bool {
         self.asks_times
     }
 
-    /// Adds something that was learned, in place of what was noted under that name before. Its client hears it if it asked for times, and so does whoever collects spans.
+    /// Sets the annotation `name`, replacing any earlier value. Annotations appear in `Server-Timing` if the client
+    /// requested timings. Attribute values are also added to the span.
     pub fn note(&self, name: &'static str, note: Note) {
         let mut notes = self.notes.lock();
         notes.retain(|(known, _)| *known != name);
         notes.push((name, note));
     }
 
-    /// Whether the request is known to have passed authorization. Others are logged at `debug`, so that strangers
-    /// cannot fill the log. The status alone does not show it: probes, preflights and a 400 need no credential.
+    /// Returns true if the request is known to have passed authorization. Other requests are logged at `debug`, so that
+    /// anonymous clients cannot fill the log. The status alone is not enough: probes, preflights and 400 replies need
+    /// no credentials.
     fn was_authorized(&self, status: StatusCode, reached_backend: bool) -> bool {
         let is_api_success = status.is_success() && self.path.starts_with(API) && self.method != Method::OPTIONS;
         is_api_success || (reached_backend && !matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN))
     }
 
-    /// The request is answered.
+    /// Finishes the trace: adds `Server-Timing` if requested, logs the request, and records its span.
     pub(super) fn end(self: Arc<Self>, response: &mut Response<Body>) {
         let (took, status) = (self.begun.elapsed(), response.status());
         let notes = std::mem::take(&mut *self.notes.lock());
@@ -171,12 +173,12 @@ impl Followed {
     }
 }
 
-/// The notes as `Server-Timing` has them, in milliseconds, the whole first.
+/// Formats a `Server-Timing` value: the total duration, then the annotations. Durations are in milliseconds.
 fn timing(took: Duration, notes: &[(&'static str, Note)]) -> String {
     let milliseconds = |took: Duration| took.as_micros() as f64 / 1000.0;
     let mut text = format!("total;dur={}", milliseconds(took));
     for (name, note) in notes {
-        // A string takes whatever is written to it.
+        // Writing to a string cannot fail.
         let _ = match note {
             Note::Took(took) => write!(text, ", {name};dur={}", milliseconds(*took)),
             Note::Is(what) => write!(text, ", {name};desc=\"{what}\""),
@@ -212,7 +214,7 @@ mod tests {
     fn the_id_of_a_trace_is_that_of_the_request_if_there_is_no_other() {
         let traced = followed(&[("traceparent", PARENT)]).expect("followed");
         assert_eq!(traced.id(), "4bf92f3577b34da6a3ce929d0e0e4736");
-        // Nobody collects here, so that what follows belongs under the client's own span.
+        // This process exports no spans, so the client's span is the parent of downstream spans.
         let context = traced.context().expect("it is sampled");
         assert_eq!((context.span, traced.own), (0x00f0_67aa_0ba9_02b7, None));
         let both = followed(&[("traceparent", PARENT), ("x-request-id", "r-1")]).expect("followed");

@@ -1,6 +1,6 @@
-//! Ids of requests: what clients may give, and how others are made.
+//! Validates and generates request IDs, and parses the `traceparent` header.
 //!
-//! An id that is not good is ignored, never refused: proxies add ids of many forms, and no request should fail by that.
+//! An invalid ID is ignored. Proxies add IDs in many formats, and these must not make a request fail.
 
 use crate::http::short_value;
 use http::HeaderMap;
@@ -11,29 +11,29 @@ use std::cell::RefCell;
 
 const TRACE_PARENT: HeaderName = HeaderName::from_static("traceparent");
 
-/// The most characters of an id. Nodes take no longer one.
+/// The maximum length of a request ID. Nodes do not accept longer IDs.
 const MOST_CHARACTERS: usize = 128;
 
-/// Digits of an id that is made here, as of a trace's.
+/// The length of a generated request ID, which equals the length of a trace ID.
 const DIGITS: usize = 32;
 
-/// The client's own id: 1 to 128 visible characters of ASCII, given once.
+/// Returns the client's `X-Request-Id` if it occurs once and has 1 to 128 visible ASCII characters.
 pub(super) fn given(headers: &HeaderMap) -> Option<&HeaderValue> {
     let id = only(headers, &super::REQUEST_ID)?;
     let bytes = id.as_bytes();
     ((1..=MOST_CHARACTERS).contains(&bytes.len()) && bytes.iter().all(u8::is_ascii_graphic)).then_some(id)
 }
 
-/// A new id: 32 hexadecimal digits.
+/// Generates a random ID of 32 hexadecimal digits.
 pub(super) fn make() -> HeaderValue {
     thread_local! {
-        /// Ids are no secrets, and each request needs one.
+        /// A fast, non-cryptographic generator is enough, because request IDs are not secrets.
         static RANDOM: RefCell<SmallRng> = RefCell::new(SmallRng::from_rng(&mut rand::rng()));
     }
     of_trace(RANDOM.with_borrow_mut(|random| random.random()))
 }
 
-/// The id of a trace as that of a request.
+/// Formats a trace ID as a request ID.
 pub(super) fn of_trace(trace: u128) -> HeaderValue {
     let mut digits = [0; DIGITS];
     for (pair, byte) in digits.chunks_exact_mut(2).zip(trace.to_be_bytes()) {
@@ -44,12 +44,12 @@ pub(super) fn of_trace(trace: u128) -> HeaderValue {
 
 const HEXADECIMAL: &[u8; 16] = b"0123456789abcdef";
 
-/// What `traceparent` says (W3C Trace Context).
+/// A parsed `traceparent` header (W3C Trace Context).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Parent {
     pub(super) trace: u128,
     pub(super) span: u64,
-    /// The client records spans of it, and wants ours too.
+    /// True if the client sampled this trace, so the server should record spans too.
     pub(super) is_sampled: bool,
 }
 
@@ -58,7 +58,7 @@ impl Parent {
         Self::read(only(headers, &TRACE_PARENT)?.as_bytes())
     }
 
-    /// `version-trace-span-flags`. Later versions than 00 may add to it.
+    /// Parses `version-trace-span-flags`. Versions after 00 may append further fields.
     fn read(text: &[u8]) -> Option<Self> {
         let (known, rest) = text.split_at_checked(55)?;
         let [version, trace, span, flags] = [&known[..2], &known[3..35], &known[36..52], &known[53..]];
@@ -74,7 +74,7 @@ impl Parent {
     }
 }
 
-/// Lower-case hexadecimal digits, as the standard has them.
+/// Parses hexadecimal digits. W3C Trace Context allows only lower case.
 fn number(digits: &[u8]) -> Option<u128> {
     digits.iter().try_fold(0, |number, digit| {
         let value = HEXADECIMAL.iter().position(|known| known == digit)?;
@@ -82,7 +82,7 @@ fn number(digits: &[u8]) -> Option<u128> {
     })
 }
 
-/// A header that is there once. Given twice it says nothing.
+/// Returns the value of a header if the header occurs exactly once.
 fn only<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h HeaderValue> {
     let first = headers.get(name)?;
     (headers.get_all(name).iter().count() == 1).then_some(first)

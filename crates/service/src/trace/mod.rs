@@ -1,8 +1,8 @@
-//! Following one request: the id that each one has, where its time went, and spans for those who collect them.
+//! Request tracing: request IDs, `Server-Timing` and OpenTelemetry spans.
 //!
-//! Every request has an id, its client's own or one made here, which its reply carries, problems and log lines too. A request is *followed* if
-//! its client gave the id, asks where the time goes, or was chosen for the trace. Only what is followed is told to nodes, logged, and
-//! kept in memory beyond its id.
+//! Every request has an ID, supplied by the client or generated here. The ID appears in the response headers, error
+//! bodies and log lines. A request is *traced* if it is sampled, or if the client supplies an ID or asks for timings.
+//! Only traced requests pass their ID on to nodes, collect annotations and get their own log line.
 
 mod followed;
 mod id;
@@ -22,15 +22,15 @@ use http::{Request, Response};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 
-/// The header that carries a request's id, both ways.
+/// The header that carries the request ID in both requests and responses.
 pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
 tokio::task_local! {
-    /// The request that the task answers.
+    /// The request that the current task is handling.
     static CURRENT: Current;
 }
 
-/// A request while it is answered.
+/// The ID and trace of the request being handled.
 #[derive(Debug)]
 pub(crate) struct Current {
     id: HeaderValue,
@@ -38,14 +38,15 @@ pub(crate) struct Current {
 }
 
 impl Current {
-    /// What a request's head says, with an id of its own if it has none that is good.
+    /// Reads the tracing headers. Generates an ID if the request has no valid one.
     pub(crate) fn of<B>(request: &Request<B>) -> Self {
         let followed = Followed::of(request);
         let id = followed.as_ref().map_or_else(id::make, |followed| followed.header().clone());
         Self { id, followed: followed.map(Arc::new) }
     }
 
-    /// Awaits the request's answer, so that all that is said meanwhile can name it. The future stays where it is: it is large.
+    /// Runs the handler's future with this request as the task-local context. The future is passed by reference because
+    /// it is large and costly to move.
     pub(crate) async fn around(self, answer: Pin<&mut impl Future<Output = Response<Body>>>) -> Response<Body> {
         let mut scope = pin!(CURRENT.scope(self, answer));
         let mut response = scope.as_mut().await;
@@ -55,7 +56,7 @@ impl Current {
         response
     }
 
-    /// The request is answered: the reply names it too.
+    /// Adds the request ID to the response and finishes the trace.
     fn end(self, response: &mut Response<Body>) {
         response.headers_mut().insert(REQUEST_ID, self.id);
         if let Some(followed) = self.followed {
@@ -64,12 +65,12 @@ impl Current {
     }
 }
 
-/// The id of the request that this task answers.
+/// Calls the closure with the current request's ID. Returns `None` outside a request.
 pub(crate) fn with_id<T>(take: impl FnOnce(&str) -> T) -> Option<T> {
     CURRENT.try_with(|current| current.id.to_str().ok().map(take)).ok().flatten()
 }
 
-/// The request that this task answers, if it is followed.
+/// Returns the trace of the current request, if the request is traced.
 #[must_use]
 pub fn followed() -> Option<Arc<Followed>> {
     CURRENT.try_with(|current| current.followed.clone()).ok().flatten()

@@ -1,4 +1,4 @@
-//! Spans as OTLP, over plain HTTP.
+//! Encodes spans as OTLP and sends them to a collector over plain HTTP.
 
 use super::settings::Endpoint;
 use super::spans::{Kind, Span};
@@ -18,16 +18,14 @@ use prost::Message as _;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::net::TcpStream;
 
-/// How long a receiver may take for one batch.
+/// The timeout for exporting one batch.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// The most bytes of an answer.
 const MOST_ANSWER_BYTES: usize = 64 << 10;
 
-/// The protocol's media type.
 const MEDIA_TYPE: &str = "application/x-protobuf";
 
-/// Why a receiver did not take a batch.
+/// The reason a batch could not be exported.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Untaken {
     #[error("no answer within {} s", PATIENCE.as_secs())]
@@ -40,9 +38,9 @@ pub(super) enum Untaken {
     Refused(StatusCode),
 }
 
-/// Puts spans into requests.
+/// An OTLP client.
 pub(super) struct Receiver {
-    /// Who sends them.
+    /// The attributes that identify this process.
     resource: Resource,
     scope: InstrumentationScope,
 }
@@ -65,14 +63,14 @@ impl Receiver {
         }
     }
 
-    /// Sends a batch. Returns how many of its spans the receiver did not want.
+    /// Sends a batch. Returns the number of spans that the collector rejected.
     pub(super) async fn send(&self, endpoint: &Endpoint, batch: &[Span]) -> Result<u64, Untaken> {
         let body = self.document(batch).encode_to_vec();
         tokio::time::timeout(PATIENCE, post(endpoint, body.into())).await.unwrap_or(Err(Untaken::Slow))
     }
 
     fn document(&self, batch: &[Span]) -> ExportTraceServiceRequest {
-        // Spans know the steady clock alone.
+        // Spans hold monotonic times. Read both clocks to convert them to wall-clock times.
         let now = (Instant::now(), SystemTime::now());
         let spans = batch.iter().map(|span| told(span, now)).collect();
         let scope_spans = vec![ScopeSpans { scope: Some(self.scope.clone()), spans, ..ScopeSpans::default() }];
@@ -95,7 +93,7 @@ async fn post(endpoint: &Endpoint, body: Bytes) -> Result<u64, Untaken> {
     let exchange = async {
         let response = sender.send_request(request).await?;
         let status = response.status();
-        // An answer that cannot be read says no more than its status.
+        // If the body cannot be read, rely on the status alone.
         let answer = Limited::new(response.into_body(), MOST_ANSWER_BYTES).collect().await;
         let answer = answer.map(http_body_util::Collected::to_bytes).unwrap_or_default();
         if !status.is_success() {
@@ -107,7 +105,7 @@ async fn post(endpoint: &Endpoint, body: Bytes) -> Result<u64, Untaken> {
     tokio::pin!(exchange);
     tokio::select! {
         result = &mut exchange => result,
-        // It ends when all is said, or because it failed, which the exchange tells better.
+        // The connection finished or failed. In both cases `exchange` has the more precise result.
         _ = connection => exchange.await,
     }
 }

@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 /// The port of OTLP over HTTP.
 const DEFAULT_PORT: u16 = 4318;
 
-/// Where receivers take spans.
+/// The standard OTLP path for traces.
 const DEFAULT_PATH: &str = "/v1/traces";
 
-/// The `[trace]` section. The sample file says what each key means.
+/// The `[trace]` section. The sample file documents each key.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 #[allow(missing_docs, reason = "the sample file explains each key")]
@@ -19,7 +19,7 @@ pub struct TraceSettings {
     pub sample: Share,
 }
 
-/// A receiver of spans: OTLP over plain HTTP.
+/// The URL of a collector that accepts OTLP over plain HTTP.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Endpoint {
     text: String,
@@ -45,7 +45,7 @@ impl Endpoint {
         })
     }
 
-    /// The `Host` of a request to it.
+    /// Returns the value for the `Host` header.
     pub(super) fn authority(&self) -> String {
         if self.host.contains(':') {
             format!("[{}]:{}", self.host, self.port)
@@ -54,7 +54,7 @@ impl Endpoint {
         }
     }
 
-    /// Reads a setting that may be empty.
+    /// Deserializes an endpoint. The empty string becomes `None`.
     fn optional<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Self>, D::Error> {
         let text = String::deserialize(from)?;
         let wrong = || format!("`{text}` is not an address such as http://collector:4318; only plain HTTP is spoken");
@@ -76,12 +76,12 @@ impl std::fmt::Display for Endpoint {
     }
 }
 
-/// A part of a whole, from 0 to 1.
+/// The fraction of requests to sample, from 0 to 1.
 #[derive(Clone, Copy, PartialEq, Debug, Deserialize, Serialize)]
 #[serde(try_from = "f64", into = "f64")]
 pub struct Share(f64);
 
-/// It is always a number.
+/// `Eq` holds because the value is never NaN.
 impl Eq for Share {}
 
 impl TryFrom<f64> for Share {

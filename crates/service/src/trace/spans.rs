@@ -1,5 +1,5 @@
-//! Spans on their way out: a queue of bounded length, filled by whoever has one and emptied by one task. Nobody waits for it: what it has
-//! no room for is dropped and counted.
+//! Batches and exports spans. A background task drains a bounded queue. Recording never blocks: spans that do not fit
+//! in the queue are dropped and counted.
 
 use super::otlp::Receiver;
 use super::settings::{Endpoint, TraceSettings};
@@ -13,63 +13,62 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// The most spans that wait.
 const MOST_WAITING: usize = 4096;
 
-/// The most spans that are sent at once.
+/// A batch is sent as soon as it has this many spans.
 const MOST_AT_ONCE: usize = 512;
 
-/// How long the first span of a batch waits for others.
+/// The maximum time to wait for a batch to fill.
 const GATHER: Duration = Duration::from_secs(1);
 
-/// How long a program that ends waits for its last spans to be sent.
+/// How long an exiting program waits for queued spans to be sent.
 const LAST_SPANS: Duration = Duration::from_millis(500);
 
-/// The ids of a span.
+/// The IDs that identify a span.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Context {
-    /// Of its trace.
+    /// The trace ID.
     pub trace: u128,
-    /// Its own.
+    /// The span ID.
     pub span: u64,
 }
 
-/// How work came about.
+/// The OpenTelemetry span kind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
-    /// Somebody outside the program asked for it.
+    /// The handling of an incoming request.
     Asked,
-    /// It is a part of something else.
+    /// An internal step.
     Part,
-    /// This program called another one.
+    /// A call to another program.
     Client,
 }
 
-/// Something that was done for a request, and how long it took.
+/// A timed unit of work within a trace.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Span {
-    /// Its ids.
+    /// The trace ID and span ID.
     pub context: Context,
-    /// The span that it is a part of.
+    /// The ID of the parent span.
     pub parent: Option<u64>,
-    /// How it came about.
+    /// The span kind.
     pub kind: Kind,
-    /// What was done.
+    /// The name of the operation.
     pub name: Cow<'static, str>,
-    /// When it began.
+    /// The start time.
     pub begun: Instant,
-    /// How long it took.
+    /// The duration.
     pub took: Duration,
-    /// It failed, by no fault of who asked.
+    /// True if the operation failed with a server error. Client errors do not count.
     pub is_failure: bool,
-    /// The status of an answer over HTTP.
+    /// The HTTP response status, if any.
     pub status: Option<u16>,
-    /// What else is to be told.
+    /// Additional key-value attributes.
     pub attributes: Vec<(&'static str, String)>,
 }
 
 impl Span {
-    /// A part of the span `of`, with an id of its own.
+    /// Creates an internal child span with a new ID.
     #[must_use]
     pub fn part(of: Context, name: &'static str, begun: Instant, took: Duration) -> Self {
         let context = Context { trace: of.trace, span: rand::random() };
@@ -96,7 +95,7 @@ impl Call {
         Self(Span { kind: Kind::Client, ..Span::part(parent, name, Instant::now(), Duration::ZERO) })
     }
 
-    /// The parent for the spans of the called program.
+    /// Returns the parent for the spans of the called program.
     #[must_use]
     pub const fn context(&self) -> Context {
         self.0.context
@@ -109,7 +108,7 @@ impl Drop for Call {
     }
 }
 
-/// What became of spans.
+/// The numbers of sent and dropped spans.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Counts {
     pub(crate) sent: u64,
@@ -119,18 +118,18 @@ pub(crate) struct Counts {
 static SENT: AtomicU64 = AtomicU64::new(0);
 static DROPPED: AtomicU64 = AtomicU64::new(0);
 
-/// There once spans are to be sent.
+/// Set only if span export is enabled.
 static COLLECTOR: OnceLock<Collector> = OnceLock::new();
 
 struct Collector {
     queue: mpsc::Sender<Span>,
     share: f64,
-    /// No more spans come: those that wait are to be sent at once.
+    /// Cancelled at shutdown, to send the queued spans immediately.
     ends: CancellationToken,
     sending: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// Sends spans from here on, if the settings say where. Must be called inside the program's runtime.
+/// Starts the export task if `trace.otlp` is set. Must be called on the program's runtime.
 pub(crate) fn start(settings: &TraceSettings, program: &Program) {
     let Some(endpoint) = settings.otlp.clone() else { return };
     COLLECTOR.get_or_init(|| {
@@ -141,28 +140,28 @@ pub(crate) fn start(settings: &TraceSettings, program: &Program) {
     });
 }
 
-/// Waits a moment for the last spans to be sent: before the program ends.
+/// Waits briefly for queued spans to be sent. Call this before the process exits.
 pub(crate) async fn finish() {
     let Some(collector) = COLLECTOR.get() else { return };
     collector.ends.cancel();
     let sending = collector.sending.lock().take();
     if let Some(sending) = sending {
-        // What is left then is lost with the program.
+        // Spans that are still queued after the timeout are lost.
         let _ = tokio::time::timeout(LAST_SPANS, sending).await;
     }
 }
 
-/// Whether spans are sent.
+/// Returns true if span export is enabled.
 pub(super) fn is_collecting() -> bool {
     COLLECTOR.get().is_some()
 }
 
-/// Whether a request is among those that are traced.
+/// Makes the random sampling decision for one request.
 pub(super) fn draw() -> bool {
     COLLECTOR.get().is_some_and(|collector| collector.share > 0.0 && rand::random::<f64>() < collector.share)
 }
 
-/// Has a span sent, if the program sends any. Never waits.
+/// Queues a span if export is enabled. Never blocks.
 pub fn record(span: Span) {
     if let Some(collector) = COLLECTOR.get()
         && collector.queue.try_send(span).is_err()
@@ -171,12 +170,12 @@ pub fn record(span: Span) {
     }
 }
 
-/// What became of spans so far.
+/// Returns the numbers of spans sent and dropped since startup.
 pub(crate) fn counts() -> Counts {
     Counts { sent: SENT.load(Ordering::Relaxed), dropped: DROPPED.load(Ordering::Relaxed) }
 }
 
-/// Sends batch after batch. One that is not taken is dropped: the next one is newer.
+/// Sends batches until shutdown. A failed batch is not retried, because newer spans are more useful.
 async fn send(mut waiting: mpsc::Receiver<Span>, endpoint: Endpoint, receiver: Receiver, ends: CancellationToken) {
     let mut is_taken = true;
     while let Some(batch) = gather(&mut waiting, &ends).await {
@@ -194,7 +193,7 @@ async fn send(mut waiting: mpsc::Receiver<Span>, endpoint: Endpoint, receiver: R
     }
 }
 
-/// The next batch; `None` if there will be none.
+/// Collects the next batch. Returns `None` at shutdown, once the queue is empty.
 async fn gather(waiting: &mut mpsc::Receiver<Span>, ends: &CancellationToken) -> Option<Vec<Span>> {
     let mut batch = Vec::new();
     tokio::select! {

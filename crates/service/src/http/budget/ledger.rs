@@ -8,7 +8,8 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// The minimum time between two searches on behalf of the queue, however long it is. A search visits every lease.
+/// The minimum interval between searches for leases to revoke. Searches are rate-limited because each visits every
+/// lease.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Notifies a lease of a grant or of its revocation.
@@ -21,7 +22,7 @@ pub(super) struct Signal {
 struct Entry {
     client: u64,
     held: usize,
-    /// The additional units for which it is queued, or zero.
+    /// The additional units that the lease is queued for, or zero.
     wanted: usize,
     /// During a transfer: the time of the last progress, and the bytes moved since.
     progress: Option<(Instant, usize)>,
@@ -29,7 +30,7 @@ struct Entry {
     signal: Arc<Signal>,
 }
 
-/// A queued request. The order of the fields is the order of service.
+/// A queued request. The derived ordering determines which request is served first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Queued {
     client_holds: usize,
@@ -38,16 +39,16 @@ struct Queued {
     since: Instant,
 }
 
-/// Operations on a revoked lease do nothing, since its entry is gone.
+/// The state of a budget. Operations on a revoked lease do nothing, because its entry has been removed.
 pub(super) struct Ledger {
     capacity: usize,
     used: usize,
     gauge: Arc<AtomicUsize>,
     next_id: u64,
     entries: BTreeMap<u64, Entry>,
-    /// Units by client, without zeros.
+    /// The units held by each client. Clients that hold nothing have no entry.
     holdings: HashMap<u64, usize>,
-    /// For each client with queued requests: their arrival times, by wanted units and id.
+    /// Each client's queued requests, as a map from (wanted units, lease ID) to arrival time.
     queues: HashMap<u64, BTreeMap<(usize, u64), Instant>>,
     next_search: Instant,
 }
@@ -96,7 +97,7 @@ impl Ledger {
         }
     }
 
-    /// Revokes leases in favour of the queue, and returns whether the request of `id` is granted.
+    /// Revokes leases to serve queued requests. Returns true if the request of lease `id` has been granted.
     pub(super) fn poll(&mut self, id: u64) -> bool {
         if !self.queues.is_empty() && Instant::now() >= self.next_search {
             while let Some(first) = self.first_queued(self.capacity)
@@ -110,7 +111,7 @@ impl Ledger {
         self.entries.get(&id).is_some_and(|entry| entry.wanted == 0)
     }
 
-    /// Ends the transfer and returns the units beyond `amount`.
+    /// Ends the transfer and releases all units above `amount`.
     pub(super) fn shrink(&mut self, id: u64, amount: usize) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
         entry.progress = None;
@@ -170,7 +171,7 @@ impl Ledger {
         };
     }
 
-    /// The next request to serve among those that want at most `limit`.
+    /// Returns the next queued request that wants at most `limit` units.
     fn first_queued(&self, limit: usize) -> Option<Queued> {
         let heads = self.queues.iter().filter_map(|(client, queue)| {
             let (&(wanted, id), &since) = queue.first_key_value()?;
@@ -212,7 +213,8 @@ impl Ledger {
         (since.elapsed() >= GRACE).then_some(id)
     }
 
-    /// The newest lease of the largest client without which it still holds as much as the client of `id` will.
+    /// Picks a lease to preempt for lease `id`: the newest eligible lease of the client that holds the most. That
+    /// client must be left with at least as much as the requesting client will hold.
     fn over_share(&self, id: u64, wanted: usize) -> Option<u64> {
         let (&largest, held) = self.holdings.iter().max_by_key(|(_, held)| **held)?;
         let excess = held.checked_sub(self.held_by(self.entries.get(&id)?.client) + wanted)?;
