@@ -1,4 +1,4 @@
-"""Makes a Python client from a gateway's /openapi.json alone, and uses it with the cluster that `make run` starts."""
+"""Generates a Python client from a gateway's /openapi.json and tests it against a local development cluster."""
 
 import importlib
 import io
@@ -9,18 +9,18 @@ import sys
 import tempfile
 from pathlib import Path
 
-TOP = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[3]
 
 
-def generate(gateway: str, folder: Path):
+def generate(gateway: str, directory: Path):
     tools = Path(sys.executable).parent
     command = [tools / "openapi-python-client", "generate", "--url", f"{gateway}/openapi.json", "--fail-on-warning"]
     environment = {**os.environ, "PATH": f"{tools}:{os.environ['PATH']}", "no_proxy": "127.0.0.1"}
-    subprocess.run([*command, "--meta", "none", "--output-path", folder / "scatter"], check=True, env=environment)
-    sys.path.insert(0, str(folder))
+    subprocess.run([*command, "--meta", "none", "--output-path", directory / "scatter"], check=True, env=environment)
+    sys.path.insert(0, str(directory))
 
 
-def use(gateway: str):
+def exercise(gateway: str):
     names = ("put", "get", "scan", "delete")
     put, get, scan, delete = (importlib.import_module(f"scatter.api.default.{name}") for name in names)
     file = importlib.import_module("scatter.types").File
@@ -51,15 +51,15 @@ def use(gateway: str):
 
 
 def main(scatterctl: str):
-    offset = int(subprocess.check_output([TOP / "scripts/free-offset.py"]))
-    with tempfile.TemporaryDirectory() as folder:
-        command = [scatterctl, "dev", "--data", f"{folder}/data", "--ports", str(offset)]
+    offset = int(subprocess.check_output([ROOT / "scripts/free-offset.py"]))
+    with tempfile.TemporaryDirectory() as directory:
+        command = [scatterctl, "dev", "--data", f"{directory}/data", "--ports", str(offset)]
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as cluster:
             try:
                 assert any("Scatter is ready" in line for line in cluster.stdout), "the cluster did not start"
                 gateway = f"http://127.0.0.1:{8080 + offset}"
-                generate(gateway, Path(folder))
-                use(gateway)
+                generate(gateway, Path(directory))
+                exercise(gateway)
             finally:
                 cluster.send_signal(signal.SIGINT)
                 cluster.communicate()

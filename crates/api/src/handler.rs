@@ -206,7 +206,7 @@ impl<B: Backend> Api<B> {
             refusal = caller.loses(need) => return Err(refusal.into()),
             answer = self.backend.read_when(request, |version| headers.hold_for(version), seat.until) => answer,
             problem = seat.revoked() => return Err(problem),
-            () = self.waiting.closes() => Err(Failure::refused(Reason::Draining, "the program is about to end")),
+            () = self.waiting.closes() => Err(Failure::refused(Reason::Draining, "the server is shutting down")),
         };
         answer.map_err(|failure| reply::failure(failure, Asked::Read))
     }

@@ -94,25 +94,25 @@ impl ApiMetrics {
         let metrics = Self {
             requests: Counters::new(
                 "scatter_requests_total",
-                "Requests of the data API, by operation and status.",
+                "Data API requests, by operation and status.",
                 &["operation", "status"],
                 &by_status,
             )?,
             seconds: Durations::new(
                 "scatter_request_seconds",
-                "Time from a request's head to its reply, by operation.",
+                "Time from receiving the request headers to the reply, by operation.",
                 &["operation"],
                 &operations,
             )?,
             reads: Counters::new(
                 "scatter_reads_total",
-                "Reads answered over the data API, by the way they were answered.",
+                "Reads served by the data API, by read path.",
                 &["path"],
                 &paths,
             )?,
             shed: Counters::new(
                 "scatter_requests_shed_total",
-                "Requests of the data API refused because too much work was under way, by operation.",
+                "Data API requests rejected because of overload or a quota, by operation.",
                 &["operation"],
                 &operations,
             )?,

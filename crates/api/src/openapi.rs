@@ -47,7 +47,7 @@ fn document(program: &Program, mut paths: Map<String, Value>, more: &Value) -> B
         "components": { "schemas": {
             "Problem": problem_schema(), "Page": scan::page_schema(), "Row": scan::row_schema(),
         }, "securitySchemes": {
-            "token": { "type": "http", "scheme": "bearer", "description": "A token or a JWT, where `auth.mode` asks for one." },
+            "token": { "type": "http", "scheme": "bearer", "description": "A static token or a JWT, if `auth.mode` enables authentication." },
         } },
         "security": [{}, { "token": [] }],
     });
@@ -67,10 +67,10 @@ fn guard(operation: &mut Value, is_open: bool) {
     let refusals = [
         Reply {
             always: &["Cache-Control", "WWW-Authenticate"],
-            ..problem(401, "The caller has no name, or its token is not good.")
+            ..problem(401, "The credentials are missing or invalid.")
         },
-        problem(403, "No role of the caller allows it, or another site's page asks."),
-        later(429, "The caller is over a limit, which the detail names."),
+        problem(403, "The user lacks the permission, or the request comes from an origin that is not allowed."),
+        later(429, "The user has exceeded the limit named in the detail."),
     ];
     for refusal in refusals {
         operation["responses"][refusal.status.to_string()] = refusal.document();
@@ -78,17 +78,13 @@ fn guard(operation: &mut Value, is_open: bool) {
 }
 
 /// The description of behaviour common to all routes.
-const ANY_REQUEST: &str = "Any request may be refused with 400 if it does not name one `Host`, with 417 if it expects \
-    more than `100-continue`, with 431 if its head is too large, with 501 if its `Transfer-Encoding` is not `chunked` \
-    alone, and with 503 if there is no room for its connection. Every reply has a header X-Request-Id: the one of its \
-    request if that has 1 to 128 visible characters of ASCII, else the trace id of its `traceparent`, else a new one. With \
-    `Scatter-Trace: times` the reply tells in `Server-Timing` where the time went.";
+const ANY_REQUEST: &str = "Any request can be rejected with 400 (missing or invalid `Host`), 417 (`Expect` other than `100-continue`), 431 (headers too large), 501 (`Transfer-Encoding` other than `chunked`) or 503 (connection limit reached). Every reply has an X-Request-Id header. It echoes the request's ID if that has 1 to 128 visible ASCII characters. Otherwise it holds the trace ID from `traceparent`, or a generated ID. Send `Scatter-Trace: times` to get a timing breakdown in `Server-Timing`.";
 
 fn problem_schema() -> Value {
     let types: Vec<_> = Kind::ALL.iter().map(|kind| kind.uri()).collect();
     json!({
         "type": "object",
-        "description": "What went wrong (RFC 9457).",
+        "description": "An error in the problem details format (RFC 9457).",
         "required": ["type", "title", "status", "detail", "retryable"],
         "properties": {
             "type": { "type": "string", "enum": types },
@@ -97,15 +93,15 @@ fn problem_schema() -> Value {
             "detail": { "type": "string" },
             "retryable": {
                 "type": "boolean",
-                "description": "Whether the same request, sent again as it is, is safe and may succeed.",
+                "description": "True if an unchanged retry is safe and may succeed.",
             },
             "outcome": {
                 "type": "string",
                 "enum": ["not_applied", "unknown"],
-                "description": "Of writes: whether it certainly did not happen, or may have happened or happen yet.",
+                "description": "For writes. `not_applied`: the write had no effect. `unknown`: the write may have been applied, or may still be applied later.",
             },
-            "cursor": { "type": "string", "description": "Of scans: where to go on." },
-            "request_id": { "type": "string", "description": "The same as the header X-Request-Id." },
+            "cursor": { "type": "string", "description": "For scans: the cursor to resume from." },
+            "request_id": { "type": "string", "description": "The value of the X-Request-Id header." },
         },
     })
 }
@@ -163,19 +159,18 @@ fn header(name: &str, required: bool) -> Value {
     let description = match name {
         "ETag" => "The version of the key's last write, in double quotes.",
         "Last-Modified" => {
-            "The time of the key's last write by its group's clock, at least a second ago. For people: whether a value \
-             has changed is told by its ETag alone, and conditions on time are ignored."
+            "The time of the key's last write by its group's clock, at least one second in the past. Informational only: use the ETag to detect changes. Reads ignore date-based preconditions."
         }
-        "WWW-Authenticate" => "The scheme of credentials: Bearer.",
-        "Accept-Encoding" => "The only content coding that is taken: identity.",
-        "Cache-Control" => "Values may be kept but must be asked for again each time.",
+        "WWW-Authenticate" => "The authentication scheme: Bearer.",
+        "Accept-Encoding" => "The only supported content coding: identity.",
+        "Cache-Control" => "Values may be cached, but must be revalidated on every use.",
         "X-Content-Type-Options" => "Always nosniff.",
-        "Scatter-Consistency" => "The consistency that the reply has: linearizable, bounded or any.",
-        "Scatter-Group" => "The group that answered, in hexadecimal.",
-        "Scatter-Epoch" => "The group's versions: of its members, a dot, of its range.",
-        "Scatter-Staleness" => "How old the reply may be, such as 12ms.",
-        "Retry-After" => "Seconds to wait before another try.",
-        "Allow" => "The methods that the path takes.",
+        "Scatter-Consistency" => "The consistency level of the read: linearizable, bounded or any.",
+        "Scatter-Group" => "The ID of the group that served the request, in hexadecimal.",
+        "Scatter-Epoch" => "The group's membership version and key range version, separated by a dot.",
+        "Scatter-Staleness" => "An upper bound on the staleness of the reply, such as 12ms.",
+        "Retry-After" => "Seconds to wait before retrying.",
+        "Allow" => "The methods that the path allows.",
         _ => "",
     };
     json!({ "description": description, "required": required, "schema": { "type": "string" } })
@@ -190,12 +185,12 @@ fn common(more: Vec<Reply>) -> Vec<Reply> {
     let mut all = more;
     all.extend([
         problem(400, "The key, a parameter or a header is malformed; the detail names it."),
-        problem(409, "Something else is in the way."),
-        problem(421, "Another node owns the key and this one was told not to forward."),
-        later(429, "A quota is used up."),
+        problem(409, "The request conflicts with another operation."),
+        problem(421, "Another node owns the key, and forwarding is disabled."),
+        later(429, "A quota is exceeded."),
         problem(500, "The server failed."),
-        later(503, "The request cannot be served at the moment, or the server is overloaded, full or about to end."),
-        problem(504, "The time of the request is over: nothing was done, or the outcome of a write is not known."),
+        later(503, "The key is unavailable, or the server is overloaded, out of disk space or shutting down."),
+        problem(504, "The request timed out. For a write, `outcome` says whether it may have been applied."),
     ]);
     all
 }
@@ -206,16 +201,14 @@ fn key_path() -> Value {
             {
                 "name": "key", "in": "path", "required": true,
                 "description": format!(
-                    "The rest of the path, percent-decoded: 1 to {MAX_KEY_BYTES} bytes of any value. Slashes need no \
-                     encoding; keys with the same bytes up to the first slash lie side by side. A key that would be taken for \
-                     a step in the path may be given as /v1/kv/?key=… instead."
+                    "The rest of the path, percent-decoded: 1 to {MAX_KEY_BYTES} arbitrary bytes. Slashes need no encoding. Keys that are equal up to the first slash are stored together. Pass a key that clients would normalize, such as `..`, as /v1/kv/?key=… instead."
                 ),
                 "schema": { "type": "string" },
             },
             request_timeout(),
         ],
         "get": read_operation("Reads a key", false),
-        "head": read_operation("Reads all about a key but its value", true),
+        "head": read_operation("Reads a key's metadata without its value", true),
         "put": put_operation(),
         "delete": delete_operation(),
     })
@@ -228,8 +221,7 @@ fn span_schema() -> Value {
 /// Describes `Request-Timeout`. The schema has no default, because generated clients would send it and cut long polls
 /// short.
 fn request_timeout() -> Value {
-    let description = "Bounds the whole request, such as 2s or 500ms. Without it api.default_timeout_ms does, from the end \
-        of a wait.";
+    let description = "The timeout for the whole request, such as 2s or 500ms. The default is api.default_timeout_ms plus any `wait`.";
     json!({ "name": "Request-Timeout", "in": "header", "description": description, "schema": span_schema() })
 }
 
@@ -245,7 +237,7 @@ fn consistency_parameters() -> [Value; 2] {
         }),
         json!({
             "name": "max_staleness", "in": "query", "schema": span_schema(),
-            "description": "With consistency=bounded, and only then: how old the reply may be, such as 5s.",
+            "description": "The maximum staleness, such as 5s. Required with consistency=bounded, invalid otherwise.",
         }),
     ]
 }
@@ -258,8 +250,7 @@ fn idempotency_key() -> Value {
     json!({
         "name": "Idempotency-Key", "in": "header",
         "description": format!(
-            "1 to {MAX_IDEMPOTENCY_KEY_BYTES} bytes, with or without double quotes, that make the write safe to repeat \
-             from anywhere: a repeat hears what the first heard. Use a random value, such as a UUID."
+            "1 to {MAX_IDEMPOTENCY_KEY_BYTES} bytes, optionally in double quotes. Makes the write safe to retry at any server: a retry gets the result of the first attempt. Use a random value, such as a UUID."
         ),
         "schema": { "type": "string" },
     })
@@ -287,7 +278,7 @@ fn read_operation(summary: &str, is_head: bool) -> Value {
     let all = common(vec![
         reply(200, "The value, byte for byte.", Some("application/octet-stream"), VALUE),
         reply(304, "The value still has one of the versions in If-None-Match.", None, KNOWN),
-        reply(404, "The key has no value.", PROBLEM, ABSENT),
+        reply(404, "The key does not exist.", PROBLEM, ABSENT),
         reply(412, "The value has none of the versions in If-Match.", PROBLEM, FAILED),
     ]);
     let [consistency, max_staleness] = consistency_parameters();
@@ -297,13 +288,13 @@ fn read_operation(summary: &str, is_head: bool) -> Value {
         "parameters": [
             consistency,
             max_staleness,
-            wait("Waits so long for If-None-Match or If-Match to hold: until the key differs, or exists. The read is linearizable."),
+            wait("Long poll: the maximum time to wait until If-None-Match or If-Match holds, for example until the key changes or is created. The read is linearizable."),
             {
                 "name": "If-None-Match", "in": "header",
                 "description": "Versions that the client has; if the value still has one of them, the reply is 304.",
                 "schema": { "type": "string" },
             },
-            if_match("Versions of which the value must have one, or `*`."),
+            if_match("The key must have one of these versions. `*` matches any version."),
         ],
         "responses": replies(&all),
     })
@@ -335,7 +326,7 @@ fn write_replies(more: Vec<Reply>) -> Value {
 }
 
 const WRITE_IF_MATCH: &str =
-    "Versions of which the key must have one, or `*` for any. With an `Idempotency-Key` one version, or `*`.";
+    "The key must have one of these versions. `*` matches any version. With an `Idempotency-Key`, only one version or `*` is allowed.";
 
 fn put_operation() -> Value {
     const WRITTEN: &[&str] = &["ETag", "Scatter-Group", "Scatter-Epoch"];
@@ -346,10 +337,10 @@ fn put_operation() -> Value {
         "parameters": [
             {
                 "name": "ttl", "in": "query",
-                "description": "After how long the key vanishes by itself, such as 30s, 500ms, 2m, 1h or 1d.",
+                "description": "The key's time to live, such as 30s, 500ms, 2m, 1h or 1d.",
                 "schema": span_schema(),
             },
-            wait("Waits so long for If-None-Match or If-Match to hold, in order of arrival."),
+            wait("Long poll: the maximum time to wait until If-None-Match or If-Match holds. Waiting writes are served in order of arrival."),
             if_match(WRITE_IF_MATCH),
             {
                 "name": "If-None-Match", "in": "header", "description": "`*`: the key must not exist.",
@@ -358,15 +349,15 @@ fn put_operation() -> Value {
             idempotency_key(),
         ],
         "requestBody": {
-            "description": "The value, raw; its size is bounded by the setting api.maximum_value_bytes.",
+            "description": "The raw value. The setting api.maximum_value_bytes limits its size.",
             "content": { "application/octet-stream": { "schema": schema("application/octet-stream") } },
         },
         "responses": write_replies(vec![
-            reply(200, "Written over an earlier value."),
-            reply(201, "Written; the key is new."),
-            problem(408, "The body came too slowly."),
+            reply(200, "The existing value was replaced."),
+            reply(201, "The key was created."),
+            problem(408, "Reading the request body timed out."),
             problem(413, "The value is too large; the detail names the setting."),
-            Reply { always: &["Cache-Control", "Accept-Encoding"], ..problem(415, "The value has a Content-Encoding") },
+            Reply { always: &["Cache-Control", "Accept-Encoding"], ..problem(415, "Content-Encoding is not supported.") },
         ]),
     })
 }
@@ -382,7 +373,7 @@ fn delete_operation() -> Value {
             reply(204, "Deleted.", None, ORIGIN),
             reply(
                 404,
-                "The key has no value, whatever If-Match says.",
+                "The key does not exist.",
                 PROBLEM,
                 &["Cache-Control", "Scatter-Group", "Scatter-Epoch"],
             ),
@@ -392,19 +383,19 @@ fn delete_operation() -> Value {
 
 fn service_paths() -> Map<String, Value> {
     let path = |summary: &str, media_type, more: Option<Reply>| {
-        let fine = Reply { status: 200, description: "Fine.", media_type, always: &["Cache-Control"], sometimes: &[] };
+        let fine = Reply { status: 200, description: "OK.", media_type, always: &["Cache-Control"], sometimes: &[] };
         let all: Vec<_> = std::iter::once(fine).chain(more).collect();
         json!({ "get": { "summary": summary, "responses": replies(&all) } })
     };
     let (text, json) = (Some("text/plain"), Some("application/json"));
     let not_ready = problem(503, "The program cannot serve; the detail says why.");
     [
-        ("/livez", path("Whether this process lives", text, None)),
-        ("/readyz", path("Whether the program can serve", text, Some(not_ready))),
-        ("/metrics", path("Metrics in the text format of Prometheus", text, None)),
+        ("/livez", path("Liveness check", text, None)),
+        ("/readyz", path("Readiness check", text, Some(not_ready))),
+        ("/metrics", path("Metrics in the Prometheus text format", text, None)),
         ("/version", path("The program's name and version", json, None)),
         ("/openapi.json", path("This document", json, None)),
-        ("/v1/auth", path("The caller's name, roles, orders and end, and the auth file in force", json, None)),
+        ("/v1/auth", path("The current user's roles, admin permissions and token expiry", json, None)),
     ]
     .into_iter()
     .map(|(path, item)| (path.to_owned(), item))

@@ -33,7 +33,7 @@ const LAST_HTTP_DATE: u64 = 253_402_300_799;
 /// Builds the response to a GET.
 pub(crate) fn read(reply: ReadReply, consistency: Consistency, conditions: &Headers) -> Response<Body> {
     let mut response = match reply.found {
-        None => Problem::new(Kind::KeyNotFound, "the key has no value").response(),
+        None => Problem::new(Kind::KeyNotFound, "the key does not exist").response(),
         Some(found) => value(found, conditions),
     };
     read_origin(response.headers_mut(), consistency, reply.group, reply.epoch, reply.staleness);
@@ -99,22 +99,22 @@ pub(crate) fn write(reply: WriteReply, is_repeatable: bool) -> Response<Body> {
             *response.status_mut() = StatusCode::NO_CONTENT;
             response
         }
-        Outcome::NotFound => refused(Kind::KeyNotFound, "the key has no value"),
+        Outcome::NotFound => refused(Kind::KeyNotFound, "the key does not exist"),
         Outcome::ConditionFailed { index: _, current } => {
             condition_failed(current).with_outcome(WriteOutcome::NotApplied).response()
         }
         Outcome::IdempotencyMismatch => {
-            refused(Kind::IdempotencyMismatch, "another request to this path came with this Idempotency-Key before")
+            refused(Kind::IdempotencyMismatch, "this Idempotency-Key was used for a different request to this path")
         }
         Outcome::Unknown => {
-            let detail = "the write may or may not have happened; the system no longer remembers";
+            let detail = "the write may or may not have happened; its result is not available";
             let mut problem = Problem::new(Kind::OutcomeUnknown, detail).with_outcome(WriteOutcome::Unknown);
             problem.retryable = is_repeatable;
             problem.response()
         }
         Outcome::Forgotten { .. } | Outcome::StampAhead { .. } | Outcome::NotOwner | Outcome::Malformed => {
-            tracing::error!(outcome = ?reply.outcome, "the backend let through an outcome that is its own to deal with");
-            refused(Kind::Internal, "the write was refused for a reason that clients do not know")
+            tracing::error!(outcome = ?reply.outcome, "the backend returned an outcome that it should have handled");
+            refused(Kind::Internal, "the write was rejected for an internal reason")
         }
         Outcome::BatchWritten { .. } => {
             tracing::error!("a single write was answered as a batch");

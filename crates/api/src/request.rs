@@ -80,11 +80,11 @@ pub(crate) fn raw_parameters<const N: usize>(
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         let name = decode(name).and_then(|bytes| String::from_utf8(bytes.into()).ok());
         let (Some(name), Some(value)) = (name, decode(value)) else {
-            return Err(malformed(format!("the query parameter `{}` is not well encoded", brief(pair))));
+            return Err(malformed(format!("the query parameter `{}` is not correctly percent-encoded", brief(pair))));
         };
         let Some(index) = names.iter().position(|known| *known == name) else {
             let known =
-                if N == 0 { "this request takes none".to_owned() } else { format!("known are {}", names.join(", ")) };
+                if N == 0 { "this request takes none".to_owned() } else { format!("expected one of: {}", names.join(", ")) };
             return Err(malformed(format!("the query parameter `{}` is unknown; {known}", brief(&name))));
         };
         if values[index].replace(value).is_some() {
@@ -122,7 +122,7 @@ pub(crate) fn consistency_of(
         ("any", None) => Ok(Consistency::Any),
         ("bounded", Some(max_staleness)) => Ok(Consistency::Bounded { max_staleness }),
         ("bounded", None) => Err(malformed("`consistency=bounded` needs `max_staleness`, such as max_staleness=5s")),
-        ("linearizable" | "any", Some(_)) => Err(malformed("`max_staleness` goes with `consistency=bounded` only")),
+        ("linearizable" | "any", Some(_)) => Err(malformed("`max_staleness` is valid with `consistency=bounded` only")),
         (other, _) => Err(malformed(format!(
             "the query parameter `consistency` = `{}` is not linearizable, bounded or any",
             brief(other)
@@ -225,7 +225,7 @@ impl Headers {
     /// Derives a write's precondition from the headers, and rejects unsupported combinations.
     pub(crate) fn condition(&self, write: WriteKind) -> Result<Wanted, Problem> {
         if self.has_content_range {
-            return Err(malformed("the header `Content-Range` is not supported: a write is of the whole value"));
+            return Err(malformed("the header `Content-Range` is not supported: a write replaces the whole value"));
         }
         match (&self.if_match, &self.if_none_match) {
             // `If-Unmodified-Since` must be ignored if `If-Match` is present (RFC 9110, 13.1.4).
@@ -287,7 +287,7 @@ fn idempotency_key(value: &HeaderValue) -> Result<Bytes, Problem> {
     };
     if key.is_empty() || key.len() > MAX_IDEMPOTENCY_KEY_BYTES {
         return Err(malformed(format!(
-            "the header `Idempotency-Key` has 1 to {MAX_IDEMPOTENCY_KEY_BYTES} bytes, not {}",
+            "the header `Idempotency-Key` must have 1 to {MAX_IDEMPOTENCY_KEY_BYTES} bytes, not {}",
             key.len()
         )));
     }
@@ -389,11 +389,11 @@ mod tests {
             ("consistency=bounded", "needs `max_staleness`"),
             ("max_staleness=5s", "`consistency=bounded` only"),
             ("consistency=bounded&max_staleness=5", "`max_staleness` = `5`"),
-            ("ttl=5s", "`ttl` is unknown; known are consistency, max_staleness"),
+            ("ttl=5s", "`ttl` is unknown; expected one of: consistency, max_staleness"),
             ("consistency=any&consistency=any", "`consistency` is given twice"),
             ("consistency=%ff", "is not linearizable, bounded or any"),
             ("wait=30", "`wait` = `30` is not a whole number"),
-            ("consistency=%f", "not well encoded"),
+            ("consistency=%f", "not correctly percent-encoded"),
         ] {
             let detail = detail(consistency(Some(query)));
             assert!(detail.contains(part), "{query}: {detail}");
@@ -404,7 +404,7 @@ mod tests {
             ("ttl=forever", "`ttl` = `forever`"),
             ("ttl=1s&ttl=1s", "`ttl` is given twice"),
             ("ttl=999999d", "36500 days"),
-            ("consistency=any", "`consistency` is unknown; known are ttl"),
+            ("consistency=any", "`consistency` is unknown; expected one of: ttl"),
         ] {
             let detail = detail(ttl_ms(Some(query)));
             assert!(detail.contains(part), "{query}: {detail}");

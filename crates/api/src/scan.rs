@@ -44,7 +44,7 @@ pub struct Scans<B> {
 impl<B: Backend> Scans<B> {
     /// Creates the scan handler. Large pages are charged to `replies` until they are sent.
     pub fn new(backend: B, settings: &ApiSettings, http: &HttpSettings, replies: Budget, shutdown: Shutdown) -> Self {
-        let slots = Budget::new(settings.maximum_scans, "too many scans are under way (`api.maximum_scans`)");
+        let slots = Budget::new(settings.maximum_scans, "too many scans are in progress (`api.maximum_scans`)");
         let linger = Duration::from_millis(http.linger_ms);
         Self { backend, settings: settings.clone(), slots, replies, rereads: reread_budget(), shutdown, linger }
     }

@@ -157,7 +157,7 @@ impl Backend for Memory {
         if let Operation::Put { key, condition, .. } = &request.operation {
             tokio::select! {
                 () = self.until(key, |version| condition.holds(version), until) => {}
-                () = stop => return Err(Failure::refused(Reason::Draining, "it is about to stop")),
+                () = stop => return Err(Failure::refused(Reason::Draining, "the server is shutting down")),
             }
         }
         self.write(request).await

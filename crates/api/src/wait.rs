@@ -47,7 +47,7 @@ impl WaitingRoom {
         Self {
             places: Budget::new(
                 settings.maximum_waiting_requests,
-                "too many requests wait (`api.maximum_waiting_requests`)",
+                "too many requests are waiting (`api.maximum_waiting_requests`)",
             ),
             bodies: Budget::new(bodies, "waiting writes hold too many bytes (half of `api.maximum_buffered_bytes`)"),
             settings: settings.clone(),
@@ -68,7 +68,7 @@ impl WaitingRoom {
     ) -> Result<Seat, Problem> {
         // Without this check, a lock request that forgot its precondition would overwrite the current holder.
         if !headers.has_condition() {
-            return Err(malformed("`wait` needs something to wait for: `If-None-Match` or `If-Match`"));
+            return Err(malformed("`wait` requires a precondition: `If-None-Match` or `If-Match`"));
         }
         let most = self.settings.maximum_wait_ms;
         if wait > Duration::from_millis(most) {

@@ -131,7 +131,7 @@ async fn the_server_does_what_the_document_says_and_nothing_else() {
     }
     checked.is_ready.store(false, Ordering::Relaxed);
     assert_eq!(checked.send("GET /readyz", &[], "").await.status(), 503);
-    assert_eq!(checked.send("GET /livez", &[], "").await.status(), 200, "whether it can serve is another question");
+    assert_eq!(checked.send("GET /livez", &[], "").await.status(), 200, "liveness does not depend on readiness");
     // A body timeout needs a real connection, so `wire.rs` tests it.
     checked.seen.insert(("/v1/kv/{key}".into(), "put".into(), "408".into()));
     // The end-to-end tests check the authentication and quota errors against the document.

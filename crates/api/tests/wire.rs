@@ -274,7 +274,7 @@ async fn an_idempotency_key_makes_repeats_safe() {
     assert!(first.starts_with("HTTP/1.1 201 ") && again.starts_with("HTTP/1.1 201 "), "{first}{again}");
     assert_eq!(etag(&first), etag(&again));
     is_problem(&talk(address, &put("a/b", "two")).await, 422, &["idempotency-mismatch", NOT_APPLIED]);
-    assert!(talk(address, &put("c", "two")).await.starts_with("HTTP/1.1 201 "), "another path is another key");
+    assert!(talk(address, &put("c", "two")).await.starts_with("HTTP/1.1 201 "), "idempotency keys are per path");
 }
 
 #[tokio::test]

@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn one_older_file_is_kept() {
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let read = |name| std::fs::read_to_string(folder.path().join(name)).expect("a file");
         for line in ["one\n", "two\n", "three\n", "four\n", "five\n"] {
             write(&folder.path().join("audit"), line, 8).expect("written");

@@ -263,8 +263,8 @@ impl Auth {
                 (Some(entry), _) => Ok(Who::of(&entry.name, &[entry], policy.anyone())),
                 (None, Some(program)) => Ok(Who::with_role(program.label(), Role::of(program))),
                 (None, None) => Err(Refusal::unauthenticated(format!(
-                    "the certificate of {} names no program of this cluster, and no caller of the auth file",
-                    peer.names.first().map_or("nobody", String::as_str)
+                    "the certificate of {} matches no program of this cluster and no user in the auth file",
+                    peer.names.first().map_or("an unnamed peer", String::as_str)
                 ))),
             },
         };
@@ -306,7 +306,7 @@ impl Auth {
         };
         if crate::now() >= until {
             return Err(Refusal::unauthenticated(format!(
-                "the token of {} ended at {}",
+                "the token of {} expired at {}",
                 who.name,
                 crate::moment(until)
             )));

@@ -66,11 +66,11 @@ impl Who {
         }
         if !self.is_named {
             return Refusal::unauthenticated(format!(
-                "a caller without a name may not {need}; send `Authorization: Bearer TOKEN`"
+                "an anonymous client may not {need}; send `Authorization: Bearer TOKEN`"
             ));
         }
         let rules: Vec<String> = self.roles.iter().filter_map(|role| role.rule(need)).collect();
-        let rules = if rules.is_empty() { "none of its roles allows the like".to_owned() } else { rules.join("; ") };
+        let rules = if rules.is_empty() { "the user's roles grant no permission of this kind".to_owned() } else { rules.join("; ") };
         Refusal {
             kind: RefusalKind::Forbidden,
             text: format!("{} may not {need}; {rules}", self.name),

@@ -35,18 +35,18 @@ const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 pub(crate) fn check(issuer: &file::Issuer) -> Result<(), &'static str> {
     let file::Issuer { audience, issuer, keys, authority, kubernetes, account } = issuer;
     if audience.is_empty() {
-        return Err("an issuer needs an `audience`: else a JWT for any other service would do");
+        return Err("an issuer needs an `audience`: otherwise JWTs for other services would be accepted");
     }
     match (kubernetes, issuer, keys) {
         (true, None, None) if authority.is_none() => Ok(()),
         (false, Some(_), Some(keys)) if account.is_none() => match Url::parse(keys) {
             Ok(url) if url.scheme() != "https" && !(url.scheme() == "http" && is_here(&url)) => {
-                Err("`keys` is a file or an https URL; http does for this machine alone")
+                Err("`keys` must be a file or an https URL; http is allowed only for loopback addresses")
             }
             Ok(_) | Err(_) => Ok(()),
         },
         _ => {
-            Err("an issuer has `issuer`, `keys` and perhaps `authority`; or `kubernetes = true` and perhaps `account`")
+            Err("set either `issuer` and `keys` (`authority` is optional) or `kubernetes = true` (`account` is optional)")
         }
     }
 }
@@ -111,9 +111,7 @@ impl Issuer {
         }
         let issuer = known.issuer.as_ref().filter(|_| known.lacks_own_key)?;
         Some(format!(
-            "the API server does not publish the key that signed this pod's token, as on Amazon EKS; in \
-             `[issuer.{name}]` replace `kubernetes = true` by `issuer = \"{issuer}\"` and the URL of its keys, on EKS \
-             `keys = \"{issuer}/keys\"` (docs/how-to/secure.md#amazon-eks)"
+            "the API server does not publish the key that signed this pod's token, as on Amazon EKS; in `[issuer.{name}]` replace `kubernetes = true` by `issuer = \"{issuer}\"` and the URL of its keys, on EKS `keys = \"{issuer}/keys\"` (docs/reference/auth.md#amazon-eks)"
         ))
     }
 
@@ -167,7 +165,7 @@ async fn from_kubernetes(account: &Path) -> Result<Known, String> {
     let token = std::str::from_utf8(token.trim_ascii()).unwrap_or_default();
     let own = Jws::parse(token.as_bytes()).ok_or("the pod's token is not a JWT")?;
     let issuer = own.issuer().ok_or("the pod's token has no `iss`")?.to_owned();
-    let variable = |name| std::env::var(name).map_err(|_| format!("${name} is not set, as it is in a pod"));
+    let variable = |name| std::env::var(name).map_err(|_| format!("${name} is not set; is this a Kubernetes pod?"));
     let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
     let host = if host.contains(':') { format!("[{host}]") } else { host };
     let url = Url::parse(&format!("https://{host}:{port}/openid/v1/jwks")).map_err(|error| error.to_string())?;
@@ -186,13 +184,13 @@ async fn get(url: Url, authority: Option<PathBuf>, token: Option<&str>) -> Resul
     let request = if let Some(token) = token { request.bearer_auth(token) } else { request };
     let mut response = request.send().await.map_err(failed)?;
     if !response.status().is_success() {
-        return Err(format!("the answer is {}", response.status()));
+        return Err(format!("the server returned {}", response.status()));
     }
     let mut bytes = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(failed)? {
         bytes.extend_from_slice(&chunk);
         if bytes.len() > MOST_BYTES {
-            return Err("the answer is over 1 MiB".to_owned());
+            return Err("the response is over 1 MiB".to_owned());
         }
     }
     Ok(bytes)

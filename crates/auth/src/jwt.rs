@@ -93,7 +93,7 @@ impl Verifier {
                 None => unnamed = Some(issuer.unavailable()),
             }
         }
-        Err(refusal.or(unnamed).unwrap_or_else(|| refused("has no `iss` whose keys are known")))
+        Err(refusal.or(unnamed).unwrap_or_else(|| refused("has an `iss` that matches no configured issuer")))
     }
 
     fn verify_by(
@@ -112,18 +112,18 @@ impl Verifier {
         if candidates.is_empty() {
             issuer.is_missed.store(true, Ordering::Relaxed);
             return Err(refused(if by.lacks_own_key {
-                "names a key that the Kubernetes API server does not publish; see docs/how-to/secure.md#amazon-eks"
+                "names a key that the Kubernetes API server does not publish; see docs/reference/auth.md#amazon-eks"
             } else {
-                "names a key that is not known; the issuer's keys are fetched anew within 30 s"
+                "names a key that is not known; the issuer's keys will be refreshed within 30 s"
             }));
         }
         let now = crate::now();
         let mut failures = self.failures.get(&from).filter(|(second, _)| *second == now).map_or(0, |(_, count)| count);
         let is_throttled = failures >= FAILURES_PER_SECOND;
-        let mut result = Err(refused("names another algorithm than that of its key"));
+        let mut result = Err(refused("uses an algorithm that its key does not allow"));
         for key in candidates.into_iter().filter(|key| key.algorithms.contains(&algorithm)) {
             if is_throttled || self.signatures.check().is_err() {
-                let text = "too many new JWTs are verified at the moment".to_owned();
+                let text = "too many new JWTs are being verified".to_owned();
                 return Err(Refusal::quota(text, Duration::from_secs(1)));
             }
             // Each signature check counts against the address, unless the JWT is accepted.
@@ -143,7 +143,7 @@ impl Verifier {
 fn check_claims(claims: &Map<String, Value>, audience: &str, now: u64) -> Result<(String, u64), Refusal> {
     let invalid = |name| refused(&format!("has no valid `{name}`"));
     let seconds = |name| claims.get(name).and_then(Value::as_f64).map(|time| time as u64).ok_or_else(|| invalid(name));
-    let untimely = |fault| refused(&format!("{fault}; this machine's clock says {}", crate::moment(now)));
+    let untimely = |fault| refused(&format!("{fault}; this host's clock says {}", crate::moment(now)));
     let subject = claims.get("sub").and_then(Value::as_str).ok_or_else(|| invalid("sub"))?;
     let audiences = match claims.get("aud").ok_or_else(|| invalid("aud"))? {
         Value::Array(all) => all.as_slice(),
@@ -160,7 +160,7 @@ fn check_claims(claims: &Map<String, Value>, audience: &str, now: u64) -> Result
         return Err(untimely("is not valid yet"));
     }
     if until.saturating_sub(seconds("iat").unwrap_or(latest).min(latest)) > LONGEST_LIFE {
-        return Err(refused("lives for more than a day and an hour; request one with a shorter lifetime"));
+        return Err(refused("is valid for more than 25 hours; request one with a shorter lifetime"));
     }
     Ok((subject.to_owned(), until))
 }

@@ -120,7 +120,7 @@ impl Account {
         }
         let turn = Turn(self.clone());
         if all >= load.half && own > 0 && own >= load.half / load.callers.load(Relaxed).max(1) {
-            let text = format!("{} has more than its share of `auth.maximum_in_flight` under way", self.name);
+            let text = format!("{} exceeds its fair share of `auth.maximum_in_flight`", self.name);
             return Err(Refusal::quota(text, BURST));
         }
         Ok(turn)
@@ -205,12 +205,12 @@ mod tests {
         let limits =
             Limits { bytes_per_second: NonZeroU64::new(1), connections: NonZeroU32::new(1), ..Limits::default() };
         let account = ledger.account("a", limits);
-        let seat = account.seat().expect("room");
+        let seat = account.seat().expect("below the limit");
         assert!(ledger.account("a", limits).seat().err().expect("full").text.contains("`connections` of 1"));
         drop(seat);
         assert!(account.seat().is_ok() && account.admit().is_ok());
         account.meter().expect("a limit").charge(100_000);
-        let refusal = account.admit().expect_err("in debt");
+        let refusal = account.admit().expect_err("over the bandwidth limit");
         assert!(refusal.text.contains("`bytes_per_second`") && refusal.retry_after > Some(Duration::from_secs(90_000)));
         let account = ledger.account("b", Limits { requests_per_second: NonZeroU32::new(1), ..Limits::default() });
         let refusal = std::iter::repeat_with(|| account.admit()).take(1000).find_map(Result::err).expect("a refusal");

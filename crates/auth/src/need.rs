@@ -5,7 +5,7 @@ use std::fmt;
 /// An admin operation, as listed under `orders` in the auth file. A dry run requires the same permission as the real
 /// operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[allow(missing_docs, reason = "the orders of docs/reference/admin-api.md")]
+#[allow(missing_docs, reason = "documented in docs/reference/admin-api.md")]
 pub enum Order {
     Split,
     Merge,
@@ -50,7 +50,7 @@ impl Order {
 
     /// Parses the name of an operation. The error message lists the valid names.
     pub fn named(name: &str) -> Result<Self, String> {
-        let known = || format!("there is no order `{name}`; known are {}", Self::ALL.map(Self::name).join(", "));
+        let known = || format!("unknown admin operation `{name}`; expected one of: {}", Self::ALL.map(Self::name).join(", "));
         Self::ALL.into_iter().find(|order| order.name() == name).ok_or_else(known)
     }
 }
@@ -122,14 +122,14 @@ fn shown(key: &[u8]) -> String {
 impl fmt::Display for Need<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Nothing | Self::Name => f.write_str("ask this"),
+            Self::Nothing | Self::Name => f.write_str("make this request"),
             Self::Read(key) => write!(f, "read {}", shown(key)),
             Self::Write(key) => write!(f, "write {}", shown(key)),
-            Self::List(Keys::All) => f.write_str("look through all keys, as a scan without a slash in its prefix does"),
-            Self::List(Keys::Between(from, to)) => write!(f, "list the keys from {} below {}", shown(from), shown(to)),
+            Self::List(Keys::All) => f.write_str("scan all keys (required for a prefix without a slash)"),
+            Self::List(Keys::Between(from, to)) => write!(f, "list the keys from {} up to {}", shown(from), shown(to)),
             Self::Status => f.write_str("see the status"),
             Self::Metrics => f.write_str("see the metrics"),
-            Self::Order(order) => write!(f, "give the order {}", order.name()),
+            Self::Order(order) => write!(f, "run the admin operation {}", order.name()),
         }
     }
 }

@@ -65,7 +65,7 @@ impl Policy {
         let policy = Self::parse(text).map_err(located)?;
         if policy.entries.is_empty() {
             // Reject an empty file, because an editor that saves in place truncates the file briefly.
-            return Err(FileError::new(setting, path, "it has no `[who.NAME]`, so nobody could do anything"));
+            return Err(FileError::new(setting, path, "it has no `[who.NAME]` entry, so all requests would be rejected"));
         }
         Ok(policy)
     }
@@ -88,10 +88,10 @@ impl Policy {
         let file::Who { roles: named, tokens, certificate, jwt, requests_per_second, bytes_per_second, connections } =
             who;
         if name.get_ref().is_empty() || name.get_ref().contains(':') {
-            return Err(at(&name, "a caller's name is not empty, and has no colon: such names are those of JWTs"));
+            return Err(at(&name, "a user name must not be empty or contain a colon, which is reserved for JWT users"));
         }
         if name.get_ref() == ANYONE && !(tokens.is_empty() && certificate.is_none() && jwt.is_none()) {
-            return Err(at(&name, "`anyone` stands for callers without a token, certificate or JWT"));
+            return Err(at(&name, "`anyone` is reserved for clients without a token, certificate or JWT"));
         }
         let known = |role: &Spanned<String>| {
             roles
@@ -103,24 +103,24 @@ impl Policy {
         let limits = Limits { requests_per_second, bytes_per_second, connections };
         let entry = Arc::new(Entry { name: name.into_inner(), roles, limits });
         for line in &tokens {
-            let shape = "a token stands here as `YYYY-MM-DD sha256:HASH`, as `scatterctl auth token` tells it";
+            let shape = "a token entry must be `YYYY-MM-DD sha256:HASH`, as printed by `scatterctl auth token`";
             let (hash, until) = token::read_line(line.get_ref()).ok_or_else(|| at(line, shape))?;
             if let Some((other, _)) = self.tokens.insert(hash, (entry.clone(), until)) {
-                return Err(at(line, format!("this hash stands twice, also under `{}`", other.name)));
+                return Err(at(line, format!("this hash appears twice, also under `{}`", other.name)));
             }
         }
         if let Some(name) = &certificate {
             let text = name.get_ref();
             let text = if text.contains("://") { text.clone() } else { text.to_ascii_lowercase() };
             if text.is_empty() || self.certificates.insert(text, entry.clone()).is_some() {
-                return Err(at(name, "this certificate's name is empty, or stands twice"));
+                return Err(at(name, "this certificate name is empty or appears twice"));
             }
         }
         if let Some(jwt) = &jwt {
             let mut wanted = jwt.get_ref().clone();
             let issuer = wanted.remove("issuer").and_then(|name| name.as_str().map(str::to_owned));
             let issuer = issuer.filter(|name| self.issuers.contains_key(name));
-            let issuer = issuer.ok_or_else(|| at(jwt, "`jwt` names under `issuer` one of the `[issuer.NAME]`"))?;
+            let issuer = issuer.ok_or_else(|| at(jwt, "`jwt.issuer` must name an `[issuer.NAME]` section"))?;
             self.claims.push(Claims { issuer, wanted, entry: entry.clone() });
         }
         self.entries.insert(entry.name.clone(), entry);

@@ -14,7 +14,7 @@ pub(crate) struct Pattern(String);
 impl Pattern {
     pub(crate) fn new(text: &str) -> Result<Self, String> {
         if text.is_empty() {
-            return Err("a pattern is empty; `*` stands for all keys".to_owned());
+            return Err("a pattern is empty; use `*` for all keys".to_owned());
         }
         if text.strip_suffix('*').unwrap_or(text).contains('*') {
             return Err(format!("the pattern `{text}` has a `*` before its end"));
@@ -87,7 +87,7 @@ impl Role {
         let (verb, names): (_, Vec<&str>) = match need {
             Need::Read(_) | Need::List(_) => ("reads", self.read.iter().map(|pattern| &*pattern.0).collect()),
             Need::Write(_) => ("writes", self.write.iter().map(|pattern| &*pattern.0).collect()),
-            Need::Order(_) => ("orders", self.orders.iter().map(|order| order.name()).collect()),
+            Need::Order(_) => ("may run", self.orders.iter().map(|order| order.name()).collect()),
             Need::Status => ("sees", Vec::from_iter(self.status.then_some("the status"))),
             Need::Metrics => ("sees", Vec::from_iter(self.metrics.then_some("the metrics"))),
             Need::Nothing | Need::Name => return None,

@@ -40,7 +40,7 @@ impl AuthSettings {
             return Err(("auth.file", "`auth.mode` needs this file".to_owned()));
         }
         if !(2..=1_000_000).contains(&self.maximum_in_flight) {
-            return Err(("auth.maximum_in_flight", "allowed is 2 to 1000000".to_owned()));
+            return Err(("auth.maximum_in_flight", "the allowed range is 2 to 1000000".to_owned()));
         }
         Ok(())
     }

@@ -12,8 +12,8 @@ pub const FILE: &str = "auth.toml";
 pub const CALLERS: [(&str, &str); 3] =
     [("operator", r#""operator", "data", "scrape""#), ("app", r#""data""#), ("prometheus", r#""scrape""#)];
 
-const ROLES: &str = r#"# Callers and their rights. This file holds no secret, and all programs read it anew within ten seconds.
-# `scatterctl auth token` makes a token and its line; `scatterctl auth check` reads the file as they do.
+const ROLES: &str = r#"# Users and permissions. This file contains no secrets. Changes apply within ten seconds.
+# `scatterctl auth token` generates a token and its entry for this file. `scatterctl auth check` validates the file.
 
 [role.data]
 read = ["*"]
@@ -32,7 +32,7 @@ metrics = true
 pub fn create(folder: &Path, days: u64) -> Result<(), FileError> {
     let path = folder.join(FILE);
     if path.exists() {
-        return Err(FileError::new(None, &path, "it is there already, and is not overwritten"));
+        return Err(FileError::new(None, &path, "it already exists and was not overwritten"));
     }
     std::fs::create_dir_all(folder).map_err(|error| FileError::new(None, folder, error))?;
     let mut text = ROLES.to_owned();

@@ -21,10 +21,10 @@ fn a_fault_is_told_with_its_line_and_no_secret() {
     let (secret, line) = token::generate(1);
     for (text, at, words) in [
         ("[who.a]\nroles = [\"none\"]".to_owned(), 2, "no `[role.none]`"),
-        ("[role.a]\n\norders = [\"splitt\"]".to_owned(), 3, "known are split, merge"),
+        ("[role.a]\n\norders = [\"splitt\"]".to_owned(), 3, "expected one of: split, merge"),
         ("[role.a]\nread = [\n\"a/\",\n\"\"]".to_owned(), 4, "a pattern is empty"),
         ("[role.a]\nreed = []".to_owned(), 2, "unknown field `reed`"),
-        (format!("[who.a]\ntokens = [\"{line}\"]\n[who.b]\ntokens = [\"{line}\"]"), 4, "stands twice, also under `a`"),
+        (format!("[who.a]\ntokens = [\"{line}\"]\n[who.b]\ntokens = [\"{line}\"]"), 4, "appears twice, also under `a`"),
         (format!("[who.a]\ntokens = [\"{secret}\"]"), 2, "YYYY-MM-DD sha256:HASH"),
         (format!("[who.a]\ntokens = \"{secret}\""), 2, "expected a sequence"),
         (format!("[who.anyone]\ntokens = [\"{line}\"]"), 1, "without a token"),

@@ -220,7 +220,7 @@ async fn keys_stay_while_the_issuer_is_gone_and_go_when_they_are_replaced() {
 async fn a_stream_ends_with_its_jwt() {
     let world = World::new().await;
     let caller = world.caller(&signed(&world.key, "1", &claims(json!({ "exp": now() + 2 }))));
-    assert!(caller.loses(Need::Read(b"a")).await.text.contains("ended at"));
+    assert!(caller.loses(Need::Read(b"a")).await.text.contains("expired at"));
 }
 
 #[tokio::test]

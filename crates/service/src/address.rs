@@ -82,7 +82,7 @@ impl Address {
                 Err(error) => error,
             };
             if !std::mem::replace(&mut told, true) {
-                tracing::warn!(name = self.host, %error, patience = ?NAME_PATIENCE, "waiting for a name that is not found yet");
+                tracing::warn!(name = self.host, %error, patience = ?NAME_PATIENCE, "cannot resolve the host name yet; retrying");
             }
             tokio::time::sleep(LOOK_AGAIN).await;
         }

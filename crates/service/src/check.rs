@@ -70,7 +70,7 @@ pub(crate) fn check(program: &Program, listen: &Address, probe: Probe) -> Result
 
 fn explain(error: &io::Error) -> String {
     match error.kind() {
-        io::ErrorKind::ConnectionRefused => "nobody listens there".to_owned(),
+        io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),
         io::ErrorKind::TimedOut => format!("no answer within {} s", PATIENCE.as_secs()),
         _ => error.to_string(),
     }
@@ -85,7 +85,7 @@ fn ask(address: &Address, probe: Probe) -> io::Result<Reply> {
     let read = stream.take(MOST_BYTES).read_to_end(&mut bytes);
     // Ignore a read error if the bytes received so far are a valid response.
     parse(&bytes)
-        .ok_or_else(|| read.err().unwrap_or_else(|| io::Error::other("what answers there does not speak HTTP")))
+        .ok_or_else(|| read.err().unwrap_or_else(|| io::Error::other("the response is not HTTP")))
 }
 
 fn parse(bytes: &[u8]) -> Option<Reply> {

@@ -273,12 +273,12 @@ pub fn registry() -> prometheus::Registry {
     let registry = prometheus::Registry::new();
     let lost = Reading::counter(
         "scatter_log_lines_dropped_total",
-        "Lines of the log that could not be written to standard error.",
+        "Log lines that could not be written to standard error.",
         |dropped: &u64| *dropped as f64,
     );
     // This crate's version is also the program's version, because the workspace has only one.
     let build =
-        Reading::gauges("scatter_build_info", "Always 1; the label says which release runs.", "version", |_| {
+        Reading::gauges("scatter_build_info", "Always 1. The label holds the running version.", "version", |_| {
             vec![(env!("CARGO_PKG_VERSION").to_owned(), 1.0)]
         });
     let registered = registry
@@ -286,7 +286,7 @@ pub fn registry() -> prometheus::Registry {
         .and_then(|()| Sampled::register(&registry, vec![build, lost], crate::log::dropped))
         .and_then(|()| Sampled::register(&registry, spans(), crate::trace::counts));
     if let Err(error) = registered {
-        tracing::warn!(%error, "the process's own metrics are missing");
+        tracing::warn!(%error, "cannot register the process metrics");
     }
     registry
 }
@@ -296,12 +296,12 @@ fn spans() -> Vec<Reading<Counts>> {
     vec![
         Reading::counter(
             "scatter_trace_spans_sent_total",
-            "Spans that the receiver named by `trace.otlp` has taken.",
+            "Spans accepted by the collector at `trace.otlp`.",
             |counts: &Counts| counts.sent as f64,
         ),
         Reading::counter(
             "scatter_trace_spans_dropped_total",
-            "Spans that were dropped, because their receiver did not take them or too many waited for it.",
+            "Spans dropped because the export failed or the queue was full.",
             |counts: &Counts| counts.dropped as f64,
         ),
     ]

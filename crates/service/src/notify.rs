@@ -23,7 +23,7 @@ pub fn waits(what: &str) {
 fn say(state: &str) {
     let Some(socket) = std::env::var_os(SOCKET) else { return };
     if let Err(error) = send(&socket, state) {
-        tracing::warn!(%error, ?socket, "the service manager ({SOCKET}) cannot be told");
+        tracing::warn!(%error, ?socket, "cannot notify the service manager ({SOCKET})");
     }
 }
 
@@ -51,7 +51,7 @@ mod tests {
 
     #[test]
     fn sockets_are_paths_or_abstract_names() {
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let path = folder.path().join("notify");
         let by_path = UnixDatagram::bind(&path).expect("bound");
         send(path.as_os_str(), "READY=1").expect("sent");

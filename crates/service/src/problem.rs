@@ -57,7 +57,7 @@ kinds! {
     /// The key, a parameter, a header or the body is invalid.
     Malformed = "malformed", BAD_REQUEST, "The request is malformed", false;
     /// The credentials are missing or invalid.
-    Unauthenticated = "unauthenticated", UNAUTHORIZED, "The caller is not known", false;
+    Unauthenticated = "unauthenticated", UNAUTHORIZED, "Authentication is required", false;
     /// The user's roles do not allow the request, or its origin or host name is not allowed.
     Forbidden = "forbidden", FORBIDDEN, "The request is not allowed", false;
     /// No route matches the path.
@@ -65,31 +65,31 @@ kinds! {
     /// The key does not exist.
     KeyNotFound = "key-not-found", NOT_FOUND, "The key does not exist", false;
     /// The group or node named in the path does not exist.
-    NotFound = "not-found", NOT_FOUND, "What the path names does not exist", false;
+    NotFound = "not-found", NOT_FOUND, "The resource does not exist", false;
     /// The route does not support the method. The `Allow` header lists the supported methods.
-    MethodNotAllowed = "method-not-allowed", METHOD_NOT_ALLOWED, "The path does not take this method", false;
+    MethodNotAllowed = "method-not-allowed", METHOD_NOT_ALLOWED, "The method is not allowed", false;
     /// Reading the request body timed out.
-    BodyTooSlow = "body-too-slow", REQUEST_TIMEOUT, "The request's body came too slowly", true;
+    BodyTooSlow = "body-too-slow", REQUEST_TIMEOUT, "The request body timed out", true;
     /// The request conflicts with the current state or with another operation in progress.
-    Conflict = "conflict", CONFLICT, "The request conflicts with the present state", true;
+    Conflict = "conflict", CONFLICT, "The request conflicts with the current state", true;
     /// `If-Match` or `If-None-Match` does not hold.
-    ConditionFailed = "condition-failed", PRECONDITION_FAILED, "A condition of the request does not hold", false;
+    ConditionFailed = "condition-failed", PRECONDITION_FAILED, "A precondition failed", false;
     /// The body is over a limit, which the detail names.
-    TooLarge = "too-large", PAYLOAD_TOO_LARGE, "The request's body is over the limit", false;
+    TooLarge = "too-large", PAYLOAD_TOO_LARGE, "The request body is too large", false;
     /// The body has a `Content-Encoding`.
-    UnsupportedEncoding = "unsupported-encoding", UNSUPPORTED_MEDIA_TYPE, "The request's body is encoded", false;
+    UnsupportedEncoding = "unsupported-encoding", UNSUPPORTED_MEDIA_TYPE, "The content encoding is not supported", false;
     /// `Expect` has a value other than `100-continue`.
-    ExpectationFailed = "expectation-failed", EXPECTATION_FAILED, "An expectation of the request cannot be met", false;
+    ExpectationFailed = "expectation-failed", EXPECTATION_FAILED, "The Expect header is not supported", false;
     /// This node does not own the key, and forwarding is disabled.
     Misdirected = "misdirected", MISDIRECTED_REQUEST, "Another node owns the key", true;
     /// The idempotency key was used for another request.
     IdempotencyMismatch = "idempotency-mismatch", UNPROCESSABLE_ENTITY, "The idempotency key was used for another request", false;
     /// The client has exceeded a rate or concurrency limit.
-    Quota = "quota", TOO_MANY_REQUESTS, "A quota is used up", true;
+    Quota = "quota", TOO_MANY_REQUESTS, "A quota is exceeded", true;
     /// The server hit a bug or corrupt data.
     Internal = "internal", INTERNAL_SERVER_ERROR, "The server failed", false;
     /// `Transfer-Encoding` has a value other than `chunked`.
-    NotImplemented = "not-implemented", NOT_IMPLEMENTED, "The request needs what the server does not have", false;
+    NotImplemented = "not-implemented", NOT_IMPLEMENTED, "The request uses an unsupported feature", false;
     /// The request cannot be served now, for example because the group has no leader or quorum, or the key range is
     /// being transferred.
     Unavailable = "unavailable", SERVICE_UNAVAILABLE, "The request cannot be served at the moment", true;
@@ -100,9 +100,9 @@ kinds! {
     /// The program cannot serve yet, or is shutting down.
     NotReady = "not-ready", SERVICE_UNAVAILABLE, "The program is not ready", true;
     /// The request timed out.
-    DeadlineExceeded = "deadline-exceeded", GATEWAY_TIMEOUT, "The request's time is over", true;
+    DeadlineExceeded = "deadline-exceeded", GATEWAY_TIMEOUT, "The request timed out", true;
     /// The write or admin operation may or may not have been applied.
-    OutcomeUnknown = "outcome-unknown", GATEWAY_TIMEOUT, "Whether the request was carried out is not known", false;
+    OutcomeUnknown = "outcome-unknown", GATEWAY_TIMEOUT, "The outcome of the request is unknown", false;
 }
 
 /// The effect of a write that returned an error.
@@ -166,7 +166,7 @@ impl Problem {
     /// Returns a 405 problem with an `Allow` header.
     #[must_use]
     pub fn method_not_allowed(method: &http::Method, allow: &'static str) -> Self {
-        Self::new(Kind::MethodNotAllowed, format!("this path takes {allow}, not {method}"))
+        Self::new(Kind::MethodNotAllowed, format!("this path allows {allow}, not {method}"))
             .with_header(header::ALLOW, HeaderValue::from_static(allow))
     }
 

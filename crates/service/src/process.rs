@@ -193,7 +193,7 @@ where
             trace::finish().await;
             match ended {
                 Ok(()) => {
-                    tracing::info!("ended");
+                    tracing::info!("shutdown complete");
                     ExitCode::SUCCESS
                 }
                 Err(error) => {
@@ -203,7 +203,7 @@ where
             }
         }
         () = overdue => {
-            tracing::warn!(?drain, "ended with work under way: it took longer than the drain");
+            tracing::warn!(?drain, "shutdown timed out; exiting with work still in progress");
             // A shutdown without a signal means that the program failed. Exit with 1 so that the supervisor restarts
             // it.
             if signalled.load(Ordering::Relaxed) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
@@ -221,11 +221,11 @@ fn watch_signals(shutdown: Shutdown, signalled: Arc<AtomicBool>) -> io::Result<(
                 _ = interrupt.recv() => "SIGINT",
             };
             if nth > 1 {
-                tracing::warn!(signal = name, "ended by a second signal");
+                tracing::warn!(signal = name, "exiting on a second signal");
                 log::flush();
                 std::process::exit(1);
             }
-            tracing::info!(signal = name, "draining; a second signal ends at once");
+            tracing::info!(signal = name, "draining; a second signal exits immediately");
             signalled.store(true, Ordering::Relaxed);
             shutdown.request();
         }

@@ -43,7 +43,7 @@ fn start() -> SocketAddr {
             let server_metrics = ServerMetrics::register(&registry).expect("metrics");
             let site = Site::new(&PROGRAM, registry, Arc::new(|| Ok(())), "{}", Shutdown::new());
             let listener = bind(&settings.listen, "http.listen").await.expect("bound");
-            tell.send(listener.local_address()).expect("heard");
+            tell.send(listener.local_address()).expect("the receiver is alive");
             serve(listener, &settings, server_metrics, Arc::new(site), Shutdown::new()).await;
         });
     });
@@ -79,8 +79,8 @@ fn ten_thousand_idle_connections_are_cheap() {
         assert!(started.elapsed() < PATIENCE, "not all connections are accepted");
     }
     let silent = resident_bytes().saturating_sub(before) / count;
-    println!("{silent} bytes for each connection that never spoke");
-    assert!(silent < MOST_BYTES, "{silent} bytes for each connection that never spoke");
+    println!("{silent} bytes per connection before its first request");
+    assert!(silent < MOST_BYTES, "{silent} bytes per connection before its first request");
     assert!(talk(address, "/livez").ends_with("ok\n"), "a new client is served");
 
     for client in &mut clients {
@@ -92,14 +92,14 @@ fn ten_thousand_idle_connections_are_cheap() {
         assert!(client.read(&mut reply).expect("a reply") > 0);
     }
     let spoke = resident_bytes().saturating_sub(before) / count;
-    println!("{spoke} bytes for each connection that just spoke");
+    println!("{spoke} bytes per connection after one request");
     let parked = format!("scatter_http_connections_parked {count}\n");
     let started = Instant::now();
     while !talk(address, "/metrics").contains(&parked) {
-        assert!(started.elapsed() < PATIENCE, "not all connections gave their buffers back");
+        assert!(started.elapsed() < PATIENCE, "not all connections were parked");
         std::thread::sleep(Duration::from_millis(50));
     }
-    println!("{} bytes after they gave their buffers back", resident_bytes().saturating_sub(before) / count);
+    println!("{} bytes per parked connection", resident_bytes().saturating_sub(before) / count);
     // A parked connection still serves requests.
     clients[0].write_all(b"GET /livez HTTP/1.1\r\nhost: t\r\n\r\n").expect("sent");
     assert!(clients[0].read(&mut reply).expect("a reply") > 0);

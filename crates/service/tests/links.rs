@@ -8,7 +8,7 @@ const PLACES: [&str; 5] = ["README.md", "CONTRIBUTING.md", "docs", "crates", "k8
 
 fn documents(place: &Path, found: &mut Vec<PathBuf>) {
     if place.is_dir() {
-        for entry in std::fs::read_dir(place).expect("a folder") {
+        for entry in std::fs::read_dir(place).expect("a directory") {
             documents(&entry.expect("an entry").path(), found);
         }
     } else if place.extension().is_some_and(|extension| extension == "md") {

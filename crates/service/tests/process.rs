@@ -64,7 +64,7 @@ async fn child(settings: ChildSettings, process: Process) -> Result<(), Box<dyn 
         }),
     );
     let panics = axum::routing::get(async || {
-        let thread = std::thread::Builder::new().name("unlucky".to_owned()).spawn(|| panic!("last words"));
+        let thread = std::thread::Builder::new().name("unlucky".to_owned()).spawn(|| panic!("test panic"));
         format!("{}", thread.is_ok_and(|thread| thread.join().is_err()))
     });
     let router = router.route("/panic", scatter_auth::Need::Nothing, panics);
@@ -145,7 +145,7 @@ fn a_check_says_how_the_running_program_is() {
         assert_eq!(ended(&["--set", &listen, "--check", probe]), (Some(0), said, String::new()));
     }
     end(child, log);
-    let said = format!("scatter-child at {address} (`http.listen`) is not live: nobody listens there\n");
+    let said = format!("scatter-child at {address} (`http.listen`) is not live: connection refused\n");
     assert_eq!(ended(&["--set", &listen, "--check", "live"]), (Some(1), said, String::new()));
     // A server that never responds.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("bound");
@@ -166,14 +166,14 @@ fn a_port_in_use_ends_with_1() {
 /// Starts the program on a free port. Returns the process, its log and its address.
 fn start(arguments: &[&str]) -> (Child, BufReader<std::process::ChildStderr>, String) {
     let mut child = command(&[&["--set", "http.listen=127.0.0.1:0"], arguments].concat()).spawn().expect("started");
-    let mut log = BufReader::new(child.stderr.take().expect("its log"));
+    let mut log = BufReader::new(child.stderr.take().expect("the child's log"));
     let (mut line, mut said) = (String::new(), String::new());
     while !line.contains("serving HTTP") {
         said += &line;
         line.clear();
-        assert!(log.read_line(&mut line).expect("a line") > 0, "it ended: {said}");
+        assert!(log.read_line(&mut line).expect("a line") > 0, "the program exited: {said}");
     }
-    assert!(said.contains("`http.maximum_connections`; raise its limit"), "it says that it has few files: {said}");
+    assert!(said.contains("`http.maximum_connections`; raise it"), "expected a warning about the open file limit: {said}");
     let start = line.find("127.0.0.1:").expect("an address");
     let address = line[start..].chars().take_while(|it| it.is_ascii_digit() || ".:".contains(*it)).collect();
     (child, log, address)
@@ -201,7 +201,7 @@ fn get(address: &str, path: &str) -> String {
 fn end(mut child: Child, mut log: BufReader<std::process::ChildStderr>) -> String {
     terminate(&child);
     let mut rest = String::new();
-    log.read_to_string(&mut rest).expect("its log");
+    log.read_to_string(&mut rest).expect("the child's log");
     assert_eq!(child.wait().expect("ended").code(), Some(0), "{rest}");
     rest
 }
@@ -223,13 +223,13 @@ fn last_words_reach_the_log() {
     let (child, log, address) = start(&["--set", "log.level=off,scatter_service=info"]);
     assert!(get(&address, "/panic").ends_with("true"));
     let said = end(child, log);
-    assert!(said.contains("thread 'unlucky' panicked at") && said.contains("last words"), "{said}");
+    assert!(said.contains("thread 'unlucky' panicked at") && said.contains("test panic"), "{said}");
     let (child, log, address) = start(&["--set", "log.format=json"]);
     assert!(get(&address, "/panic").ends_with("true"));
     let said = end(child, log);
     let events = said.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).expect("JSON"));
     let words = events.filter_map(|event| Some(event["message"].as_str()?.to_owned()));
-    assert!(words.into_iter().any(|text| text.contains("'unlucky' panicked") && text.contains("last words")), "{said}");
+    assert!(words.into_iter().any(|text| text.contains("'unlucky' panicked") && text.contains("test panic")), "{said}");
 }
 
 fn connections_leave_files_for_the_rest() {
@@ -240,7 +240,7 @@ fn connections_leave_files_for_the_rest() {
         let (mut reply, mut piece) = (Vec::new(), [0; 512]);
         while !reply.ends_with(b"ok\n") {
             let count = early.read(&mut piece).expect("a reply");
-            assert!(count > 0, "it was driven out");
+            assert!(count > 0, "the connection was evicted");
             reply.extend_from_slice(&piece[..count]);
         }
     };
@@ -268,7 +268,7 @@ fn sigterm_drains_and_ends_with_0() {
     stream.read_to_string(&mut replies).expect("the second reply");
     assert!(replies.ends_with("slow"), "{replies}");
     let mut rest = String::new();
-    log.read_to_string(&mut rest).expect("its log");
+    log.read_to_string(&mut rest).expect("the child's log");
     assert_eq!(child.wait().expect("ended").code(), Some(0), "{rest}");
     assert!(rest.contains("SIGTERM") && rest.contains("drained"), "{rest}");
 }
@@ -277,7 +277,7 @@ fn logs_are_json_if_asked() {
     let (mut child, mut log, _) = start(&["--set", "log.format=json"]);
     terminate(&child);
     let mut rest = String::new();
-    log.read_to_string(&mut rest).expect("its log");
+    log.read_to_string(&mut rest).expect("the child's log");
     assert_eq!(child.wait().expect("ended").code(), Some(0));
     for line in rest.lines() {
         serde_json::from_str::<serde_json::Value>(line).expect("JSON");

@@ -197,7 +197,7 @@ async fn an_idle_connection_is_closed() {
     let mut stream = server.connect().await;
     exchange(&mut stream, LIVE, "ok\n").await;
     assert_eq!(rest(&mut stream).await, "");
-    assert_eq!(rest(&mut server.connect().await).await, "", "one that never said anything too");
+    assert_eq!(rest(&mut server.connect().await).await, "", "an unused connection is closed too");
 }
 
 #[tokio::test]
@@ -313,8 +313,8 @@ async fn draining_answers_what_is_under_way_and_nothing_else() {
     server.test.entered.acquire().await.expect("open").forget();
     server.shutdown.request();
     assert_eq!(rest(&mut idle).await, "");
-    assert!(TcpStream::connect(server.address).await.is_err(), "nobody listens");
-    assert!(!server.task.is_finished(), "a request is under way");
+    assert!(TcpStream::connect(server.address).await.is_err(), "the listener is closed");
+    assert!(!server.task.is_finished(), "a request is still in flight");
     server.test.go.add_permits(1);
     let reply = rest(&mut busy).await;
     assert!(reply.contains("connection: close\r\n") && reply.ends_with("waited"), "{reply}");
@@ -340,7 +340,7 @@ async fn a_port_in_use_is_named() {
     for part in [address.to_string().as_str(), "http.listen", "in use by another process"] {
         assert!(error.contains(part), "`{part}` is missing in: {error}");
     }
-    let error = bind(&"192.0.2.1:1".parse().expect("an address"), "http.listen").await.expect_err("not ours");
+    let error = bind(&"192.0.2.1:1".parse().expect("an address"), "http.listen").await.expect_err("not a local address");
     assert!(error.to_string().contains("does not have that address"), "{error}");
 }
 
@@ -355,7 +355,7 @@ async fn a_body_is_read_by_hyper_only_as_far_as_needed() {
     let large =
         format!("POST /echo HTTP/1.1\r\nhost: t\r\nexpect: 100-continue\r\ncontent-length: {}\r\n\r\n", 2 << 20);
     let refused = server.talk(&large).await;
-    assert!(refused.starts_with("HTTP/1.1 413 "), "no 100 before it: {refused}");
+    assert!(refused.starts_with("HTTP/1.1 413 "), "expected 413 without 100 Continue: {refused}");
     assert!(refused.contains("\r\nconnection: close\r\n"), "{refused}");
 }
 
@@ -374,7 +374,7 @@ async fn a_connection_says_that_it_ends_where_a_body_was_not_read() {
     }
     let mut stream = server.connect().await;
     let echo = "POST /echo HTTP/1.1\r\nhost: t\r\ntransfer-encoding: chunked\r\n\r\n5\r\nhello\r\n0\r\n\r\n";
-    assert!(!exchange(&mut stream, echo, "hello").await.contains("connection: close"), "this one was");
+    assert!(!exchange(&mut stream, echo, "hello").await.contains("connection: close"), "this body was fully read");
     exchange(&mut stream, LIVE, "ok\n").await;
 }
 
@@ -405,7 +405,7 @@ async fn a_drain_lets_who_still_sends_hear_the_answer() {
     server.test.go.add_permits(1);
     stream.readable().await.expect("an answer");
     // The body exceeds the kernel's buffers, so this write succeeds only if the server keeps reading.
-    stream.write_all(&vec![b'x'; length]).await.expect("heard out");
+    stream.write_all(&vec![b'x'; length]).await.expect("the server keeps reading");
     let reply = rest(&mut stream).await;
     assert!(reply.starts_with("HTTP/1.1 200 ") && reply.ends_with("waited"), "{reply}");
 }
@@ -463,7 +463,7 @@ async fn a_stalled_connection_makes_room() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, served).await.expect("the server makes room");
+    tokio::time::timeout(PATIENCE, served).await.expect("the stalled connection is evicted");
 }
 
 /// Returns an auth setup that lets anonymous clients run one split at a time and nothing else.

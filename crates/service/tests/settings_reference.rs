@@ -58,7 +58,7 @@ fn table(program: &str, sample: &str) -> String {
     let mut out = format!("\n## {program}\n\n| key | default | meaning |\n| --- | --- | --- |\n");
     for Setting { section, key, default, meaning } in settings(sample) {
         writeln!(out, "| `{section}.{key}` | `{default}` | {} |", meaning.replace('|', "\\|"))
-            .expect("a string takes it");
+            .expect("writing to a string cannot fail");
     }
     out
 }
@@ -108,8 +108,8 @@ fn settle(path: &str, part: std::ops::Range<usize>, wanted: &str) {
 #[test]
 fn the_reference_lists_every_setting() {
     let document = read(DOCUMENT);
-    let begin = document.find(BEGIN).and_then(|at| Some(at + document[at..].find('\n')? + 1)).expect("a beginning");
-    let end = document.find(END).expect("an end");
+    let begin = document.find(BEGIN).and_then(|at| Some(at + document[at..].find('\n')? + 1)).expect("a start marker");
+    let end = document.find(END).expect("an end marker");
     let wanted: String = SAMPLES.iter().map(|(program, path)| table(program, &read(path))).collect::<String>() + "\n";
     settle(DOCUMENT, begin..end, &wanted);
 }
@@ -117,7 +117,7 @@ fn the_reference_lists_every_setting() {
 #[test]
 fn the_charts_schema_knows_every_setting() {
     let schema = read(SCHEMA);
-    let begin = schema.find(DEFINITIONS).expect("a beginning");
+    let begin = schema.find(DEFINITIONS).expect("a start marker");
     let definitions: Vec<String> = SAMPLES.iter().map(|(program, path)| definition(program, &read(path))).collect();
     let wanted = definitions.join(",\n") + "\n  }\n}\n";
     let whole = format!("{}{wanted}", &schema[..begin]);

@@ -36,7 +36,7 @@ impl Validity {
     /// Formats the period together with the current time, so that a wrong clock is easy to spot.
     #[must_use]
     pub fn beside(self, now: SystemTime) -> String {
-        format!("valid {self}, and this machine's clock says {}", humantime::format_rfc3339_seconds(now))
+        format!("valid {self}, and this host's clock says {}", humantime::format_rfc3339_seconds(now))
     }
 }
 

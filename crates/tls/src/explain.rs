@@ -114,11 +114,11 @@ pub(crate) fn certificate(error: &Error, roots: &str) -> String {
     };
     let date = |at: &UnixTime| humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(at.as_secs()));
     let dates = |verb, at, now| {
-        format!("{verb} at {}, and this machine's clock says {}; renew it, or correct the clock", date(at), date(now))
+        format!("{verb} at {}, and this host's clock says {}; renew it, or correct the clock", date(at), date(now))
     };
     match fault {
-        Fault::ExpiredContext { time, not_after } => dates("ended", not_after, time),
-        Fault::NotValidYetContext { time, not_before } => dates("begins", not_before, time),
+        Fault::ExpiredContext { time, not_after } => dates("expired", not_after, time),
+        Fault::NotValidYetContext { time, not_before } => dates("becomes valid", not_before, time),
         Fault::Expired | Fault::NotValidYet => "is outside its validity period; renew it".to_owned(),
         Fault::Revoked => "is revoked by `tls.revoked`; issue a new one".to_owned(),
         Fault::UnknownIssuer => format!(
@@ -212,8 +212,7 @@ pub(crate) fn revocation_list(error: &webpki::Error) -> &'static str {
         }
         Fault::UnsupportedCriticalExtension => "has an unsupported critical extension; regenerate it without that",
         _ => {
-            "is version 1, has no extensions or is damaged; regenerate it as version 2 \
-             (`openssl ca -gencrl` needs `crlnumber` in its configuration)"
+            "is version 1, has no extensions or is corrupt; regenerate it as version 2 (`openssl ca -gencrl` needs `crlnumber` in its configuration)"
         }
     }
 }

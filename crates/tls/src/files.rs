@@ -100,7 +100,7 @@ impl File {
 
     pub(crate) fn unsupported_key(&self) -> FileError {
         self.fault(format!(
-            "the key is damaged or of an unsupported type, such as RSA-PSS, Ed448 or secp256k1; use {}",
+            "the key is corrupt or of an unsupported type, such as RSA-PSS, Ed448 or secp256k1; use {}",
             explain::KEY_TYPES
         ))
     }
@@ -144,7 +144,7 @@ impl File {
         let mut found = Vec::new();
         // Skip encrypted PKCS#1 and SEC1 keys, whose headers the parser would report as corruption.
         for (line, block) in blocks.into_iter().filter(|(_, block)| !block.contains("-\nProc-Type: 4,ENCRYPTED")) {
-            let fault = "the PEM block is damaged or cut short; copy the file again";
+            let fault = "the PEM block is corrupt or truncated; copy the file again";
             let damaged = |_| FileError { line: Some(line), ..self.fault(fault) };
             found.extend(T::pem_slice_iter(block.as_bytes()).collect::<Result<Vec<_>, _>>().map_err(damaged)?);
         }

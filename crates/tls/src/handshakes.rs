@@ -79,7 +79,7 @@ impl Handshakes {
                 () = tell.closed() => {}
             }
         };
-        let is_gone = || io::Error::other("the thread for handshakes is gone");
+        let is_gone = || io::Error::other("the handshake thread has exited");
         self.thread()?.send(Box::pin(task)).map_err(|_| is_gone())?;
         let (socket, outcome) = told.await.map_err(|_| is_gone())??;
         Ok((TcpStream::from_std(socket)?, outcome))

@@ -62,7 +62,7 @@ impl Authority {
         let fault = |fault: &dyn std::fmt::Display| FileError::new(None, folder, fault);
         check_cluster(cluster).map_err(|error| fault(&error))?;
         if [AUTHORITY, AUTHORITY_KEY].iter().any(|name| folder.join(name).exists()) {
-            return Err(fault(&"it has an authority already, which is not overwritten"));
+            return Err(fault(&"it already contains a certificate authority, which was not overwritten"));
         }
         std::fs::create_dir_all(folder).map_err(|error| fault(&error))?;
         // Revocation lists are matched to roots by name, so the random suffix keeps a cluster's roots distinct.
@@ -117,7 +117,7 @@ impl Authority {
         let [path, key_path] = ["pem", "key"].map(|end| self.folder.join(format!("{stem}.{end}")));
         let fault = |fault: &dyn std::fmt::Display| FileError::new(None, &path, fault);
         if stem.is_empty() || stem.contains('/') || [AUTHORITY, REVOKED].contains(&format!("{stem}.pem").as_str()) {
-            return Err(fault(&"no certificate can have this file's name"));
+            return Err(fault(&"this file name is invalid or reserved"));
         }
         let mut params = params(names.first().map_or(stem, String::as_str), validity);
         for name in names {
@@ -143,14 +143,14 @@ impl Authority {
     pub fn revoke(&self, path: &Path) -> Result<usize, FileError> {
         let certificate = Summary::read(path)?.swap_remove(0);
         if certificate.issuer != self.root.subject || certificate.is_authority {
-            return Err(FileError::new(None, path, "it is no certificate that this authority has signed"));
+            return Err(FileError::new(None, path, "it is not a leaf certificate signed by this authority"));
         }
         let (file, mut revoked, mut others) = (self.folder.join(REVOKED), BTreeMap::new(), String::new());
         if file.exists() {
             let file = File::read(None, &file)?;
             for der in file.revocations()? {
                 let (_, list) = CertificateRevocationList::from_der(&der)
-                    .map_err(|_| file.fault("a revocation list in it is damaged; restore the file from a copy"))?;
+                    .map_err(|_| file.fault("a revocation list in it is corrupt; restore the file from a copy"))?;
                 if list.issuer().to_string() != self.root.subject {
                     others.push_str(&list_as_pem(&der));
                     continue;
@@ -224,7 +224,7 @@ pub fn check_name(name: &str) -> Result<(), String> {
 }
 
 fn alternative_name(name: &str) -> Result<SanType, String> {
-    named(name).ok_or_else(|| format!("`{name}` is no DNS name, address or URI"))
+    named(name).ok_or_else(|| format!("`{name}` is not a DNS name, IP address or URI"))
 }
 
 fn named(name: &str) -> Option<SanType> {

@@ -49,7 +49,7 @@ pub(crate) fn check_cluster(cluster: &str) -> Result<(), String> {
     if is_plain && ServerName::try_from(Program::Node.name(cluster)).is_ok() {
         return Ok(());
     }
-    Err("in a certificate a cluster's name is a DNS label: 1 to 63 letters, digits and inner hyphens".to_owned())
+    Err("with TLS, the cluster name must be a DNS label: 1 to 63 letters, digits and inner hyphens".to_owned())
 }
 
 /// The identity in a verified certificate.

@@ -192,7 +192,7 @@ impl Tls {
             Ok((socket, tls)) => return Ok(Some(self.secured(socket, tls.into(), Side::Node, &material))),
             Err(error) if !hangs_up(&error) => explain::io_error(error, Side::Node.roots()),
             Err(_) if self.mode(Port::Peer) == Mode::Allow => return Ok(None),
-            Err(_) => io::Error::other("it hangs up on TLS; check that it is running and has `tls.peers` turned on"),
+            Err(_) => io::Error::other("the node closed the connection; check that it is running with `tls.peers` on"),
         };
         warning::dial_failed(address, &error);
         Err(error)

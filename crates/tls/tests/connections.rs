@@ -84,8 +84,8 @@ async fn bad_certificates_are_refused_in_both_directions() {
     append(&theirs.path(issue::AUTHORITY), &ours.path(issue::AUTHORITY));
     let good = ours.tls("node");
     for (bad, words) in [
-        (ours.sign("ended", &name, Validity { from: now - HOUR * 2, until: now - HOUR }), "ended at 2"),
-        (ours.sign("early", &name, Validity { from: now + HOUR, until: now + HOUR * 2 }), "this machine's clock says"),
+        (ours.sign("ended", &name, Validity { from: now - HOUR * 2, until: now - HOUR }), "expired at 2"),
+        (ours.sign("early", &name, Validity { from: now + HOUR, until: now + HOUR * 2 }), "this host's clock says"),
         (revoked, "is revoked"),
         (theirs.tls("node"), "add its root to `tls.authority`"),
     ] {
@@ -95,7 +95,7 @@ async fn bad_certificates_are_refused_in_both_directions() {
     for (other, program) in
         [(ours.sign("other", &Program::Node.name("other"), usual()), None), (ours.tls("admin"), Some(Program::Admin))]
     {
-        assert!(shake(&good, &other).await.0.is_err(), "it is no node of this cluster");
+        assert!(shake(&good, &other).await.0.is_err(), "the server is not a node of this cluster");
         assert_eq!(pair(&other, &good).await.1.peer().unwrap().program, program);
     }
 }
@@ -242,7 +242,7 @@ async fn files_that_do_not_fit_together_are_not_taken() {
         (vec![("authority.pem", read(&other, "authority.pem"))], "not signed by a trusted root"),
         (vec![("revoked.pem", "text".to_owned())], "no PEM revocation list"),
         (pair_of("gateway"), "lacks the DNS name node.test.scatter.internal"),
-        (pair_of("early"), "this machine's clock says"),
+        (pair_of("early"), "this host's clock says"),
     ] {
         let before: Vec<_> = files.iter().map(|(name, _)| (*name, read(&folder, name))).collect();
         let write = |files: &[(&str, String)]| {
@@ -273,7 +273,7 @@ async fn no_ticket_outlives_a_clients_certificate() {
             server.accept(Port::Http, accepted)
         );
         let (mut client, mut server) = (client.unwrap(), server.unwrap());
-        assert_eq!(server.peer().unwrap().program, None, "nobody is a program on this port");
+        assert_eq!(server.peer().unwrap().program, None, "the HTTP port assigns no program identity");
         // Send a byte so that the client also processes any session ticket.
         server.write_all(b"x").await.unwrap();
         server.flush().await.unwrap();
@@ -295,5 +295,5 @@ async fn handshakes_that_stand_still_keep_nobody_out() {
         strangers.push((dialled, tokio::spawn(async move { node.accept(Port::Peer, accepted).await })));
     }
     pair(&folder.tls("gateway"), &node).await;
-    assert!(strangers.iter().any(|(_, accept)| !accept.is_finished()), "it did not wait for their end");
+    assert!(strangers.iter().any(|(_, accept)| !accept.is_finished()), "the handshake had to wait for the stalled ones");
 }

@@ -26,7 +26,7 @@ root one; key a; leaf; : >list.pem
 const CASES: &[(&str, Option<&str>)] = &[
     ("key a secp521r1; leaf; list crlnumber=number", None),
     ("printf %s \"$(cat a.key)\" \"$(cat a.pem)\" >new; mv new a.pem", None),
-    ("key a secp256k1; leaf", Some("a.key (`tls.key`): the key is damaged or of an unsupported type")),
+    ("key a secp256k1; leaf", Some("a.key (`tls.key`): the key is corrupt or of an unsupported type")),
     ("openssl genrsa -out a.key 1024; leaf", Some("RSA of 2048")),
     ("convert a.key pkey -aes256 -passout pass:word", Some("encrypted with a password")),
     ("convert a.key ec -aes256 -passout pass:word", Some("encrypted with a password")),

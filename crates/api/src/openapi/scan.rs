@@ -13,16 +13,16 @@ pub fn scan_path() -> Value {
     let flag = |name, description| parameter(name, description, json!({ "type": "boolean", "default": false }));
     let limit = json!({ "type": "integer", "minimum": 1, "maximum": MAX_PAGE_ROWS });
     let mut parameters = vec![
-        text("prefix", "Keys that begin so. With a slash in it they come in key order, else in the order of the ring."),
-        text("start", "In place of prefix: keys of its partition from this one on. It has a slash."),
+        text("prefix", "Lists keys with this prefix: in key order if it has a slash, otherwise in ring order."),
+        text("start", "The inclusive start of a range within one partition. Must contain a slash. Cannot be combined with prefix."),
         text(
             "end",
-            "In place of prefix: keys of its partition below this one. Up to the first slash it is like start.",
+            "The exclusive end of a range within one partition. Must equal start up to the first slash. Cannot be combined with prefix.",
         ),
-        parameter("limit", "The most keys of the page; 1000 without it.", limit),
-        text("cursor", "From the page before, with the same prefix, start, end and reverse."),
-        flag("keys_only", "Leaves values out."),
-        flag("reverse", "The last key comes first."),
+        parameter("limit", "The maximum number of keys in the page. The default is 1000.", limit),
+        text("cursor", "The cursor from the previous page. Send it with the same prefix, start, end and reverse."),
+        flag("keys_only", "Omits the values."),
+        flag("reverse", "Lists the keys in reverse order."),
         flag("end_marker", "With JSON lines: a complete listing ends with the line {\"end\":true}."),
         request_timeout(),
     ];
@@ -30,7 +30,7 @@ pub fn scan_path() -> Value {
     let mut responses = replies(&[
         Reply {
             status: 200,
-            description: "A page: one read of one group. It may be short or empty though it has a cursor.",
+            description: "One page, read from one group. It may be short or empty even if more pages follow.",
             media_type: None,
             always: &[
                 "Cache-Control",
@@ -43,23 +43,20 @@ pub fn scan_path() -> Value {
         },
         problem(
             400,
-            "A parameter or a header is malformed, or the cursor is of another question; the detail says which.",
+            "A parameter or a header is malformed, or the cursor belongs to a different scan.",
         ),
         problem(500, "The server failed."),
-        later(503, "The page cannot be read at the moment; the problem has the cursor to go on from."),
+        later(503, "The page cannot be read at the moment; the error includes the cursor to resume from."),
     ]);
-    let lines = "A Row on each line. Without limit all pages follow one another, and one that fails ends the stream with \
-        its Problem. With limit it is one page, and a last line {\"cursor\"} if more follow. \
-        A server that shuts down also ends the stream with a Problem.";
-    let messages = format!("A Page of these messages:\n\n```proto\n{SCHEMA}```");
+    let lines = "One Row per line. Without limit, all pages are streamed, and a failed page ends the stream with a Problem. With limit, one page is returned, followed by a {\"cursor\"} line if more keys remain. A server that shuts down also ends the stream with a Problem.";
+    let messages = format!("A Page message with this schema:\n\n```proto\n{SCHEMA}```");
     responses["200"]["content"] = json!({
         Form::Json.media_type(): { "schema": { "$ref": "#/components/schemas/Page" } },
         Form::Lines.media_type(): { "schema": { "type": "string", "description": lines } },
         Form::Protobuf.media_type(): { "schema": { "type": "string", "format": "binary", "description": messages } },
     });
     let description = format!(
-        "A page ends at its limit, at {MAX_PAGE_BYTES} bytes of keys and values, after {MAX_PAGE_RECORDS} records were \
-         looked at, or where its group does. Over all pages a key that is there all the time comes exactly once."
+        "A page ends at its limit, at {MAX_PAGE_BYTES} bytes of keys and values, after examining {MAX_PAGE_RECORDS} records, or at the end of its group's key range. A key that exists throughout the scan is returned exactly once."
     );
     json!({ "get": {
         "summary": "Lists keys", "description": description, "operationId": "scan",
@@ -73,7 +70,7 @@ pub(super) fn page_schema() -> Value {
         "required": ["keys"],
         "properties": {
             "keys": { "type": "array", "items": { "$ref": "#/components/schemas/Row" } },
-            "cursor": { "type": "string", "description": "Asks for the next page; missing at the end." },
+            "cursor": { "type": "string", "description": "The cursor for the next page. Absent on the last page." },
         },
     })
 }
@@ -84,13 +81,13 @@ pub(super) fn row_schema() -> Value {
         "required": ["version", "modified", "bytes", "ttl_ms"],
         "properties": {
             "key": { "type": "string", "description": "The key, if it is UTF-8." },
-            "key_base64": { "type": "string", "contentEncoding": "base64", "description": "The key, if it is not." },
-            "version": { "type": "integer", "format": "int64", "description": "As in the key's ETag." },
-            "modified": { "type": "string", "format": "date-time", "description": "By its group's clock: for people." },
-            "bytes": { "type": "integer", "description": "How long the value is." },
-            "ttl_ms": { "type": ["integer", "null"], "description": "About how long it has yet to live; null if it stays." },
+            "key_base64": { "type": "string", "contentEncoding": "base64", "description": "The key, if it is not UTF-8." },
+            "version": { "type": "integer", "format": "int64", "description": "The key's version, as in its ETag." },
+            "modified": { "type": "string", "format": "date-time", "description": "The time of the last write, by the group's clock. Informational only." },
+            "bytes": { "type": "integer", "description": "The size of the value in bytes." },
+            "ttl_ms": { "type": ["integer", "null"], "description": "The approximate remaining time to live, or null if the key does not expire." },
             "value": { "type": "string", "description": "The value, if it is UTF-8; missing with keys_only." },
-            "value_base64": { "type": "string", "contentEncoding": "base64", "description": "The value, if it is not." },
+            "value_base64": { "type": "string", "contentEncoding": "base64", "description": "The value, if it is not UTF-8." },
         },
     })
 }

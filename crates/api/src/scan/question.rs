@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn bad_queries_are_told_what_is_allowed() {
-        let users = Question::read(Some("prefix=users/")).expect("a question");
+        let users = Question::read(Some("prefix=users/")).expect("a valid query");
         let cursor = users.cursor(&users.rest);
         assert_eq!(Question::read(Some(&format!("prefix=users/&cursor={cursor}"))), Ok(users));
         for (query, part) in [
@@ -119,8 +119,8 @@ mod tests {
             ("limit=-1", "from 1 to 10000"),
             ("reverse=perhaps", "`perhaps` is not true or false"),
             ("consistency=bounded", "needs `max_staleness`"),
-            ("after=a", "known are prefix, start, end"),
-            ("prefix=%f", "not well encoded"),
+            ("after=a", "expected one of: prefix, start, end"),
+            ("prefix=%f", "not correctly percent-encoded"),
             ("cursor=!", "`cursor` is damaged"),
             (&format!("prefix=other/&cursor={cursor}"), "belongs to another"),
             (&format!("prefix=users/&reverse&cursor={cursor}"), "belongs to another"),

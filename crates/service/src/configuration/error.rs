@@ -66,7 +66,7 @@ pub enum ConfigurationError {
     #[error(transparent)]
     BadValue(Box<BadValue>),
     /// The built-in sample file is invalid, which is a bug in the program.
-    #[error("the program's own sample of settings is wrong: {0}")]
+    #[error("the built-in sample settings are invalid: {0}")]
     Sample(String),
 }
 
@@ -87,5 +87,5 @@ pub struct BadValue {
 }
 
 fn explained(meaning: &str) -> String {
-    if meaning.is_empty() { String::new() } else { format!(" (the setting: {meaning})") }
+    if meaning.is_empty() { String::new() } else { format!(" (description: {meaning})") }
 }

@@ -25,7 +25,7 @@ pub(super) fn argument() -> Arg {
         .long(FLAG)
         .value_name("KIND")
         .value_parser(clap::value_parser!(Document))
-        .help("Prints the manual page, or completions for a shell, and ends")
+        .help("Prints the man page or shell completions and exits")
 }
 
 /// Returns the man page or completion script for `command`.
@@ -59,9 +59,9 @@ fn settings(known: &Known) -> Roff {
     let mut roff = Roff::new();
     roff.control("SH", ["SETTINGS"]);
     roff.text([
-        roman("The file that "),
+        roman("The file given to "),
         bold("--config"),
-        roman(" names is TOML, with a table for each section. Each key and its default:"),
+        roman(" is TOML, with one table per section. The keys and their defaults are:"),
     ]);
     for (key, default, meaning) in known.settings() {
         roff.control("TP", []);
@@ -77,22 +77,22 @@ fn around() -> Roff {
     roff.control("SH", ["ENVIRONMENT"]);
     roff.control("TP", []);
     roff.text([bold(super::PREFIX), italic("SECTION"), bold("__"), italic("KEY")]);
-    roff.text([roman("Sets one key, over the file and under the flags.")]);
+    roff.text([roman("Sets one key. Overrides the settings file, and is overridden by flags.")]);
     roff.control("TP", []);
     roff.text([bold("NOTIFY_SOCKET")]);
-    roff.text([roman("Where the service manager hears that the program serves.")]);
+    roff.text([roman("The socket on which the program notifies systemd that it is ready.")]);
     roff.control("SH", ["EXIT STATUS"]);
     for (code, meaning) in [
-        ("0", "It was asked to end, or to print something."),
-        ("1", "It cannot go on; the last lines of the log, on standard error, say why."),
-        ("2", "The settings or the command line are wrong."),
+        ("0", "The program shut down on request, or printed the requested output."),
+        ("1", "A fatal error occurred. The last log lines on standard error give the cause."),
+        ("2", "The settings or the command line are invalid."),
     ] {
         roff.control("TP", []);
         roff.text([bold(code)]);
         roff.text([roman(meaning)]);
     }
     roff.control("SH", ["SIGNALS"]);
-    roff.text([roman("SIGTERM and SIGINT drain the program and end it; a second one ends it at once.")]);
+    roff.text([roman("SIGTERM and SIGINT start a graceful shutdown. A second signal exits immediately.")]);
     roff.control("SH", ["SEE ALSO"]);
     roff.text([
         bold("scatterctl"),

@@ -110,7 +110,7 @@ impl Unacceptable {
         if allowed.contains(&value) {
             return Ok(());
         }
-        Err(Self { key, problem: format!("allowed is {} to {}", allowed.start(), allowed.end()) })
+        Err(Self { key, problem: format!("the allowed range is {} to {}", allowed.start(), allowed.end()) })
     }
 }
 
@@ -173,7 +173,7 @@ pub fn check_sample<T: Settings>() -> Result<(), ConfigurationError> {
     }
     let unlisted = known.keys().find(|key| !SECTIONS.contains(&section(key)));
     unlisted.map_or(Ok(()), |key| {
-        Err(ConfigurationError::Sample(format!("the list of all programs' sections lacks that of `{key}`")))
+        Err(ConfigurationError::Sample(format!("the section of `{key}` is missing from `SECTIONS`")))
     })
 }
 
@@ -199,7 +199,7 @@ fn command(program: &Program, known: &Known) -> Command {
             Arg::new("print-config")
                 .long("print-config")
                 .action(ArgAction::SetTrue)
-                .help("Prints the settings in effect as TOML and ends"),
+                .help("Prints the effective settings as TOML and exits"),
         )
         .arg(generate::argument())
         .arg(
@@ -207,7 +207,7 @@ fn command(program: &Program, known: &Known) -> Command {
                 .long("check")
                 .value_name("PROBE")
                 .value_parser(Probe::NAMES)
-                .help("Asks the program that runs with these settings; ends with 0 if all is well, else with 1"),
+                .help("Probes the program running with these settings; exits with 0 if healthy, otherwise 1"),
         );
     for flag in program.flags {
         command = command.arg(
@@ -262,7 +262,7 @@ fn from_environment(
         }
         let origin = Origin::Environment(name.to_owned());
         let Ok(value) = value.into_string() else {
-            let (value, problem) = ("(not UTF-8)".to_owned(), "a value is UTF-8 text".to_owned());
+            let (value, problem) = ("(not UTF-8)".to_owned(), "the value must be valid UTF-8".to_owned());
             let refused = BadValue { key, value, origin, problem, meaning: String::new() };
             return Err(ConfigurationError::BadValue(Box::new(refused)));
         };

@@ -24,10 +24,10 @@ struct Group {
 impl Settings for Sample {
     const SAMPLE: &'static str = r#"
 [group]
-# Milliseconds of a lease, 1 to
+# Lease duration in milliseconds, 1 to
 # 60000.
 lease_ms = 400
-# Where it is.
+# The availability zone.
 zone = "a"
 # Whether reads ask a majority: true or false.
 quorum = false
@@ -73,14 +73,14 @@ fn load_with(arguments: &[&str], environment: &[(&str, &str)]) -> Result<Loaded<
 fn run(arguments: &[&str], environment: &[(&str, &str)]) -> Sample {
     match load_with(arguments, environment).expect("good settings") {
         Loaded::Run(settings) => *settings,
-        Loaded::Check(_, probe) => panic!("asks {probe:?}"),
-        Loaded::Print(text) => panic!("prints {text}"),
+        Loaded::Check(_, probe) => panic!("expected Run, got Check({probe:?})"),
+        Loaded::Print(text) => panic!("expected Run, got Print({text})"),
     }
 }
 
 fn print(arguments: &[&str], environment: &[(&str, &str)]) -> String {
     match load_with(arguments, environment).expect("good settings") {
-        Loaded::Run(settings) | Loaded::Check(settings, _) => panic!("takes {settings:?}"),
+        Loaded::Run(settings) | Loaded::Check(settings, _) => panic!("expected Print, got {settings:?}"),
         Loaded::Print(text) => text,
     }
 }
@@ -119,7 +119,7 @@ fn flags_win_over_environment_over_file() {
         [("SCATTER_GROUP__ZONE", "007"), ("SCATTER_GROUP__LEASE_MS", "2"), ("SCATTER_HTTP__LISTEN", "b:2")];
     let settings = run(&["--config", path(&file), "--set", "group.lease_ms=3", "--listen", "c:3"], &environment);
     assert_eq!(settings.group.lease_ms, 3);
-    assert_eq!(settings.group.zone, "007", "text that looks like a number stays the text it is");
+    assert_eq!(settings.group.zone, "007", "a numeric-looking string must stay unchanged");
     assert_eq!(settings.http.listen.to_string(), "c:3");
 }
 
@@ -162,14 +162,14 @@ fn variables_for_another_program_are_left_to_it() {
 
 #[test]
 fn a_bad_value_is_refused_with_key_value_origin_and_meaning() {
-    let meaning = "Milliseconds of a lease, 1 to 60000.";
+    let meaning = "Lease duration in milliseconds, 1 to 60000.";
     refused(&["--set", "group.lease_ms=soon"], &[], &["`group.lease_ms` = \"soon\"", "--set", "integer", meaning]);
     refused(
         &[],
         &[("SCATTER_GROUP__LEASE_MS", "-1")],
         &["`group.lease_ms` = \"-1\"", "SCATTER_GROUP__LEASE_MS", meaning],
     );
-    refused(&["--set", "group.lease_ms=0"], &[], &["`group.lease_ms` = \"0\"", "allowed is 1 to 60000", meaning]);
+    refused(&["--set", "group.lease_ms=0"], &[], &["`group.lease_ms` = \"0\"", "the allowed range is 1 to 60000", meaning]);
     refused(&["--set", "group.quorum=perhaps"], &[], &["`group.quorum` = \"perhaps\"", "boolean"]);
     refused(&["--set", "log.level=loud"], &[], &["`log.level` = \"loud\"", "off, error, warn"]);
     refused(&["--set", "log.format=xml"], &[], &["`log.format` = \"xml\"", "text", "json"]);
@@ -208,7 +208,7 @@ fn what_is_printed_reads_back() {
 #[test]
 fn help_and_version_are_printed() {
     let help = print(&["--help"], &[]);
-    for part in ["--config", "--set", "--listen", "--print-config", "group.lease_ms = 400", "SCATTER_", "Where it is."]
+    for part in ["--config", "--set", "--listen", "--print-config", "group.lease_ms = 400", "SCATTER_", "The availability zone."]
     {
         assert!(help.contains(part), "`{part}` is missing in: {help}");
     }
@@ -217,6 +217,6 @@ fn help_and_version_are_printed() {
 
 #[test]
 fn a_sample_must_be_complete_and_explained() {
-    let error = check_sample::<Sample>().expect_err("the common keys are not in it").to_string();
+    let error = check_sample::<Sample>().expect_err("the sample lacks the common keys").to_string();
     assert!(error.contains("http.") && error.contains("comment"), "{error}");
 }

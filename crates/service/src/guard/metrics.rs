@@ -19,12 +19,12 @@ fn readings() -> Vec<Reading<Guard>> {
     vec![
         Reading::gauge(
             "scatter_unprotected",
-            "1 while a port listens beyond this machine without required TLS, or without callers being judged.",
+            "1 if a port listens on a non-loopback address and does not enforce TLS or authentication.",
             |guard: &Guard| guard.unprotected().is_some().into(),
         ),
         Reading::gauges(
             "scatter_plain_connections",
-            "Open connections without TLS that others have made, by port.",
+            "Open inbound connections without TLS, by port.",
             "port",
             |guard: &Guard| {
                 let count = |(name, port): (&str, Port)| (name.to_owned(), guard.tls().plain_connections(port) as f64);
@@ -33,12 +33,12 @@ fn readings() -> Vec<Reading<Guard>> {
         ),
         Reading::gauge(
             "scatter_certificate_life_left_ratio",
-            "The share of its life that is left of the program's certificate, of two the less; 1 without any.",
+            "Lowest remaining fraction of lifetime among the program's certificates; 1 if it has none.",
             move |guard: &Guard| lives(guard).map(|life| life.left(SystemTime::now())).fold(1.0, f64::min),
         ),
         Reading::gauge(
             "scatter_certificate_end_timestamp_seconds",
-            "The end of the program's certificate, of two the earlier, in seconds since 1970; 0 without any.",
+            "Earliest expiry among the program's certificates, as Unix time; 0 if it has none.",
             move |guard: &Guard| {
                 let end = lives(guard).map(|life| life.until).min().unwrap_or(UNIX_EPOCH);
                 end.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64()
@@ -46,29 +46,29 @@ fn readings() -> Vec<Reading<Guard>> {
         ),
         Reading::gauge(
             "scatter_security_files_not_taken",
-            "Faults for which certificates, the auth file or an issuer's keys were not taken the last time.",
+            "Errors in the latest reload of the certificates, the auth file and JWT issuer keys.",
             |guard: &Guard| guard.not_taken().len() as f64,
         ),
         Reading::gauge(
             "scatter_auth_file_hash",
-            "The first 12 hexadecimal digits of the SHA-256 of the auth file in force, as a number; 0 without one.",
+            "The first 12 hexadecimal digits of the active auth file's SHA-256, as a number; 0 without a file.",
             |guard: &Guard| {
                 guard.auth().file().and_then(|(hash, _)| u64::from_str_radix(&hash[..12], 16).ok()).unwrap_or(0) as f64
             },
         ),
         Reading::gauge(
             "scatter_auth_file_timestamp_seconds",
-            "Since when that file is in force, in seconds since 1970; 0 without one.",
+            "Unix time at which the active auth file was loaded; 0 without a file.",
             |guard: &Guard| guard.auth().file().map_or(0, |(_, since)| since) as f64,
         ),
         Reading::gauge(
             "scatter_auth_tokens_end_timestamp_seconds",
-            "The first moment at which a caller of the auth file has no good token left, in seconds since 1970; 0 without tokens.",
+            "Earliest Unix time at which all tokens of some user have expired; 0 without tokens.",
             |guard: &Guard| guard.auth().tokens_end().unwrap_or(0) as f64,
         ),
         Reading::counters(
             "scatter_auth_refusals_total",
-            "Requests and connections that were refused, or with `observe` would be, by kind.",
+            "Rejected requests and connections, by kind. Includes those that `observe` mode let through.",
             "kind",
             |guard: &Guard| {
                 RefusalKind::ALL.map(|kind| (kind.name().to_owned(), guard.auth().refusals(kind) as f64)).into()

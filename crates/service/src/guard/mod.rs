@@ -153,7 +153,7 @@ impl Guard {
         let faults = [tls.err(), auth.clone().err()];
         let before = std::mem::replace(&mut *self.0.not_taken.lock(), faults.clone());
         for fault in faults.iter().filter(|fault| !before.contains(fault)).flatten() {
-            tracing::warn!("a file is not taken, and the earlier ones stay: {fault}");
+            tracing::warn!("reload failed, keeping the previous files: {fault}");
             audit.tell("files_not_taken", json!({ "fault": fault.to_string() }));
         }
         if cut_off.is_some() || auth == Ok(true) {
@@ -172,7 +172,7 @@ impl Guard {
 
     fn warn_of_open_keys(&self) {
         for path in self.tls().open_keys() {
-            tracing::warn!("every user of this machine may read the key {0}: chmod o-r {0}", path.display());
+            tracing::warn!("the private key {0} is world-readable; run chmod o-r {0}", path.display());
         }
     }
 }

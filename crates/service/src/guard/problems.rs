@@ -36,7 +36,7 @@ impl Guard {
         let ending = || {
             let mut all = self.tls().certificates().into_iter();
             let (path, life) = all.find(|(_, life)| life.left(SystemTime::now()) < LAST_SHARE)?;
-            Some(format!("{}: it is in the last quarter of its life, {life}", path.display()))
+            Some(format!("{}: it is in the last quarter of its validity period, {life}", path.display()))
         };
         if let Some(text) = self.tls().unusable().map(|fault| fault.to_string()).or_else(ending) {
             add(CERTIFICATE, format!("the certificate {text}"));
@@ -49,7 +49,7 @@ impl Guard {
 
     pub(super) fn not_taken(&self) -> Vec<String> {
         let files = self.0.not_taken.lock().clone().into_iter().flatten();
-        files.map(|fault| format!("the earlier files stay, for {fault}")).chain(self.auth().issuer_faults()).collect()
+        files.map(|fault| format!("reload failed, keeping the previous files: {fault}")).chain(self.auth().issuer_faults()).collect()
     }
 
     /// Describes the non-loopback ports that lack TLS or authentication, and the settings that would protect them. The
@@ -58,29 +58,29 @@ impl Guard {
         let ([http, peer], tls) = (&self.0.open, self.tls());
         let (mut open, mut lines) = (Vec::new(), Vec::new());
         let plain = |port| match (tls.mode(port), tls.plain_connections(port)) {
-            (Mode::Allow, 0) => " (nobody is plain at the moment)".to_owned(),
-            (Mode::Allow, count) => format!(" (still plain: {count})"),
+            (Mode::Allow, 0) => " (no plaintext connections are open)".to_owned(),
+            (Mode::Allow, count) => format!(" (open plaintext connections: {count})"),
             (Mode::Off | Mode::Require, _) => String::new(),
         };
         if let Some(peer) = peer.as_ref().filter(|_| tls.mode(Port::Peer) != Mode::Require) {
-            open.push(format!("anybody who reaches {peer} goes round every role{}", plain(Port::Peer)));
+            open.push(format!("anyone who can reach {peer} bypasses authorization{}", plain(Port::Peer)));
             lines.push(r#"tls.peers = "require""#);
             lines.extend((tls.mode(Port::Peer) == Mode::Off).then_some(r#"tls.authority = "authority.pem""#));
         }
         if let Some(http) = http.as_ref().filter(|_| tls.mode(Port::Http) != Mode::Require) {
-            open.push(format!("{http} takes plain HTTP{}", plain(Port::Http)));
+            open.push(format!("{http} accepts plain HTTP{}", plain(Port::Http)));
             lines.push(r#"tls.http = "require""#);
         }
         if !open.is_empty() && tls.certificates().is_empty() {
             lines.extend([r#"tls.certificate = "PROGRAM.pem""#, r#"tls.key = "PROGRAM.key""#]);
         }
         if let Some(http) = http.as_ref().filter(|_| self.auth().mode() != scatter_auth::Mode::On) {
-            open.push(format!("anybody may do anything at {http}"));
+            open.push(format!("{http} does not enforce authentication"));
             lines.push(r#"auth.mode = "on""#);
             lines.extend(self.auth().file().is_none().then_some(r#"auth.file = "auth.toml""#));
         }
-        let way = "docs/how-to/secure.md tells how to get there while the cluster runs";
-        (!open.is_empty()).then(|| format!("{}. The settings lack {}; {way}", open.join("; "), lines.join(", ")))
+        let way = "docs/how-to/secure.md explains how to enable them on a running cluster";
+        (!open.is_empty()).then(|| format!("{}. Missing settings: {}; {way}", open.join("; "), lines.join(", ")))
     }
 }
 
@@ -94,7 +94,7 @@ mod tests {
     fn an_open_port_is_told_with_every_line_to_add() {
         assert_eq!(Guard::default().problems(), []);
         let open = ["0.0.0.0:8080", "10.0.0.1:7000"].map(|address| address.parse().ok());
-        let [problem] = &Guard(Arc::new(Inner { open, ..Inner::default() })).problems()[..] else { panic!("one") };
+        let [problem] = &Guard(Arc::new(Inner { open, ..Inner::default() })).problems()[..] else { panic!("expected one problem") };
         assert_eq!(problem.kind, UNPROTECTED);
         for key in ["tls.peers", "tls.http", "tls.certificate", "tls.key", "tls.authority", "auth.mode", "auth.file"] {
             assert!(problem.text.contains(&format!("{key} = \"")), "{key}: {}", problem.text);

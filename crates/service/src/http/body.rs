@@ -132,7 +132,7 @@ impl BodyLimits {
     #[must_use]
     pub fn too_large(&self) -> Problem {
         let Self { maximum_bytes, setting, .. } = self;
-        let setting = setting.map(|setting| format!(", the setting `{setting}`")).unwrap_or_default();
+        let setting = setting.map(|setting| format!(" (the setting `{setting}`)")).unwrap_or_default();
         Problem::new(Kind::TooLarge, format!("the body has more than {maximum_bytes} bytes{setting}"))
     }
 }
@@ -265,7 +265,7 @@ where
 }
 
 fn too_slow() -> Problem {
-    Problem::new(Kind::BodyTooSlow, "the rest of the body did not come in time (`http.body_idle_ms`, Request-Timeout)")
+    Problem::new(Kind::BodyTooSlow, "timed out reading the request body (`http.body_idle_ms`, Request-Timeout)")
 }
 
 #[cfg(test)]

@@ -76,20 +76,20 @@ impl Door {
                 auth.exposed(
                     Credentials::One(header.as_bytes()),
                     self.visit.from(),
-                    "it came in a URL, and is to be replaced",
+                    "the token was sent in a URL; replace it",
                 );
                 return Err(Problem::new(
                     Kind::Malformed,
-                    "tokens go into the header `Authorization: Bearer`, not into a URL",
+                    "send the token in the `Authorization: Bearer` header, not in the URL",
                 ));
             }
             waits |= name == "wait";
         }
         if self.is_exposed {
-            auth.exposed(credentials, self.visit.from(), "it came over plain HTTP, and is to be replaced");
+            auth.exposed(credentials, self.visit.from(), "the token was sent over plain HTTP; replace it");
             if !is_probe {
                 let detail =
-                    "this port speaks HTTPS alone (`tls.http`); a token that came with this request is exposed";
+                    "this port requires HTTPS (`tls.http`); any token sent with this request is exposed";
                 return Err(closing(Problem::new(Kind::Malformed, detail)));
             }
         }

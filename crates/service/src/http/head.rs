@@ -29,7 +29,7 @@ pub(super) fn check_browser<B>(request: &Request<B>, hosts: &[String], has_proof
         check_name(headers, hosts)?;
     }
     if !request.method().is_safe() && is_foreign(headers) {
-        let detail = "another site's page may not change anything unless its origin is listed in `http.cors_origins`";
+        let detail = "cross-origin writes are not allowed unless the origin is listed in `http.cors_origins`";
         return Err(Problem::new(Kind::Forbidden, detail));
     }
     Ok(())
@@ -99,7 +99,7 @@ fn check_name(headers: &HeaderMap, hosts: &[String]) -> Result<(), Problem> {
     if !name.is_empty() && (is_address || is_private || hosts.iter().any(|host| host.eq_ignore_ascii_case(&name))) {
         return Ok(());
     }
-    let detail = format!("browsers may not ask here by the name `{name}`, unless it is listed in `http.hosts`");
+    let detail = format!("browsers may not use the host name `{name}` unless it is listed in `http.hosts`");
     Err(Problem::new(Kind::Forbidden, detail))
 }
 
@@ -116,7 +116,7 @@ fn check_transfer(headers: &HeaderMap) -> Result<(), Problem> {
         (None, _) => Ok(()),
         (Some(coding), None) if coding.eq_ignore_ascii_case(b"chunked") => Ok(()),
         (Some(_), _) => {
-            Err(Problem::new(Kind::NotImplemented, "`Transfer-Encoding` may be `chunked` and nothing beside"))
+            Err(Problem::new(Kind::NotImplemented, "the only supported `Transfer-Encoding` is `chunked`"))
         }
     }
 }
@@ -125,7 +125,7 @@ fn check_expectations(headers: &HeaderMap) -> Result<(), Problem> {
     if members(headers, &header::EXPECT).all(|expected| expected.eq_ignore_ascii_case(b"100-continue")) {
         return Ok(());
     }
-    Err(Problem::new(Kind::ExpectationFailed, "`Expect` may be `100-continue` and nothing else"))
+    Err(Problem::new(Kind::ExpectationFailed, "the only supported `Expect` value is `100-continue`"))
 }
 
 /// Rejects a body with a `Content-Encoding`. The server does not decode bodies or store their encoding, so readers
@@ -134,7 +134,7 @@ pub fn refuse_encoded(headers: &HeaderMap) -> Result<(), Problem> {
     if members(headers, &header::CONTENT_ENCODING).all(|coding| coding.eq_ignore_ascii_case(b"identity")) {
         return Ok(());
     }
-    let detail = "bodies are taken as they are, without a `Content-Encoding`";
+    let detail = "`Content-Encoding` is not supported; send the body without it";
     let identity = HeaderValue::from_static("identity");
     Err(Problem::new(Kind::UnsupportedEncoding, detail).with_header(header::ACCEPT_ENCODING, identity))
 }

@@ -34,7 +34,7 @@ pub(super) fn most_connections(wanted: usize, other_files: u64) -> usize {
         tracing::warn!(
             files,
             connections = most,
-            "the process may open too few files for `http.maximum_connections`; raise its limit (ulimit -n)"
+            "the open file limit is too low for `http.maximum_connections`; raise it (ulimit -n)"
         );
     }
     wanted.min(most)
@@ -155,7 +155,7 @@ mod tests {
         let refused = MOST_REFUSED as u64;
         assert_eq!(within(1024, 500), 524 - MOST_REFUSED);
         assert_eq!(within(1024, 1024 - refused - 256), 256);
-        assert_eq!(within(1024, 5000), 256, "a quarter in any case");
+        assert_eq!(within(1024, 5000), 256, "connections get at least a quarter");
         assert_eq!(within(2, 256), 1);
         assert_eq!(within(u64::MAX, 256), usize::MAX - 256 - MOST_REFUSED);
     }

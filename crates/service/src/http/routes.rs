@@ -52,7 +52,7 @@ impl<S: Clone + Send + Sync + 'static> Routes<S> {
     pub fn route(self, path: &str, need: Need<'static>, methods: MethodRouter<S>) -> Self {
         let wrong_method = async |Extension(caller): Extension<Caller>, method: Method| match caller.allow(Need::Name) {
             Ok(_) => {
-                Problem::new(Kind::MethodNotAllowed, format!("this path does not take {method}; see the header Allow"))
+                Problem::new(Kind::MethodNotAllowed, format!("this path does not allow {method}; see the Allow header"))
             }
             Err(refusal) => refusal.into(),
         };
@@ -124,7 +124,7 @@ async fn judge(
     let mut ended = Ended { caller, facts: json!({ "order": order.name(), "request_id": id, "status": "abandoned" }) };
     let (head, body) = next.run(Request::from_parts(head, body.into())).await.into_parts();
     let Ok(body) = axum::body::to_bytes(body, usize::MAX).await else {
-        return Problem::new(Kind::Internal, "the answer broke off")
+        return Problem::new(Kind::Internal, "the response was interrupted")
             .with_outcome(WriteOutcome::Unknown)
             .into_response();
     };

@@ -57,7 +57,7 @@ pub struct BindError {
 fn explain(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::AddrInUse => "the address is in use by another process".to_owned(),
-        io::ErrorKind::AddrNotAvailable => "this machine does not have that address".to_owned(),
+        io::ErrorKind::AddrNotAvailable => "this host does not have that address".to_owned(),
         io::ErrorKind::PermissionDenied => "permission denied; ports below 1024 need a privilege".to_owned(),
         _ => error.to_string(),
     }
@@ -118,7 +118,7 @@ pub async fn bind(address: &Address, setting: &'static str) -> Result<Listener, 
     let Some(local) = local else { return Err(wrong(failure)) };
     // `AddrNotAvailable` is expected: a name may also resolve to addresses of other hosts.
     if failure.kind() != io::ErrorKind::AddrNotAvailable {
-        tracing::warn!(%address, error = %failure, "not all addresses of `{setting}` are listened on");
+        tracing::warn!(%address, error = %failure, "cannot listen on some addresses of `{setting}`");
     }
     Ok(Listener { listeners, local, other_files: OTHER_FILES, guard: Guard::default() })
 }
@@ -172,11 +172,11 @@ impl ServerMetrics {
             connections: prometheus::IntGauge::new("scatter_http_connections", "Open HTTP connections.")?,
             parked: prometheus::IntGauge::new(
                 "scatter_http_connections_parked",
-                "Idle HTTP connections that gave their buffers back after some time.",
+                "Idle HTTP connections whose buffers have been freed.",
             )?,
             ended: Counters::new(
                 "scatter_http_connections_ended_total",
-                "HTTP connections that the server ended, by reason.",
+                "HTTP connections closed by the server, by reason.",
                 &["reason"],
                 &series,
             )?,
@@ -422,7 +422,7 @@ async fn admit<H: Handler>(stream: TcpStream, shared: &Arc<Shared>, handler: &Ar
         shared.gone.notified().await;
     }
     if let Err(error) = stream.set_nodelay(true) {
-        tracing::debug!(%error, "a connection is gone before its first request");
+        tracing::debug!(%error, "a connection closed before its first request");
         return;
     }
     #[cfg(target_os = "linux")]
@@ -456,7 +456,7 @@ async fn drain(shared: &Shared) {
             return;
         }
         if Instant::now() >= deadline {
-            tracing::warn!(connections = open, "the drain is over with requests under way");
+            tracing::warn!(connections = open, "drain timed out; aborting in-flight requests");
             for open in shared.connections.lock().open.values() {
                 open.task.abort();
             }

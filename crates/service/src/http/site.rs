@@ -144,7 +144,7 @@ impl Site {
 
     fn ready(&self) -> Response<Body> {
         if self.shutdown.is_requested() {
-            return Problem::new(Kind::NotReady, "the program is about to end").response();
+            return Problem::new(Kind::NotReady, "the server is shutting down").response();
         }
         match (self.readiness)() {
             Ok(()) => text("ok\n"),

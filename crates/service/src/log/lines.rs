@@ -121,7 +121,7 @@ impl Lines {
             let dropped = self.dropped();
             // Report dropped lines once writing works again and the queue is empty.
             if self.write(&mut place, &line) && dropped > told && self.queue.lock().waiting.is_empty() {
-                tracing::warn!(lines = dropped - told, "lines before this one could not be written and are lost");
+                tracing::warn!(lines = dropped - told, "earlier log lines could not be written and are lost");
                 told = dropped;
             }
         }
@@ -265,7 +265,7 @@ mod tests {
         let (reader, out) = io::pipe().expect("a pipe");
         let mut place = Place::new(Until { out, end: Instant::now() });
         let lines = std::iter::repeat_with(|| place.write_line(&[b'x'; 10_000]));
-        let failed = lines.take(1000).find_map(Result::err).expect("a pipe holds less");
+        let failed = lines.take(1000).find_map(Result::err).expect("the pipe should fill up");
         assert_eq!(failed.kind(), io::ErrorKind::TimedOut);
         drop(reader);
     }

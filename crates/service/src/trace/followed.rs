@@ -203,23 +203,23 @@ mod tests {
     fn a_request_is_followed_if_its_client_says_so() {
         assert!(followed(&[]).is_none());
         assert!(followed(&[("x-request-id", "not good")]).is_none());
-        let given = followed(&[("x-request-id", "r-1")]).expect("followed");
+        let given = followed(&[("x-request-id", "r-1")]).expect("traced");
         assert_eq!((given.id(), given.asks_times(), given.context()), ("r-1", false, None));
         assert_eq!(given.path, "/v1/kv/{key}");
-        let asking = followed(&[("scatter-trace", "times")]).expect("followed");
+        let asking = followed(&[("scatter-trace", "times")]).expect("traced");
         assert_eq!((asking.id().len(), asking.asks_times()), (32, true));
     }
 
     #[test]
     fn the_id_of_a_trace_is_that_of_the_request_if_there_is_no_other() {
-        let traced = followed(&[("traceparent", PARENT)]).expect("followed");
+        let traced = followed(&[("traceparent", PARENT)]).expect("traced");
         assert_eq!(traced.id(), "4bf92f3577b34da6a3ce929d0e0e4736");
         // This process exports no spans, so the client's span is the parent of downstream spans.
         let context = traced.context().expect("it is sampled");
         assert_eq!((context.span, traced.own), (0x00f0_67aa_0ba9_02b7, None));
-        let both = followed(&[("traceparent", PARENT), ("x-request-id", "r-1")]).expect("followed");
+        let both = followed(&[("traceparent", PARENT), ("x-request-id", "r-1")]).expect("traced");
         assert_eq!((both.id(), both.context()), ("r-1", Some(context)));
-        let unsampled = followed(&[("traceparent", &PARENT.replace("-01", "-00"))]).expect("followed");
+        let unsampled = followed(&[("traceparent", &PARENT.replace("-01", "-00"))]).expect("traced");
         assert_eq!(unsampled.context(), None);
     }
 

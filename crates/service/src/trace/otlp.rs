@@ -34,7 +34,7 @@ pub(super) enum Untaken {
     Unreachable(#[from] std::io::Error),
     #[error("{0}")]
     Http(#[from] hyper::Error),
-    #[error("it answers {0}")]
+    #[error("the collector returned {0}")]
     Refused(StatusCode),
 }
 
@@ -180,12 +180,12 @@ mod tests {
         let (listener, endpoint) = listen().await;
         let (tell, mut told) = mpsc::channel(1);
         let take = axum::routing::post(async move |body: Bytes| {
-            tell.send(ExportTraceServiceRequest::decode(body).expect("OTLP")).await.expect("heard");
+            tell.send(ExportTraceServiceRequest::decode(body).expect("OTLP")).await.expect("the receiver is alive");
             let rejected = ExportTracePartialSuccess { rejected_spans: 1, ..Default::default() };
             ExportTraceServiceResponse { partial_success: Some(rejected) }.encode_to_vec()
         });
         tokio::spawn(async move { axum::serve(listener, axum::Router::new().route("/v1/traces", take)).await });
-        let rejected = Receiver::new(&PROGRAM).send(&endpoint, &spans()).await.expect("taken");
+        let rejected = Receiver::new(&PROGRAM).send(&endpoint, &spans()).await.expect("the export succeeds");
         assert_eq!(rejected, 1);
         let batch = told.recv().await.expect("a batch");
         let spans = &batch.resource_spans[0].scope_spans[0].spans;

@@ -57,7 +57,7 @@ impl Endpoint {
     /// Deserializes an endpoint. The empty string becomes `None`.
     fn optional<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Self>, D::Error> {
         let text = String::deserialize(from)?;
-        let wrong = || format!("`{text}` is not an address such as http://collector:4318; only plain HTTP is spoken");
+        let wrong = || format!("`{text}` is not an address such as http://collector:4318; only plain HTTP is supported");
         if text.is_empty() {
             Ok(None)
         } else {

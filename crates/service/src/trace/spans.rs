@@ -185,8 +185,8 @@ async fn send(mut waiting: mpsc::Receiver<Span>, endpoint: Endpoint, receiver: R
         SENT.fetch_add(count - rejected, Ordering::Relaxed);
         DROPPED.fetch_add(rejected, Ordering::Relaxed);
         match (sent, is_taken) {
-            (Err(error), true) => tracing::warn!(%endpoint, %error, "spans are not taken, and dropped until they are"),
-            (Ok(_), false) => tracing::info!(%endpoint, "spans are taken again"),
+            (Err(error), true) => tracing::warn!(%endpoint, %error, "span export failed; dropping spans until it recovers"),
+            (Ok(_), false) => tracing::info!(%endpoint, "span export recovered"),
             (Ok(_), true) | (Err(_), false) => {}
         }
         is_taken = rejected < count;
