@@ -18,7 +18,7 @@ use scatter_core::ring::Key;
 use scatter_core::types::Version;
 use scatter_service::http::{
     Body, BodyLimits, Budget, Handler, HttpSettings, Lease, RequestBody, SMALL_REPLY_BYTES, Site, read_body,
-    refuse_encoded,
+    reject_content_encoding,
 };
 use scatter_service::{Problem, WriteOutcome};
 use std::future::Future;
@@ -99,7 +99,7 @@ impl<B: Backend> Api<B> {
             Called::Delete => self.delete(&head, &caller, started).await.map_err(not_applied),
             Called::Other | Called::Scan | Called::Wait => Err(wrong_method(&head, &caller, METHODS)),
         };
-        let response = self.answered(operation, answer, started);
+        let response = self.finish(operation, answer, started);
         if is_head { reply::without_body(response) } else { response }
     }
 
@@ -109,16 +109,16 @@ impl<B: Backend> Api<B> {
             Method::GET => self.scans.respond(head.uri.query(), &head.headers, caller).await,
             _ => Err(wrong_method(&head, &caller, "GET")),
         };
-        self.answered(Called::Scan, answer, started)
+        self.finish(Called::Scan, answer, started)
     }
 
     /// Converts an error into a response, and records the request in the metrics.
-    fn answered(&self, called: Called, answer: Result<Response<Body>, Problem>, started: Instant) -> Response<Body> {
+    fn finish(&self, called: Called, answer: Result<Response<Body>, Problem>, started: Instant) -> Response<Body> {
         let response = answer.unwrap_or_else(|problem| {
-            self.metrics.refused(called, problem.kind);
+            self.metrics.record_error(called, problem.kind);
             problem.response()
         });
-        self.metrics.answered(called, response.status().as_u16(), started.elapsed());
+        self.metrics.record_response(called, response.status().as_u16(), started.elapsed());
         response
     }
 
@@ -134,7 +134,7 @@ impl<B: Backend> Api<B> {
         let (key, query) = addressed(head);
         let key = request::key(key)?;
         let (mut consistency, wait) = request::read_query(query)?;
-        let headers = Headers::read(&head.headers)?;
+        let headers = Headers::parse(&head.headers)?;
         let timeout = headers.timeout(&self.settings)?;
         let mut deadline = started + timeout;
         let mut answer = if let Some(wait) = wait {
@@ -179,9 +179,9 @@ impl<B: Backend> Api<B> {
             }
             let bytes = std::mem::take(&mut found.value).len();
             own.release();
-            own.hold(bytes, again.deadline.into()).await?;
+            own.reserve(bytes, again.deadline.into()).await?;
             let reread = self.rereads.lease(caller);
-            reread.hold(bytes, again.deadline.into()).await?;
+            reread.reserve(bytes, again.deadline.into()).await?;
             let read = self.backend.read(caller.renewed().allow(again.clone())?).await;
             *answer = read.map_err(|failure| reply::failure(failure, Asked::Read))?;
         }
@@ -197,16 +197,16 @@ impl<B: Backend> Api<B> {
         started: Instant,
     ) -> Result<ReadReply, Problem> {
         let need = Need::Read(key.bytes());
-        caller.foresee(need)?;
-        let seat = self.waiting.seat(caller, wait, headers, started, 0)?;
+        caller.precheck(need)?;
+        let seat = self.waiting.admit(caller, wait, headers, started, 0)?;
         let request = ReadRequest { key: key.clone(), consistency: Consistency::Linearizable, deadline: seat.deadline };
         let request = caller.allow(request)?;
         let answer = tokio::select! {
             biased;
             refusal = caller.loses(need) => return Err(refusal.into()),
-            answer = self.backend.read_when(request, |version| headers.hold_for(version), seat.until) => answer,
+            answer = self.backend.read_when(request, |version| headers.preconditions_hold(version), seat.until) => answer,
             problem = seat.revoked() => return Err(problem),
-            () = self.waiting.closes() => Err(Failure::refused(Reason::Draining, "the server is shutting down")),
+            () = self.waiting.closed() => Err(Failure::refused(Reason::Draining, "the server is shutting down")),
         };
         answer.map_err(|failure| reply::failure(failure, Asked::Read))
     }
@@ -224,12 +224,12 @@ impl<B: Backend> Api<B> {
     {
         let (key, query) = addressed(head);
         let key = request::key(key)?;
-        caller.foresee(Need::Write(key.bytes()))?;
+        caller.precheck(Need::Write(key.bytes()))?;
         let (ttl_ms, wait) = request::put_query(query)?;
-        let headers = Headers::read(&head.headers)?;
+        let headers = Headers::parse(&head.headers)?;
         let deadline = started + headers.timeout(&self.settings)?;
         let Wanted { condition, others } = headers.condition(WriteKind::Put)?;
-        refuse_encoded(&head.headers)?;
+        reject_content_encoding(&head.headers)?;
         let limits = BodyLimits {
             maximum_bytes: self.settings.maximum_value_bytes,
             setting: Some("api.maximum_value_bytes"),
@@ -240,7 +240,7 @@ impl<B: Backend> Api<B> {
         let _counted = lease.is_none().then(|| self.metrics.small_body(value.len()));
         // The credential may have expired or been revoked during the upload.
         let caller = &caller.renewed();
-        let _turn = if wait.is_none() { caller.turn()? } else { None };
+        let _turn = if wait.is_none() { caller.acquire_permit()? } else { None };
         let idempotency = headers.idempotency_key.clone();
         let idempotency =
             idempotency.map(|id| request::idempotency(id, WriteKind::Put, &key, &condition, ttl_ms, &value));
@@ -254,7 +254,7 @@ impl<B: Backend> Api<B> {
             }
             Some((wait, key)) => {
                 *called = Called::Wait;
-                let seat = self.waiting.seat(caller, wait, &headers, started, bytes)?;
+                let seat = self.waiting.admit(caller, wait, &headers, started, bytes)?;
                 Box::pin(self.write_when(caller, &key, request, seat)).await
             }
         };
@@ -274,14 +274,14 @@ impl<B: Backend> Api<B> {
         let mut lost = None;
         let stop = async {
             tokio::select! {
-                () = self.waiting.closes() => {}
+                () = self.waiting.closed() => {}
                 refusal = caller.loses(Need::Write(key.bytes())) => lost = Some(refusal.into()),
                 problem = seat.revoked() => lost = Some(problem),
             }
         };
         match (self.backend.write_when(request, seat.until, stop).await, lost) {
             (Err(failure), Some(problem)) if failure.outcome == WriteOutcome::NotApplied => Err(problem),
-            (answer, _) => written(answer, is_repeatable),
+            (answer, _) => write_response(answer, is_repeatable),
         }
     }
 
@@ -289,7 +289,7 @@ impl<B: Backend> Api<B> {
         let (key, query) = addressed(head);
         let key = request::key(key)?;
         request::no_parameters(query)?;
-        let headers = Headers::read(&head.headers)?;
+        let headers = Headers::parse(&head.headers)?;
         let deadline = started + headers.timeout(&self.settings)?;
         let Wanted { condition, others } = headers.condition(WriteKind::Delete)?;
         let idempotency = headers
@@ -311,12 +311,12 @@ impl<B: Backend> Api<B> {
         while !others.is_empty() {
             let answer = self.backend.write(caller.allow(request.clone())?).await;
             let is_current = |version: &Version| matches!(&answer, Ok(WriteReply { outcome: Outcome::ConditionFailed { current, .. }, .. }) if *current == Some(*version));
-            let Some(at) = others.iter().position(is_current) else { return written(answer, is_repeatable) };
+            let Some(at) = others.iter().position(is_current) else { return write_response(answer, is_repeatable) };
             if let Operation::Put { condition, .. } | Operation::Delete { condition, .. } = &mut request.operation {
                 *condition = Condition::VersionIs { version: others.remove(at) };
             }
         }
-        written(self.backend.write(caller.allow(request)?).await, is_repeatable)
+        write_response(self.backend.write(caller.allow(request)?).await, is_repeatable)
     }
 }
 
@@ -328,7 +328,10 @@ impl<B: Backend> Handler for Api<B> {
 
 /// Returns the value if a GET would send it and it is large enough to need a memory lease.
 fn large_value<'a>(answer: &'a mut ReadReply, headers: &Headers) -> Option<&'a mut Found> {
-    answer.found.as_mut().filter(|found| found.value.len() > SMALL_REPLY_BYTES && headers.hold_for(Some(found.version)))
+    answer
+        .found
+        .as_mut()
+        .filter(|found| found.value.len() > SMALL_REPLY_BYTES && headers.preconditions_hold(Some(found.version)))
 }
 
 fn wrong_method(head: &Parts, caller: &Caller, allowed: &'static str) -> Problem {
@@ -339,7 +342,7 @@ fn addressed(head: &Parts) -> (&str, Option<&str>) {
     request::addressed(head.uri.path().get(PREFIX.len()..).unwrap_or_default(), head.uri.query())
 }
 
-fn written(answer: Result<WriteReply, Failure>, is_repeatable: bool) -> Result<Response<Body>, Problem> {
+fn write_response(answer: Result<WriteReply, Failure>, is_repeatable: bool) -> Result<Response<Body>, Problem> {
     match answer {
         Ok(answer) => Ok(reply::write(answer, is_repeatable)),
         Err(failure) => Err(reply::failure(failure, Asked::Write { is_repeatable })),

@@ -139,13 +139,13 @@ impl ApiMetrics {
         Counted(&self.body_bytes, bytes)
     }
 
-    pub(crate) fn refused(&self, called: Called, kind: Kind) {
+    pub(crate) fn record_error(&self, called: Called, kind: Kind) {
         if matches!(kind, Kind::Overloaded | Kind::Quota) {
             self.shed.raise(called as usize);
         }
     }
 
-    pub(crate) fn answered(&self, called: Called, status: u16, took: Duration) {
+    pub(crate) fn record_response(&self, called: Called, status: u16, took: Duration) {
         let other = STATUSES.len() - 1;
         let status = STATUSES.iter().position(|(known, _)| *known == status).unwrap_or(other);
         self.requests.raise(called as usize * STATUSES.len() + status);

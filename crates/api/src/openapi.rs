@@ -32,7 +32,7 @@ fn document(program: &Program, mut paths: Map<String, Value>, more: &Value) -> B
     for (path, item) in &mut paths {
         let operations = item.as_object_mut().into_iter().flat_map(Map::values_mut);
         for operation in operations.filter(|operation| operation.get("responses").is_some()) {
-            guard(operation, OPEN.contains(&path.as_str()));
+            add_auth_responses(operation, OPEN.contains(&path.as_str()));
         }
     }
     let document = json!({
@@ -59,7 +59,7 @@ fn document(program: &Program, mut paths: Map<String, Value>, more: &Value) -> B
 const OPEN: [&str; 3] = ["/livez", "/readyz", "/"];
 
 /// Adds the 401, 403 and 429 responses to an operation, or marks a public operation as needing no credentials.
-fn guard(operation: &mut Value, is_open: bool) {
+fn add_auth_responses(operation: &mut Value, is_open: bool) {
     if is_open {
         operation["security"] = json!([]);
         return;
@@ -70,7 +70,7 @@ fn guard(operation: &mut Value, is_open: bool) {
             ..problem(401, "The credentials are missing or invalid.")
         },
         problem(403, "The user lacks the permission, or the request comes from an origin that is not allowed."),
-        later(429, "The user has exceeded the limit named in the detail."),
+        retryable_problem(429, "The user has exceeded the limit named in the detail."),
     ];
     for refusal in refusals {
         operation["responses"][refusal.status.to_string()] = refusal.document();
@@ -123,7 +123,7 @@ const fn problem(status: u16, description: &'static str) -> Reply {
     Reply { status, description, media_type: PROBLEM, always: &["Cache-Control"], sometimes: &[] }
 }
 
-const fn later(status: u16, description: &'static str) -> Reply {
+const fn retryable_problem(status: u16, description: &'static str) -> Reply {
     Reply { status, description, media_type: PROBLEM, always: &["Cache-Control", "Retry-After"], sometimes: &[] }
 }
 
@@ -181,15 +181,18 @@ fn replies(replies: &[Reply]) -> Value {
 }
 
 /// Appends the error responses common to all single-key operations.
-fn common(more: Vec<Reply>) -> Vec<Reply> {
+fn with_common_errors(more: Vec<Reply>) -> Vec<Reply> {
     let mut all = more;
     all.extend([
         problem(400, "The key, a parameter or a header is malformed; the detail names it."),
         problem(409, "The request conflicts with another operation."),
         problem(421, "Another node owns the key, and forwarding is disabled."),
-        later(429, "A quota is exceeded."),
+        retryable_problem(429, "A quota is exceeded."),
         problem(500, "The server failed."),
-        later(503, "The key is unavailable, or the server is overloaded, out of disk space or shutting down."),
+        retryable_problem(
+            503,
+            "The key is unavailable, or the server is overloaded, out of disk space or shutting down.",
+        ),
         problem(504, "The request timed out. For a write, `outcome` says whether it may have been applied."),
     ]);
     all
@@ -275,7 +278,7 @@ fn read_operation(summary: &str, is_head: bool) -> Value {
     const STALE: &[&str] = &["Scatter-Staleness"];
     let reply =
         |status, description, media_type, always| Reply { status, description, media_type, always, sometimes: STALE };
-    let all = common(vec![
+    let all = with_common_errors(vec![
         reply(200, "The value, byte for byte.", Some("application/octet-stream"), VALUE),
         reply(304, "The value still has one of the versions in If-None-Match.", None, KNOWN),
         reply(404, "The key does not exist.", PROBLEM, ABSENT),
@@ -301,7 +304,7 @@ fn read_operation(summary: &str, is_head: bool) -> Value {
 }
 
 fn write_replies(more: Vec<Reply>) -> Value {
-    let mut all = common(more);
+    let mut all = with_common_errors(more);
     all.push(Reply {
         status: 412,
         description: "If-Match or If-None-Match does not hold; ETag is the key's version if it has one.",
@@ -325,8 +328,7 @@ fn write_replies(more: Vec<Reply>) -> Value {
     replies(&all)
 }
 
-const WRITE_IF_MATCH: &str =
-    "The key must have one of these versions. `*` matches any version. With an `Idempotency-Key`, only one version or `*` is allowed.";
+const WRITE_IF_MATCH: &str = "The key must have one of these versions. `*` matches any version. With an `Idempotency-Key`, only one version or `*` is allowed.";
 
 fn put_operation() -> Value {
     const WRITTEN: &[&str] = &["ETag", "Scatter-Group", "Scatter-Epoch"];

@@ -43,7 +43,7 @@ impl Outgoing {
         let is_same = |bytes: &Bytes| bytes.as_ptr() == found.value.as_ptr() || *bytes == found.value;
         let value = match known {
             Some(value) if is_same(&value.bytes) && value.lease.join(caller) => value,
-            _ if own.try_hold(found.value.len()) => {
+            _ if own.try_reserve(found.value.len()) => {
                 own.start_transfer();
                 let (bytes, lease) = (found.value.clone(), Arc::clone(own));
                 let value = Arc::new(Value { bytes, lease, fingerprint, table: self.clone() });

@@ -36,12 +36,12 @@ pub(crate) fn read(reply: ReadReply, consistency: Consistency, conditions: &Head
         None => Problem::new(Kind::KeyNotFound, "the key does not exist").response(),
         Some(found) => value(found, conditions),
     };
-    read_origin(response.headers_mut(), consistency, reply.group, reply.epoch, reply.staleness);
+    add_read_headers(response.headers_mut(), consistency, reply.group, reply.epoch, reply.staleness);
     response
 }
 
 /// Adds the headers for a read's consistency, group, epoch and staleness.
-pub(crate) fn read_origin(
+pub(crate) fn add_read_headers(
     headers: &mut HeaderMap,
     consistency: Consistency,
     group: GroupId,
@@ -49,11 +49,11 @@ pub(crate) fn read_origin(
     staleness: Option<Duration>,
 ) {
     headers.insert(CONSISTENCY, HeaderValue::from_static(consistency.name()));
-    origin(headers, group, epoch);
+    add_group_headers(headers, group, epoch);
     if let Some(staleness) = staleness {
         // Round up, because the header is an upper bound.
         let millis = staleness.as_micros().div_ceil(1_000);
-        headers.insert(STALENESS, text(format_args!("{millis}ms")));
+        headers.insert(STALENESS, format_header(format_args!("{millis}ms")));
     }
 }
 
@@ -124,7 +124,7 @@ pub(crate) fn write(reply: WriteReply, is_repeatable: bool) -> Response<Body> {
     };
     // The group is unknown if no group replied before the deadline.
     if reply.group != GroupId::default() {
-        origin(response.headers_mut(), reply.group, reply.epoch);
+        add_group_headers(response.headers_mut(), reply.group, reply.epoch);
     }
     response
 }
@@ -190,7 +190,7 @@ pub(crate) fn without_body(response: Response<Body>) -> Response<Body> {
 }
 
 /// Adds the `Scatter-Group` and `Scatter-Epoch` headers.
-fn origin(headers: &mut HeaderMap, group: GroupId, epoch: Epoch) {
+fn add_group_headers(headers: &mut HeaderMap, group: GroupId, epoch: Epoch) {
     thread_local! {
         /// A cache of the last header values, because consecutive replies usually come from the same group.
         static LAST: RefCell<Option<(GroupId, Epoch, HeaderValue, HeaderValue)>> = const { RefCell::new(None) };
@@ -200,8 +200,8 @@ fn origin(headers: &mut HeaderMap, group: GroupId, epoch: Epoch) {
             (group_text.clone(), epoch_text.clone())
         }
         _ => {
-            let group_text = text(format_args!("{group}"));
-            let epoch_text = text(format_args!("{}.{}", epoch.configuration, epoch.range));
+            let group_text = format_header(format_args!("{group}"));
+            let epoch_text = format_header(format_args!("{}.{}", epoch.configuration, epoch.range));
             *last = Some((group, epoch, group_text.clone(), epoch_text.clone()));
             (group_text, epoch_text)
         }
@@ -211,7 +211,7 @@ fn origin(headers: &mut HeaderMap, group: GroupId, epoch: Epoch) {
 }
 
 fn entity_tag(version: Version) -> HeaderValue {
-    text(format_args!("\"{version}\""))
+    format_header(format_args!("\"{version}\""))
 }
 
 pub(crate) fn whole_seconds(time: LogTime) -> SystemTime {
@@ -229,14 +229,14 @@ pub(crate) fn seconds(time: LogTime) -> u64 {
 /// cap also keeps the value from exceeding the `Date` header when the group's clock is ahead.
 fn last_modified(modified: SystemTime, now: SystemTime) -> HeaderValue {
     let told = modified.min(now.checked_sub(SECOND).unwrap_or(now)).max(SystemTime::UNIX_EPOCH);
-    text(format_args!("{}", httpdate::HttpDate::from(told)))
+    format_header(format_args!("{}", httpdate::HttpDate::from(told)))
 }
 
 /// The buffer size for formatted header values, about twice the length of the longest value (a date).
 const TEXT_BYTES: usize = 64;
 
 /// Formats a short ASCII header value.
-fn text(arguments: std::fmt::Arguments<'_>) -> HeaderValue {
+fn format_header(arguments: std::fmt::Arguments<'_>) -> HeaderValue {
     let mut buffer = [0; TEXT_BYTES];
     let mut rest = &mut buffer[..];
     // The write cannot fail, because all callers' values fit in the buffer.
@@ -271,7 +271,7 @@ mod tests {
             let pairs = pairs
                 .iter()
                 .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_str(value).expect("a header")));
-            let headers = Headers::read(&pairs.collect()).expect("headers");
+            let headers = Headers::parse(&pairs.collect()).expect("headers");
             value(found.clone(), &headers).status().as_u16()
         };
         let (earlier, later) = ("Thu, 01 Jan 1970 00:00:01 GMT", "Thu, 01 Jan 1970 00:00:09 GMT");

@@ -83,8 +83,11 @@ pub(crate) fn raw_parameters<const N: usize>(
             return Err(malformed(format!("the query parameter `{}` is not correctly percent-encoded", brief(pair))));
         };
         let Some(index) = names.iter().position(|known| *known == name) else {
-            let known =
-                if N == 0 { "this request takes none".to_owned() } else { format!("expected one of: {}", names.join(", ")) };
+            let known = if N == 0 {
+                "this request takes none".to_owned()
+            } else {
+                format!("expected one of: {}", names.join(", "))
+            };
             return Err(malformed(format!("the query parameter `{}` is unknown; {known}", brief(&name))));
         };
         if values[index].replace(value).is_some() {
@@ -176,7 +179,7 @@ impl From<Condition> for Wanted {
 const NO_VERSION: Version = Version(0);
 
 impl Headers {
-    pub(crate) fn read(headers: &HeaderMap) -> Result<Self, Problem> {
+    pub(crate) fn parse(headers: &HeaderMap) -> Result<Self, Problem> {
         let mut read = Self::default();
         for (name, value) in headers {
             match name.as_str() {
@@ -208,7 +211,7 @@ impl Headers {
     }
 
     /// Returns true if a read's preconditions hold for a key at `version`. `None` means that the key does not exist.
-    pub(crate) fn hold_for(&self, version: Option<Version>) -> bool {
+    pub(crate) fn preconditions_hold(&self, version: Option<Version>) -> bool {
         let is_wanted = |tags: &Tags| version.is_some_and(|version| tags.matches_strongly(version));
         let is_known = |tags: &Tags| match version {
             Some(version) => tags.matches_weakly(version),
@@ -418,7 +421,7 @@ mod tests {
         for (name, value) in pairs {
             map.append(*name, HeaderValue::from_bytes(value.as_bytes()).expect("a header"));
         }
-        Headers::read(&map)
+        Headers::parse(&map)
     }
 
     #[test]

@@ -30,10 +30,10 @@ impl Needs for ScanRequest {
 pub fn needs_of<E>(operation: &Operation, need: &mut impl FnMut(Need<'_>) -> Result<(), E>) -> Result<(), E> {
     match operation {
         Operation::Put { key, value: _, ttl_ms: _, condition } | Operation::Delete { key, condition } => {
-            need(to_test(key, condition))
+            need(condition_permission(key, condition))
         }
         Operation::Batch { conditions, writes } => {
-            conditions.iter().try_for_each(|(key, condition)| need(to_test(key, condition)))?;
+            conditions.iter().try_for_each(|(key, condition)| need(condition_permission(key, condition)))?;
             writes.iter().try_for_each(|write| {
                 let (Write::Put { key, value: _, ttl_ms: _ } | Write::Delete { key }) = write;
                 need(Need::Write(key.bytes()))
@@ -44,7 +44,7 @@ pub fn needs_of<E>(operation: &Operation, need: &mut impl FnMut(Need<'_>) -> Res
 
 /// Returns the permission needed to evaluate a condition. Write permission is enough, because any write also reveals a
 /// key's existence and version. A condition on the value would need read permission.
-fn to_test<'a>(key: &'a Key, condition: &Condition) -> Need<'a> {
+fn condition_permission<'a>(key: &'a Key, condition: &Condition) -> Need<'a> {
     match condition {
         Condition::Always | Condition::VersionIs { version: _ } | Condition::Exists | Condition::Absent => {
             Need::Write(key.bytes())

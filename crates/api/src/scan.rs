@@ -56,8 +56,8 @@ impl<B: Backend> Scans<B> {
         headers: &HeaderMap,
         caller: Caller,
     ) -> Result<Response<Body>, Problem> {
-        let (question, timeout) = (Question::read(query)?, Headers::read(headers)?.timeout(&self.settings)?);
-        caller.foresee(Need::List(question.rest.bounds().into()))?;
+        let (question, timeout) = (Question::parse(query)?, Headers::parse(headers)?.timeout(&self.settings)?);
+        caller.precheck(Need::List(question.rest.bounds().into()))?;
         let (form, consistency) = (Form::accepted(headers), question.consistency);
         let (backend, slots, rereads) = (self.backend.clone(), self.slots.clone(), self.rereads.clone());
         let memory = Arc::new(self.replies.lease(&caller));
@@ -74,7 +74,7 @@ impl<B: Backend> Scans<B> {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(form.media_type()));
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-        reply::read_origin(headers, consistency, group, epoch, staleness);
+        reply::add_read_headers(headers, consistency, group, epoch, staleness);
         Ok(response)
     }
 }
@@ -100,22 +100,26 @@ impl<B: Backend> Scanning<B> {
     async fn page(&self, rest: &Scan) -> Result<(Vec<u8>, ScanReply), Problem> {
         let resumable = |problem: Problem| problem.with_cursor(self.question.cursor(rest));
         self.memory.release();
-        self.caller.pace().await;
+        self.caller.throttle().await;
         let deadline = Instant::now() + self.timeout;
         let mut reread = None;
         loop {
             let mut reply = self.read(rest, deadline).await.map_err(resumable)?;
             let bytes = self.encode(&std::mem::take(&mut reply.rows), reply.rest.as_ref());
             let length = bytes.len();
-            if length <= SMALL_REPLY_BYTES || self.memory.try_hold(length) {
+            if length <= SMALL_REPLY_BYTES || self.memory.try_reserve(length) {
                 self.memory.start_transfer();
                 return Ok((bytes, reply));
             }
             // Queued requests must not hold memory, so drop the page and read it again once the budget allows.
             drop((bytes, reply, reread.take()));
             self.memory.release();
-            self.memory.hold(length, deadline.into()).await.map_err(resumable)?;
-            reread.insert(self.rereads.lease(&self.caller)).hold(length, deadline.into()).await.map_err(resumable)?;
+            self.memory.reserve(length, deadline.into()).await.map_err(resumable)?;
+            reread
+                .insert(self.rereads.lease(&self.caller))
+                .reserve(length, deadline.into())
+                .await
+                .map_err(resumable)?;
         }
     }
 
@@ -123,7 +127,7 @@ impl<B: Backend> Scanning<B> {
         let Question { limit, keys_only, consistency, .. } = self.question;
         let limit = limit.unwrap_or(question::DEFAULT_LIMIT);
         let slot = self.slots.lease(&self.caller);
-        slot.hold(1, deadline.into()).await?;
+        slot.reserve(1, deadline.into()).await?;
         let request = ScanRequest { scan: rest.clone(), limit, keys_only, consistency, deadline };
         let request = self.caller.renewed().allow(request)?;
         let page = tokio::select! {

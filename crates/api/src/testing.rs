@@ -16,18 +16,18 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The group ID that [`Memory`] reports.
+/// The group ID that [`MemoryBackend`] reports.
 pub const GROUP: GroupId = GroupId(0xabc);
 
-/// The epoch that [`Memory`] reports.
+/// The epoch that [`MemoryBackend`] reports.
 pub const EPOCH: Epoch = Epoch { configuration: ConfigurationVersion(3), range: RangeVersion(2) };
 
-/// The log time of [`Memory`]'s first write: the end of 2023.
+/// The log time of [`MemoryBackend`]'s first write: the end of 2023.
 const FIRST: LogTime = LogTime(1_704_067_199_000_000);
 
 /// A backend that stores keys in a hash map. Clones share the map.
 #[derive(Clone, Default, Debug)]
-pub struct Memory {
+pub struct MemoryBackend {
     state: Arc<Mutex<State>>,
     written: Arc<tokio::sync::Notify>,
 }
@@ -37,7 +37,7 @@ struct State {
     keys: HashMap<Key, Stored>,
     records: HashMap<(Key, u8, Bytes), (u128, Outcome)>,
     last: u64,
-    planned: VecDeque<Planned>,
+    planned: VecDeque<InjectedResult>,
     writes: Vec<WriteRequest>,
     keeps_writes: bool,
 }
@@ -50,14 +50,14 @@ struct Stored {
 
 /// An injected result that replaces the normal handling of one request.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Planned {
+pub enum InjectedResult {
     /// The request fails with this error.
     Failure(Failure),
     /// A write returns this outcome. A read or scan consumes the entry and runs normally.
     Outcome(Outcome),
 }
 
-impl Memory {
+impl MemoryBackend {
     /// Creates an empty store.
     #[must_use]
     pub fn new() -> Self {
@@ -65,17 +65,17 @@ impl Memory {
     }
 
     /// Queues an injected result. Each request consumes one queued result, in order.
-    pub fn plan(&self, planned: Planned) {
+    pub fn inject(&self, planned: InjectedResult) {
         self.state.lock().planned.push_back(planned);
     }
 
     /// Starts recording write requests for [`Self::writes`].
-    pub fn keep_writes(&self) {
+    pub fn record_writes(&self) {
         self.state.lock().keeps_writes = true;
     }
 
     /// Waits until `is_wanted` accepts the key's version or `until` passes.
-    async fn until(&self, key: &Key, is_wanted: impl Fn(Option<Version>) -> bool, until: Instant) {
+    async fn wait_for_version(&self, key: &Key, is_wanted: impl Fn(Option<Version>) -> bool, until: Instant) {
         loop {
             let written = self.written.notified();
             let version = self.state.lock().live(key).map(|found| found.version);
@@ -85,14 +85,14 @@ impl Memory {
         }
     }
 
-    /// Returns the write requests recorded since [`Self::keep_writes`].
+    /// Returns the write requests recorded since [`Self::record_writes`].
     #[must_use]
     pub fn writes(&self) -> Vec<WriteRequest> {
         self.state.lock().writes.clone()
     }
 }
 
-impl Backend for Memory {
+impl Backend for MemoryBackend {
     async fn read(&self, request: Allowed<ReadRequest>) -> Result<ReadReply, Failure> {
         let mut state = self.state.lock();
         if let Some(Planned::Failure(failure)) = state.planned.pop_front() {
@@ -144,7 +144,7 @@ impl Backend for Memory {
         is_wanted: impl Fn(Option<Version>) -> bool + Send + Sync,
         until: Instant,
     ) -> Result<ReadReply, Failure> {
-        self.until(&request.key, is_wanted, until).await;
+        self.wait_for_version(&request.key, is_wanted, until).await;
         self.read(request).await
     }
 
@@ -156,7 +156,7 @@ impl Backend for Memory {
     ) -> Result<WriteReply, Failure> {
         if let Operation::Put { key, condition, .. } = &request.operation {
             tokio::select! {
-                () = self.until(key, |version| condition.holds(version), until) => {}
+                () = self.wait_for_version(key, |version| condition.holds(version), until) => {}
                 () = stop => return Err(Failure::refused(Reason::Draining, "the server is shutting down")),
             }
         }

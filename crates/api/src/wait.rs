@@ -58,7 +58,7 @@ impl WaitingRoom {
 
     /// Admits a long poll whose body has the size `bytes`. The default timeout starts after the wait, but an explicit
     /// `Request-Timeout` includes the wait.
-    pub(crate) fn seat(
+    pub(crate) fn admit(
         &self,
         caller: &Caller,
         wait: Duration,
@@ -84,7 +84,7 @@ impl WaitingRoom {
 
     /// Waits until the server stops accepting connections. Long polls then fail, so that clients retry at another
     /// server.
-    pub(crate) async fn closes(&self) {
+    pub(crate) async fn closed(&self) {
         self.shutdown.after(self.linger).await;
     }
 }

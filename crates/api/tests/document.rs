@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, Full};
-use scatter_api::testing::{Memory, Planned};
+use scatter_api::testing::{InjectedResult, MemoryBackend};
 use scatter_api::{Api, ApiMetrics, ApiSettings, Failure, Reason, openapi};
 use scatter_core::command::Outcome;
 use scatter_core::types::Version;
@@ -21,8 +21,8 @@ const PROGRAM: Program = Program { name: "scatter-test", about: "A test.", versi
 const ANYWHERE: [&str; 2] = ["content-type", "content-length"];
 
 struct Checked {
-    api: Api<Memory>,
-    memory: Memory,
+    api: Api<MemoryBackend>,
+    memory: MemoryBackend,
     is_ready: Arc<AtomicBool>,
     document: Value,
     seen: BTreeSet<(String, String, String)>,
@@ -39,7 +39,7 @@ impl Checked {
             Arc::new(move || if is_ready.load(Ordering::Relaxed) { Ok(()) } else { Err("a test".to_owned()) })
         };
         let site = Site::new(&PROGRAM, registry, readiness, document.clone(), Shutdown::new());
-        let memory = Memory::new();
+        let memory = MemoryBackend::new();
         let settings = ApiSettings { maximum_value_bytes: 100, ..ApiSettings::default() };
         let api = Api::new(memory.clone(), &settings, &HttpSettings::default(), api_metrics, site);
         let document = serde_json::from_slice(&document).expect("JSON");
@@ -172,12 +172,12 @@ async fn writes(checked: &mut Checked) {
     assert_eq!(checked.send("PUT /v1/kv/a", &[], long).await.status(), 413);
     for (outcome, status) in [(Outcome::Unknown, 504), (Outcome::NotOwner, 500)] {
         for line in ["PUT /v1/kv/a", "DELETE /v1/kv/a"] {
-            checked.memory.plan(Planned::Outcome(outcome.clone()));
+            checked.memory.inject(Planned::Outcome(outcome.clone()));
             assert_eq!(checked.send(line, &[], "").await.status(), status);
         }
     }
     let too_late = Outcome::Forgotten { stamp: Version(1) };
-    checked.memory.plan(Planned::Outcome(too_late));
+    checked.memory.inject(Planned::Outcome(too_late));
     assert_eq!(checked.send("PUT /v1/kv/a", &[], "").await.status(), 500);
 }
 
@@ -212,7 +212,7 @@ async fn failures(checked: &mut Checked) {
             if reason == Reason::TooLarge && method != "PUT" {
                 continue;
             }
-            checked.memory.plan(Planned::Failure(Failure::refused(reason, "a test")));
+            checked.memory.inject(Planned::Failure(Failure::refused(reason, "a test")));
             let response = checked.send(&format!("{method} /v1/kv/a"), &[], "").await;
             assert_eq!(response.status(), status, "{method} {reason:?}");
         }
@@ -235,13 +235,13 @@ async fn scans(checked: &mut Checked) {
     assert_eq!(packed.headers()["content-type"], "application/x-protobuf");
     assert!(packed.body().ends_with(page["cursor"].as_str().expect("a cursor").as_bytes()));
     // The second page fails.
-    checked.memory.plan(Planned::Outcome(Outcome::Unknown));
-    checked.memory.plan(Planned::Failure(Failure::refused(Reason::Unavailable, "a test")));
+    checked.memory.inject(Planned::Outcome(Outcome::Unknown));
+    checked.memory.inject(Planned::Failure(Failure::refused(Reason::Unavailable, "a test")));
     let cut = lines(checked.send("GET /v1/kv?prefix=s/", LINES, "").await.body());
     assert_eq!((cut.len(), &cut[1_000]["status"], &cut[1_000]["cursor"]), (1_001, &503.into(), &page["cursor"]));
     assert_eq!(checked.send("GET /v1/kv?limit=0", LINES, "").await.status(), 400);
     for (reason, status) in [(Reason::Internal, 500), (Reason::Deadline, 503)] {
-        checked.memory.plan(Planned::Failure(Failure::refused(reason, "a test")));
+        checked.memory.inject(Planned::Failure(Failure::refused(reason, "a test")));
         let refused = checked.send("GET /v1/kv", LINES, "").await;
         assert!(refused.status() == status && lines(refused.body())[0]["cursor"].is_string(), "{reason:?}");
     }

@@ -9,7 +9,7 @@ use http::request::Builder;
 use http::{Request, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, Full, StreamBody};
-use scatter_api::testing::Memory;
+use scatter_api::testing::MemoryBackend;
 use scatter_api::{Api, ApiMetrics, ApiSettings};
 use scatter_auth::{Auth, Caller};
 use scatter_service::http::{Body, HttpSettings, Site};
@@ -29,7 +29,7 @@ const LARGE: usize = PIECES * PIECE.len();
 const BUDGET: usize = 4 * LARGE;
 
 struct Server {
-    api: Api<Memory>,
+    api: Api<MemoryBackend>,
     registry: prometheus::Registry,
     shutdown: Shutdown,
 }
@@ -50,7 +50,11 @@ impl Server {
         };
         let site = Site::new(&PROGRAM, registry.clone(), Arc::new(|| Ok(())), "{}", shutdown.clone());
         let metrics = ApiMetrics::register(&registry).unwrap();
-        Self { api: Api::new(Memory::new(), &settings, &HttpSettings::default(), metrics, site), registry, shutdown }
+        Self {
+            api: Api::new(MemoryBackend::new(), &settings, &HttpSettings::default(), metrics, site),
+            registry,
+            shutdown,
+        }
     }
 
     async fn send(&self, from: u8, request: Builder, bytes: usize) -> Response<Body> {

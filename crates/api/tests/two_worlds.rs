@@ -10,7 +10,7 @@ use http::{HeaderMap, Request, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use proptest::prelude::*;
 use proptest::sample::select;
-use scatter_api::testing::Memory;
+use scatter_api::testing::MemoryBackend;
 use scatter_api::{Api, ApiMetrics, ApiSettings, openapi};
 use scatter_auth::{Auth, AuthSettings, Caller, Credentials, Mode, token};
 use scatter_core::command::Operation;
@@ -57,8 +57,8 @@ fn encoded(key: &[u8], slashes_too: bool) -> String {
 }
 
 struct World {
-    api: Api<Memory>,
-    memory: Memory,
+    api: Api<MemoryBackend>,
+    memory: MemoryBackend,
 }
 
 impl World {
@@ -66,7 +66,7 @@ impl World {
     /// stores.
     async fn new(value_of: impl Fn(&[u8]) -> Option<&'static str>) -> Self {
         let site = Site::new(&PROGRAM, prometheus::Registry::new(), Arc::new(|| Ok(())), "{}", Shutdown::new());
-        let (memory, metrics) = (Memory::new(), ApiMetrics::register(&prometheus::Registry::new()).unwrap());
+        let (memory, metrics) = (MemoryBackend::new(), ApiMetrics::register(&prometheus::Registry::new()).unwrap());
         let world = Self {
             api: Api::new(memory.clone(), &ApiSettings::default(), &HttpSettings::default(), metrics, site),
             memory,
@@ -85,7 +85,7 @@ impl World {
                 )
                 .await;
         }
-        world.memory.keep_writes();
+        world.memory.record_writes();
         world
     }
 
@@ -160,7 +160,7 @@ proptest! {
         let who = if is_named { format!("[who.a]\ntokens = [\"{line}\"]") } else { "[who.anyone]".to_owned() };
         let auth = auth_of(&format!("[role.a]\nread = {read:?}\nwrite = {write:?}\n{who}\nroles = [\"a\"]"), &file);
         let bearer = format!("Bearer {token}");
-        let caller = auth.visit(None, None).caller(if is_named { Credentials::One(bearer.as_bytes()) } else { Credentials::None });
+        let caller = auth.connection(None, None).caller(if is_named { Credentials::One(bearer.as_bytes()) } else { Credentials::None });
         tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap().block_on(async {
             let one = World::new(|_| Some("one")).await;
             // A write reveals whether a key exists, so only keys that the user can neither read nor write may be
@@ -193,7 +193,7 @@ proptest! {
 async fn waits_and_streams_end_with_their_right() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let auth = auth_of("[role.a]\nread = [\"a/\"]\nwrite = [\"a/\"]\n[who.anyone]\nroles = [\"a\"]", &file);
-    let (world, caller) = (World::new(|_| Some("one")).await, auth.visit(None, None).caller(Credentials::None));
+    let (world, caller) = (World::new(|_| Some("one")).await, auth.connection(None, None).caller(Credentials::None));
     let root = Auth::default().peer(None, None);
     for number in 0..1001 {
         world.ask(&root, "PUT", &format!("/v1/kv/a/many/{number}"), None, "").await;
@@ -217,7 +217,7 @@ async fn waits_and_streams_end_with_their_right() {
 async fn a_right_that_is_revoked_during_the_upload_writes_nothing() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let auth = auth_of("[role.a]\nwrite = [\"a/\"]\n[who.anyone]\nroles = [\"a\"]", &file);
-    let (world, caller) = (World::new(|_| None).await, auth.visit(None, None).caller(Credentials::None));
+    let (world, caller) = (World::new(|_| None).await, auth.connection(None, None).caller(Credentials::None));
     let body = futures::stream::once(async move {
         std::fs::write(&file, "[who.other]").unwrap();
         auth.reload().map(|_| "value")

@@ -1,6 +1,6 @@
 //! Tests the HTTP-level behaviour of the data API over real sockets.
 
-use scatter_api::testing::Memory;
+use scatter_api::testing::MemoryBackend;
 use scatter_api::{Api, ApiMetrics, ApiSettings};
 use scatter_service::http::{HttpSettings, ServerMetrics, Site, bind, serve};
 use scatter_service::{Program, Shutdown, metrics};
@@ -15,7 +15,7 @@ const PROGRAM: Program = Program { name: "scatter-test", about: "A test.", versi
 /// A generous timeout, so that slow hosts do not fail the tests.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-async fn start(change: impl FnOnce(&mut HttpSettings, &mut ApiSettings)) -> (SocketAddr, Memory) {
+async fn start(change: impl FnOnce(&mut HttpSettings, &mut ApiSettings)) -> (SocketAddr, MemoryBackend) {
     let mut http = HttpSettings { listen: "127.0.0.1:0".parse().expect("an address"), ..HttpSettings::default() };
     let mut settings = ApiSettings { maximum_value_bytes: 100_000, ..ApiSettings::default() };
     change(&mut http, &mut settings);
@@ -23,8 +23,8 @@ async fn start(change: impl FnOnce(&mut HttpSettings, &mut ApiSettings)) -> (Soc
     let server_metrics = ServerMetrics::register(&registry).expect("metrics");
     let api_metrics = ApiMetrics::register(&registry).expect("metrics");
     let site = Site::new(&PROGRAM, registry, Arc::new(|| Ok(())), "{}", Shutdown::new());
-    let memory = Memory::new();
-    memory.keep_writes();
+    let memory = MemoryBackend::new();
+    memory.record_writes();
     let api = Api::new(memory.clone(), &settings, &http, api_metrics, site);
     let listener = bind(&http.listen, "http.listen").await.expect("bound");
     let address = listener.local_address();

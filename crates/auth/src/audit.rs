@@ -2,7 +2,7 @@
 //! the queue are dropped and counted.
 
 use crate::escape_controls;
-use crate::refusal::{Refusal, RefusalKind};
+use crate::refusal::{Rejection, RejectionKind};
 use parking_lot::Mutex;
 use scatter_tls::FileError;
 use serde_json::{Value, json};
@@ -24,14 +24,14 @@ const MOST_WAITING: usize = 4096;
 const MOST_TALLIED: usize = 1024;
 
 /// The user name, client address and kind by which rejections are grouped.
-type Tallied = (String, Option<IpAddr>, RefusalKind);
+type Tallied = (String, Option<IpAddr>, RejectionKind);
 
 /// The audit log of a program.
 #[derive(Default)]
 pub struct Audit {
     /// The queue to the file writer thread, or `None` if lines go to the program's log.
     lines: Option<SyncSender<String>>,
-    lost: Arc<AtomicU64>,
+    dropped: Arc<AtomicU64>,
     /// The number of repeated rejections that were not logged, since the last summary.
     repeats: Mutex<HashMap<Tallied, u64>>,
 }
@@ -48,33 +48,33 @@ impl Audit {
         append(path).map_err(fault)?;
         let (lines, waiting) = std::sync::mpsc::sync_channel(MOST_WAITING);
         let audit = Self { lines: Some(lines), ..Self::default() };
-        let (path, lost) = (path.to_owned(), audit.lost.clone());
-        let keep = move || keep(&path, &waiting, &lost, FILE_BYTES);
+        let (path, lost) = (path.to_owned(), audit.dropped.clone());
+        let keep = move || run_writer(&path, &waiting, &lost, FILE_BYTES);
         std::thread::Builder::new().name("audit".to_owned()).spawn(keep).map_err(fault)?;
         Ok(audit)
     }
 
     /// Writes an audit line with the time, `event` and the members of the JSON object `fields`. The fields must not
     /// contain stored values or credentials.
-    pub fn tell(&self, event: &str, mut facts: Value) {
+    pub fn record(&self, event: &str, mut facts: Value) {
         facts["at"] = humantime::format_rfc3339_millis(std::time::SystemTime::now()).to_string().into();
         facts["event"] = event.into();
         let line = escape_controls(&facts.to_string(), &[]);
         match &self.lines {
             None => tracing::info!(target: Audit::TARGET, "{line}"),
             Some(lines) if lines.try_send(format!("{line}\n")).is_ok() => {}
-            Some(_) => _ = self.lost.fetch_add(1, Ordering::Relaxed),
+            Some(_) => _ = self.dropped.fetch_add(1, Ordering::Relaxed),
         }
     }
 
     /// Returns the number of lines that could not be written to the audit file.
     #[must_use]
-    pub fn lost(&self) -> u64 {
-        self.lost.load(Ordering::Relaxed)
+    pub fn dropped(&self) -> u64 {
+        self.dropped.load(Ordering::Relaxed)
     }
 
     /// Logs the first rejection for each user, address and kind. Repeats are only counted until the next summary.
-    pub(crate) fn refused(&self, event: &str, caller: &str, from: Option<IpAddr>, refusal: &Refusal) {
+    pub(crate) fn record_rejection(&self, event: &str, caller: &str, from: Option<IpAddr>, refusal: &Rejection) {
         let mut repeats = self.repeats.lock();
         let mut like = (caller.to_owned(), from, refusal.kind);
         if repeats.len() >= MOST_TALLIED && !repeats.contains_key(&like) {
@@ -83,7 +83,7 @@ impl Audit {
         let is_first = *repeats.entry(like).and_modify(|count| *count += 1).or_default() == 0;
         drop(repeats);
         if is_first {
-            self.tell(
+            self.record(
                 event,
                 json!({ "caller": caller, "from": from, "kind": refusal.kind.name(), "text": refusal.text }),
             );
@@ -91,10 +91,13 @@ impl Audit {
     }
 
     /// Logs and resets the counts of repeated rejections. Call this once a minute.
-    pub fn sum_up(&self) {
+    pub fn log_summary(&self) {
         let repeats = std::mem::take(&mut *self.repeats.lock());
         for ((caller, from, kind), count) in repeats.into_iter().filter(|(_, count)| *count > 0) {
-            self.tell("more_refusals", json!({ "caller": caller, "from": from, "kind": kind.name(), "count": count }));
+            self.record(
+                "more_refusals",
+                json!({ "caller": caller, "from": from, "kind": kind.name(), "count": count }),
+            );
         }
     }
 }
@@ -104,7 +107,7 @@ fn append(path: &Path) -> io::Result<File> {
 }
 
 /// Writes queued lines to the file. Reopens the file for each batch, so that other tools can move or delete it.
-fn keep(path: &Path, waiting: &Receiver<String>, lost: &AtomicU64, file_bytes: u64) {
+fn run_writer(path: &Path, waiting: &Receiver<String>, lost: &AtomicU64, file_bytes: u64) {
     while let Ok(first) = waiting.recv() {
         let lines: Vec<String> = std::iter::once(first).chain(waiting.try_iter().take(MOST_WAITING)).collect();
         if write(path, &lines.concat(), file_bytes).is_err() {
@@ -143,10 +146,10 @@ mod tests {
     fn the_first_refusal_is_told_and_the_others_counted() {
         let (lines, waiting) = std::sync::mpsc::sync_channel(2);
         let audit = Audit { lines: Some(lines), ..Audit::default() };
-        (0..5).for_each(|_| audit.refused("refused", "a", None, &Refusal::unauthenticated("no")));
-        audit.sum_up();
-        audit.tell("one too many", json!({}));
+        (0..5).for_each(|_| audit.record_rejection("refused", "a", None, &Rejection::unauthenticated("no")));
+        audit.log_summary();
+        audit.record("one too many", json!({}));
         let told: Vec<Value> = waiting.try_iter().map(|line| serde_json::from_str(&line).expect("JSON")).collect();
-        assert_eq!((&told[0]["text"], &told[1]["count"], audit.lost()), (&json!("no"), &json!(4), 1));
+        assert_eq!((&told[0]["text"], &told[1]["count"], audit.dropped()), (&json!("no"), &json!(4), 1));
     }
 }

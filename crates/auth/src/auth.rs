@@ -4,9 +4,9 @@ use crate::audit::Audit;
 use crate::caller::{Caller, Identified, Who};
 use crate::issuer::Issuer;
 use crate::jwt::Verifier;
-use crate::limits::{Ledger, Seat};
+use crate::limits::{Accounts, ConnectionPermit};
 use crate::policy::{ANYONE, Policy};
-use crate::refusal::{Refusal, RefusalKind};
+use crate::refusal::{Rejection, RejectionKind};
 use crate::role::Role;
 use crate::settings::{AuthSettings, Mode};
 use crate::token;
@@ -38,9 +38,9 @@ struct Inner {
     had_all_keys: AtomicBool,
     /// The most recently interned `Authorization` header.
     last_header: Mutex<Option<Weak<[u8]>>>,
-    ledger: Ledger,
+    ledger: Accounts,
     audit: Audit,
-    refusals: [AtomicU64; RefusalKind::ALL.len()],
+    rejections: [AtomicU64; RejectionKind::ALL.len()],
 }
 
 #[derive(Default)]
@@ -66,7 +66,7 @@ pub enum Credentials<'a> {
 #[derive(Clone)]
 pub(crate) enum Credential {
     /// No credential is required: authentication is off, or this is a plaintext connection to the peer port.
-    Unasked,
+    NotRequired,
     /// An `Authorization` header. It takes precedence over a client certificate, which may belong to a proxy.
     Header(Arc<[u8]>),
     SeveralHeaders,
@@ -98,9 +98,9 @@ impl Auth {
             verifier: Verifier::new(),
             had_all_keys: false.into(),
             last_header: Mutex::default(),
-            ledger: Ledger::new(settings.maximum_in_flight),
+            ledger: Accounts::new(settings.maximum_in_flight),
             audit,
-            refusals: Default::default(),
+            rejections: Default::default(),
         }))
     }
 
@@ -185,15 +185,15 @@ impl Auth {
         Some((in_force.policy.hash(), in_force.since?))
     }
 
-    /// See [`Policy::tokens_end`].
+    /// See [`Policy::earliest_token_expiry`].
     #[must_use]
-    pub fn tokens_end(&self) -> Option<u64> {
-        self.0.in_force.load().policy.tokens_end()
+    pub fn earliest_token_expiry(&self) -> Option<u64> {
+        self.0.in_force.load().policy.earliest_token_expiry()
     }
 
     /// Returns an error message for each issuer whose last key fetch failed or returned the wrong keys.
     #[must_use]
-    pub fn issuer_faults(&self) -> Vec<String> {
+    pub fn issuer_errors(&self) -> Vec<String> {
         self.0.in_force.load().issuers.iter().filter_map(|issuer| issuer.fault()).collect()
     }
 
@@ -209,42 +209,42 @@ impl Auth {
 
     /// Returns the number of rejections of `kind`, including those that `observe` mode let through.
     #[must_use]
-    pub fn refusals(&self, kind: RefusalKind) -> u64 {
-        self.0.refusals[kind as usize].load(Ordering::Relaxed)
+    pub fn rejections(&self, kind: RejectionKind) -> u64 {
+        self.0.rejections[kind as usize].load(Ordering::Relaxed)
     }
 
-    pub(crate) fn refused(&self, event: &str, caller: &str, from: Option<IpAddr>, refusal: &Refusal) {
-        self.0.refusals[refusal.kind as usize].fetch_add(1, Ordering::Relaxed);
-        self.0.audit.refused(event, caller, from, refusal);
+    pub(crate) fn record_rejection(&self, event: &str, caller: &str, from: Option<IpAddr>, refusal: &Rejection) {
+        self.0.rejections[refusal.kind as usize].fetch_add(1, Ordering::Relaxed);
+        self.0.audit.record_rejection(event, caller, from, refusal);
     }
 
     /// Counts and audits a connection that was rejected before its first request.
     pub fn turned_away(&self, from: Option<IpAddr>, why: &str) {
-        self.refused("refused", "(connection)", from, &Refusal::unauthenticated(why));
+        self.record_rejection("refused", "(connection)", from, &Rejection::unauthenticated(why));
     }
 
     /// Audits a token that was sent insecurely, under the name of the token's owner.
-    pub fn exposed(&self, credentials: Credentials<'_>, from: Option<IpAddr>, how: &str) {
+    pub fn record_exposed_token(&self, credentials: Credentials<'_>, from: Option<IpAddr>, how: &str) {
         if let Credentials::One(header) = credentials {
             let name = self
-                .by_header(header, from, &self.0.in_force.load())
+                .authenticate_header(header, from, &self.0.in_force.load())
                 .map_or_else(|_| "(unknown)".to_owned(), |who| who.name);
-            self.refused("exposed", &format!("{name} (exposed)"), from, &Refusal::unauthenticated(how));
+            self.record_rejection("exposed", &format!("{name} (exposed)"), from, &Rejection::unauthenticated(how));
         }
     }
 
     /// Creates the authentication state for a new HTTP connection.
     #[must_use]
-    pub fn visit(&self, peer: Option<&Peer>, from: Option<IpAddr>) -> Visit {
+    pub fn connection(&self, peer: Option<&Peer>, from: Option<IpAddr>) -> ConnectionAuth {
         let names = peer.map(|peer| peer.names.clone()).unwrap_or_default();
-        Visit { auth: self.clone(), names, from, last: None, seat: None }
+        ConnectionAuth { auth: self.clone(), names, address: from, last: None, count_connection: None }
     }
 
     /// Authenticates a connection to the peer port, regardless of `auth.mode`. A plaintext connection gets all
     /// permissions, so only `tls.peers` can keep it out.
     #[must_use]
     pub fn peer(&self, peer: Option<&Peer>, from: Option<IpAddr>) -> Caller {
-        self.caller(peer.cloned().map_or(Credential::Unasked, Credential::Peer), from)
+        self.caller(peer.cloned().map_or(Credential::NotRequired, Credential::Peer), from)
     }
 
     pub(crate) fn caller(&self, credential: Credential, from: Option<IpAddr>) -> Caller {
@@ -252,36 +252,44 @@ impl Auth {
         let (generation, in_force) = (self.generation(), self.0.in_force.load());
         let policy = &in_force.policy;
         let who = match &credential {
-            Credential::Unasked => Ok(Who::with_role(ANYONE, Role::everything())),
-            Credential::Header(header) => self.by_header(header, from, &in_force),
-            Credential::SeveralHeaders => Err(Refusal::unauthenticated("the header `Authorization` is given twice")),
+            Credential::NotRequired => Ok(Who::with_role(ANYONE, Role::everything())),
+            Credential::Header(header) => self.authenticate_header(header, from, &in_force),
+            Credential::SeveralHeaders => Err(Rejection::unauthenticated("the header `Authorization` is given twice")),
             Credential::Names(names) => Ok(match policy.by_names(names) {
-                Some(entry) => Who::of(&entry.name, &[entry], policy.anyone()),
-                None => Who::of(ANYONE, &[], policy.anyone()),
+                Some(entry) => Who::from_entries(&entry.name, &[entry], policy.anyone()),
+                None => Who::from_entries(ANYONE, &[], policy.anyone()),
             }),
             Credential::Peer(peer) => match (policy.by_names(&peer.names), peer.program) {
-                (Some(entry), _) => Ok(Who::of(&entry.name, &[entry], policy.anyone())),
-                (None, Some(program)) => Ok(Who::with_role(program.label(), Role::of(program))),
-                (None, None) => Err(Refusal::unauthenticated(format!(
+                (Some(entry), _) => Ok(Who::from_entries(&entry.name, &[entry], policy.anyone())),
+                (None, Some(program)) => Ok(Who::with_role(program.label(), Role::for_program(program))),
+                (None, None) => Err(Rejection::unauthenticated(format!(
                     "the certificate of {} matches no program of this cluster and no user in the auth file",
                     peer.names.first().map_or("an unnamed peer", String::as_str)
                 ))),
             },
         };
         let who = who.unwrap_or_else(Who::unknown);
-        let is_http = !matches!(credential, Credential::Unasked | Credential::Peer(_));
-        let account = (is_http && who.fault.is_none()).then(|| match from.filter(|_| !who.is_named) {
+        let is_http = !matches!(credential, Credential::NotRequired | Credential::Peer(_));
+        let account = (is_http && who.error.is_none()).then(|| match from.filter(|_| !who.is_named) {
             // Limit anonymous clients per address. Otherwise one client could exhaust the limits of `anyone`.
             Some(from) => self.0.ledger.account(&format!("{ANYONE} at {from}"), who.limits),
             None => self.0.ledger.account(&who.name, who.limits),
         });
         let is_held_to_it = !is_http || self.mode() == Mode::On;
-        Caller(Arc::new(Identified { auth: self.clone(), credential, from, generation, who, account, is_held_to_it }))
+        Caller(Arc::new(Identified {
+            auth: self.clone(),
+            credential,
+            address: from,
+            generation,
+            who,
+            account,
+            is_held_to_it,
+        }))
     }
 
     /// Interns a header, so that a client's connections share one copy. Every request is compared with that copy, and a
     /// single copy stays in the CPU cache.
-    fn keep(&self, header: &[u8]) -> Arc<[u8]> {
+    fn intern_header(&self, header: &[u8]) -> Arc<[u8]> {
         let header = &header[..header.len().min(MOST_HEADER_BYTES + 1)];
         let mut last = self.0.last_header.lock();
         let same = last.as_ref().and_then(Weak::upgrade).filter(|last| constant_time_eq(last, header));
@@ -290,28 +298,28 @@ impl Auth {
         kept
     }
 
-    fn by_header(&self, header: &[u8], from: Option<IpAddr>, in_force: &InForce) -> Result<Who, Refusal> {
+    fn authenticate_header(&self, header: &[u8], from: Option<IpAddr>, in_force: &InForce) -> Result<Who, Rejection> {
         let policy = &in_force.policy;
         let token = bearer(header)
-            .ok_or_else(|| Refusal::unauthenticated("the header `Authorization` is not `Bearer TOKEN`"))?;
+            .ok_or_else(|| Rejection::unauthenticated("the header `Authorization` is not `Bearer TOKEN`"))?;
         let (who, until) = if token.iter().filter(|byte| **byte == b'.').count() == 2 {
             let jwt = self.0.verifier.verify(token, from, &in_force.issuers)?;
             let entries = policy.by_claims(&jwt.issuer.name, &jwt.claims);
-            let who = Who::of(&format!("{}:{}", jwt.issuer.name, jwt.subject), &entries, policy.anyone());
-            (who, jwt.until)
+            let who = Who::from_entries(&format!("{}:{}", jwt.issuer.name, jwt.subject), &entries, policy.anyone());
+            (who, jwt.expires_at)
         } else {
             let known = policy.tokens.get(&token::hash(token)).filter(|_| token.len() >= token::LEAST_LENGTH);
-            let (entry, until) = known.ok_or_else(|| Refusal::unauthenticated("the token is not known"))?;
-            (Who::of(&entry.name, &[entry], policy.anyone()), *until)
+            let (entry, until) = known.ok_or_else(|| Rejection::unauthenticated("the token is not known"))?;
+            (Who::from_entries(&entry.name, &[entry], policy.anyone()), *until)
         };
         if crate::now() >= until {
-            return Err(Refusal::unauthenticated(format!(
+            return Err(Rejection::unauthenticated(format!(
                 "the token of {} expired at {}",
                 who.name,
                 crate::moment(until)
             )));
         }
-        Ok(Who { until: Some(until), ..who })
+        Ok(Who { expires_at: Some(until), ..who })
     }
 }
 
@@ -323,29 +331,29 @@ fn bearer(header: &[u8]) -> Option<&[u8]> {
 
 /// The authentication state of one HTTP connection. It caches the last user and counts against that user's connection
 /// limit. The user can change between requests, for example behind a proxy.
-pub struct Visit {
+pub struct ConnectionAuth {
     auth: Auth,
     names: Vec<String>,
-    from: Option<IpAddr>,
+    address: Option<IpAddr>,
     last: Option<Caller>,
-    seat: Option<Seat>,
+    count_connection: Option<ConnectionPermit>,
 }
 
-impl Visit {
+impl ConnectionAuth {
     /// Returns the client's IP address.
     #[must_use]
-    pub const fn from(&self) -> Option<IpAddr> {
-        self.from
+    pub const fn address(&self) -> Option<IpAddr> {
+        self.address
     }
 
     /// Authenticates a request. Reuses the cached result if the credentials are unchanged and still valid.
     pub fn caller(&mut self, credentials: Credentials<'_>) -> Caller {
         let is_same = |last: &&Caller| match (&last.0.credential, credentials) {
-            (Credential::Unasked, _) => true,
+            (Credential::NotRequired, _) => true,
             (Credential::Names(_), Credentials::None) => last.is_current(),
             (Credential::Header(known), Credentials::One(header)) => {
                 let is_equal = constant_time_eq(known, header);
-                is_equal && last.0.who.fault.is_none() && last.is_current()
+                is_equal && last.0.who.error.is_none() && last.is_current()
             }
             _ => false,
         };
@@ -353,20 +361,21 @@ impl Visit {
             return last.clone();
         }
         let credential = match credentials {
-            _ if self.auth.mode() == Mode::Off => Credential::Unasked,
+            _ if self.auth.mode() == Mode::Off => Credential::NotRequired,
             Credentials::None => Credential::Names(self.names.clone()),
-            Credentials::One(header) => Credential::Header(self.auth.keep(header)),
+            Credentials::One(header) => Credential::Header(self.auth.intern_header(header)),
             Credentials::Several => Credential::SeveralHeaders,
         };
-        self.last.insert(self.auth.caller(credential, self.from)).clone()
+        self.last.insert(self.auth.caller(credential, self.address)).clone()
     }
 
     /// Counts this connection against the user's connection limit. On error the connection must be closed.
-    pub fn seat(&mut self, caller: &Caller) -> Result<(), Refusal> {
+    pub fn count_connection(&mut self, caller: &Caller) -> Result<(), Rejection> {
         let Some(account) = &caller.0.account else { return Ok(()) };
-        if !self.seat.as_ref().is_some_and(|seat| seat.is_of(account)) {
-            self.seat = None;
-            self.seat = account.seat().map(Some).or_else(|refusal| caller.refuse(refusal).map(|()| None))?;
+        if !self.count_connection.as_ref().is_some_and(|seat| seat.belongs_to(account)) {
+            self.count_connection = None;
+            self.count_connection =
+                account.acquire_connection().map(Some).or_else(|refusal| caller.reject(refusal).map(|()| None))?;
         }
         Ok(())
     }

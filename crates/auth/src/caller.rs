@@ -1,10 +1,10 @@
 //! Authorization: checks each request against the user's roles and limits.
 
 use crate::auth::{Auth, Credential};
-use crate::limits::{Account, Limits, Meter, Turn};
+use crate::limits::{Account, BandwidthMeter, Limits, RequestPermit};
 use crate::need::{Need, Needs, Order};
 use crate::policy::{ANYONE, Entry};
-use crate::refusal::{Refusal, RefusalKind};
+use crate::refusal::{Rejection, RejectionKind};
 use crate::role::Role;
 use crate::settings::Mode;
 use serde_json::{Value, json};
@@ -24,14 +24,14 @@ pub(crate) struct Who {
     pub(crate) roles: Vec<Arc<Role>>,
     pub(crate) limits: Limits,
     /// The Unix time in seconds at which the credential expires.
-    pub(crate) until: Option<u64>,
+    pub(crate) expires_at: Option<u64>,
     /// The error if the credential is invalid. Such a user does not get the roles of `anyone`, so that the client
     /// notices the error.
-    pub(crate) fault: Option<Refusal>,
+    pub(crate) error: Option<Rejection>,
 }
 
 impl Who {
-    pub(crate) fn of(name: &str, entries: &[&Entry], anyone: Option<&Arc<Entry>>) -> Self {
+    pub(crate) fn from_entries(name: &str, entries: &[&Entry], anyone: Option<&Arc<Entry>>) -> Self {
         let mut roles: Vec<Arc<Role>> = Vec::new();
         for role in entries.iter().copied().chain(anyone.map(|entry| &**entry)).flat_map(|entry| &entry.roles) {
             if !roles.iter().any(|known| Arc::ptr_eq(known, role)) {
@@ -40,15 +40,15 @@ impl Who {
         }
         let limits = entries.iter().map(|entry| entry.limits).reduce(Limits::wider);
         let limits = limits.or(anyone.map(|entry| entry.limits)).unwrap_or_default();
-        Self { name: name.to_owned(), is_named: name != ANYONE, roles, limits, until: None, fault: None }
+        Self { name: name.to_owned(), is_named: name != ANYONE, roles, limits, expires_at: None, error: None }
     }
 
     pub(crate) fn with_role(name: &str, role: Role) -> Self {
         Self { name: name.to_owned(), is_named: true, roles: vec![Arc::new(role)], ..Self::default() }
     }
 
-    pub(crate) fn unknown(fault: Refusal) -> Self {
-        Self { name: "(unknown)".to_owned(), fault: Some(fault), ..Self::default() }
+    pub(crate) fn unknown(fault: Rejection) -> Self {
+        Self { name: "(unknown)".to_owned(), error: Some(fault), ..Self::default() }
     }
 
     fn may(&self, need: Need<'_>) -> bool {
@@ -60,18 +60,22 @@ impl Who {
     }
 
     /// Builds the error for a missing permission. The message reveals only the request and the user's own rules.
-    pub(crate) fn refusal(&self, need: Need<'_>) -> Refusal {
-        if let Some(fault) = &self.fault {
+    pub(crate) fn refusal(&self, need: Need<'_>) -> Rejection {
+        if let Some(fault) = &self.error {
             return fault.clone();
         }
         if !self.is_named {
-            return Refusal::unauthenticated(format!(
+            return Rejection::unauthenticated(format!(
                 "an anonymous client may not {need}; send `Authorization: Bearer TOKEN`"
             ));
         }
-        let rules: Vec<String> = self.roles.iter().filter_map(|role| role.rule(need)).collect();
-        let rules = if rules.is_empty() { "the user's roles grant no permission of this kind".to_owned() } else { rules.join("; ") };
-        Refusal {
+        let rules: Vec<String> = self.roles.iter().filter_map(|role| role.describe_rule(need)).collect();
+        let rules = if rules.is_empty() {
+            "the user's roles grant no permission of this kind".to_owned()
+        } else {
+            rules.join("; ")
+        };
+        Rejection {
             kind: RefusalKind::Forbidden,
             text: format!("{} may not {need}; {rules}", self.name),
             retry_after: None,
@@ -105,7 +109,7 @@ pub struct Caller(pub(crate) Arc<Identified>);
 pub(crate) struct Identified {
     pub(crate) auth: Auth,
     pub(crate) credential: Credential,
-    pub(crate) from: Option<IpAddr>,
+    pub(crate) address: Option<IpAddr>,
     /// The generation of the auth file and issuer keys at the time of authentication.
     pub(crate) generation: u64,
     pub(crate) who: Who,
@@ -128,52 +132,62 @@ impl Caller {
     }
 
     /// Checks that the user has every permission that `request` requires.
-    pub fn allow<T: Needs>(&self, request: T) -> Result<Allowed<T>, Refusal> {
+    pub fn allow<T: Needs>(&self, request: T) -> Result<Allowed<T>, Rejection> {
         // Skip the check if authentication is off, because some requests must be decoded to list their permissions.
-        if !matches!(self.0.credential, Credential::Unasked) {
-            request.needs(|need| self.judge(need)).or_else(|refusal| self.refuse(refusal))?;
+        if !matches!(self.0.credential, Credential::NotRequired) {
+            request.needs(|need| self.check_permission(need)).or_else(|refusal| self.reject(refusal))?;
         }
         Ok(Allowed(request))
     }
 
     /// Checks a permission ahead of [`Caller::allow`], to avoid reading the body of a request that will be rejected.
-    pub fn foresee(&self, need: Need<'_>) -> Result<(), Refusal> {
+    pub fn precheck(&self, need: Need<'_>) -> Result<(), Rejection> {
         if self.0.is_held_to_it { self.allow(need).map(drop) } else { Ok(()) }
     }
 
-    fn judge(&self, need: Need<'_>) -> Result<(), Refusal> {
+    fn check_permission(&self, need: Need<'_>) -> Result<(), Rejection> {
         if self.0.who.may(need) { Ok(()) } else { Err(self.0.who.refusal(need)) }
     }
 
     /// Counts and audits a rejection. Returns `Ok` in `observe` mode.
-    pub(crate) fn refuse(&self, refusal: Refusal) -> Result<(), Refusal> {
+    pub(crate) fn reject(&self, refusal: Rejection) -> Result<(), Rejection> {
         let holds = self.0.is_held_to_it;
-        self.0.auth.refused(if holds { "refused" } else { "would_refuse" }, self.name(), self.0.from, &refusal);
+        self.0.auth.record_rejection(
+            if holds { "refused" } else { "would_refuse" },
+            self.name(),
+            self.0.address,
+            &refusal,
+        );
         if holds { Err(refusal) } else { Ok(()) }
     }
 
     /// Counts a request against the user's rate limits and acquires an in-flight permit.
     ///
     /// Set `skip_permit` for long polls, which have their own limits, and for uploads, which acquire the permit later.
-    pub fn admit(&self, waits: bool) -> Result<Option<Turn>, Refusal> {
+    pub fn admit(&self, waits: bool) -> Result<Option<RequestPermit>, Rejection> {
         let Some(account) = &self.0.account else { return Ok(None) };
-        let turn = || (!waits).then(|| account.turn()).transpose();
-        account.admit().and_then(|()| turn()).or_else(|refusal| self.refuse(refusal).map(|()| None))
+        let turn = || (!waits).then(|| account.acquire_request()).transpose();
+        account.admit().and_then(|()| turn()).or_else(|refusal| self.reject(refusal).map(|()| None))
     }
 
     /// Acquires the in-flight permit for an upload, once its body has arrived.
-    pub fn turn(&self) -> Result<Option<Turn>, Refusal> {
-        self.0.account.as_ref().map(Account::turn).transpose().or_else(|refusal| self.refuse(refusal).map(|()| None))
+    pub fn acquire_permit(&self) -> Result<Option<RequestPermit>, Rejection> {
+        self.0
+            .account
+            .as_ref()
+            .map(Account::acquire_request)
+            .transpose()
+            .or_else(|refusal| self.reject(refusal).map(|()| None))
     }
 
     /// Returns the key for fair sharing: the name of an authenticated user, plus the IP address for other clients.
     #[must_use]
     pub fn identity(&self) -> (&str, Option<IpAddr>) {
-        (self.name(), self.0.from.filter(|_| !self.0.who.is_named || self.name() == ANYONE))
+        (self.name(), self.0.address.filter(|_| !self.0.who.is_named || self.name() == ANYONE))
     }
 
     /// Waits until the user is back within the bandwidth limit. Streams call this between pages.
-    pub async fn pace(&self) {
+    pub async fn throttle(&self) {
         if let Some(debt) = self.0.account.as_ref().filter(|_| self.0.is_held_to_it).and_then(|account| account.debt())
         {
             tokio::time::sleep(debt).await;
@@ -182,37 +196,37 @@ impl Caller {
 
     /// Returns the user's bandwidth meter, if the user has a bandwidth limit.
     #[must_use]
-    pub fn meter(&self) -> Option<Meter> {
+    pub fn meter(&self) -> Option<BandwidthMeter> {
         self.0.account.as_ref()?.meter()
     }
 
     /// Returns true if the auth file and issuer keys are unchanged and the credential has not expired.
     pub(crate) fn is_current(&self) -> bool {
-        self.0.generation == self.0.auth.generation() && self.0.who.until.is_none_or(|until| crate::now() < until)
+        self.0.generation == self.0.auth.generation() && self.0.who.expires_at.is_none_or(|until| crate::now() < until)
     }
 
     /// Returns the caller with up-to-date permissions, authenticating again if necessary.
     #[must_use]
     pub fn renewed(&self) -> Self {
-        if self.is_current() { self.clone() } else { self.0.auth.caller(self.0.credential.clone(), self.0.from) }
+        if self.is_current() { self.clone() } else { self.0.auth.caller(self.0.credential.clone(), self.0.address) }
     }
 
     /// Waits until the user loses the permission, and returns the error. Streams and long polls use this to end early.
-    pub async fn loses(&self, need: Need<'_>) -> Refusal {
+    pub async fn loses(&self, need: Need<'_>) -> Rejection {
         let (mut caller, mut changes) = (self.clone(), self.0.auth.changes());
         loop {
             let renewed = caller.renewed();
             // JWT verification was rate-limited. The token may still be valid, so try again later.
-            let throttled = renewed.0.who.fault.as_ref().filter(|fault| fault.kind == RefusalKind::Quota);
+            let throttled = renewed.0.who.error.as_ref().filter(|fault| fault.kind == RefusalKind::Quota);
             if let Some(wait) = throttled.and_then(|fault| fault.retry_after) {
                 tokio::time::sleep(wait).await;
                 continue;
             }
             caller = renewed;
-            if let Err(refusal) = caller.foresee(need) {
+            if let Err(refusal) = caller.precheck(need) {
                 return refusal;
             }
-            let left = caller.0.who.until.map(|until| Duration::from_secs(until.saturating_sub(crate::now())));
+            let left = caller.0.who.expires_at.map(|until| Duration::from_secs(until.saturating_sub(crate::now())));
             tokio::select! {
                 _ = changes.changed() => {}
                 () = tokio::time::sleep(left.unwrap_or_default().min(LOOK_EVERY)), if left.is_some() => {}
@@ -224,8 +238,8 @@ impl Caller {
     /// is set.
     pub fn audit(&self, event: &str, mut facts: Value) {
         if self.0.auth.is_audited() {
-            (facts["caller"], facts["from"]) = (self.name().into(), json!(self.0.from));
-            self.0.auth.audit().tell(event, facts);
+            (facts["caller"], facts["from"]) = (self.name().into(), json!(self.0.address));
+            self.0.auth.audit().record(event, facts);
         }
     }
 
@@ -240,7 +254,7 @@ impl Caller {
             "name": who.name,
             "roles": who.roles.iter().map(|role| &role.name).collect::<Vec<_>>(),
             "orders": orders.map(Order::name).collect::<Vec<_>>(),
-            "until": who.until.map(crate::moment),
+            "until": who.expires_at.map(crate::moment),
             "file": auth.file().map(|(hash, since)| json!({ "sha256": hash, "since": crate::moment(since) })),
         })
     }

@@ -3,7 +3,7 @@
 use crate::file;
 use crate::jwk::{self, Key};
 use crate::jws::Jws;
-use crate::refusal::{Refusal, RefusalKind};
+use crate::refusal::{Rejection, RejectionKind};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use reqwest::Url;
@@ -45,9 +45,9 @@ pub(crate) fn check(issuer: &file::Issuer) -> Result<(), &'static str> {
             }
             Ok(_) | Err(_) => Ok(()),
         },
-        _ => {
-            Err("set either `issuer` and `keys` (`authority` is optional) or `kubernetes = true` (`account` is optional)")
-        }
+        _ => Err(
+            "set either `issuer` and `keys` (`authority` is optional) or `kubernetes = true` (`account` is optional)",
+        ),
     }
 }
 
@@ -99,9 +99,9 @@ impl Issuer {
     }
 
     /// Returns the error for this issuer's JWTs while its keys have not been fetched.
-    pub(crate) fn unavailable(&self) -> Refusal {
+    pub(crate) fn unavailable(&self) -> Rejection {
         let text = format!("the keys of `[issuer.{}]` are not fetched yet; the server's log has the cause", self.name);
-        Refusal { kind: RefusalKind::Unavailable, text, retry_after: Some(FIRST_RETRY) }
+        Rejection { kind: RefusalKind::Unavailable, text, retry_after: Some(FIRST_RETRY) }
     }
 
     pub(crate) fn fault(&self) -> Option<String> {

@@ -3,7 +3,7 @@
 use crate::issuer::{Issuer, Known};
 use crate::jwk;
 use crate::jws::Jws;
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::token::{self, Hash};
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
 use serde_json::{Map, Value};
@@ -36,7 +36,7 @@ pub(crate) struct Verified {
     by: Arc<Known>,
     pub(crate) subject: String,
     pub(crate) claims: Map<String, Value>,
-    pub(crate) until: u64,
+    pub(crate) expires_at: u64,
 }
 
 pub(crate) struct Verifier {
@@ -46,8 +46,8 @@ pub(crate) struct Verifier {
     failures: quick_cache::sync::Cache<Option<IpAddr>, (u64, u32)>,
 }
 
-fn refused(fault: &str) -> Refusal {
-    Refusal::unauthenticated(format!("the JWT {fault}"))
+fn refused(fault: &str) -> Rejection {
+    Rejection::unauthenticated(format!("the JWT {fault}"))
 }
 
 impl Verifier {
@@ -65,7 +65,7 @@ impl Verifier {
         jwt: &[u8],
         from: Option<IpAddr>,
         issuers: &[Arc<Issuer>],
-    ) -> Result<Arc<Verified>, Refusal> {
+    ) -> Result<Arc<Verified>, Rejection> {
         let hash = token::hash(jwt);
         let holds = |known: &Arc<Verified>| {
             issuers.iter().any(|issuer| Arc::ptr_eq(issuer, &known.issuer))
@@ -76,7 +76,7 @@ impl Verifier {
         }
         let jwt = Jws::parse(jwt).ok_or_else(|| refused("is malformed, or not signed"))?;
         let named = jwt.issuer().ok_or_else(|| refused("has no valid `iss`"))?;
-        let (mut refusal, mut unnamed) = (None::<Refusal>, None);
+        let (mut refusal, mut unnamed) = (None::<Rejection>, None);
         for issuer in issuers {
             let known = issuer.known.load_full();
             match &known.issuer {
@@ -102,7 +102,7 @@ impl Verifier {
         from: Option<IpAddr>,
         issuer: &Arc<Issuer>,
         by: Arc<Known>,
-    ) -> Result<Arc<Verified>, Refusal> {
+    ) -> Result<Arc<Verified>, Rejection> {
         let algorithm = jwk::algorithm(&jwt.header.alg)
             .ok_or_else(|| refused(&format!("is not signed with a supported algorithm: {}", jwk::ALGORITHMS)))?;
         if by.keys.is_empty() {
@@ -124,7 +124,7 @@ impl Verifier {
         for key in candidates.into_iter().filter(|key| key.algorithms.contains(&algorithm)) {
             if is_throttled || self.signatures.check().is_err() {
                 let text = "too many new JWTs are being verified".to_owned();
-                return Err(Refusal::quota(text, Duration::from_secs(1)));
+                return Err(Rejection::quota(text, Duration::from_secs(1)));
             }
             // Each signature check counts against the address, unless the JWT is accepted.
             failures += 1;
@@ -135,12 +135,12 @@ impl Verifier {
             result = Err(refused("is not signed by its issuer"));
         }
         let (subject, until) = result.inspect_err(|_| self.failures.insert(from, (now, failures)))?;
-        Ok(Arc::new(Verified { issuer: issuer.clone(), subject, by, claims: jwt.claims.clone(), until }))
+        Ok(Arc::new(Verified { issuer: issuer.clone(), subject, by, claims: jwt.claims.clone(), expires_at: until }))
     }
 }
 
 /// Checks the audience and the times. Returns `sub` and `exp`.
-fn check_claims(claims: &Map<String, Value>, audience: &str, now: u64) -> Result<(String, u64), Refusal> {
+fn check_claims(claims: &Map<String, Value>, audience: &str, now: u64) -> Result<(String, u64), Rejection> {
     let invalid = |name| refused(&format!("has no valid `{name}`"));
     let seconds = |name| claims.get(name).and_then(Value::as_f64).map(|time| time as u64).ok_or_else(|| invalid(name));
     let untimely = |fault| refused(&format!("{fault}; this host's clock says {}", crate::moment(now)));

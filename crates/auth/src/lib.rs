@@ -7,7 +7,7 @@
 //!                          issuer keys     the request needs
 //! ```
 //!
-//! [`Visit::caller`] resolves credentials to a [`Caller`]. [`Caller::allow`] checks a request and wraps it in
+//! [`ConnectionAuth::caller`] resolves credentials to a [`Caller`]. [`Caller::allow`] checks a request and wraps it in
 //! [`Allowed`], the only form that backends accept.
 //!
 //! All checks are local: a request never waits for another service. With [`Mode::Off`], requests follow the same code
@@ -32,13 +32,13 @@ pub mod starter;
 pub mod token;
 
 pub use audit::Audit;
-pub use auth::{Auth, Credentials, Visit};
+pub use auth::{Auth, ConnectionAuth, Credentials};
 pub use caller::{Allowed, Caller};
 pub use escape::escape_controls;
-pub use limits::{Meter, Turn};
+pub use limits::{BandwidthMeter, RequestPermit};
 pub use need::{Keys, Need, Needs, Order};
 pub use policy::Policy;
-pub use refusal::{Refusal, RefusalKind};
+pub use refusal::{Rejection, RejectionKind};
 pub use settings::{AuthSettings, Mode};
 
 /// Returns the current Unix time in seconds.

@@ -1,6 +1,6 @@
 //! Per-user rate and connection limits, and fair sharing of in-flight requests. Limits apply per process.
 
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use governor::clock::Clock as _;
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
 use std::num::{NonZeroU32, NonZeroU64};
@@ -38,7 +38,7 @@ impl Limits {
 }
 
 /// The usage accounts of all users. An account survives a reload of the auth file if its limits are unchanged.
-pub(crate) struct Ledger {
+pub(crate) struct Accounts {
     accounts: quick_cache::sync::Cache<(String, Limits), Arc<Account>>,
     load: Arc<Load>,
 }
@@ -65,7 +65,7 @@ pub(crate) struct Account {
     load: Arc<Load>,
 }
 
-impl Ledger {
+impl Accounts {
     pub(crate) fn new(maximum_in_flight: usize) -> Self {
         let load = Load { half: maximum_in_flight / 2, requests: 0.into(), callers: 0.into() };
         Self { accounts: quick_cache::sync::Cache::new(MOST_ACCOUNTS), load: Arc::new(load) }
@@ -97,9 +97,9 @@ impl Account {
     }
 
     /// Checks the bandwidth limit and counts one request against the request rate limit.
-    pub(crate) fn admit(&self) -> Result<(), Refusal> {
+    pub(crate) fn admit(&self) -> Result<(), Rejection> {
         let over = |limit: &str, most: u64, wait| {
-            Refusal::quota(format!("{} is over its `{limit}` of {most}", self.name), wait)
+            Rejection::quota(format!("{} is over its `{limit}` of {most}", self.name), wait)
         };
         if let Some((debt, most)) = self.debt().zip(self.limits.bytes_per_second) {
             return Err(over("bytes_per_second", most.get(), debt));
@@ -112,40 +112,40 @@ impl Account {
 
     /// Acquires an in-flight permit. Once half of the capacity is in use, each user is limited to an equal share of
     /// that half. The other half stays available for users below their share.
-    pub(crate) fn turn(self: &Arc<Self>) -> Result<Turn, Refusal> {
+    pub(crate) fn acquire_request(self: &Arc<Self>) -> Result<RequestPermit, Rejection> {
         let load = &self.load;
         let (own, all) = (self.in_flight.fetch_add(1, Relaxed), load.requests.fetch_add(1, Relaxed));
         if own == 0 {
             load.callers.fetch_add(1, Relaxed);
         }
-        let turn = Turn(self.clone());
+        let turn = RequestPermit(self.clone());
         if all >= load.half && own > 0 && own >= load.half / load.callers.load(Relaxed).max(1) {
             let text = format!("{} exceeds its fair share of `auth.maximum_in_flight`", self.name);
-            return Err(Refusal::quota(text, BURST));
+            return Err(Rejection::quota(text, BURST));
         }
         Ok(turn)
     }
 
     /// Counts a connection, or fails at the user's connection limit.
-    pub(crate) fn seat(self: &Arc<Self>) -> Result<Seat, Refusal> {
-        let (before, seat) = (self.connections.fetch_add(1, Relaxed), Seat(self.clone()));
+    pub(crate) fn acquire_connection(self: &Arc<Self>) -> Result<ConnectionPermit, Rejection> {
+        let (before, seat) = (self.connections.fetch_add(1, Relaxed), ConnectionPermit(self.clone()));
         match self.limits.connections {
             Some(most) if before >= most.get() as usize => {
-                Err(Refusal::quota(format!("{} is over its `connections` of {most}", self.name), BURST))
+                Err(Rejection::quota(format!("{} is over its `connections` of {most}", self.name), BURST))
             }
             Some(_) | None => Ok(seat),
         }
     }
 
-    pub(crate) fn meter(self: &Arc<Self>) -> Option<Meter> {
-        self.limits.bytes_per_second.map(|rate| Meter(self.clone(), rate))
+    pub(crate) fn meter(self: &Arc<Self>) -> Option<BandwidthMeter> {
+        self.limits.bytes_per_second.map(|rate| BandwidthMeter(self.clone(), rate))
     }
 }
 
 /// A permit for one in-flight request, released on drop.
-pub struct Turn(Arc<Account>);
+pub struct RequestPermit(Arc<Account>);
 
-impl Drop for Turn {
+impl Drop for RequestPermit {
     fn drop(&mut self) {
         self.0.load.requests.fetch_sub(1, Relaxed);
         if self.0.in_flight.fetch_sub(1, Relaxed) == 1 {
@@ -155,24 +155,24 @@ impl Drop for Turn {
 }
 
 /// A permit for one open connection, released on drop.
-pub(crate) struct Seat(Arc<Account>);
+pub(crate) struct ConnectionPermit(Arc<Account>);
 
-impl Seat {
-    pub(crate) fn is_of(&self, account: &Arc<Account>) -> bool {
+impl ConnectionPermit {
+    pub(crate) fn belongs_to(&self, account: &Arc<Account>) -> bool {
         Arc::ptr_eq(&self.0, account)
     }
 }
 
-impl Drop for Seat {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.0.connections.fetch_sub(1, Relaxed);
     }
 }
 
 /// Counts transferred bytes against a user's bandwidth limit.
-pub struct Meter(Arc<Account>, NonZeroU64);
+pub struct BandwidthMeter(Arc<Account>, NonZeroU64);
 
-impl Meter {
+impl BandwidthMeter {
     /// Records bytes that were sent or received.
     pub fn charge(&self, bytes: u64) {
         let cost = u64::try_from(u128::from(bytes) * 1_000_000_000 / u128::from(self.1.get())).unwrap_or(u64::MAX);
@@ -187,10 +187,10 @@ mod tests {
 
     #[test]
     fn a_caller_that_takes_all_it_can_leaves_room_for_others() {
-        let ledger = Ledger::new(16);
+        let ledger = Accounts::new(16);
         let all_of = |name| {
             let account = ledger.account(name, Limits::default());
-            std::iter::from_fn(move || account.turn().ok()).take(100).collect::<Vec<_>>()
+            std::iter::from_fn(move || account.acquire_request().ok()).take(100).collect::<Vec<_>>()
         };
         let greedy = all_of("greedy");
         let modest = all_of("modest");
@@ -201,14 +201,16 @@ mod tests {
 
     #[test]
     fn each_limit_is_named_with_a_time_to_come_again() {
-        let ledger = Ledger::new(16);
+        let ledger = Accounts::new(16);
         let limits =
             Limits { bytes_per_second: NonZeroU64::new(1), connections: NonZeroU32::new(1), ..Limits::default() };
         let account = ledger.account("a", limits);
-        let seat = account.seat().expect("below the limit");
-        assert!(ledger.account("a", limits).seat().err().expect("full").text.contains("`connections` of 1"));
+        let seat = account.acquire_connection().expect("below the limit");
+        assert!(
+            ledger.account("a", limits).acquire_connection().err().expect("full").text.contains("`connections` of 1")
+        );
         drop(seat);
-        assert!(account.seat().is_ok() && account.admit().is_ok());
+        assert!(account.acquire_connection().is_ok() && account.admit().is_ok());
         account.meter().expect("a limit").charge(100_000);
         let refusal = account.admit().expect_err("over the bandwidth limit");
         assert!(refusal.text.contains("`bytes_per_second`") && refusal.retry_after > Some(Duration::from_secs(90_000)));

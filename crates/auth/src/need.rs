@@ -50,7 +50,8 @@ impl Order {
 
     /// Parses the name of an operation. The error message lists the valid names.
     pub fn named(name: &str) -> Result<Self, String> {
-        let known = || format!("unknown admin operation `{name}`; expected one of: {}", Self::ALL.map(Self::name).join(", "));
+        let known =
+            || format!("unknown admin operation `{name}`; expected one of: {}", Self::ALL.map(Self::name).join(", "));
         Self::ALL.into_iter().find(|order| order.name() == name).ok_or_else(known)
     }
 }

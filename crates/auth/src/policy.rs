@@ -65,7 +65,11 @@ impl Policy {
         let policy = Self::parse(text).map_err(located)?;
         if policy.entries.is_empty() {
             // Reject an empty file, because an editor that saves in place truncates the file briefly.
-            return Err(FileError::new(setting, path, "it has no `[who.NAME]` entry, so all requests would be rejected"));
+            return Err(FileError::new(
+                setting,
+                path,
+                "it has no `[who.NAME]` entry, so all requests would be rejected",
+            ));
         }
         Ok(policy)
     }
@@ -104,7 +108,7 @@ impl Policy {
         let entry = Arc::new(Entry { name: name.into_inner(), roles, limits });
         for line in &tokens {
             let shape = "a token entry must be `YYYY-MM-DD sha256:HASH`, as printed by `scatterctl auth token`";
-            let (hash, until) = token::read_line(line.get_ref()).ok_or_else(|| at(line, shape))?;
+            let (hash, until) = token::parse_line(line.get_ref()).ok_or_else(|| at(line, shape))?;
             if let Some((other, _)) = self.tokens.insert(hash, (entry.clone(), until)) {
                 return Err(at(line, format!("this hash appears twice, also under `{}`", other.name)));
             }
@@ -163,7 +167,7 @@ impl Policy {
 
     /// Returns the earliest Unix time at which all tokens of some user have expired, or `None` if there are no tokens.
     #[must_use]
-    pub fn tokens_end(&self) -> Option<u64> {
+    pub fn earliest_token_expiry(&self) -> Option<u64> {
         let mut ends = HashMap::<&str, u64>::new();
         for (holder, until) in self.tokens.values() {
             let end = ends.entry(&holder.name).or_default();
@@ -177,9 +181,9 @@ impl Policy {
     #[must_use]
     pub fn explain(&self, caller: &str, need: Need<'_>) -> Option<Result<String, String>> {
         let entry = self.entries.get(caller)?;
-        let who = Who::of(&entry.name, &[entry], self.anyone());
+        let who = Who::from_entries(&entry.name, &[entry], self.anyone());
         Some(match who.roles.iter().find(|role| role.allows(need)) {
-            Some(role) => Ok(format!("{caller} may {need}; {}", role.rule(need).unwrap_or_default())),
+            Some(role) => Ok(format!("{caller} may {need}; {}", role.describe_rule(need).unwrap_or_default())),
             None => Err(who.refusal(need).text),
         })
     }

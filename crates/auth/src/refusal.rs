@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// The reason for a rejection.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum RefusalKind {
+pub enum RejectionKind {
     /// The credentials are missing or invalid.
     Unauthenticated,
     /// None of the user's roles allows the request.
@@ -15,7 +15,7 @@ pub enum RefusalKind {
     Unavailable,
 }
 
-impl RefusalKind {
+impl RejectionKind {
     /// All kinds, in discriminant order.
     pub const ALL: [Self; 4] = [Self::Unauthenticated, Self::Forbidden, Self::Quota, Self::Unavailable];
 
@@ -34,16 +34,16 @@ impl RefusalKind {
 /// The error for a rejected request. Its message never contains a credential.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{text}")]
-pub struct Refusal {
+pub struct Rejection {
     /// The reason for the rejection.
-    pub kind: RefusalKind,
+    pub kind: RejectionKind,
     /// The error message for the client.
     pub text: String,
     /// The delay after which a retry may succeed.
     pub retry_after: Option<Duration>,
 }
 
-impl Refusal {
+impl Rejection {
     pub(crate) fn unauthenticated(text: impl Into<String>) -> Self {
         Self { kind: RefusalKind::Unauthenticated, text: text.into(), retry_after: None }
     }

@@ -26,15 +26,15 @@ impl Pattern {
         self.0.strip_suffix('*').or(self.0.ends_with('/').then_some(&self.0)).map(str::as_bytes)
     }
 
-    fn has(&self, key: &[u8]) -> bool {
+    fn matches(&self, key: &[u8]) -> bool {
         self.prefix().map_or(self.0.as_bytes() == key, |prefix| key.starts_with(prefix))
     }
 
-    fn has_all(&self, keys: Keys<'_>) -> bool {
+    fn matches_all(&self, keys: Keys<'_>) -> bool {
         match (self.prefix(), keys) {
             (Some([]), _) => true,
             (_, Keys::All) => false,
-            (None, Keys::Between(from, to)) => self.has(from) && to.strip_suffix(&[0]) == Some(from),
+            (None, Keys::Between(from, to)) => self.matches(from) && to.strip_suffix(&[0]) == Some(from),
             // `last + 1` cannot overflow, because UTF-8 never contains the byte 0xff.
             (Some(prefix @ [head @ .., last]), Keys::Between(from, to)) => {
                 prefix <= from && to <= &[head, &[last + 1]].concat()[..]
@@ -61,7 +61,7 @@ impl Role {
     }
 
     /// Returns the built-in role that a program's certificate grants on the peer port.
-    pub(crate) fn of(program: Program) -> Self {
+    pub(crate) fn for_program(program: Program) -> Self {
         let all = Self { name: format!("the certificate of {}s", program.label()), ..Self::everything() };
         match program {
             Program::Node => all,
@@ -73,9 +73,9 @@ impl Role {
     pub(crate) fn allows(&self, need: Need<'_>) -> bool {
         match need {
             Need::Nothing | Need::Name => false,
-            Need::Read(key) => self.read.iter().any(|pattern| pattern.has(key)),
-            Need::Write(key) => self.write.iter().any(|pattern| pattern.has(key)),
-            Need::List(keys) => self.read.iter().any(|pattern| pattern.has_all(keys)),
+            Need::Read(key) => self.read.iter().any(|pattern| pattern.matches(key)),
+            Need::Write(key) => self.write.iter().any(|pattern| pattern.matches(key)),
+            Need::List(keys) => self.read.iter().any(|pattern| pattern.matches_all(keys)),
             Need::Status => self.status,
             Need::Metrics => self.metrics,
             Need::Order(order) => self.orders.contains(&order),
@@ -83,7 +83,7 @@ impl Role {
     }
 
     /// Describes what the role grants for this kind of permission. Returns `None` if it grants nothing of that kind.
-    pub(crate) fn rule(&self, need: Need<'_>) -> Option<String> {
+    pub(crate) fn describe_rule(&self, need: Need<'_>) -> Option<String> {
         let (verb, names): (_, Vec<&str>) = match need {
             Need::Read(_) | Need::List(_) => ("reads", self.read.iter().map(|pattern| &*pattern.0).collect()),
             Need::Write(_) => ("writes", self.write.iter().map(|pattern| &*pattern.0).collect()),
@@ -116,7 +116,7 @@ mod tests {
             ("foo*", "foobar", true),
             ("*", "x", true),
         ] {
-            assert_eq!(Pattern::new(pattern).expect(pattern).has(key.as_bytes()), has, "{pattern} {key}");
+            assert_eq!(Pattern::new(pattern).expect(pattern).matches(key.as_bytes()), has, "{pattern} {key}");
         }
         assert!(Pattern::new("").is_err() && Pattern::new("a/*/b").is_err());
     }
@@ -124,11 +124,11 @@ mod tests {
     #[test]
     fn a_pattern_lists_its_own_keys() {
         let has = |pattern, from: &str, to: &str| {
-            Pattern::new(pattern).expect(pattern).has_all(Keys::Between(from.as_bytes(), to.as_bytes()))
+            Pattern::new(pattern).expect(pattern).matches_all(Keys::Between(from.as_bytes(), to.as_bytes()))
         };
         assert!(has("a/", "a/", "a0") && has("a/b*", "a/bc", "a/c") && has("a/b", "a/b", "a/b\0"));
         assert!(!has("a/b*", "a/", "a0") && !has("a/b", "a/b", "a/c"));
-        assert!(!Pattern::new("a*").expect("a pattern").has_all(Keys::All));
+        assert!(!Pattern::new("a*").expect("a pattern").matches_all(Keys::All));
     }
 
     proptest! {
@@ -138,8 +138,8 @@ mod tests {
             pattern in "[a/0]{1,2}\\*?", from in "[a/0\\x00]{0,3}", to in "[ab/01\\x00]{0,3}", key in "[ab/01\\x00]{1,3}",
         ) {
             let pattern = Pattern::new(&pattern).expect("a pattern");
-            if pattern.has_all(Keys::Between(from.as_bytes(), to.as_bytes())) && from <= key && key < to {
-                prop_assert!(pattern.has(key.as_bytes()));
+            if pattern.matches_all(Keys::Between(from.as_bytes(), to.as_bytes())) && from <= key && key < to {
+                prop_assert!(pattern.matches(key.as_bytes()));
             }
         }
     }

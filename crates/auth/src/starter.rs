@@ -9,7 +9,7 @@ use std::path::Path;
 pub const FILE: &str = "auth.toml";
 
 /// The users in the generated file, with their roles.
-pub const CALLERS: [(&str, &str); 3] =
+pub const USERS: [(&str, &str); 3] =
     [("operator", r#""operator", "data", "scrape""#), ("app", r#""data""#), ("prometheus", r#""scrape""#)];
 
 const ROLES: &str = r#"# Users and permissions. This file contains no secrets. Changes apply within ten seconds.
@@ -36,7 +36,7 @@ pub fn create(folder: &Path, days: u64) -> Result<(), FileError> {
     }
     std::fs::create_dir_all(folder).map_err(|error| FileError::new(None, folder, error))?;
     let mut text = ROLES.to_owned();
-    for (name, roles) in CALLERS {
+    for (name, roles) in USERS {
         let (token, line) = token::generate(days);
         write(&folder.join(format!("{name}.token")), &format!("{token}\n"), true)?;
         write(&folder.join(format!("{name}.header")), &format!("Authorization: Bearer {token}\n"), true)?;

@@ -41,7 +41,7 @@ pub fn line(token: &str, last: u64) -> String {
 }
 
 /// Parses an auth file entry. Returns the token's hash and its expiry in Unix seconds.
-pub(crate) fn read_line(line: &str) -> Option<(Hash, u64)> {
+pub(crate) fn parse_line(line: &str) -> Option<(Hash, u64)> {
     let (day, digits) = line.split_once(" sha256:")?;
     let begins = humantime::parse_rfc3339(&format!("{day}T00:00:00Z")).ok()?.duration_since(UNIX_EPOCH).ok()?;
     if digits.len() != 64 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
@@ -62,9 +62,9 @@ mod tests {
     fn a_line_holds_the_hash_and_the_last_day() {
         let written = line("test", 3 * DAY + 5);
         assert_eq!(written, "1970-01-04 sha256:9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08");
-        assert_eq!(read_line(&written), Some((hash(b"test"), 4 * DAY)));
+        assert_eq!(parse_line(&written), Some((hash(b"test"), 4 * DAY)));
         for bad in [&written[1..], &written[..written.len() - 1], &written.replace("01-04", "02-30"), &generate(1).0] {
-            assert_eq!(read_line(bad), None, "{bad}");
+            assert_eq!(parse_line(bad), None, "{bad}");
         }
     }
 }

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use scatter_auth::{Auth, AuthSettings, Credentials, Mode, Need, Order, Policy, RefusalKind, token};
+use scatter_auth::{Auth, AuthSettings, Credentials, Mode, Need, Order, Policy, RejectionKind, token};
 use scatter_tls::{Peer, Program};
 use tempfile::NamedTempFile;
 
@@ -64,7 +64,7 @@ fn each_request_of_a_connection_has_its_own_caller() {
          [who.one]\nroles = [\"a\"]\ntokens = [\"{line}\", \"{ended_line}\", \"{short_line}\"]\n[who.other]\ntokens = [\"{other_line}\"]"
     ));
     let auth = load(Mode::On, &file);
-    let mut visit = auth.visit(None, None);
+    let mut visit = auth.connection(None, None);
     let mut judge = |header: Option<String>, key: &str| {
         let caller =
             visit.caller(header.as_ref().map_or(Credentials::None, |header| Credentials::One(header.as_bytes())));
@@ -89,7 +89,7 @@ fn each_request_of_a_connection_has_its_own_caller() {
     assert_eq!(judge(bearer(&one), "a"), None);
     std::fs::write(&file, "[who.one]").unwrap();
     assert_eq!((auth.reload(), judge(bearer(&one), "a")), (Ok(true), nameless));
-    assert_eq!(auth.refusals(RefusalKind::Forbidden), 1);
+    assert_eq!(auth.rejections(RefusalKind::Forbidden), 1);
 }
 
 #[test]
@@ -98,8 +98,8 @@ fn observed_refusals_pass_but_not_at_the_peer_port() {
         Mode::Observe,
         &file("[role.public]\nread = [\"public/\"]\n[who.edge]\nroles = [\"public\"]\ncertificate = \"Edge.example\""),
     );
-    assert!(auth.visit(None, None).caller(Credentials::None).allow(Need::Status).is_ok());
-    assert_eq!(auth.refusals(RefusalKind::Unauthenticated), 1);
+    assert!(auth.connection(None, None).caller(Credentials::None).allow(Need::Status).is_ok());
+    assert_eq!(auth.rejections(RefusalKind::Unauthenticated), 1);
     let needs = [Need::Name, Need::Read(b"public/1"), Need::Write(b"other"), Need::Status, Need::Order(Order::Recover)];
     for (program, name, expected) in [
         (Some(Program::Node), "n", [true; 5]),
@@ -118,7 +118,7 @@ fn a_caller_lasts_as_long_as_its_last_token() {
     const DAY: u64 = 86_400;
     let [old, new, other] = [("a", 1), ("b", 9), ("c", 5)].map(|(token, day)| token::line(token, day * DAY));
     let text = format!("[who.a]\ntokens = [\"{old}\", \"{new}\"]\n[who.b]\ntokens = [\"{other}\"]\n[who.anyone]");
-    let end = |text| Policy::read(None, file(text).path()).unwrap().tokens_end();
+    let end = |text| Policy::read(None, file(text).path()).unwrap().earliest_token_expiry();
     assert_eq!((end(&text), end("[who.anyone]")), (Some(6 * DAY), None));
 }
 

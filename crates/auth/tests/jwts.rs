@@ -7,7 +7,7 @@ use aws_lc_rs::signature::{self, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _, Rsa
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use parking_lot::Mutex;
-use scatter_auth::{Auth, AuthSettings, Caller, Credentials, Mode, Need, RefusalKind};
+use scatter_auth::{Auth, AuthSettings, Caller, Credentials, Mode, Need, RejectionKind};
 use serde_json::{Value, json};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::sync::Arc;
@@ -104,7 +104,7 @@ impl World {
     }
 
     fn caller(&self, jwt: &str) -> Caller {
-        self.auth.visit(None, None).caller(Credentials::One(format!("Bearer {jwt}").as_bytes()))
+        self.auth.connection(None, None).caller(Credentials::One(format!("Bearer {jwt}").as_bytes()))
     }
 
     fn reads(&self, jwt: &str) -> bool {
@@ -208,10 +208,10 @@ async fn keys_stay_while_the_issuer_is_gone_and_go_when_they_are_replaced() {
     let open = world.caller(&old);
     assert_eq!(world.after(200).await, 1);
     world.served.lock().keys = None;
-    assert_eq!((world.after(100).await, world.auth.issuer_faults().len()), (2, 1));
+    assert_eq!((world.after(100).await, world.auth.issuer_errors().len()), (2, 1));
     assert!(world.reads(&old) && !world.reads(&new));
     world.publish(&next, "2");
-    assert_eq!((world.after(30).await, world.auth.issuer_faults().len()), (3, 0));
+    assert_eq!((world.after(30).await, world.auth.issuer_errors().len()), (3, 0));
     assert!(!world.reads(&old) && world.reads(&new));
     assert!(open.loses(Need::Read(b"a")).await.text.contains("key that is not known"));
 }
@@ -227,7 +227,7 @@ async fn a_stream_ends_with_its_jwt() {
 async fn forgeries_from_one_address_keep_no_other_out() {
     let world = World::new().await;
     let forged = format!("Bearer {}", signed(&Ed25519KeyPair::generate().unwrap(), "1", &claims(json!({}))));
-    let mut stranger = world.auth.visit(None, Some([192, 0, 2, 1].into()));
+    let mut stranger = world.auth.connection(None, Some([192, 0, 2, 1].into()));
     for number in 0..10_000 {
         assert!(stranger.caller(Credentials::One(forged.as_bytes())).allow(Need::Name).is_err());
         assert!(number % 100 != 0 || world.reads(&signed(&world.key, "1", &claims(json!({ "jti": number })))));

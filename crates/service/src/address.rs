@@ -62,7 +62,7 @@ impl Address {
 
     /// Returns the address at which a local process reaches this listener. A wildcard address becomes loopback.
     #[must_use]
-    pub fn from_here(&self) -> Self {
+    pub fn for_local_client(&self) -> Self {
         let host = match self.host.parse() {
             Ok(IpAddr::V4(ip)) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.to_string(),
             Ok(IpAddr::V6(ip)) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.to_string(),
@@ -188,7 +188,7 @@ mod tests {
             ("10.0.0.1:3", "10.0.0.1:3"),
             ("node-1:4", "node-1:4"),
         ] {
-            assert_eq!(listen.parse::<Address>().expect("an address").from_here().to_string(), expected);
+            assert_eq!(listen.parse::<Address>().expect("an address").for_local_client().to_string(), expected);
         }
     }
 

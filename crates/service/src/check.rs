@@ -25,7 +25,7 @@ impl Probe {
     /// The values that `--check` accepts.
     pub(crate) const NAMES: [&str; 2] = ["live", "ready"];
 
-    pub(crate) fn named(name: &str) -> Option<Self> {
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
         [Self::Live, Self::Ready].into_iter().find(|probe| probe.name() == name)
     }
 
@@ -54,7 +54,7 @@ struct Reply {
 
 /// Probes the program that listens on `listen` (the setting `http.listen`). Both `Ok` and `Err` hold a line to print.
 pub(crate) fn check(program: &Program, listen: &Address, probe: Probe) -> Result<String, String> {
-    let address = listen.from_here();
+    let address = listen.for_local_client();
     let (tell, told) = mpsc::channel();
     let asked = address.clone();
     // Use a detached thread, because a DNS lookup can block past the timeout.
@@ -84,8 +84,7 @@ fn ask(address: &Address, probe: Probe) -> io::Result<Reply> {
     let mut bytes = Vec::new();
     let read = stream.take(MOST_BYTES).read_to_end(&mut bytes);
     // Ignore a read error if the bytes received so far are a valid response.
-    parse(&bytes)
-        .ok_or_else(|| read.err().unwrap_or_else(|| io::Error::other("the response is not HTTP")))
+    parse(&bytes).ok_or_else(|| read.err().unwrap_or_else(|| io::Error::other("the response is not HTTP")))
 }
 
 fn parse(bytes: &[u8]) -> Option<Reply> {
@@ -117,7 +116,7 @@ mod tests {
 
     #[test]
     fn every_probe_has_its_name() {
-        assert_eq!(Probe::NAMES.map(Probe::named), [Some(Probe::Live), Some(Probe::Ready)]);
-        assert_eq!(Probe::named("well"), None);
+        assert_eq!(Probe::NAMES.map(Probe::from_name), [Some(Probe::Live), Some(Probe::Ready)]);
+        assert_eq!(Probe::from_name("well"), None);
     }
 }

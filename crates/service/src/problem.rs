@@ -6,7 +6,7 @@ use crate::http::Body;
 use crate::trace;
 use http::header::{self, HeaderName, HeaderValue};
 use http::{Response, StatusCode};
-use scatter_auth::{Refusal, RefusalKind};
+use scatter_auth::{Rejection, RejectionKind};
 use serde::Serialize;
 use std::borrow::Cow;
 use std::time::Duration;
@@ -245,8 +245,8 @@ impl Problem {
     }
 }
 
-impl From<Refusal> for Problem {
-    fn from(refusal: Refusal) -> Self {
+impl From<Rejection> for Problem {
+    fn from(refusal: Rejection) -> Self {
         let problem = match refusal.kind {
             RefusalKind::Unauthenticated => Self::new(Kind::Unauthenticated, refusal.text)
                 .with_header(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"scatter\"")),

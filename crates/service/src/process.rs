@@ -104,7 +104,7 @@ where
         Ok(Loaded::Check(settings, probe)) => ask(program, &*settings, probe),
         Ok(Loaded::Print(text)) => print(program, &text),
         Err(error) => {
-            log::say(&format!("{}: {error}", program.name));
+            log::write_raw(&format!("{}: {error}", program.name));
             ExitCode::from(EXIT_USAGE)
         }
     };
@@ -143,7 +143,7 @@ fn print(program: Program, text: &str) -> ExitCode {
         // A reader that exits early, such as `head`, is not an error.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(error) => {
-            log::say(&format!("{}: cannot write to standard output: {error}", program.name));
+            log::write_raw(&format!("{}: cannot write to standard output: {error}", program.name));
             ExitCode::FAILURE
         }
     }

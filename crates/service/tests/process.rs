@@ -173,7 +173,10 @@ fn start(arguments: &[&str]) -> (Child, BufReader<std::process::ChildStderr>, St
         line.clear();
         assert!(log.read_line(&mut line).expect("a line") > 0, "the program exited: {said}");
     }
-    assert!(said.contains("`http.maximum_connections`; raise it"), "expected a warning about the open file limit: {said}");
+    assert!(
+        said.contains("`http.maximum_connections`; raise it"),
+        "expected a warning about the open file limit: {said}"
+    );
     let start = line.find("127.0.0.1:").expect("an address");
     let address = line[start..].chars().take_while(|it| it.is_ascii_digit() || ".:".contains(*it)).collect();
     (child, log, address)

@@ -340,7 +340,8 @@ async fn a_port_in_use_is_named() {
     for part in [address.to_string().as_str(), "http.listen", "in use by another process"] {
         assert!(error.contains(part), "`{part}` is missing in: {error}");
     }
-    let error = bind(&"192.0.2.1:1".parse().expect("an address"), "http.listen").await.expect_err("not a local address");
+    let error =
+        bind(&"192.0.2.1:1".parse().expect("an address"), "http.listen").await.expect_err("not a local address");
     assert!(error.to_string().contains("does not have that address"), "{error}");
 }
 
@@ -471,7 +472,7 @@ fn splitters(file: &tempfile::NamedTempFile) -> Guard {
     std::fs::write(file, "[role.a]\norders = [\"split\"]\n[who.anyone]\nroles = [\"a\"]").expect("written");
     let settings =
         AuthSettings { mode: Mode::On, file: file.path().into(), maximum_in_flight: 2, ..Default::default() };
-    Guard::of(scatter_tls::Tls::default(), Auth::load(&settings).expect("a valid file"))
+    Guard::from_parts(scatter_tls::Tls::default(), Auth::load(&settings).expect("a valid file"))
 }
 
 #[tokio::test]

@@ -68,10 +68,10 @@ impl Summary {
     /// Reads all certificates in a PEM file. Fails if there are none.
     pub fn read(path: &Path) -> Result<Vec<Self>, FileError> {
         let file = File::read(None, path)?;
-        file.certificates()?.iter().map(|der| Self::of(der).ok_or_else(|| file.malformed())).collect()
+        file.certificates()?.iter().map(|der| Self::from_der(der).ok_or_else(|| file.malformed())).collect()
     }
 
-    pub(crate) fn of(der: &[u8]) -> Option<Self> {
+    pub(crate) fn from_der(der: &[u8]) -> Option<Self> {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
         let names = certificate.subject_alternative_name().ok()?;
         let names = names.iter().flat_map(|names| &names.value.general_names).filter_map(name).collect();

@@ -90,16 +90,16 @@ impl File {
         Ok(Self { setting, path: path.to_owned(), bytes })
     }
 
-    pub(crate) fn fault(&self, fault: impl fmt::Display) -> FileError {
+    pub(crate) fn error(&self, fault: impl fmt::Display) -> FileError {
         FileError::new(self.setting, &self.path, fault)
     }
 
     pub(crate) fn malformed(&self) -> FileError {
-        self.fault(format!("a certificate in it {}", explain::MALFORMED))
+        self.error(format!("a certificate in it {}", explain::MALFORMED))
     }
 
     pub(crate) fn unsupported_key(&self) -> FileError {
-        self.fault(format!(
+        self.error(format!(
             "the key is corrupt or of an unsupported type, such as RSA-PSS, Ed448 or secp256k1; use {}",
             explain::KEY_TYPES
         ))
@@ -124,7 +124,7 @@ impl File {
             (_, [b'L', b'S', b'0', b't', ..]) => "the file is base64; decode it with `base64 -d`".to_owned(),
             _ => "it has no matching `-----BEGIN` line; check the file name".to_owned(),
         };
-        self.fault(format!("no PEM {expected} was found: {reason}"))
+        self.error(format!("no PEM {expected} was found: {reason}"))
     }
 
     /// Parses all PEM blocks of type `T`. The error for a corrupt block gives the block's first line number.
@@ -145,7 +145,7 @@ impl File {
         // Skip encrypted PKCS#1 and SEC1 keys, whose headers the parser would report as corruption.
         for (line, block) in blocks.into_iter().filter(|(_, block)| !block.contains("-\nProc-Type: 4,ENCRYPTED")) {
             let fault = "the PEM block is corrupt or truncated; copy the file again";
-            let damaged = |_| FileError { line: Some(line), ..self.fault(fault) };
+            let damaged = |_| FileError { line: Some(line), ..self.error(fault) };
             found.extend(T::pem_slice_iter(block.as_bytes()).collect::<Result<Vec<_>, _>>().map_err(damaged)?);
         }
         Ok(found)
@@ -161,7 +161,7 @@ impl File {
             Some(key) => Ok(key),
             None if self.contains("ENCRYPTED") => {
                 Err(self
-                    .fault("the key is encrypted with a password; decrypt it with `openssl pkey -in FILE -out NEW`"))
+                    .error("the key is encrypted with a password; decrypt it with `openssl pkey -in FILE -out NEW`"))
             }
             None => Err(self.lacks("private key", "pkey")),
         }
@@ -171,11 +171,11 @@ impl File {
     pub(crate) fn with_key(&self, key: &Self) -> Result<CertifiedKey, FileError> {
         let chain = self.certificates()?;
         CertifiedKey::from_der(chain.clone(), key.key()?, &provider()).map_err(|error| match error {
-            rustls::Error::InconsistentKeys(_) if has_explicit_curve(&chain[0]) => self.fault(
+            rustls::Error::InconsistentKeys(_) if has_explicit_curve(&chain[0]) => self.error(
                 "its key has explicit curve parameters; convert the key with `openssl ec -param_enc named_curve`, and \
                  reissue the certificate",
             ),
-            rustls::Error::InconsistentKeys(_) => key.fault(format!(
+            rustls::Error::InconsistentKeys(_) => key.error(format!(
                 "it is not the key of {}; use the matching pair, and check that the key's own certificate comes first",
                 self.path.display()
             )),
@@ -186,7 +186,7 @@ impl File {
 
     /// Builds the error for a certificate in this file that fails verification against `roots`.
     pub(crate) fn rejected(&self, error: &rustls::Error, roots: &str) -> FileError {
-        self.fault(format!("it {}", explain::certificate(error, roots)))
+        self.error(format!("it {}", explain::certificate(error, roots)))
     }
 
     /// Returns the revocation lists in the file. An empty file is valid and has no lists.

@@ -37,7 +37,7 @@ impl Default for Handshakes {
 
 impl Handshakes {
     /// Acquires the per-address and global permits needed to answer a ClientHello.
-    pub(crate) async fn seat(&self, from: IpAddr) -> io::Result<[OwnedSemaphorePermit; 2]> {
+    pub(crate) async fn acquire(&self, from: IpAddr) -> io::Result<[OwnedSemaphorePermit; 2]> {
         let own = self.seats_of(from).acquire_owned().await.map_err(io::Error::other)?;
         Ok([own, self.seats.clone().acquire_owned().await.map_err(io::Error::other)?])
     }

@@ -86,13 +86,13 @@ impl Authority {
         let public = pair.public_key_raw();
         let der = roots.certificates()?.into_iter().find(|der| der.windows(public.len()).any(|part| part == public));
         let der = der.ok_or_else(|| {
-            key.fault(format!("it is not the key of {}; use the matching pair", roots.path.display()))
+            key.error(format!("it is not the key of {}; use the matching pair", roots.path.display()))
         })?;
-        let root = Summary::of(&der).ok_or_else(|| roots.malformed())?;
+        let root = Summary::from_der(&der).ok_or_else(|| roots.malformed())?;
         if repeats_an_attribute(&der) {
-            return Err(roots.fault(UNSUPPORTED_ROOT));
+            return Err(roots.error(UNSUPPORTED_ROOT));
         }
-        let issuer = Issuer::from_ca_cert_der(&der, pair).map_err(|_| roots.fault(UNSUPPORTED_ROOT))?;
+        let issuer = Issuer::from_ca_cert_der(&der, pair).map_err(|_| roots.error(UNSUPPORTED_ROOT))?;
         Ok(Self { folder: folder.to_owned(), issuer, root })
     }
 
@@ -150,7 +150,7 @@ impl Authority {
             let file = File::read(None, &file)?;
             for der in file.revocations()? {
                 let (_, list) = CertificateRevocationList::from_der(&der)
-                    .map_err(|_| file.fault("a revocation list in it is corrupt; restore the file from a copy"))?;
+                    .map_err(|_| file.error("a revocation list in it is corrupt; restore the file from a copy"))?;
                 if list.issuer().to_string() != self.root.subject {
                     others.push_str(&list_as_pem(&der));
                     continue;
@@ -224,10 +224,10 @@ pub fn check_name(name: &str) -> Result<(), String> {
 }
 
 fn alternative_name(name: &str) -> Result<SanType, String> {
-    named(name).ok_or_else(|| format!("`{name}` is not a DNS name, IP address or URI"))
+    parse_alternative_name(name).ok_or_else(|| format!("`{name}` is not a DNS name, IP address or URI"))
 }
 
-fn named(name: &str) -> Option<SanType> {
+fn parse_alternative_name(name: &str) -> Option<SanType> {
     if let Ok(address) = name.parse() {
         return Some(SanType::IpAddress(address));
     }

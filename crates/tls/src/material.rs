@@ -90,7 +90,7 @@ pub(crate) struct Own {
 impl Own {
     /// Builds the error for a certificate that is outside its validity period at `now`.
     pub(crate) fn out_of_date(&self, now: SystemTime) -> FileError {
-        self.file.fault(format!("it is {}; renew it, or correct the clock", self.validity.beside(now)))
+        self.file.error(format!("it is {}; renew it, or correct the clock", self.validity.beside(now)))
     }
 }
 
@@ -120,8 +120,8 @@ impl Material {
         let revoked = &files.revoked.as_ref().map(Revocations::read).transpose()?.unwrap_or_default();
         if let Some([certificate, key, authority]) = &files.peers {
             let (identity, mut own) = identity(certificate, key)?;
-            if is_node && Program::of(&identity.cert[0], cluster) != Some(Program::Node) {
-                return Err(certificate.fault(format!(
+            if is_node && Program::from_certificate(&identity.cert[0], cluster) != Some(Program::Node) {
+                return Err(certificate.error(format!(
                     "it lacks the DNS name {}; reissue it with that subjectAltName, or check `cluster.name`",
                     Program::Node.name(cluster)
                 )));
@@ -176,7 +176,7 @@ impl Material {
 
 fn identity(certificate: &File, key: &File) -> Result<(Arc<CertifiedKey>, Own), FileError> {
     let identity = certificate.with_key(key)?;
-    let summary = Summary::of(&identity.cert[0]).ok_or_else(|| certificate.malformed())?;
+    let summary = Summary::from_der(&identity.cert[0]).ok_or_else(|| certificate.malformed())?;
     Ok((Arc::new(identity), Own { file: certificate.clone(), validity: summary.validity, is_revoked: false }))
 }
 
@@ -210,7 +210,7 @@ fn peers(identity: Arc<CertifiedKey>, roots: &File, revoked: &Revocations, clust
         .with_client_cert_resolver(identity);
     client.resumption = Resumption::disabled();
     let node = ServerName::try_from(Program::Node.name(cluster))
-        .map_err(|_| roots.fault("the cluster name is not a DNS label; use letters, digits and inner hyphens"))?;
+        .map_err(|_| roots.error("the cluster name is not a DNS label; use letters, digits and inner hyphens"))?;
     Ok(Peers { server: Arc::new(server), client: Arc::new(client), node, nodes, clients })
 }
 

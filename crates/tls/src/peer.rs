@@ -36,7 +36,7 @@ impl Program {
     }
 
     /// Returns the program of `cluster` whose DNS name is in the certificate, if any.
-    pub(crate) fn of(certificate: &CertificateDer<'_>, cluster: &str) -> Option<Self> {
+    pub(crate) fn from_certificate(certificate: &CertificateDer<'_>, cluster: &str) -> Option<Self> {
         let parsed = ParsedCertificate::try_from(certificate).ok()?;
         let has = |name: ServerName<'_>| rustls::client::verify_server_name(&parsed, &name).is_ok();
         Self::ALL.into_iter().find(|program| ServerName::try_from(program.name(cluster)).is_ok_and(has))
@@ -62,8 +62,8 @@ pub struct Peer {
 }
 
 impl Peer {
-    pub(crate) fn of(certificate: &CertificateDer<'_>, cluster: Option<&str>) -> Self {
-        let names = Summary::of(certificate).map(|summary| summary.names).unwrap_or_default();
-        Self { program: cluster.and_then(|cluster| Program::of(certificate, cluster)), names }
+    pub(crate) fn from_certificate(certificate: &CertificateDer<'_>, cluster: Option<&str>) -> Self {
+        let names = Summary::from_der(certificate).map(|summary| summary.names).unwrap_or_default();
+        Self { program: cluster.and_then(|cluster| Program::from_certificate(certificate, cluster)), names }
     }
 }

@@ -26,7 +26,7 @@ impl Revocations {
     pub(crate) fn read(file: &File) -> Result<Self, FileError> {
         let (lists, mut issuers, mut further) = (file.revocations()?, HashSet::new(), Vec::new());
         for (der, number) in lists.iter().zip(1..) {
-            let fault = |error| file.fault(format!("revocation list {number} {}", explain::revocation_list(&error)));
+            let fault = |error| file.error(format!("revocation list {number} {}", explain::revocation_list(&error)));
             let list = CertRevocationList::from(OwnedCertRevocationList::from_der(der).map_err(fault)?);
             if !issuers.insert(list.issuer().to_vec()) {
                 further.push(list);

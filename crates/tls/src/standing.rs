@@ -33,7 +33,7 @@ pub(crate) struct Place {
 }
 
 impl Standing {
-    pub(crate) fn enter(&self, socket: RawFd, grounds: Grounds) -> Place {
+    pub(crate) fn register(&self, socket: RawFd, grounds: Grounds) -> Place {
         let grounds = Arc::new(grounds);
         self.0.lock().insert(socket, grounds.clone());
         Place { standing: self.clone(), socket, grounds }

@@ -101,7 +101,7 @@ impl Tls {
         let now = SystemTime::now();
         self.0.material.load().own.iter().find_map(|own| match own.validity.contains(now) {
             false => Some(own.out_of_date(now)),
-            true => own.is_revoked.then(|| own.file.fault("it is revoked; issue a new one")),
+            true => own.is_revoked.then(|| own.file.error("it is revoked; issue a new one")),
         })
     }
 
@@ -146,7 +146,7 @@ impl Tls {
         let config = config.ok_or(io::ErrorKind::Unsupported)?;
         let shake = async move |socket| {
             let hello = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
-            let seat = tls.0.handshakes[port as usize].seat(from).await?;
+            let seat = tls.0.handshakes[port as usize].acquire(from).await?;
             // Yield so that other handshakes make progress and other addresses can queue for a permit.
             tokio::task::yield_now().await;
             let rest = hello.into_stream(config).into_fallible();
@@ -200,9 +200,9 @@ impl Tls {
 
     fn secured(&self, socket: TcpStream, tls: Connection, side: Side, by: &Arc<Material>) -> Stream {
         let peer = tls.peer_certificates().and_then(|chain| {
-            let peer = Peer::of(chain.first()?, (side != Side::HttpClient).then_some(&self.0.cluster));
+            let peer = Peer::from_certificate(chain.first()?, (side != Side::HttpClient).then_some(&self.0.cluster));
             let grounds = Grounds { side, chain: chain.to_vec(), at: SystemTime::now(), is_cut: false.into() };
-            let place = self.0.standing.enter(socket.as_raw_fd(), grounds);
+            let place = self.0.standing.register(socket.as_raw_fd(), grounds);
             // A reload during the handshake missed this connection, so verify it against the new files.
             let material = self.0.material.load();
             if !Arc::ptr_eq(&material, by) {

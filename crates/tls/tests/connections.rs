@@ -295,5 +295,8 @@ async fn handshakes_that_stand_still_keep_nobody_out() {
         strangers.push((dialled, tokio::spawn(async move { node.accept(Port::Peer, accepted).await })));
     }
     pair(&folder.tls("gateway"), &node).await;
-    assert!(strangers.iter().any(|(_, accept)| !accept.is_finished()), "the handshake had to wait for the stalled ones");
+    assert!(
+        strangers.iter().any(|(_, accept)| !accept.is_finished()),
+        "the handshake had to wait for the stalled ones"
+    );
 }

@@ -1,6 +1,6 @@
 //! The OpenAPI description of scans.
 
-use super::{Reply, consistency_parameters, later, problem, replies, request_timeout};
+use super::{Reply, consistency_parameters, problem, replies, request_timeout, retryable_problem};
 use crate::scan::{Form, SCHEMA};
 use scatter_core::scan::{MAX_PAGE_BYTES, MAX_PAGE_RECORDS, MAX_PAGE_ROWS};
 use serde_json::{Value, json};
@@ -14,7 +14,10 @@ pub fn scan_path() -> Value {
     let limit = json!({ "type": "integer", "minimum": 1, "maximum": MAX_PAGE_ROWS });
     let mut parameters = vec![
         text("prefix", "Lists keys with this prefix: in key order if it has a slash, otherwise in ring order."),
-        text("start", "The inclusive start of a range within one partition. Must contain a slash. Cannot be combined with prefix."),
+        text(
+            "start",
+            "The inclusive start of a range within one partition. Must contain a slash. Cannot be combined with prefix.",
+        ),
         text(
             "end",
             "The exclusive end of a range within one partition. Must equal start up to the first slash. Cannot be combined with prefix.",
@@ -41,12 +44,9 @@ pub fn scan_path() -> Value {
             ],
             sometimes: &["Scatter-Staleness"],
         },
-        problem(
-            400,
-            "A parameter or a header is malformed, or the cursor belongs to a different scan.",
-        ),
+        problem(400, "A parameter or a header is malformed, or the cursor belongs to a different scan."),
         problem(500, "The server failed."),
-        later(503, "The page cannot be read at the moment; the error includes the cursor to resume from."),
+        retryable_problem(503, "The page cannot be read at the moment; the error includes the cursor to resume from."),
     ]);
     let lines = "One Row per line. Without limit, all pages are streamed, and a failed page ends the stream with a Problem. With limit, one page is returned, followed by a {\"cursor\"} line if more keys remain. A server that shuts down also ends the stream with a Problem.";
     let messages = format!("A Page message with this schema:\n\n```proto\n{SCHEMA}```");

@@ -25,7 +25,7 @@ pub(super) struct Question {
 }
 
 impl Question {
-    pub(super) fn read(query: Option<&str>) -> Result<Self, Problem> {
+    pub(super) fn parse(query: Option<&str>) -> Result<Self, Problem> {
         // HTTP libraries encode a space in a query as `+`.
         let query = query.map(|query| query.replace('+', "%20"));
         let names = [
@@ -96,8 +96,8 @@ mod tests {
 
     #[test]
     fn a_query_is_read_as_libraries_write_it() {
-        let read = |query| Question::read(Some(query)).expect(query);
-        assert_eq!(Question::read(None).expect("all keys").rest, Scan::all());
+        let read = |query| Question::parse(Some(query)).expect(query);
+        assert_eq!(Question::parse(None).expect("all keys").rest, Scan::all());
         assert_eq!(read("prefix=&cursor=&start=&end=").rest, Scan::all());
         assert_eq!(Ok(read("prefix=a+b%2F%2B%ff").rest), Scan::prefix(&b"a b/+\xff"[..]));
         let asked = read("start=a/1&reverse&keys_only=True&limit=10000");
@@ -107,9 +107,9 @@ mod tests {
 
     #[test]
     fn bad_queries_are_told_what_is_allowed() {
-        let users = Question::read(Some("prefix=users/")).expect("a valid query");
+        let users = Question::parse(Some("prefix=users/")).expect("a valid query");
         let cursor = users.cursor(&users.rest);
-        assert_eq!(Question::read(Some(&format!("prefix=users/&cursor={cursor}"))), Ok(users));
+        assert_eq!(Question::parse(Some(&format!("prefix=users/&cursor={cursor}"))), Ok(users));
         for (query, part) in [
             ("start=a/1&end=b/1", "alike up to a first slash"),
             ("start=a/2&end=a/1", "`start` must come before `end`"),
@@ -125,7 +125,7 @@ mod tests {
             (&format!("prefix=other/&cursor={cursor}"), "belongs to another"),
             (&format!("prefix=users/&reverse&cursor={cursor}"), "belongs to another"),
         ] {
-            let problem = Question::read(Some(query)).expect_err(query);
+            let problem = Question::parse(Some(query)).expect_err(query);
             assert!(problem.kind.status() == 400 && problem.detail.contains(part), "{query}: {problem:?}");
         }
     }

@@ -152,7 +152,7 @@ pub fn load<T: Settings>(
         return Ok(Loaded::Print(merged.print()?));
     }
     let settings = Box::new(settings);
-    let probe = matches.get_one::<String>("check").and_then(|name| Probe::named(name));
+    let probe = matches.get_one::<String>("check").and_then(|name| Probe::from_name(name));
     Ok(match probe {
         Some(probe) => Loaded::Check(settings, probe),
         None => Loaded::Run(settings),

@@ -169,7 +169,11 @@ fn a_bad_value_is_refused_with_key_value_origin_and_meaning() {
         &[("SCATTER_GROUP__LEASE_MS", "-1")],
         &["`group.lease_ms` = \"-1\"", "SCATTER_GROUP__LEASE_MS", meaning],
     );
-    refused(&["--set", "group.lease_ms=0"], &[], &["`group.lease_ms` = \"0\"", "the allowed range is 1 to 60000", meaning]);
+    refused(
+        &["--set", "group.lease_ms=0"],
+        &[],
+        &["`group.lease_ms` = \"0\"", "the allowed range is 1 to 60000", meaning],
+    );
     refused(&["--set", "group.quorum=perhaps"], &[], &["`group.quorum` = \"perhaps\"", "boolean"]);
     refused(&["--set", "log.level=loud"], &[], &["`log.level` = \"loud\"", "off, error, warn"]);
     refused(&["--set", "log.format=xml"], &[], &["`log.format` = \"xml\"", "text", "json"]);
@@ -208,8 +212,15 @@ fn what_is_printed_reads_back() {
 #[test]
 fn help_and_version_are_printed() {
     let help = print(&["--help"], &[]);
-    for part in ["--config", "--set", "--listen", "--print-config", "group.lease_ms = 400", "SCATTER_", "The availability zone."]
-    {
+    for part in [
+        "--config",
+        "--set",
+        "--listen",
+        "--print-config",
+        "group.lease_ms = 400",
+        "SCATTER_",
+        "The availability zone.",
+    ] {
         assert!(help.contains(part), "`{part}` is missing in: {help}");
     }
     assert_eq!(print(&["--version"], &[]), "scatter-sample 1.2.3\n");

@@ -2,7 +2,7 @@
 
 use super::Guard;
 use crate::metrics::{Reading, Sampled};
-use scatter_auth::RefusalKind;
+use scatter_auth::RejectionKind;
 use scatter_tls::Port;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -64,18 +64,18 @@ fn readings() -> Vec<Reading<Guard>> {
         Reading::gauge(
             "scatter_auth_tokens_end_timestamp_seconds",
             "Earliest Unix time at which all tokens of some user have expired; 0 without tokens.",
-            |guard: &Guard| guard.auth().tokens_end().unwrap_or(0) as f64,
+            |guard: &Guard| guard.auth().earliest_token_expiry().unwrap_or(0) as f64,
         ),
         Reading::counters(
             "scatter_auth_refusals_total",
             "Rejected requests and connections, by kind. Includes those that `observe` mode let through.",
             "kind",
             |guard: &Guard| {
-                RefusalKind::ALL.map(|kind| (kind.name().to_owned(), guard.auth().refusals(kind) as f64)).into()
+                RejectionKind::ALL.map(|kind| (kind.name().to_owned(), guard.auth().rejections(kind) as f64)).into()
             },
         ),
         Reading::counter("scatter_audit_lost_total", "Audit lines that could not be written.", |guard: &Guard| {
-            (guard.auth().audit().lost() + crate::log::dropped_audit_lines()) as f64
+            (guard.auth().audit().dropped() + crate::log::dropped_audit_lines()) as f64
         }),
     ]
 }

@@ -57,7 +57,7 @@ struct Inner {
     tls: Tls,
     auth: Auth,
     /// The HTTP and peer listen addresses, in that order. Loopback addresses are `None`.
-    open: [Option<Address>; 2],
+    public_addresses: [Option<Address>; 2],
     /// The errors from the last reload of the TLS files and the auth file, in that order.
     not_taken: Mutex<[Option<FileError>; 2]>,
 }
@@ -70,7 +70,8 @@ impl Guard {
         let tls = Tls::load(settings.tls, settings.cluster, settings.peer.is_some())?;
         let beyond = |address: &&Address| !address.is_loopback();
         let open = [Some(settings.http), settings.peer].map(|address| address.filter(beyond).cloned());
-        let guard = Self(Arc::new(Inner { tls, auth: Auth::load(settings.auth)?, open, ..Inner::default() }));
+        let guard =
+            Self(Arc::new(Inner { tls, auth: Auth::load(settings.auth)?, public_addresses: open, ..Inner::default() }));
         guard.auth().fetch_keys().await;
         guard.warn_of_open_keys();
         for problem in guard.problems() {
@@ -79,15 +80,15 @@ impl Guard {
         if guard.tls().certificates().is_empty() && guard.auth().file().is_none() {
             return Ok(guard);
         }
-        guard.auth().audit().tell("files_taken", guard.in_force());
+        guard.auth().audit().record("files_taken", guard.active_files());
         tokio::spawn(guard.clone().keep_reloading(signal(SignalKind::hangup())?));
         let auth = guard.auth().clone();
         tokio::spawn(async move {
             loop {
                 tokio::time::sleep(ISSUERS_EVERY).await;
-                let before = auth.issuer_faults();
+                let before = auth.issuer_errors();
                 auth.fetch_keys().await;
-                for fault in auth.issuer_faults().iter().filter(|fault| !before.contains(fault)) {
+                for fault in auth.issuer_errors().iter().filter(|fault| !before.contains(fault)) {
                     tracing::warn!(kind = problems::FILES_NOT_TAKEN, "{fault}");
                 }
             }
@@ -96,7 +97,7 @@ impl Guard {
         tokio::spawn(async move {
             loop {
                 tokio::time::sleep(SUM_UP_EVERY).await;
-                auth.audit().sum_up();
+                auth.audit().log_summary();
             }
         });
         Ok(guard)
@@ -104,7 +105,7 @@ impl Guard {
 
     /// Wraps existing state without starting background tasks. The caller is responsible for reloading.
     #[must_use]
-    pub fn of(tls: Tls, auth: Auth) -> Self {
+    pub fn from_parts(tls: Tls, auth: Auth) -> Self {
         Self(Arc::new(Inner { tls, auth, ..Inner::default() }))
     }
 
@@ -154,17 +155,17 @@ impl Guard {
         let before = std::mem::replace(&mut *self.0.not_taken.lock(), faults.clone());
         for fault in faults.iter().filter(|fault| !before.contains(fault)).flatten() {
             tracing::warn!("reload failed, keeping the previous files: {fault}");
-            audit.tell("files_not_taken", json!({ "fault": fault.to_string() }));
+            audit.record("files_not_taken", json!({ "fault": fault.to_string() }));
         }
         if cut_off.is_some() || auth == Ok(true) {
             self.warn_of_open_keys();
-            let mut facts = self.in_force();
+            let mut facts = self.active_files();
             facts["cut_off"] = cut_off.unwrap_or(0).into();
-            audit.tell("files_taken", facts);
+            audit.record("files_taken", facts);
         }
     }
 
-    fn in_force(&self) -> serde_json::Value {
+    fn active_files(&self) -> serde_json::Value {
         let certificates =
             self.tls().certificates().into_iter().map(|(path, life)| format!("{} {life}", path.display()));
         json!({ "certificates": certificates.collect::<Vec<_>>(), "auth_file": self.auth().file().map(|(hash, _)| hash) })

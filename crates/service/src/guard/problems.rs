@@ -49,13 +49,16 @@ impl Guard {
 
     pub(super) fn not_taken(&self) -> Vec<String> {
         let files = self.0.not_taken.lock().clone().into_iter().flatten();
-        files.map(|fault| format!("reload failed, keeping the previous files: {fault}")).chain(self.auth().issuer_faults()).collect()
+        files
+            .map(|fault| format!("reload failed, keeping the previous files: {fault}"))
+            .chain(self.auth().issuer_errors())
+            .collect()
     }
 
     /// Describes the non-loopback ports that lack TLS or authentication, and the settings that would protect them. The
     /// modes `allow` and `observe` count as unprotected.
     pub(super) fn unprotected(&self) -> Option<String> {
-        let ([http, peer], tls) = (&self.0.open, self.tls());
+        let ([http, peer], tls) = (&self.0.public_addresses, self.tls());
         let (mut open, mut lines) = (Vec::new(), Vec::new());
         let plain = |port| match (tls.mode(port), tls.plain_connections(port)) {
             (Mode::Allow, 0) => " (no plaintext connections are open)".to_owned(),
@@ -94,7 +97,9 @@ mod tests {
     fn an_open_port_is_told_with_every_line_to_add() {
         assert_eq!(Guard::default().problems(), []);
         let open = ["0.0.0.0:8080", "10.0.0.1:7000"].map(|address| address.parse().ok());
-        let [problem] = &Guard(Arc::new(Inner { open, ..Inner::default() })).problems()[..] else { panic!("expected one problem") };
+        let [problem] = &Guard(Arc::new(Inner { public_addresses: open, ..Inner::default() })).problems()[..] else {
+            panic!("expected one problem")
+        };
         assert_eq!(problem.kind, UNPROTECTED);
         for key in ["tls.peers", "tls.http", "tls.certificate", "tls.key", "tls.authority", "auth.mode", "auth.file"] {
             assert!(problem.text.contains(&format!("{key} = \"")), "{key}: {}", problem.text);

@@ -183,12 +183,12 @@ where
     lease.start_transfer();
     let mut next = Some(piece);
     while let Some(piece) = next {
-        if !lease.try_hold_part(buffer.length_with(&piece, limits)?, buffer.most) {
+        if !lease.try_reserve_part(buffer.length_with(&piece, limits)?, buffer.most) {
             // Memory is scarce, so reserve the full length before reading more.
-            lease.hold(buffer.most, limits.deadline).await?;
+            lease.reserve(buffer.most, limits.deadline).await?;
             lease.start_transfer();
         }
-        lease.transferred(piece.len());
+        lease.record_progress(piece.len());
         buffer.push(piece);
         next = tokio::select! {
             biased;

@@ -67,7 +67,7 @@ impl Budget {
     /// client's fair share.
     pub fn take_now(&self, caller: &Caller, amount: usize) -> Result<Lease, Problem> {
         let lease = self.lease(caller);
-        let is_granted = lease.ledger().take_now(lease.id, amount);
+        let is_granted = lease.ledger().acquire_now(lease.id, amount);
         if is_granted { Ok(lease) } else { Err(lease.overloaded()) }
     }
 }
@@ -94,18 +94,18 @@ impl Lease {
 
     /// Grows the lease to `amount`. Returns false if too few units are free.
     #[must_use]
-    pub fn try_hold(&self, amount: usize) -> bool {
-        self.ledger().try_hold(self.id, amount)
+    pub fn try_reserve(&self, amount: usize) -> bool {
+        self.ledger().try_reserve(self.id, amount)
     }
 
     /// Grows the lease to `part` of its final size `whole`, but only if `whole` would keep the budget at most half
     /// full. The other half stays available for finishing transfers, so partial leases cannot deadlock.
-    pub(super) fn try_hold_part(&self, part: usize, whole: usize) -> bool {
-        self.ledger().try_hold_part(self.id, part, whole)
+    pub(super) fn try_reserve_part(&self, part: usize, whole: usize) -> bool {
+        self.ledger().try_reserve_part(self.id, part, whole)
     }
 
     /// Grows the lease to `amount`, queuing until `deadline` if necessary. Time in the queue does not count as a stall.
-    pub async fn hold(&self, amount: usize, deadline: Instant) -> Result<(), Problem> {
+    pub async fn reserve(&self, amount: usize, deadline: Instant) -> Result<(), Problem> {
         self.ledger().request(self.id, amount);
         loop {
             let changed = self.signal.changed.notified();
@@ -137,8 +137,8 @@ impl Lease {
     }
 
     /// Records progress of the transfer.
-    pub(super) fn transferred(&self, bytes: usize) {
-        self.ledger().transferred(self.id, bytes);
+    pub(super) fn record_progress(&self, bytes: usize) {
+        self.ledger().record_progress(self.id, bytes);
     }
 
     /// Shares the lease with a reply that sends the same bytes to `caller`. Returns false if the lease is revoked.

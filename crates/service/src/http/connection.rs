@@ -16,7 +16,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use scatter_auth::Meter;
+use scatter_auth::BandwidthMeter;
 use scatter_tls::{Port, Stream};
 use socket2::SockRef;
 use std::convert::Infallible;
@@ -61,7 +61,7 @@ pub(super) struct Watch {
     /// The [`Phase`] in the low byte, and the tick at which the phase began in the other bytes.
     phase: AtomicU64,
     /// The tick at which writes to the client blocked, or zero if they are not blocked.
-    blocked: AtomicU64,
+    blocked_since: AtomicU64,
     /// Set by the sweep to ask the task to park, that is, to free hyper's buffers.
     park: AtomicBool,
     /// Wakes the task after a request to park.
@@ -71,11 +71,11 @@ pub(super) struct Watch {
     /// True while the handler waits for more of the request body.
     awaits_body: AtomicBool,
     /// The part of the request body that the handler did not read.
-    rest: Mutex<Option<Incoming>>,
+    unread_body: Mutex<Option<Incoming>>,
     /// The bandwidth meter of the last request's user, if that user has a bandwidth limit.
-    meter: Mutex<Option<Meter>>,
+    meter: Mutex<Option<BandwidthMeter>>,
     /// The lease for the memory of the reply that is being sent.
-    reply: Mutex<Option<Arc<Lease>>>,
+    reply_lease: Mutex<Option<Arc<Lease>>>,
     /// True if the reply has neither a length nor chunks, so that closing the connection marks its end (HTTP/1.0).
     is_unframed: AtomicBool,
 }
@@ -99,7 +99,7 @@ impl Watch {
 
     /// Returns the tick at which writes blocked because the client stopped reading.
     pub(super) fn blocked_since(&self) -> Option<u64> {
-        Some(self.blocked.load(Ordering::Relaxed)).filter(|tick| *tick != 0)
+        Some(self.blocked_since.load(Ordering::Relaxed)).filter(|tick| *tick != 0)
     }
 
     /// Returns the tick at which the server began waiting for the client to finish its request or read the reply.
@@ -111,7 +111,7 @@ impl Watch {
 
     /// Returns true if the memory lease of the current reply was revoked.
     pub(super) fn is_evicted(&self) -> bool {
-        self.reply.lock().as_ref().is_some_and(|lease| lease.is_revoked())
+        self.reply_lease.lock().as_ref().is_some_and(|lease| lease.is_revoked())
     }
 
     /// Asks the task of an idle connection to free its buffers.
@@ -144,7 +144,7 @@ impl Drop for RequestBody {
     fn drop(&mut self) {
         self.watch.awaits_body.store(false, Ordering::Relaxed);
         if self.watch.unread.load(Ordering::Relaxed) {
-            *self.watch.rest.lock() = self.body.take();
+            *self.watch.unread_body.lock() = self.body.take();
         }
     }
 }
@@ -210,12 +210,12 @@ impl Watched {
     /// a client stall.
     fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<impl Sized + use<>> {
         let writable = self.stream.socket().poll_write_ready(cx);
-        if self.note(writable).is_pending() {
+        if self.record_blocking(writable).is_pending() {
             self.large_write = None;
             return Poll::Pending;
         }
         let turn = self.shared.large_writes.poll_turn(&mut self.large_write, cx);
-        if let Some(lease) = &*self.watch.reply.lock() {
+        if let Some(lease) = &*self.watch.reply_lease.lock() {
             if turn.is_ready() { lease.start_transfer() } else { lease.pause_transfer() }
         }
         turn
@@ -225,11 +225,11 @@ impl Watched {
         if let Poll::Ready(Ok(written)) = result {
             self.moved += written as u64;
             self.charge();
-            if let Some(lease) = &*self.watch.reply.lock() {
-                lease.transferred(written);
+            if let Some(lease) = &*self.watch.reply_lease.lock() {
+                lease.record_progress(written);
             }
         }
-        self.note(result)
+        self.record_blocking(result)
     }
 
     /// Returns true if the client disconnected while the handler is running. Otherwise arranges a wake-up for that
@@ -265,15 +265,15 @@ impl Watched {
         }
     }
 
-    fn note<T>(&mut self, result: Poll<T>) -> Poll<T> {
+    fn record_blocking<T>(&mut self, result: Poll<T>) -> Poll<T> {
         if result.is_pending() {
             if !self.blocked {
                 self.blocked = true;
-                self.watch.blocked.store(self.shared.tick().max(1), Ordering::Relaxed);
+                self.watch.blocked_since.store(self.shared.tick().max(1), Ordering::Relaxed);
             }
         } else if self.blocked {
             self.blocked = false;
-            self.watch.blocked.store(0, Ordering::Relaxed);
+            self.watch.blocked_since.store(0, Ordering::Relaxed);
         }
         result
     }
@@ -341,14 +341,14 @@ impl AsyncWrite for Watched {
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.stream.is_tls() {
             let flushed = Pin::new(&mut self.stream).poll_flush(cx);
-            ready!(self.note(flushed))?;
+            ready!(self.record_blocking(flushed))?;
         }
         if self.has_left(cx) {
             self.ended = true;
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         if self.watch.phase().0 == Phase::Answered {
-            *self.watch.reply.lock() = None;
+            *self.watch.reply_lease.lock() = None;
             let ends = self.watch.unread.load(Ordering::Relaxed);
             self.watch.enter(if ends { Phase::Lingers } else { Phase::Idle }, self.shared.tick());
         }
@@ -360,7 +360,7 @@ impl AsyncWrite for Watched {
         // hyper shuts down only after it has written the whole reply.
         this.reset_on_close(false)?;
         let result = Pin::new(&mut this.stream).poll_shutdown(cx);
-        this.note(result)
+        this.record_blocking(result)
     }
 }
 
@@ -456,9 +456,9 @@ async fn turn<H: Handler>(io: Watched, handler: Arc<H>) -> (Turn, Watched) {
         let own = Arc::clone(&own);
         async move {
             let (handler, door, watch, shared) = &*own;
-            let current = trace::Current::of(&request);
+            let current = trace::RequestScope::new(&request);
             let answer = pin!(answer(&**handler, request, door, watch, shared));
-            Ok::<_, Infallible>(current.around(answer).await)
+            Ok::<_, Infallible>(current.run(answer).await)
         }
     });
     let mut connection = http1::Builder::new()
@@ -499,7 +499,7 @@ async fn answer<H: Handler>(
     // With `Expect: 100-continue`, reading an unwanted body would prompt the client to send it.
     let is_sent = !request.headers().contains_key(EXPECT);
     let has_chunks = request.version() >= Version::HTTP_11;
-    let cors = Cors::of(request.headers(), &shared.settings.cors_origins);
+    let cors = Cors::from_headers(request.headers(), &shared.settings.cors_origins);
     let admitted = door.lock().admit(&shared.guard, &shared.settings.hosts, &cors, &mut request);
     *watch.meter.lock() = admitted.as_ref().ok().and_then(|admitted| admitted.caller.meter());
     let mut response = match admitted {
@@ -507,7 +507,7 @@ async fn answer<H: Handler>(
             let request = request.map(|body| RequestBody { body: Some(body), watch: Arc::clone(watch) });
             let response = handler.handle(request, admitted.caller).await;
             if watch.unread.load(Ordering::Relaxed) {
-                let rest = watch.rest.lock().take();
+                let rest = watch.unread_body.lock().take();
                 if let Some(rest) = rest.filter(|_| is_sent) {
                     watch.unread.store(!is_at_hand(rest).await, Ordering::Relaxed);
                 }
@@ -517,7 +517,7 @@ async fn answer<H: Handler>(
         Err(reply) => *reply,
     };
     cors.add_headers(response.headers_mut());
-    *watch.reply.lock() = response.extensions_mut().remove();
+    *watch.reply_lease.lock() = response.extensions_mut().remove();
     watch.is_unframed.store(!has_chunks && response.body().size_hint().exact().is_none(), Ordering::Relaxed);
     // A connection with an unread body cannot be reused, because the next request starts after that body.
     if shared.is_leaving() || watch.unread.load(Ordering::Relaxed) {

@@ -26,7 +26,7 @@ pub(super) enum Cors {
 }
 
 impl Cors {
-    pub(super) fn of(headers: &HeaderMap, origins: &[String]) -> Self {
+    pub(super) fn from_headers(headers: &HeaderMap, origins: &[String]) -> Self {
         if origins.is_empty() {
             return Self::Off;
         }

@@ -6,7 +6,7 @@ use crate::guard::Guard;
 use crate::problem::{Kind, Problem, WriteOutcome};
 use http::header::{AUTHORIZATION, CONNECTION, HeaderMap, HeaderValue};
 use http::{Method, Request, Response};
-use scatter_auth::{Caller, Credentials, Turn, Visit};
+use scatter_auth::{Caller, ConnectionAuth, Credentials, RequestPermit};
 use scatter_tls::{Mode, Port, Stream};
 
 /// The health check paths. They need no credentials, count against no limit, and also work without TLS.
@@ -17,7 +17,7 @@ const TOKEN_PARAMETERS: [&str; 2] = ["token", "access_token"];
 
 /// The admission state of one connection.
 pub(super) struct Door {
-    visit: Visit,
+    visit: ConnectionAuth,
     /// True if the connection is plaintext although TLS is required.
     is_exposed: bool,
 }
@@ -26,14 +26,14 @@ pub(super) struct Door {
 pub(super) struct Admitted {
     pub(super) caller: Caller,
     /// The request's in-flight permit, held until the handler returns.
-    pub(super) _turn: Option<Turn>,
+    pub(super) _turn: Option<RequestPermit>,
 }
 
 impl Door {
     pub(super) fn new(guard: &Guard, stream: &Stream) -> Self {
         let from = stream.socket().peer_addr().ok().map(|address| address.ip().to_canonical());
         let is_exposed = !stream.is_tls() && guard.tls().mode(Port::Http) == Mode::Require;
-        Self { visit: guard.auth().visit(stream.peer(), from), is_exposed }
+        Self { visit: guard.auth().connection(stream.peer(), from), is_exposed }
     }
 
     /// Admits a request and removes its `Authorization` header, so that no handler sees the token. Returns `Err` with
@@ -73,9 +73,9 @@ impl Door {
         for (name, value) in parameters.split('&').filter_map(|pair| pair.split_once('=')) {
             if TOKEN_PARAMETERS.contains(&name) {
                 let header = format!("Bearer {value}");
-                auth.exposed(
+                auth.record_exposed_token(
                     Credentials::One(header.as_bytes()),
-                    self.visit.from(),
+                    self.visit.address(),
                     "the token was sent in a URL; replace it",
                 );
                 return Err(Problem::new(
@@ -86,10 +86,13 @@ impl Door {
             waits |= name == "wait";
         }
         if self.is_exposed {
-            auth.exposed(credentials, self.visit.from(), "the token was sent over plain HTTP; replace it");
+            auth.record_exposed_token(
+                credentials,
+                self.visit.address(),
+                "the token was sent over plain HTTP; replace it",
+            );
             if !is_probe {
-                let detail =
-                    "this port requires HTTPS (`tls.http`); any token sent with this request is exposed";
+                let detail = "this port requires HTTPS (`tls.http`); any token sent with this request is exposed";
                 return Err(closing(Problem::new(Kind::Malformed, detail)));
             }
         }
@@ -105,7 +108,7 @@ impl Door {
             head::check_browser(request, hosts, has_proof)?;
         }
         let caller = self.visit.caller(credentials);
-        self.visit.seat(&caller).map_err(|refusal| closing(refusal.into()))?;
+        self.visit.count_connection(&caller).map_err(|refusal| closing(refusal.into()))?;
         Ok(Admitted { _turn: caller.admit(waits || is_upload(request.method()))?, caller })
     }
 }

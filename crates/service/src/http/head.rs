@@ -115,9 +115,7 @@ fn check_transfer(headers: &HeaderMap) -> Result<(), Problem> {
     match (codings.next(), codings.next()) {
         (None, _) => Ok(()),
         (Some(coding), None) if coding.eq_ignore_ascii_case(b"chunked") => Ok(()),
-        (Some(_), _) => {
-            Err(Problem::new(Kind::NotImplemented, "the only supported `Transfer-Encoding` is `chunked`"))
-        }
+        (Some(_), _) => Err(Problem::new(Kind::NotImplemented, "the only supported `Transfer-Encoding` is `chunked`")),
     }
 }
 
@@ -130,7 +128,7 @@ fn check_expectations(headers: &HeaderMap) -> Result<(), Problem> {
 
 /// Rejects a body with a `Content-Encoding`. The server does not decode bodies or store their encoding, so readers
 /// would misinterpret the bytes.
-pub fn refuse_encoded(headers: &HeaderMap) -> Result<(), Problem> {
+pub fn reject_content_encoding(headers: &HeaderMap) -> Result<(), Problem> {
     if members(headers, &header::CONTENT_ENCODING).all(|coding| coding.eq_ignore_ascii_case(b"identity")) {
         return Ok(());
     }
@@ -220,7 +218,7 @@ mod tests {
     fn encoded_bodies_are_refused() {
         let refused = |value| {
             let value = HeaderValue::from_static(value);
-            refuse_encoded(&HeaderMap::from_iter([(header::CONTENT_ENCODING, value)])).err()
+            reject_content_encoding(&HeaderMap::from_iter([(header::CONTENT_ENCODING, value)])).err()
         };
         for value in ["", "identity", "Identity, identity"] {
             assert_eq!(refused(value), None, "{value}");

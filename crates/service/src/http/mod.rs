@@ -20,7 +20,7 @@ mod value;
 pub use body::{Body, BodyLimits, SMALL_REQUEST_BYTES, read_body};
 pub use budget::{Budget, Lease, SMALL_REPLY_BYTES};
 pub use connection::RequestBody;
-pub use head::refuse_encoded;
+pub use head::reject_content_encoding;
 pub use routes::Routes;
 pub use server::{BindError, Listener, ServerMetrics, bind, serve};
 pub use site::{Readiness, Site};

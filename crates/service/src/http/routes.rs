@@ -1,7 +1,7 @@
 //! Program-specific routes. Each route declares a permission, which is checked before the body is read.
 
 use super::door::is_upload;
-use super::{BodyLimits, Budget, read_body, refuse_encoded};
+use super::{BodyLimits, Budget, read_body, reject_content_encoding};
 use crate::problem::{Kind, Problem, WriteOutcome};
 use axum::body::Body;
 use axum::extract::{Request, State};
@@ -100,13 +100,13 @@ async fn judge(
             return Ok((Bytes::new(), caller, None, None));
         }
         if !http_body::Body::is_end_stream(&body) {
-            refuse_encoded(&head.headers)?;
+            reject_content_encoding(&head.headers)?;
         }
         let (body, lease) = read_body(&mut body, limits, &bodies, &caller).await?;
         // The credential may have expired or been revoked during the upload.
         let caller = caller.renewed();
-        caller.foresee(need)?;
-        let turn = caller.turn()?;
+        caller.precheck(need)?;
+        let turn = caller.acquire_permit()?;
         Ok::<_, Problem>((body, caller, lease, turn))
     };
     let (body, caller, _lease, _turn) = match upload.await {

@@ -85,7 +85,7 @@ pub fn start(settings: &LogSettings) {
     };
     // Initialization fails if a test or an earlier call has already installed a subscriber.
     if started.is_ok() {
-        panics::log(format);
+        panics::install_hook(format);
     }
 }
 
@@ -103,7 +103,7 @@ fn within(filter: &str, finest: LevelFilter) -> String {
 }
 
 /// Writes a raw line to standard error, for errors that occur before logging is configured.
-pub(crate) fn say(text: &str) {
+pub(crate) fn write_raw(text: &str) {
     LOG.push(Entry { bytes: format!("{text}\n").into_bytes(), is_audit: false });
 }
 

@@ -9,7 +9,7 @@ use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 
 /// Installs a hook that sends panic messages to the log queue, regardless of the log level. A direct write could block
 /// on a full pipe and keep the process from exiting.
-pub(super) fn log(format: LogFormat) {
+pub(super) fn install_hook(format: LogFormat) {
     std::panic::set_hook(Box::new(move |panic| {
         let backtrace = Backtrace::capture();
         let thread = std::thread::current();

@@ -110,7 +110,8 @@ mod tests {
         );
         assert!(told.contains("node shows  nothing\nthe list has  | `scatter_c` | gauge | Cs. |"), "{told}");
         assert!(!told.contains("scatter_a_total"), "{told}");
-        let told = check_reference(&LIST.replace("As.", "Other."), "gateway", SHOWN).expect_err("the help text differs");
+        let told =
+            check_reference(&LIST.replace("As.", "Other."), "gateway", SHOWN).expect_err("the help text differs");
         assert!(told.contains("As.") && told.contains("Other."), "{told}");
     }
 }

@@ -1,6 +1,6 @@
 //! Decides whether a request is traced, and produces its `Server-Timing` header, log line and server span.
 
-use super::id::{self, Parent};
+use super::id::{self, TraceParent};
 use super::spans::{self, Call, Context, Kind, Span};
 use crate::http::Body;
 use http::header::{HeaderName, HeaderValue};
@@ -38,10 +38,10 @@ pub struct Followed {
     /// The parent for downstream spans, or `None` if the request is not sampled.
     context: Option<Context>,
     /// `Some` if this program records the span in `context`. The inner value is the ID of that span's parent.
-    own: Option<Option<u64>>,
+    own_span_parent: Option<Option<u64>>,
     method: Method,
     path: Cow<'static, str>,
-    begun: Instant,
+    started: Instant,
     notes: Mutex<Vec<(&'static str, Note)>>,
 }
 
@@ -56,15 +56,15 @@ pub enum Note {
 
 impl Followed {
     /// Starts a trace if the request is sampled, has a request ID or `traceparent`, or asks for timings.
-    pub(super) fn of<B>(request: &Request<B>) -> Option<Self> {
+    pub(super) fn start<B>(request: &Request<B>) -> Option<Self> {
         let (headers, path) = (request.headers(), request.uri().path());
         // Sample only API requests. Health checks and metric scrapes would add noise.
-        let is_drawn = path.starts_with(API) && spans::draw();
+        let is_drawn = path.starts_with(API) && spans::should_sample();
         // Fast path for untraced requests: one pass over the header names is faster than three lookups.
         if !is_drawn && !headers.keys().any(|name| TELLING.contains(&name.as_str())) {
             return None;
         }
-        let (given, parent) = (id::given(headers), Parent::of(headers));
+        let (given, parent) = (id::from_headers(headers), TraceParent::from_headers(headers));
         let asks_times = headers.get(&ASK).is_some_and(|asked| asked.as_bytes() == ASK_TIMES);
         // The sampling decision in `traceparent` overrides the local one.
         let is_sampled = parent.map_or(is_drawn, |parent| parent.is_sampled);
@@ -72,20 +72,20 @@ impl Followed {
             return None;
         }
         let trace = parent.map_or_else(rand::random, |parent| parent.trace);
-        let collects = is_sampled && spans::is_collecting();
+        let collects = is_sampled && spans::is_exporting();
         let span = if collects { Some(rand::random()) } else { parent.map(|parent| parent.span) };
         Some(Self {
-            id: given.cloned().unwrap_or_else(|| id::of_trace(trace)),
+            id: given.cloned().unwrap_or_else(|| id::from_trace_id(trace)),
             asks_times,
             context: span.filter(|_| is_sampled).map(|span| Context { trace, span }),
-            own: collects.then(|| parent.map(|parent| parent.span)),
+            own_span_parent: collects.then(|| parent.map(|parent| parent.span)),
             method: request.method().clone(),
             path: if path.starts_with(KEYS) {
                 Cow::Borrowed("/v1/kv/{key}")
             } else {
                 Cow::Owned(path.chars().take(MOST_PATH).collect())
             },
-            begun: Instant::now(),
+            started: Instant::now(),
             notes: Mutex::default(),
         })
     }
@@ -109,7 +109,7 @@ impl Followed {
     /// Begins a client span for a call to another program, if this program records spans for the request.
     #[must_use]
     pub fn call(&self, name: &'static str) -> Option<Call> {
-        self.own.and(self.context).map(|parent| Call::begin(parent, name))
+        self.own_span_parent.and(self.context).map(|parent| Call::begin(parent, name))
     }
 
     /// Returns true if the client requested a timing breakdown.
@@ -135,8 +135,8 @@ impl Followed {
     }
 
     /// Finishes the trace: adds `Server-Timing` if requested, logs the request, and records its span.
-    pub(super) fn end(self: Arc<Self>, response: &mut Response<Body>) {
-        let (took, status) = (self.begun.elapsed(), response.status());
+    pub(super) fn finish(self: Arc<Self>, response: &mut Response<Body>) {
+        let (took, status) = (self.started.elapsed(), response.status());
         let notes = std::mem::take(&mut *self.notes.lock());
         let (method, path, micros) = (&self.method, &self.path, took.as_micros() as u64);
         if self.asks_times
@@ -149,7 +149,7 @@ impl Followed {
         } else {
             tracing::debug!(target: "request", request_id = %self.id(), %method, %path, status = status.as_u16(), micros, "answered");
         }
-        let (Some(parent), Some(context)) = (self.own, self.context) else { return };
+        let (Some(parent), Some(context)) = (self.own_span_parent, self.context) else { return };
         let mut attributes = vec![
             ("http.request.method", method.to_string()),
             ("http.route", path.to_string()),
@@ -164,8 +164,8 @@ impl Followed {
             parent,
             kind: Kind::Asked,
             name: format!("{method} {path}").into(),
-            begun: self.begun,
-            took,
+            started: self.started,
+            duration: took,
             is_failure: status.is_server_error(),
             status: Some(status.as_u16()),
             attributes,
@@ -194,7 +194,7 @@ mod tests {
     fn followed(headers: &[(&str, &str)]) -> Option<Followed> {
         let request =
             headers.iter().fold(Request::get("/v1/kv/secret"), |request, (name, value)| request.header(*name, *value));
-        Followed::of(&request.body(()).expect("a request"))
+        Followed::start(&request.body(()).expect("a request"))
     }
 
     const PARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
@@ -216,7 +216,7 @@ mod tests {
         assert_eq!(traced.id(), "4bf92f3577b34da6a3ce929d0e0e4736");
         // This process exports no spans, so the client's span is the parent of downstream spans.
         let context = traced.context().expect("it is sampled");
-        assert_eq!((context.span, traced.own), (0x00f0_67aa_0ba9_02b7, None));
+        assert_eq!((context.span, traced.own_span_parent), (0x00f0_67aa_0ba9_02b7, None));
         let both = followed(&[("traceparent", PARENT), ("x-request-id", "r-1")]).expect("traced");
         assert_eq!((both.id(), both.context()), ("r-1", Some(context)));
         let unsampled = followed(&[("traceparent", &PARENT.replace("-01", "-00"))]).expect("traced");

@@ -18,23 +18,23 @@ const MOST_CHARACTERS: usize = 128;
 const DIGITS: usize = 32;
 
 /// Returns the client's `X-Request-Id` if it occurs once and has 1 to 128 visible ASCII characters.
-pub(super) fn given(headers: &HeaderMap) -> Option<&HeaderValue> {
-    let id = only(headers, &super::REQUEST_ID)?;
+pub(super) fn from_headers(headers: &HeaderMap) -> Option<&HeaderValue> {
+    let id = single_header(headers, &super::REQUEST_ID)?;
     let bytes = id.as_bytes();
     ((1..=MOST_CHARACTERS).contains(&bytes.len()) && bytes.iter().all(u8::is_ascii_graphic)).then_some(id)
 }
 
 /// Generates a random ID of 32 hexadecimal digits.
-pub(super) fn make() -> HeaderValue {
+pub(super) fn generate() -> HeaderValue {
     thread_local! {
         /// A fast, non-cryptographic generator is enough, because request IDs are not secrets.
         static RANDOM: RefCell<SmallRng> = RefCell::new(SmallRng::from_rng(&mut rand::rng()));
     }
-    of_trace(RANDOM.with_borrow_mut(|random| random.random()))
+    from_trace_id(RANDOM.with_borrow_mut(|random| random.random()))
 }
 
 /// Formats a trace ID as a request ID.
-pub(super) fn of_trace(trace: u128) -> HeaderValue {
+pub(super) fn from_trace_id(trace: u128) -> HeaderValue {
     let mut digits = [0; DIGITS];
     for (pair, byte) in digits.chunks_exact_mut(2).zip(trace.to_be_bytes()) {
         pair.copy_from_slice(&[HEXADECIMAL[usize::from(byte >> 4)], HEXADECIMAL[usize::from(byte & 15)]]);
@@ -46,36 +46,36 @@ const HEXADECIMAL: &[u8; 16] = b"0123456789abcdef";
 
 /// A parsed `traceparent` header (W3C Trace Context).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Parent {
+pub(super) struct TraceParent {
     pub(super) trace: u128,
     pub(super) span: u64,
     /// True if the client sampled this trace, so the server should record spans too.
     pub(super) is_sampled: bool,
 }
 
-impl Parent {
-    pub(super) fn of(headers: &HeaderMap) -> Option<Self> {
-        Self::read(only(headers, &TRACE_PARENT)?.as_bytes())
+impl TraceParent {
+    pub(super) fn from_headers(headers: &HeaderMap) -> Option<Self> {
+        Self::parse(single_header(headers, &TRACE_PARENT)?.as_bytes())
     }
 
     /// Parses `version-trace-span-flags`. Versions after 00 may append further fields.
-    fn read(text: &[u8]) -> Option<Self> {
+    fn parse(text: &[u8]) -> Option<Self> {
         let (known, rest) = text.split_at_checked(55)?;
         let [version, trace, span, flags] = [&known[..2], &known[3..35], &known[36..52], &known[53..]];
-        let version = number(version)?;
+        let version = parse_hex(version)?;
         let dashes = [known[2], known[35], known[52]] == *b"---";
         let ends = rest.is_empty() || (version > 0 && rest[0] == b'-');
         let parent = Self {
-            trace: number(trace)?,
-            span: u64::try_from(number(span)?).ok()?,
-            is_sampled: number(flags)? & 1 == 1,
+            trace: parse_hex(trace)?,
+            span: u64::try_from(parse_hex(span)?).ok()?,
+            is_sampled: parse_hex(flags)? & 1 == 1,
         };
         (dashes && ends && version != 0xff && parent.trace != 0 && parent.span != 0).then_some(parent)
     }
 }
 
 /// Parses hexadecimal digits. W3C Trace Context allows only lower case.
-fn number(digits: &[u8]) -> Option<u128> {
+fn parse_hex(digits: &[u8]) -> Option<u128> {
     digits.iter().try_fold(0, |number, digit| {
         let value = HEXADECIMAL.iter().position(|known| known == digit)?;
         Some(number << 4 | value as u128)
@@ -83,7 +83,7 @@ fn number(digits: &[u8]) -> Option<u128> {
 }
 
 /// Returns the value of a header if the header occurs exactly once.
-fn only<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h HeaderValue> {
+fn single_header<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h HeaderValue> {
     let first = headers.get(name)?;
     (headers.get_all(name).iter().count() == 1).then_some(first)
 }
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn an_id_is_short_and_visible() {
-        let is_given = |pairs: &[_]| given(&headers(pairs)).is_some();
+        let is_given = |pairs: &[_]| from_headers(&headers(pairs)).is_some();
         let (longest, long) = ("x".repeat(128), "x".repeat(129));
         for id in ["a", "018f-4c", "Root=1-67891233-abc", &longest] {
             assert!(is_given(&[("x-request-id", id)]), "{id}");
@@ -117,20 +117,23 @@ mod tests {
     #[test]
     fn made_ids_differ_and_are_hexadecimal() {
         let ids: std::collections::BTreeSet<String> =
-            (0..1000).map(|_| make().to_str().expect("text").to_owned()).collect();
+            (0..1000).map(|_| generate().to_str().expect("text").to_owned()).collect();
         assert_eq!(ids.len(), 1000);
         assert!(ids.iter().all(|id| id.len() == DIGITS && id.bytes().all(|digit| HEXADECIMAL.contains(&digit))));
-        assert_eq!(of_trace(0xab), format!("{:032x}", 0xab));
+        assert_eq!(from_trace_id(0xab), format!("{:032x}", 0xab));
     }
 
     #[test]
     fn a_parent_is_read_as_the_standard_says() {
-        let read = |text: &str| Parent::of(&headers(&[("traceparent", text)]));
+        let read = |text: &str| TraceParent::from_headers(&headers(&[("traceparent", text)]));
         let (trace, span) = ("4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7");
-        let parent =
-            Parent { trace: 0x4bf9_2f35_77b3_4da6_a3ce_929d_0e0e_4736, span: 0x00f0_67aa_0ba9_02b7, is_sampled: true };
+        let parent = TraceParent {
+            trace: 0x4bf9_2f35_77b3_4da6_a3ce_929d_0e0e_4736,
+            span: 0x00f0_67aa_0ba9_02b7,
+            is_sampled: true,
+        };
         assert_eq!(read(&format!("00-{trace}-{span}-01")), Some(parent));
-        assert_eq!(read(&format!("00-{trace}-{span}-02")), Some(Parent { is_sampled: false, ..parent }));
+        assert_eq!(read(&format!("00-{trace}-{span}-02")), Some(TraceParent { is_sampled: false, ..parent }));
         assert_eq!(read(&format!("cc-{trace}-{span}-01-what-comes")), Some(parent));
         let zero = "0".repeat(32);
         for wrong in [
@@ -148,6 +151,6 @@ mod tests {
             assert_eq!(read(&wrong), None, "{wrong}");
         }
         let twice = format!("00-{trace}-{span}-01");
-        assert_eq!(Parent::of(&headers(&[("traceparent", &twice), ("traceparent", &twice)])), None);
+        assert_eq!(TraceParent::from_headers(&headers(&[("traceparent", &twice), ("traceparent", &twice)])), None);
     }
 }

@@ -11,7 +11,7 @@ mod settings;
 mod spans;
 
 pub use followed::{Followed, Note};
-pub use settings::{Endpoint, Share, TraceSettings};
+pub use settings::{Endpoint, SampleRatio, TraceSettings};
 pub use spans::{Call, Context, Kind, Span, record};
 
 pub(crate) use spans::{Counts, counts, finish, start};
@@ -27,40 +27,40 @@ pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
 tokio::task_local! {
     /// The request that the current task is handling.
-    static CURRENT: Current;
+    static CURRENT: RequestScope;
 }
 
 /// The ID and trace of the request being handled.
 #[derive(Debug)]
-pub(crate) struct Current {
+pub(crate) struct RequestScope {
     id: HeaderValue,
     followed: Option<Arc<Followed>>,
 }
 
-impl Current {
+impl RequestScope {
     /// Reads the tracing headers. Generates an ID if the request has no valid one.
-    pub(crate) fn of<B>(request: &Request<B>) -> Self {
-        let followed = Followed::of(request);
-        let id = followed.as_ref().map_or_else(id::make, |followed| followed.header().clone());
+    pub(crate) fn new<B>(request: &Request<B>) -> Self {
+        let followed = Followed::start(request);
+        let id = followed.as_ref().map_or_else(id::generate, |followed| followed.header().clone());
         Self { id, followed: followed.map(Arc::new) }
     }
 
     /// Runs the handler's future with this request as the task-local context. The future is passed by reference because
     /// it is large and costly to move.
-    pub(crate) async fn around(self, answer: Pin<&mut impl Future<Output = Response<Body>>>) -> Response<Body> {
+    pub(crate) async fn run(self, answer: Pin<&mut impl Future<Output = Response<Body>>>) -> Response<Body> {
         let mut scope = pin!(CURRENT.scope(self, answer));
         let mut response = scope.as_mut().await;
         if let Some(current) = scope.take_value() {
-            current.end(&mut response);
+            current.finish(&mut response);
         }
         response
     }
 
     /// Adds the request ID to the response and finishes the trace.
-    fn end(self, response: &mut Response<Body>) {
+    fn finish(self, response: &mut Response<Body>) {
         response.headers_mut().insert(REQUEST_ID, self.id);
         if let Some(followed) = self.followed {
-            followed.end(response);
+            followed.finish(response);
         }
     }
 }

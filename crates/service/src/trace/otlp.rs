@@ -27,25 +27,25 @@ const MEDIA_TYPE: &str = "application/x-protobuf";
 
 /// The reason a batch could not be exported.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Untaken {
+pub(super) enum ExportError {
     #[error("no answer within {} s", PATIENCE.as_secs())]
-    Slow,
+    Timeout,
     #[error("{0}")]
     Unreachable(#[from] std::io::Error),
     #[error("{0}")]
     Http(#[from] hyper::Error),
     #[error("the collector returned {0}")]
-    Refused(StatusCode),
+    Rejected(StatusCode),
 }
 
 /// An OTLP client.
-pub(super) struct Receiver {
+pub(super) struct Exporter {
     /// The attributes that identify this process.
     resource: Resource,
     scope: InstrumentationScope,
 }
 
-impl Receiver {
+impl Exporter {
     pub(super) fn new(program: &Program) -> Self {
         let text = |name, value: &str| attribute(name, Value::StringValue(value.to_owned()));
         let mut attributes = vec![
@@ -64,15 +64,15 @@ impl Receiver {
     }
 
     /// Sends a batch. Returns the number of spans that the collector rejected.
-    pub(super) async fn send(&self, endpoint: &Endpoint, batch: &[Span]) -> Result<u64, Untaken> {
-        let body = self.document(batch).encode_to_vec();
-        tokio::time::timeout(PATIENCE, post(endpoint, body.into())).await.unwrap_or(Err(Untaken::Slow))
+    pub(super) async fn send(&self, endpoint: &Endpoint, batch: &[Span]) -> Result<u64, ExportError> {
+        let body = self.export_request(batch).encode_to_vec();
+        tokio::time::timeout(PATIENCE, post(endpoint, body.into())).await.unwrap_or(Err(Untaken::Timeout))
     }
 
-    fn document(&self, batch: &[Span]) -> ExportTraceServiceRequest {
+    fn export_request(&self, batch: &[Span]) -> ExportTraceServiceRequest {
         // Spans hold monotonic times. Read both clocks to convert them to wall-clock times.
         let now = (Instant::now(), SystemTime::now());
-        let spans = batch.iter().map(|span| told(span, now)).collect();
+        let spans = batch.iter().map(|span| to_proto(span, now)).collect();
         let scope_spans = vec![ScopeSpans { scope: Some(self.scope.clone()), spans, ..ScopeSpans::default() }];
         let resource = Some(self.resource.clone());
         ExportTraceServiceRequest {
@@ -81,7 +81,7 @@ impl Receiver {
     }
 }
 
-async fn post(endpoint: &Endpoint, body: Bytes) -> Result<u64, Untaken> {
+async fn post(endpoint: &Endpoint, body: Bytes) -> Result<u64, ExportError> {
     let stream = TcpStream::connect((endpoint.host.as_str(), endpoint.port)).await?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let mut request = Request::post(endpoint.path.as_str()).body(Full::new(body)).unwrap_or_default();
@@ -97,7 +97,7 @@ async fn post(endpoint: &Endpoint, body: Bytes) -> Result<u64, Untaken> {
         let answer = Limited::new(response.into_body(), MOST_ANSWER_BYTES).collect().await;
         let answer = answer.map(http_body_util::Collected::to_bytes).unwrap_or_default();
         if !status.is_success() {
-            return Err(Untaken::Refused(status));
+            return Err(Untaken::Rejected(status));
         }
         let rejected = ExportTraceServiceResponse::decode(answer).ok().and_then(|answer| answer.partial_success);
         Ok(rejected.map_or(0, |rejected| u64::try_from(rejected.rejected_spans).unwrap_or(0)))
@@ -110,8 +110,8 @@ async fn post(endpoint: &Endpoint, body: Bytes) -> Result<u64, Untaken> {
     }
 }
 
-fn told(span: &Span, (now, wall): (Instant, SystemTime)) -> proto::Span {
-    let begun = wall.checked_sub(now.saturating_duration_since(span.begun)).unwrap_or(SystemTime::UNIX_EPOCH);
+fn to_proto(span: &Span, (now, wall): (Instant, SystemTime)) -> proto::Span {
+    let begun = wall.checked_sub(now.saturating_duration_since(span.started)).unwrap_or(SystemTime::UNIX_EPOCH);
     let nanoseconds = |time: SystemTime| {
         let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
@@ -125,12 +125,12 @@ fn told(span: &Span, (now, wall): (Instant, SystemTime)) -> proto::Span {
         name: span.name.to_string(),
         kind: match span.kind {
             Kind::Asked => SpanKind::Server,
-            Kind::Part => SpanKind::Internal,
+            Kind::Internal => SpanKind::Internal,
             Kind::Client => SpanKind::Client,
         }
         .into(),
         start_time_unix_nano: nanoseconds(begun),
-        end_time_unix_nano: nanoseconds(begun + span.took),
+        end_time_unix_nano: nanoseconds(begun + span.duration),
         attributes: texts.chain(status).collect(),
         status: span.is_failure.then(|| proto::Status { code: Code::Error.into(), ..proto::Status::default() }),
         ..proto::Span::default()
@@ -169,7 +169,7 @@ mod tests {
     #[test]
     fn instances_of_one_program_have_different_ids() {
         let id = || {
-            let mut attributes = Receiver::new(&PROGRAM).resource.attributes.into_iter();
+            let mut attributes = Exporter::new(&PROGRAM).resource.attributes.into_iter();
             attributes.find(|attribute| attribute.key == "service.instance.id").expect("an id")
         };
         assert_ne!(id(), id());
@@ -185,7 +185,7 @@ mod tests {
             ExportTraceServiceResponse { partial_success: Some(rejected) }.encode_to_vec()
         });
         tokio::spawn(async move { axum::serve(listener, axum::Router::new().route("/v1/traces", take)).await });
-        let rejected = Receiver::new(&PROGRAM).send(&endpoint, &spans()).await.expect("the export succeeds");
+        let rejected = Exporter::new(&PROGRAM).send(&endpoint, &spans()).await.expect("the export succeeds");
         assert_eq!(rejected, 1);
         let batch = told.recv().await.expect("a batch");
         let spans = &batch.resource_spans[0].scope_spans[0].spans;
@@ -199,9 +199,9 @@ mod tests {
     #[tokio::test]
     async fn a_receiver_that_refuses_or_is_gone_is_an_error() {
         let (listener, endpoint) = listen().await;
-        let receiver = Receiver::new(&PROGRAM);
+        let receiver = Exporter::new(&PROGRAM);
         let served = tokio::spawn(async move { axum::serve(listener, axum::Router::new()).await });
-        assert!(matches!(receiver.send(&endpoint, &spans()).await, Err(Untaken::Refused(StatusCode::NOT_FOUND))));
+        assert!(matches!(receiver.send(&endpoint, &spans()).await, Err(Untaken::Rejected(StatusCode::NOT_FOUND))));
         served.abort();
         drop(served.await);
         assert!(matches!(receiver.send(&endpoint, &spans()).await, Err(Untaken::Unreachable(_))));

@@ -16,7 +16,7 @@ const DEFAULT_PATH: &str = "/v1/traces";
 pub struct TraceSettings {
     #[serde(deserialize_with = "Endpoint::optional", serialize_with = "Endpoint::or_empty")]
     pub otlp: Option<Endpoint>,
-    pub sample: Share,
+    pub sample: SampleRatio,
 }
 
 /// The URL of a collector that accepts OTLP over plain HTTP.
@@ -29,7 +29,7 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    fn read(text: &str) -> Option<Self> {
+    fn parse(text: &str) -> Option<Self> {
         let uri: Uri = text.parse().ok().filter(|uri: &Uri| uri.scheme_str() == Some("http"))?;
         let authority = uri.authority().filter(|authority| !authority.as_str().contains('@'))?;
         let path = uri.path_and_query().map_or("/", |path| path.as_str());
@@ -57,11 +57,12 @@ impl Endpoint {
     /// Deserializes an endpoint. The empty string becomes `None`.
     fn optional<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Self>, D::Error> {
         let text = String::deserialize(from)?;
-        let wrong = || format!("`{text}` is not an address such as http://collector:4318; only plain HTTP is supported");
+        let wrong =
+            || format!("`{text}` is not an address such as http://collector:4318; only plain HTTP is supported");
         if text.is_empty() {
             Ok(None)
         } else {
-            Self::read(&text).map(Some).ok_or_else(wrong).map_err(serde::de::Error::custom)
+            Self::parse(&text).map(Some).ok_or_else(wrong).map_err(serde::de::Error::custom)
         }
     }
 
@@ -79,12 +80,12 @@ impl std::fmt::Display for Endpoint {
 /// The fraction of requests to sample, from 0 to 1.
 #[derive(Clone, Copy, PartialEq, Debug, Deserialize, Serialize)]
 #[serde(try_from = "f64", into = "f64")]
-pub struct Share(f64);
+pub struct SampleRatio(f64);
 
 /// `Eq` holds because the value is never NaN.
-impl Eq for Share {}
+impl Eq for SampleRatio {}
 
-impl TryFrom<f64> for Share {
+impl TryFrom<f64> for SampleRatio {
     type Error = String;
 
     fn try_from(share: f64) -> Result<Self, String> {
@@ -92,8 +93,8 @@ impl TryFrom<f64> for Share {
     }
 }
 
-impl From<Share> for f64 {
-    fn from(share: Share) -> Self {
+impl From<SampleRatio> for f64 {
+    fn from(share: SampleRatio) -> Self {
         share.0
     }
 }
@@ -113,7 +114,7 @@ mod tests {
             ("http://127.0.0.1:4000/", "127.0.0.1", 4000, "/v1/traces"),
             ("http://[::1]:80/otlp?to=a", "::1", 80, "/otlp?to=a"),
         ] {
-            let endpoint = Endpoint::read(text).expect(text);
+            let endpoint = Endpoint::parse(text).expect(text);
             assert_eq!((&*endpoint.host, endpoint.port, &*endpoint.path), (host, port, path));
             assert_eq!(endpoint.to_string(), text);
         }

@@ -1,7 +1,7 @@
 //! Batches and exports spans. A background task drains a bounded queue. Recording never blocks: spans that do not fit
 //! in the queue are dropped and counted.
 
-use super::otlp::Receiver;
+use super::otlp::Exporter;
 use super::settings::{Endpoint, TraceSettings};
 use crate::configuration::Program;
 use parking_lot::Mutex;
@@ -39,7 +39,7 @@ pub enum Kind {
     /// The handling of an incoming request.
     Asked,
     /// An internal step.
-    Part,
+    Internal,
     /// A call to another program.
     Client,
 }
@@ -56,9 +56,9 @@ pub struct Span {
     /// The name of the operation.
     pub name: Cow<'static, str>,
     /// The start time.
-    pub begun: Instant,
+    pub started: Instant,
     /// The duration.
-    pub took: Duration,
+    pub duration: Duration,
     /// True if the operation failed with a server error. Client errors do not count.
     pub is_failure: bool,
     /// The HTTP response status, if any.
@@ -75,10 +75,10 @@ impl Span {
         Self {
             context,
             parent: Some(of.span),
-            kind: Kind::Part,
+            kind: Kind::Internal,
             name: name.into(),
-            begun,
-            took,
+            started: begun,
+            duration: took,
             is_failure: false,
             status: None,
             attributes: Vec::new(),
@@ -104,7 +104,7 @@ impl Call {
 
 impl Drop for Call {
     fn drop(&mut self) {
-        record(Span { took: self.0.begun.elapsed(), ..self.0.clone() });
+        record(Span { duration: self.0.started.elapsed(), ..self.0.clone() });
     }
 }
 
@@ -135,7 +135,7 @@ pub(crate) fn start(settings: &TraceSettings, program: &Program) {
     COLLECTOR.get_or_init(|| {
         let (queue, waiting) = mpsc::channel(MOST_WAITING);
         let ends = CancellationToken::new();
-        let sending = tokio::spawn(send(waiting, endpoint, Receiver::new(program), ends.clone()));
+        let sending = tokio::spawn(send(waiting, endpoint, Exporter::new(program), ends.clone()));
         Collector { queue, share: settings.sample.into(), ends, sending: Mutex::new(Some(sending)) }
     });
 }
@@ -152,12 +152,12 @@ pub(crate) async fn finish() {
 }
 
 /// Returns true if span export is enabled.
-pub(super) fn is_collecting() -> bool {
+pub(super) fn is_exporting() -> bool {
     COLLECTOR.get().is_some()
 }
 
 /// Makes the random sampling decision for one request.
-pub(super) fn draw() -> bool {
+pub(super) fn should_sample() -> bool {
     COLLECTOR.get().is_some_and(|collector| collector.share > 0.0 && rand::random::<f64>() < collector.share)
 }
 
@@ -176,7 +176,7 @@ pub(crate) fn counts() -> Counts {
 }
 
 /// Sends batches until shutdown. A failed batch is not retried, because newer spans are more useful.
-async fn send(mut waiting: mpsc::Receiver<Span>, endpoint: Endpoint, receiver: Receiver, ends: CancellationToken) {
+async fn send(mut waiting: mpsc::Receiver<Span>, endpoint: Endpoint, receiver: Exporter, ends: CancellationToken) {
     let mut is_taken = true;
     while let Some(batch) = gather(&mut waiting, &ends).await {
         let count = batch.len() as u64;
@@ -185,7 +185,9 @@ async fn send(mut waiting: mpsc::Receiver<Span>, endpoint: Endpoint, receiver: R
         SENT.fetch_add(count - rejected, Ordering::Relaxed);
         DROPPED.fetch_add(rejected, Ordering::Relaxed);
         match (sent, is_taken) {
-            (Err(error), true) => tracing::warn!(%endpoint, %error, "span export failed; dropping spans until it recovers"),
+            (Err(error), true) => {
+                tracing::warn!(%endpoint, %error, "span export failed; dropping spans until it recovers")
+            }
             (Ok(_), false) => tracing::info!(%endpoint, "span export recovered"),
             (Ok(_), true) | (Err(_), false) => {}
         }

@@ -71,24 +71,24 @@ impl Ledger {
         self.entries.remove(&id);
     }
 
-    pub(super) fn try_hold(&mut self, id: u64, amount: usize) -> bool {
+    pub(super) fn try_reserve(&mut self, id: u64, amount: usize) -> bool {
         let Some(more) = self.missing(id, amount).filter(|more| *more <= self.free()) else { return false };
         self.resize(id, |held| held + more);
         true
     }
 
-    pub(super) fn try_hold_part(&mut self, id: u64, part: usize, whole: usize) -> bool {
+    pub(super) fn try_reserve_part(&mut self, id: u64, part: usize, whole: usize) -> bool {
         let fits = self.missing(id, whole).is_some_and(|more| more == 0 || self.used + more <= self.capacity / 2);
-        fits && self.try_hold(id, part)
+        fits && self.try_reserve(id, part)
     }
 
-    pub(super) fn take_now(&mut self, id: u64, amount: usize) -> bool {
-        self.make_room(id, amount.min(self.capacity), true) && self.try_hold(id, amount)
+    pub(super) fn acquire_now(&mut self, id: u64, amount: usize) -> bool {
+        self.reclaim(id, amount.min(self.capacity), true) && self.try_reserve(id, amount)
     }
 
     /// Grants `amount`, or queues the lease for it.
     pub(super) fn request(&mut self, id: u64, amount: usize) {
-        if !self.try_hold(id, amount)
+        if !self.try_reserve(id, amount)
             && let Some(wanted) = self.missing(id, amount)
             && let Some(entry) = self.entries.get_mut(&id)
         {
@@ -101,7 +101,7 @@ impl Ledger {
     pub(super) fn poll(&mut self, id: u64) -> bool {
         if !self.queues.is_empty() && Instant::now() >= self.next_search {
             while let Some(first) = self.first_queued(self.capacity)
-                && self.make_room(first.id, first.wanted, first.since.elapsed() >= GRACE)
+                && self.reclaim(first.id, first.wanted, first.since.elapsed() >= GRACE)
             {
                 self.grant(first);
             }
@@ -131,7 +131,7 @@ impl Ledger {
         self.entries.entry(id).and_modify(|entry| entry.progress = None);
     }
 
-    pub(super) fn transferred(&mut self, id: u64, bytes: usize) {
+    pub(super) fn record_progress(&mut self, id: u64, bytes: usize) {
         let Some(Entry { progress: Some((since, moved)), .. }) = self.entries.get_mut(&id) else { return };
         *moved += bytes;
         if *moved >= PROGRESS_BYTES {
@@ -194,9 +194,9 @@ impl Ledger {
     }
 
     /// Revokes leases until `wanted` units are free for `id`. Returns false if too few can be revoked.
-    fn make_room(&mut self, id: u64, wanted: usize, may_preempt: bool) -> bool {
+    fn reclaim(&mut self, id: u64, wanted: usize, may_preempt: bool) -> bool {
         while self.free() < wanted {
-            let preempted = || if may_preempt { self.over_share(id, wanted) } else { None };
+            let preempted = || if may_preempt { self.preemption_victim(id, wanted) } else { None };
             let Some(victim) = self.longest_stalled().or_else(preempted) else { return false };
             self.resize(victim, |_| 0);
             if let Some(Entry { signal, .. }) = self.entries.remove(&victim) {
@@ -215,7 +215,7 @@ impl Ledger {
 
     /// Picks a lease to preempt for lease `id`: the newest eligible lease of the client that holds the most. That
     /// client must be left with at least as much as the requesting client will hold.
-    fn over_share(&self, id: u64, wanted: usize) -> Option<u64> {
+    fn preemption_victim(&self, id: u64, wanted: usize) -> Option<u64> {
         let (&largest, held) = self.holdings.iter().max_by_key(|(_, held)| **held)?;
         let excess = held.checked_sub(self.held_by(self.entries.get(&id)?.client) + wanted)?;
         let mut candidates = self.entries.iter().filter(|(_, entry)| entry.client == largest && entry.is_preemptible);

@@ -32,8 +32,8 @@ async fn the_queue_serves_the_smallest_client_and_then_the_smallest_request() {
     let budget = Budget::new(3, "full");
     let (_kept, freed) = (budget.take_now(&client(1), 1).unwrap(), budget.take_now(&client(1), 2).unwrap());
     let [large, small, other] = [1, 1, 2].map(|number| budget.lease(&client(number)));
-    let (mut first, mut second) = (pin!(large.hold(2, deadline())), pin!(small.hold(1, deadline())));
-    let mut third = pin!(other.hold(2, deadline()));
+    let (mut first, mut second) = (pin!(large.reserve(2, deadline())), pin!(small.reserve(1, deadline())));
+    let mut third = pin!(other.reserve(2, deadline()));
     assert!(poll!(&mut first).is_pending() && poll!(&mut second).is_pending() && poll!(&mut third).is_pending());
     drop(freed);
     assert_eq!(third.await, Ok(()));
@@ -49,11 +49,11 @@ async fn a_trickle_counts_as_a_stall_and_progress_does_not() {
     leases.iter().for_each(Lease::start_transfer);
     assert!(take_all(&budget, &client(1)).is_empty());
     tokio::time::advance(GRACE).await;
-    leases[0].transferred(PROGRESS_BYTES);
-    leases[1].transferred(1);
+    leases[0].record_progress(PROGRESS_BYTES);
+    leases[1].record_progress(1);
     assert_eq!(take_all(&budget, &client(1)).len(), 1);
     assert!(!leases[0].is_revoked() && leases[1].is_revoked());
-    assert!(!leases[1].try_hold(1) && leases[1].commit(1).is_err());
+    assert!(!leases[1].try_reserve(1) && leases[1].commit(1).is_err());
 }
 
 #[tokio::test(start_paused = true)]
@@ -62,7 +62,7 @@ async fn preemption_waits_and_spares_committed_and_shared_leases() {
     let leases = take_all(&budget, &client(1));
     leases[5].commit(1).unwrap();
     let other = budget.lease(&client(2));
-    other.hold(1, deadline()).await.unwrap();
+    other.reserve(1, deadline()).await.unwrap();
     assert!(started.elapsed() >= GRACE && leases[3].join(&client(3)));
     budget.take_now(&client(2), 1).unwrap();
     assert_eq!(leases.iter().map(Lease::is_revoked).collect::<Vec<_>>(), [false, false, true, false, true, false]);
