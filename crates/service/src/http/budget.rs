@@ -12,7 +12,7 @@ mod ledger;
 mod tests;
 
 use crate::problem::{Kind, Problem};
-use ledger::{Ledger, Signal};
+use ledger::{GRACE, Ledger, Signal};
 use parking_lot::{Mutex, MutexGuard};
 use scatter_auth::Caller;
 use std::hash::{BuildHasher as _, RandomState};
@@ -24,10 +24,6 @@ use tokio::time::Instant;
 /// Replies up to this size need no lease. A connection sends one reply at a time, so `http.maximum_connections` bounds
 /// their memory.
 pub const SMALL_REPLY_BYTES: usize = 64 << 10;
-
-/// A transfer is stalled if it has moved less than `PROGRESS_BYTES` within `GRACE`.
-const GRACE: Duration = Duration::from_secs(1);
-const PROGRESS_BYTES: usize = 64 << 10;
 
 /// How often a queued request checks for leases that can be revoked.
 const RECHECK: Duration = Duration::from_millis(100);

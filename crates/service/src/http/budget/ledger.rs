@@ -1,12 +1,16 @@
 //! The bookkeeping of a budget: holdings, the queue, and the choice of leases to revoke.
 
-use super::{GRACE, PROGRESS_BYTES};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
+
+/// A transfer is stalled if it has moved less than `PROGRESS_BYTES` within `GRACE`.
+pub(super) const GRACE: Duration = Duration::from_secs(1);
+
+pub(super) const PROGRESS_BYTES: usize = 64 << 10;
 
 /// The minimum interval between searches for leases to revoke. Searches are rate-limited because each visits every
 /// lease.

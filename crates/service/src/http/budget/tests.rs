@@ -1,3 +1,4 @@
+use super::ledger::PROGRESS_BYTES;
 use super::*;
 use futures::poll;
 use scatter_auth::Auth;

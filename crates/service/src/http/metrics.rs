@@ -1,0 +1,51 @@
+//! Metrics for open, parked and closed HTTP connections.
+
+use crate::metrics::Counters;
+
+/// The connection metrics of the HTTP server.
+#[derive(Clone)]
+pub struct ServerMetrics {
+    pub(super) connections: prometheus::IntGauge,
+    pub(super) parked: prometheus::IntGauge,
+    pub(super) ended: Counters,
+}
+
+/// The reason the server closed a connection. The discriminant is the index of its counter.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Ended {
+    IdleTooLong,
+    HeadTooSlow,
+    ReplyNotTaken,
+    MadeRoom,
+    NoRoom,
+    Drained,
+    Evicted,
+}
+
+impl Ended {
+    const NAMES: [&str; 7] = ["idle", "head_timeout", "write_timeout", "made_room", "no_room", "drained", "evicted"];
+}
+
+impl ServerMetrics {
+    /// Creates the metrics and registers them.
+    pub fn register(registry: &prometheus::Registry) -> prometheus::Result<Self> {
+        let series: Vec<_> = Ended::NAMES.iter().map(|name| vec![*name]).collect();
+        let metrics = Self {
+            connections: prometheus::IntGauge::new("scatter_http_connections", "Open HTTP connections.")?,
+            parked: prometheus::IntGauge::new(
+                "scatter_http_connections_parked",
+                "Idle HTTP connections whose buffers have been freed.",
+            )?,
+            ended: Counters::new(
+                "scatter_http_connections_ended_total",
+                "HTTP connections closed by the server, by reason.",
+                &["reason"],
+                &series,
+            )?,
+        };
+        registry.register(Box::new(metrics.connections.clone()))?;
+        registry.register(Box::new(metrics.parked.clone()))?;
+        registry.register(Box::new(metrics.ended.clone()))?;
+        Ok(metrics)
+    }
+}

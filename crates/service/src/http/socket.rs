@@ -1,0 +1,232 @@
+//! The stream that hyper reads and writes. It tracks progress, meters bandwidth and detects client disconnects.
+
+use super::door::Door;
+use super::large_writes::{LARGE_WRITE_BYTES, Place};
+use super::state::{Phase, Watch};
+use super::table::Shared;
+use bytes::{Buf as _, Bytes};
+use parking_lot::Mutex;
+use scatter_tls::Stream;
+use socket2::SockRef;
+use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// Vectored writes up to this size are copied into one buffer, because a plain write is cheaper in the kernel.
+const JOINED_BYTES: usize = 2048;
+
+/// The limit on bytes read ahead to detect a client disconnect. If a client has sent more, its disconnect is detected
+/// only after the reply.
+const MOST_AHEAD_BYTES: usize = 16 << 10;
+
+const AHEAD_PIECE_BYTES: usize = 2048;
+
+/// A stream that records I/O progress in its connection's [`Watch`].
+pub(super) struct Watched {
+    pub(super) stream: Stream,
+    pub(super) door: Arc<Mutex<Door>>,
+    /// Bytes read and written that have not been charged to the bandwidth meter yet.
+    moved: u64,
+    /// Bytes read before hyper asked for them.
+    pub(super) before: Bytes,
+    pub(super) watch: Arc<Watch>,
+    pub(super) shared: Arc<Shared>,
+    blocked: bool,
+    pub(super) ended: bool,
+    /// True if closing the socket sends a TCP reset.
+    pub(super) resets: bool,
+    pub(super) large_write: Place,
+}
+
+impl Watched {
+    pub(super) fn new(stream: Stream, door: Arc<Mutex<Door>>, watch: Arc<Watch>, shared: Arc<Shared>) -> Self {
+        Self {
+            stream,
+            door,
+            moved: 0,
+            large_write: None,
+            before: Bytes::new(),
+            watch,
+            shared,
+            blocked: false,
+            ended: false,
+            resets: false,
+        }
+    }
+
+    /// Makes the kernel reset the connection if it closes during an unframed reply, even when the process is killed.
+    /// After a normal close the client would take the truncated reply for a complete one.
+    fn guard_unframed_reply(&mut self) -> io::Result<()> {
+        self.reset_on_close(self.watch.is_unframed.load(Ordering::Relaxed))
+    }
+
+    fn reset_on_close(&mut self, resets: bool) -> io::Result<()> {
+        if self.resets != resets {
+            SockRef::from(self.stream.socket()).set_linger(resets.then_some(Duration::ZERO))?;
+            self.resets = resets;
+        }
+        Ok(())
+    }
+
+    /// Waits until the socket is writable, and then for a large-write permit. Waiting for the permit does not count as
+    /// a client stall.
+    fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<impl Sized + use<>> {
+        let writable = self.stream.socket().poll_write_ready(cx);
+        if self.record_blocking(writable).is_pending() {
+            self.large_write = None;
+            return Poll::Pending;
+        }
+        let turn = self.shared.large_writes.poll_turn(&mut self.large_write, cx);
+        if let Some(lease) = &*self.watch.reply_lease.lock() {
+            if turn.is_ready() { lease.start_transfer() } else { lease.pause_transfer() }
+        }
+        turn
+    }
+
+    fn wrote(&mut self, result: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        if let Poll::Ready(Ok(written)) = result {
+            self.moved += written as u64;
+            self.charge();
+            if let Some(lease) = &*self.watch.reply_lease.lock() {
+                lease.record_progress(written);
+            }
+        }
+        self.record_blocking(result)
+    }
+
+    /// Returns true if the client disconnected while the handler is running. Otherwise arranges a wake-up for that
+    /// event.
+    ///
+    /// hyper's own detection allocates a new read buffer for each request, and stops at the first pipelined byte.
+    fn has_left(&mut self, cx: &mut Context<'_>) -> bool {
+        // While the handler waits for the body, hyper reports the disconnect as a body error.
+        if self.watch.phase().0 != Phase::Busy || self.watch.awaits_body.load(Ordering::Relaxed) {
+            return false;
+        }
+        if self.before.len() >= MOST_AHEAD_BYTES {
+            return false;
+        }
+        let mut ahead = [MaybeUninit::uninit(); AHEAD_PIECE_BYTES];
+        let mut ahead = ReadBuf::uninit(&mut ahead);
+        match Pin::new(&mut self.stream).poll_read(cx, &mut ahead) {
+            Poll::Pending => false,
+            Poll::Ready(Ok(())) if !ahead.filled().is_empty() => {
+                self.before = [&self.before, ahead.filled()].concat().into();
+                // Poll again: hyper may be waiting for these bytes, and EOF may follow them.
+                cx.waker().wake_by_ref();
+                false
+            }
+            Poll::Ready(_) => true,
+        }
+    }
+
+    fn charge(&mut self) {
+        let moved = std::mem::take(&mut self.moved);
+        if let Some(meter) = &*self.watch.meter.lock() {
+            meter.charge(moved);
+        }
+    }
+
+    fn record_blocking<T>(&mut self, result: Poll<T>) -> Poll<T> {
+        if result.is_pending() {
+            if !self.blocked {
+                self.blocked = true;
+                self.watch.blocked_since.store(self.shared.tick().max(1), Ordering::Relaxed);
+            }
+        } else if self.blocked {
+            self.blocked = false;
+            self.watch.blocked_since.store(0, Ordering::Relaxed);
+        }
+        result
+    }
+}
+
+impl Drop for Watched {
+    fn drop(&mut self) {
+        self.charge();
+    }
+}
+
+impl AsyncRead for Watched {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        let filled = buffer.filled().len();
+        if this.before.is_empty() {
+            ready!(Pin::new(&mut this.stream).poll_read(cx, buffer))?;
+        } else {
+            let length = this.before.len().min(buffer.remaining());
+            buffer.put_slice(&this.before[..length]);
+            this.before.advance(length);
+        }
+        this.moved += (buffer.filled().len() - filled) as u64;
+        if buffer.filled().len() == filled {
+            this.ended = true;
+        } else if this.watch.phase().0 == Phase::Idle {
+            this.watch.enter(Phase::Head, this.shared.tick());
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Watched {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let this = self.get_mut();
+        this.guard_unframed_reply()?;
+        let result = Pin::new(&mut this.stream).poll_write(cx, bytes);
+        this.wrote(result)
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let bytes: usize = slices.iter().map(|slice| slice.len()).sum();
+        if bytes <= JOINED_BYTES {
+            let mut joined = [MaybeUninit::uninit(); JOINED_BYTES];
+            let mut joined = ReadBuf::uninit(&mut joined);
+            slices.iter().for_each(|slice| joined.put_slice(slice));
+            return self.poll_write(cx, joined.filled());
+        }
+        let this = self.get_mut();
+        this.guard_unframed_reply()?;
+        let _turn = if bytes > LARGE_WRITE_BYTES { Some(ready!(this.poll_turn(cx))) } else { None };
+        let result = Pin::new(&mut this.stream).poll_write_vectored(cx, slices);
+        this.wrote(result)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    /// hyper calls this whenever its write buffer is empty, including while the handler is running.
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.stream.is_tls() {
+            let flushed = Pin::new(&mut self.stream).poll_flush(cx);
+            ready!(self.record_blocking(flushed))?;
+        }
+        if self.has_left(cx) {
+            self.ended = true;
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
+        if self.watch.phase().0 == Phase::Answered {
+            *self.watch.reply_lease.lock() = None;
+            let ends = self.watch.unread.load(Ordering::Relaxed);
+            self.watch.enter(if ends { Phase::Lingers } else { Phase::Idle }, self.shared.tick());
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        // hyper shuts down only after it has written the whole reply.
+        this.reset_on_close(false)?;
+        let result = Pin::new(&mut this.stream).poll_shutdown(cx);
+        this.record_blocking(result)
+    }
+}
