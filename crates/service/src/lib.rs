@@ -15,14 +15,18 @@ pub mod metrics;
 pub mod notify;
 pub mod problem;
 pub mod process;
+mod program;
+mod shutdown;
 pub mod trace;
 
 pub use address::Address;
-pub use configuration::{Flag, Program, Settings, Unacceptable};
+pub use configuration::{Settings, Unacceptable};
 pub use guard::{Guard, Guarded};
 pub use log::LogSettings;
 pub use problem::{Kind, Problem, WriteOutcome};
-pub use process::{Process, Shutdown};
+pub use process::Process;
+pub use program::{Flag, Program};
+pub use shutdown::Shutdown;
 pub use trace::TraceSettings;
 
 /// The settings every program has, with their defaults, as a commented TOML file.

@@ -1,8 +1,8 @@
 //! The process lifecycle: loads settings, starts logging and the runtime, handles signals, and sets the exit code.
 
 use crate::check::{Probe, check};
-use crate::configuration::{self, Loaded, Program, Settings};
-use crate::{log, trace};
+use crate::configuration::{self, Loaded, Settings};
+use crate::{Program, Shutdown, log, trace};
 use std::future::Future;
 use std::io::{self, Write as _};
 use std::process::ExitCode;
@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio_util::sync::CancellationToken;
 
 /// The extra time after the drain timeout before the process exits regardless. With the default drain timeout, the
 /// total stays below the 10 s after which Docker sends SIGKILL.
@@ -18,51 +17,6 @@ pub const GRACE: Duration = Duration::from_secs(4);
 
 /// The exit code for invalid settings or an invalid command line.
 const EXIT_USAGE: u8 = 2;
-
-/// A signal that the process is shutting down. Clones share the signal.
-#[derive(Clone, Default, Debug)]
-pub struct Shutdown(CancellationToken, std::sync::Arc<std::sync::OnceLock<std::time::Instant>>);
-
-impl Shutdown {
-    /// Creates a signal that has not been triggered.
-    #[must_use]
-    pub fn new() -> Self {
-        Self::default()
-    }
-
-    /// Requests shutdown. Later calls have no effect.
-    pub fn request(&self) {
-        self.1.get_or_init(std::time::Instant::now);
-        self.0.cancel();
-    }
-
-    /// Returns the time since shutdown was requested, or zero if it has not been requested.
-    #[must_use]
-    pub fn requested_ago(&self) -> Duration {
-        self.1.get().map(std::time::Instant::elapsed).unwrap_or_default()
-    }
-
-    /// Returns true if shutdown has been requested.
-    #[must_use]
-    pub fn is_requested(&self) -> bool {
-        self.0.is_cancelled()
-    }
-
-    /// Waits until shutdown is requested.
-    pub async fn requested(&self) {
-        self.0.cancelled().await;
-    }
-
-    /// Waits until `delay` has passed since shutdown was requested.
-    pub async fn after(&self, delay: Duration) {
-        self.requested().await;
-        let left = delay.saturating_sub(self.requested_ago());
-        // Skip a zero sleep. It stays pending until the next timer tick, so a `select!` could keep choosing other work.
-        if !left.is_zero() {
-            tokio::time::sleep(left).await;
-        }
-    }
-}
 
 /// The context passed to a program's main function.
 #[derive(Clone, Debug)]

@@ -89,3 +89,22 @@ pub struct BadValue {
 fn explained(meaning: &str) -> String {
     if meaning.is_empty() { String::new() } else { format!(" (description: {meaning})") }
 }
+
+/// A validation error from [`crate::Settings::check`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Unacceptable {
+    /// The key, as `section.key`.
+    pub key: &'static str,
+    /// The reason the value is invalid, or the allowed values.
+    pub problem: String,
+}
+
+impl Unacceptable {
+    /// Returns an error for `key` if `value` is outside `allowed`.
+    pub fn unless_within(key: &'static str, value: u64, allowed: std::ops::RangeInclusive<u64>) -> Result<(), Self> {
+        if allowed.contains(&value) {
+            return Ok(());
+        }
+        Err(Self { key, problem: format!("the allowed range is {} to {}", allowed.start(), allowed.end()) })
+    }
+}

@@ -1,6 +1,6 @@
 //! The `--generate` flag: builds the man page and shell completions from the clap definition and the sample files.
 
-use super::layers::Known;
+use super::layers::{Known, PREFIX};
 use clap::{Arg, Command, ValueEnum};
 use clap_complete::Shell;
 use clap_mangen::Man;
@@ -76,7 +76,7 @@ fn around() -> Roff {
     let mut roff = Roff::new();
     roff.control("SH", ["ENVIRONMENT"]);
     roff.control("TP", []);
-    roff.text([bold(super::PREFIX), italic("SECTION"), bold("__"), italic("KEY")]);
+    roff.text([bold(PREFIX), italic("SECTION"), bold("__"), italic("KEY")]);
     roff.text([roman("Sets one key. Overrides the settings file, and is overridden by flags.")]);
     roff.control("TP", []);
     roff.text([bold("NOTIFY_SOCKET")]);

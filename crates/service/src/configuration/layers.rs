@@ -7,6 +7,9 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use toml::de::{DeTable, DeValue};
 
+/// The prefix of environment variables that hold settings.
+pub(super) const PREFIX: &str = "SCATTER_";
+
 /// All valid keys, as defined by the sample files.
 pub(super) struct Known {
     samples: Vec<&'static str>,

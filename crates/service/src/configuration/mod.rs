@@ -8,20 +8,17 @@ mod error;
 mod generate;
 mod layers;
 
-pub use error::{BadValue, ConfigurationError, Origin};
-use layers::{File, Known, Override};
+pub use error::{BadValue, ConfigurationError, Origin, Unacceptable};
+use layers::{File, Known, Override, PREFIX};
 
 use crate::check::Probe;
 use crate::http::HttpSettings;
-use crate::{LogSettings, TraceSettings};
+use crate::{LogSettings, Program, TraceSettings};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use serde::de::DeserializeOwned;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
-
-/// The prefix of environment variables that hold settings.
-const PREFIX: &str = "SCATTER_";
 
 /// The sections of all Scatter programs. Several programs may share one environment, so each ignores the variables for
 /// other programs' sections. A variable for an unknown section is an error.
@@ -42,30 +39,6 @@ const SECTIONS: &[&str] = &[
     "tls",
     "trace",
 ];
-
-/// Program metadata for `--help`, `--version` and `/version`.
-#[derive(Clone, Copy, Debug)]
-pub struct Program {
-    /// The binary's name.
-    pub name: &'static str,
-    /// A one-sentence description.
-    pub about: &'static str,
-    /// Usually `env!("CARGO_PKG_VERSION")`.
-    pub version: &'static str,
-    /// Shorthand flags for common settings, as an alternative to `--set`.
-    pub flags: &'static [Flag],
-}
-
-/// A flag that sets one key.
-#[derive(Clone, Copy, Debug)]
-pub struct Flag {
-    /// The flag without its dashes.
-    pub name: &'static str,
-    /// The key that the flag sets, as `section.key`.
-    pub key: &'static str,
-    /// One line for `--help`.
-    pub help: &'static str,
-}
 
 /// A program's settings.
 pub trait Settings: DeserializeOwned {
@@ -92,25 +65,6 @@ pub trait Settings: DeserializeOwned {
     /// Validates value ranges and dependencies between keys.
     fn check(&self) -> Result<(), Unacceptable> {
         Ok(())
-    }
-}
-
-/// A validation error from [`Settings::check`].
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Unacceptable {
-    /// The key, as `section.key`.
-    pub key: &'static str,
-    /// The reason the value is invalid, or the allowed values.
-    pub problem: String,
-}
-
-impl Unacceptable {
-    /// Returns an error for `key` if `value` is outside `allowed`.
-    pub fn unless_within(key: &'static str, value: u64, allowed: std::ops::RangeInclusive<u64>) -> Result<(), Self> {
-        if allowed.contains(&value) {
-            return Ok(());
-        }
-        Err(Self { key, problem: format!("the allowed range is {} to {}", allowed.start(), allowed.end()) })
     }
 }
 

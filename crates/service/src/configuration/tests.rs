@@ -1,5 +1,5 @@
 use super::*;
-use crate::Address;
+use crate::{Address, Flag};
 use serde::Deserialize;
 use std::io::Write as _;
 

@@ -6,7 +6,7 @@ use super::metrics::{Ended, ServerMetrics};
 use super::room::{self, Complaint, Refused};
 use super::table::{Shared, TICK};
 use super::{Handler, HttpSettings};
-use crate::process::Shutdown;
+use crate::Shutdown;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -2,9 +2,9 @@
 
 use super::routes::Asked;
 use super::{Body, Budget, Handler, Lease, RequestBody, Routes, SMALL_REPLY_BYTES};
-use crate::configuration::Program;
+use crate::Program;
+use crate::Shutdown;
 use crate::problem::{Kind, Problem};
-use crate::process::Shutdown;
 use bytes::Bytes;
 use http::header::{self, HeaderValue};
 use http::{Method, Request, Response};

@@ -11,6 +11,9 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+/// How long an exiting program waits for queued lines to be written.
+pub(super) const LAST_LINES: Duration = Duration::from_secs(1);
+
 /// The capacity of the queue, sized to absorb bursts. Lines that do not fit are dropped.
 const MOST_WAITING_BYTES: usize = 4 << 20;
 

@@ -2,75 +2,17 @@
 
 mod lines;
 mod panics;
+mod settings;
+
+pub use settings::{Level, LogFormat, LogSettings};
 
 use crate::trace;
-use lines::{Entry, LOG};
+use lines::{Entry, LAST_LINES, LOG};
 use scatter_auth::{Audit, escape_controls};
-use serde::{Deserialize, Serialize};
 use std::io::{self, IsTerminal as _, Write};
-use std::time::Duration;
 use tracing::level_filters::{LevelFilter, STATIC_MAX_LEVEL};
 use tracing_subscriber::EnvFilter;
-use tracing_subscriber::filter::Directive;
 use tracing_subscriber::fmt::MakeWriter;
-
-/// How long an exiting program waits for queued lines to be written.
-const LAST_LINES: Duration = Duration::from_secs(1);
-
-/// The `[log]` section.
-#[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
-pub struct LogSettings {
-    /// The log filter.
-    pub level: Level,
-    /// The output format.
-    pub format: LogFormat,
-}
-
-/// A validated log filter, such as `info` or `warn,scatter_core=debug`.
-#[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
-#[serde(try_from = "String", into = "String")]
-pub struct Level(String);
-
-impl TryFrom<String> for Level {
-    type Error = String;
-
-    fn try_from(text: String) -> Result<Self, String> {
-        // Parse each directive separately, because `EnvFilter` would print its own warnings to standard error.
-        if text.split(',').all(is_directive) { Ok(Self(text)) } else { Err(wrong(&text)) }
-    }
-}
-
-/// Returns true for a valid directive that ends in a level. `EnvFilter` would treat a misspelt level as a target name
-/// and silence all other targets.
-fn is_directive(part: &str) -> bool {
-    let level = part.rsplit('=').next().unwrap_or(part);
-    let is_level =
-        ["off", "error", "warn", "info", "debug", "trace"].iter().any(|known| level.eq_ignore_ascii_case(known));
-    is_level && part.parse::<Directive>().is_ok()
-}
-
-fn wrong(text: &str) -> String {
-    format!(
-        "`{text}` is not a log level: off, error, warn, info, debug or trace, or a list such as info,scatter_core=debug"
-    )
-}
-
-impl From<Level> for String {
-    fn from(level: Level) -> Self {
-        level.0
-    }
-}
-
-/// The format of log lines.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum LogFormat {
-    /// Human-readable text.
-    Text,
-    /// One JSON object per line.
-    Json,
-}
 
 /// Installs the global subscriber and the panic hook. Later calls have no effect.
 pub fn start(settings: &LogSettings) {

@@ -1,7 +1,7 @@
 //! The panic hook, which writes panic messages to the log.
 
-use super::LogFormat;
-use super::lines::{Entry, LOG};
+use super::lines::{Entry, LAST_LINES, LOG};
+use super::settings::LogFormat;
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt::Write as _;
 use tracing_subscriber::fmt::format::Writer;
@@ -20,7 +20,7 @@ pub(super) fn install_hook(format: LogFormat) {
         }
         LOG.push(Entry { bytes: line(format, &text), is_audit: false });
         if cfg!(panic = "abort") {
-            super::flush();
+            LOG.flush(LAST_LINES);
         }
     }));
 }

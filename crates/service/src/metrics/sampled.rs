@@ -1,6 +1,6 @@
 //! Metrics that are computed at scrape time from one snapshot of a component's state.
 
-use super::{describe, family, histogram, pairs};
+use super::proto::{describe, family, histogram, pairs};
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
 

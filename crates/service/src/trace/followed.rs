@@ -1,7 +1,8 @@
 //! Decides whether a request is traced, and produces its `Server-Timing` header, log line and server span.
 
 use super::id::{self, TraceParent};
-use super::spans::{self, Call, Context, Kind, Span};
+use super::span::{Context, Kind, Span};
+use super::spans::{self, Call};
 use crate::http::Body;
 use http::header::{HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode};

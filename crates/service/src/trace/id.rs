@@ -9,6 +9,9 @@ use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 use std::cell::RefCell;
 
+/// The header that carries the request ID in both requests and responses.
+pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+
 const TRACE_PARENT: HeaderName = HeaderName::from_static("traceparent");
 
 /// The maximum length of a request ID. Nodes do not accept longer IDs.
@@ -19,7 +22,7 @@ const DIGITS: usize = 32;
 
 /// Returns the client's `X-Request-Id` if it occurs once and has 1 to 128 visible ASCII characters.
 pub(super) fn from_headers(headers: &HeaderMap) -> Option<&HeaderValue> {
-    let id = single_header(headers, &super::REQUEST_ID)?;
+    let id = single_header(headers, &REQUEST_ID)?;
     let bytes = id.as_bytes();
     ((1..=MOST_CHARACTERS).contains(&bytes.len()) && bytes.iter().all(u8::is_ascii_graphic)).then_some(id)
 }

@@ -8,22 +8,22 @@ mod followed;
 mod id;
 mod otlp;
 mod settings;
+mod span;
 mod spans;
 
 pub use followed::{Followed, Note};
+pub use id::REQUEST_ID;
 pub use settings::{Endpoint, SampleRatio, TraceSettings};
-pub use spans::{Call, Context, Kind, Span, record};
+pub use span::{Context, Kind, Span};
+pub use spans::{Call, record};
 
 pub(crate) use spans::{Counts, counts, finish, start};
 
 use crate::http::Body;
-use http::header::{HeaderName, HeaderValue};
+use http::header::HeaderValue;
 use http::{Request, Response};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-
-/// The header that carries the request ID in both requests and responses.
-pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
 tokio::task_local! {
     /// The request that the current task is handling.

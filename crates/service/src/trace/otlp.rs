@@ -1,8 +1,8 @@
 //! Encodes spans as OTLP and sends them to a collector over plain HTTP.
 
 use super::settings::Endpoint;
-use super::spans::{Kind, Span};
-use crate::configuration::Program;
+use super::span::{Kind, Span};
+use crate::Program;
 use bytes::Bytes;
 use http::{Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, Limited};

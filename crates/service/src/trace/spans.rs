@@ -3,9 +3,9 @@
 
 use super::otlp::Exporter;
 use super::settings::{Endpoint, TraceSettings};
-use crate::configuration::Program;
+use super::span::{Context, Kind, Span};
+use crate::Program;
 use parking_lot::Mutex;
-use std::borrow::Cow;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -23,68 +23,6 @@ const GATHER: Duration = Duration::from_secs(1);
 
 /// How long an exiting program waits for queued spans to be sent.
 const LAST_SPANS: Duration = Duration::from_millis(500);
-
-/// The IDs that identify a span.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Context {
-    /// The trace ID.
-    pub trace: u128,
-    /// The span ID.
-    pub span: u64,
-}
-
-/// The OpenTelemetry span kind.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
-    /// The handling of an incoming request.
-    Asked,
-    /// An internal step.
-    Internal,
-    /// A call to another program.
-    Client,
-}
-
-/// A timed unit of work within a trace.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Span {
-    /// The trace ID and span ID.
-    pub context: Context,
-    /// The ID of the parent span.
-    pub parent: Option<u64>,
-    /// The span kind.
-    pub kind: Kind,
-    /// The name of the operation.
-    pub name: Cow<'static, str>,
-    /// The start time.
-    pub started: Instant,
-    /// The duration.
-    pub duration: Duration,
-    /// True if the operation failed with a server error. Client errors do not count.
-    pub is_failure: bool,
-    /// The HTTP response status, if any.
-    pub status: Option<u16>,
-    /// Additional key-value attributes.
-    pub attributes: Vec<(&'static str, String)>,
-}
-
-impl Span {
-    /// Creates an internal child span with a new ID.
-    #[must_use]
-    pub fn part(of: Context, name: &'static str, begun: Instant, took: Duration) -> Self {
-        let context = Context { trace: of.trace, span: rand::random() };
-        Self {
-            context,
-            parent: Some(of.span),
-            kind: Kind::Internal,
-            name: name.into(),
-            started: begun,
-            duration: took,
-            is_failure: false,
-            status: None,
-            attributes: Vec::new(),
-        }
-    }
-}
 
 /// A client span in progress. It is recorded when dropped, so the spans of a cancelled call still have their parent.
 #[derive(Debug)]
