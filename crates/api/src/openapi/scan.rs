@@ -1,6 +1,6 @@
 //! The OpenAPI description of scans.
 
-use super::{Reply, consistency_parameters, problem, replies, request_timeout, retryable_problem};
+use super::parts::{Reply, consistency_parameters, problem, replies, request_timeout, retryable_problem};
 use crate::scan::{Form, SCHEMA};
 use scatter_core::scan::{MAX_PAGE_BYTES, MAX_PAGE_RECORDS, MAX_PAGE_ROWS};
 use serde_json::{Value, json};
