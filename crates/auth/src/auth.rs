@@ -1,15 +1,17 @@
 //! Authentication: holds the active auth file and resolves credentials to a [`Caller`].
 
 use crate::audit::Audit;
-use crate::caller::{Caller, Identified, Who};
+use crate::caller::{Caller, Identified};
 use crate::issuer::Issuer;
 use crate::jwt::Verifier;
 use crate::limits::{Accounts, ConnectionPermit};
-use crate::policy::{ANYONE, Policy};
+use crate::policy::Policy;
 use crate::refusal::{Rejection, RejectionKind};
 use crate::role::Role;
 use crate::settings::{AuthSettings, Mode};
+use crate::time;
 use crate::token;
+use crate::user::{ANYONE, Who};
 use arc_swap::ArcSwap;
 use constant_time_eq::constant_time_eq;
 use parking_lot::Mutex;
@@ -126,7 +128,7 @@ impl Auth {
             same.cloned().unwrap_or_else(|| Arc::new(Issuer::new(name, written, &before.issuers)))
         });
         let issuers = issuers.collect();
-        self.0.in_force.store(Arc::new(InForce { policy, since: Some(crate::now()), issuers }));
+        self.0.in_force.store(Arc::new(InForce { policy, since: Some(time::now()), issuers }));
         self.changed();
         Ok(true)
     }
@@ -312,11 +314,11 @@ impl Auth {
             let (entry, until) = known.ok_or_else(|| Rejection::unauthenticated("the token is not known"))?;
             (Who::from_entries(&entry.name, &[entry], policy.anyone()), *until)
         };
-        if crate::now() >= until {
+        if time::now() >= until {
             return Err(Rejection::unauthenticated(format!(
                 "the token of {} expired at {}",
                 who.name,
-                crate::moment(until)
+                time::moment(until)
             )));
         }
         Ok(Who { expires_at: Some(until), ..who })

@@ -1,12 +1,12 @@
 //! Authorization: checks each request against the user's roles and limits.
 
 use crate::auth::{Auth, Credential};
-use crate::limits::{Account, BandwidthMeter, Limits, RequestPermit};
+use crate::limits::{Account, BandwidthMeter, RequestPermit};
 use crate::need::{Need, Needs, Order};
-use crate::policy::{ANYONE, Entry};
-use crate::refusal::{Rejection, RejectionKind};
-use crate::role::Role;
+use crate::refusal::Rejection;
 use crate::settings::Mode;
+use crate::time;
+use crate::user::{ANYONE, Who};
 use serde_json::{Value, json};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -14,74 +14,6 @@ use std::time::Duration;
 
 /// The maximum interval between expiry checks for a stream or long poll, in case the wall clock is adjusted.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
-
-/// A user with the roles and limits that the auth file assigns.
-#[derive(Default)]
-pub(crate) struct Who {
-    pub(crate) name: String,
-    /// True if the user presented a valid credential.
-    pub(crate) is_named: bool,
-    pub(crate) roles: Vec<Arc<Role>>,
-    pub(crate) limits: Limits,
-    /// The Unix time in seconds at which the credential expires.
-    pub(crate) expires_at: Option<u64>,
-    /// The error if the credential is invalid. Such a user does not get the roles of `anyone`, so that the client
-    /// notices the error.
-    pub(crate) error: Option<Rejection>,
-}
-
-impl Who {
-    pub(crate) fn from_entries(name: &str, entries: &[&Entry], anyone: Option<&Arc<Entry>>) -> Self {
-        let mut roles: Vec<Arc<Role>> = Vec::new();
-        for role in entries.iter().copied().chain(anyone.map(|entry| &**entry)).flat_map(|entry| &entry.roles) {
-            if !roles.iter().any(|known| Arc::ptr_eq(known, role)) {
-                roles.push(role.clone());
-            }
-        }
-        let limits = entries.iter().map(|entry| entry.limits).reduce(Limits::wider);
-        let limits = limits.or(anyone.map(|entry| entry.limits)).unwrap_or_default();
-        Self { name: name.to_owned(), is_named: name != ANYONE, roles, limits, expires_at: None, error: None }
-    }
-
-    pub(crate) fn with_role(name: &str, role: Role) -> Self {
-        Self { name: name.to_owned(), is_named: true, roles: vec![Arc::new(role)], ..Self::default() }
-    }
-
-    pub(crate) fn unknown(fault: Rejection) -> Self {
-        Self { name: "(unknown)".to_owned(), error: Some(fault), ..Self::default() }
-    }
-
-    fn may(&self, need: Need<'_>) -> bool {
-        match need {
-            Need::Nothing => true,
-            Need::Name => self.is_named,
-            need => self.roles.iter().any(|role| role.allows(need)),
-        }
-    }
-
-    /// Builds the error for a missing permission. The message reveals only the request and the user's own rules.
-    pub(crate) fn refusal(&self, need: Need<'_>) -> Rejection {
-        if let Some(fault) = &self.error {
-            return fault.clone();
-        }
-        if !self.is_named {
-            return Rejection::unauthenticated(format!(
-                "an anonymous client may not {need}; send `Authorization: Bearer TOKEN`"
-            ));
-        }
-        let rules: Vec<String> = self.roles.iter().filter_map(|role| role.describe_rule(need)).collect();
-        let rules = if rules.is_empty() {
-            "the user's roles grant no permission of this kind".to_owned()
-        } else {
-            rules.join("; ")
-        };
-        Rejection {
-            kind: RefusalKind::Forbidden,
-            text: format!("{} may not {need}; {rules}", self.name),
-            retry_after: None,
-        }
-    }
-}
 
 /// An authorized request. Only [`Caller::allow`] creates this type, and the request inside is immutable.
 #[derive(Clone, Debug)]
@@ -202,7 +134,7 @@ impl Caller {
 
     /// Returns true if the auth file and issuer keys are unchanged and the credential has not expired.
     pub(crate) fn is_current(&self) -> bool {
-        self.0.generation == self.0.auth.generation() && self.0.who.expires_at.is_none_or(|until| crate::now() < until)
+        self.0.generation == self.0.auth.generation() && self.0.who.expires_at.is_none_or(|until| time::now() < until)
     }
 
     /// Returns the caller with up-to-date permissions, authenticating again if necessary.
@@ -226,7 +158,7 @@ impl Caller {
             if let Err(refusal) = caller.precheck(need) {
                 return refusal;
             }
-            let left = caller.0.who.expires_at.map(|until| Duration::from_secs(until.saturating_sub(crate::now())));
+            let left = caller.0.who.expires_at.map(|until| Duration::from_secs(until.saturating_sub(time::now())));
             tokio::select! {
                 _ = changes.changed() => {}
                 () = tokio::time::sleep(left.unwrap_or_default().min(LOOK_EVERY)), if left.is_some() => {}
@@ -254,8 +186,8 @@ impl Caller {
             "name": who.name,
             "roles": who.roles.iter().map(|role| &role.name).collect::<Vec<_>>(),
             "orders": orders.map(Order::name).collect::<Vec<_>>(),
-            "until": who.expires_at.map(crate::moment),
-            "file": auth.file().map(|(hash, since)| json!({ "sha256": hash, "since": crate::moment(since) })),
+            "until": who.expires_at.map(time::moment),
+            "file": auth.file().map(|(hash, since)| json!({ "sha256": hash, "since": time::moment(since) })),
         })
     }
 }

@@ -4,6 +4,7 @@ use crate::issuer::{Issuer, Known};
 use crate::jwk;
 use crate::jws::Jws;
 use crate::refusal::Rejection;
+use crate::time;
 use crate::token::{self, Hash};
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
 use serde_json::{Map, Value};
@@ -117,7 +118,7 @@ impl Verifier {
                 "names a key that is not known; the issuer's keys will be refreshed within 30 s"
             }));
         }
-        let now = crate::now();
+        let now = time::now();
         let mut failures = self.failures.get(&from).filter(|(second, _)| *second == now).map_or(0, |(_, count)| count);
         let is_throttled = failures >= FAILURES_PER_SECOND;
         let mut result = Err(refused("uses an algorithm that its key does not allow"));
@@ -143,7 +144,7 @@ impl Verifier {
 fn check_claims(claims: &Map<String, Value>, audience: &str, now: u64) -> Result<(String, u64), Rejection> {
     let invalid = |name| refused(&format!("has no valid `{name}`"));
     let seconds = |name| claims.get(name).and_then(Value::as_f64).map(|time| time as u64).ok_or_else(|| invalid(name));
-    let untimely = |fault| refused(&format!("{fault}; this host's clock says {}", crate::moment(now)));
+    let untimely = |fault| refused(&format!("{fault}; this host's clock says {}", time::moment(now)));
     let subject = claims.get("sub").and_then(Value::as_str).ok_or_else(|| invalid("sub"))?;
     let audiences = match claims.get("aud").ok_or_else(|| invalid("aud"))? {
         Value::Array(all) => all.as_slice(),

@@ -29,7 +29,9 @@ mod refusal;
 mod role;
 mod settings;
 pub mod starter;
+mod time;
 pub mod token;
+mod user;
 
 pub use audit::Audit;
 pub use auth::{Auth, ConnectionAuth, Credentials};
@@ -40,16 +42,3 @@ pub use need::{Keys, Need, Needs, Order};
 pub use policy::Policy;
 pub use refusal::{Rejection, RejectionKind};
 pub use settings::{AuthSettings, Mode};
-
-/// Returns the current Unix time in seconds.
-fn now() -> u64 {
-    std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_secs()
-}
-
-/// Formats a Unix time in seconds as RFC 3339.
-fn moment(seconds: u64) -> String {
-    /// The latest time that RFC 3339 can represent: the end of the year 9999.
-    const LAST: u64 = 253_402_300_799;
-    let moment = std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds.min(LAST));
-    humantime::format_rfc3339_seconds(moment).to_string()
-}

@@ -1,29 +1,19 @@
 //! Validates the auth file and indexes its users by token, certificate name and JWT claims.
 
-use crate::caller::Who;
 use crate::file::{self, Written};
 use crate::issuer;
 use crate::limits::Limits;
 use crate::need::{Need, Order};
 use crate::role::{Pattern, Role};
+use crate::time;
 use crate::token::{self, Hash};
+use crate::user::{ANYONE, Entry, Who};
 use scatter_tls::FileError;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 use toml::Spanned;
-
-/// The name of the entry for anonymous clients. Authenticated users also get its roles.
-pub(crate) const ANYONE: &str = "anyone";
-
-/// A user entry, `[who.NAME]` in the auth file.
-#[derive(Debug, Default)]
-pub(crate) struct Entry {
-    pub(crate) name: String,
-    pub(crate) roles: Vec<Arc<Role>>,
-    pub(crate) limits: Limits,
-}
 
 /// The issuer and claims that a JWT must have to match a user entry.
 #[derive(Debug)]
@@ -158,7 +148,7 @@ impl Policy {
     pub fn callers(&self) -> Vec<(String, Vec<String>, Vec<String>)> {
         let describe = |entry: &Arc<Entry>| {
             let own = self.tokens.values().filter(|(holder, _)| Arc::ptr_eq(holder, entry));
-            let mut days: Vec<_> = own.map(|(_, until)| crate::moment(until - 1)[..10].to_owned()).collect();
+            let mut days: Vec<_> = own.map(|(_, until)| time::moment(until - 1)[..10].to_owned()).collect();
             days.sort();
             (entry.name.clone(), entry.roles.iter().map(|role| role.name.clone()).collect(), days)
         };

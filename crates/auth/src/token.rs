@@ -1,5 +1,6 @@
 //! Static bearer tokens, and their entries in the auth file (`YYYY-MM-DD sha256:HASH`).
 
+use crate::time;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use std::time::UNIX_EPOCH;
@@ -30,14 +31,14 @@ pub(crate) fn hexadecimal(hash: &Hash) -> String {
 pub fn generate(days: u64) -> (String, String) {
     // The prefix lets secret scanners recognize the token.
     let token = format!("scatter_{}", URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>()));
-    let line = line(&token, crate::now().saturating_add(days.saturating_mul(DAY)));
+    let line = line(&token, time::now().saturating_add(days.saturating_mul(DAY)));
     (token, line)
 }
 
 /// Returns the auth file entry for a token that is valid through the UTC day containing the Unix time `last`.
 #[must_use]
 pub fn line(token: &str, last: u64) -> String {
-    format!("{} sha256:{}", &crate::moment(last)[..10], hexadecimal(&hash(token.as_bytes())))
+    format!("{} sha256:{}", &time::moment(last)[..10], hexadecimal(&hash(token.as_bytes())))
 }
 
 /// Parses an auth file entry. Returns the token's hash and its expiry in Unix seconds.

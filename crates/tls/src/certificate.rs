@@ -6,7 +6,6 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use x509_parser::extensions::GeneralName;
-use x509_parser::oid_registry::OID_KEY_TYPE_EC_PUBLIC_KEY;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 use x509_parser::time::ASN1Time;
 
@@ -86,14 +85,6 @@ impl Summary {
             is_authority: certificate.is_ca(),
         })
     }
-}
-
-/// Returns true if the certificate's EC key has explicit curve parameters instead of a named curve.
-pub(crate) fn has_explicit_curve(der: &[u8]) -> bool {
-    let Ok((_, certificate)) = X509Certificate::from_der(der) else { return false };
-    let key = &certificate.public_key().algorithm;
-    key.algorithm == OID_KEY_TYPE_EC_PUBLIC_KEY
-        && key.parameters.as_ref().is_some_and(|curve| curve.as_sequence().is_ok())
 }
 
 fn name(name: &GeneralName<'_>) -> Option<String> {

@@ -1,7 +1,8 @@
 //! TLS configuration and error messages for HTTPS clients.
 
+use crate::crypto::provider;
+use crate::explain;
 use crate::files::{File, FileError};
-use crate::{explain, provider};
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, InvalidMessage, RootCertStore};
 use std::error::Error;

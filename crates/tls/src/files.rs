@@ -1,7 +1,7 @@
 //! Reads certificates, keys and revocation lists from PEM files, and diagnoses common mistakes.
 
-use crate::certificate::has_explicit_curve;
-use crate::{explain, provider};
+use crate::crypto::provider;
+use crate::explain;
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
@@ -10,6 +10,8 @@ use std::fmt;
 use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use x509_parser::oid_registry::OID_KEY_TYPE_EC_PUBLIC_KEY;
+use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 /// The maximum file size. For comparison, a bundle of all public roots is about 256 KiB.
 const MOST_BYTES: u64 = 16 << 20;
@@ -206,4 +208,12 @@ impl File {
         }
         Ok(roots)
     }
+}
+
+/// Returns true if the certificate's EC key has explicit curve parameters instead of a named curve.
+fn has_explicit_curve(der: &[u8]) -> bool {
+    let Ok((_, certificate)) = X509Certificate::from_der(der) else { return false };
+    let key = &certificate.public_key().algorithm;
+    key.algorithm == OID_KEY_TYPE_EC_PUBLIC_KEY
+        && key.parameters.as_ref().is_some_and(|curve| curve.as_sequence().is_ok())
 }

@@ -7,6 +7,7 @@
 
 mod certificate;
 pub mod client;
+mod crypto;
 mod explain;
 mod files;
 mod handshakes;
@@ -28,10 +29,3 @@ pub use replace::follow_links;
 pub use settings::{Mode, Port, TlsSettings};
 pub use stream::{Detached, Stream};
 pub use tls::Tls;
-
-use rustls::crypto::CryptoProvider;
-use std::sync::Arc;
-
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::aws_lc_rs::default_provider())
-}

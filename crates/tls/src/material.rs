@@ -1,9 +1,9 @@
 //! Validates the configured certificates, keys and revocation lists, and builds rustls configurations from them.
 
 use crate::certificate::{Summary, Validity};
+use crate::crypto::provider;
 use crate::files::{File, FileError};
 use crate::peer::Program;
-use crate::provider;
 use crate::revocation::Revocations;
 use crate::settings::{Mode, TlsSettings};
 use rustls::client::danger::ServerCertVerifier;

@@ -1,0 +1,86 @@
+//! Users, with the roles and limits from their entries in the auth file.
+
+use crate::limits::Limits;
+use crate::need::Need;
+use crate::refusal::Rejection;
+use crate::role::Role;
+use std::sync::Arc;
+
+/// The name of the entry for anonymous clients. Authenticated users also get its roles.
+pub(crate) const ANYONE: &str = "anyone";
+
+/// A user entry, `[who.NAME]` in the auth file.
+#[derive(Debug, Default)]
+pub(crate) struct Entry {
+    pub(crate) name: String,
+    pub(crate) roles: Vec<Arc<Role>>,
+    pub(crate) limits: Limits,
+}
+
+/// A user with the roles and limits that the auth file assigns.
+#[derive(Default)]
+pub(crate) struct Who {
+    pub(crate) name: String,
+    /// True if the user presented a valid credential.
+    pub(crate) is_named: bool,
+    pub(crate) roles: Vec<Arc<Role>>,
+    pub(crate) limits: Limits,
+    /// The Unix time in seconds at which the credential expires.
+    pub(crate) expires_at: Option<u64>,
+    /// The error if the credential is invalid. Such a user does not get the roles of `anyone`, so that the client
+    /// notices the error.
+    pub(crate) error: Option<Rejection>,
+}
+
+impl Who {
+    pub(crate) fn from_entries(name: &str, entries: &[&Entry], anyone: Option<&Arc<Entry>>) -> Self {
+        let mut roles: Vec<Arc<Role>> = Vec::new();
+        for role in entries.iter().copied().chain(anyone.map(|entry| &**entry)).flat_map(|entry| &entry.roles) {
+            if !roles.iter().any(|known| Arc::ptr_eq(known, role)) {
+                roles.push(role.clone());
+            }
+        }
+        let limits = entries.iter().map(|entry| entry.limits).reduce(Limits::wider);
+        let limits = limits.or(anyone.map(|entry| entry.limits)).unwrap_or_default();
+        Self { name: name.to_owned(), is_named: name != ANYONE, roles, limits, expires_at: None, error: None }
+    }
+
+    pub(crate) fn with_role(name: &str, role: Role) -> Self {
+        Self { name: name.to_owned(), is_named: true, roles: vec![Arc::new(role)], ..Self::default() }
+    }
+
+    pub(crate) fn unknown(fault: Rejection) -> Self {
+        Self { name: "(unknown)".to_owned(), error: Some(fault), ..Self::default() }
+    }
+
+    pub(crate) fn may(&self, need: Need<'_>) -> bool {
+        match need {
+            Need::Nothing => true,
+            Need::Name => self.is_named,
+            need => self.roles.iter().any(|role| role.allows(need)),
+        }
+    }
+
+    /// Builds the error for a missing permission. The message reveals only the request and the user's own rules.
+    pub(crate) fn refusal(&self, need: Need<'_>) -> Rejection {
+        if let Some(fault) = &self.error {
+            return fault.clone();
+        }
+        if !self.is_named {
+            return Rejection::unauthenticated(format!(
+                "an anonymous client may not {need}; send `Authorization: Bearer TOKEN`"
+            ));
+        }
+        let rules: Vec<String> = self.roles.iter().filter_map(|role| role.describe_rule(need)).collect();
+        let rules = if rules.is_empty() {
+            "the user's roles grant no permission of this kind".to_owned()
+        } else {
+            rules.join("; ")
+        };
+        Rejection {
+            kind: RefusalKind::Forbidden,
+            text: format!("{} may not {need}; {rules}", self.name),
+            retry_after: None,
+        }
+    }
+}
