@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_read() {
+    fn parses_tag_lists() {
         let (one, two) = (Tag::Strong(Version(1)), Tag::Weak(Version(2)));
         assert_eq!(Tags::parse(b"*"), Ok(Tags::Any));
         assert_eq!(Tags::parse(b" \"1\" "), list(&[one]));
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_list_is_refused() {
+    fn rejects_malformed_lists() {
         for text in
             ["", ",", "1", "\"1", "1\"", "'1'", "\"1\"\"2\"", "\"1\" \"2\"", "w/\"1\"", "W/1", "*, \"1\"", "\"a b\""]
         {
@@ -186,7 +186,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn any_bytes_are_read_or_refused(bytes: Vec<u8>) {
+        fn arbitrary_bytes_do_not_panic(bytes: Vec<u8>) {
             let _ = Tags::parse(&bytes);
         }
     }

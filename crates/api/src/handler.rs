@@ -1,13 +1,13 @@
 //! The routes of the data API.
 
 use crate::backend::{Backend, Consistency, Failure, ReadReply, ReadRequest, Reason, WriteReply, WriteRequest};
-use crate::metrics::{ApiMetrics, Called};
+use crate::metrics::{ApiMetrics, RequestKind};
 use crate::outgoing::{Outgoing, reread_budget};
-use crate::reply::{self, Asked};
-use crate::request::{self, Headers, Wanted, WriteKind};
+use crate::reply::{self, Access};
+use crate::request::{self, Headers, Precondition, WriteKind};
 use crate::scan::Scans;
 use crate::settings::ApiSettings;
-use crate::wait::{Seat, WaitingRoom};
+use crate::wait::{LongPoll, LongPollLimits};
 use bytes::Bytes;
 use http::request::Parts;
 use http::{Method, Request, Response};
@@ -26,9 +26,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The path prefix of single-key routes.
-const PREFIX: &str = "/v1/kv/";
+const KEY_PREFIX: &str = "/v1/kv/";
 
-const KEYS: &str = "/v1/kv";
+const SCAN_PATH: &str = "/v1/kv";
 
 /// The methods that single-key routes allow.
 const METHODS: &str = "GET, HEAD, PUT, DELETE";
@@ -43,14 +43,14 @@ pub struct Api<B> {
     rereads: Budget,
     outgoing: Outgoing,
     scans: Scans<B>,
-    waiting: WaitingRoom,
+    long_polls: LongPollLimits,
     metrics: ApiMetrics,
-    site: Site,
+    common: Site,
 }
 
 impl<B: Backend> Api<B> {
     /// Creates the handler with the limits in `settings` and `http`.
-    pub fn new(backend: B, settings: &ApiSettings, http: &HttpSettings, metrics: ApiMetrics, site: Site) -> Self {
+    pub fn new(backend: B, settings: &ApiSettings, http: &HttpSettings, metrics: ApiMetrics, common: Site) -> Self {
         let bodies = Budget::with_gauge(
             settings.maximum_buffered_bytes,
             "too many bytes of request bodies are in memory (`api.maximum_buffered_bytes`)",
@@ -62,8 +62,8 @@ impl<B: Backend> Api<B> {
             metrics.reply_bytes.clone(),
         );
         Self {
-            scans: Scans::new(backend.clone(), settings, http, replies.clone(), site.shutdown().clone()),
-            waiting: WaitingRoom::new(settings, http, site.shutdown().clone()),
+            scans: Scans::new(backend.clone(), settings, http, replies.clone(), common.shutdown().clone()),
+            long_polls: LongPollLimits::new(settings, http, common.shutdown().clone()),
             backend,
             settings: settings.clone(),
             body_idle: Duration::from_millis(http.body_idle_ms),
@@ -72,7 +72,7 @@ impl<B: Backend> Api<B> {
             rereads: reread_budget(),
             outgoing: Outgoing::default(),
             metrics,
-            site,
+            common,
         }
     }
 
@@ -81,23 +81,23 @@ impl<B: Backend> Api<B> {
     where
         T: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Send + Unpin + 'static,
     {
-        if !request.uri().path().starts_with(PREFIX) {
+        if !request.uri().path().starts_with(KEY_PREFIX) {
             // Box the large futures of less common requests, here and for long polls. Otherwise they would enlarge the
             // future that is moved for every request.
-            if request.uri().path() == KEYS {
+            if request.uri().path() == SCAN_PATH {
                 return Box::pin(self.scan(request.into_parts().0, caller)).await;
             }
-            return Box::pin(self.site.respond(request, caller)).await;
+            return Box::pin(self.common.respond(request, caller)).await;
         }
         let started = Instant::now();
         let (head, body) = request.into_parts();
-        let mut operation = Called::from(&head.method);
-        let is_head = operation == Called::Head;
+        let mut operation = RequestKind::from(&head.method);
+        let is_head = operation == RequestKind::Head;
         let answer = match operation {
-            Called::Get | Called::Head => self.read(&head, &caller, started, &mut operation).await,
-            Called::Put => self.put(&head, &caller, body, started, &mut operation).await.map_err(not_applied),
-            Called::Delete => self.delete(&head, &caller, started).await.map_err(not_applied),
-            Called::Other | Called::Scan | Called::Wait => Err(wrong_method(&head, &caller, METHODS)),
+            RequestKind::Get | RequestKind::Head => self.read(&head, &caller, started, &mut operation).await,
+            RequestKind::Put => self.put(&head, &caller, body, started, &mut operation).await.map_err(not_applied),
+            RequestKind::Delete => self.delete(&head, &caller, started).await.map_err(not_applied),
+            RequestKind::Other | RequestKind::Scan | RequestKind::Wait => Err(wrong_method(&head, &caller, METHODS)),
         };
         let response = self.finish(operation, answer, started);
         if is_head { reply::without_body(response) } else { response }
@@ -109,16 +109,16 @@ impl<B: Backend> Api<B> {
             Method::GET => self.scans.respond(head.uri.query(), &head.headers, caller).await,
             _ => Err(wrong_method(&head, &caller, "GET")),
         };
-        self.finish(Called::Scan, answer, started)
+        self.finish(RequestKind::Scan, answer, started)
     }
 
     /// Converts an error into a response, and records the request in the metrics.
-    fn finish(&self, called: Called, answer: Result<Response<Body>, Problem>, started: Instant) -> Response<Body> {
+    fn finish(&self, kind: RequestKind, answer: Result<Response<Body>, Problem>, started: Instant) -> Response<Body> {
         let response = answer.unwrap_or_else(|problem| {
-            self.metrics.record_error(called, problem.kind);
+            self.metrics.record_error(kind, problem.kind);
             problem.response()
         });
-        self.metrics.record_response(called, response.status().as_u16(), started.elapsed());
+        self.metrics.record_response(kind, response.status().as_u16(), started.elapsed());
         response
     }
 
@@ -129,9 +129,9 @@ impl<B: Backend> Api<B> {
         head: &Parts,
         caller: &Caller,
         started: Instant,
-        called: &mut Called,
+        kind: &mut RequestKind,
     ) -> Result<Response<Body>, Problem> {
-        let (key, query) = addressed(head);
+        let (key, query) = key_and_query(head);
         let key = request::key(key)?;
         let (mut consistency, wait) = request::read_query(query)?;
         let headers = Headers::parse(&head.headers)?;
@@ -139,7 +139,7 @@ impl<B: Backend> Api<B> {
         let mut deadline = started + timeout;
         let mut answer = if let Some(wait) = wait {
             // Long polls are always linearizable, because only the leader knows that the key has not changed.
-            (*called, consistency) = (Called::Wait, Consistency::Linearizable);
+            (*kind, consistency) = (RequestKind::Wait, Consistency::Linearizable);
             let answer = Box::pin(self.read_when(key, caller, &headers, wait, started)).await?;
             if !headers.has_timeout() {
                 deadline = Instant::now() + timeout;
@@ -147,12 +147,12 @@ impl<B: Backend> Api<B> {
             answer
         } else {
             let answer = self.backend.read(caller.allow(ReadRequest { key, consistency, deadline })?).await;
-            answer.map_err(|failure| reply::failure(failure, Asked::Read))?
+            answer.map_err(|failure| reply::failure(failure, Access::Read))?
         };
         let mut lease = None;
         if large_value(&mut answer, &headers).is_some() && head.method == Method::GET {
             // The key is parsed again so that reads of small values need not clone it.
-            let again = ReadRequest { key: request::key(addressed(head).0)?, consistency, deadline };
+            let again = ReadRequest { key: request::key(key_and_query(head).0)?, consistency, deadline };
             lease = Box::pin(self.charge(&mut answer, again, caller, &headers)).await?;
         }
         self.metrics.reads.raise(answer.path as usize);
@@ -183,7 +183,7 @@ impl<B: Backend> Api<B> {
             let reread = self.rereads.lease(caller);
             reread.reserve(bytes, again.deadline.into()).await?;
             let read = self.backend.read(caller.renewed().allow(again.clone())?).await;
-            *answer = read.map_err(|failure| reply::failure(failure, Asked::Read))?;
+            *answer = read.map_err(|failure| reply::failure(failure, Access::Read))?;
         }
         Ok(None)
     }
@@ -196,19 +196,20 @@ impl<B: Backend> Api<B> {
         wait: Duration,
         started: Instant,
     ) -> Result<ReadReply, Problem> {
-        let need = Need::Read(key.bytes());
-        caller.precheck(need)?;
-        let seat = self.waiting.admit(caller, wait, headers, started, 0)?;
-        let request = ReadRequest { key: key.clone(), consistency: Consistency::Linearizable, deadline: seat.deadline };
+        let permission = Need::Read(key.bytes());
+        caller.precheck(permission)?;
+        let long_poll = self.long_polls.admit(caller, wait, headers, started, 0)?;
+        let request =
+            ReadRequest { key: key.clone(), consistency: Consistency::Linearizable, deadline: long_poll.deadline };
         let request = caller.allow(request)?;
         let answer = tokio::select! {
             biased;
-            refusal = caller.loses(need) => return Err(refusal.into()),
-            answer = self.backend.read_when(request, |version| headers.preconditions_hold(version), seat.until) => answer,
-            problem = seat.revoked() => return Err(problem),
-            () = self.waiting.closed() => Err(Failure::refused(Reason::Draining, "the server is shutting down")),
+            rejection = caller.loses(permission) => return Err(rejection.into()),
+            answer = self.backend.read_when(request, |version| headers.preconditions_hold(version), long_poll.until) => answer,
+            problem = long_poll.revoked() => return Err(problem),
+            () = self.long_polls.closed() => Err(Failure::refused(Reason::Draining, "the server is shutting down")),
         };
-        answer.map_err(|failure| reply::failure(failure, Asked::Read))
+        answer.map_err(|failure| reply::failure(failure, Access::Read))
     }
 
     async fn put<T>(
@@ -217,18 +218,18 @@ impl<B: Backend> Api<B> {
         caller: &Caller,
         mut body: T,
         started: Instant,
-        called: &mut Called,
+        kind: &mut RequestKind,
     ) -> Result<Response<Body>, Problem>
     where
         T: HttpBody<Data = Bytes> + Unpin,
     {
-        let (key, query) = addressed(head);
+        let (key, query) = key_and_query(head);
         let key = request::key(key)?;
         caller.precheck(Need::Write(key.bytes()))?;
         let (ttl_ms, wait) = request::put_query(query)?;
         let headers = Headers::parse(&head.headers)?;
         let deadline = started + headers.timeout(&self.settings)?;
-        let Wanted { condition, others } = headers.condition(WriteKind::Put)?;
+        let Precondition { condition, others } = headers.condition(WriteKind::Put)?;
         reject_content_encoding(&head.headers)?;
         let limits = BodyLimits {
             maximum_bytes: self.settings.maximum_value_bytes,
@@ -240,7 +241,7 @@ impl<B: Backend> Api<B> {
         let _counted = lease.is_none().then(|| self.metrics.small_body(value.len()));
         // The credential may have expired or been revoked during the upload.
         let caller = &caller.renewed();
-        let _turn = if wait.is_none() { caller.acquire_permit()? } else { None };
+        let _permit = if wait.is_none() { caller.acquire_permit()? } else { None };
         let idempotency = headers.idempotency_key.clone();
         let idempotency =
             idempotency.map(|id| request::idempotency(id, WriteKind::Put, &key, &condition, ttl_ms, &value));
@@ -253,9 +254,9 @@ impl<B: Backend> Api<B> {
                 Err(request::malformed("with `wait`, `If-Match` takes one version or `*`"))
             }
             Some((wait, key)) => {
-                *called = Called::Wait;
-                let seat = self.waiting.admit(caller, wait, &headers, started, bytes)?;
-                Box::pin(self.write_when(caller, &key, request, seat)).await
+                *kind = RequestKind::Wait;
+                let long_poll = self.long_polls.admit(caller, wait, &headers, started, bytes)?;
+                Box::pin(self.write_when(caller, &key, request, long_poll)).await
             }
         };
         drop(lease);
@@ -267,31 +268,31 @@ impl<B: Backend> Api<B> {
         caller: &Caller,
         key: &Key,
         request: WriteRequest,
-        seat: Seat,
+        long_poll: LongPoll,
     ) -> Result<Response<Body>, Problem> {
-        let is_repeatable = request.idempotency.is_some();
-        let request = caller.allow(WriteRequest { deadline: seat.deadline, ..request })?;
+        let is_idempotent = request.idempotency.is_some();
+        let request = caller.allow(WriteRequest { deadline: long_poll.deadline, ..request })?;
         let mut lost = None;
         let stop = async {
             tokio::select! {
-                () = self.waiting.closed() => {}
-                refusal = caller.loses(Need::Write(key.bytes())) => lost = Some(refusal.into()),
-                problem = seat.revoked() => lost = Some(problem),
+                () = self.long_polls.closed() => {}
+                rejection = caller.loses(Need::Write(key.bytes())) => lost = Some(rejection.into()),
+                problem = long_poll.revoked() => lost = Some(problem),
             }
         };
-        match (self.backend.write_when(request, seat.until, stop).await, lost) {
+        match (self.backend.write_when(request, long_poll.until, stop).await, lost) {
             (Err(failure), Some(problem)) if failure.outcome == WriteOutcome::NotApplied => Err(problem),
-            (answer, _) => write_response(answer, is_repeatable),
+            (answer, _) => write_response(answer, is_idempotent),
         }
     }
 
     async fn delete(&self, head: &Parts, caller: &Caller, started: Instant) -> Result<Response<Body>, Problem> {
-        let (key, query) = addressed(head);
+        let (key, query) = key_and_query(head);
         let key = request::key(key)?;
         request::no_parameters(query)?;
         let headers = Headers::parse(&head.headers)?;
         let deadline = started + headers.timeout(&self.settings)?;
-        let Wanted { condition, others } = headers.condition(WriteKind::Delete)?;
+        let Precondition { condition, others } = headers.condition(WriteKind::Delete)?;
         let idempotency = headers
             .idempotency_key
             .map(|id| request::idempotency(id, WriteKind::Delete, &key, &condition, None, &Bytes::new()));
@@ -307,16 +308,16 @@ impl<B: Backend> Api<B> {
         mut request: WriteRequest,
         mut others: Vec<Version>,
     ) -> Result<Response<Body>, Problem> {
-        let is_repeatable = request.idempotency.is_some();
+        let is_idempotent = request.idempotency.is_some();
         while !others.is_empty() {
             let answer = self.backend.write(caller.allow(request.clone())?).await;
             let is_current = |version: &Version| matches!(&answer, Ok(WriteReply { outcome: Outcome::ConditionFailed { current, .. }, .. }) if *current == Some(*version));
-            let Some(at) = others.iter().position(is_current) else { return write_response(answer, is_repeatable) };
+            let Some(at) = others.iter().position(is_current) else { return write_response(answer, is_idempotent) };
             if let Operation::Put { condition, .. } | Operation::Delete { condition, .. } = &mut request.operation {
                 *condition = Condition::VersionIs { version: others.remove(at) };
             }
         }
-        write_response(self.backend.write(caller.allow(request)?).await, is_repeatable)
+        write_response(self.backend.write(caller.allow(request)?).await, is_idempotent)
     }
 }
 
@@ -338,14 +339,14 @@ fn wrong_method(head: &Parts, caller: &Caller, allowed: &'static str) -> Problem
     caller.allow(Need::Name).map_or_else(Problem::from, |_| Problem::method_not_allowed(&head.method, allowed))
 }
 
-fn addressed(head: &Parts) -> (&str, Option<&str>) {
-    request::addressed(head.uri.path().get(PREFIX.len()..).unwrap_or_default(), head.uri.query())
+fn key_and_query(head: &Parts) -> (&str, Option<&str>) {
+    request::key_and_query(head.uri.path().get(KEY_PREFIX.len()..).unwrap_or_default(), head.uri.query())
 }
 
-fn write_response(answer: Result<WriteReply, Failure>, is_repeatable: bool) -> Result<Response<Body>, Problem> {
+fn write_response(answer: Result<WriteReply, Failure>, is_idempotent: bool) -> Result<Response<Body>, Problem> {
     match answer {
-        Ok(answer) => Ok(reply::write(answer, is_repeatable)),
-        Err(failure) => Err(reply::failure(failure, Asked::Write { is_repeatable })),
+        Ok(answer) => Ok(reply::write(answer, is_idempotent)),
+        Err(failure) => Err(reply::failure(failure, Access::Write { is_idempotent })),
     }
 }
 

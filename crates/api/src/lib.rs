@@ -8,17 +8,17 @@
 //! 4. `reply` converts the result into an HTTP response.
 
 mod backend;
+mod duration;
 mod entity_tag;
 mod handler;
 mod metrics;
 mod openapi;
 mod outgoing;
+mod permissions;
 mod reply;
 mod request;
-mod rights;
 mod scan;
 mod settings;
-mod span;
 pub mod testing;
 mod wait;
 
@@ -29,6 +29,6 @@ pub use backend::{
 pub use handler::Api;
 pub use metrics::ApiMetrics;
 pub use openapi::{openapi, openapi_of_service, scan_path};
-pub use rights::needs_of;
+pub use permissions::needs_of;
 pub use scan::Scans;
 pub use settings::{API_SAMPLE, ApiSettings};

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// The value of the `operation` metric label.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Called {
+pub(crate) enum RequestKind {
     Get,
     Head,
     Put,
@@ -21,11 +21,11 @@ pub(crate) enum Called {
     Wait,
 }
 
-impl Called {
+impl RequestKind {
     const NAMES: [&str; 7] = ["get", "head", "put", "delete", "other", "scan", "wait"];
 }
 
-impl From<&Method> for Called {
+impl From<&Method> for RequestKind {
     fn from(method: &Method) -> Self {
         match *method {
             Method::GET => Self::Get,
@@ -76,9 +76,9 @@ pub struct ApiMetrics {
 }
 
 /// A drop guard that subtracts its bytes from a gauge.
-pub(crate) struct Counted<'a>(&'a AtomicUsize, usize);
+pub(crate) struct GaugeGuard<'a>(&'a AtomicUsize, usize);
 
-impl Drop for Counted<'_> {
+impl Drop for GaugeGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(self.1, Ordering::Relaxed);
     }
@@ -87,9 +87,11 @@ impl Drop for Counted<'_> {
 impl ApiMetrics {
     /// Creates the metrics and registers them.
     pub fn register(registry: &prometheus::Registry) -> prometheus::Result<Self> {
-        let operations: Vec<_> = Called::NAMES.iter().map(|name| vec![*name]).collect();
-        let by_status: Vec<_> =
-            Called::NAMES.iter().flat_map(|name| STATUSES.iter().map(|(_, status)| vec![*name, *status])).collect();
+        let operations: Vec<_> = RequestKind::NAMES.iter().map(|name| vec![*name]).collect();
+        let by_status: Vec<_> = RequestKind::NAMES
+            .iter()
+            .flat_map(|name| STATUSES.iter().map(|(_, status)| vec![*name, *status]))
+            .collect();
         let paths: Vec<_> = ReadPath::ALL.iter().map(|path| vec![path.name()]).collect();
         let metrics = Self {
             requests: Counters::new(
@@ -134,21 +136,21 @@ impl ApiMetrics {
     }
 
     /// Adds a small request body, which bypasses the budget, to the gauge of body bytes.
-    pub(crate) fn small_body(&self, bytes: usize) -> Counted<'_> {
+    pub(crate) fn small_body(&self, bytes: usize) -> GaugeGuard<'_> {
         self.body_bytes.fetch_add(bytes, Ordering::Relaxed);
-        Counted(&self.body_bytes, bytes)
+        GaugeGuard(&self.body_bytes, bytes)
     }
 
-    pub(crate) fn record_error(&self, called: Called, kind: Kind) {
+    pub(crate) fn record_error(&self, operation: RequestKind, kind: Kind) {
         if matches!(kind, Kind::Overloaded | Kind::Quota) {
-            self.shed.raise(called as usize);
+            self.shed.raise(operation as usize);
         }
     }
 
-    pub(crate) fn record_response(&self, called: Called, status: u16, took: Duration) {
+    pub(crate) fn record_response(&self, operation: RequestKind, status: u16, duration: Duration) {
         let other = STATUSES.len() - 1;
         let status = STATUSES.iter().position(|(known, _)| *known == status).unwrap_or(other);
-        self.requests.raise(called as usize * STATUSES.len() + status);
-        self.seconds.observe(called as usize, took);
+        self.requests.raise(operation as usize * STATUSES.len() + status);
+        self.seconds.observe(operation as usize, duration);
     }
 }

@@ -33,7 +33,7 @@ fn document(program: &Program, mut paths: Map<String, Value>, more: &Value) -> B
     for (path, item) in &mut paths {
         let operations = item.as_object_mut().into_iter().flat_map(Map::values_mut);
         for operation in operations.filter(|operation| operation.get("responses").is_some()) {
-            add_auth_responses(operation, OPEN.contains(&path.as_str()));
+            add_auth_responses(operation, PUBLIC_PATHS.contains(&path.as_str()));
         }
     }
     let document = json!({
@@ -57,24 +57,24 @@ fn document(program: &Program, mut paths: Map<String, Value>, more: &Value) -> B
 }
 
 /// The paths that need no permission.
-const OPEN: [&str; 3] = ["/livez", "/readyz", "/"];
+const PUBLIC_PATHS: [&str; 3] = ["/livez", "/readyz", "/"];
 
 /// Adds the 401, 403 and 429 responses to an operation, or marks a public operation as needing no credentials.
-fn add_auth_responses(operation: &mut Value, is_open: bool) {
-    if is_open {
+fn add_auth_responses(operation: &mut Value, is_public: bool) {
+    if is_public {
         operation["security"] = json!([]);
         return;
     }
-    let refusals = [
+    let rejections = [
         Reply {
-            always: &["Cache-Control", "WWW-Authenticate"],
+            required_headers: &["Cache-Control", "WWW-Authenticate"],
             ..problem(401, "The credentials are missing or invalid.")
         },
         problem(403, "The user lacks the permission, or the request comes from an origin that is not allowed."),
         retryable_problem(429, "The user has exceeded the limit named in the detail."),
     ];
-    for refusal in refusals {
-        operation["responses"][refusal.status.to_string()] = refusal.document();
+    for rejection in rejections {
+        operation["responses"][rejection.status.to_string()] = rejection.document();
     }
 }
 
@@ -109,7 +109,13 @@ fn problem_schema() -> Value {
 
 fn service_paths() -> Map<String, Value> {
     let path = |summary: &str, media_type, more: Option<Reply>| {
-        let fine = Reply { status: 200, description: "OK.", media_type, always: &["Cache-Control"], sometimes: &[] };
+        let fine = Reply {
+            status: 200,
+            description: "OK.",
+            media_type,
+            required_headers: &["Cache-Control"],
+            optional_headers: &[],
+        };
         let all: Vec<_> = std::iter::once(fine).chain(more).collect();
         json!({ "get": { "summary": summary, "responses": replies(&all) } })
     };

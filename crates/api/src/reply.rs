@@ -84,8 +84,8 @@ fn value(found: Found, conditions: &Headers) -> Response<Body> {
 }
 
 /// Builds the response to a decided write. `is_idempotent` is true if the request had an `Idempotency-Key`.
-pub(crate) fn write(reply: WriteReply, is_repeatable: bool) -> Response<Body> {
-    let refused =
+pub(crate) fn write(reply: WriteReply, is_idempotent: bool) -> Response<Body> {
+    let rejected =
         |kind, detail: &'static str| Problem::new(kind, detail).with_outcome(WriteOutcome::NotApplied).response();
     let mut response = match reply.outcome {
         Outcome::Written { version, created } => {
@@ -99,22 +99,22 @@ pub(crate) fn write(reply: WriteReply, is_repeatable: bool) -> Response<Body> {
             *response.status_mut() = StatusCode::NO_CONTENT;
             response
         }
-        Outcome::NotFound => refused(Kind::KeyNotFound, "the key does not exist"),
+        Outcome::NotFound => rejected(Kind::KeyNotFound, "the key does not exist"),
         Outcome::ConditionFailed { index: _, current } => {
             condition_failed(current).with_outcome(WriteOutcome::NotApplied).response()
         }
         Outcome::IdempotencyMismatch => {
-            refused(Kind::IdempotencyMismatch, "this Idempotency-Key was used for a different request to this path")
+            rejected(Kind::IdempotencyMismatch, "this Idempotency-Key was used for a different request to this path")
         }
         Outcome::Unknown => {
             let detail = "the write may or may not have happened; its result is not available";
             let mut problem = Problem::new(Kind::OutcomeUnknown, detail).with_outcome(WriteOutcome::Unknown);
-            problem.retryable = is_repeatable;
+            problem.retryable = is_idempotent;
             problem.response()
         }
         Outcome::Forgotten { .. } | Outcome::StampAhead { .. } | Outcome::NotOwner | Outcome::Malformed => {
             tracing::error!(outcome = ?reply.outcome, "the backend returned an outcome that it should have handled");
-            refused(Kind::Internal, "the write was rejected for an internal reason")
+            rejected(Kind::Internal, "the write was rejected for an internal reason")
         }
         Outcome::BatchWritten { .. } => {
             tracing::error!("a single write was answered as a batch");
@@ -139,17 +139,17 @@ fn condition_failed(current: Option<Version>) -> Problem {
 
 /// The kind of request that failed, which determines how the failure is reported.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Asked {
+pub(crate) enum Access {
     Read,
     Write {
         /// True if the write had an `Idempotency-Key`, which makes a retry safe after any outcome.
-        is_repeatable: bool,
+        is_idempotent: bool,
     },
 }
 
 /// Converts a backend failure into an error reply.
-pub(crate) fn failure(failure: Failure, asked: Asked) -> Problem {
-    let is_unknown = asked != Asked::Read && failure.outcome == WriteOutcome::Unknown;
+pub(crate) fn failure(failure: Failure, access: Access) -> Problem {
+    let is_unknown = access != Access::Read && failure.outcome == WriteOutcome::Unknown;
     let kind = match failure.reason {
         Reason::Malformed => Kind::Malformed,
         Reason::Forbidden => Kind::Forbidden,
@@ -168,11 +168,11 @@ pub(crate) fn failure(failure: Failure, asked: Asked) -> Problem {
     let waits = matches!(kind.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS);
     let retry_after = failure.retry_after.or(waits.then_some(DEFAULT_RETRY_AFTER));
     let mut problem = Problem::new(kind, failure.detail).with_retry_after(retry_after);
-    if let Asked::Write { is_repeatable } = asked {
+    if let Access::Write { is_idempotent } = access {
         problem.outcome = Some(failure.outcome);
         // A write that may have been applied is retryable only if it has an idempotency key.
         if is_unknown {
-            problem.retryable = is_repeatable && (kind.retryable() || kind == Kind::OutcomeUnknown);
+            problem.retryable = is_idempotent && (kind.retryable() || kind == Kind::OutcomeUnknown);
         }
     }
     problem
@@ -228,8 +228,8 @@ pub(crate) fn seconds(time: LogTime) -> u64 {
 /// The key may be written again within the current second, and a cache that compares dates would miss that write. The
 /// cap also keeps the value from exceeding the `Date` header when the group's clock is ahead.
 fn last_modified(modified: SystemTime, now: SystemTime) -> HeaderValue {
-    let told = modified.min(now.checked_sub(SECOND).unwrap_or(now)).max(SystemTime::UNIX_EPOCH);
-    format_header(format_args!("{}", httpdate::HttpDate::from(told)))
+    let reported = modified.min(now.checked_sub(SECOND).unwrap_or(now)).max(SystemTime::UNIX_EPOCH);
+    format_header(format_args!("{}", httpdate::HttpDate::from(reported)))
 }
 
 /// The buffer size for formatted header values, about twice the length of the longest value (a date).
@@ -250,9 +250,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_told_to_be_a_second_old_at_least() {
+    fn last_modified_is_at_least_one_second_old() {
         let at = |millis: u64| SystemTime::UNIX_EPOCH + Duration::from_millis(millis);
-        for (modified, now, told) in [
+        for (modified, now, reported) in [
             (5000, 9999, "Thu, 01 Jan 1970 00:00:05 GMT"),
             (5000, 6000, "Thu, 01 Jan 1970 00:00:05 GMT"),
             (5000, 5999, "Thu, 01 Jan 1970 00:00:04 GMT"),
@@ -260,12 +260,12 @@ mod tests {
             (9000, 5000, "Thu, 01 Jan 1970 00:00:04 GMT"),
             (9000, 0, "Thu, 01 Jan 1970 00:00:00 GMT"),
         ] {
-            assert_eq!(last_modified(at(modified), at(now)), told, "{modified} at {now}");
+            assert_eq!(last_modified(at(modified), at(now)), reported, "{modified} at {now}");
         }
     }
 
     #[test]
-    fn only_versions_tell_whether_a_value_has_changed() {
+    fn reads_ignore_date_preconditions() {
         let found = Found { version: Version(7), modified: LogTime(5_900_000), value: "x".into() };
         let status = |pairs: &[(&'static str, &str)]| {
             let pairs = pairs

@@ -1,9 +1,9 @@
 //! Parses and validates a request's key, query and headers. Ambiguous input is rejected.
 
 use crate::backend::Consistency;
+use crate::duration;
 use crate::entity_tag::{TagError, Tags};
 use crate::settings::ApiSettings;
-use crate::span;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue};
 use scatter_core::codec::Encode as _;
@@ -23,7 +23,7 @@ pub(crate) fn malformed(detail: impl Into<std::borrow::Cow<'static, str>>) -> Pr
 ///
 /// HTTP clients normalize path segments such as `..`, so the key may instead be the first query parameter:
 /// `/v1/kv/?key=..`.
-pub(crate) fn addressed<'a>(rest: &'a str, query: Option<&'a str>) -> (&'a str, Option<&'a str>) {
+pub(crate) fn key_and_query<'a>(rest: &'a str, query: Option<&'a str>) -> (&'a str, Option<&'a str>) {
     match query.filter(|_| rest.is_empty()).and_then(|query| query.strip_prefix("key=")) {
         Some(named) => named.split_once('&').map_or((named, None), |(key, query)| (key, Some(query))),
         None => (rest, query),
@@ -80,7 +80,10 @@ pub(crate) fn raw_parameters<const N: usize>(
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         let name = decode(name).and_then(|bytes| String::from_utf8(bytes.into()).ok());
         let (Some(name), Some(value)) = (name, decode(value)) else {
-            return Err(malformed(format!("the query parameter `{}` is not correctly percent-encoded", brief(pair))));
+            return Err(malformed(format!(
+                "the query parameter `{}` is not correctly percent-encoded",
+                truncate(pair)
+            )));
         };
         let Some(index) = names.iter().position(|known| *known == name) else {
             let known = if N == 0 {
@@ -88,7 +91,7 @@ pub(crate) fn raw_parameters<const N: usize>(
             } else {
                 format!("expected one of: {}", names.join(", "))
             };
-            return Err(malformed(format!("the query parameter `{}` is unknown; {known}", brief(&name))));
+            return Err(malformed(format!("the query parameter `{}` is unknown; {known}", truncate(&name))));
         };
         if values[index].replace(value).is_some() {
             return Err(malformed(format!("the query parameter `{name}` is given twice")));
@@ -97,7 +100,7 @@ pub(crate) fn raw_parameters<const N: usize>(
     Ok(values)
 }
 
-pub(crate) fn brief(text: &str) -> String {
+pub(crate) fn truncate(text: &str) -> String {
     text.chars().take(64).collect()
 }
 
@@ -107,19 +110,20 @@ pub(crate) fn read_query(query: Option<&str>) -> Result<(Consistency, Option<Dur
         return Ok((Consistency::Linearizable, None));
     }
     let [consistency, max_staleness, wait] = parameters(query, ["consistency", "max_staleness", "wait"])?;
-    Ok((consistency_of(consistency, max_staleness)?, wait_of(wait)?))
+    Ok((parse_consistency(consistency, max_staleness)?, parse_wait(wait)?))
 }
 
-fn wait_of(text: Option<String>) -> Result<Option<Duration>, Problem> {
-    text.map(|text| parse_span("query parameter", "wait", &text)).transpose()
+fn parse_wait(text: Option<String>) -> Result<Option<Duration>, Problem> {
+    text.map(|text| parse_duration("query parameter", "wait", &text)).transpose()
 }
 
 /// Parses the query parameters `consistency` and `max_staleness`.
-pub(crate) fn consistency_of(
+pub(crate) fn parse_consistency(
     consistency: Option<String>,
     max_staleness: Option<String>,
 ) -> Result<Consistency, Problem> {
-    let max_staleness = max_staleness.map(|text| parse_span("query parameter", "max_staleness", &text)).transpose()?;
+    let max_staleness =
+        max_staleness.map(|text| parse_duration("query parameter", "max_staleness", &text)).transpose()?;
     match (consistency.as_deref().unwrap_or("linearizable"), max_staleness) {
         ("linearizable", None) => Ok(Consistency::Linearizable),
         ("any", None) => Ok(Consistency::Any),
@@ -128,7 +132,7 @@ pub(crate) fn consistency_of(
         ("linearizable" | "any", Some(_)) => Err(malformed("`max_staleness` is valid with `consistency=bounded` only")),
         (other, _) => Err(malformed(format!(
             "the query parameter `consistency` = `{}` is not linearizable, bounded or any",
-            brief(other)
+            truncate(other)
         ))),
     }
 }
@@ -136,8 +140,8 @@ pub(crate) fn consistency_of(
 /// Parses the query of a PUT. Returns the time to live in milliseconds and the long poll duration.
 pub(crate) fn put_query(query: Option<&str>) -> Result<(Option<u64>, Option<Duration>), Problem> {
     let [ttl, wait] = parameters(query, ["ttl", "wait"])?;
-    let ttl = ttl.map(|text| parse_span("query parameter", "ttl", &text)).transpose()?;
-    Ok((ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)), wait_of(wait)?))
+    let ttl = ttl.map(|text| parse_duration("query parameter", "ttl", &text)).transpose()?;
+    Ok((ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)), parse_wait(wait)?))
 }
 
 /// Rejects any query parameter.
@@ -145,8 +149,8 @@ pub(crate) fn no_parameters(query: Option<&str>) -> Result<(), Problem> {
     parameters(query, []).map(|[]| ())
 }
 
-fn parse_span(what: &str, name: &str, text: &str) -> Result<Duration, Problem> {
-    span::parse(text).map_err(|error| malformed(format!("the {what} `{name}` = `{}` {error}", brief(text))))
+fn parse_duration(what: &str, name: &str, text: &str) -> Result<Duration, Problem> {
+    duration::parse(text).map_err(|error| malformed(format!("the {what} `{name}` = `{}` {error}", truncate(text))))
 }
 
 /// The parsed request headers that the data API uses.
@@ -163,13 +167,13 @@ pub(crate) struct Headers {
 
 /// The precondition of a write.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Wanted {
+pub(crate) struct Precondition {
     pub(crate) condition: Condition,
     /// Further versions from `If-Match` that also satisfy the precondition.
     pub(crate) others: Vec<Version>,
 }
 
-impl From<Condition> for Wanted {
+impl From<Condition> for Precondition {
     fn from(condition: Condition) -> Self {
         Self { condition, others: Vec::new() }
     }
@@ -199,8 +203,8 @@ impl Headers {
     pub(crate) fn timeout(&self, settings: &ApiSettings) -> Result<Duration, Problem> {
         let Some(timeout) = self.timeout else { return Ok(Duration::from_millis(settings.default_timeout_ms)) };
         if timeout > Duration::from_millis(settings.maximum_timeout_ms) {
-            let most = settings.maximum_timeout_ms;
-            return Err(malformed(format!("the header `Request-Timeout` is over {most}ms (`api.maximum_timeout_ms`)")));
+            let max = settings.maximum_timeout_ms;
+            return Err(malformed(format!("the header `Request-Timeout` is over {max}ms (`api.maximum_timeout_ms`)")));
         }
         Ok(timeout)
     }
@@ -226,7 +230,7 @@ impl Headers {
     }
 
     /// Derives a write's precondition from the headers, and rejects unsupported combinations.
-    pub(crate) fn condition(&self, write: WriteKind) -> Result<Wanted, Problem> {
+    pub(crate) fn condition(&self, write: WriteKind) -> Result<Precondition, Problem> {
         if self.has_content_range {
             return Err(malformed("the header `Content-Range` is not supported: a write replaces the whole value"));
         }
@@ -245,15 +249,15 @@ impl Headers {
     }
 
     /// Returns the precondition that the key has one of `versions`. An empty list matches no key.
-    fn one_of(&self, versions: Vec<Version>) -> Result<Wanted, Problem> {
+    fn one_of(&self, versions: Vec<Version>) -> Result<Precondition, Problem> {
         let mut versions = versions.into_iter();
         let version = versions.next().unwrap_or(NO_VERSION);
-        let wanted = Wanted { condition: Condition::VersionIs { version }, others: versions.collect() };
+        let precondition = Precondition { condition: Condition::VersionIs { version }, others: versions.collect() };
         // Each version needs a separate attempt, but an idempotency key would replay the first attempt's result.
-        if !wanted.others.is_empty() && self.idempotency_key.is_some() {
+        if !precondition.others.is_empty() && self.idempotency_key.is_some() {
             return Err(malformed("with an `Idempotency-Key`, `If-Match` on a write takes one version or `*`"));
         }
-        Ok(wanted)
+        Ok(precondition)
     }
 }
 
@@ -265,17 +269,17 @@ pub(crate) enum WriteKind {
 }
 
 fn add_tags(tags: &mut Option<Tags>, name: &str, value: &HeaderValue) -> Result<(), Problem> {
-    let wrong = |error: TagError| malformed(format!("the header `{name}` {error}"));
-    let more = Tags::parse(value.as_bytes()).map_err(wrong)?;
+    let invalid = |error: TagError| malformed(format!("the header `{name}` {error}"));
+    let more = Tags::parse(value.as_bytes()).map_err(invalid)?;
     *tags = Some(match tags.take() {
         None => more,
-        Some(before) => before.join(more).map_err(wrong)?,
+        Some(before) => before.join(more).map_err(invalid)?,
     });
     Ok(())
 }
 
-fn once<T>(place: &mut Option<T>, name: &str, value: T) -> Result<(), Problem> {
-    match place.replace(value) {
+fn once<T>(slot: &mut Option<T>, name: &str, value: T) -> Result<(), Problem> {
+    match slot.replace(value) {
         None => Ok(()),
         Some(_) => Err(malformed(format!("the header `{name}` is given twice"))),
     }
@@ -299,7 +303,7 @@ fn idempotency_key(value: &HeaderValue) -> Result<Bytes, Problem> {
 
 fn timeout(value: &HeaderValue) -> Result<Duration, Problem> {
     let text = value.to_str().map_err(|_| malformed("the header `Request-Timeout` is not text"))?;
-    parse_span("header", "Request-Timeout", text.trim_ascii())
+    parse_duration("header", "Request-Timeout", text.trim_ascii())
 }
 
 /// Builds the idempotency record of a write. The digest covers the method, key, condition, TTL and body. Every part
@@ -313,13 +317,13 @@ pub(crate) fn idempotency(
     body: &Bytes,
 ) -> Idempotency {
     let method = write as u8;
-    let mut asked = BytesMut::with_capacity(64 + key.bytes().len());
-    asked.put_u8(method);
-    key.encode(&mut asked);
-    condition.encode(&mut asked);
-    ttl_ms.encode(&mut asked);
+    let mut encoded = BytesMut::with_capacity(64 + key.bytes().len());
+    encoded.put_u8(method);
+    key.encode(&mut encoded);
+    condition.encode(&mut encoded);
+    ttl_ms.encode(&mut encoded);
     let mut digest = Xxh3::new();
-    digest.update(&asked);
+    digest.update(&encoded);
     digest.update(body);
     Idempotency { key: idempotency_key, method, digest: digest.digest128() }
 }
@@ -360,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_key_is_refused() {
+    fn rejects_invalid_keys() {
         for raw in ["%", "a%", "%4", "%4g", "%g4", "%%41", "%+1", "% 1"] {
             assert!(detail(key(raw)).contains("two hexadecimal digits"), "{raw}");
         }
@@ -370,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn consistency_is_read() {
+    fn parses_consistency() {
         let bounded = Consistency::Bounded { max_staleness: Duration::from_secs(5) };
         for (query, expected) in [
             (None, Consistency::Linearizable),
@@ -386,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_queries_are_refused_by_name() {
+    fn query_errors_name_the_parameter() {
         for (query, part) in [
             ("consistency=strong", "`strong` is not linearizable, bounded or any"),
             ("consistency=bounded", "needs `max_staleness`"),
@@ -425,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_of_writes() {
+    fn parses_write_preconditions() {
         let condition = |pairs: &[_], write| headers(pairs).and_then(|headers| headers.condition(write));
         let put = |pairs: &[_]| condition(pairs, WriteKind::Put);
         let version = |version| Condition::VersionIs { version: Version(version) };
@@ -437,7 +441,7 @@ mod tests {
         for nothing in ["W/\"7\"", "\"x\"", "W/\"7\", \"x\""] {
             assert_eq!(put(&[("if-match", nothing)]), Ok(version(0).into()), "{nothing}");
         }
-        let several = Ok(Wanted { condition: version(9), others: vec![Version(8), Version(7)] });
+        let several = Ok(Precondition { condition: version(9), others: vec![Version(8), Version(7)] });
         assert_eq!(put(&[("if-match", "\"8\", W/\"10\", \"9\", \"x\""), ("if-match", "\"7\", \"8\"")]), several);
         for (pairs, part) in [
             (&[("if-match", "7")][..], "`If-Match` is not `*` or a list"),
@@ -483,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn the_digest_covers_all_that_is_asked() {
+    fn digest_covers_the_whole_request() {
         let key = |text: &'static str| Key::new(text.as_bytes()).expect("a key");
         let body = Bytes::from_static;
         let digest = |write, key: &Key, condition, ttl, body: &Bytes| {
@@ -503,14 +507,14 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn any_text_is_read_or_refused(text: String) {
+        fn arbitrary_text_does_not_panic(text: String) {
             let _ = key(&text);
             let _ = consistency(Some(&text));
             let _ = ttl_ms(Some(&text));
         }
 
         #[test]
-        fn encoded_keys_read_back(bytes in proptest::collection::vec(proptest::prelude::any::<u8>(), 1..300)) {
+        fn encoded_keys_round_trip(bytes in proptest::collection::vec(proptest::prelude::any::<u8>(), 1..300)) {
             let raw: String = bytes.iter().map(|byte| format!("%{byte:02X}")).collect();
             let key = key(&raw).expect("a key");
             proptest::prop_assert_eq!(key.bytes(), &bytes);

@@ -1,19 +1,19 @@
 //! Scans (`GET /v1/kv?…`). Returns one page as JSON or Protocol Buffers, or streams all pages as JSON lines.
 
-mod form;
+mod format;
 mod json;
 mod protobuf;
-mod question;
+mod query;
 
 use crate::backend::{Backend, Failure, Reason, ScanReply, ScanRequest};
 use crate::outgoing::reread_budget;
-use crate::reply::{self, Asked};
+use crate::reply::{self, Access};
 use crate::request::Headers;
 use crate::settings::ApiSettings;
 use futures::{StreamExt as _, stream};
 use http::Response;
 use http::header::{self, HeaderMap, HeaderValue};
-use question::Question;
+use query::ScanQuery;
 use scatter_auth::{Caller, Need};
 use scatter_core::scan::{Rows, Scan};
 use scatter_service::http::{Body, Budget, HttpSettings, Lease, SMALL_REPLY_BYTES};
@@ -22,7 +22,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub(crate) use form::Form;
+pub(crate) use format::Format;
 pub(crate) use protobuf::SCHEMA;
 
 /// The last line of a complete listing with `end_marker`.
@@ -56,22 +56,21 @@ impl<B: Backend> Scans<B> {
         headers: &HeaderMap,
         caller: Caller,
     ) -> Result<Response<Body>, Problem> {
-        let (question, timeout) = (Question::parse(query)?, Headers::parse(headers)?.timeout(&self.settings)?);
-        caller.precheck(Need::List(question.rest.bounds().into()))?;
-        let (form, consistency) = (Form::accepted(headers), question.consistency);
+        let (query, timeout) = (ScanQuery::parse(query)?, Headers::parse(headers)?.timeout(&self.settings)?);
+        caller.precheck(Need::List(query.rest.bounds().into()))?;
+        let (format, consistency) = (Format::accepted(headers), query.consistency);
         let (backend, slots, rereads) = (self.backend.clone(), self.slots.clone(), self.rereads.clone());
         let memory = Arc::new(self.replies.lease(&caller));
-        let scanning =
-            Scanning { backend, caller, question, form, timeout, slots, rereads, memory: Arc::clone(&memory) };
-        let (bytes, ScanReply { rest, group, epoch, staleness, .. }) = scanning.page(&scanning.question.rest).await?;
-        let is_stream = form == Form::Lines && scanning.question.limit.is_none();
+        let scan = ActiveScan { backend, caller, query, format, timeout, slots, rereads, memory: Arc::clone(&memory) };
+        let (bytes, ScanReply { rest, group, epoch, staleness, .. }) = scan.page(&scan.query.rest).await?;
+        let is_stream = format == Format::Lines && scan.query.limit.is_none();
         let mut response = Response::new(match rest {
-            Some(rest) if is_stream => scanning.stream(bytes, rest, self.shutdown.clone(), self.linger),
+            Some(rest) if is_stream => scan.stream(bytes, rest, self.shutdown.clone(), self.linger),
             _ => Body::from(bytes),
         });
         response.extensions_mut().insert(memory);
         let headers = response.headers_mut();
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(form.media_type()));
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(format.media_type()));
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
         reply::add_read_headers(headers, consistency, group, epoch, staleness);
@@ -80,25 +79,25 @@ impl<B: Backend> Scans<B> {
 }
 
 /// A scan in progress.
-struct Scanning<B> {
+struct ActiveScan<B> {
     backend: B,
     /// The user, who is authorized again for each page.
     caller: Caller,
-    question: Question,
+    query: ScanQuery,
     /// The timeout for each page.
     timeout: Duration,
-    form: Form,
+    format: Format,
     slots: Budget,
     rereads: Budget,
     /// The memory lease for the page being sent.
     memory: Arc<Lease>,
 }
 
-impl<B: Backend> Scanning<B> {
+impl<B: Backend> ActiveScan<B> {
     /// Reads the next page. Returns the encoded page and the backend's reply without its rows. Errors include the
     /// cursor to resume from.
     async fn page(&self, rest: &Scan) -> Result<(Vec<u8>, ScanReply), Problem> {
-        let resumable = |problem: Problem| problem.with_cursor(self.question.cursor(rest));
+        let resumable = |problem: Problem| problem.with_cursor(self.query.cursor(rest));
         self.memory.release();
         self.caller.throttle().await;
         let deadline = Instant::now() + self.timeout;
@@ -124,8 +123,8 @@ impl<B: Backend> Scanning<B> {
     }
 
     async fn read(&self, rest: &Scan, deadline: Instant) -> Result<ScanReply, Problem> {
-        let Question { limit, keys_only, consistency, .. } = self.question;
-        let limit = limit.unwrap_or(question::DEFAULT_LIMIT);
+        let ScanQuery { limit, keys_only, consistency, .. } = self.query;
+        let limit = limit.unwrap_or(query::DEFAULT_LIMIT);
         let slot = self.slots.lease(&self.caller);
         slot.reserve(1, deadline.into()).await?;
         let request = ScanRequest { scan: rest.clone(), limit, keys_only, consistency, deadline };
@@ -140,22 +139,22 @@ impl<B: Backend> Scanning<B> {
             // quorum.
             let is_late = failure.reason == Reason::Deadline;
             let failure = if is_late { Failure { reason: Reason::Unavailable, ..failure } } else { failure };
-            reply::failure(failure, Asked::Read)
+            reply::failure(failure, Access::Read)
         })
     }
 
     fn encode(&self, rows: &Rows, rest: Option<&Scan>) -> Vec<u8> {
-        let cursor = rest.map(|rest| self.question.cursor(rest));
-        match self.form {
-            Form::Json => json::document(rows, cursor.as_deref()),
-            Form::Protobuf => protobuf::page(rows, cursor.as_deref()),
-            Form::Lines => {
+        let cursor = rest.map(|rest| self.query.cursor(rest));
+        match self.format {
+            Format::Json => json::document(rows, cursor.as_deref()),
+            Format::Protobuf => protobuf::page(rows, cursor.as_deref()),
+            Format::Lines => {
                 let mut lines = json::lines(rows);
                 match cursor {
-                    Some(cursor) if self.question.limit.is_some() => {
+                    Some(cursor) if self.query.limit.is_some() => {
                         lines.extend_from_slice(format!("{{\"cursor\":\"{cursor}\"}}\n").as_bytes());
                     }
-                    None if self.question.end_marker => lines.extend_from_slice(END_LINE),
+                    None if self.query.end_marker => lines.extend_from_slice(END_LINE),
                     _ => {}
                 }
                 lines
@@ -166,21 +165,21 @@ impl<B: Backend> Scanning<B> {
     /// Streams `first` and all further pages, each read when the client has received the previous one. A failed page
     /// or a shutdown ends the stream with a problem line.
     fn stream(self, first: Vec<u8>, rest: Scan, shutdown: Shutdown, linger: Duration) -> Body {
-        let pages = stream::unfold((self, Some(rest), shutdown), move |(scanning, rest, shutdown)| async move {
+        let pages = stream::unfold((self, Some(rest), shutdown), move |(scan, rest, shutdown)| async move {
             let rest = rest?;
             let page = tokio::select! {
                 biased;
                 () = shutdown.after(linger) => {
                     let problem = Problem::new(Kind::NotReady, "the server is shutting down; resume from the cursor");
-                    Err(problem.with_cursor(scanning.question.cursor(&rest)))
+                    Err(problem.with_cursor(scan.query.cursor(&rest)))
                 }
-                page = scanning.page(&rest) => page,
+                page = scan.page(&rest) => page,
             };
             let (lines, rest) = match page {
                 Ok((lines, reply)) => (lines, reply.rest),
                 Err(problem) => ([&problem.document()[..], b"\n"].concat(), None),
             };
-            Some((lines, (scanning, rest, shutdown)))
+            Some((lines, (scan, rest, shutdown)))
         });
         Body::stream(axum::body::Body::from_stream(stream::iter([first]).chain(pages).map(Ok::<_, Infallible>)))
     }

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sample_says_the_defaults() {
+    fn sample_matches_defaults() {
         let sample: toml::Table = toml::from_str(API_SAMPLE).expect("TOML");
         let read: ApiSettings = sample["api"].clone().try_into().expect("settings");
         assert_eq!(read, ApiSettings::default());

@@ -37,9 +37,9 @@ struct State {
     keys: HashMap<Key, Stored>,
     records: HashMap<(Key, u8, Bytes), (u128, Outcome)>,
     last: u64,
-    planned: VecDeque<InjectedResult>,
+    injected: VecDeque<InjectedResult>,
     writes: Vec<WriteRequest>,
-    keeps_writes: bool,
+    records_writes: bool,
 }
 
 #[derive(Debug)]
@@ -65,13 +65,13 @@ impl MemoryBackend {
     }
 
     /// Queues an injected result. Each request consumes one queued result, in order.
-    pub fn inject(&self, planned: InjectedResult) {
-        self.state.lock().planned.push_back(planned);
+    pub fn inject(&self, injected: InjectedResult) {
+        self.state.lock().injected.push_back(injected);
     }
 
     /// Starts recording write requests for [`Self::writes`].
     pub fn record_writes(&self) {
-        self.state.lock().keeps_writes = true;
+        self.state.lock().records_writes = true;
     }
 
     /// Waits until `is_wanted` accepts the key's version or `until` passes.
@@ -95,7 +95,7 @@ impl MemoryBackend {
 impl Backend for MemoryBackend {
     async fn read(&self, request: Allowed<ReadRequest>) -> Result<ReadReply, Failure> {
         let mut state = self.state.lock();
-        if let Some(Planned::Failure(failure)) = state.planned.pop_front() {
+        if let Some(Planned::Failure(failure)) = state.injected.pop_front() {
             return Err(failure);
         }
         let (path, staleness) = match request.consistency {
@@ -107,10 +107,10 @@ impl Backend for MemoryBackend {
 
     async fn write(&self, request: Allowed<WriteRequest>) -> Result<WriteReply, Failure> {
         let mut state = self.state.lock();
-        if state.keeps_writes {
+        if state.records_writes {
             state.writes.push(WriteRequest::clone(&request));
         }
-        let outcome = match state.planned.pop_front() {
+        let outcome = match state.injected.pop_front() {
             Some(Planned::Failure(failure)) => return Err(failure),
             Some(Planned::Outcome(outcome)) => outcome,
             None => state.write(request.into_inner()),
@@ -122,7 +122,7 @@ impl Backend for MemoryBackend {
     async fn scan(&self, request: Allowed<ScanRequest>) -> Result<ScanReply, Failure> {
         let ScanRequest { scan, limit, keys_only, .. } = request.into_inner();
         let mut state = self.state.lock();
-        if let Some(Planned::Failure(failure)) = state.planned.pop_front() {
+        if let Some(Planned::Failure(failure)) = state.injected.pop_front() {
             return Err(failure);
         }
         let mut keys: Vec<_> = state.keys.iter().filter(|(key, _)| scan.contains(key)).collect();
@@ -178,21 +178,21 @@ impl State {
             Operation::Batch { .. } => return Outcome::Malformed,
         };
         let Some(Idempotency { key: id, method, digest }) = request.idempotency else {
-            return self.carry_out(request.operation);
+            return self.apply(request.operation);
         };
-        let place = (key, method, id);
-        match self.records.get(&place) {
+        let record_key = (key, method, id);
+        match self.records.get(&record_key) {
             Some((known, outcome)) if *known == digest => outcome.clone(),
             Some(_) => Outcome::IdempotencyMismatch,
             None => {
-                let outcome = self.carry_out(request.operation);
-                self.records.insert(place, (digest, outcome.clone()));
+                let outcome = self.apply(request.operation);
+                self.records.insert(record_key, (digest, outcome.clone()));
                 outcome
             }
         }
     }
 
-    fn carry_out(&mut self, operation: Operation) -> Outcome {
+    fn apply(&mut self, operation: Operation) -> Outcome {
         match operation {
             Operation::Put { key, value, ttl_ms, condition } => {
                 let current = self.live(&key).map(|found| found.version);

@@ -8,11 +8,11 @@ use scatter_service::{Problem, Shutdown};
 use std::time::{Duration, Instant};
 
 /// The maximum part of a `Request-Timeout` reserved for the final read or write after the wait.
-const LAST_WORD: Duration = Duration::from_secs(1);
+const FINAL_ATTEMPT_TIME: Duration = Duration::from_secs(1);
 
 /// The limits shared by all long polls.
-pub(crate) struct WaitingRoom {
-    places: Budget,
+pub(crate) struct LongPollLimits {
+    slots: Budget,
     /// The budget for bodies of waiting writes. It is half of the total, so that other writes can still proceed.
     bodies: Budget,
     settings: ApiSettings,
@@ -21,31 +21,31 @@ pub(crate) struct WaitingRoom {
 }
 
 /// The deadlines and leases of one admitted long poll.
-pub(crate) struct Seat {
+pub(crate) struct LongPoll {
     /// The end of the wait.
     pub(crate) until: Instant,
     /// The deadline of the whole request.
     pub(crate) deadline: Instant,
-    place: Lease,
+    slot: Lease,
     body: Option<Lease>,
 }
 
-impl Seat {
+impl LongPoll {
     /// Waits until a client with a smaller share preempts this long poll, and returns the error to send.
     pub(crate) async fn revoked(&self) -> Problem {
-        let Some(body) = &self.body else { return self.place.revoked().await };
+        let Some(body) = &self.body else { return self.slot.revoked().await };
         tokio::select! {
-            problem = self.place.revoked() => problem,
+            problem = self.slot.revoked() => problem,
             problem = body.revoked() => problem,
         }
     }
 }
 
-impl WaitingRoom {
+impl LongPollLimits {
     pub(crate) fn new(settings: &ApiSettings, http: &HttpSettings, shutdown: Shutdown) -> Self {
         let bodies = (settings.maximum_buffered_bytes / 2).max(settings.maximum_value_bytes);
         Self {
-            places: Budget::new(
+            slots: Budget::new(
                 settings.maximum_waiting_requests,
                 "too many requests are waiting (`api.maximum_waiting_requests`)",
             ),
@@ -65,21 +65,21 @@ impl WaitingRoom {
         headers: &Headers,
         started: Instant,
         bytes: usize,
-    ) -> Result<Seat, Problem> {
+    ) -> Result<LongPoll, Problem> {
         // Without this check, a lock request that forgot its precondition would overwrite the current holder.
         if !headers.has_condition() {
             return Err(malformed("`wait` requires a precondition: `If-None-Match` or `If-Match`"));
         }
-        let most = self.settings.maximum_wait_ms;
-        if wait > Duration::from_millis(most) {
-            return Err(malformed(format!("the query parameter `wait` is over {most}ms (`api.maximum_wait_ms`)")));
+        let max = self.settings.maximum_wait_ms;
+        if wait > Duration::from_millis(max) {
+            return Err(malformed(format!("the query parameter `wait` is over {max}ms (`api.maximum_wait_ms`)")));
         }
         let timeout = headers.timeout(&self.settings)?;
         let whole = if headers.has_timeout() { timeout } else { wait + timeout };
-        let wait = wait.min(whole - LAST_WORD.min(timeout / 2));
-        let place = self.places.take_now(caller, 1)?;
+        let wait = wait.min(whole - FINAL_ATTEMPT_TIME.min(timeout / 2));
+        let slot = self.slots.take_now(caller, 1)?;
         let body = (bytes > SMALL_REQUEST_BYTES).then(|| self.bodies.take_now(caller, bytes)).transpose()?;
-        Ok(Seat { until: started + wait, deadline: started + whole, place, body })
+        Ok(LongPoll { until: started + wait, deadline: started + whole, slot, body })
     }
 
     /// Waits until the server stops accepting connections. Long polls then fail, so that clients retry at another

@@ -48,10 +48,10 @@ impl Server {
             maximum_waiting_requests,
             ..ApiSettings::default()
         };
-        let site = Site::new(&PROGRAM, registry.clone(), Arc::new(|| Ok(())), "{}", shutdown.clone());
+        let common = Site::new(&PROGRAM, registry.clone(), Arc::new(|| Ok(())), "{}", shutdown.clone());
         let metrics = ApiMetrics::register(&registry).unwrap();
         Self {
-            api: Api::new(MemoryBackend::new(), &settings, &HttpSettings::default(), metrics, site),
+            api: Api::new(MemoryBackend::new(), &settings, &HttpSettings::default(), metrics, common),
             registry,
             shutdown,
         }
@@ -94,7 +94,7 @@ async fn lines(response: Response<Body>) -> Vec<Value> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn writes_succeed_beside_uploads_that_stall_near_their_end() {
+async fn stalled_uploads_do_not_block_writes() {
     let server = Server::new(1);
     let steady = async {
         sleep(Duration::from_millis(100)).await;
@@ -146,9 +146,9 @@ async fn unread_pages_delay_only_large_replies() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_cannot_keep_all_capacity_for_waiting() {
-    for (method, places, bytes) in [("GET", 2, 0), ("PUT", 2, 0), ("PUT", 100, LARGE)] {
-        let server = Server::new(places);
+async fn one_client_cannot_monopolize_long_polls() {
+    for (method, slots, bytes) in [("GET", 2, 0), ("PUT", 2, 0), ("PUT", 100, LARGE)] {
+        let server = Server::new(slots);
         let wait = async |from| {
             let request = Request::get("/v1/kv/a?wait=1m").method(method).header("if-match", "*");
             server.send(from, request, bytes).await.status().as_u16()
@@ -162,7 +162,7 @@ async fn a_client_cannot_keep_all_capacity_for_waiting() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_long_poll_without_a_version_waits_for_a_missing_key() {
+async fn long_poll_without_a_version_waits_for_a_missing_key() {
     let server = Server::new(1);
     let mut reply = pin!(server.send(1, Request::get("/v1/kv/a?wait=1m").header("if-none-match", "\"\""), 0));
     assert!(poll!(&mut reply).is_pending());
@@ -171,7 +171,7 @@ async fn a_long_poll_without_a_version_waits_for_a_missing_key() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shutdown_ends_a_stream_with_a_cursor_and_without_the_end_marker() {
+async fn shutdown_ends_a_stream_with_a_cursor_and_without_the_end_marker() {
     let server = Server::new(1);
     for nth in 0..1001 {
         server.put(&format!("a/{nth:04}"), 0).await;

@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 const PROGRAM: Program = Program { name: "scatter-test", about: "A test.", version: "0.0.0", flags: &[] };
 
 /// A generous timeout, so that slow hosts do not fail the tests.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn start(change: impl FnOnce(&mut HttpSettings, &mut ApiSettings)) -> (SocketAddr, MemoryBackend) {
     let mut http = HttpSettings { listen: "127.0.0.1:0".parse().expect("an address"), ..HttpSettings::default() };
@@ -22,10 +22,10 @@ async fn start(change: impl FnOnce(&mut HttpSettings, &mut ApiSettings)) -> (Soc
     let registry = metrics::registry();
     let server_metrics = ServerMetrics::register(&registry).expect("metrics");
     let api_metrics = ApiMetrics::register(&registry).expect("metrics");
-    let site = Site::new(&PROGRAM, registry, Arc::new(|| Ok(())), "{}", Shutdown::new());
+    let common = Site::new(&PROGRAM, registry, Arc::new(|| Ok(())), "{}", Shutdown::new());
     let memory = MemoryBackend::new();
     memory.record_writes();
-    let api = Api::new(memory.clone(), &settings, &http, api_metrics, site);
+    let api = Api::new(memory.clone(), &settings, &http, api_metrics, common);
     let listener = bind(&http.listen, "http.listen").await.expect("bound");
     let address = listener.local_address();
     tokio::spawn(async move { serve(listener, &http, server_metrics, Arc::new(api), Shutdown::new()).await });
@@ -41,7 +41,7 @@ async fn until(stream: &mut TcpStream, end: &str) -> String {
     let mut all = Vec::new();
     let mut buffer = [0; 4096];
     loop {
-        let read = tokio::time::timeout(PATIENCE, stream.read(&mut buffer)).await.expect("a reply").unwrap_or(0);
+        let read = tokio::time::timeout(TIMEOUT, stream.read(&mut buffer)).await.expect("a reply").unwrap_or(0);
         all.extend_from_slice(&buffer[..read]);
         let text = String::from_utf8_lossy(&all);
         if read == 0 || (!end.is_empty() && text.contains(end)) {
@@ -51,7 +51,7 @@ async fn until(stream: &mut TcpStream, end: &str) -> String {
 }
 
 /// Sends `text` on a new connection and returns the reply.
-async fn talk(address: SocketAddr, text: &str) -> String {
+async fn send_raw(address: SocketAddr, text: &str) -> String {
     let mut stream = connect(address).await;
     // The server may reply and close before it has read the whole request.
     let _ = stream.write_all(text.replacen("\r\n", "\r\nhost: t\r\nconnection: close\r\n", 1).as_bytes()).await;
@@ -60,14 +60,14 @@ async fn talk(address: SocketAddr, text: &str) -> String {
 
 async fn until_metric(address: SocketAddr, line: &str) {
     let shown = async {
-        while !talk(address, "GET /metrics HTTP/1.1\r\n\r\n").await.contains(line) {
+        while !send_raw(address, "GET /metrics HTTP/1.1\r\n\r\n").await.contains(line) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, shown).await.expect(line);
+    tokio::time::timeout(TIMEOUT, shown).await.expect(line);
 }
 
-fn is_problem(reply: &str, status: u16, parts: &[&str]) {
+fn assert_problem(reply: &str, status: u16, parts: &[&str]) {
     assert!(reply.starts_with(&format!("HTTP/1.1 {status} ")), "{reply}");
     assert!(reply.contains("content-type: application/problem+json\r\n"), "{reply}");
     for part in parts {
@@ -78,11 +78,11 @@ fn is_problem(reply: &str, status: u16, parts: &[&str]) {
 const NOT_APPLIED: &str = r#""outcome":"not_applied""#;
 
 #[tokio::test]
-async fn a_value_comes_back_byte_for_byte() {
+async fn value_comes_back_byte_for_byte() {
     let (address, _) = start(|_, _| {}).await;
-    let created = talk(address, "PUT /v1/kv/a%00/b HTTP/1.1\r\ncontent-length: 5\r\n\r\nhello").await;
+    let created = send_raw(address, "PUT /v1/kv/a%00/b HTTP/1.1\r\ncontent-length: 5\r\n\r\nhello").await;
     assert!(created.starts_with("HTTP/1.1 201 ") && created.contains("etag: \"1\"\r\n"), "{created}");
-    let got = talk(address, "GET /v1/kv/%61%00%2Fb HTTP/1.1\r\n\r\n").await;
+    let got = send_raw(address, "GET /v1/kv/%61%00%2Fb HTTP/1.1\r\n\r\n").await;
     for part in [
         "HTTP/1.1 200 OK\r\n",
         "content-length: 5\r\n",
@@ -98,16 +98,16 @@ async fn a_value_comes_back_byte_for_byte() {
         assert!(got.contains(part), "`{part}` is missing in {got}");
     }
     assert!(!got.contains("scatter-staleness"), "{got}");
-    let head = talk(address, "HEAD /v1/kv/a%00/b?consistency=any HTTP/1.1\r\n\r\n").await;
+    let head = send_raw(address, "HEAD /v1/kv/a%00/b?consistency=any HTTP/1.1\r\n\r\n").await;
     assert!(head.contains("content-length: 5\r\n") && head.ends_with("\r\n\r\n"), "{head}");
     assert!(head.contains("scatter-consistency: any\r\n") && head.contains("scatter-staleness: 12ms\r\n"), "{head}");
-    let deleted = talk(address, "DELETE /v1/kv/a%00/b HTTP/1.1\r\n\r\n").await;
+    let deleted = send_raw(address, "DELETE /v1/kv/a%00/b HTTP/1.1\r\n\r\n").await;
     assert!(deleted.starts_with("HTTP/1.1 204 ") && deleted.ends_with("\r\n\r\n"), "{deleted}");
-    is_problem(&talk(address, "GET /v1/kv/a%00/b HTTP/1.1\r\n\r\n").await, 404, &["key-not-found"]);
+    assert_problem(&send_raw(address, "GET /v1/kv/a%00/b HTTP/1.1\r\n\r\n").await, 404, &["key-not-found"]);
 }
 
 #[tokio::test]
-async fn bad_requests_are_problems() {
+async fn bad_requests_get_problem_details() {
     let (address, memory) = start(|_, _| {}).await;
     let long = "x".repeat(4097);
     for (request, status, part) in [
@@ -122,7 +122,7 @@ async fn bad_requests_are_problems() {
         ("GET /v2/kv/a HTTP/1.1\r\n\r\n", 404, "unknown-path"),
         ("GET / HTTP/1.1\r\n\r\n", 404, "unknown-path"),
     ] {
-        is_problem(&talk(address, request).await, status, &[part]);
+        assert_problem(&send_raw(address, request).await, status, &[part]);
     }
     for (request, part) in [
         ("PUT /v1/kv/a?ttl=never HTTP/1.1\r\ncontent-length: 1\r\n\r\nx", "`ttl` = `never`"),
@@ -132,28 +132,28 @@ async fn bad_requests_are_problems() {
         ("DELETE /v1/kv/a HTTP/1.1\r\nidempotency-key: \r\n\r\n", "Idempotency-Key"),
         ("DELETE /v1/kv/a HTTP/1.1\r\nrequest-timeout: 1\r\n\r\n", "Request-Timeout"),
     ] {
-        is_problem(&talk(address, request).await, 400, &[part, NOT_APPLIED]);
+        assert_problem(&send_raw(address, request).await, 400, &[part, NOT_APPLIED]);
     }
     assert!(memory.writes().is_empty());
 }
 
 #[tokio::test]
-async fn too_large_a_value_is_refused_before_it_is_sent() {
+async fn oversized_value_is_rejected_early() {
     let (address, memory) = start(|_, _| {}).await;
     let declared = "PUT /v1/kv/a HTTP/1.1\r\nexpect: 100-continue\r\ncontent-length: 100001\r\n\r\n";
-    let reply = talk(address, declared).await;
-    is_problem(&reply, 413, &["api.maximum_value_bytes", "100000 bytes", NOT_APPLIED]);
+    let reply = send_raw(address, declared).await;
+    assert_problem(&reply, 413, &["api.maximum_value_bytes", "100000 bytes", NOT_APPLIED]);
     // A chunked body is rejected as soon as it exceeds the limit, before it ends.
     let mut streamed = "PUT /v1/kv/a HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\n".to_owned();
     for _ in 0..64 {
         streamed += &format!("2000\r\n{}\r\n", "x".repeat(0x2000));
     }
-    is_problem(&talk(address, &streamed).await, 413, &["api.maximum_value_bytes", NOT_APPLIED]);
+    assert_problem(&send_raw(address, &streamed).await, 413, &["api.maximum_value_bytes", NOT_APPLIED]);
     assert!(memory.writes().is_empty());
 }
 
 #[tokio::test]
-async fn expectations_and_chunks_are_understood() {
+async fn supports_100_continue_and_chunked_bodies() {
     let (address, memory) = start(|_, _| {}).await;
     let mut stream = connect(address).await;
     let head = "PUT /v1/kv/a HTTP/1.1\r\nhost: t\r\nexpect: 100-continue\r\ntransfer-encoding: chunked\r\n\r\n";
@@ -167,9 +167,9 @@ async fn expectations_and_chunks_are_understood() {
 }
 
 #[tokio::test]
-async fn what_may_be_ignored_changes_nothing() {
+async fn ignores_optional_http_features() {
     let (address, _) = start(|_, _| {}).await;
-    talk(address, "PUT /v1/kv/a HTTP/1.1\r\ncontent-length: 5\r\ncontent-encoding: identity\r\n\r\nhello").await;
+    send_raw(address, "PUT /v1/kv/a HTTP/1.1\r\ncontent-length: 5\r\ncontent-encoding: identity\r\n\r\nhello").await;
     let mut stream = connect(address).await;
     for header in [
         "range: bytes=0-1",
@@ -186,10 +186,10 @@ async fn what_may_be_ignored_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_slow_body_is_given_up() {
+async fn slow_body_times_out() {
     let (address, memory) = start(|http, _| http.body_idle_ms = 100).await;
     let stalled = "PUT /v1/kv/a HTTP/1.1\r\ncontent-length: 5\r\n\r\nhel";
-    is_problem(&talk(address, stalled).await, 408, &["body-too-slow", NOT_APPLIED]);
+    assert_problem(&send_raw(address, stalled).await, 408, &["body-too-slow", NOT_APPLIED]);
     // A trickling body fails at the request's deadline.
     let mut stream = connect(address).await;
     let head = "PUT /v1/kv/a HTTP/1.1\r\nhost: t\r\nrequest-timeout: 200ms\r\ncontent-length: 50000\r\n\r\n";
@@ -205,26 +205,26 @@ async fn a_slow_body_is_given_up() {
     let reply = tokio::select! {
         length = read.read(&mut reply) => String::from_utf8_lossy(&reply[..length.expect("a reply")]).into_owned(),
         () = drip => unreachable!("it never ends"),
-        () = tokio::time::sleep(PATIENCE) => panic!("no reply"),
+        () = tokio::time::sleep(TIMEOUT) => panic!("no reply"),
     };
-    is_problem(&reply, 408, &["body-too-slow"]);
+    assert_problem(&reply, 408, &["body-too-slow"]);
     assert!(memory.writes().is_empty());
 }
 
 #[tokio::test]
-async fn a_body_that_breaks_off_writes_nothing() {
+async fn truncated_body_writes_nothing() {
     let (address, memory) = start(|_, _| {}).await;
     let mut stream = connect(address).await;
     stream.write_all(b"PUT /v1/kv/a HTTP/1.1\r\nhost: t\r\ncontent-length: 5\r\n\r\nhel").await.expect("sent");
     stream.shutdown().await.expect("closed");
     until(&mut stream, "").await;
     let broken = "PUT /v1/kv/a HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\nzz\r\nhello\r\n";
-    is_problem(&talk(address, broken).await, 400, &["not well formed", NOT_APPLIED]);
+    assert_problem(&send_raw(address, broken).await, 400, &["not well formed", NOT_APPLIED]);
     assert!(memory.writes().is_empty());
 }
 
 #[tokio::test]
-async fn an_upload_is_charged_as_it_arrives_and_gives_way_when_it_stalls() {
+async fn upload_is_charged_incrementally_and_evicted_on_stall() {
     let (address, _) = start(|http, api| (http.body_idle_ms, api.maximum_buffered_bytes) = (60_000, 200_000)).await;
     let head = "PUT /v1/kv/a HTTP/1.1\r\nrequest-timeout: 60s\r\ncontent-length: 100000\r\n";
     let mut stalled = [connect(address).await, connect(address).await];
@@ -233,21 +233,25 @@ async fn an_upload_is_charged_as_it_arrives_and_gives_way_when_it_stalls() {
         stream.write_all(format!("{head}host: t\r\n\r\n{}", "x".repeat(10_000)).as_bytes()).await.expect("sent");
         until_metric(address, &format!("scatter_request_body_bytes {charged}\n")).await;
     }
-    assert!(talk(address, &format!("{head}\r\n{}", "x".repeat(100_000))).await.starts_with("HTTP/1.1 201 "));
+    assert!(send_raw(address, &format!("{head}\r\n{}", "x".repeat(100_000))).await.starts_with("HTTP/1.1 201 "));
     let reply = until(&mut stalled[0], "").await;
-    is_problem(&reply, 503, &["retry-after: 1\r\n", "api.maximum_buffered_bytes", NOT_APPLIED, r#""retryable":true"#]);
+    assert_problem(
+        &reply,
+        503,
+        &["retry-after: 1\r\n", "api.maximum_buffered_bytes", NOT_APPLIED, r#""retryable":true"#],
+    );
     drop(stalled);
     until_metric(address, r#"scatter_requests_shed_total{operation="put"} 1"#).await;
     until_metric(address, "scatter_request_body_bytes 0").await;
 }
 
 #[tokio::test]
-async fn a_connection_that_does_not_read_is_closed_when_its_memory_is_needed() {
+async fn connection_that_does_not_read_is_closed_when_its_memory_is_needed() {
     const BYTES: usize = 8 << 20;
     let (address, _) = start(|_, api| (api.maximum_value_bytes, api.maximum_buffered_bytes) = (BYTES, BYTES)).await;
     for (key, bytes) in [("a", BYTES), ("b", 100_000)] {
         let head = format!("PUT /v1/kv/{key} HTTP/1.1\r\nrequest-timeout: 60s\r\ncontent-length: {bytes}\r\n\r\n");
-        talk(address, &(head + &key.repeat(bytes))).await;
+        send_raw(address, &(head + &key.repeat(bytes))).await;
     }
     let mut unread = connect(address).await;
     unread.write_all(b"GET /v1/kv/a HTTP/1.1\r\nhost: t\r\n\r\n").await.expect("sent");
@@ -260,7 +264,7 @@ async fn a_connection_that_does_not_read_is_closed_when_its_memory_is_needed() {
 }
 
 #[tokio::test]
-async fn an_idempotency_key_makes_repeats_safe() {
+async fn idempotency_key_makes_retries_safe() {
     let (address, _) = start(|_, _| {}).await;
     let put = |path: &str, body: &str| {
         format!(
@@ -268,22 +272,22 @@ async fn an_idempotency_key_makes_repeats_safe() {
             body.len()
         )
     };
-    let first = talk(address, &put("a%2Fb", "one")).await;
-    let again = talk(address, &put("a/b", "one")).await;
+    let first = send_raw(address, &put("a%2Fb", "one")).await;
+    let again = send_raw(address, &put("a/b", "one")).await;
     let etag = |reply: &str| reply.lines().find(|line| line.starts_with("etag")).map(str::to_owned);
     assert!(first.starts_with("HTTP/1.1 201 ") && again.starts_with("HTTP/1.1 201 "), "{first}{again}");
     assert_eq!(etag(&first), etag(&again));
-    is_problem(&talk(address, &put("a/b", "two")).await, 422, &["idempotency-mismatch", NOT_APPLIED]);
-    assert!(talk(address, &put("c", "two")).await.starts_with("HTTP/1.1 201 "), "idempotency keys are per path");
+    assert_problem(&send_raw(address, &put("a/b", "two")).await, 422, &["idempotency-mismatch", NOT_APPLIED]);
+    assert!(send_raw(address, &put("c", "two")).await.starts_with("HTTP/1.1 201 "), "idempotency keys are per path");
 }
 
 #[tokio::test]
-async fn what_was_served_is_counted() {
+async fn metrics_count_requests() {
     let (address, _) = start(|_, _| {}).await;
-    talk(address, "PUT /v1/kv/a HTTP/1.1\r\ncontent-length: 0\r\n\r\n").await;
-    talk(address, "GET /v1/kv/a HTTP/1.1\r\n\r\n").await;
-    talk(address, "GET /v1/kv/b?consistency=any HTTP/1.1\r\n\r\n").await;
-    let metrics = talk(address, "GET /metrics HTTP/1.1\r\n\r\n").await;
+    send_raw(address, "PUT /v1/kv/a HTTP/1.1\r\ncontent-length: 0\r\n\r\n").await;
+    send_raw(address, "GET /v1/kv/a HTTP/1.1\r\n\r\n").await;
+    send_raw(address, "GET /v1/kv/b?consistency=any HTTP/1.1\r\n\r\n").await;
+    let metrics = send_raw(address, "GET /metrics HTTP/1.1\r\n\r\n").await;
     for line in [
         r#"scatter_requests_total{operation="put",status="201"} 1"#,
         r#"scatter_requests_total{operation="get",status="200"} 1"#,

@@ -2,7 +2,7 @@
 //! the queue are dropped and counted.
 
 use crate::escape_controls;
-use crate::refusal::{Rejection, RejectionKind};
+use crate::rejection::{Rejection, RejectionKind};
 use parking_lot::Mutex;
 use scatter_tls::FileError;
 use serde_json::{Value, json};
@@ -16,15 +16,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender};
 
 /// The size at which the file is rotated. One rotated file is kept.
-const FILE_BYTES: u64 = 64 << 20;
+const ROTATION_BYTES: u64 = 64 << 20;
 
-const MOST_WAITING: usize = 4096;
+const MAX_QUEUED_LINES: usize = 4096;
 
 /// The maximum number of separate rejection counters per minute. Further clients are counted together as `(others)`.
-const MOST_TALLIED: usize = 1024;
+const MAX_REJECTION_KEYS: usize = 1024;
 
 /// The user name, client address and kind by which rejections are grouped.
-type Tallied = (String, Option<IpAddr>, RejectionKind);
+type RejectionKey = (String, Option<IpAddr>, RejectionKind);
 
 /// The audit log of a program.
 #[derive(Default)]
@@ -33,7 +33,7 @@ pub struct Audit {
     lines: Option<SyncSender<String>>,
     dropped: Arc<AtomicU64>,
     /// The number of repeated rejections that were not logged, since the last summary.
-    repeats: Mutex<HashMap<Tallied, u64>>,
+    repeats: Mutex<HashMap<RejectionKey, u64>>,
 }
 
 impl Audit {
@@ -44,22 +44,22 @@ impl Audit {
         if path.as_os_str().is_empty() {
             return Ok(Self::default());
         }
-        let fault = |error| FileError::new(Some("auth.audit_file"), path, format!("it cannot be written: {error}"));
-        append(path).map_err(fault)?;
-        let (lines, waiting) = std::sync::mpsc::sync_channel(MOST_WAITING);
+        let error = |error| FileError::new(Some("auth.audit_file"), path, format!("it cannot be written: {error}"));
+        append(path).map_err(error)?;
+        let (lines, waiting) = std::sync::mpsc::sync_channel(MAX_QUEUED_LINES);
         let audit = Self { lines: Some(lines), ..Self::default() };
-        let (path, lost) = (path.to_owned(), audit.dropped.clone());
-        let keep = move || run_writer(&path, &waiting, &lost, FILE_BYTES);
-        std::thread::Builder::new().name("audit".to_owned()).spawn(keep).map_err(fault)?;
+        let (path, dropped) = (path.to_owned(), audit.dropped.clone());
+        let writer = move || run_writer(&path, &waiting, &dropped, ROTATION_BYTES);
+        std::thread::Builder::new().name("audit".to_owned()).spawn(writer).map_err(error)?;
         Ok(audit)
     }
 
     /// Writes an audit line with the time, `event` and the members of the JSON object `fields`. The fields must not
     /// contain stored values or credentials.
-    pub fn record(&self, event: &str, mut facts: Value) {
-        facts["at"] = humantime::format_rfc3339_millis(std::time::SystemTime::now()).to_string().into();
-        facts["event"] = event.into();
-        let line = escape_controls(&facts.to_string(), &[]);
+    pub fn record(&self, event: &str, mut fields: Value) {
+        fields["at"] = humantime::format_rfc3339_millis(std::time::SystemTime::now()).to_string().into();
+        fields["event"] = event.into();
+        let line = escape_controls(&fields.to_string(), &[]);
         match &self.lines {
             None => tracing::info!(target: Audit::TARGET, "{line}"),
             Some(lines) if lines.try_send(format!("{line}\n")).is_ok() => {}
@@ -74,18 +74,18 @@ impl Audit {
     }
 
     /// Logs the first rejection for each user, address and kind. Repeats are only counted until the next summary.
-    pub(crate) fn record_rejection(&self, event: &str, caller: &str, from: Option<IpAddr>, refusal: &Rejection) {
+    pub(crate) fn record_rejection(&self, event: &str, caller: &str, from: Option<IpAddr>, rejection: &Rejection) {
         let mut repeats = self.repeats.lock();
-        let mut like = (caller.to_owned(), from, refusal.kind);
-        if repeats.len() >= MOST_TALLIED && !repeats.contains_key(&like) {
-            like = ("(others)".to_owned(), None, refusal.kind);
+        let mut key = (caller.to_owned(), from, rejection.kind);
+        if repeats.len() >= MAX_REJECTION_KEYS && !repeats.contains_key(&key) {
+            key = ("(others)".to_owned(), None, rejection.kind);
         }
-        let is_first = *repeats.entry(like).and_modify(|count| *count += 1).or_default() == 0;
+        let is_first = *repeats.entry(key).and_modify(|count| *count += 1).or_default() == 0;
         drop(repeats);
         if is_first {
             self.record(
                 event,
-                json!({ "caller": caller, "from": from, "kind": refusal.kind.name(), "text": refusal.text }),
+                json!({ "caller": caller, "from": from, "kind": rejection.kind.name(), "text": rejection.text }),
             );
         }
     }
@@ -107,11 +107,11 @@ fn append(path: &Path) -> io::Result<File> {
 }
 
 /// Writes queued lines to the file. Reopens the file for each batch, so that other tools can move or delete it.
-fn run_writer(path: &Path, waiting: &Receiver<String>, lost: &AtomicU64, file_bytes: u64) {
+fn run_writer(path: &Path, waiting: &Receiver<String>, dropped: &AtomicU64, file_bytes: u64) {
     while let Ok(first) = waiting.recv() {
-        let lines: Vec<String> = std::iter::once(first).chain(waiting.try_iter().take(MOST_WAITING)).collect();
+        let lines: Vec<String> = std::iter::once(first).chain(waiting.try_iter().take(MAX_QUEUED_LINES)).collect();
         if write(path, &lines.concat(), file_bytes).is_err() {
-            lost.fetch_add(lines.len() as u64, Ordering::Relaxed);
+            dropped.fetch_add(lines.len() as u64, Ordering::Relaxed);
         }
     }
 }
@@ -133,23 +133,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_older_file_is_kept() {
-        let folder = tempfile::tempdir().expect("a directory");
-        let read = |name| std::fs::read_to_string(folder.path().join(name)).expect("a file");
+    fn rotation_keeps_one_old_file() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let read = |name| std::fs::read_to_string(directory.path().join(name)).expect("a file");
         for line in ["one\n", "two\n", "three\n", "four\n", "five\n"] {
-            write(&folder.path().join("audit"), line, 8).expect("written");
+            write(&directory.path().join("audit"), line, 8).expect("written");
         }
         assert_eq!((read("audit.1"), read("audit")), ("three\nfour\n".to_owned(), "five\n".to_owned()));
     }
 
     #[test]
-    fn the_first_refusal_is_told_and_the_others_counted() {
+    fn logs_first_rejection_and_counts_repeats() {
         let (lines, waiting) = std::sync::mpsc::sync_channel(2);
         let audit = Audit { lines: Some(lines), ..Audit::default() };
         (0..5).for_each(|_| audit.record_rejection("refused", "a", None, &Rejection::unauthenticated("no")));
         audit.log_summary();
         audit.record("one too many", json!({}));
-        let told: Vec<Value> = waiting.try_iter().map(|line| serde_json::from_str(&line).expect("JSON")).collect();
-        assert_eq!((&told[0]["text"], &told[1]["count"], audit.dropped()), (&json!("no"), &json!(4), 1));
+        let listed: Vec<Value> = waiting.try_iter().map(|line| serde_json::from_str(&line).expect("JSON")).collect();
+        assert_eq!((&listed[0]["text"], &listed[1]["count"], audit.dropped()), (&json!("no"), &json!(4), 1));
     }
 }

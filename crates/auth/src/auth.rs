@@ -1,17 +1,17 @@
 //! Authentication: holds the active auth file and resolves credentials to a [`Caller`].
 
 use crate::audit::Audit;
-use crate::caller::{Caller, Identified};
+use crate::caller::{Caller, CallerInner};
 use crate::issuer::Issuer;
 use crate::jwt::Verifier;
 use crate::limits::{Accounts, ConnectionPermit};
 use crate::policy::Policy;
-use crate::refusal::{Rejection, RejectionKind};
+use crate::rejection::{Rejection, RejectionKind};
 use crate::role::Role;
 use crate::settings::{AuthSettings, Mode};
 use crate::time;
 use crate::token;
-use crate::user::{ANYONE, Who};
+use crate::user::{ANYONE, User};
 use arc_swap::ArcSwap;
 use constant_time_eq::constant_time_eq;
 use parking_lot::Mutex;
@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 /// The maximum size of an `Authorization` header.
-const MOST_HEADER_BYTES: usize = 16 << 10;
+const MAX_HEADER_BYTES: usize = 16 << 10;
 
 /// A shared handle to a program's authentication state. By default authentication is off.
 #[derive(Clone)]
@@ -31,7 +31,7 @@ pub struct Auth(Arc<Inner>);
 
 struct Inner {
     settings: AuthSettings,
-    in_force: ArcSwap<InForce>,
+    active: ArcSwap<ActivePolicy>,
     /// Incremented whenever the auth file or an issuer's keys change.
     generation: AtomicU64,
     changes: watch::Sender<()>,
@@ -40,13 +40,13 @@ struct Inner {
     had_all_keys: AtomicBool,
     /// The most recently interned `Authorization` header.
     last_header: Mutex<Option<Weak<[u8]>>>,
-    ledger: Accounts,
+    accounts: Accounts,
     audit: Audit,
     rejections: [AtomicU64; RejectionKind::ALL.len()],
 }
 
 #[derive(Default)]
-struct InForce {
+struct ActivePolicy {
     policy: Policy,
     /// The Unix time in seconds at which the file was loaded, or `None` without a file.
     since: Option<u64>,
@@ -94,13 +94,13 @@ impl Auth {
     fn new(settings: &AuthSettings, audit: Audit) -> Self {
         Self(Arc::new(Inner {
             settings: settings.clone(),
-            in_force: ArcSwap::default(),
+            active: ArcSwap::default(),
             generation: 0.into(),
             changes: watch::Sender::default(),
             verifier: Verifier::new(),
             had_all_keys: false.into(),
             last_header: Mutex::default(),
-            ledger: Accounts::new(settings.maximum_in_flight),
+            accounts: Accounts::new(settings.maximum_in_flight),
             audit,
             rejections: Default::default(),
         }))
@@ -119,25 +119,25 @@ impl Auth {
         if self.0.settings.file.as_os_str().is_empty() {
             return Ok(false);
         }
-        let (policy, before) = (Policy::read(Some("auth.file"), &self.0.settings.file)?, self.0.in_force.load());
+        let (policy, before) = (Policy::read(Some("auth.file"), &self.0.settings.file)?, self.0.active.load());
         if policy.hash == before.policy.hash {
             return Ok(false);
         }
-        let issuers = policy.issuers.iter().map(|(name, written)| {
-            let same = before.issuers.iter().find(|known| known.name == *name && known.written == *written);
-            same.cloned().unwrap_or_else(|| Arc::new(Issuer::new(name, written, &before.issuers)))
+        let issuers = policy.issuers.iter().map(|(name, config)| {
+            let same = before.issuers.iter().find(|known| known.name == *name && known.config == *config);
+            same.cloned().unwrap_or_else(|| Arc::new(Issuer::new(name, config, &before.issuers)))
         });
         let issuers = issuers.collect();
-        self.0.in_force.store(Arc::new(InForce { policy, since: Some(time::now()), issuers }));
+        self.0.active.store(Arc::new(ActivePolicy { policy, since: Some(time::now()), issuers }));
         self.changed();
         Ok(true)
     }
 
     /// Fetches the keys of all issuers that are due for a refresh. Call this once a second from a single task.
     pub async fn fetch_keys(&self) {
-        let in_force = self.0.in_force.load_full();
+        let active = self.0.active.load_full();
         let mut fetches = JoinSet::new();
-        for issuer in in_force.issuers.iter().filter(|issuer| self.mode() != Mode::Off && issuer.is_due()) {
+        for issuer in active.issuers.iter().filter(|issuer| self.mode() != Mode::Off && issuer.is_due()) {
             let (auth, issuer) = (self.clone(), issuer.clone());
             fetches.spawn(async move {
                 if issuer.refresh().await {
@@ -146,7 +146,7 @@ impl Auth {
             });
         }
         while fetches.join_next().await.is_some() {}
-        self.0.had_all_keys.fetch_or(in_force.issuers.iter().all(|issuer| issuer.has_keys()), Ordering::Relaxed);
+        self.0.had_all_keys.fetch_or(active.issuers.iter().all(|issuer| issuer.has_keys()), Ordering::Relaxed);
     }
 
     /// Fails after startup until every issuer has keys, so that a rolling restart does not replace the gateways that
@@ -155,7 +155,7 @@ impl Auth {
         if self.mode() != Mode::On || self.0.had_all_keys.load(Ordering::Relaxed) {
             return Ok(());
         }
-        match self.0.in_force.load().issuers.iter().find(|issuer| !issuer.has_keys()) {
+        match self.0.active.load().issuers.iter().find(|issuer| !issuer.has_keys()) {
             Some(issuer) => Err(issuer.unavailable().text),
             None => Ok(()),
         }
@@ -183,20 +183,20 @@ impl Auth {
     /// Returns the hash of the active auth file and the Unix time in seconds at which it was loaded.
     #[must_use]
     pub fn file(&self) -> Option<(String, u64)> {
-        let in_force = self.0.in_force.load();
-        Some((in_force.policy.hash(), in_force.since?))
+        let active = self.0.active.load();
+        Some((active.policy.hash(), active.since?))
     }
 
     /// See [`Policy::earliest_token_expiry`].
     #[must_use]
     pub fn earliest_token_expiry(&self) -> Option<u64> {
-        self.0.in_force.load().policy.earliest_token_expiry()
+        self.0.active.load().policy.earliest_token_expiry()
     }
 
     /// Returns an error message for each issuer whose last key fetch failed or returned the wrong keys.
     #[must_use]
     pub fn issuer_errors(&self) -> Vec<String> {
-        self.0.in_force.load().issuers.iter().filter_map(|issuer| issuer.fault()).collect()
+        self.0.active.load().issuers.iter().filter_map(|issuer| issuer.error()).collect()
     }
 
     /// Returns the audit log.
@@ -215,84 +215,84 @@ impl Auth {
         self.0.rejections[kind as usize].load(Ordering::Relaxed)
     }
 
-    pub(crate) fn record_rejection(&self, event: &str, caller: &str, from: Option<IpAddr>, refusal: &Rejection) {
-        self.0.rejections[refusal.kind as usize].fetch_add(1, Ordering::Relaxed);
-        self.0.audit.record_rejection(event, caller, from, refusal);
+    pub(crate) fn record_rejection(&self, event: &str, caller: &str, address: Option<IpAddr>, rejection: &Rejection) {
+        self.0.rejections[rejection.kind as usize].fetch_add(1, Ordering::Relaxed);
+        self.0.audit.record_rejection(event, caller, address, rejection);
     }
 
     /// Counts and audits a connection that was rejected before its first request.
-    pub fn turned_away(&self, from: Option<IpAddr>, why: &str) {
-        self.record_rejection("refused", "(connection)", from, &Rejection::unauthenticated(why));
+    pub fn turned_away(&self, address: Option<IpAddr>, why: &str) {
+        self.record_rejection("refused", "(connection)", address, &Rejection::unauthenticated(why));
     }
 
     /// Audits a token that was sent insecurely, under the name of the token's owner.
-    pub fn record_exposed_token(&self, credentials: Credentials<'_>, from: Option<IpAddr>, how: &str) {
+    pub fn record_exposed_token(&self, credentials: Credentials<'_>, address: Option<IpAddr>, how: &str) {
         if let Credentials::One(header) = credentials {
             let name = self
-                .authenticate_header(header, from, &self.0.in_force.load())
-                .map_or_else(|_| "(unknown)".to_owned(), |who| who.name);
-            self.record_rejection("exposed", &format!("{name} (exposed)"), from, &Rejection::unauthenticated(how));
+                .authenticate_header(header, address, &self.0.active.load())
+                .map_or_else(|_| "(unknown)".to_owned(), |user| user.name);
+            self.record_rejection("exposed", &format!("{name} (exposed)"), address, &Rejection::unauthenticated(how));
         }
     }
 
     /// Creates the authentication state for a new HTTP connection.
     #[must_use]
-    pub fn connection(&self, peer: Option<&Peer>, from: Option<IpAddr>) -> ConnectionAuth {
+    pub fn connection(&self, peer: Option<&Peer>, address: Option<IpAddr>) -> ConnectionAuth {
         let names = peer.map(|peer| peer.names.clone()).unwrap_or_default();
-        ConnectionAuth { auth: self.clone(), names, address: from, last: None, count_connection: None }
+        ConnectionAuth { auth: self.clone(), names, address, last: None, count_connection: None }
     }
 
     /// Authenticates a connection to the peer port, regardless of `auth.mode`. A plaintext connection gets all
     /// permissions, so only `tls.peers` can keep it out.
     #[must_use]
-    pub fn peer(&self, peer: Option<&Peer>, from: Option<IpAddr>) -> Caller {
-        self.caller(peer.cloned().map_or(Credential::NotRequired, Credential::Peer), from)
+    pub fn peer(&self, peer: Option<&Peer>, address: Option<IpAddr>) -> Caller {
+        self.caller(peer.cloned().map_or(Credential::NotRequired, Credential::Peer), address)
     }
 
-    pub(crate) fn caller(&self, credential: Credential, from: Option<IpAddr>) -> Caller {
+    pub(crate) fn caller(&self, credential: Credential, address: Option<IpAddr>) -> Caller {
         // Read the generation first. After a concurrent reload, old permissions then never carry the new generation.
-        let (generation, in_force) = (self.generation(), self.0.in_force.load());
-        let policy = &in_force.policy;
-        let who = match &credential {
-            Credential::NotRequired => Ok(Who::with_role(ANYONE, Role::everything())),
-            Credential::Header(header) => self.authenticate_header(header, from, &in_force),
+        let (generation, active) = (self.generation(), self.0.active.load());
+        let policy = &active.policy;
+        let user = match &credential {
+            Credential::NotRequired => Ok(User::with_role(ANYONE, Role::everything())),
+            Credential::Header(header) => self.authenticate_header(header, address, &active),
             Credential::SeveralHeaders => Err(Rejection::unauthenticated("the header `Authorization` is given twice")),
             Credential::Names(names) => Ok(match policy.by_names(names) {
-                Some(entry) => Who::from_entries(&entry.name, &[entry], policy.anyone()),
-                None => Who::from_entries(ANYONE, &[], policy.anyone()),
+                Some(entry) => User::from_entries(&entry.name, &[entry], policy.anyone()),
+                None => User::from_entries(ANYONE, &[], policy.anyone()),
             }),
             Credential::Peer(peer) => match (policy.by_names(&peer.names), peer.program) {
-                (Some(entry), _) => Ok(Who::from_entries(&entry.name, &[entry], policy.anyone())),
-                (None, Some(program)) => Ok(Who::with_role(program.label(), Role::for_program(program))),
+                (Some(entry), _) => Ok(User::from_entries(&entry.name, &[entry], policy.anyone())),
+                (None, Some(program)) => Ok(User::with_role(program.label(), Role::for_program(program))),
                 (None, None) => Err(Rejection::unauthenticated(format!(
                     "the certificate of {} matches no program of this cluster and no user in the auth file",
                     peer.names.first().map_or("an unnamed peer", String::as_str)
                 ))),
             },
         };
-        let who = who.unwrap_or_else(Who::unknown);
+        let user = user.unwrap_or_else(User::unknown);
         let is_http = !matches!(credential, Credential::NotRequired | Credential::Peer(_));
-        let account = (is_http && who.error.is_none()).then(|| match from.filter(|_| !who.is_named) {
+        let account = (is_http && user.error.is_none()).then(|| match address.filter(|_| !user.is_authenticated) {
             // Limit anonymous clients per address. Otherwise one client could exhaust the limits of `anyone`.
-            Some(from) => self.0.ledger.account(&format!("{ANYONE} at {from}"), who.limits),
-            None => self.0.ledger.account(&who.name, who.limits),
+            Some(address) => self.0.accounts.account(&format!("{ANYONE} at {address}"), user.limits),
+            None => self.0.accounts.account(&user.name, user.limits),
         });
-        let is_held_to_it = !is_http || self.mode() == Mode::On;
-        Caller(Arc::new(Identified {
+        let is_enforced = !is_http || self.mode() == Mode::On;
+        Caller(Arc::new(CallerInner {
             auth: self.clone(),
             credential,
-            address: from,
+            address,
             generation,
-            who,
+            user,
             account,
-            is_held_to_it,
+            is_enforced,
         }))
     }
 
     /// Interns a header, so that a client's connections share one copy. Every request is compared with that copy, and a
     /// single copy stays in the CPU cache.
     fn intern_header(&self, header: &[u8]) -> Arc<[u8]> {
-        let header = &header[..header.len().min(MOST_HEADER_BYTES + 1)];
+        let header = &header[..header.len().min(MAX_HEADER_BYTES + 1)];
         let mut last = self.0.last_header.lock();
         let same = last.as_ref().and_then(Weak::upgrade).filter(|last| constant_time_eq(last, header));
         let kept = same.unwrap_or_else(|| header.into());
@@ -300,33 +300,38 @@ impl Auth {
         kept
     }
 
-    fn authenticate_header(&self, header: &[u8], from: Option<IpAddr>, in_force: &InForce) -> Result<Who, Rejection> {
-        let policy = &in_force.policy;
+    fn authenticate_header(
+        &self,
+        header: &[u8],
+        address: Option<IpAddr>,
+        active: &ActivePolicy,
+    ) -> Result<User, Rejection> {
+        let policy = &active.policy;
         let token = bearer(header)
             .ok_or_else(|| Rejection::unauthenticated("the header `Authorization` is not `Bearer TOKEN`"))?;
-        let (who, until) = if token.iter().filter(|byte| **byte == b'.').count() == 2 {
-            let jwt = self.0.verifier.verify(token, from, &in_force.issuers)?;
+        let (user, expires_at) = if token.iter().filter(|byte| **byte == b'.').count() == 2 {
+            let jwt = self.0.verifier.verify(token, address, &active.issuers)?;
             let entries = policy.by_claims(&jwt.issuer.name, &jwt.claims);
-            let who = Who::from_entries(&format!("{}:{}", jwt.issuer.name, jwt.subject), &entries, policy.anyone());
-            (who, jwt.expires_at)
+            let user = User::from_entries(&format!("{}:{}", jwt.issuer.name, jwt.subject), &entries, policy.anyone());
+            (user, jwt.expires_at)
         } else {
-            let known = policy.tokens.get(&token::hash(token)).filter(|_| token.len() >= token::LEAST_LENGTH);
-            let (entry, until) = known.ok_or_else(|| Rejection::unauthenticated("the token is not known"))?;
-            (Who::from_entries(&entry.name, &[entry], policy.anyone()), *until)
+            let known = policy.tokens.get(&token::hash(token)).filter(|_| token.len() >= token::MIN_LENGTH);
+            let (entry, expires_at) = known.ok_or_else(|| Rejection::unauthenticated("the token is not known"))?;
+            (User::from_entries(&entry.name, &[entry], policy.anyone()), *expires_at)
         };
-        if time::now() >= until {
+        if time::now() >= expires_at {
             return Err(Rejection::unauthenticated(format!(
                 "the token of {} expired at {}",
-                who.name,
-                time::moment(until)
+                user.name,
+                time::format_rfc3339(expires_at)
             )));
         }
-        Ok(Who { expires_at: Some(until), ..who })
+        Ok(User { expires_at: Some(expires_at), ..user })
     }
 }
 
 fn bearer(header: &[u8]) -> Option<&[u8]> {
-    let (scheme, token) = header.split_at_checked("Bearer ".len()).filter(|_| header.len() <= MOST_HEADER_BYTES)?;
+    let (scheme, token) = header.split_at_checked("Bearer ".len()).filter(|_| header.len() <= MAX_HEADER_BYTES)?;
     let token = token.trim_ascii();
     (scheme.eq_ignore_ascii_case(b"Bearer ") && token.iter().all(u8::is_ascii_graphic)).then_some(token)
 }
@@ -355,7 +360,7 @@ impl ConnectionAuth {
             (Credential::Names(_), Credentials::None) => last.is_current(),
             (Credential::Header(known), Credentials::One(header)) => {
                 let is_equal = constant_time_eq(known, header);
-                is_equal && last.0.who.error.is_none() && last.is_current()
+                is_equal && last.0.user.error.is_none() && last.is_current()
             }
             _ => false,
         };
@@ -374,10 +379,10 @@ impl ConnectionAuth {
     /// Counts this connection against the user's connection limit. On error the connection must be closed.
     pub fn count_connection(&mut self, caller: &Caller) -> Result<(), Rejection> {
         let Some(account) = &caller.0.account else { return Ok(()) };
-        if !self.count_connection.as_ref().is_some_and(|seat| seat.belongs_to(account)) {
+        if !self.count_connection.as_ref().is_some_and(|permit| permit.belongs_to(account)) {
             self.count_connection = None;
             self.count_connection =
-                account.acquire_connection().map(Some).or_else(|refusal| caller.reject(refusal).map(|()| None))?;
+                account.acquire_connection().map(Some).or_else(|rejection| caller.reject(rejection).map(|()| None))?;
         }
         Ok(())
     }

@@ -2,18 +2,18 @@
 
 use crate::auth::{Auth, Credential};
 use crate::limits::{Account, BandwidthMeter, RequestPermit};
-use crate::need::{Need, Needs, Order};
-use crate::refusal::Rejection;
+use crate::permission::{Need, Needs, Order};
+use crate::rejection::Rejection;
 use crate::settings::Mode;
 use crate::time;
-use crate::user::{ANYONE, Who};
+use crate::user::{ANYONE, User};
 use serde_json::{Value, json};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The maximum interval between expiry checks for a stream or long poll, in case the wall clock is adjusted.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// An authorized request. Only [`Caller::allow`] creates this type, and the request inside is immutable.
 #[derive(Clone, Debug)]
@@ -36,18 +36,18 @@ impl<T> std::ops::Deref for Allowed<T> {
 
 /// The sender of a request, with its permissions under one version of the auth file. Clones are cheap.
 #[derive(Clone)]
-pub struct Caller(pub(crate) Arc<Identified>);
+pub struct Caller(pub(crate) Arc<CallerInner>);
 
-pub(crate) struct Identified {
+pub(crate) struct CallerInner {
     pub(crate) auth: Auth,
     pub(crate) credential: Credential,
     pub(crate) address: Option<IpAddr>,
     /// The generation of the auth file and issuer keys at the time of authentication.
     pub(crate) generation: u64,
-    pub(crate) who: Who,
+    pub(crate) user: User,
     pub(crate) account: Option<Arc<Account>>,
     /// True if rejections are enforced. In `observe` mode they are only logged.
-    pub(crate) is_held_to_it: bool,
+    pub(crate) is_enforced: bool,
 }
 
 impl std::fmt::Debug for Caller {
@@ -60,46 +60,48 @@ impl Caller {
     /// Returns the user name, as it appears in the audit log.
     #[must_use]
     pub fn name(&self) -> &str {
-        &self.0.who.name
+        &self.0.user.name
     }
 
     /// Checks that the user has every permission that `request` requires.
     pub fn allow<T: Needs>(&self, request: T) -> Result<Allowed<T>, Rejection> {
         // Skip the check if authentication is off, because some requests must be decoded to list their permissions.
         if !matches!(self.0.credential, Credential::NotRequired) {
-            request.needs(|need| self.check_permission(need)).or_else(|refusal| self.reject(refusal))?;
+            request
+                .needs(|permission| self.check_permission(permission))
+                .or_else(|rejection| self.reject(rejection))?;
         }
         Ok(Allowed(request))
     }
 
     /// Checks a permission ahead of [`Caller::allow`], to avoid reading the body of a request that will be rejected.
-    pub fn precheck(&self, need: Need<'_>) -> Result<(), Rejection> {
-        if self.0.is_held_to_it { self.allow(need).map(drop) } else { Ok(()) }
+    pub fn precheck(&self, permission: Need<'_>) -> Result<(), Rejection> {
+        if self.0.is_enforced { self.allow(permission).map(drop) } else { Ok(()) }
     }
 
-    fn check_permission(&self, need: Need<'_>) -> Result<(), Rejection> {
-        if self.0.who.may(need) { Ok(()) } else { Err(self.0.who.refusal(need)) }
+    fn check_permission(&self, permission: Need<'_>) -> Result<(), Rejection> {
+        if self.0.user.may(permission) { Ok(()) } else { Err(self.0.user.rejection(permission)) }
     }
 
     /// Counts and audits a rejection. Returns `Ok` in `observe` mode.
-    pub(crate) fn reject(&self, refusal: Rejection) -> Result<(), Rejection> {
-        let holds = self.0.is_held_to_it;
+    pub(crate) fn reject(&self, rejection: Rejection) -> Result<(), Rejection> {
+        let is_enforced = self.0.is_enforced;
         self.0.auth.record_rejection(
-            if holds { "refused" } else { "would_refuse" },
+            if is_enforced { "refused" } else { "would_refuse" },
             self.name(),
             self.0.address,
-            &refusal,
+            &rejection,
         );
-        if holds { Err(refusal) } else { Ok(()) }
+        if is_enforced { Err(rejection) } else { Ok(()) }
     }
 
     /// Counts a request against the user's rate limits and acquires an in-flight permit.
     ///
     /// Set `skip_permit` for long polls, which have their own limits, and for uploads, which acquire the permit later.
-    pub fn admit(&self, waits: bool) -> Result<Option<RequestPermit>, Rejection> {
+    pub fn admit(&self, skip_permit: bool) -> Result<Option<RequestPermit>, Rejection> {
         let Some(account) = &self.0.account else { return Ok(None) };
-        let turn = || (!waits).then(|| account.acquire_request()).transpose();
-        account.admit().and_then(|()| turn()).or_else(|refusal| self.reject(refusal).map(|()| None))
+        let permit = || (!skip_permit).then(|| account.acquire_request()).transpose();
+        account.admit().and_then(|()| permit()).or_else(|rejection| self.reject(rejection).map(|()| None))
     }
 
     /// Acquires the in-flight permit for an upload, once its body has arrived.
@@ -109,20 +111,21 @@ impl Caller {
             .as_ref()
             .map(Account::acquire_request)
             .transpose()
-            .or_else(|refusal| self.reject(refusal).map(|()| None))
+            .or_else(|rejection| self.reject(rejection).map(|()| None))
     }
 
     /// Returns the key for fair sharing: the name of an authenticated user, plus the IP address for other clients.
     #[must_use]
     pub fn identity(&self) -> (&str, Option<IpAddr>) {
-        (self.name(), self.0.address.filter(|_| !self.0.who.is_named || self.name() == ANYONE))
+        (self.name(), self.0.address.filter(|_| !self.0.user.is_authenticated || self.name() == ANYONE))
     }
 
     /// Waits until the user is back within the bandwidth limit. Streams call this between pages.
     pub async fn throttle(&self) {
-        if let Some(debt) = self.0.account.as_ref().filter(|_| self.0.is_held_to_it).and_then(|account| account.debt())
+        if let Some(throttle_delay) =
+            self.0.account.as_ref().filter(|_| self.0.is_enforced).and_then(|account| account.throttle_delay())
         {
-            tokio::time::sleep(debt).await;
+            tokio::time::sleep(throttle_delay).await;
         }
     }
 
@@ -134,7 +137,8 @@ impl Caller {
 
     /// Returns true if the auth file and issuer keys are unchanged and the credential has not expired.
     pub(crate) fn is_current(&self) -> bool {
-        self.0.generation == self.0.auth.generation() && self.0.who.expires_at.is_none_or(|until| time::now() < until)
+        self.0.generation == self.0.auth.generation()
+            && self.0.user.expires_at.is_none_or(|expires_at| time::now() < expires_at)
     }
 
     /// Returns the caller with up-to-date permissions, authenticating again if necessary.
@@ -144,50 +148,51 @@ impl Caller {
     }
 
     /// Waits until the user loses the permission, and returns the error. Streams and long polls use this to end early.
-    pub async fn loses(&self, need: Need<'_>) -> Rejection {
+    pub async fn loses(&self, permission: Need<'_>) -> Rejection {
         let (mut caller, mut changes) = (self.clone(), self.0.auth.changes());
         loop {
             let renewed = caller.renewed();
             // JWT verification was rate-limited. The token may still be valid, so try again later.
-            let throttled = renewed.0.who.error.as_ref().filter(|fault| fault.kind == RefusalKind::Quota);
-            if let Some(wait) = throttled.and_then(|fault| fault.retry_after) {
+            let throttled = renewed.0.user.error.as_ref().filter(|error| error.kind == RefusalKind::Quota);
+            if let Some(wait) = throttled.and_then(|error| error.retry_after) {
                 tokio::time::sleep(wait).await;
                 continue;
             }
             caller = renewed;
-            if let Err(refusal) = caller.precheck(need) {
-                return refusal;
+            if let Err(rejection) = caller.precheck(permission) {
+                return rejection;
             }
-            let left = caller.0.who.expires_at.map(|until| Duration::from_secs(until.saturating_sub(time::now())));
+            let left =
+                caller.0.user.expires_at.map(|expires_at| Duration::from_secs(expires_at.saturating_sub(time::now())));
             tokio::select! {
                 _ = changes.changed() => {}
-                () = tokio::time::sleep(left.unwrap_or_default().min(LOOK_EVERY)), if left.is_some() => {}
+                () = tokio::time::sleep(left.unwrap_or_default().min(EXPIRY_CHECK_INTERVAL)), if left.is_some() => {}
             }
         }
     }
 
     /// Writes an audit line with the user's name and address. Does nothing if authentication is off and no audit file
     /// is set.
-    pub fn audit(&self, event: &str, mut facts: Value) {
+    pub fn audit(&self, event: &str, mut fields: Value) {
         if self.0.auth.is_audited() {
-            (facts["caller"], facts["from"]) = (self.name().into(), json!(self.0.address));
-            self.0.auth.audit().record(event, facts);
+            (fields["caller"], fields["from"]) = (self.name().into(), json!(self.0.address));
+            self.0.auth.audit().record(event, fields);
         }
     }
 
     /// Returns the response body for `GET /v1/auth`.
     #[must_use]
     pub fn describe(&self) -> Value {
-        let Identified { auth, who, .. } = &*self.0;
-        let passes = |need| auth.mode() == Mode::Observe || who.may(need);
-        let orders = Order::ALL.into_iter().filter(|order| passes(Need::Order(*order)));
+        let CallerInner { auth, user, .. } = &*self.0;
+        let passes = |permission| auth.mode() == Mode::Observe || user.may(permission);
+        let orders = Order::ALL.into_iter().filter(|operation| passes(Need::Order(*operation)));
         json!({
             "mode": auth.mode(),
-            "name": who.name,
-            "roles": who.roles.iter().map(|role| &role.name).collect::<Vec<_>>(),
+            "name": user.name,
+            "roles": user.roles.iter().map(|role| &role.name).collect::<Vec<_>>(),
             "orders": orders.map(Order::name).collect::<Vec<_>>(),
-            "until": who.expires_at.map(time::moment),
-            "file": auth.file().map(|(hash, since)| json!({ "sha256": hash, "since": time::moment(since) })),
+            "until": user.expires_at.map(time::format_rfc3339),
+            "file": auth.file().map(|(hash, since)| json!({ "sha256": hash, "since": time::format_rfc3339(since) })),
         })
     }
 }

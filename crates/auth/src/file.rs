@@ -11,9 +11,9 @@ type Texts = Vec<Spanned<String>>;
 
 #[derive(Deserialize, Default)]
 #[serde(deny_unknown_fields, default)]
-pub(crate) struct Written {
+pub(crate) struct AuthFile {
     pub(crate) role: BTreeMap<String, Role>,
-    pub(crate) who: BTreeMap<Spanned<String>, Who>,
+    pub(crate) who: BTreeMap<Spanned<String>, User>,
     pub(crate) issuer: BTreeMap<Spanned<String>, Issuer>,
 }
 
@@ -29,7 +29,7 @@ pub(crate) struct Role {
 
 #[derive(Deserialize, Default)]
 #[serde(deny_unknown_fields, default)]
-pub(crate) struct Who {
+pub(crate) struct User {
     pub(crate) roles: Texts,
     pub(crate) tokens: Texts,
     pub(crate) certificate: Option<Spanned<String>>,

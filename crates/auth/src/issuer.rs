@@ -3,7 +3,7 @@
 use crate::file;
 use crate::jwk::{self, Key};
 use crate::jws::Jws;
-use crate::refusal::{Rejection, RejectionKind};
+use crate::rejection::{Rejection, RejectionKind};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use reqwest::Url;
@@ -16,21 +16,21 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The normal interval between key fetches. The shorter interval below applies after a failure or an unknown key ID.
-const FETCH_EVERY: Duration = Duration::from_secs(300);
-const FETCH_AT_MOST_EVERY: Duration = Duration::from_secs(30);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
+const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The initial delay between fetches while an issuer has no keys. The delay doubles up to [`MAX_RETRY`].
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const MAX_RETRY: Duration = Duration::from_secs(8);
 
-const FETCH_LIMIT: Duration = Duration::from_secs(5);
-const MOST_BYTES: usize = 1 << 20;
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// Web application firewalls reject requests without this header.
 const USER_AGENT: &str = concat!("scatter/", env!("CARGO_PKG_VERSION"));
 
 /// The directory where Kubernetes mounts a pod's service account.
-const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+const SERVICE_ACCOUNT_DIRECTORY: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 pub(crate) fn check(issuer: &file::Issuer) -> Result<(), &'static str> {
     let file::Issuer { audience, issuer, keys, authority, kubernetes, account } = issuer;
@@ -40,7 +40,7 @@ pub(crate) fn check(issuer: &file::Issuer) -> Result<(), &'static str> {
     match (kubernetes, issuer, keys) {
         (true, None, None) if authority.is_none() => Ok(()),
         (false, Some(_), Some(keys)) if account.is_none() => match Url::parse(keys) {
-            Ok(url) if url.scheme() != "https" && !(url.scheme() == "http" && is_here(&url)) => {
+            Ok(url) if url.scheme() != "https" && !(url.scheme() == "http" && is_loopback(&url)) => {
                 Err("`keys` must be a file or an https URL; http is allowed only for loopback addresses")
             }
             Ok(_) | Err(_) => Ok(()),
@@ -51,14 +51,14 @@ pub(crate) fn check(issuer: &file::Issuer) -> Result<(), &'static str> {
     }
 }
 
-fn is_here(url: &Url) -> bool {
+fn is_loopback(url: &Url) -> bool {
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
 }
 
 /// The result of the last successful key fetch.
 #[derive(Default, PartialEq)]
-pub(crate) struct Known {
+pub(crate) struct KeySet {
     /// The expected `iss` claim. For Kubernetes it is `None` before the first fetch.
     pub(crate) issuer: Option<String>,
     /// The public keys. Empty before the first fetch.
@@ -70,28 +70,28 @@ pub(crate) struct Known {
 /// The last attempt to fetch the keys.
 struct Attempt {
     at: Instant,
-    fault: Option<String>,
+    error: Option<String>,
     /// The delay before the next attempt if there are still no keys.
     backoff: Duration,
 }
 
 pub(crate) struct Issuer {
     pub(crate) name: String,
-    pub(crate) written: file::Issuer,
-    pub(crate) known: ArcSwap<Known>,
+    pub(crate) config: file::Issuer,
+    pub(crate) known: ArcSwap<KeySet>,
     /// True if a JWT has referred to an unknown key since the last fetch.
-    pub(crate) is_missed: AtomicBool,
+    pub(crate) saw_unknown_key: AtomicBool,
     attempt: Mutex<Option<Attempt>>,
 }
 
 impl Issuer {
     /// Creates an issuer. If `earlier` has an entry with the same `iss`, its keys are reused until the first fetch.
-    pub(crate) fn new(name: &str, written: &file::Issuer, earlier: &[Arc<Self>]) -> Self {
-        let same = earlier.iter().find(|earlier| earlier.written.issuer == written.issuer);
-        let empty = || Arc::new(Known { issuer: written.issuer.clone(), ..Known::default() });
+    pub(crate) fn new(name: &str, config: &file::Issuer, earlier: &[Arc<Self>]) -> Self {
+        let same = earlier.iter().find(|earlier| earlier.config.issuer == config.issuer);
+        let empty = || Arc::new(KeySet { issuer: config.issuer.clone(), ..KeySet::default() });
         let known = ArcSwap::new(same.map_or_else(empty, |same| same.known.load_full()));
-        let (name, written) = (name.to_owned(), written.clone());
-        Self { name, written, known, is_missed: false.into(), attempt: Mutex::default() }
+        let (name, config) = (name.to_owned(), config.clone());
+        Self { name, config, known, saw_unknown_key: false.into(), attempt: Mutex::default() }
     }
 
     pub(crate) fn has_keys(&self) -> bool {
@@ -104,10 +104,10 @@ impl Issuer {
         Rejection { kind: RefusalKind::Unavailable, text, retry_after: Some(FIRST_RETRY) }
     }
 
-    pub(crate) fn fault(&self) -> Option<String> {
+    pub(crate) fn error(&self) -> Option<String> {
         let (name, known) = (&self.name, self.known.load());
-        if let Some(fault) = &self.attempt.lock().as_ref()?.fault {
-            return Some(format!("the keys of `[issuer.{name}]` were not fetched: {fault}"));
+        if let Some(error) = &self.attempt.lock().as_ref()?.error {
+            return Some(format!("the keys of `[issuer.{name}]` were not fetched: {error}"));
         }
         let issuer = known.issuer.as_ref().filter(|_| known.lacks_own_key)?;
         Some(format!(
@@ -120,10 +120,10 @@ impl Issuer {
         self.attempt.lock().as_ref().is_none_or(|attempt| {
             let delay = if !self.has_keys() {
                 attempt.backoff
-            } else if attempt.fault.is_some() || self.is_missed.load(Ordering::Relaxed) {
-                FETCH_AT_MOST_EVERY
+            } else if attempt.error.is_some() || self.saw_unknown_key.load(Ordering::Relaxed) {
+                MIN_REFRESH_INTERVAL
             } else {
-                FETCH_EVERY
+                REFRESH_INTERVAL
             };
             attempt.at.elapsed() >= delay
         })
@@ -131,25 +131,26 @@ impl Issuer {
 
     /// Fetches the keys. Returns true if they have changed. On failure the old ones stay.
     pub(crate) async fn refresh(&self) -> bool {
-        self.is_missed.store(false, Ordering::Relaxed);
+        self.saw_unknown_key.store(false, Ordering::Relaxed);
         let fetched = self.fetch().await;
         let mut attempt = self.attempt.lock();
         let backoff = attempt.as_ref().map_or(FIRST_RETRY, |last| MAX_RETRY.min(last.backoff * 2));
-        *attempt = Some(Attempt { at: Instant::now(), fault: fetched.as_ref().err().cloned(), backoff });
+        *attempt = Some(Attempt { at: Instant::now(), error: fetched.as_ref().err().cloned(), backoff });
         let Some(new) = fetched.ok().filter(|new| *new != **self.known.load()) else { return false };
         self.known.store(Arc::new(new));
         true
     }
 
-    async fn fetch(&self) -> Result<Known, String> {
-        let Some(keys) = &self.written.keys else {
-            return from_kubernetes(self.written.account.as_deref().unwrap_or(Path::new(ACCOUNT))).await;
+    async fn fetch(&self) -> Result<KeySet, String> {
+        let Some(keys) = &self.config.keys else {
+            return from_kubernetes(self.config.account.as_deref().unwrap_or(Path::new(SERVICE_ACCOUNT_DIRECTORY)))
+                .await;
         };
         let bytes = match Url::parse(keys) {
-            Ok(url) => get(url, self.written.authority.clone(), None).await?,
+            Ok(url) => get(url, self.config.authority.clone(), None).await?,
             Err(_) => read(keys.into()).await?,
         };
-        Ok(Known { issuer: self.written.issuer.clone(), keys: jwk::parse_set(&bytes)?, lacks_own_key: false })
+        Ok(KeySet { issuer: self.config.issuer.clone(), keys: jwk::parse_set(&bytes)?, lacks_own_key: false })
     }
 }
 
@@ -160,7 +161,7 @@ async fn read(path: PathBuf) -> Result<Vec<u8>, String> {
 
 /// Fetches the keys from the Kubernetes API server. The pod's own token supplies the issuer name and authenticates the
 /// request.
-async fn from_kubernetes(account: &Path) -> Result<Known, String> {
+async fn from_kubernetes(account: &Path) -> Result<KeySet, String> {
     let token = read(account.join("token")).await?;
     let token = std::str::from_utf8(token.trim_ascii()).unwrap_or_default();
     let own = Jws::parse(token.as_bytes()).ok_or("the pod's token is not a JWT")?;
@@ -170,7 +171,7 @@ async fn from_kubernetes(account: &Path) -> Result<Known, String> {
     let host = if host.contains(':') { format!("[{host}]") } else { host };
     let url = Url::parse(&format!("https://{host}:{port}/openid/v1/jwks")).map_err(|error| error.to_string())?;
     let keys = jwk::parse_set(&get(url, Some(account.join("ca.crt")), Some(token)).await?)?;
-    Ok(Known { issuer: Some(issuer), lacks_own_key: own.candidates(&keys).is_empty(), keys })
+    Ok(KeySet { issuer: Some(issuer), lacks_own_key: own.candidates(&keys).is_empty(), keys })
 }
 
 async fn get(url: Url, authority: Option<PathBuf>, token: Option<&str>) -> Result<Vec<u8>, String> {
@@ -179,8 +180,8 @@ async fn get(url: Url, authority: Option<PathBuf>, token: Option<&str>) -> Resul
     let tls = tokio::task::spawn_blocking(move || scatter_tls::client::config(authority.as_deref(), None)).await;
     let tls = tls.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
     let client = reqwest::Client::builder().use_preconfigured_tls(tls).redirect(reqwest::redirect::Policy::none());
-    let client = if token.is_some() || is_here(&url) { client.no_proxy() } else { client };
-    let request = client.user_agent(USER_AGENT).timeout(FETCH_LIMIT).build().map_err(failed)?.get(url);
+    let client = if token.is_some() || is_loopback(&url) { client.no_proxy() } else { client };
+    let request = client.user_agent(USER_AGENT).timeout(FETCH_TIMEOUT).build().map_err(failed)?.get(url);
     let request = if let Some(token) = token { request.bearer_auth(token) } else { request };
     let mut response = request.send().await.map_err(failed)?;
     if !response.status().is_success() {
@@ -189,7 +190,7 @@ async fn get(url: Url, authority: Option<PathBuf>, token: Option<&str>) -> Resul
     let mut bytes = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(failed)? {
         bytes.extend_from_slice(&chunk);
-        if bytes.len() > MOST_BYTES {
+        if bytes.len() > MAX_RESPONSE_BYTES {
             return Err("the response is over 1 MiB".to_owned());
         }
     }

@@ -1,9 +1,9 @@
 //! JWT verification, with a cache of verified tokens and rate limits on signature checks.
 
-use crate::issuer::{Issuer, Known};
+use crate::issuer::{Issuer, KeySet};
 use crate::jwk;
 use crate::jws::Jws;
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::time;
 use crate::token::{self, Hash};
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
@@ -14,18 +14,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-const MOST_REMEMBERED: usize = 16_384;
+const MAX_CACHED_TOKENS: usize = 16_384;
 
 /// The global limit on signature checks. With RSA it amounts to about a tenth of a CPU core.
 const SIGNATURES_PER_SECOND: NonZeroU32 = NonZeroU32::new(2000).expect("not zero");
 
 /// The limit on failed signature checks per client address, so that forged tokens cannot exhaust the global limit.
 const FAILURES_PER_SECOND: u32 = 50;
-const MOST_ADDRESSES: usize = 4096;
+const MAX_ADDRESSES: usize = 4096;
 
 /// The longest lifetime in seconds, since a JWT cannot be revoked. The extra hour is for issuers that backdate `iat`:
 /// the 24-hour tokens of Azure managed identities span 24 hours and 5 minutes.
-const LONGEST_LIFE: u64 = 25 * 3600;
+const MAX_LIFETIME_SECONDS: u64 = 25 * 3600;
 
 /// The tolerated clock skew between this host and the issuer, in seconds.
 const LEEWAY: u64 = 60;
@@ -34,30 +34,30 @@ const LEEWAY: u64 = 60;
 pub(crate) struct Verified {
     pub(crate) issuer: Arc<Issuer>,
     /// The key set used for verification. The cached result is invalid once the issuer's keys change.
-    by: Arc<Known>,
+    key_set: Arc<KeySet>,
     pub(crate) subject: String,
     pub(crate) claims: Map<String, Value>,
     pub(crate) expires_at: u64,
 }
 
 pub(crate) struct Verifier {
-    passed: quick_cache::sync::Cache<Hash, Arc<Verified>>,
+    cache: quick_cache::sync::Cache<Hash, Arc<Verified>>,
     signatures: DefaultDirectRateLimiter,
     /// For each client address: a Unix time in seconds, and the number of failures during that second.
     failures: quick_cache::sync::Cache<Option<IpAddr>, (u64, u32)>,
 }
 
-fn refused(fault: &str) -> Rejection {
-    Rejection::unauthenticated(format!("the JWT {fault}"))
+fn invalid_jwt(error: &str) -> Rejection {
+    Rejection::unauthenticated(format!("the JWT {error}"))
 }
 
 impl Verifier {
     pub(crate) fn new() -> Self {
         let signatures = RateLimiter::direct(Quota::per_second(SIGNATURES_PER_SECOND));
         Self {
-            passed: quick_cache::sync::Cache::new(MOST_REMEMBERED),
+            cache: quick_cache::sync::Cache::new(MAX_CACHED_TOKENS),
             signatures,
-            failures: quick_cache::sync::Cache::new(MOST_ADDRESSES),
+            failures: quick_cache::sync::Cache::new(MAX_ADDRESSES),
         }
     }
 
@@ -68,33 +68,33 @@ impl Verifier {
         issuers: &[Arc<Issuer>],
     ) -> Result<Arc<Verified>, Rejection> {
         let hash = token::hash(jwt);
-        let holds = |known: &Arc<Verified>| {
+        let is_current = |known: &Arc<Verified>| {
             issuers.iter().any(|issuer| Arc::ptr_eq(issuer, &known.issuer))
-                && Arc::ptr_eq(&known.by, &known.issuer.known.load())
+                && Arc::ptr_eq(&known.key_set, &known.issuer.known.load())
         };
-        if let Some(known) = self.passed.get(&hash).filter(holds) {
+        if let Some(known) = self.cache.get(&hash).filter(is_current) {
             return Ok(known);
         }
-        let jwt = Jws::parse(jwt).ok_or_else(|| refused("is malformed, or not signed"))?;
-        let named = jwt.issuer().ok_or_else(|| refused("has no valid `iss`"))?;
-        let (mut refusal, mut unnamed) = (None::<Rejection>, None);
+        let jwt = Jws::parse(jwt).ok_or_else(|| invalid_jwt("is malformed, or not signed"))?;
+        let named = jwt.issuer().ok_or_else(|| invalid_jwt("has no valid `iss`"))?;
+        let (mut rejection, mut unnamed) = (None::<Rejection>, None);
         for issuer in issuers {
             let known = issuer.known.load_full();
             match &known.issuer {
                 Some(name) if name == named => match self.verify_by(&jwt, from, issuer, known) {
                     Ok(verified) => {
-                        self.passed.insert(hash, verified.clone());
+                        self.cache.insert(hash, verified.clone());
                         return Ok(verified);
                     }
                     // Several entries may share an `iss`. Prefer a retryable error, because that entry may accept the
                     // JWT later.
-                    Err(next) => refusal = refusal.filter(|last| last.retry_after.is_some()).or(Some(next)),
+                    Err(next) => rejection = rejection.filter(|last| last.retry_after.is_some()).or(Some(next)),
                 },
                 Some(_) => {}
                 None => unnamed = Some(issuer.unavailable()),
             }
         }
-        Err(refusal.or(unnamed).unwrap_or_else(|| refused("has an `iss` that matches no configured issuer")))
+        Err(rejection.or(unnamed).unwrap_or_else(|| invalid_jwt("has an `iss` that matches no configured issuer")))
     }
 
     fn verify_by(
@@ -102,17 +102,17 @@ impl Verifier {
         jwt: &Jws<'_>,
         from: Option<IpAddr>,
         issuer: &Arc<Issuer>,
-        by: Arc<Known>,
+        key_set: Arc<KeySet>,
     ) -> Result<Arc<Verified>, Rejection> {
         let algorithm = jwk::algorithm(&jwt.header.alg)
-            .ok_or_else(|| refused(&format!("is not signed with a supported algorithm: {}", jwk::ALGORITHMS)))?;
-        if by.keys.is_empty() {
+            .ok_or_else(|| invalid_jwt(&format!("is not signed with a supported algorithm: {}", jwk::ALGORITHMS)))?;
+        if key_set.keys.is_empty() {
             return Err(issuer.unavailable());
         }
-        let candidates = jwt.candidates(&by.keys);
+        let candidates = jwt.candidates(&key_set.keys);
         if candidates.is_empty() {
-            issuer.is_missed.store(true, Ordering::Relaxed);
-            return Err(refused(if by.lacks_own_key {
+            issuer.saw_unknown_key.store(true, Ordering::Relaxed);
+            return Err(invalid_jwt(if key_set.lacks_own_key {
                 "names a key that the Kubernetes API server does not publish; see docs/reference/auth.md#amazon-eks"
             } else {
                 "names a key that is not known; the issuer's keys will be refreshed within 30 s"
@@ -121,7 +121,7 @@ impl Verifier {
         let now = time::now();
         let mut failures = self.failures.get(&from).filter(|(second, _)| *second == now).map_or(0, |(_, count)| count);
         let is_throttled = failures >= FAILURES_PER_SECOND;
-        let mut result = Err(refused("uses an algorithm that its key does not allow"));
+        let mut result = Err(invalid_jwt("uses an algorithm that its key does not allow"));
         for key in candidates.into_iter().filter(|key| key.algorithms.contains(&algorithm)) {
             if is_throttled || self.signatures.check().is_err() {
                 let text = "too many new JWTs are being verified".to_owned();
@@ -130,38 +130,38 @@ impl Verifier {
             // Each signature check counts against the address, unless the JWT is accepted.
             failures += 1;
             if jwt.is_signed_by(key, algorithm) {
-                result = check_claims(&jwt.claims, &issuer.written.audience, now);
+                result = check_claims(&jwt.claims, &issuer.config.audience, now);
                 break;
             }
-            result = Err(refused("is not signed by its issuer"));
+            result = Err(invalid_jwt("is not signed by its issuer"));
         }
-        let (subject, until) = result.inspect_err(|_| self.failures.insert(from, (now, failures)))?;
-        Ok(Arc::new(Verified { issuer: issuer.clone(), subject, by, claims: jwt.claims.clone(), expires_at: until }))
+        let (subject, expires_at) = result.inspect_err(|_| self.failures.insert(from, (now, failures)))?;
+        Ok(Arc::new(Verified { issuer: issuer.clone(), subject, key_set, claims: jwt.claims.clone(), expires_at }))
     }
 }
 
 /// Checks the audience and the times. Returns `sub` and `exp`.
 fn check_claims(claims: &Map<String, Value>, audience: &str, now: u64) -> Result<(String, u64), Rejection> {
-    let invalid = |name| refused(&format!("has no valid `{name}`"));
+    let invalid = |name| invalid_jwt(&format!("has no valid `{name}`"));
     let seconds = |name| claims.get(name).and_then(Value::as_f64).map(|time| time as u64).ok_or_else(|| invalid(name));
-    let untimely = |fault| refused(&format!("{fault}; this host's clock says {}", time::moment(now)));
+    let untimely = |error| invalid_jwt(&format!("{error}; this host's clock says {}", time::format_rfc3339(now)));
     let subject = claims.get("sub").and_then(Value::as_str).ok_or_else(|| invalid("sub"))?;
     let audiences = match claims.get("aud").ok_or_else(|| invalid("aud"))? {
         Value::Array(all) => all.as_slice(),
         one => std::slice::from_ref(one),
     };
     if !audiences.iter().any(|named| named == audience) {
-        return Err(refused("is for another audience"));
+        return Err(invalid_jwt("is for another audience"));
     }
-    let (until, latest) = (seconds("exp")?, now + LEEWAY);
-    if until.saturating_add(LEEWAY) < now {
+    let (expires_at, latest) = (seconds("exp")?, now + LEEWAY);
+    if expires_at.saturating_add(LEEWAY) < now {
         return Err(untimely("has expired"));
     }
     if claims.contains_key("nbf") && seconds("nbf")? > latest {
         return Err(untimely("is not valid yet"));
     }
-    if until.saturating_sub(seconds("iat").unwrap_or(latest).min(latest)) > LONGEST_LIFE {
-        return Err(refused("is valid for more than 25 hours; request one with a shorter lifetime"));
+    if expires_at.saturating_sub(seconds("iat").unwrap_or(latest).min(latest)) > MAX_LIFETIME_SECONDS {
+        return Err(invalid_jwt("is valid for more than 25 hours; request one with a shorter lifetime"));
     }
-    Ok((subject.to_owned(), until))
+    Ok((subject.to_owned(), expires_at))
 }

@@ -1,6 +1,6 @@
 //! Per-user rate and connection limits, and fair sharing of in-flight requests. Limits apply per process.
 
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use governor::clock::Clock as _;
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
 use std::num::{NonZeroU32, NonZeroU64};
@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::{Duration, Instant};
 
 /// The capacity of the account cache. An evicted user's usage restarts from zero.
-const MOST_ACCOUNTS: usize = 16_384;
+const MAX_ACCOUNTS: usize = 16_384;
 
 /// The burst allowance: a user may run ahead of a rate limit by this much time.
 const BURST: Duration = Duration::from_secs(1);
@@ -59,7 +59,7 @@ pub(crate) struct Account {
     opened: Instant,
     /// The time by which the bandwidth limit covers all bytes transferred so far, in nanoseconds since the account was
     /// created. Bytes are charged after the transfer, so a user can temporarily exceed the limit.
-    paid_at: AtomicU64,
+    covered_until: AtomicU64,
     connections: AtomicUsize,
     in_flight: AtomicUsize,
     load: Arc<Load>,
@@ -68,7 +68,7 @@ pub(crate) struct Account {
 impl Accounts {
     pub(crate) fn new(maximum_in_flight: usize) -> Self {
         let load = Load { half: maximum_in_flight / 2, requests: 0.into(), callers: 0.into() };
-        Self { accounts: quick_cache::sync::Cache::new(MOST_ACCOUNTS), load: Arc::new(load) }
+        Self { accounts: quick_cache::sync::Cache::new(MAX_ACCOUNTS), load: Arc::new(load) }
     }
 
     pub(crate) fn account(&self, name: &str, limits: Limits) -> Arc<Account> {
@@ -78,7 +78,7 @@ impl Accounts {
                 limits,
                 requests: limits.requests_per_second.map(|rate| RateLimiter::direct(Quota::per_second(rate))),
                 opened: Instant::now(),
-                paid_at: 0.into(),
+                covered_until: 0.into(),
                 connections: 0.into(),
                 in_flight: 0.into(),
                 load: self.load.clone(),
@@ -91,23 +91,23 @@ impl Accounts {
 
 impl Account {
     /// Returns the time until the user is back within the bandwidth limit, or `None` if the user is within it.
-    pub(crate) fn debt(&self) -> Option<Duration> {
+    pub(crate) fn throttle_delay(&self) -> Option<Duration> {
         self.limits.bytes_per_second?;
-        Duration::from_nanos(self.paid_at.load(Relaxed)).checked_sub(self.opened.elapsed() + BURST)
+        Duration::from_nanos(self.covered_until.load(Relaxed)).checked_sub(self.opened.elapsed() + BURST)
     }
 
     /// Checks the bandwidth limit and counts one request against the request rate limit.
     pub(crate) fn admit(&self) -> Result<(), Rejection> {
-        let over = |limit: &str, most: u64, wait| {
-            Rejection::quota(format!("{} is over its `{limit}` of {most}", self.name), wait)
+        let over = |limit: &str, max: u64, wait| {
+            Rejection::quota(format!("{} is over its `{limit}` of {max}", self.name), wait)
         };
-        if let Some((debt, most)) = self.debt().zip(self.limits.bytes_per_second) {
-            return Err(over("bytes_per_second", most.get(), debt));
+        if let Some((throttle_delay, max)) = self.throttle_delay().zip(self.limits.bytes_per_second) {
+            return Err(over("bytes_per_second", max.get(), throttle_delay));
         }
-        let (Some(limiter), Some(most)) = (&self.requests, self.limits.requests_per_second) else { return Ok(()) };
+        let (Some(limiter), Some(max)) = (&self.requests, self.limits.requests_per_second) else { return Ok(()) };
         limiter
             .check()
-            .map_err(|not| over("requests_per_second", most.get().into(), not.wait_time_from(limiter.clock().now())))
+            .map_err(|not| over("requests_per_second", max.get().into(), not.wait_time_from(limiter.clock().now())))
     }
 
     /// Acquires an in-flight permit. Once half of the capacity is in use, each user is limited to an equal share of
@@ -118,22 +118,22 @@ impl Account {
         if own == 0 {
             load.callers.fetch_add(1, Relaxed);
         }
-        let turn = RequestPermit(self.clone());
+        let permit = RequestPermit(self.clone());
         if all >= load.half && own > 0 && own >= load.half / load.callers.load(Relaxed).max(1) {
             let text = format!("{} exceeds its fair share of `auth.maximum_in_flight`", self.name);
             return Err(Rejection::quota(text, BURST));
         }
-        Ok(turn)
+        Ok(permit)
     }
 
     /// Counts a connection, or fails at the user's connection limit.
     pub(crate) fn acquire_connection(self: &Arc<Self>) -> Result<ConnectionPermit, Rejection> {
-        let (before, seat) = (self.connections.fetch_add(1, Relaxed), ConnectionPermit(self.clone()));
+        let (before, permit) = (self.connections.fetch_add(1, Relaxed), ConnectionPermit(self.clone()));
         match self.limits.connections {
-            Some(most) if before >= most.get() as usize => {
-                Err(Rejection::quota(format!("{} is over its `connections` of {most}", self.name), BURST))
+            Some(max) if before >= max.get() as usize => {
+                Err(Rejection::quota(format!("{} is over its `connections` of {max}", self.name), BURST))
             }
-            Some(_) | None => Ok(seat),
+            Some(_) | None => Ok(permit),
         }
     }
 
@@ -177,7 +177,7 @@ impl BandwidthMeter {
     pub fn charge(&self, bytes: u64) {
         let cost = u64::try_from(u128::from(bytes) * 1_000_000_000 / u128::from(self.1.get())).unwrap_or(u64::MAX);
         let now = u64::try_from(self.0.opened.elapsed().as_nanos()).unwrap_or(u64::MAX);
-        self.0.paid_at.update(Relaxed, Relaxed, |at| at.max(now).saturating_add(cost));
+        self.0.covered_until.update(Relaxed, Relaxed, |at| at.max(now).saturating_add(cost));
     }
 }
 
@@ -186,10 +186,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_caller_that_takes_all_it_can_leaves_room_for_others() {
-        let ledger = Accounts::new(16);
+    fn greedy_user_leaves_capacity_for_others() {
+        let accounts = Accounts::new(16);
         let all_of = |name| {
-            let account = ledger.account(name, Limits::default());
+            let account = accounts.account(name, Limits::default());
             std::iter::from_fn(move || account.acquire_request().ok()).take(100).collect::<Vec<_>>()
         };
         let greedy = all_of("greedy");
@@ -200,22 +200,24 @@ mod tests {
     }
 
     #[test]
-    fn each_limit_is_named_with_a_time_to_come_again() {
-        let ledger = Accounts::new(16);
+    fn quota_error_has_the_limit_and_a_retry_delay() {
+        let accounts = Accounts::new(16);
         let limits =
             Limits { bytes_per_second: NonZeroU64::new(1), connections: NonZeroU32::new(1), ..Limits::default() };
-        let account = ledger.account("a", limits);
-        let seat = account.acquire_connection().expect("below the limit");
+        let account = accounts.account("a", limits);
+        let permit = account.acquire_connection().expect("below the limit");
         assert!(
-            ledger.account("a", limits).acquire_connection().err().expect("full").text.contains("`connections` of 1")
+            accounts.account("a", limits).acquire_connection().err().expect("full").text.contains("`connections` of 1")
         );
-        drop(seat);
+        drop(permit);
         assert!(account.acquire_connection().is_ok() && account.admit().is_ok());
         account.meter().expect("a limit").charge(100_000);
-        let refusal = account.admit().expect_err("over the bandwidth limit");
-        assert!(refusal.text.contains("`bytes_per_second`") && refusal.retry_after > Some(Duration::from_secs(90_000)));
-        let account = ledger.account("b", Limits { requests_per_second: NonZeroU32::new(1), ..Limits::default() });
-        let refusal = std::iter::repeat_with(|| account.admit()).take(1000).find_map(Result::err).expect("a refusal");
-        assert!(refusal.text.contains("`requests_per_second` of 1") && refusal.retry_after.is_some());
+        let rejection = account.admit().expect_err("over the bandwidth limit");
+        assert!(
+            rejection.text.contains("`bytes_per_second`") && rejection.retry_after > Some(Duration::from_secs(90_000))
+        );
+        let account = accounts.account("b", Limits { requests_per_second: NonZeroU32::new(1), ..Limits::default() });
+        let rejection = std::iter::repeat_with(|| account.admit()).take(1000).find_map(Result::err).expect("a refusal");
+        assert!(rejection.text.contains("`requests_per_second` of 1") && rejection.retry_after.is_some());
     }
 }

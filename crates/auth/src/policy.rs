@@ -1,13 +1,13 @@
 //! Validates the auth file and indexes its users by token, certificate name and JWT claims.
 
-use crate::file::{self, Written};
+use crate::file::{self, AuthFile};
 use crate::issuer;
 use crate::limits::Limits;
-use crate::need::{Need, Order};
+use crate::permission::{Need, Order};
 use crate::role::{Pattern, Role};
 use crate::time;
 use crate::token::{self, Hash};
-use crate::user::{ANYONE, Entry, Who};
+use crate::user::{ANYONE, Entry, User};
 use scatter_tls::FileError;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, HashMap};
@@ -36,19 +36,19 @@ pub struct Policy {
 }
 
 /// A byte offset in the auth file and an error message.
-type Fault = (usize, String);
+type ParseError = (usize, String);
 
-fn at<T>(place: &Spanned<T>, fault: impl Into<String>) -> Fault {
-    (place.span().start, fault.into())
+fn error_at<T>(place: &Spanned<T>, error: impl Into<String>) -> ParseError {
+    (place.span().start, error.into())
 }
 
 impl Policy {
     /// Reads and validates an auth file.
     pub fn read(setting: Option<&'static str>, path: &Path) -> Result<Self, FileError> {
         let bytes = FileError::read(setting, path)?;
-        let located = |(offset, fault): Fault| {
+        let located = |(offset, error): ParseError| {
             let line = bytes.iter().take(offset).filter(|byte| **byte == b'\n').count() + 1;
-            FileError { line: Some(line), ..FileError::new(setting, path, fault) }
+            FileError { line: Some(line), ..FileError::new(setting, path, error) }
         };
         let text =
             std::str::from_utf8(&bytes).map_err(|error| located((error.valid_up_to(), "it is not UTF-8".into())))?;
@@ -64,57 +64,65 @@ impl Policy {
         Ok(policy)
     }
 
-    fn parse(text: &str) -> Result<Self, Fault> {
-        let written: Written = toml::from_str(text)
-            .map_err(|error| (error.span().map_or(0, |span| span.start), without_quotations(error.message())))?;
+    fn parse(text: &str) -> Result<Self, ParseError> {
+        let raw: AuthFile = toml::from_str(text)
+            .map_err(|error| (error.span().map_or(0, |span| span.start), redact_quoted(error.message())))?;
         let mut policy = Self { hash: token::hash(text.as_bytes()), ..Self::default() };
-        for (name, issuer) in written.issuer {
-            issuer::check(&issuer).map_err(|fault| at(&name, fault))?;
+        for (name, issuer) in raw.issuer {
+            issuer::check(&issuer).map_err(|error| error_at(&name, error))?;
             policy.issuers.insert(name.into_inner(), issuer);
         }
-        let roles = written.role.into_iter().map(|(name, written)| Ok((name.clone(), Arc::new(role(name, written)?))));
-        let roles: BTreeMap<_, _> = roles.collect::<Result<_, Fault>>()?;
-        written.who.into_iter().try_for_each(|(name, who)| policy.add(name, who, &roles))?;
+        let roles = raw.role.into_iter().map(|(name, raw)| Ok((name.clone(), Arc::new(role(name, raw)?))));
+        let roles: BTreeMap<_, _> = roles.collect::<Result<_, ParseError>>()?;
+        raw.who.into_iter().try_for_each(|(name, who)| policy.add(name, who, &roles))?;
         Ok(policy)
     }
 
-    fn add(&mut self, name: Spanned<String>, who: file::Who, roles: &BTreeMap<String, Arc<Role>>) -> Result<(), Fault> {
-        let file::Who { roles: named, tokens, certificate, jwt, requests_per_second, bytes_per_second, connections } =
+    fn add(
+        &mut self,
+        name: Spanned<String>,
+        who: file::User,
+        roles: &BTreeMap<String, Arc<Role>>,
+    ) -> Result<(), ParseError> {
+        let file::User { roles: named, tokens, certificate, jwt, requests_per_second, bytes_per_second, connections } =
             who;
         if name.get_ref().is_empty() || name.get_ref().contains(':') {
-            return Err(at(&name, "a user name must not be empty or contain a colon, which is reserved for JWT users"));
+            return Err(error_at(
+                &name,
+                "a user name must not be empty or contain a colon, which is reserved for JWT users",
+            ));
         }
         if name.get_ref() == ANYONE && !(tokens.is_empty() && certificate.is_none() && jwt.is_none()) {
-            return Err(at(&name, "`anyone` is reserved for clients without a token, certificate or JWT"));
+            return Err(error_at(&name, "`anyone` is reserved for clients without a token, certificate or JWT"));
         }
         let known = |role: &Spanned<String>| {
             roles
                 .get(role.get_ref())
                 .cloned()
-                .ok_or_else(|| at(role, format!("there is no `[role.{}]`", role.get_ref())))
+                .ok_or_else(|| error_at(role, format!("there is no `[role.{}]`", role.get_ref())))
         };
         let roles = named.iter().map(known).collect::<Result<_, _>>()?;
         let limits = Limits { requests_per_second, bytes_per_second, connections };
         let entry = Arc::new(Entry { name: name.into_inner(), roles, limits });
         for line in &tokens {
             let shape = "a token entry must be `YYYY-MM-DD sha256:HASH`, as printed by `scatterctl auth token`";
-            let (hash, until) = token::parse_line(line.get_ref()).ok_or_else(|| at(line, shape))?;
-            if let Some((other, _)) = self.tokens.insert(hash, (entry.clone(), until)) {
-                return Err(at(line, format!("this hash appears twice, also under `{}`", other.name)));
+            let (hash, expires_at) = token::parse_line(line.get_ref()).ok_or_else(|| error_at(line, shape))?;
+            if let Some((other, _)) = self.tokens.insert(hash, (entry.clone(), expires_at)) {
+                return Err(error_at(line, format!("this hash appears twice, also under `{}`", other.name)));
             }
         }
         if let Some(name) = &certificate {
             let text = name.get_ref();
             let text = if text.contains("://") { text.clone() } else { text.to_ascii_lowercase() };
             if text.is_empty() || self.certificates.insert(text, entry.clone()).is_some() {
-                return Err(at(name, "this certificate name is empty or appears twice"));
+                return Err(error_at(name, "this certificate name is empty or appears twice"));
             }
         }
         if let Some(jwt) = &jwt {
             let mut wanted = jwt.get_ref().clone();
             let issuer = wanted.remove("issuer").and_then(|name| name.as_str().map(str::to_owned));
             let issuer = issuer.filter(|name| self.issuers.contains_key(name));
-            let issuer = issuer.ok_or_else(|| at(jwt, "`jwt.issuer` must name an `[issuer.NAME]` section"))?;
+            let issuer = issuer.ok_or_else(|| error_at(jwt, "`jwt.issuer` must name an `[issuer.NAME]` section"))?;
             self.claims.push(Claims { issuer, wanted, entry: entry.clone() });
         }
         self.entries.insert(entry.name.clone(), entry);
@@ -148,7 +156,8 @@ impl Policy {
     pub fn callers(&self) -> Vec<(String, Vec<String>, Vec<String>)> {
         let describe = |entry: &Arc<Entry>| {
             let own = self.tokens.values().filter(|(holder, _)| Arc::ptr_eq(holder, entry));
-            let mut days: Vec<_> = own.map(|(_, until)| time::moment(until - 1)[..10].to_owned()).collect();
+            let mut days: Vec<_> =
+                own.map(|(_, expires_at)| time::format_rfc3339(expires_at - 1)[..10].to_owned()).collect();
             days.sort();
             (entry.name.clone(), entry.roles.iter().map(|role| role.name.clone()).collect(), days)
         };
@@ -159,9 +168,9 @@ impl Policy {
     #[must_use]
     pub fn earliest_token_expiry(&self) -> Option<u64> {
         let mut ends = HashMap::<&str, u64>::new();
-        for (holder, until) in self.tokens.values() {
+        for (holder, expires_at) in self.tokens.values() {
             let end = ends.entry(&holder.name).or_default();
-            *end = (*end).max(*until);
+            *end = (*end).max(*expires_at);
         }
         ends.into_values().min()
     }
@@ -169,12 +178,14 @@ impl Policy {
     /// Checks a permission for the named user, and explains which rules allow or deny it. Returns `None` for an unknown
     /// user.
     #[must_use]
-    pub fn explain(&self, caller: &str, need: Need<'_>) -> Option<Result<String, String>> {
+    pub fn explain(&self, caller: &str, permission: Need<'_>) -> Option<Result<String, String>> {
         let entry = self.entries.get(caller)?;
-        let who = Who::from_entries(&entry.name, &[entry], self.anyone());
-        Some(match who.roles.iter().find(|role| role.allows(need)) {
-            Some(role) => Ok(format!("{caller} may {need}; {}", role.describe_rule(need).unwrap_or_default())),
-            None => Err(who.refusal(need).text),
+        let who = User::from_entries(&entry.name, &[entry], self.anyone());
+        Some(match who.roles.iter().find(|role| role.allows(permission)) {
+            Some(role) => {
+                Ok(format!("{caller} may {permission}; {}", role.describe_rule(permission).unwrap_or_default()))
+            }
+            None => Err(who.rejection(permission).text),
         })
     }
 }
@@ -184,39 +195,44 @@ fn has_claim(claims: &Map<String, Value>, name: &str, wanted: &Value) -> bool {
     let claim = claims.get(name);
     let scopes = claim.and_then(Value::as_str).filter(|_| matches!(name, "scope" | "scp"));
     let scopes = scopes.map(|text| text.split(' ').filter(|scope| !scope.is_empty()).collect::<Value>());
-    holds(claim, wanted) || holds(scopes.as_ref(), wanted)
+    claim_matches(claim, wanted) || claim_matches(scopes.as_ref(), wanted)
 }
 
 /// Returns true if `claim` matches `wanted`. An array claim must contain the wanted value. If `wanted` is an array or a
 /// table, all its members must match.
-fn holds(claim: Option<&Value>, wanted: &Value) -> bool {
+fn claim_matches(claim: Option<&Value>, wanted: &Value) -> bool {
     match (claim, wanted) {
         (None, _) => false,
-        (Some(claim), Value::Array(all)) => !all.is_empty() && all.iter().all(|wanted| holds(Some(claim), wanted)),
+        (Some(claim), Value::Array(all)) => {
+            !all.is_empty() && all.iter().all(|wanted| claim_matches(Some(claim), wanted))
+        }
         (Some(Value::Array(values)), _) => values.contains(wanted),
         (Some(claim), Value::Object(all)) => {
-            !all.is_empty() && all.iter().all(|(name, wanted)| holds(claim.get(name), wanted))
+            !all.is_empty() && all.iter().all(|(name, wanted)| claim_matches(claim.get(name), wanted))
         }
         (Some(claim), _) => claim == wanted,
     }
 }
 
 /// Removes quoted strings from a parser message, because they could contain a token pasted into the wrong field.
-fn without_quotations(message: &str) -> String {
+fn redact_quoted(message: &str) -> String {
     message.split('"').step_by(2).collect::<Vec<_>>().join("…")
 }
 
-fn role(name: String, written: file::Role) -> Result<Role, Fault> {
-    let file::Role { read, write, status, metrics, orders: named } = written;
+fn role(name: String, raw: file::Role) -> Result<Role, ParseError> {
+    let file::Role { read, write, status, metrics, orders: named } = raw;
     let patterns = |texts: Vec<Spanned<String>>| {
-        texts.iter().map(|text| Pattern::new(text.get_ref()).map_err(|fault| at(text, fault))).collect::<Result<_, _>>()
+        texts
+            .iter()
+            .map(|text| Pattern::new(text.get_ref()).map_err(|error| error_at(text, error)))
+            .collect::<Result<_, _>>()
     };
     let mut orders = Vec::new();
-    for order in &named {
-        match order.get_ref().as_str() {
+    for operation in &named {
+        match operation.get_ref().as_str() {
             // `*` excludes `recover`, which can lose data and must be granted explicitly.
-            "*" => orders.extend(Order::ALL.into_iter().filter(|order| *order != Order::Recover)),
-            name => orders.push(Order::named(name).map_err(|fault| at(order, fault))?),
+            "*" => orders.extend(Order::ALL.into_iter().filter(|operation| *operation != Order::Recover)),
+            name => orders.push(Order::named(name).map_err(|error| error_at(operation, error))?),
         }
     }
     Ok(Role { name, read: patterns(read)?, write: patterns(write)?, status, metrics, orders })

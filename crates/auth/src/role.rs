@@ -1,10 +1,10 @@
 //! Roles: named sets of permissions. There are no deny rules, so the order of rules does not matter.
 
-use crate::need::{Keys, Need, Order};
+use crate::permission::{Keys, Need, Order};
 use scatter_tls::Program;
 
 /// The maximum number of a role's patterns listed in an error message.
-const MOST_TOLD: usize = 8;
+const MAX_LISTED_PATTERNS: usize = 8;
 
 /// A key pattern from the auth file. A pattern that ends in `/` or `*` matches a prefix. Any other pattern matches one
 /// key.
@@ -70,31 +70,31 @@ impl Role {
         }
     }
 
-    pub(crate) fn allows(&self, need: Need<'_>) -> bool {
-        match need {
+    pub(crate) fn allows(&self, permission: Need<'_>) -> bool {
+        match permission {
             Need::Nothing | Need::Name => false,
             Need::Read(key) => self.read.iter().any(|pattern| pattern.matches(key)),
             Need::Write(key) => self.write.iter().any(|pattern| pattern.matches(key)),
             Need::List(keys) => self.read.iter().any(|pattern| pattern.matches_all(keys)),
             Need::Status => self.status,
             Need::Metrics => self.metrics,
-            Need::Order(order) => self.orders.contains(&order),
+            Need::Order(operation) => self.orders.contains(&operation),
         }
     }
 
     /// Describes what the role grants for this kind of permission. Returns `None` if it grants nothing of that kind.
-    pub(crate) fn describe_rule(&self, need: Need<'_>) -> Option<String> {
-        let (verb, names): (_, Vec<&str>) = match need {
+    pub(crate) fn describe_rule(&self, permission: Need<'_>) -> Option<String> {
+        let (verb, names): (_, Vec<&str>) = match permission {
             Need::Read(_) | Need::List(_) => ("reads", self.read.iter().map(|pattern| &*pattern.0).collect()),
             Need::Write(_) => ("writes", self.write.iter().map(|pattern| &*pattern.0).collect()),
-            Need::Order(_) => ("may run", self.orders.iter().map(|order| order.name()).collect()),
+            Need::Order(_) => ("may run", self.orders.iter().map(|operation| operation.name()).collect()),
             Need::Status => ("sees", Vec::from_iter(self.status.then_some("the status"))),
             Need::Metrics => ("sees", Vec::from_iter(self.metrics.then_some("the metrics"))),
             Need::Nothing | Need::Name => return None,
         };
-        let more = if names.len() > MOST_TOLD { " and more" } else { "" };
-        let told = names[..names.len().min(MOST_TOLD)].join(", ");
-        (!names.is_empty()).then(|| format!("{} {verb} {told}{more}", self.name))
+        let more = if names.len() > MAX_LISTED_PATTERNS { " and more" } else { "" };
+        let listed = names[..names.len().min(MAX_LISTED_PATTERNS)].join(", ");
+        (!names.is_empty()).then(|| format!("{} {verb} {listed}{more}", self.name))
     }
 }
 
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_lists_its_own_keys() {
+    fn pattern_allows_scans_of_its_own_keys() {
         let has = |pattern, from: &str, to: &str| {
             Pattern::new(pattern).expect(pattern).matches_all(Keys::Between(from.as_bytes(), to.as_bytes()))
         };
@@ -134,7 +134,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(20_000))]
         #[test]
-        fn a_stretch_is_allowed_only_if_each_of_its_keys_is(
+        fn range_is_allowed_only_if_all_its_keys_are(
             pattern in "[a/0]{1,2}\\*?", from in "[a/0\\x00]{0,3}", to in "[ab/01\\x00]{0,3}", key in "[ab/01\\x00]{1,3}",
         ) {
             let pattern = Pattern::new(&pattern).expect("a pattern");

@@ -29,17 +29,17 @@ metrics = true
 
 /// Writes `auth.toml`, plus `NAME.token` and `NAME.header` (for `curl -H @FILE`) for each user. Fails if `auth.toml`
 /// already exists.
-pub fn create(folder: &Path, days: u64) -> Result<(), FileError> {
-    let path = folder.join(FILE);
+pub fn create(directory: &Path, days: u64) -> Result<(), FileError> {
+    let path = directory.join(FILE);
     if path.exists() {
         return Err(FileError::new(None, &path, "it already exists and was not overwritten"));
     }
-    std::fs::create_dir_all(folder).map_err(|error| FileError::new(None, folder, error))?;
+    std::fs::create_dir_all(directory).map_err(|error| FileError::new(None, directory, error))?;
     let mut text = ROLES.to_owned();
     for (name, roles) in USERS {
         let (token, line) = token::generate(days);
-        write(&folder.join(format!("{name}.token")), &format!("{token}\n"), true)?;
-        write(&folder.join(format!("{name}.header")), &format!("Authorization: Bearer {token}\n"), true)?;
+        write(&directory.join(format!("{name}.token")), &format!("{token}\n"), true)?;
+        write(&directory.join(format!("{name}.header")), &format!("Authorization: Bearer {token}\n"), true)?;
         text.push_str(&format!("\n[who.{name}]\nroles = [{roles}]\ntokens = [\"{line}\"]\n"));
     }
     write(&path, &text, false)

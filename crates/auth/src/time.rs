@@ -6,9 +6,9 @@ pub(crate) fn now() -> u64 {
 }
 
 /// Formats a Unix time in seconds as RFC 3339.
-pub(crate) fn moment(seconds: u64) -> String {
+pub(crate) fn format_rfc3339(seconds: u64) -> String {
     /// The latest time that RFC 3339 can represent: the end of the year 9999.
     const LAST: u64 = 253_402_300_799;
-    let moment = std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds.min(LAST));
-    humantime::format_rfc3339_seconds(moment).to_string()
+    let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds.min(LAST));
+    humantime::format_rfc3339_seconds(time).to_string()
 }

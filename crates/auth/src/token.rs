@@ -9,7 +9,7 @@ use std::time::UNIX_EPOCH;
 pub const DAYS: u64 = 90;
 
 /// The minimum token length: 32 bytes in base64. Tokens this long cannot be brute-forced, so a fast hash is enough.
-pub(crate) const LEAST_LENGTH: usize = 43;
+pub(crate) const MIN_LENGTH: usize = 43;
 
 const DAY: u64 = 86_400;
 
@@ -38,7 +38,7 @@ pub fn generate(days: u64) -> (String, String) {
 /// Returns the auth file entry for a token that is valid through the UTC day containing the Unix time `last`.
 #[must_use]
 pub fn line(token: &str, last: u64) -> String {
-    format!("{} sha256:{}", &time::moment(last)[..10], hexadecimal(&hash(token.as_bytes())))
+    format!("{} sha256:{}", &time::format_rfc3339(last)[..10], hexadecimal(&hash(token.as_bytes())))
 }
 
 /// Parses an auth file entry. Returns the token's hash and its expiry in Unix seconds.
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_holds_the_hash_and_the_last_day() {
+    fn line_holds_the_hash_and_the_last_day() {
         let written = line("test", 3 * DAY + 5);
         assert_eq!(written, "1970-01-04 sha256:9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08");
         assert_eq!(parse_line(&written), Some((hash(b"test"), 4 * DAY)));

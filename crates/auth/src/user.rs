@@ -1,8 +1,8 @@
 //! Users, with the roles and limits from their entries in the auth file.
 
 use crate::limits::Limits;
-use crate::need::Need;
-use crate::refusal::Rejection;
+use crate::permission::Need;
+use crate::rejection::Rejection;
 use crate::role::Role;
 use std::sync::Arc;
 
@@ -19,10 +19,10 @@ pub(crate) struct Entry {
 
 /// A user with the roles and limits that the auth file assigns.
 #[derive(Default)]
-pub(crate) struct Who {
+pub(crate) struct User {
     pub(crate) name: String,
     /// True if the user presented a valid credential.
-    pub(crate) is_named: bool,
+    pub(crate) is_authenticated: bool,
     pub(crate) roles: Vec<Arc<Role>>,
     pub(crate) limits: Limits,
     /// The Unix time in seconds at which the credential expires.
@@ -32,7 +32,7 @@ pub(crate) struct Who {
     pub(crate) error: Option<Rejection>,
 }
 
-impl Who {
+impl User {
     pub(crate) fn from_entries(name: &str, entries: &[&Entry], anyone: Option<&Arc<Entry>>) -> Self {
         let mut roles: Vec<Arc<Role>> = Vec::new();
         for role in entries.iter().copied().chain(anyone.map(|entry| &**entry)).flat_map(|entry| &entry.roles) {
@@ -42,36 +42,36 @@ impl Who {
         }
         let limits = entries.iter().map(|entry| entry.limits).reduce(Limits::wider);
         let limits = limits.or(anyone.map(|entry| entry.limits)).unwrap_or_default();
-        Self { name: name.to_owned(), is_named: name != ANYONE, roles, limits, expires_at: None, error: None }
+        Self { name: name.to_owned(), is_authenticated: name != ANYONE, roles, limits, expires_at: None, error: None }
     }
 
     pub(crate) fn with_role(name: &str, role: Role) -> Self {
-        Self { name: name.to_owned(), is_named: true, roles: vec![Arc::new(role)], ..Self::default() }
+        Self { name: name.to_owned(), is_authenticated: true, roles: vec![Arc::new(role)], ..Self::default() }
     }
 
-    pub(crate) fn unknown(fault: Rejection) -> Self {
-        Self { name: "(unknown)".to_owned(), error: Some(fault), ..Self::default() }
+    pub(crate) fn unknown(error: Rejection) -> Self {
+        Self { name: "(unknown)".to_owned(), error: Some(error), ..Self::default() }
     }
 
-    pub(crate) fn may(&self, need: Need<'_>) -> bool {
-        match need {
+    pub(crate) fn may(&self, permission: Need<'_>) -> bool {
+        match permission {
             Need::Nothing => true,
-            Need::Name => self.is_named,
-            need => self.roles.iter().any(|role| role.allows(need)),
+            Need::Name => self.is_authenticated,
+            permission => self.roles.iter().any(|role| role.allows(permission)),
         }
     }
 
     /// Builds the error for a missing permission. The message reveals only the request and the user's own rules.
-    pub(crate) fn refusal(&self, need: Need<'_>) -> Rejection {
-        if let Some(fault) = &self.error {
-            return fault.clone();
+    pub(crate) fn rejection(&self, permission: Need<'_>) -> Rejection {
+        if let Some(error) = &self.error {
+            return error.clone();
         }
-        if !self.is_named {
+        if !self.is_authenticated {
             return Rejection::unauthenticated(format!(
-                "an anonymous client may not {need}; send `Authorization: Bearer TOKEN`"
+                "an anonymous client may not {permission}; send `Authorization: Bearer TOKEN`"
             ));
         }
-        let rules: Vec<String> = self.roles.iter().filter_map(|role| role.describe_rule(need)).collect();
+        let rules: Vec<String> = self.roles.iter().filter_map(|role| role.describe_rule(permission)).collect();
         let rules = if rules.is_empty() {
             "the user's roles grant no permission of this kind".to_owned()
         } else {
@@ -79,7 +79,7 @@ impl Who {
         };
         Rejection {
             kind: RefusalKind::Forbidden,
-            text: format!("{} may not {need}; {rules}", self.name),
+            text: format!("{} may not {permission}; {rules}", self.name),
             retry_after: None,
         }
     }

@@ -17,9 +17,9 @@ fn load(mode: Mode, file: &NamedTempFile) -> Auth {
 }
 
 #[test]
-fn a_fault_is_told_with_its_line_and_no_secret() {
+fn errors_have_a_line_number_and_no_secret() {
     let (secret, line) = token::generate(1);
-    for (text, at, words) in [
+    for (text, at, expected) in [
         ("[who.a]\nroles = [\"none\"]".to_owned(), 2, "no `[role.none]`"),
         ("[role.a]\n\norders = [\"splitt\"]".to_owned(), 3, "expected one of: split, merge"),
         ("[role.a]\nread = [\n\"a/\",\n\"\"]".to_owned(), 4, "a pattern is empty"),
@@ -35,7 +35,7 @@ fn a_fault_is_told_with_its_line_and_no_secret() {
     ] {
         let fault = Policy::read(None, file(&text).path()).unwrap_err();
         assert!(
-            fault.line == Some(at) && fault.fault.contains(words) && !fault.fault.contains(&secret),
+            fault.line == Some(at) && fault.fault.contains(expected) && !fault.fault.contains(&secret),
             "{text}: {fault}"
         );
     }
@@ -44,56 +44,56 @@ fn a_fault_is_told_with_its_line_and_no_secret() {
 }
 
 #[test]
-fn the_manuals_file_is_good() {
+fn documented_example_is_valid() {
     let manual = include_str!("../../../docs/how-to/secure.md");
     let text =
         manual.split("```toml\n").find(|block| block.starts_with("[role.shop]")).unwrap().split("```").next().unwrap();
     let policy = Policy::read(None, file(text).path()).unwrap();
-    let words = policy.explain("checkout", Need::Write(b"catalogue/7")).unwrap();
-    assert_eq!(words, Err("checkout may not write catalogue/7; shop writes orders/".to_owned()));
+    let expected = policy.explain("checkout", Need::Write(b"catalogue/7")).unwrap();
+    assert_eq!(expected, Err("checkout may not write catalogue/7; shop writes orders/".to_owned()));
     let may = |order| policy.explain("night-shift", Need::Order(order)).unwrap().is_ok();
     assert!(may(Order::Remove) && !may(Order::Recover));
 }
 
 #[test]
-fn each_request_of_a_connection_has_its_own_caller() {
-    let [(one, line), (other, other_line), (unknown, _), (ended, _)] = [1; 4].map(token::generate);
-    let (ended_line, short_line) = (token::line(&ended, 0), token::line("short", u64::MAX));
+fn each_request_is_authenticated_separately() {
+    let [(one, line), (other, other_line), (unknown, _), (expired, _)] = [1; 4].map(token::generate);
+    let (expired_line, short_line) = (token::line(&expired, 0), token::line("short", u64::MAX));
     let file = file(&format!(
         "[role.a]\nread = [\"a\"]\n[role.open]\nread = [\"open\"]\n[who.anyone]\nroles = [\"open\"]\n\
-         [who.one]\nroles = [\"a\"]\ntokens = [\"{line}\", \"{ended_line}\", \"{short_line}\"]\n[who.other]\ntokens = [\"{other_line}\"]"
+         [who.one]\nroles = [\"a\"]\ntokens = [\"{line}\", \"{expired_line}\", \"{short_line}\"]\n[who.other]\ntokens = [\"{other_line}\"]"
     ));
     let auth = load(Mode::On, &file);
-    let mut visit = auth.connection(None, None);
-    let mut judge = |header: Option<String>, key: &str| {
+    let mut connection = auth.connection(None, None);
+    let mut check = |header: Option<String>, key: &str| {
         let caller =
-            visit.caller(header.as_ref().map_or(Credentials::None, |header| Credentials::One(header.as_bytes())));
-        caller.allow(Need::Read(key.as_bytes())).err().map(|refusal| refusal.kind)
+            connection.caller(header.as_ref().map_or(Credentials::None, |header| Credentials::One(header.as_bytes())));
+        caller.allow(Need::Read(key.as_bytes())).err().map(|rejection| rejection.kind)
     };
-    let (bearer, nameless) = (|token: &str| Some(format!("Bearer {token}")), Some(RefusalKind::Unauthenticated));
-    assert_eq!([judge(bearer(&one), "a"), judge(bearer(&one), "open"), judge(None, "open")], [None; 3]);
+    let (bearer, unauthenticated) = (|token: &str| Some(format!("Bearer {token}")), Some(RefusalKind::Unauthenticated));
+    assert_eq!([check(bearer(&one), "a"), check(bearer(&one), "open"), check(None, "open")], [None; 3]);
     assert_eq!(
-        [judge(bearer(&one), "a"), judge(bearer(&other), "a"), judge(None, "a")],
-        [None, Some(RefusalKind::Forbidden), nameless]
+        [check(bearer(&one), "a"), check(bearer(&other), "a"), check(None, "a")],
+        [None, Some(RefusalKind::Forbidden), unauthenticated]
     );
     for bad in [
         bearer(&unknown),
-        bearer(&ended),
+        bearer(&expired),
         bearer("short"),
         bearer(&one[1..]),
         Some(format!("Basic {one}")),
         Some(String::new()),
     ] {
-        assert_eq!(judge(bad, "open"), nameless);
+        assert_eq!(check(bad, "open"), unauthenticated);
     }
-    assert_eq!(judge(bearer(&one), "a"), None);
+    assert_eq!(check(bearer(&one), "a"), None);
     std::fs::write(&file, "[who.one]").unwrap();
-    assert_eq!((auth.reload(), judge(bearer(&one), "a")), (Ok(true), nameless));
+    assert_eq!((auth.reload(), check(bearer(&one), "a")), (Ok(true), unauthenticated));
     assert_eq!(auth.rejections(RefusalKind::Forbidden), 1);
 }
 
 #[test]
-fn observed_refusals_pass_but_not_at_the_peer_port() {
+fn observe_mode_does_not_apply_to_the_peer_port() {
     let auth = load(
         Mode::Observe,
         &file("[role.public]\nread = [\"public/\"]\n[who.edge]\nroles = [\"public\"]\ncertificate = \"Edge.example\""),
@@ -109,12 +109,12 @@ fn observed_refusals_pass_but_not_at_the_peer_port() {
         (None, "stranger.example", [false; 5]),
     ] {
         let caller = auth.peer(Some(&Peer { program, names: vec![name.to_owned()] }), None);
-        assert_eq!(needs.map(|need| caller.allow(need).is_ok()), expected, "{name}");
+        assert_eq!(needs.map(|permission| caller.allow(permission).is_ok()), expected, "{name}");
     }
 }
 
 #[test]
-fn a_caller_lasts_as_long_as_its_last_token() {
+fn expiry_uses_the_latest_token_of_each_user() {
     const DAY: u64 = 86_400;
     let [old, new, other] = [("a", 1), ("b", 9), ("c", 5)].map(|(token, day)| token::line(token, day * DAY));
     let text = format!("[who.a]\ntokens = [\"{old}\", \"{new}\"]\n[who.b]\ntokens = [\"{other}\"]\n[who.anyone]");
@@ -123,11 +123,11 @@ fn a_caller_lasts_as_long_as_its_last_token() {
 }
 
 #[test]
-fn the_manuals_entry_for_the_admin_program_allows_every_operation() {
+fn documented_admin_entry_allows_every_operation() {
     let mut blocks = include_str!("../../../docs/how-to/secure.md").split("```");
     let text = blocks.find(|block| block.contains("[who.page]")).unwrap().strip_prefix("toml").unwrap();
     let policy = Policy::read(None, file(text).path()).unwrap();
-    for need in Order::ALL.map(Need::Order).into_iter().chain([Need::Status, Need::Read(b"a")]) {
-        policy.explain("page", need).unwrap().unwrap();
+    for permission in Order::ALL.map(Need::Order).into_iter().chain([Need::Status, Need::Read(b"a")]) {
+        policy.explain("page", permission).unwrap().unwrap();
     }
 }

@@ -44,29 +44,30 @@ fn with_header(key: &Ed25519KeyPair, header: Value, claims: &Value) -> String {
 }
 
 #[derive(Default)]
-struct Served {
+struct MockIssuer {
     /// The JWK set to serve, or `None` to simulate an outage.
     keys: Option<Value>,
-    asked: usize,
+    fetches: usize,
 }
 
-struct World {
+struct Fixture {
     auth: Auth,
-    served: Arc<Mutex<Served>>,
+    issuer: Arc<Mutex<MockIssuer>>,
     key: Ed25519KeyPair,
     file: tempfile::NamedTempFile,
 }
 
-impl World {
+impl Fixture {
     async fn new() -> Self {
-        let world = Self::without_keys();
-        world.publish(&world.key, "1");
-        world.auth.fetch_keys().await;
-        world
+        let fixture = Self::without_keys();
+        fixture.publish(&fixture.key, "1");
+        fixture.auth.fetch_keys().await;
+        fixture
     }
 
     fn without_keys() -> Self {
-        let (listener, served) = (std::net::TcpListener::bind("127.0.0.1:0").unwrap(), Arc::<Mutex<Served>>::default());
+        let (listener, issuer) =
+            (std::net::TcpListener::bind("127.0.0.1:0").unwrap(), Arc::<Mutex<MockIssuer>>::default());
         let text = format!(
             "[issuer.own]\nissuer = \"test\"\nkeys = \"http://{}/keys\"\naudience = \"scatter\"\n\
              [role.a]\nread = [\"a\"]\n[role.b]\nread = [\"b\"]\n\
@@ -77,14 +78,14 @@ impl World {
              [who.group]\nroles = [\"b\"]\njwt = {{ issuer = \"own\", groups = \"b\" }}",
             listener.local_addr().unwrap()
         );
-        let state = served.clone();
+        let state = issuer.clone();
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
                 let lines = BufReader::new(&stream).lines().map_while(Result::ok);
                 let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
                 assert!(head.iter().any(|line| line.starts_with("user-agent: scatter/")), "{head:?}");
                 let mut state = state.lock();
-                state.asked += 1;
+                state.fetches += 1;
                 if let Some(keys) = &state.keys {
                     write!(stream, "HTTP/1.0 200 OK\r\n\r\n{keys}").unwrap();
                 }
@@ -94,13 +95,13 @@ impl World {
         std::fs::write(&file, text).unwrap();
         let auth =
             Auth::load(&AuthSettings { mode: Mode::On, file: file.path().to_owned(), ..AuthSettings::default() });
-        Self { auth: auth.unwrap(), served, key: Ed25519KeyPair::generate().unwrap(), file }
+        Self { auth: auth.unwrap(), issuer, key: Ed25519KeyPair::generate().unwrap(), file }
     }
 
     fn publish(&self, key: &Ed25519KeyPair, id: &str) {
         let secret = json!({ "kty": "oct", "kid": "shared", "k": encoded([7; 64]) });
         let key = json!({ "kty": "OKP", "crv": "Ed25519", "kid": id, "x": encoded(key.public_key()) });
-        self.served.lock().keys = Some(json!({ "keys": [{ "kty": "of the future" }, secret, key] }));
+        self.issuer.lock().keys = Some(json!({ "keys": [{ "kty": "of the future" }, secret, key] }));
     }
 
     fn caller(&self, jwt: &str) -> Caller {
@@ -116,13 +117,13 @@ impl World {
         tokio::time::advance(Duration::from_secs(seconds)).await;
         tokio::time::resume();
         self.auth.fetch_keys().await;
-        self.served.lock().asked
+        self.issuer.lock().fetches
     }
 }
 
 #[tokio::test]
-async fn a_jwt_has_the_roles_of_all_entries_that_it_fits() {
-    let world = World::new().await;
+async fn jwt_gets_the_roles_of_all_matching_entries() {
+    let fixture = Fixture::new().await;
     for (changes, name, roles) in [
         (json!({}), "own:billing", json!(["a", "b"])),
         (json!({ "sub": "other", "aud": ["x", "scatter"] }), "own:other", json!(["b"])),
@@ -135,14 +136,14 @@ async fn a_jwt_has_the_roles_of_all_entries_that_it_fits() {
         // Tokens of Azure managed identities have these timestamps.
         (json!({ "iat": now() - 300, "exp": now() + 86_400 }), "own:billing", json!(["a", "b"])),
     ] {
-        let told = world.caller(&signed(&world.key, "1", &claims(changes))).describe();
-        assert_eq!((&told["name"], &told["roles"]), (&json!(name), &roles));
+        let description = fixture.caller(&signed(&fixture.key, "1", &claims(changes))).describe();
+        assert_eq!((&description["name"], &description["roles"]), (&json!(name), &roles));
     }
 }
 
 #[tokio::test]
-async fn bad_jwts_are_refused() {
-    let world = World::new().await;
+async fn bad_jwts_are_rejected() {
+    let fixture = Fixture::new().await;
     let by_hmac = |id, secret: &[u8]| {
         let (text, key) = (
             unsigned("HS256", id, &claims(json!({}))),
@@ -153,11 +154,11 @@ async fn bad_jwts_are_refused() {
     let mut bad = vec![
         signed(&Ed25519KeyPair::generate().unwrap(), "1", &claims(json!({}))),
         format!("{}.", unsigned("none", "1", &claims(json!({})))),
-        by_hmac("1", world.key.public_key().as_ref()),
+        by_hmac("1", fixture.key.public_key().as_ref()),
         by_hmac("shared", &[7; 64]),
-        with_header(&world.key, json!({ "alg": "EdDSA", "crit": ["x"], "x": 1 }), &claims(json!({}))),
-        with_header(&world.key, json!({ "alg": "EdDSA", "b64": false }), &claims(json!({}))),
-        with_header(&world.key, json!({ "alg": "ES256" }), &claims(json!({}))),
+        with_header(&fixture.key, json!({ "alg": "EdDSA", "crit": ["x"], "x": 1 }), &claims(json!({}))),
+        with_header(&fixture.key, json!({ "alg": "EdDSA", "b64": false }), &claims(json!({}))),
+        with_header(&fixture.key, json!({ "alg": "ES256" }), &claims(json!({}))),
     ];
     for changes in [
         json!({ "aud": null }),
@@ -176,92 +177,92 @@ async fn bad_jwts_are_refused() {
         json!({ "nbf": now() + 600 }),
         json!({ "nbf": "later" }),
     ] {
-        bad.push(signed(&world.key, "1", &claims(changes)));
+        bad.push(signed(&fixture.key, "1", &claims(changes)));
     }
     for (number, jwt) in bad.iter().enumerate() {
-        let refusal = world.caller(jwt).allow(Need::Name).expect_err(&number.to_string());
-        assert!(!jwt.split('.').any(|part| !part.is_empty() && refusal.text.contains(part)), "{refusal}");
+        let rejection = fixture.caller(jwt).allow(Need::Name).expect_err(&number.to_string());
+        assert!(!jwt.split('.').any(|part| !part.is_empty() && rejection.text.contains(part)), "{rejection}");
     }
 }
 
 #[tokio::test]
 async fn unknown_keys_do_not_flood_the_issuer() {
-    let (world, good) = (World::new().await, claims(json!({})));
+    let (fixture, good) = (Fixture::new().await, claims(json!({})));
     for number in 0..100_000 {
-        assert!(!world.reads(&format!("{}.AAAA", unsigned("EdDSA", &format!("key-{number}"), &good))));
+        assert!(!fixture.reads(&format!("{}.AAAA", unsigned("EdDSA", &format!("key-{number}"), &good))));
         if number % 1000 == 0 {
-            assert!(world.reads(&signed(&world.key, "1", &claims(json!({ "jti": number })))));
+            assert!(fixture.reads(&signed(&fixture.key, "1", &claims(json!({ "jti": number })))));
         }
     }
-    let asked = world.after(30).await;
+    let fetches = fixture.after(30).await;
     for _ in 0..100 {
-        world.reads(&format!("{}.AAAA", unsigned("EdDSA", "another", &good)));
-        world.auth.fetch_keys().await;
+        fixture.reads(&format!("{}.AAAA", unsigned("EdDSA", "another", &good)));
+        fixture.auth.fetch_keys().await;
     }
-    assert_eq!((asked, world.served.lock().asked), (2, 2));
+    assert_eq!((fetches, fixture.issuer.lock().fetches), (2, 2));
 }
 
 #[tokio::test]
-async fn keys_stay_while_the_issuer_is_gone_and_go_when_they_are_replaced() {
-    let (world, next) = (World::new().await, Ed25519KeyPair::generate().unwrap());
-    let (old, new) = (signed(&world.key, "1", &claims(json!({}))), signed(&next, "2", &claims(json!({}))));
-    let open = world.caller(&old);
-    assert_eq!(world.after(200).await, 1);
-    world.served.lock().keys = None;
-    assert_eq!((world.after(100).await, world.auth.issuer_errors().len()), (2, 1));
-    assert!(world.reads(&old) && !world.reads(&new));
-    world.publish(&next, "2");
-    assert_eq!((world.after(30).await, world.auth.issuer_errors().len()), (3, 0));
-    assert!(!world.reads(&old) && world.reads(&new));
+async fn keys_survive_an_outage_and_are_dropped_on_rotation() {
+    let (fixture, next) = (Fixture::new().await, Ed25519KeyPair::generate().unwrap());
+    let (old, new) = (signed(&fixture.key, "1", &claims(json!({}))), signed(&next, "2", &claims(json!({}))));
+    let open = fixture.caller(&old);
+    assert_eq!(fixture.after(200).await, 1);
+    fixture.issuer.lock().keys = None;
+    assert_eq!((fixture.after(100).await, fixture.auth.issuer_errors().len()), (2, 1));
+    assert!(fixture.reads(&old) && !fixture.reads(&new));
+    fixture.publish(&next, "2");
+    assert_eq!((fixture.after(30).await, fixture.auth.issuer_errors().len()), (3, 0));
+    assert!(!fixture.reads(&old) && fixture.reads(&new));
     assert!(open.loses(Need::Read(b"a")).await.text.contains("key that is not known"));
 }
 
 #[tokio::test]
-async fn a_stream_ends_with_its_jwt() {
-    let world = World::new().await;
-    let caller = world.caller(&signed(&world.key, "1", &claims(json!({ "exp": now() + 2 }))));
+async fn stream_ends_when_its_jwt_expires() {
+    let fixture = Fixture::new().await;
+    let caller = fixture.caller(&signed(&fixture.key, "1", &claims(json!({ "exp": now() + 2 }))));
     assert!(caller.loses(Need::Read(b"a")).await.text.contains("expired at"));
 }
 
 #[tokio::test]
-async fn forgeries_from_one_address_keep_no_other_out() {
-    let world = World::new().await;
+async fn forgeries_do_not_throttle_other_addresses() {
+    let fixture = Fixture::new().await;
     let forged = format!("Bearer {}", signed(&Ed25519KeyPair::generate().unwrap(), "1", &claims(json!({}))));
-    let mut stranger = world.auth.connection(None, Some([192, 0, 2, 1].into()));
+    let mut attacker = fixture.auth.connection(None, Some([192, 0, 2, 1].into()));
     for number in 0..10_000 {
-        assert!(stranger.caller(Credentials::One(forged.as_bytes())).allow(Need::Name).is_err());
-        assert!(number % 100 != 0 || world.reads(&signed(&world.key, "1", &claims(json!({ "jti": number })))));
+        assert!(attacker.caller(Credentials::One(forged.as_bytes())).allow(Need::Name).is_err());
+        assert!(number % 100 != 0 || fixture.reads(&signed(&fixture.key, "1", &claims(json!({ "jti": number })))));
     }
 }
 
 #[tokio::test]
-async fn an_issuer_without_keys_is_retried_quickly_and_its_jwts_are_not_finally_refused() {
-    let world = World::without_keys();
-    let jwt = |issuer| signed(&world.key, "1", &claims(json!({ "iss": issuer })));
-    let refusal = |issuer| world.caller(&jwt(issuer)).allow(Need::Name).unwrap_err().kind;
+async fn issuer_without_keys_is_retried_and_reported_unavailable() {
+    let fixture = Fixture::without_keys();
+    let jwt = |issuer| signed(&fixture.key, "1", &claims(json!({ "iss": issuer })));
+    let rejection = |issuer| fixture.caller(&jwt(issuer)).allow(Need::Name).unwrap_err().kind;
     for (seconds, attempts) in [0, 1, 2, 4, 8].into_iter().zip(1..) {
-        assert_eq!(world.after(seconds).await, attempts);
+        assert_eq!(fixture.after(seconds).await, attempts);
     }
-    assert_eq!([refusal("test"), refusal("other")], [RefusalKind::Unavailable, RefusalKind::Unauthenticated]);
-    assert!(world.auth.issuers_ready().is_err());
-    world.publish(&world.key, "1");
-    world.after(8).await;
-    assert!(world.reads(&jwt("test")) && world.auth.issuers_ready().is_ok());
+    assert_eq!([rejection("test"), rejection("other")], [RefusalKind::Unavailable, RefusalKind::Unauthenticated]);
+    assert!(fixture.auth.issuers_ready().is_err());
+    fixture.publish(&fixture.key, "1");
+    fixture.after(8).await;
+    assert!(fixture.reads(&jwt("test")) && fixture.auth.issuers_ready().is_ok());
 
     // Replace the issuer with one that fails. The server stays ready, and streams of the removed issuer's users end.
-    let open = world.caller(&jwt("test"));
-    let missing = world.file.path().join("missing");
+    let open = fixture.caller(&jwt("test"));
+    let missing = fixture.file.path().join("missing");
     let text = format!("[who.a]\n[issuer.new]\nkubernetes = true\naudience = \"a\"\naccount = {missing:?}");
-    std::fs::write(&world.file, text).unwrap();
-    world.auth.reload().unwrap();
-    world.auth.fetch_keys().await;
-    assert_eq!(world.auth.issuers_ready(), Ok(()));
+    std::fs::write(&fixture.file, text).unwrap();
+    fixture.auth.reload().unwrap();
+    fixture.auth.fetch_keys().await;
+    assert_eq!(fixture.auth.issuers_ready(), Ok(()));
     assert_eq!(open.loses(Need::Read(b"a")).await.kind, RefusalKind::Unavailable);
 }
 
 #[tokio::test]
 async fn keys_may_share_an_id_and_have_sign_bytes_and_padding() {
-    let (world, random, claims) = (World::without_keys(), SystemRandom::new(), claims(json!({})));
+    let (fixture, random, claims) = (Fixture::without_keys(), SystemRandom::new(), claims(json!({})));
     let rsa = RsaKeyPair::generate(aws_lc_rs::rsa::KeySize::Rsa2048).unwrap();
     let curves = [(); 2].map(|()| EcdsaKeyPair::generate(&signature::ECDSA_P256_SHA256_FIXED_SIGNING).unwrap());
     let padded = |bytes: &[u8]| STANDARD.encode([&[0], bytes].concat());
@@ -276,13 +277,13 @@ async fn keys_may_share_an_id_and_have_sign_bytes_and_padding() {
         keys.push(json!({ "kty": "EC", "crv": "P-256", "kid": "1", "x": padded(x), "y": encoded(y) }));
         jwts.push(format!("{text}.{}", encoded(key.sign(&random, text.as_bytes()).unwrap())));
     }
-    world.served.lock().keys = Some(json!({ "keys": keys }));
-    world.auth.fetch_keys().await;
-    assert_eq!(jwts.iter().map(|jwt| world.reads(jwt)).collect::<Vec<_>>(), [true; 3]);
+    fixture.issuer.lock().keys = Some(json!({ "keys": keys }));
+    fixture.auth.fetch_keys().await;
+    assert_eq!(jwts.iter().map(|jwt| fixture.reads(jwt)).collect::<Vec<_>>(), [true; 3]);
 }
 
 #[tokio::test]
-async fn a_key_limits_its_purpose_and_algorithm() {
+async fn key_limits_its_purpose_and_algorithm() {
     for (member, value, is_accepted) in [
         ("key_ops", json!(["verify"]), true),
         ("key_ops", json!(["encrypt"]), false),
@@ -291,13 +292,13 @@ async fn a_key_limits_its_purpose_and_algorithm() {
         ("alg", json!("EdDSA"), true),
         ("alg", json!("RS256"), false),
     ] {
-        let world = World::without_keys();
-        let key = json!({ "kty": "OKP", "crv": "Ed25519", "x": encoded(world.key.public_key()), member: value });
-        world.served.lock().keys = Some(json!({ "keys": [key] }));
-        world.auth.fetch_keys().await;
+        let fixture = Fixture::without_keys();
+        let key = json!({ "kty": "OKP", "crv": "Ed25519", "x": encoded(fixture.key.public_key()), member: value });
+        fixture.issuer.lock().keys = Some(json!({ "keys": [key] }));
+        fixture.auth.fetch_keys().await;
         for name in ["EdDSA", "Ed25519"] {
-            let jwt = with_header(&world.key, json!({ "alg": name }), &claims(json!({})));
-            assert_eq!(world.reads(&jwt), is_accepted, "{name}: {key}");
+            let jwt = with_header(&fixture.key, json!({ "alg": name }), &claims(json!({})));
+            assert_eq!(fixture.reads(&jwt), is_accepted, "{name}: {key}");
         }
     }
 }

@@ -24,9 +24,9 @@ pub struct AddressError(String);
 const MAX_HOST_BYTES: usize = 253;
 
 /// How long to retry resolving a listen address. A container's DNS name may appear shortly after the container starts.
-const NAME_PATIENCE: Duration = Duration::from_secs(30);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
 
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
+const RESOLVE_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 impl Address {
     /// Returns the host name, or the IP address without brackets.
@@ -73,18 +73,18 @@ impl Address {
 
     /// Resolves the host to at least one socket address. Failed DNS lookups are retried for 30 s.
     pub async fn resolve(&self) -> std::io::Result<Vec<SocketAddr>> {
-        let until = Instant::now() + NAME_PATIENCE;
-        let mut told = false;
+        let deadline = Instant::now() + RESOLVE_TIMEOUT;
+        let mut has_warned = false;
         loop {
             let error = match self.look_up().await {
                 Ok(found) => return Ok(found),
-                Err(error) if Instant::now() >= until => return Err(error),
+                Err(error) if Instant::now() >= deadline => return Err(error),
                 Err(error) => error,
             };
-            if !std::mem::replace(&mut told, true) {
-                tracing::warn!(name = self.host, %error, patience = ?NAME_PATIENCE, "cannot resolve the host name yet; retrying");
+            if !std::mem::replace(&mut has_warned, true) {
+                tracing::warn!(name = self.host, %error, patience = ?RESOLVE_TIMEOUT, "cannot resolve the host name yet; retrying");
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(RESOLVE_RETRY_DELAY).await;
         }
     }
 
@@ -110,25 +110,25 @@ impl FromStr for Address {
     type Err = AddressError;
 
     fn from_str(text: &str) -> Result<Self, AddressError> {
-        let wrong = || AddressError(text.to_owned());
-        let (host, port) = text.rsplit_once(':').ok_or_else(wrong)?;
+        let invalid = || AddressError(text.to_owned());
+        let (host, port) = text.rsplit_once(':').ok_or_else(invalid)?;
         let host = match host.strip_prefix('[') {
             Some(rest) => {
-                let inner = rest.strip_suffix(']').ok_or_else(wrong)?;
-                inner.parse::<Ipv6Addr>().map_err(|_| wrong())?;
+                let inner = rest.strip_suffix(']').ok_or_else(invalid)?;
+                inner.parse::<Ipv6Addr>().map_err(|_| invalid())?;
                 inner
             }
-            None if host.contains(':') => return Err(wrong()),
+            None if host.contains(':') => return Err(invalid()),
             None => host,
         };
-        let known = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_' | b':' | b'%');
-        if host.is_empty() || host.len() > MAX_HOST_BYTES || !host.bytes().all(known) {
-            return Err(wrong());
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_' | b':' | b'%');
+        if host.is_empty() || host.len() > MAX_HOST_BYTES || !host.bytes().all(is_allowed) {
+            return Err(invalid());
         }
         if !port.bytes().all(|byte| byte.is_ascii_digit()) {
-            return Err(wrong());
+            return Err(invalid());
         }
-        Ok(Self { host: host.to_owned(), port: port.parse().map_err(|_| wrong())? })
+        Ok(Self { host: host.to_owned(), port: port.parse().map_err(|_| invalid())? })
     }
 }
 
@@ -167,21 +167,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_it_writes() {
+    fn address_round_trips() {
         for text in ["127.0.0.1:8080", "[::1]:7000", "node-1.scatter.svc:1", "localhost:65535", "0.0.0.0:0"] {
             assert_eq!(text.parse::<Address>().expect("an address").to_string(), text);
         }
     }
 
     #[test]
-    fn tells_a_place_to_listen_from_one_to_be_reached() {
+    fn detects_wildcard_addresses() {
         for (text, expected) in [("0.0.0.0:1", true), ("[::]:1", true), ("127.0.0.1:1", false), ("node-1:1", false)] {
             assert_eq!(text.parse::<Address>().expect("an address").is_everywhere(), expected, "{text}");
         }
     }
 
     #[test]
-    fn all_addresses_are_reached_at_the_machines_own() {
+    fn wildcard_maps_to_loopback() {
         for (listen, expected) in [
             ("0.0.0.0:1", "127.0.0.1:1"),
             ("[::]:2", "[::1]:2"),
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_is_no_address() {
+    fn rejects_invalid_addresses() {
         for text in ["", ":", "a", "a:", ":1", "a:b", "a:65536", "::1:80", "[::1]", "[x]:1", "a b:1", "a:+1", "a:-1"] {
             let error = text.parse::<Address>().expect_err(text);
             assert!(error.to_string().contains("host and port"), "{error}");

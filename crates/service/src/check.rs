@@ -8,9 +8,9 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 /// The timeout for the whole check, including the DNS lookup.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-const MOST_BYTES: u64 = 64 << 10;
+const MAX_RESPONSE_BYTES: u64 = 64 << 10;
 
 /// The kind of health check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -55,34 +55,34 @@ struct Reply {
 /// Probes the program that listens on `listen` (the setting `http.listen`). Both `Ok` and `Err` hold a line to print.
 pub(crate) fn check(program: &Program, listen: &Address, probe: Probe) -> Result<String, String> {
     let address = listen.for_local_client();
-    let (tell, told) = mpsc::channel();
-    let asked = address.clone();
+    let (sender, receiver) = mpsc::channel();
+    let target = address.clone();
     // Use a detached thread, because a DNS lookup can block past the timeout.
-    std::thread::spawn(move || tell.send(ask(&asked, probe)));
-    let reply = told.recv_timeout(PATIENCE).unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-    let (name, what) = (program.name, probe.name());
+    std::thread::spawn(move || sender.send(send_probe(&target, probe)));
+    let reply = receiver.recv_timeout(TIMEOUT).unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+    let (name, state) = (program.name, probe.name());
     match reply {
-        Ok(Reply { status: 200, .. }) => Ok(format!("{name} at {address} is {what}")),
-        Ok(Reply { status, detail }) => Err(format!("{name} at {address} is not {what}: {detail} (status {status})")),
-        Err(error) => Err(format!("{name} at {address} (`http.listen`) is not {what}: {}", explain(&error))),
+        Ok(Reply { status: 200, .. }) => Ok(format!("{name} at {address} is {state}")),
+        Ok(Reply { status, detail }) => Err(format!("{name} at {address} is not {state}: {detail} (status {status})")),
+        Err(error) => Err(format!("{name} at {address} (`http.listen`) is not {state}: {}", explain(&error))),
     }
 }
 
 fn explain(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),
-        io::ErrorKind::TimedOut => format!("no answer within {} s", PATIENCE.as_secs()),
+        io::ErrorKind::TimedOut => format!("no answer within {} s", TIMEOUT.as_secs()),
         _ => error.to_string(),
     }
 }
 
-fn ask(address: &Address, probe: Probe) -> io::Result<Reply> {
+fn send_probe(address: &Address, probe: Probe) -> io::Result<Reply> {
     let found: Vec<SocketAddr> = (address.host(), address.port()).to_socket_addrs()?.collect();
     let mut stream = TcpStream::connect(&found[..])?;
     // With HTTP/1.0 the response ends when the connection closes, so there are no chunks to parse.
     write!(stream, "GET {} HTTP/1.0\r\nHost: {address}\r\n\r\n", probe.path())?;
     let mut bytes = Vec::new();
-    let read = stream.take(MOST_BYTES).read_to_end(&mut bytes);
+    let read = stream.take(MAX_RESPONSE_BYTES).read_to_end(&mut bytes);
     // Ignore a read error if the bytes received so far are a valid response.
     parse(&bytes).ok_or_else(|| read.err().unwrap_or_else(|| io::Error::other("the response is not HTTP")))
 }
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reply_is_told_in_one_line() {
+    fn reply_is_summarized_in_one_line() {
         let reply = |text: &str| parse(text.as_bytes()).map(|reply| (reply.status, reply.detail));
         let problem = "HTTP/1.0 503 Service Unavailable\r\na: b\r\n\r\n{\"status\":503,\"detail\":\"no\\nleader\"}";
         assert_eq!(reply(problem), Some((503, "no leader".to_owned())));
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn every_probe_has_its_name() {
+    fn parses_probe_names() {
         assert_eq!(Probe::NAMES.map(Probe::from_name), [Some(Probe::Live), Some(Probe::Ready)]);
         assert_eq!(Probe::from_name("well"), None);
     }

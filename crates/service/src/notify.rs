@@ -12,15 +12,15 @@ const SOCKET: &str = "NOTIFY_SOCKET";
 
 /// Notifies systemd that the program has started serving.
 pub fn ready() {
-    say("READY=1\nSTATUS=");
+    notify("READY=1\nSTATUS=");
 }
 
 /// Sets the line that `systemctl status` shows, to explain what startup is waiting for.
-pub fn waits(what: &str) {
-    say(&format!("STATUS={}", what.replace('\n', " ")));
+pub fn waits(status: &str) {
+    notify(&format!("STATUS={}", status.replace('\n', " ")));
 }
 
-fn say(state: &str) {
+fn notify(state: &str) {
     let Some(socket) = std::env::var_os(SOCKET) else { return };
     if let Err(error) = send(&socket, state) {
         tracing::warn!(%error, ?socket, "cannot notify the service manager ({SOCKET})");
@@ -43,7 +43,7 @@ fn send(socket: &OsStr, state: &str) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn heard(by: &UnixDatagram) -> String {
+    fn receive(by: &UnixDatagram) -> String {
         let mut bytes = [0; 100];
         let length = by.recv(&mut bytes).expect("a datagram");
         String::from_utf8_lossy(&bytes[..length]).into_owned()
@@ -51,21 +51,21 @@ mod tests {
 
     #[test]
     fn sockets_are_paths_or_abstract_names() {
-        let folder = tempfile::tempdir().expect("a directory");
-        let path = folder.path().join("notify");
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("notify");
         let by_path = UnixDatagram::bind(&path).expect("bound");
         send(path.as_os_str(), "READY=1").expect("sent");
-        assert_eq!(heard(&by_path), "READY=1");
+        assert_eq!(receive(&by_path), "READY=1");
 
         let name = format!("scatter-notify-{}", std::process::id());
         let address = SocketAddr::from_abstract_name(&name).expect("a name");
         let by_name = UnixDatagram::bind_addr(&address).expect("bound");
         send(OsStr::new(&format!("@{name}")), "STATUS=waits").expect("sent");
-        assert_eq!(heard(&by_name), "STATUS=waits");
+        assert_eq!(receive(&by_name), "STATUS=waits");
     }
 
     #[test]
-    fn nobody_who_listens_is_an_error_and_no_more() {
+    fn missing_socket_returns_an_error() {
         send(OsStr::new("/nowhere/notify"), "READY=1").expect_err("no such socket");
     }
 }

@@ -246,15 +246,15 @@ impl Problem {
 }
 
 impl From<Rejection> for Problem {
-    fn from(refusal: Rejection) -> Self {
-        let problem = match refusal.kind {
-            RefusalKind::Unauthenticated => Self::new(Kind::Unauthenticated, refusal.text)
+    fn from(rejection: Rejection) -> Self {
+        let problem = match rejection.kind {
+            RefusalKind::Unauthenticated => Self::new(Kind::Unauthenticated, rejection.text)
                 .with_header(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"scatter\"")),
-            RefusalKind::Forbidden => Self::new(Kind::Forbidden, refusal.text),
-            RefusalKind::Quota => Self::new(Kind::Quota, refusal.text),
-            RefusalKind::Unavailable => Self::new(Kind::Unavailable, refusal.text),
+            RefusalKind::Forbidden => Self::new(Kind::Forbidden, rejection.text),
+            RefusalKind::Quota => Self::new(Kind::Quota, rejection.text),
+            RefusalKind::Unavailable => Self::new(Kind::Unavailable, rejection.text),
         };
-        problem.with_outcome(WriteOutcome::NotApplied).with_retry_after(refusal.retry_after)
+        problem.with_outcome(WriteOutcome::NotApplied).with_retry_after(rejection.retry_after)
     }
 }
 
@@ -267,8 +267,8 @@ impl axum::response::IntoResponse for Problem {
 
 /// Truncates `text` for use in an error message.
 fn shortened(text: &str) -> Cow<'_, str> {
-    const MOST: usize = 100;
-    match text.char_indices().nth(MOST) {
+    const MAX_CHARACTERS: usize = 100;
+    match text.char_indices().nth(MAX_CHARACTERS) {
         None => Cow::Borrowed(text),
         Some((end, _)) => Cow::Owned(format!("{}…", &text[..end])),
     }
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_problem_is_written_as_the_rfc_says() {
+    async fn response_follows_rfc_9457() {
         let problem = Problem::new(Kind::Overloaded, "too much")
             .with_outcome(WriteOutcome::NotApplied)
             .with_retry_after(Some(Duration::from_millis(1001)));

@@ -35,7 +35,7 @@ pub struct Process {
 /// - SIGXFSZ reports the file size limit. With the signal ignored, the write returns an error.
 ///
 /// The Rust runtime already ignores SIGPIPE.
-const IGNORED: [libc::c_int; 5] = [libc::SIGHUP, libc::SIGUSR1, libc::SIGUSR2, libc::SIGTTOU, libc::SIGXFSZ];
+const IGNORED_SIGNALS: [libc::c_int; 5] = [libc::SIGHUP, libc::SIGUSR1, libc::SIGUSR2, libc::SIGTTOU, libc::SIGXFSZ];
 
 /// Loads the settings, starts logging, a multi-threaded runtime and signal handling, and then runs `main`.
 ///
@@ -52,10 +52,10 @@ where
     F: Future<Output = Result<(), Box<dyn std::error::Error + Send + Sync>>>,
 {
     ignore_signals();
-    close_files_to_others();
+    restrict_umask();
     let code = match configuration::load::<T>(&program, std::env::args_os(), std::env::vars_os()) {
         Ok(Loaded::Run(settings)) => run_with(program, *settings, main),
-        Ok(Loaded::Check(settings, probe)) => ask(program, &*settings, probe),
+        Ok(Loaded::Check(settings, probe)) => run_check(program, &*settings, probe),
         Ok(Loaded::Print(text)) => print(program, &text),
         Err(error) => {
             log::write_raw(&format!("{}: {error}", program.name));
@@ -67,20 +67,20 @@ where
 }
 
 fn ignore_signals() {
-    for signal in IGNORED {
+    for signal in IGNORED_SIGNALS {
         // SAFETY: `SIG_IGN` runs no code, and no handler has been installed yet. The call fails only for invalid signal
         // numbers.
         unsafe { libc::signal(signal, libc::SIG_IGN) };
     }
 }
 
-fn close_files_to_others() {
+fn restrict_umask() {
     // SAFETY: `umask` cannot fail. No other thread is running yet, so no file is created between the two calls.
     unsafe { libc::umask(libc::umask(0) | 0o027) };
 }
 
 /// Runs `--check` against the program that listens on `http.listen`, and prints the result.
-fn ask(program: Program, settings: &impl Settings, probe: Probe) -> ExitCode {
+fn run_check(program: Program, settings: &impl Settings, probe: Probe) -> ExitCode {
     let answer = match settings.http() {
         Some(http) => check(&program, &http.listen, probe),
         None => Err(format!("{} serves no HTTP", program.name)),
@@ -116,13 +116,13 @@ where
             return ExitCode::FAILURE;
         }
     };
-    let code = runtime.block_on(live(program, settings, main));
+    let code = runtime.block_on(supervise(program, settings, main));
     // Do not wait for tasks that are stuck in blocking calls.
     runtime.shutdown_background();
     code
 }
 
-async fn live<T, F>(program: Program, settings: T, main: impl FnOnce(T, Process) -> F) -> ExitCode
+async fn supervise<T, F>(program: Program, settings: T, main: impl FnOnce(T, Process) -> F) -> ExitCode
 where
     T: Settings,
     F: Future<Output = Result<(), Box<dyn std::error::Error + Send + Sync>>>,

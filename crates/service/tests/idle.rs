@@ -13,17 +13,17 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const PROGRAM: Program = Program { name: "scatter-test", about: "A test.", version: "9.8.7", flags: &[] };
 
-const WANTED: u64 = 10_000;
+const CONNECTIONS: u64 = 10_000;
 
 /// File descriptors reserved for uses other than connections.
-const OTHER_FILES: u64 = 200;
+const RESERVED_FILES: u64 = 200;
 
 /// A generous timeout, so that slow hosts do not fail the test.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The memory bound per connection before its first request. Later usage is printed but not asserted, because the
 /// allocator decides when to return freed pages to the OS.
-const MOST_BYTES: u64 = 4096;
+const MAX_BYTES_PER_CONNECTION: u64 = 4096;
 
 /// Returns the resident memory of this process. The client sockets use only kernel memory, so they do not count.
 fn resident_bytes() -> u64 {
@@ -32,7 +32,7 @@ fn resident_bytes() -> u64 {
 }
 
 fn start() -> SocketAddr {
-    let (tell, told) = std::sync::mpsc::channel();
+    let (sender, receiver) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
@@ -41,18 +41,18 @@ fn start() -> SocketAddr {
                 HttpSettings { listen: "127.0.0.1:0".parse().expect("an address"), ..HttpSettings::default() };
             let registry = metrics::registry();
             let server_metrics = ServerMetrics::register(&registry).expect("metrics");
-            let site = Site::new(&PROGRAM, registry, Arc::new(|| Ok(())), "{}", Shutdown::new());
+            let common = Site::new(&PROGRAM, registry, Arc::new(|| Ok(())), "{}", Shutdown::new());
             let listener = bind(&settings.listen, "http.listen").await.expect("bound");
-            tell.send(listener.local_address()).expect("the receiver is alive");
-            serve(listener, &settings, server_metrics, Arc::new(site), Shutdown::new()).await;
+            sender.send(listener.local_address()).expect("the receiver is alive");
+            serve(listener, &settings, server_metrics, Arc::new(common), Shutdown::new()).await;
         });
     });
-    told.recv().expect("an address")
+    receiver.recv().expect("an address")
 }
 
-fn talk(address: SocketAddr, path: &str) -> String {
+fn send_raw(address: SocketAddr, path: &str) -> String {
     let mut stream = TcpStream::connect(address).expect("connected");
-    stream.set_read_timeout(Some(PATIENCE)).expect("set");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("set");
     write!(stream, "GET {path} HTTP/1.1\r\nhost: t\r\nconnection: close\r\n\r\n").expect("sent");
     let mut text = String::new();
     stream.read_to_string(&mut text).expect("a reply");
@@ -62,12 +62,12 @@ fn talk(address: SocketAddr, path: &str) -> String {
 #[test]
 fn ten_thousand_idle_connections_are_cheap() {
     let limit = rlimit::increase_nofile_limit(u64::MAX).expect("a limit");
-    let count = WANTED.min(limit.saturating_sub(OTHER_FILES) / 2);
-    if count < WANTED {
+    let count = CONNECTIONS.min(limit.saturating_sub(RESERVED_FILES) / 2);
+    if count < CONNECTIONS {
         println!("only {count} connections: the limit on open files is {limit} and both ends are in this process");
     }
     let address = start();
-    talk(address, "/metrics");
+    send_raw(address, "/metrics");
     let before = resident_bytes();
     let mut clients = Vec::new();
     for _ in 0..count {
@@ -75,28 +75,28 @@ fn ten_thousand_idle_connections_are_cheap() {
     }
     let open = format!("scatter_http_connections {}\n", count + 1);
     let started = Instant::now();
-    while !talk(address, "/metrics").contains(&open) {
-        assert!(started.elapsed() < PATIENCE, "not all connections are accepted");
+    while !send_raw(address, "/metrics").contains(&open) {
+        assert!(started.elapsed() < TIMEOUT, "not all connections are accepted");
     }
     let silent = resident_bytes().saturating_sub(before) / count;
     println!("{silent} bytes per connection before its first request");
-    assert!(silent < MOST_BYTES, "{silent} bytes per connection before its first request");
-    assert!(talk(address, "/livez").ends_with("ok\n"), "a new client is served");
+    assert!(silent < MAX_BYTES_PER_CONNECTION, "{silent} bytes per connection before its first request");
+    assert!(send_raw(address, "/livez").ends_with("ok\n"), "a new client is served");
 
     for client in &mut clients {
         client.write_all(b"GET /livez HTTP/1.1\r\nhost: t\r\n\r\n").expect("sent");
     }
     let mut reply = [0; 512];
     for client in &mut clients {
-        client.set_read_timeout(Some(PATIENCE)).expect("set");
+        client.set_read_timeout(Some(TIMEOUT)).expect("set");
         assert!(client.read(&mut reply).expect("a reply") > 0);
     }
-    let spoke = resident_bytes().saturating_sub(before) / count;
-    println!("{spoke} bytes per connection after one request");
+    let active = resident_bytes().saturating_sub(before) / count;
+    println!("{active} bytes per connection after one request");
     let parked = format!("scatter_http_connections_parked {count}\n");
     let started = Instant::now();
-    while !talk(address, "/metrics").contains(&parked) {
-        assert!(started.elapsed() < PATIENCE, "not all connections were parked");
+    while !send_raw(address, "/metrics").contains(&parked) {
+        assert!(started.elapsed() < TIMEOUT, "not all connections were parked");
         std::thread::sleep(Duration::from_millis(50));
     }
     println!("{} bytes per parked connection", resident_bytes().saturating_sub(before) / count);

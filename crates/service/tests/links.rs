@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// The paths to search for Markdown files, relative to the repository root.
-const PLACES: [&str; 5] = ["README.md", "CONTRIBUTING.md", "docs", "crates", "k8s"];
+const SEARCH_PATHS: [&str; 5] = ["README.md", "CONTRIBUTING.md", "docs", "crates", "k8s"];
 
-fn documents(place: &Path, found: &mut Vec<PathBuf>) {
-    if place.is_dir() {
-        for entry in std::fs::read_dir(place).expect("a directory") {
+fn documents(path: &Path, found: &mut Vec<PathBuf>) {
+    if path.is_dir() {
+        for entry in std::fs::read_dir(path).expect("a directory") {
             documents(&entry.expect("an entry").path(), found);
         }
-    } else if place.extension().is_some_and(|extension| extension == "md") {
-        found.push(place.to_owned());
+    } else if path.extension().is_some_and(|extension| extension == "md") {
+        found.push(path.to_owned());
     }
 }
 
@@ -44,7 +44,7 @@ fn anchors(document: &str) -> BTreeSet<String> {
 }
 
 /// Returns the reason why `link` in the file `from` is broken, or `None` if the link is valid.
-fn fault(from: &Path, link: &str) -> Option<&'static str> {
+fn link_error(from: &Path, link: &str) -> Option<&'static str> {
     let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
     let target = if path.is_empty() { from.to_owned() } else { from.parent()?.join(path) };
     if !target.exists() {
@@ -55,27 +55,27 @@ fn fault(from: &Path, link: &str) -> Option<&'static str> {
 }
 
 #[test]
-fn every_link_in_the_documents_leads_somewhere() {
-    let top = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+fn relative_links_resolve() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut found = Vec::new();
-    for place in PLACES {
-        documents(&top.join(place), &mut found);
+    for path in SEARCH_PATHS {
+        documents(&root.join(path), &mut found);
     }
-    let (mut faults, mut followed) = (Vec::new(), 0);
+    let (mut errors, mut checked) = (Vec::new(), 0);
     for path in &found {
         let text = prose(&std::fs::read_to_string(path).expect("a document")).join(" ");
         let links = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
         for link in links.filter(|link| !link.contains("://")) {
-            followed += 1;
-            faults.extend(fault(path, link).map(|why| format!("{}: {link}: {why}", path.display())));
+            checked += 1;
+            errors.extend(link_error(path, link).map(|why| format!("{}: {link}: {why}", path.display())));
         }
     }
-    assert!(followed > 100, "only {followed} links in {} documents", found.len());
-    assert!(faults.is_empty(), "\n{}", faults.join("\n"));
+    assert!(checked > 100, "only {checked} links in {} documents", found.len());
+    assert!(errors.is_empty(), "\n{}", errors.join("\n"));
 }
 
 #[test]
-fn a_heading_is_found_by_its_anchor() {
+fn anchors_follow_github_rules() {
     let document = "# Watch it\n```sh\n# no heading\n```\n## What's `new`, and why\n## Watch it\n";
     assert_eq!(anchors(document), ["watch-it", "watch-it-1", "whats-new-and-why"].map(str::to_owned).into());
 }

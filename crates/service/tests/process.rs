@@ -14,7 +14,7 @@ const CHILD: &str = "PROCESS_TEST_CHILD";
 
 /// The file descriptors that the child reserves. With an open file limit of [`FILES`], it accepts [`CONNECTIONS`]
 /// connections.
-const OTHER_FILES: u64 = 200;
+const RESERVED_FILES: u64 = 200;
 const FILES: u64 = 400;
 const CONNECTIONS: usize = 168;
 
@@ -68,10 +68,10 @@ async fn child(settings: ChildSettings, process: Process) -> Result<(), Box<dyn 
         format!("{}", thread.is_ok_and(|thread| thread.join().is_err()))
     });
     let router = router.route("/panic", scatter_auth::Need::Nothing, panics);
-    let site = Site::new(&process.program, registry, Arc::new(|| Ok(())), "{}", process.shutdown.clone());
-    let listener = bind(&settings.http.listen, "http.listen").await?.with_other_files(OTHER_FILES);
-    let site = Arc::new(site.with_routes(router));
-    serve(listener, &settings.http, server_metrics, site, process.shutdown).await;
+    let common = Site::new(&process.program, registry, Arc::new(|| Ok(())), "{}", process.shutdown.clone());
+    let listener = bind(&settings.http.listen, "http.listen").await?.with_other_files(RESERVED_FILES);
+    let common = Arc::new(common.with_routes(router));
+    serve(listener, &settings.http, server_metrics, common, process.shutdown).await;
     Ok(())
 }
 
@@ -83,16 +83,16 @@ fn main() -> ExitCode {
     if std::env::args().any(|argument| argument == "--list") {
         return ExitCode::SUCCESS;
     }
-    bad_settings_end_with_2();
-    what_is_asked_for_is_printed();
-    what_cannot_be_printed_ends_with_1();
-    a_check_says_how_the_running_program_is();
-    a_port_in_use_ends_with_1();
-    sigterm_drains_and_ends_with_0();
-    logs_are_json_if_asked();
-    signals_of_shells_and_terminals_are_survived();
-    last_words_reach_the_log();
-    connections_leave_files_for_the_rest();
+    bad_settings_exit_with_2();
+    prints_version_help_and_config();
+    stdout_error_exits_with_1();
+    check_flag_reports_health();
+    port_in_use_exits_with_1();
+    sigterm_drains_and_exits_with_0();
+    json_log_format_is_valid();
+    survives_shell_and_terminal_signals();
+    panics_are_logged();
+    connection_limit_reserves_file_descriptors();
     ExitCode::SUCCESS
 }
 
@@ -104,61 +104,61 @@ fn command(arguments: &[&str]) -> Command {
     command
 }
 
-fn ended(arguments: &[&str]) -> (Option<i32>, String, String) {
+fn run_to_exit(arguments: &[&str]) -> (Option<i32>, String, String) {
     let Output { status, stdout, stderr } = command(arguments).output().expect("started");
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("text");
     (status.code(), text(stdout), text(stderr))
 }
 
-fn bad_settings_end_with_2() {
+fn bad_settings_exit_with_2() {
     for (set, parts) in [
         ("http.listen=nowhere", ["`http.listen`", "nowhere", "host and port"]),
         ("http.lissten=a:1", ["`http.lissten`", "a:1", "listen"]),
         ("http.drain_ms=soon", ["`http.drain_ms`", "soon", "SIGTERM"]),
     ] {
-        let (code, stdout, stderr) = ended(&["--set", set]);
+        let (code, stdout, stderr) = run_to_exit(&["--set", set]);
         assert_eq!((code, stdout.as_str()), (Some(2), ""), "{stderr}");
         assert!(parts.iter().all(|part| stderr.contains(part)), "{stderr}");
     }
 }
 
-fn what_is_asked_for_is_printed() {
-    assert_eq!(ended(&["--version"]), (Some(0), "scatter-child 4.5.6\n".to_owned(), String::new()));
+fn prints_version_help_and_config() {
+    assert_eq!(run_to_exit(&["--version"]), (Some(0), "scatter-child 4.5.6\n".to_owned(), String::new()));
     for (flag, part) in [("--help", "http.drain_ms"), ("--print-config", "drain_ms = 5000")] {
-        let (code, stdout, stderr) = ended(&[flag]);
+        let (code, stdout, stderr) = run_to_exit(&[flag]);
         assert!(code == Some(0) && stdout.contains(part) && stderr.is_empty(), "{code:?} {stdout} {stderr}");
     }
 }
 
-fn what_cannot_be_printed_ends_with_1() {
+fn stdout_error_exits_with_1() {
     let full = std::fs::File::options().write(true).open("/dev/full").expect("a full device");
     let Output { status, stderr, .. } = command(&["--print-config"]).stdout(full).output().expect("started");
-    let said = String::from_utf8(stderr).expect("text");
-    assert_eq!((status.code(), said.contains("standard output")), (Some(1), true), "{said}");
+    let output = String::from_utf8(stderr).expect("text");
+    assert_eq!((status.code(), output.contains("standard output")), (Some(1), true), "{output}");
 }
 
-fn a_check_says_how_the_running_program_is() {
+fn check_flag_reports_health() {
     let (child, log, address) = start(&[]);
     let listen = format!("http.listen={address}");
     for probe in ["live", "ready"] {
-        let said = format!("scatter-child at {address} is {probe}\n");
-        assert_eq!(ended(&["--set", &listen, "--check", probe]), (Some(0), said, String::new()));
+        let output = format!("scatter-child at {address} is {probe}\n");
+        assert_eq!(run_to_exit(&["--set", &listen, "--check", probe]), (Some(0), output, String::new()));
     }
     end(child, log);
-    let said = format!("scatter-child at {address} (`http.listen`) is not live: connection refused\n");
-    assert_eq!(ended(&["--set", &listen, "--check", "live"]), (Some(1), said, String::new()));
+    let output = format!("scatter-child at {address} (`http.listen`) is not live: connection refused\n");
+    assert_eq!(run_to_exit(&["--set", &listen, "--check", "live"]), (Some(1), output, String::new()));
     // A server that never responds.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("bound");
     let listen = format!("http.listen={}", silent.local_addr().expect("an address"));
-    let (code, said, _) = ended(&["--set", &listen, "--check", "live"]);
-    assert!(code == Some(1) && said.contains("no answer within 5 s"), "{said}");
-    assert_eq!(ended(&["--check", "well"]).0, Some(2));
+    let (code, output, _) = run_to_exit(&["--set", &listen, "--check", "live"]);
+    assert!(code == Some(1) && output.contains("no answer within 5 s"), "{output}");
+    assert_eq!(run_to_exit(&["--check", "well"]).0, Some(2));
 }
 
-fn a_port_in_use_ends_with_1() {
+fn port_in_use_exits_with_1() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("bound");
     let address = taken.local_addr().expect("an address").to_string();
-    let (code, _, stderr) = ended(&["--set", &format!("http.listen={address}")]);
+    let (code, _, stderr) = run_to_exit(&["--set", &format!("http.listen={address}")]);
     assert_eq!(code, Some(1), "{stderr}");
     assert!(stderr.contains(&address) && stderr.contains("in use"), "{stderr}");
 }
@@ -167,15 +167,15 @@ fn a_port_in_use_ends_with_1() {
 fn start(arguments: &[&str]) -> (Child, BufReader<std::process::ChildStderr>, String) {
     let mut child = command(&[&["--set", "http.listen=127.0.0.1:0"], arguments].concat()).spawn().expect("started");
     let mut log = BufReader::new(child.stderr.take().expect("the child's log"));
-    let (mut line, mut said) = (String::new(), String::new());
+    let (mut line, mut output) = (String::new(), String::new());
     while !line.contains("serving HTTP") {
-        said += &line;
+        output += &line;
         line.clear();
-        assert!(log.read_line(&mut line).expect("a line") > 0, "the program exited: {said}");
+        assert!(log.read_line(&mut line).expect("a line") > 0, "the program exited: {output}");
     }
     assert!(
-        said.contains("`http.maximum_connections`; raise it"),
-        "expected a warning about the open file limit: {said}"
+        output.contains("`http.maximum_connections`; raise it"),
+        "expected a warning about the open file limit: {output}"
     );
     let start = line.find("127.0.0.1:").expect("an address");
     let address = line[start..].chars().take_while(|it| it.is_ascii_digit() || ".:".contains(*it)).collect();
@@ -209,7 +209,7 @@ fn end(mut child: Child, mut log: BufReader<std::process::ChildStderr>) -> Strin
     rest
 }
 
-fn signals_of_shells_and_terminals_are_survived() {
+fn survives_shell_and_terminal_signals() {
     let (child, log, address) = start(&[]);
     for signal in [libc::SIGHUP, libc::SIGPIPE, libc::SIGUSR1, libc::SIGUSR2, libc::SIGTTOU, libc::SIGXFSZ] {
         send(&child, signal);
@@ -222,23 +222,26 @@ fn signals_of_shells_and_terminals_are_survived() {
     end(child, log);
 }
 
-fn last_words_reach_the_log() {
+fn panics_are_logged() {
     let (child, log, address) = start(&["--set", "log.level=off,scatter_service=info"]);
     assert!(get(&address, "/panic").ends_with("true"));
-    let said = end(child, log);
-    assert!(said.contains("thread 'unlucky' panicked at") && said.contains("test panic"), "{said}");
+    let output = end(child, log);
+    assert!(output.contains("thread 'unlucky' panicked at") && output.contains("test panic"), "{output}");
     let (child, log, address) = start(&["--set", "log.format=json"]);
     assert!(get(&address, "/panic").ends_with("true"));
-    let said = end(child, log);
-    let events = said.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).expect("JSON"));
-    let words = events.filter_map(|event| Some(event["message"].as_str()?.to_owned()));
-    assert!(words.into_iter().any(|text| text.contains("'unlucky' panicked") && text.contains("test panic")), "{said}");
+    let output = end(child, log);
+    let events = output.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).expect("JSON"));
+    let messages = events.filter_map(|event| Some(event["message"].as_str()?.to_owned()));
+    assert!(
+        messages.into_iter().any(|text| text.contains("'unlucky' panicked") && text.contains("test panic")),
+        "{output}"
+    );
 }
 
-fn connections_leave_files_for_the_rest() {
+fn connection_limit_reserves_file_descriptors() {
     let (child, log, address) = start(&[]);
     let mut early = TcpStream::connect(&address).expect("connected");
-    let mut ask = || {
+    let mut send_request = || {
         early.write_all(b"GET /livez HTTP/1.1\r\nhost: t\r\n\r\n").expect("sent");
         let (mut reply, mut piece) = (Vec::new(), [0; 512]);
         while !reply.ends_with(b"ok\n") {
@@ -247,19 +250,19 @@ fn connections_leave_files_for_the_rest() {
             reply.extend_from_slice(&piece[..count]);
         }
     };
-    ask();
+    send_request();
     let idle: Vec<_> = (0..CONNECTIONS + 100).map(|_| TcpStream::connect(&address).expect("connected")).collect();
     let metrics = get(&address, "/metrics");
     assert!(metrics.contains(&format!("\nscatter_http_connections {CONNECTIONS}\n")), "{metrics}");
     assert!(metrics.contains("ended_total{reason=\"made_room\"} 102\n"), "{metrics}");
     // The flood of silent connections has not evicted the client that sent a request earlier.
-    ask();
+    send_request();
     drop(idle);
-    let said = end(child, log);
-    assert!(!said.contains("cannot accept"), "{said}");
+    let output = end(child, log);
+    assert!(!output.contains("cannot accept"), "{output}");
 }
 
-fn sigterm_drains_and_ends_with_0() {
+fn sigterm_drains_and_exits_with_0() {
     let (mut child, mut log, address) = start(&[]);
     let mut stream = TcpStream::connect(&address).expect("connected");
     // Pipeline two requests, so that the second is in flight once the first is answered.
@@ -276,7 +279,7 @@ fn sigterm_drains_and_ends_with_0() {
     assert!(rest.contains("SIGTERM") && rest.contains("drained"), "{rest}");
 }
 
-fn logs_are_json_if_asked() {
+fn json_log_format_is_valid() {
     let (mut child, mut log, _) = start(&["--set", "log.format=json"]);
     terminate(&child);
     let mut rest = String::new();

@@ -17,16 +17,16 @@ use tokio::task::JoinHandle;
 const PROGRAM: Program = Program { name: "scatter-test", about: "A test.", version: "9.8.7", flags: &[] };
 
 /// A generous timeout, so that slow hosts do not fail the tests.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A handler with extra test routes. `/wait` blocks until the test releases it, and `/big` returns 64 MiB.
-struct Test {
-    site: Site,
+struct TestHandler {
+    common: Site,
     entered: Semaphore,
     go: Semaphore,
 }
 
-impl Handler for Test {
+impl Handler for TestHandler {
     async fn handle(&self, request: Request<RequestBody>, caller: Caller) -> Response<Body> {
         match request.uri().path() {
             "/wait" => {
@@ -40,23 +40,23 @@ impl Handler for Test {
                 let lines = lines.take(if path == "/stream" { 1 } else { 2 });
                 Response::new(Body::stream(axum::body::Body::from_stream(lines)))
             }
-            _ => self.site.respond(request, caller).await,
+            _ => self.common.respond(request, caller).await,
         }
     }
 }
 
 struct Server {
     address: SocketAddr,
-    test: Arc<Test>,
+    test: Arc<TestHandler>,
     shutdown: Shutdown,
     task: JoinHandle<()>,
 }
 
 async fn start(change: impl FnOnce(&mut HttpSettings)) -> Server {
-    start_guarded(Guard::default(), change).await
+    start_secured(Guard::default(), change).await
 }
 
-async fn start_guarded(guard: Guard, change: impl FnOnce(&mut HttpSettings)) -> Server {
+async fn start_secured(security: Guard, change: impl FnOnce(&mut HttpSettings)) -> Server {
     let mut settings = HttpSettings { listen: "127.0.0.1:0".parse().expect("an address"), ..HttpSettings::default() };
     change(&mut settings);
     let registry = metrics::registry();
@@ -65,11 +65,11 @@ async fn start_guarded(guard: Guard, change: impl FnOnce(&mut HttpSettings)) -> 
     let router = Routes::default()
         .route("/echo", Need::Name, axum::routing::post(async |body: bytes::Bytes| body))
         .route("/split", Need::Order(Order::Split), axum::routing::post(async || "done"));
-    let site = Site::new(&PROGRAM, registry, Arc::new(|| Ok(())), "{}", shutdown.clone())
+    let common = Site::new(&PROGRAM, registry, Arc::new(|| Ok(())), "{}", shutdown.clone())
         .with_routes(router)
         .with_body_idle(Duration::from_millis(settings.body_idle_ms));
-    let test = Arc::new(Test { site, entered: Semaphore::new(0), go: Semaphore::new(0) });
-    let listener = bind(&settings.listen, "http.listen").await.expect("bound").with_guard(guard);
+    let test = Arc::new(TestHandler { common, entered: Semaphore::new(0), go: Semaphore::new(0) });
+    let listener = bind(&settings.listen, "http.listen").await.expect("bound").with_guard(security);
     let address = listener.local_address();
     let task = tokio::spawn({
         let (test, shutdown) = (Arc::clone(&test), shutdown.clone());
@@ -84,7 +84,7 @@ impl Server {
     }
 
     /// Sends `text` on a new connection and returns everything received until the server closes the connection.
-    async fn talk(&self, text: &str) -> String {
+    async fn send_raw(&self, text: &str) -> String {
         let mut stream = self.connect().await;
         // The server may reply and close before it has read the whole request.
         let _ = stream.write_all(text.as_bytes()).await;
@@ -94,7 +94,7 @@ impl Server {
 
 async fn rest(stream: &mut TcpStream) -> String {
     let mut all = Vec::new();
-    let read = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut all));
+    let read = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut all));
     // Treat a connection reset like a normal close.
     let _ = read.await.expect("the server ends the connection");
     String::from_utf8_lossy(&all).into_owned()
@@ -106,7 +106,7 @@ async fn exchange(stream: &mut TcpStream, text: &str, end: &str) -> String {
     let mut all = Vec::new();
     let mut buffer = [0; 4096];
     while !String::from_utf8_lossy(&all).contains(end) {
-        let read = tokio::time::timeout(PATIENCE, stream.read(&mut buffer)).await.expect("a reply").expect("read");
+        let read = tokio::time::timeout(TIMEOUT, stream.read(&mut buffer)).await.expect("a reply").expect("read");
         assert!(read > 0, "closed after {}", String::from_utf8_lossy(&all));
         all.extend_from_slice(&buffer[..read]);
     }
@@ -118,8 +118,9 @@ const LIVE: &str = "GET /livez HTTP/1.1\r\nhost: t\r\n\r\n";
 #[tokio::test]
 async fn every_program_has_the_common_routes() {
     let server = start(|_| {}).await;
-    let get =
-        async |path: &str| server.talk(&format!("GET {path} HTTP/1.1\r\nhost: t\r\nconnection: close\r\n\r\n")).await;
+    let get = async |path: &str| {
+        server.send_raw(&format!("GET {path} HTTP/1.1\r\nhost: t\r\nconnection: close\r\n\r\n")).await
+    };
     assert!(get("/livez").await.ends_with("\r\n\r\nok\n"));
     assert!(get("/readyz").await.starts_with("HTTP/1.1 200 "));
     assert!(get("/version").await.ends_with(r#"{"name":"scatter-test","version":"9.8.7"}"#));
@@ -129,47 +130,48 @@ async fn every_program_has_the_common_routes() {
     }
     let unknown = get("/nothing").await;
     assert!(unknown.starts_with("HTTP/1.1 404 ") && unknown.contains("urn:scatter:problem:unknown-path"), "{unknown}");
-    let head = server.talk("HEAD /livez HTTP/1.1\r\nhost: t\r\nconnection: close\r\n\r\n").await;
+    let head = server.send_raw("HEAD /livez HTTP/1.1\r\nhost: t\r\nconnection: close\r\n\r\n").await;
     assert!(head.contains("content-length: 3\r\n") && head.ends_with("\r\n\r\n"), "{head}");
-    let wrong = server.talk("POST /livez HTTP/1.1\r\nhost: t\r\nconnection: close\r\ncontent-length: 0\r\n\r\n").await;
-    assert!(wrong.starts_with("HTTP/1.1 405 ") && wrong.contains("allow: GET, HEAD\r\n"), "{wrong}");
-    let wrong = get("/echo").await;
-    assert!(wrong.starts_with("HTTP/1.1 405 ") && wrong.contains("allow: POST\r\n"), "{wrong}");
+    let invalid =
+        server.send_raw("POST /livez HTTP/1.1\r\nhost: t\r\nconnection: close\r\ncontent-length: 0\r\n\r\n").await;
+    assert!(invalid.starts_with("HTTP/1.1 405 ") && invalid.contains("allow: GET, HEAD\r\n"), "{invalid}");
+    let invalid = get("/echo").await;
+    assert!(invalid.starts_with("HTTP/1.1 405 ") && invalid.contains("allow: POST\r\n"), "{invalid}");
     let echo = "POST /echo HTTP/1.1\r\nhost: t\r\nconnection: close\r\ncontent-length: 5\r\n\r\nhello";
-    assert!(server.talk(echo).await.ends_with("hello"));
+    assert!(server.send_raw(echo).await.ends_with("hello"));
 }
 
 #[tokio::test]
 async fn every_reply_has_the_id_of_its_request() {
     let server = start(|_| {}).await;
-    let ask = async |line: &str, headers: &str| {
-        server.talk(&format!("{line} HTTP/1.1\r\nconnection: close\r\ncontent-length: 0\r\n{headers}\r\n")).await
+    let send_request = async |line: &str, headers: &str| {
+        server.send_raw(&format!("{line} HTTP/1.1\r\nconnection: close\r\ncontent-length: 0\r\n{headers}\r\n")).await
     };
     let own = "host: t\r\nx-request-id: r-1\r\n";
     for line in ["GET /livez", "HEAD /livez", "GET /version", "POST /echo", "GET /nothing", "POST /livez", "GET /echo"]
     {
-        let reply = ask(line, own).await;
+        let reply = send_request(line, own).await;
         assert!(reply.contains("\r\nx-request-id: r-1\r\n"), "{line}: {reply}");
         let is_problem = reply.contains("application/problem+json");
         assert_eq!(reply.contains("\"request_id\":\"r-1\""), is_problem, "{line}: {reply}");
     }
-    let refused = ask("GET /livez", "x-request-id: r-2\r\n").await;
-    assert!(refused.starts_with("HTTP/1.1 400 ") && refused.contains("\"request_id\":\"r-2\""), "{refused}");
-    let made = ask("GET /nothing", "host: t\r\nx-request-id: not good\r\n").await;
+    let rejected = send_request("GET /livez", "x-request-id: r-2\r\n").await;
+    assert!(rejected.starts_with("HTTP/1.1 400 ") && rejected.contains("\"request_id\":\"r-2\""), "{rejected}");
+    let made = send_request("GET /nothing", "host: t\r\nx-request-id: not good\r\n").await;
     let (_, id) = made.split_once("x-request-id: ").expect("an id");
     assert!(made.contains(&format!("\"request_id\":\"{}\"", &id[..32])), "{made}");
 }
 
 #[tokio::test]
-async fn what_is_not_http_is_refused() {
+async fn rejects_malformed_and_oversized_requests() {
     let server = start(|settings| settings.maximum_head_bytes = 8192).await;
-    assert!(server.talk("garbage\r\n\r\n").await.starts_with("HTTP/1.1 400 "));
+    assert!(server.send_raw("garbage\r\n\r\n").await.starts_with("HTTP/1.1 400 "));
     let long = format!("GET /livez HTTP/1.1\r\nhost: t\r\nx: {}\r\n\r\n", "x".repeat(10_000));
-    assert!(server.talk(&long).await.starts_with("HTTP/1.1 431 "));
+    assert!(server.send_raw(&long).await.starts_with("HTTP/1.1 431 "));
 }
 
 #[tokio::test]
-async fn requests_in_one_packet_are_answered_in_order() {
+async fn pipelined_requests_are_answered_in_order() {
     let server = start(|_| {}).await;
     let mut stream = server.connect().await;
     let three = format!("{LIVE}GET /version HTTP/1.1\r\nhost: t\r\n\r\nGET /nothing HTTP/1.1\r\nhost: t\r\n\r\n");
@@ -179,20 +181,20 @@ async fn requests_in_one_packet_are_answered_in_order() {
 }
 
 #[tokio::test]
-async fn a_slow_head_is_cut_off_even_if_it_drips() {
+async fn trickling_headers_time_out() {
     let server = start(|settings| settings.header_read_ms = 200).await;
-    assert_eq!(server.talk("GET /livez HTTP/1.1\r\nhost").await, "");
+    assert_eq!(server.send_raw("GET /livez HTTP/1.1\r\nhost").await, "");
     let mut stream = server.connect().await;
     let drip = async {
         while stream.write_all(b"x").await.is_ok() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, drip).await.expect("the server ends the connection");
+    tokio::time::timeout(TIMEOUT, drip).await.expect("the server ends the connection");
 }
 
 #[tokio::test]
-async fn an_idle_connection_is_closed() {
+async fn idle_connection_is_closed() {
     let server = start(|settings| settings.keep_alive_idle_ms = 200).await;
     let mut stream = server.connect().await;
     exchange(&mut stream, LIVE, "ok\n").await;
@@ -201,7 +203,7 @@ async fn an_idle_connection_is_closed() {
 }
 
 #[tokio::test]
-async fn a_request_longer_than_the_idle_limit_is_not_idle() {
+async fn request_longer_than_the_idle_limit_is_not_idle() {
     let server = start(|settings| settings.keep_alive_idle_ms = 100).await;
     let mut stream = server.connect().await;
     stream.write_all(b"GET /wait HTTP/1.1\r\nhost: t\r\n\r\n").await.expect("sent");
@@ -217,30 +219,30 @@ async fn a_request_longer_than_the_idle_limit_is_not_idle() {
 const WAIT: &str = "GET /wait HTTP/1.1\r\nhost: t\r\n\r\n";
 
 #[tokio::test]
-async fn a_request_ends_when_its_client_goes() {
+async fn disconnect_cancels_the_request() {
     let server = start(|_| {}).await;
     let put = "PUT /wait HTTP/1.1\r\nhost: t\r\ncontent-length: 2\r\n\r\nab";
-    for (request, behind) in [(WAIT, ""), (put, ""), (WAIT, "\r\n"), (put, LIVE)] {
+    for (request, pipelined) in [(WAIT, ""), (put, ""), (WAIT, "\r\n"), (put, LIVE)] {
         let mut stream = server.connect().await;
         exchange(&mut stream, LIVE, "ok\n").await;
         stream.write_all(request.as_bytes()).await.expect("sent");
         server.test.entered.acquire().await.expect("open").forget();
-        stream.write_all(behind.as_bytes()).await.expect("sent");
+        stream.write_all(pipelined.as_bytes()).await.expect("sent");
         stream.shutdown().await.expect("closed");
         assert_eq!(rest(&mut stream).await, "");
     }
 }
 
 #[tokio::test]
-async fn requests_that_come_while_one_waits_are_answered_after_it() {
+async fn pipelined_requests_wait_for_a_slow_request() {
     let server = start(|_| {}).await;
     // 1,000 pipelined requests exceed the server's read-ahead limit.
     for count in [1, 1000] {
         let mut stream = server.connect().await;
         stream.write_all(WAIT.as_bytes()).await.expect("sent");
         server.test.entered.acquire().await.expect("open").forget();
-        let behind = LIVE.repeat(count) + "GET /version HTTP/1.1\r\nhost: t\r\nconnection: close\r\n\r\n";
-        stream.write_all(behind.as_bytes()).await.expect("sent");
+        let pipelined = LIVE.repeat(count) + "GET /version HTTP/1.1\r\nhost: t\r\nconnection: close\r\n\r\n";
+        stream.write_all(pipelined.as_bytes()).await.expect("sent");
         exchange(&mut server.connect().await, LIVE, "ok\n").await;
         server.test.go.add_permits(1);
         let all = rest(&mut stream).await;
@@ -250,7 +252,7 @@ async fn requests_that_come_while_one_waits_are_answered_after_it() {
 }
 
 #[tokio::test]
-async fn a_body_that_ends_early_is_refused_in_words() {
+async fn truncated_body_gets_400() {
     let server = start(|_| {}).await;
     let mut stream = server.connect().await;
     stream.write_all(b"POST /echo HTTP/1.1\r\nhost: t\r\ncontent-length: 10\r\n\r\nab").await.expect("sent");
@@ -260,26 +262,26 @@ async fn a_body_that_ends_early_is_refused_in_words() {
 }
 
 #[tokio::test]
-async fn a_reply_that_nobody_takes_ends_the_connection() {
+async fn unread_reply_times_out() {
     let server = start(|settings| settings.write_idle_ms = 200).await;
     let mut stream = server.connect().await;
     stream.write_all(b"GET /big HTTP/1.1\r\nhost: t\r\n\r\n").await.expect("sent");
     let closed = async {
         // Poll the metric, because reading from the connection would unblock the server's write.
         while !server
-            .talk("GET /metrics HTTP/1.1\r\nhost: t\r\nconnection: close\r\n\r\n")
+            .send_raw("GET /metrics HTTP/1.1\r\nhost: t\r\nconnection: close\r\n\r\n")
             .await
             .contains("scatter_http_connections_ended_total{reason=\"write_timeout\"} 1")
         {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, closed).await.expect("the server ends the connection");
+    tokio::time::timeout(TIMEOUT, closed).await.expect("the server ends the connection");
     assert!(rest(&mut stream).await.len() < 64 << 20);
 }
 
 #[tokio::test]
-async fn the_longest_idle_connection_makes_room() {
+async fn full_server_evicts_the_longest_idle_connection() {
     let server = start(|settings| settings.maximum_connections = 2).await;
     let mut first = server.connect().await;
     exchange(&mut first, LIVE, "ok\n").await;
@@ -291,12 +293,12 @@ async fn the_longest_idle_connection_makes_room() {
     server.test.entered.acquire().await.expect("open").forget();
     assert_eq!(rest(&mut first).await, "", "the idle one is closed");
     // The rejected client receives the 503 even though it sends a large body.
-    let refused = server
-        .talk(&format!("PUT /x HTTP/1.1\r\nhost: t\r\ncontent-length: 100000\r\n\r\n{}", "x".repeat(100_000)))
+    let rejected = server
+        .send_raw(&format!("PUT /x HTTP/1.1\r\nhost: t\r\ncontent-length: 100000\r\n\r\n{}", "x".repeat(100_000)))
         .await;
-    assert!(refused.starts_with("HTTP/1.1 503 ") && refused.contains("http.maximum_connections"), "{refused}");
-    let (head, body) = refused.split_once("\r\n\r\n").expect("head and body");
-    assert!(head.contains(&format!("content-length: {}", body.len())), "{refused}");
+    assert!(rejected.starts_with("HTTP/1.1 503 ") && rejected.contains("http.maximum_connections"), "{rejected}");
+    let (head, body) = rejected.split_once("\r\n\r\n").expect("head and body");
+    assert!(head.contains(&format!("content-length: {}", body.len())), "{rejected}");
     serde_json::from_str::<serde_json::Value>(body).expect("JSON");
     server.test.go.add_permits(2);
     exchange(&mut busy, "", "waited").await;
@@ -304,7 +306,7 @@ async fn the_longest_idle_connection_makes_room() {
 }
 
 #[tokio::test]
-async fn draining_answers_what_is_under_way_and_nothing_else() {
+async fn drain_serves_only_in_flight_requests() {
     let server = start(|_| {}).await;
     let mut idle = server.connect().await;
     exchange(&mut idle, LIVE, "ok\n").await;
@@ -318,22 +320,22 @@ async fn draining_answers_what_is_under_way_and_nothing_else() {
     server.test.go.add_permits(1);
     let reply = rest(&mut busy).await;
     assert!(reply.contains("connection: close\r\n") && reply.ends_with("waited"), "{reply}");
-    tokio::time::timeout(PATIENCE, server.task).await.expect("drained").expect("no panic");
+    tokio::time::timeout(TIMEOUT, server.task).await.expect("drained").expect("no panic");
 }
 
 #[tokio::test]
-async fn draining_has_an_end() {
+async fn drain_times_out() {
     let server = start(|settings| settings.drain_ms = 100).await;
     let mut busy = server.connect().await;
     busy.write_all(b"GET /wait HTTP/1.1\r\nhost: t\r\n\r\n").await.expect("sent");
     server.test.entered.acquire().await.expect("open").forget();
     server.shutdown.request();
-    tokio::time::timeout(PATIENCE, server.task).await.expect("drained").expect("no panic");
+    tokio::time::timeout(TIMEOUT, server.task).await.expect("drained").expect("no panic");
     assert_eq!(rest(&mut busy).await, "");
 }
 
 #[tokio::test]
-async fn a_port_in_use_is_named() {
+async fn bind_error_names_the_address_and_setting() {
     let server = start(|_| {}).await;
     let address = Address::from(server.address);
     let error = bind(&address, "http.listen").await.expect_err("in use").to_string();
@@ -346,7 +348,7 @@ async fn a_port_in_use_is_named() {
 }
 
 #[tokio::test]
-async fn a_body_is_read_by_hyper_only_as_far_as_needed() {
+async fn sends_100_continue_only_for_acceptable_bodies() {
     let server = start(|_| {}).await;
     let mut stream = server.connect().await;
     let head = "POST /echo HTTP/1.1\r\nhost: t\r\nexpect: 100-continue\r\ncontent-length: 5\r\n\r\n";
@@ -355,13 +357,13 @@ async fn a_body_is_read_by_hyper_only_as_far_as_needed() {
     assert!(exchange(&mut stream, "hello", "hello").await.starts_with("HTTP/1.1 200 "));
     let large =
         format!("POST /echo HTTP/1.1\r\nhost: t\r\nexpect: 100-continue\r\ncontent-length: {}\r\n\r\n", 2 << 20);
-    let refused = server.talk(&large).await;
-    assert!(refused.starts_with("HTTP/1.1 413 "), "expected 413 without 100 Continue: {refused}");
-    assert!(refused.contains("\r\nconnection: close\r\n"), "{refused}");
+    let rejected = server.send_raw(&large).await;
+    assert!(rejected.starts_with("HTTP/1.1 413 "), "expected 413 without 100 Continue: {rejected}");
+    assert!(rejected.contains("\r\nconnection: close\r\n"), "{rejected}");
 }
 
 #[tokio::test]
-async fn a_connection_says_that_it_ends_where_a_body_was_not_read() {
+async fn unread_body_closes_the_connection() {
     let server = start(|settings| settings.body_idle_ms = 100).await;
     for (request, status) in [
         ("POST /echo HTTP/1.1\r\nhost: t\r\ncontent-length: 5\r\n\r\nhel", 408),
@@ -369,7 +371,7 @@ async fn a_connection_says_that_it_ends_where_a_body_was_not_read() {
         ("POST /livez HTTP/1.1\r\nhost: t\r\ncontent-length: 100000\r\n\r\nhello", 405),
         ("POST /echo HTTP/1.1\r\nhost: t\r\ntransfer-encoding: gzip, chunked\r\n\r\n1\r\nx\r\n0\r\n\r\n", 501),
     ] {
-        let reply = server.talk(request).await;
+        let reply = server.send_raw(request).await;
         assert!(reply.starts_with(&format!("HTTP/1.1 {status} ")), "{request}: {reply}");
         assert!(reply.contains("\r\nconnection: close\r\n"), "{request}: {reply}");
     }
@@ -380,7 +382,7 @@ async fn a_connection_says_that_it_ends_where_a_body_was_not_read() {
 }
 
 #[tokio::test]
-async fn a_small_body_that_nobody_wants_costs_no_connection() {
+async fn small_unread_body_keeps_the_connection() {
     let server = start(|_| {}).await;
     let mut stream = server.connect().await;
     for (request, end) in [
@@ -395,7 +397,7 @@ async fn a_small_body_that_nobody_wants_costs_no_connection() {
 }
 
 #[tokio::test]
-async fn a_drain_lets_who_still_sends_hear_the_answer() {
+async fn drain_delivers_the_reply_to_an_uploading_client() {
     let server = start(|_| {}).await;
     let mut stream = server.connect().await;
     let length = 3 << 20;
@@ -412,17 +414,17 @@ async fn a_drain_lets_who_still_sends_hear_the_answer() {
 }
 
 #[tokio::test]
-async fn a_request_without_a_host_is_refused() {
+async fn request_without_a_host_is_rejected() {
     let server = start(|_| {}).await;
     for head in ["GET /livez HTTP/1.1\r\n", "GET /livez HTTP/1.1\r\nhost: a\r\nhost: b\r\n"] {
-        let reply = server.talk(&format!("{head}connection: close\r\n\r\n")).await;
+        let reply = server.send_raw(&format!("{head}connection: close\r\n\r\n")).await;
         assert!(reply.starts_with("HTTP/1.1 400 ") && reply.contains("`Host`"), "{reply}");
     }
-    assert!(server.talk("GET /livez HTTP/1.0\r\n\r\n").await.ends_with("ok\n"));
+    assert!(server.send_raw("GET /livez HTTP/1.0\r\n\r\n").await.ends_with("ok\n"));
 }
 
 #[tokio::test]
-async fn a_problem_is_a_reply_of_axum_too() {
+async fn problem_converts_to_an_axum_response() {
     let problem = scatter_service::Problem::new(scatter_service::Kind::NotFound, "no such group");
     let response = axum::response::IntoResponse::into_response(problem);
     assert_eq!(response.status(), 404);
@@ -431,17 +433,17 @@ async fn a_problem_is_a_reply_of_axum_too() {
 }
 
 #[tokio::test]
-async fn the_limit_on_heads_is_exact() {
+async fn header_size_limit_is_exact() {
     let server = start(|settings| settings.maximum_head_bytes = 10_000).await;
     let head = "GET /livez HTTP/1.1\r\nhost: t\r\nconnection: close\r\ncookie: ";
     for (bytes, status) in [(10_000, "200"), (10_001, "431")] {
-        let reply = server.talk(&format!("{head}{}\r\n\r\n", "x".repeat(bytes - head.len() - 4))).await;
+        let reply = server.send_raw(&format!("{head}{}\r\n\r\n", "x".repeat(bytes - head.len() - 4))).await;
         assert_eq!(&reply[9..12], status);
     }
 }
 
 #[tokio::test]
-async fn a_truncated_stream_over_http_1_0_ends_with_a_reset() {
+async fn truncated_stream_over_http_1_0_ends_with_a_reset() {
     let server = start(|settings| settings.drain_ms = 0).await;
     let (mut whole, mut cut) = (server.connect().await, server.connect().await);
     exchange(&mut whole, "GET /stream HTTP/1.0\r\n\r\n", "line\n").await;
@@ -452,7 +454,7 @@ async fn a_truncated_stream_over_http_1_0_ends_with_a_reset() {
 }
 
 #[tokio::test]
-async fn a_stalled_connection_makes_room() {
+async fn full_server_evicts_a_stalled_connection() {
     let server = start(|settings| {
         (settings.maximum_connections, settings.body_idle_ms, settings.write_idle_ms) = (1, 1, 600_000);
     })
@@ -460,15 +462,15 @@ async fn a_stalled_connection_makes_room() {
     let mut unread = server.connect().await;
     exchange(&mut unread, "GET /big HTTP/1.1\r\nhost: t\r\n\r\n", "xxx").await;
     let served = async {
-        while !server.talk("GET /version HTTP/1.0\r\n\r\n").await.contains("9.8.7") {
+        while !server.send_raw("GET /version HTTP/1.0\r\n\r\n").await.contains("9.8.7") {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, served).await.expect("the stalled connection is evicted");
+    tokio::time::timeout(TIMEOUT, served).await.expect("the stalled connection is evicted");
 }
 
 /// Returns an auth setup that lets anonymous clients run one split at a time and nothing else.
-fn splitters(file: &tempfile::NamedTempFile) -> Guard {
+fn split_only_auth(file: &tempfile::NamedTempFile) -> Guard {
     std::fs::write(file, "[role.a]\norders = [\"split\"]\n[who.anyone]\nroles = [\"a\"]").expect("written");
     let settings =
         AuthSettings { mode: Mode::On, file: file.path().into(), maximum_in_flight: 2, ..Default::default() };
@@ -476,16 +478,16 @@ fn splitters(file: &tempfile::NamedTempFile) -> Guard {
 }
 
 #[tokio::test]
-async fn an_upload_holds_no_turn_and_is_authorized_again_at_its_end() {
+async fn upload_holds_no_permit_and_is_reauthorized() {
     let file = tempfile::NamedTempFile::new().expect("a file");
-    let guard = splitters(&file);
-    let server = start_guarded(guard.clone(), |settings| settings.body_idle_ms = 60_000).await;
+    let security = split_only_auth(&file);
+    let server = start_secured(security.clone(), |settings| settings.body_idle_ms = 60_000).await;
     let mut slow = server.connect().await;
     let head = "POST /split HTTP/1.1\r\nhost: t\r\nexpect: 100-continue\r\ncontent-length: 2\r\n\r\n";
     exchange(&mut slow, head, "\r\n\r\n").await;
-    assert!(server.talk("POST /split HTTP/1.0\r\n\r\n").await.ends_with("done"));
+    assert!(server.send_raw("POST /split HTTP/1.0\r\n\r\n").await.ends_with("done"));
     std::fs::write(&file, "[who.other]").expect("written");
-    guard.auth().reload().expect("a valid file");
+    security.auth().reload().expect("a valid file");
     assert!(exchange(&mut slow, "{}", "\r\n\r\n").await.starts_with("HTTP/1.1 401 "));
 }
 
@@ -494,7 +496,7 @@ async fn cors_admits_only_listed_origins_and_keeps_authentication() {
     const APP: &str = "https://app.example";
     const PREFLIGHT: &str = "access-control-request-method: POST\r\naccess-control-request-headers: if-match\r\n";
     let file = tempfile::NamedTempFile::new().expect("a file");
-    let on = start_guarded(splitters(&file), |settings| settings.cors_origins = vec![APP.into()]).await;
+    let on = start_secured(split_only_auth(&file), |settings| settings.cors_origins = vec![APP.into()]).await;
     let off = start(|_| {}).await;
     for (is_on, origin, line, more, status, part) in [
         (true, APP, "OPTIONS /version", PREFLIGHT, "204", "access-control-allow-headers: if-match"),
@@ -508,7 +510,7 @@ async fn cors_admits_only_listed_origins_and_keeps_authentication() {
         (false, APP, "GET /livez", "", "200", "ok"),
     ] {
         let head = format!("host: db.example\r\norigin: {origin}\r\nsec-fetch-site: cross-site\r\n{more}");
-        let reply = if is_on { &on } else { &off }.talk(&format!("{line} HTTP/1.0\r\n{head}\r\n")).await;
+        let reply = if is_on { &on } else { &off }.send_raw(&format!("{line} HTTP/1.0\r\n{head}\r\n")).await;
         assert!(&reply[9..12] == status && reply.contains(part), "{line} from {origin}: {reply}");
         let allowed = reply.lines().find_map(|line| line.strip_prefix("access-control-allow-origin: "));
         assert_eq!((allowed, reply.contains("vary: Origin")), ((is_on && origin == APP).then_some(APP), is_on));

@@ -17,12 +17,12 @@ const SCHEMA: &str = "k8s/chart/values.schema.json";
 /// The first line of the schema's generated part, which extends to the end of the file.
 const DEFINITIONS: &str = "    \"scatter-node\": {";
 
-fn top() -> PathBuf {
+fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
 fn read(path: &str) -> String {
-    std::fs::read_to_string(top().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
+    std::fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
 /// One `key = default` line of a sample file.
@@ -31,7 +31,7 @@ struct Setting<'a> {
     key: &'a str,
     default: &'a str,
     /// The comment above the key.
-    meaning: String,
+    description: String,
 }
 
 fn settings(sample: &str) -> Vec<Setting<'_>> {
@@ -44,7 +44,7 @@ fn settings(sample: &str) -> Vec<Setting<'_>> {
         } else if let Some(text) = line.strip_prefix('#') {
             comment.push_str(text);
         } else if let Some((key, default)) = line.split_once(" = ") {
-            out.push(Setting { section, key, default, meaning: comment.trim().to_owned() });
+            out.push(Setting { section, key, default, description: comment.trim().to_owned() });
             comment.clear();
         } else {
             comment.clear();
@@ -56,8 +56,8 @@ fn settings(sample: &str) -> Vec<Setting<'_>> {
 /// Formats a sample file's keys as a Markdown table.
 fn table(program: &str, sample: &str) -> String {
     let mut out = format!("\n## {program}\n\n| key | default | meaning |\n| --- | --- | --- |\n");
-    for Setting { section, key, default, meaning } in settings(sample) {
-        writeln!(out, "| `{section}.{key}` | `{default}` | {} |", meaning.replace('|', "\\|"))
+    for Setting { section, key, default, description } in settings(sample) {
+        writeln!(out, "| `{section}.{key}` | `{default}` | {} |", description.replace('|', "\\|"))
             .expect("writing to a string cannot fail");
     }
     out
@@ -90,37 +90,37 @@ fn property(setting: &Setting<'_>) -> String {
         Some(b'0'..=b'9') if setting.default.parse::<f64>().is_ok() => r#""type": "number", "minimum": 0"#,
         _ => panic!("{}.{} has a default of no known type: {}", setting.section, setting.key, setting.default),
     };
-    let meaning = serde_json::to_string(&setting.meaning).expect("a text");
-    format!("          \"{}\": {{{kind}, \"description\": {meaning}}}", setting.key)
+    let description = serde_json::to_string(&setting.description).expect("a text");
+    format!("          \"{}\": {{{kind}, \"description\": {description}}}", setting.key)
 }
 
 /// Asserts that `part` of the file equals `wanted`. If `WRITE_SETTINGS` is set, replaces that part instead.
-fn settle(path: &str, part: std::ops::Range<usize>, wanted: &str) {
+fn check_or_write(path: &str, part: std::ops::Range<usize>, wanted: &str) {
     let document = read(path);
     if std::env::var_os("WRITE_SETTINGS").is_some() {
         let whole = format!("{}{wanted}{}", &document[..part.start], &document[part.end..]);
-        std::fs::write(top().join(path), whole).expect("the file can be written");
+        std::fs::write(root().join(path), whole).expect("the file can be written");
     } else {
         assert!(document[part] == *wanted, "{path} differs from the sample files; run `make settings`");
     }
 }
 
 #[test]
-fn the_reference_lists_every_setting() {
+fn reference_lists_every_setting() {
     let document = read(DOCUMENT);
     let begin = document.find(BEGIN).and_then(|at| Some(at + document[at..].find('\n')? + 1)).expect("a start marker");
     let end = document.find(END).expect("an end marker");
     let wanted: String = SAMPLES.iter().map(|(program, path)| table(program, &read(path))).collect::<String>() + "\n";
-    settle(DOCUMENT, begin..end, &wanted);
+    check_or_write(DOCUMENT, begin..end, &wanted);
 }
 
 #[test]
-fn the_charts_schema_knows_every_setting() {
+fn chart_schema_lists_every_setting() {
     let schema = read(SCHEMA);
     let begin = schema.find(DEFINITIONS).expect("a start marker");
     let definitions: Vec<String> = SAMPLES.iter().map(|(program, path)| definition(program, &read(path))).collect();
     let wanted = definitions.join(",\n") + "\n  }\n}\n";
     let whole = format!("{}{wanted}", &schema[..begin]);
     serde_json::from_str::<serde::de::IgnoredAny>(&whole).expect("the schema is JSON");
-    settle(SCHEMA, begin..schema.len(), &wanted);
+    check_or_write(SCHEMA, begin..schema.len(), &wanted);
 }

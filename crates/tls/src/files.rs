@@ -14,7 +14,7 @@ use x509_parser::oid_registry::OID_KEY_TYPE_EC_PUBLIC_KEY;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 /// The maximum file size. For comparison, a bundle of all public roots is about 256 KiB.
-const MOST_BYTES: u64 = 16 << 20;
+const MAX_FILE_BYTES: u64 = 16 << 20;
 
 /// PEM labels that are found in place of the expected one, each with a description and the remedy.
 const OTHER_CONTENTS: [(&str, &str); 8] = [
@@ -50,10 +50,10 @@ impl FileError {
     /// Reads a configuration file of at most 16 MiB.
     pub fn read(setting: Option<&'static str>, path: &Path) -> Result<Vec<u8>, Self> {
         let mut bytes = Vec::new();
-        let read = std::fs::File::open(path).and_then(|file| file.take(MOST_BYTES + 1).read_to_end(&mut bytes));
+        let read = std::fs::File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes));
         match read {
             Err(error) => Err(Self::new(setting, path, format!("it cannot be read: {error}"))),
-            Ok(length) if length as u64 > MOST_BYTES => Err(Self::new(setting, path, "it is over 16 MiB")),
+            Ok(length) if length as u64 > MAX_FILE_BYTES => Err(Self::new(setting, path, "it is over 16 MiB")),
             Ok(_) => Ok(bytes),
         }
     }
@@ -113,7 +113,7 @@ impl File {
 
     /// Builds the error for a file without the `expected` PEM block. `command` is the openssl subcommand that converts
     /// such blocks.
-    fn lacks(&self, expected: &str, command: &str) -> FileError {
+    fn missing_block(&self, expected: &str, command: &str) -> FileError {
         let other = OTHER_CONTENTS.iter().find(|(label, _)| self.contains(label));
         let reason = match (other, self.bytes.trim_ascii()) {
             (Some((_, contents)), _) => format!("it holds {contents}"),
@@ -155,7 +155,7 @@ impl File {
 
     /// Returns the certificates in the file. Fails if there are none.
     pub(crate) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, FileError> {
-        Some(self.blocks()?).filter(|all| !all.is_empty()).ok_or_else(|| self.lacks("certificate", "x509"))
+        Some(self.blocks()?).filter(|all| !all.is_empty()).ok_or_else(|| self.missing_block("certificate", "x509"))
     }
 
     pub(crate) fn key(&self) -> Result<PrivateKeyDer<'static>, FileError> {
@@ -165,7 +165,7 @@ impl File {
                 Err(self
                     .error("the key is encrypted with a password; decrypt it with `openssl pkey -in FILE -out NEW`"))
             }
-            None => Err(self.lacks("private key", "pkey")),
+            None => Err(self.missing_block("private key", "pkey")),
         }
     }
 
@@ -195,7 +195,7 @@ impl File {
     pub(crate) fn revocations(&self) -> Result<Vec<CertificateRevocationListDer<'static>>, FileError> {
         let lists = self.blocks()?;
         if lists.is_empty() && !self.bytes.trim_ascii().is_empty() {
-            return Err(self.lacks("revocation list", "crl"));
+            return Err(self.missing_block("revocation list", "crl"));
         }
         Ok(lists)
     }

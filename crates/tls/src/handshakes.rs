@@ -15,45 +15,45 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 ///
 /// A handshake holds no permit while it waits for the peer, because an attacker could stall it at no cost. The
 /// connection limit and the handshake timeout bound stalled handshakes.
-const MOST_HANDSHAKES: usize = 16;
+const MAX_HANDSHAKES: usize = 16;
 
 /// The maximum number of permits per IP address, so that one address cannot starve the others.
-const MOST_OF_ONE_ADDRESS: usize = 2;
+const MAX_HANDSHAKES_PER_ADDRESS: usize = 2;
 
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A handle to the handshake thread. The thread starts on first use and exits when the handle is dropped.
 pub(crate) struct Handshakes {
     tasks: OnceLock<mpsc::UnboundedSender<Task>>,
-    seats: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     by_address: Mutex<HashMap<IpAddr, Weak<Semaphore>>>,
 }
 
 impl Default for Handshakes {
     fn default() -> Self {
-        Self { tasks: OnceLock::new(), seats: Arc::new(Semaphore::new(MOST_HANDSHAKES)), by_address: Mutex::default() }
+        Self { tasks: OnceLock::new(), permits: Arc::new(Semaphore::new(MAX_HANDSHAKES)), by_address: Mutex::default() }
     }
 }
 
 impl Handshakes {
     /// Acquires the per-address and global permits needed to answer a ClientHello.
     pub(crate) async fn acquire(&self, from: IpAddr) -> io::Result<[OwnedSemaphorePermit; 2]> {
-        let own = self.seats_of(from).acquire_owned().await.map_err(io::Error::other)?;
-        Ok([own, self.seats.clone().acquire_owned().await.map_err(io::Error::other)?])
+        let own = self.permits_for(from).acquire_owned().await.map_err(io::Error::other)?;
+        Ok([own, self.permits.clone().acquire_owned().await.map_err(io::Error::other)?])
     }
 
-    fn seats_of(&self, from: IpAddr) -> Arc<Semaphore> {
+    fn permits_for(&self, from: IpAddr) -> Arc<Semaphore> {
         let mut by_address = self.by_address.lock();
-        if let Some(seats) = by_address.get(&from).and_then(Weak::upgrade) {
-            return seats;
+        if let Some(permits) = by_address.get(&from).and_then(Weak::upgrade) {
+            return permits;
         }
         // Prune unused entries before the map grows, so that the number of open connections bounds its size.
         if by_address.len() == by_address.capacity() {
-            by_address.retain(|_, seats| seats.strong_count() > 0);
+            by_address.retain(|_, permits| permits.strong_count() > 0);
         }
-        let seats = Arc::new(Semaphore::new(MOST_OF_ONE_ADDRESS));
-        by_address.insert(from, Arc::downgrade(&seats));
-        seats
+        let permits = Arc::new(Semaphore::new(MAX_HANDSHAKES_PER_ADDRESS));
+        by_address.insert(from, Arc::downgrade(&permits));
+        permits
     }
 
     /// Runs `handshake` on the handshake thread, and returns the socket with the result. Dropping the future closes the
@@ -61,27 +61,27 @@ impl Handshakes {
     pub(crate) async fn run<T, F>(
         &self,
         socket: TcpStream,
-        shake: impl FnOnce(TcpStream) -> F + Send + 'static,
+        handshake: impl FnOnce(TcpStream) -> F + Send + 'static,
     ) -> io::Result<(TcpStream, T)>
     where
         T: Send + 'static,
         F: Future<Output = io::Result<(TcpStream, T)>> + Send,
     {
         let socket = socket.into_std()?;
-        let (mut tell, told) = oneshot::channel();
+        let (mut sender, receiver) = oneshot::channel();
         let work = async move {
-            let (socket, outcome) = shake(TcpStream::from_std(socket)?).await?;
+            let (socket, outcome) = handshake(TcpStream::from_std(socket)?).await?;
             io::Result::Ok((socket.into_std()?, outcome))
         };
         let task = async move {
             tokio::select! {
-                ended = work => drop(tell.send(ended)),
-                () = tell.closed() => {}
+                ended = work => drop(sender.send(ended)),
+                () = sender.closed() => {}
             }
         };
         let is_gone = || io::Error::other("the handshake thread has exited");
         self.thread()?.send(Box::pin(task)).map_err(|_| is_gone())?;
-        let (socket, outcome) = told.await.map_err(|_| is_gone())??;
+        let (socket, outcome) = receiver.await.map_err(|_| is_gone())??;
         Ok((TcpStream::from_std(socket)?, outcome))
     }
 

@@ -51,20 +51,20 @@ pub fn validity(now: SystemTime, days: u64) -> Validity {
 
 /// A root certificate with its private key.
 pub struct Authority {
-    folder: PathBuf,
+    directory: PathBuf,
     issuer: Issuer<'static, KeyPair>,
     root: Summary,
 }
 
 impl Authority {
     /// Creates a CA with an empty revocation list. Fails if the directory already holds a CA.
-    pub fn create(folder: &Path, cluster: &str) -> Result<Self, FileError> {
-        let fault = |fault: &dyn std::fmt::Display| FileError::new(None, folder, fault);
+    pub fn create(directory: &Path, cluster: &str) -> Result<Self, FileError> {
+        let fault = |fault: &dyn std::fmt::Display| FileError::new(None, directory, fault);
         check_cluster(cluster).map_err(|error| fault(&error))?;
-        if [AUTHORITY, AUTHORITY_KEY].iter().any(|name| folder.join(name).exists()) {
+        if [AUTHORITY, AUTHORITY_KEY].iter().any(|name| directory.join(name).exists()) {
             return Err(fault(&"it already contains a certificate authority, which was not overwritten"));
         }
-        std::fs::create_dir_all(folder).map_err(|error| fault(&error))?;
+        std::fs::create_dir_all(directory).map_err(|error| fault(&error))?;
         // Revocation lists are matched to roots by name, so the random suffix keeps a cluster's roots distinct.
         let name = format!("Scatter {cluster} authority {:08x}", rand::random::<u32>());
         let mut params = params(&name, validity(SystemTime::now(), ROOT_DAYS));
@@ -72,16 +72,17 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = KeyPair::generate().map_err(|error| fault(&error))?;
         let root = params.self_signed(&key).map_err(|error| fault(&error))?;
-        write(&folder.join(AUTHORITY_KEY), &key.serialize_pem(), true)?;
-        write(&folder.join(AUTHORITY), &root.pem(), false)?;
-        let authority = Self::open(folder)?;
+        write(&directory.join(AUTHORITY_KEY), &key.serialize_pem(), true)?;
+        write(&directory.join(AUTHORITY), &root.pem(), false)?;
+        let authority = Self::open(directory)?;
         authority.write_list(BTreeMap::new(), "")?;
         Ok(authority)
     }
 
     /// Opens the CA in a directory. If the file has several roots, uses the first that matches the private key.
-    pub fn open(folder: &Path) -> Result<Self, FileError> {
-        let (roots, key) = (File::read(None, &folder.join(AUTHORITY))?, File::read(None, &folder.join(AUTHORITY_KEY))?);
+    pub fn open(directory: &Path) -> Result<Self, FileError> {
+        let (roots, key) =
+            (File::read(None, &directory.join(AUTHORITY))?, File::read(None, &directory.join(AUTHORITY_KEY))?);
         let pair = KeyPair::try_from(&key.key()?).map_err(|_| key.unsupported_key())?;
         let public = pair.public_key_raw();
         let der = roots.certificates()?.into_iter().find(|der| der.windows(public.len()).any(|part| part == public));
@@ -93,7 +94,7 @@ impl Authority {
             return Err(roots.error(UNSUPPORTED_ROOT));
         }
         let issuer = Issuer::from_ca_cert_der(&der, pair).map_err(|_| roots.error(UNSUPPORTED_ROOT))?;
-        Ok(Self { folder: folder.to_owned(), issuer, root })
+        Ok(Self { directory: directory.to_owned(), issuer, root })
     }
 
     /// Returns the cluster name from the root's subject, if [`Self::create`] made the root.
@@ -114,7 +115,7 @@ impl Authority {
     /// Issues a server and client certificate for `names` (DNS names, IP addresses or URIs). Writes `STEM.key` and
     /// `STEM.pem`, and returns the certificate's path.
     pub fn sign(&self, stem: &str, names: &[String], validity: Validity) -> Result<PathBuf, FileError> {
-        let [path, key_path] = ["pem", "key"].map(|end| self.folder.join(format!("{stem}.{end}")));
+        let [path, key_path] = ["pem", "key"].map(|end| self.directory.join(format!("{stem}.{end}")));
         let fault = |fault: &dyn std::fmt::Display| FileError::new(None, &path, fault);
         if stem.is_empty() || stem.contains('/') || [AUTHORITY, REVOKED].contains(&format!("{stem}.pem").as_str()) {
             return Err(fault(&"this file name is invalid or reserved"));
@@ -145,7 +146,7 @@ impl Authority {
         if certificate.issuer != self.root.subject || certificate.is_authority {
             return Err(FileError::new(None, path, "it is not a leaf certificate signed by this authority"));
         }
-        let (file, mut revoked, mut others) = (self.folder.join(REVOKED), BTreeMap::new(), String::new());
+        let (file, mut revoked, mut others) = (self.directory.join(REVOKED), BTreeMap::new(), String::new());
         if file.exists() {
             let file = File::read(None, &file)?;
             for der in file.revocations()? {
@@ -165,7 +166,7 @@ impl Authority {
     }
 
     fn write_list(&self, revoked: BTreeMap<Vec<u8>, time::OffsetDateTime>, others: &str) -> Result<(), FileError> {
-        let path = self.folder.join(REVOKED);
+        let path = self.directory.join(REVOKED);
         let entry = |(serial, at): (Vec<u8>, _)| RevokedCertParams {
             serial_number: serial.into(),
             revocation_time: at,
@@ -189,7 +190,7 @@ impl Authority {
                 rcgen::Error::InvalidCrlNextUpdate => "it has expired; replace the root",
                 _ => UNSUPPORTED_ROOT,
             };
-            FileError::new(None, &self.folder.join(AUTHORITY), fault)
+            FileError::new(None, &self.directory.join(AUTHORITY), fault)
         })?;
         write(&path, &(list + others), false)
     }
@@ -243,7 +244,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_ends_at_noon_of_a_wednesday() {
+    fn certificate_expires_on_wednesday_noon() {
         for (now, until) in
             [("2026-12-26T01:00:00Z", "2027-12-29T12:00:00Z"), ("2026-12-30T23:00:00Z", "2028-01-05T12:00:00Z")]
         {

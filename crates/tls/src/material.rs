@@ -81,13 +81,13 @@ impl Side {
 
 /// A certificate that this program presents.
 #[derive(Clone)]
-pub(crate) struct Own {
+pub(crate) struct OwnCertificate {
     pub(crate) file: File,
     pub(crate) validity: Validity,
     pub(crate) is_revoked: bool,
 }
 
-impl Own {
+impl OwnCertificate {
     /// Builds the error for a certificate that is outside its validity period at `now`.
     pub(crate) fn out_of_date(&self, now: SystemTime) -> FileError {
         self.file.error(format!("it is {}; renew it, or correct the clock", self.validity.beside(now)))
@@ -109,7 +109,7 @@ pub(crate) struct Material {
     pub(crate) peers: Option<Peers>,
     pub(crate) http: Option<Arc<ServerConfig>>,
     http_clients: Option<Arc<dyn ClientCertVerifier>>,
-    pub(crate) own: Vec<Own>,
+    pub(crate) own: Vec<OwnCertificate>,
 }
 
 impl Material {
@@ -163,21 +163,26 @@ impl Material {
     /// Verifies a certificate chain as of the time `at`.
     pub(crate) fn verify(&self, side: Side, chain: &[CertificateDer<'_>], at: SystemTime) -> Result<(), rustls::Error> {
         let at = UnixTime::since_unix_epoch(at.duration_since(UNIX_EPOCH).unwrap_or_default());
-        let (end, above) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
+        let (leaf, intermediates) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
         match (side, &self.peers, &self.http_clients) {
-            (Side::Node, Some(peers), _) => peers.nodes.verify_server_cert(end, above, &peers.node, &[], at).map(drop),
+            (Side::Node, Some(peers), _) => {
+                peers.nodes.verify_server_cert(leaf, intermediates, &peers.node, &[], at).map(drop)
+            }
             (Side::PeerClient, Some(Peers { clients, .. }), _) | (Side::HttpClient, _, Some(clients)) => {
-                clients.verify_client_cert(end, above, at).map(drop)
+                clients.verify_client_cert(leaf, intermediates, at).map(drop)
             }
             _ => Err(CertificateError::UnknownIssuer.into()),
         }
     }
 }
 
-fn identity(certificate: &File, key: &File) -> Result<(Arc<CertifiedKey>, Own), FileError> {
+fn identity(certificate: &File, key: &File) -> Result<(Arc<CertifiedKey>, OwnCertificate), FileError> {
     let identity = certificate.with_key(key)?;
     let summary = Summary::from_der(&identity.cert[0]).ok_or_else(|| certificate.malformed())?;
-    Ok((Arc::new(identity), Own { file: certificate.clone(), validity: summary.validity, is_revoked: false }))
+    Ok((
+        Arc::new(identity),
+        OwnCertificate { file: certificate.clone(), validity: summary.validity, is_revoked: false },
+    ))
 }
 
 /// Builds a verifier for client certificates. A CA needs no revocation list, and an expired list still applies, so that

@@ -67,7 +67,7 @@ pub fn follow_links(path: &Path) -> io::Result<PathBuf> {
         let Ok(target) = fs::read_link(&path) else { break };
         path.pop();
         // Reject `/dev/stdout` and similar links: they lead to a file that the shell may have opened for appending.
-        if path.canonicalize().is_ok_and(|folder| folder.starts_with("/proc")) {
+        if path.canonicalize().is_ok_and(|directory| directory.starts_with("/proc")) {
             return Err(io::Error::other("it names an open file descriptor; give the path of a file"));
         }
         path.push(target);
@@ -91,12 +91,12 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     #[test]
-    fn links_are_followed_and_secrets_stay_closed() {
-        let folder = tempfile::tempdir().unwrap();
-        let [link, target] = ["link", "volume/key"].map(|name| folder.path().join(name));
-        fs::create_dir(folder.path().join("volume")).unwrap();
+    fn follows_links_and_keeps_secrets_private() {
+        let directory = tempfile::tempdir().unwrap();
+        let [link, target] = ["link", "volume/key"].map(|name| directory.path().join(name));
+        fs::create_dir(directory.path().join("volume")).unwrap();
         symlink("volume/current", &link).unwrap();
-        symlink("key", folder.path().join("volume/current")).unwrap();
+        symlink("key", directory.path().join("volume/current")).unwrap();
         let state = || (fs::read_to_string(&target).unwrap(), fs::metadata(&target).unwrap().mode() & 0o777);
         write(&link, "first", true).unwrap();
         assert_eq!(state(), ("first".to_owned(), 0o600));
@@ -110,12 +110,12 @@ mod tests {
 
     #[test]
     fn special_files_and_broken_links_are_left_alone() {
-        let folder = tempfile::tempdir().unwrap();
-        let paths = ["socket", "loop", "unmounted"].map(|name| folder.path().join(name));
+        let directory = tempfile::tempdir().unwrap();
+        let paths = ["socket", "loop", "unmounted"].map(|name| directory.path().join(name));
         std::os::unix::net::UnixListener::bind(&paths[0]).unwrap();
         symlink("loop", &paths[1]).unwrap();
         symlink("volume/key", &paths[2]).unwrap();
         assert!(paths.iter().all(|path| write(path, "secret", true).is_err() && !path.is_file()));
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), paths.len());
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), paths.len());
     }
 }

@@ -4,7 +4,7 @@
 //! `WouldBlock`. The last writer must arrange a call to [`Stream::try_flush`] once the socket is writable.
 
 use crate::peer::Peer;
-use crate::standing::Place;
+use crate::registry::Registration;
 use crate::{explain, warning};
 use bytes::BufMut as _;
 use parking_lot::Mutex;
@@ -29,7 +29,7 @@ thread_local! {
 
 /// A TCP connection with or without TLS.
 pub struct Stream {
-    // Declared first so that its `Place` is dropped before the socket closes.
+    // Declared first so that its `Registration` is dropped before the socket closes.
     kind: Kind,
     socket: TcpStream,
 }
@@ -48,7 +48,7 @@ enum Kind {
 
 struct Session {
     state: Mutex<State>,
-    peer: Option<(Peer, Place)>,
+    peer: Option<(Peer, Registration)>,
 }
 
 struct State {
@@ -74,7 +74,7 @@ impl Stream {
         Self { kind: Kind::Plain(Some(token)), socket }
     }
 
-    pub(crate) fn secured(socket: TcpStream, tls: Connection, peer: Option<(Peer, Place)>) -> Self {
+    pub(crate) fn secured(socket: TcpStream, tls: Connection, peer: Option<(Peer, Registration)>) -> Self {
         Self { kind: Kind::Tls(Box::new(Session { state: Mutex::new(State { tls, rest: Vec::new() }), peer })), socket }
     }
 
@@ -106,11 +106,11 @@ impl Stream {
     /// Detaches the connection from its tokio runtime.
     pub fn detach(self) -> io::Result<Detached> {
         // Duplicate the descriptor. A failing `into_std` would close the socket while it is still in the registry.
-        let twin = socket2::SockRef::from(&self.socket).try_clone()?;
+        let duplicate = socket2::SockRef::from(&self.socket).try_clone()?;
         let Self { mut kind, socket } = self;
-        kind.move_to(&twin);
+        kind.move_to(&duplicate);
         drop(socket);
-        Ok(Detached { kind, socket: twin.into() })
+        Ok(Detached { kind, socket: duplicate.into() })
     }
 
     /// Returns true if rustls has buffered bytes that are not yet written to the socket.
@@ -145,9 +145,9 @@ impl Stream {
     pub async fn receive(&self, buffer: &mut bytes::BytesMut) -> io::Result<usize> {
         poll_fn(|cx| {
             // SAFETY: `ReadBuf` never writes uninitialised bytes to the slice.
-            let mut room = ReadBuf::uninit(unsafe { buffer.chunk_mut().as_uninit_slice_mut() });
-            ready!(self.poll_receive(cx, &mut room))?;
-            let length = room.filled().len();
+            let mut spare = ReadBuf::uninit(unsafe { buffer.chunk_mut().as_uninit_slice_mut() });
+            ready!(self.poll_receive(cx, &mut spare))?;
+            let length = spare.filled().len();
             // SAFETY: `ReadBuf` has initialised `length` bytes.
             unsafe { buffer.advance_mut(length) };
             Poll::Ready(Ok(length))
@@ -159,23 +159,23 @@ impl Stream {
         let Some(session) = self.session() else { return poll_socket(&self.socket, cx, to) };
         let before = to.filled().len();
         loop {
-            if session.peer.as_ref().is_some_and(|(_, place)| place.is_cut()) {
+            if session.peer.as_ref().is_some_and(|(_, registration)| registration.is_distrusted()) {
                 let why = "the other side's certificate is no longer trusted (revoked, or root removed); reissue it";
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, why)));
             }
             let mut state = session.state.lock();
             let rest = std::mem::take(&mut state.rest);
-            let is_over = state.decrypt(&rest, to)?;
-            if is_over || to.filled().len() > before || to.remaining() == 0 {
+            let is_eof = state.decrypt(&rest, to)?;
+            if is_eof || to.filled().len() > before || to.remaining() == 0 {
                 return Poll::Ready(Ok(()));
             }
-            let is_over = ready!(RECORDS.with_borrow_mut(|records| {
+            let is_eof = ready!(RECORDS.with_borrow_mut(|records| {
                 let mut records = ReadBuf::new(records);
                 ready!(poll_socket(&self.socket, cx, &mut records))?;
                 // Accept EOF without `close_notify`, because the peer protocol and HTTP detect truncation themselves.
                 Poll::Ready(if records.filled().is_empty() { Ok(true) } else { state.decrypt(records.filled(), to) })
             }))?;
-            if is_over || to.filled().len() > before {
+            if is_eof || to.filled().len() > before {
                 return Poll::Ready(Ok(()));
             }
         }
@@ -194,9 +194,9 @@ impl Stream {
 impl Kind {
     fn move_to(&mut self, socket: &socket2::Socket) {
         if let Self::Tls(session) = self
-            && let Some((_, place)) = &mut session.peer
+            && let Some((_, registration)) = &mut session.peer
         {
-            place.move_to(std::os::fd::AsRawFd::as_raw_fd(socket));
+            registration.move_to(std::os::fd::AsRawFd::as_raw_fd(socket));
         }
     }
 }
@@ -267,7 +267,7 @@ impl State {
 
     fn send(&mut self, socket: &TcpStream) -> io::Result<()> {
         while self.tls.wants_write() {
-            if self.tls.write_tls(&mut AtOnce(socket))? == 0 {
+            if self.tls.write_tls(&mut NonBlockingWriter(socket))? == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
         }
@@ -275,9 +275,9 @@ impl State {
     }
 }
 
-struct AtOnce<'a>(&'a TcpStream);
+struct NonBlockingWriter<'a>(&'a TcpStream);
 
-impl io::Write for AtOnce<'_> {
+impl io::Write for NonBlockingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.try_write(bytes)
     }

@@ -5,8 +5,8 @@ use crate::files::{FileError, is_open_to_all};
 use crate::handshakes::Handshakes;
 use crate::material::{Files, Material, Side};
 use crate::peer::Peer;
+use crate::registry::{PeerChain, Registry};
 use crate::settings::{Mode, Port, TlsSettings};
-use crate::standing::{Grounds, Standing};
 use crate::stream::Stream;
 use crate::{explain, warning};
 use arc_swap::ArcSwap;
@@ -27,7 +27,7 @@ use tokio_util::io::InspectReader;
 const HANDSHAKE: u8 = 0x16;
 
 /// The timeout for a handshake, counted from its first byte.
-const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long to discard input after a failed handshake. Closing with unread input sends a TCP reset, which can destroy
 /// the TLS alert in transit.
@@ -44,7 +44,7 @@ struct Inner {
     cluster: String,
     is_node: bool,
     material: ArcSwap<Material>,
-    standing: Standing,
+    registry: Registry,
     /// The handshake threads, indexed by [`Port`].
     handshakes: [Handshakes; 2],
     /// Counters of accepted plaintext connections, indexed by [`Port`]. Each connection holds a clone of the `Arc`.
@@ -80,7 +80,7 @@ impl Tls {
         }
         let material = Arc::new(material);
         self.0.material.store(material.clone());
-        Ok(Some(self.0.standing.verify(&material)))
+        Ok(Some(self.0.registry.verify(&material)))
     }
 
     /// Returns the TLS mode of `port`.
@@ -133,10 +133,10 @@ impl Tls {
             return Ok(Stream::counted(socket, self.0.plain[port as usize].clone()));
         }
         // Boxed so that the handshake state does not enlarge the task of every idle connection.
-        Box::pin(self.answer(port, socket)).await
+        Box::pin(self.accept_tls(port, socket)).await
     }
 
-    async fn answer(&self, port: Port, socket: TcpStream) -> io::Result<Stream> {
+    async fn accept_tls(&self, port: Port, socket: TcpStream) -> io::Result<Stream> {
         let (tls, from) = (self.clone(), socket.peer_addr()?.ip());
         let material = self.0.material.load_full();
         let (side, config) = match port {
@@ -144,22 +144,23 @@ impl Tls {
             Port::Http => (Side::HttpClient, material.http.clone()),
         };
         let config = config.ok_or(io::ErrorKind::Unsupported)?;
-        let shake = async move |socket| {
+        let handshake = async move |socket| {
             let hello = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
-            let seat = tls.0.handshakes[port as usize].acquire(from).await?;
+            let permit = tls.0.handshakes[port as usize].acquire(from).await?;
             // Yield so that other handshakes make progress and other addresses can queue for a permit.
             tokio::task::yield_now().await;
             let rest = hello.into_stream(config).into_fallible();
-            drop(seat);
+            drop(permit);
             match rest.await {
                 Ok(stream) => Ok(stream.into_inner()),
                 Err((error, socket)) => {
-                    drop(tokio::time::timeout(LINGER, hear_out(socket)).await);
+                    drop(tokio::time::timeout(LINGER, discard_input(socket)).await);
                     Err(error)
                 }
             }
         };
-        let result = tokio::time::timeout(HANDSHAKE_LIMIT, self.0.handshakes[port as usize].run(socket, shake)).await?;
+        let result =
+            tokio::time::timeout(HANDSHAKE_TIMEOUT, self.0.handshakes[port as usize].run(socket, handshake)).await?;
         let (socket, tls) = result.map_err(|error| explain::io_error(error, side.roots()))?;
         Ok(self.secured(socket, tls.into(), side, &material))
     }
@@ -176,21 +177,21 @@ impl Tls {
         let (connector, name) = (TlsConnector::from(peers.client.clone()), peers.node.clone());
         let has_answered = Arc::new(AtomicBool::new(false));
         let note = has_answered.clone();
-        let shake = async move |socket| {
+        let handshake = async move |socket| {
             let socket = InspectReader::new(socket, move |read: &[u8]| {
                 note.fetch_or(!read.is_empty(), Ordering::Relaxed);
             });
             let (socket, tls) = connector.connect(name, socket).await?.into_inner();
             Ok((socket.into_inner(), tls))
         };
-        let hangs_up = |error: &io::Error| {
+        let closed_silently = |error: &io::Error| {
             use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
             !has_answered.load(Ordering::Relaxed)
                 && matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
         };
-        let error = match self.0.handshakes[Port::Peer as usize].run(socket, shake).await {
+        let error = match self.0.handshakes[Port::Peer as usize].run(socket, handshake).await {
             Ok((socket, tls)) => return Ok(Some(self.secured(socket, tls.into(), Side::Node, &material))),
-            Err(error) if !hangs_up(&error) => explain::io_error(error, Side::Node.roots()),
+            Err(error) if !closed_silently(&error) => explain::io_error(error, Side::Node.roots()),
             Err(_) if self.mode(Port::Peer) == Mode::Allow => return Ok(None),
             Err(_) => io::Error::other("the node closed the connection; check that it is running with `tls.peers` on"),
         };
@@ -201,20 +202,21 @@ impl Tls {
     fn secured(&self, socket: TcpStream, tls: Connection, side: Side, by: &Arc<Material>) -> Stream {
         let peer = tls.peer_certificates().and_then(|chain| {
             let peer = Peer::from_certificate(chain.first()?, (side != Side::HttpClient).then_some(&self.0.cluster));
-            let grounds = Grounds { side, chain: chain.to_vec(), at: SystemTime::now(), is_cut: false.into() };
-            let place = self.0.standing.register(socket.as_raw_fd(), grounds);
+            let peer_chain =
+                PeerChain { side, chain: chain.to_vec(), at: SystemTime::now(), is_distrusted: false.into() };
+            let registration = self.0.registry.register(socket.as_raw_fd(), peer_chain);
             // A reload during the handshake missed this connection, so verify it against the new files.
             let material = self.0.material.load();
             if !Arc::ptr_eq(&material, by) {
-                place.verify(&material);
+                registration.verify(&material);
             }
-            Some((peer, place))
+            Some((peer, registration))
         });
         Stream::secured(socket, tls, peer)
     }
 }
 
-async fn hear_out(mut socket: TcpStream) -> io::Result<u64> {
+async fn discard_input(mut socket: TcpStream) -> io::Result<u64> {
     socket.shutdown().await?;
     tokio::io::copy(&mut socket.take(LINGER_BYTES), &mut tokio::io::sink()).await
 }

@@ -58,32 +58,33 @@ fn run(commands: &str) -> Option<tempfile::TempDir> {
         eprintln!("not run: openssl is not installed");
         return None;
     }
-    let folder = tempfile::tempdir().unwrap();
-    let output = Command::new("sh").args(["-ec", &format!("{SETUP}{commands}")]).current_dir(&folder).output().unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let output =
+        Command::new("sh").args(["-ec", &format!("{SETUP}{commands}")]).current_dir(&directory).output().unwrap();
     assert!(output.status.success(), "{commands}: {output:?}");
-    Some(folder)
+    Some(directory)
 }
 
 #[test]
-fn a_root_whose_name_cannot_be_reproduced_signs_nothing() {
+fn root_whose_name_cannot_be_reproduced_signs_nothing() {
     for (name, is_usable) in [("one/O=a", true), ("one/DC=a/DC=b", false)] {
-        let Some(folder) = run(&format!("root {name}; mv ca.pem authority.pem; mv ca.key authority.key")) else {
+        let Some(directory) = run(&format!("root {name}; mv ca.pem authority.pem; mv ca.key authority.key")) else {
             return;
         };
-        assert_eq!(Authority::open(folder.path()).is_ok(), is_usable, "{name}");
+        assert_eq!(Authority::open(directory.path()).is_ok(), is_usable, "{name}");
     }
 }
 
 #[test]
 fn files_load_or_the_error_names_the_remedy() {
     for (commands, expected) in CASES {
-        let Some(folder) = run(commands) else { return };
+        let Some(directory) = run(commands) else { return };
         let [certificate, key, authority, revoked] =
-            ["a.pem", "a.key", "ca.pem", "list.pem"].map(|name| folder.path().join(name));
+            ["a.pem", "a.key", "ca.pem", "list.pem"].map(|name| directory.path().join(name));
         let settings = TlsSettings { peers: Mode::Require, certificate, key, authority, revoked, ..Default::default() };
         match (Tls::load(&settings, "test", true), expected) {
             (Ok(_), None) => {}
-            (Err(error), Some(words)) if error.to_string().contains(words) => {}
+            (Err(error), Some(expected)) if error.to_string().contains(expected) => {}
             (result, _) => panic!("{commands}: {result:?}"),
         }
     }

@@ -1,7 +1,8 @@
 //! The OpenAPI description of single-key operations.
 
 use super::parts::{
-    PROBLEM, Reply, consistency_parameters, problem, replies, request_timeout, retryable_problem, schema, span_schema,
+    PROBLEM, Reply, consistency_parameters, duration_schema, problem, replies, request_timeout, retryable_problem,
+    schema,
 };
 use scatter_core::command::MAX_IDEMPOTENCY_KEY_BYTES;
 use scatter_core::ring::MAX_KEY_BYTES;
@@ -45,7 +46,7 @@ pub(super) fn key_path() -> Value {
 }
 
 fn wait(description: &str) -> Value {
-    json!({ "name": "wait", "in": "query", "description": description, "schema": span_schema() })
+    json!({ "name": "wait", "in": "query", "description": description, "schema": duration_schema() })
 }
 
 fn if_match(what: &str) -> Value {
@@ -62,7 +63,7 @@ fn idempotency_key() -> Value {
     })
 }
 
-const ORIGIN: &[&str] = &["Scatter-Group", "Scatter-Epoch"];
+const GROUP_HEADERS: &[&str] = &["Scatter-Group", "Scatter-Epoch"];
 
 fn read_operation(summary: &str, is_head: bool) -> Value {
     const VALUE: &[&str] = &[
@@ -79,8 +80,13 @@ fn read_operation(summary: &str, is_head: bool) -> Value {
     const ABSENT: &[&str] = &["Cache-Control", "Scatter-Consistency", "Scatter-Group", "Scatter-Epoch"];
     const FAILED: &[&str] = &["ETag", "Cache-Control", "Scatter-Consistency", "Scatter-Group", "Scatter-Epoch"];
     const STALE: &[&str] = &["Scatter-Staleness"];
-    let reply =
-        |status, description, media_type, always| Reply { status, description, media_type, always, sometimes: STALE };
+    let reply = |status, description, media_type, required_headers| Reply {
+        status,
+        description,
+        media_type,
+        required_headers,
+        optional_headers: STALE,
+    };
     let all = with_common_errors(vec![
         reply(200, "The value, byte for byte.", Some("application/octet-stream"), VALUE),
         reply(304, "The value still has one of the versions in If-None-Match.", None, KNOWN),
@@ -112,20 +118,20 @@ fn write_replies(more: Vec<Reply>) -> Value {
         status: 412,
         description: "If-Match or If-None-Match does not hold; ETag is the key's version if it has one.",
         media_type: PROBLEM,
-        always: &["Cache-Control"],
-        sometimes: &["ETag", "Scatter-Group", "Scatter-Epoch"],
+        required_headers: &["Cache-Control"],
+        optional_headers: &["ETag", "Scatter-Group", "Scatter-Epoch"],
     });
     all.push(Reply {
         status: 422,
         description: "The Idempotency-Key was used for another request to this path.",
         media_type: PROBLEM,
-        always: &["Cache-Control", "Scatter-Group", "Scatter-Epoch"],
-        sometimes: &[],
+        required_headers: &["Cache-Control", "Scatter-Group", "Scatter-Epoch"],
+        optional_headers: &[],
     });
     for reply in &mut all {
         // An error for a decided write also names the group that decided it.
         if matches!(reply.status, 500 | 504) {
-            reply.sometimes = ORIGIN;
+            reply.optional_headers = GROUP_HEADERS;
         }
     }
     replies(&all)
@@ -135,7 +141,13 @@ const WRITE_IF_MATCH: &str = "The key must have one of these versions. `*` match
 
 fn put_operation() -> Value {
     const WRITTEN: &[&str] = &["ETag", "Scatter-Group", "Scatter-Epoch"];
-    let reply = |status, description| Reply { status, description, media_type: None, always: WRITTEN, sometimes: &[] };
+    let reply = |status, description| Reply {
+        status,
+        description,
+        media_type: None,
+        required_headers: WRITTEN,
+        optional_headers: &[],
+    };
     json!({
         "summary": "Writes a key",
         "operationId": "put",
@@ -143,7 +155,7 @@ fn put_operation() -> Value {
             {
                 "name": "ttl", "in": "query",
                 "description": "The key's time to live, such as 30s, 500ms, 2m, 1h or 1d.",
-                "schema": span_schema(),
+                "schema": duration_schema(),
             },
             wait("Long poll: the maximum time to wait until If-None-Match or If-Match holds. Waiting writes are served in order of arrival."),
             if_match(WRITE_IF_MATCH),
@@ -162,20 +174,25 @@ fn put_operation() -> Value {
             reply(201, "The key was created."),
             problem(408, "Reading the request body timed out."),
             problem(413, "The value is too large; the detail names the setting."),
-            Reply { always: &["Cache-Control", "Accept-Encoding"], ..problem(415, "Content-Encoding is not supported.") },
+            Reply { required_headers: &["Cache-Control", "Accept-Encoding"], ..problem(415, "Content-Encoding is not supported.") },
         ]),
     })
 }
 
 fn delete_operation() -> Value {
-    let reply =
-        |status, description, media_type, always| Reply { status, description, media_type, always, sometimes: &[] };
+    let reply = |status, description, media_type, required_headers| Reply {
+        status,
+        description,
+        media_type,
+        required_headers,
+        optional_headers: &[],
+    };
     json!({
         "summary": "Deletes a key",
         "operationId": "delete",
         "parameters": [if_match(WRITE_IF_MATCH), idempotency_key()],
         "responses": write_replies(vec![
-            reply(204, "Deleted.", None, ORIGIN),
+            reply(204, "Deleted.", None, GROUP_HEADERS),
             reply(
                 404,
                 "The key does not exist.",

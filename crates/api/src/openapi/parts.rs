@@ -8,19 +8,25 @@ pub(super) struct Reply {
     pub(super) description: &'static str,
     pub(super) media_type: Option<&'static str>,
     /// The required response headers.
-    pub(super) always: &'static [&'static str],
+    pub(super) required_headers: &'static [&'static str],
     /// The optional response headers.
-    pub(super) sometimes: &'static [&'static str],
+    pub(super) optional_headers: &'static [&'static str],
 }
 
 pub(super) const PROBLEM: Option<&str> = Some("application/problem+json");
 
 pub(super) const fn problem(status: u16, description: &'static str) -> Reply {
-    Reply { status, description, media_type: PROBLEM, always: &["Cache-Control"], sometimes: &[] }
+    Reply { status, description, media_type: PROBLEM, required_headers: &["Cache-Control"], optional_headers: &[] }
 }
 
 pub(super) const fn retryable_problem(status: u16, description: &'static str) -> Reply {
-    Reply { status, description, media_type: PROBLEM, always: &["Cache-Control", "Retry-After"], sometimes: &[] }
+    Reply {
+        status,
+        description,
+        media_type: PROBLEM,
+        required_headers: &["Cache-Control", "Retry-After"],
+        optional_headers: &[],
+    }
 }
 
 impl Reply {
@@ -28,8 +34,10 @@ impl Reply {
         let headers = |names: &[&str], required: bool| -> Vec<(String, Value)> {
             names.iter().map(|name| ((*name).to_owned(), header(name, required))).collect()
         };
-        let headers: Map<_, _> =
-            [headers(self.always, true), headers(self.sometimes, false)].concat().into_iter().collect();
+        let headers: Map<_, _> = [headers(self.required_headers, true), headers(self.optional_headers, false)]
+            .concat()
+            .into_iter()
+            .collect();
         let mut reply = json!({ "description": self.description });
         if !headers.is_empty() {
             reply["headers"] = Value::Object(headers);
@@ -76,7 +84,7 @@ pub(super) fn replies(replies: &[Reply]) -> Value {
     Value::Object(replies.iter().map(|reply| (reply.status.to_string(), reply.document())).collect())
 }
 
-pub(super) fn span_schema() -> Value {
+pub(super) fn duration_schema() -> Value {
     json!({ "type": "string", "pattern": "^[0-9]+(ms|s|m|h|d)$" })
 }
 
@@ -84,7 +92,7 @@ pub(super) fn span_schema() -> Value {
 /// short.
 pub(super) fn request_timeout() -> Value {
     let description = "The timeout for the whole request, such as 2s or 500ms. The default is api.default_timeout_ms plus any `wait`.";
-    json!({ "name": "Request-Timeout", "in": "header", "description": description, "schema": span_schema() })
+    json!({ "name": "Request-Timeout", "in": "header", "description": description, "schema": duration_schema() })
 }
 
 pub(super) fn consistency_parameters() -> [Value; 2] {
@@ -94,7 +102,7 @@ pub(super) fn consistency_parameters() -> [Value; 2] {
             "schema": { "type": "string", "enum": ["linearizable", "bounded", "any"], "default": "linearizable" },
         }),
         json!({
-            "name": "max_staleness", "in": "query", "schema": span_schema(),
+            "name": "max_staleness", "in": "query", "schema": duration_schema(),
             "description": "The maximum staleness, such as 5s. Required with consistency=bounded, invalid otherwise.",
         }),
     ]

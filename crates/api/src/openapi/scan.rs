@@ -1,7 +1,7 @@
 //! The OpenAPI description of scans.
 
 use super::parts::{Reply, consistency_parameters, problem, replies, request_timeout, retryable_problem};
-use crate::scan::{Form, SCHEMA};
+use crate::scan::{Format, SCHEMA};
 use scatter_core::scan::{MAX_PAGE_BYTES, MAX_PAGE_RECORDS, MAX_PAGE_ROWS};
 use serde_json::{Value, json};
 
@@ -35,14 +35,14 @@ pub fn scan_path() -> Value {
             status: 200,
             description: "One page, read from one group. It may be short or empty even if more pages follow.",
             media_type: None,
-            always: &[
+            required_headers: &[
                 "Cache-Control",
                 "X-Content-Type-Options",
                 "Scatter-Consistency",
                 "Scatter-Group",
                 "Scatter-Epoch",
             ],
-            sometimes: &["Scatter-Staleness"],
+            optional_headers: &["Scatter-Staleness"],
         },
         problem(400, "A parameter or a header is malformed, or the cursor belongs to a different scan."),
         problem(500, "The server failed."),
@@ -51,9 +51,9 @@ pub fn scan_path() -> Value {
     let lines = "One Row per line. Without limit, all pages are streamed, and a failed page ends the stream with a Problem. With limit, one page is returned, followed by a {\"cursor\"} line if more keys remain. A server that shuts down also ends the stream with a Problem.";
     let messages = format!("A Page message with this schema:\n\n```proto\n{SCHEMA}```");
     responses["200"]["content"] = json!({
-        Form::Json.media_type(): { "schema": { "$ref": "#/components/schemas/Page" } },
-        Form::Lines.media_type(): { "schema": { "type": "string", "description": lines } },
-        Form::Protobuf.media_type(): { "schema": { "type": "string", "format": "binary", "description": messages } },
+        Format::Json.media_type(): { "schema": { "$ref": "#/components/schemas/Page" } },
+        Format::Lines.media_type(): { "schema": { "type": "string", "description": lines } },
+        Format::Protobuf.media_type(): { "schema": { "type": "string", "format": "binary", "description": messages } },
     });
     let description = format!(
         "A page ends at its limit, at {MAX_PAGE_BYTES} bytes of keys and values, after examining {MAX_PAGE_RECORDS} records, or at the end of its group's key range. A key that exists throughout the scan is returned exactly once."

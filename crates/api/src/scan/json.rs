@@ -6,10 +6,10 @@ use scatter_core::scan::{Row, Rows};
 use std::sync::LazyLock;
 
 /// The approximate extra size of a JSON row over its binary encoding in [`Rows`].
-const NAMES_BYTES: usize = 80;
+const ROW_OVERHEAD_BYTES: usize = 80;
 
 /// The length of the prefix that is checked first. It is enough to recognize most binary values.
-const FIRST_LOOK_BYTES: usize = 32;
+const PREFIX_CHECK_BYTES: usize = 32;
 
 /// A standard base64 encoder that uses SIMD instructions where available.
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
@@ -56,7 +56,7 @@ struct Writer {
 impl Writer {
     fn new(rows: &Rows) -> Self {
         // Reserve enough for base64 encoding.
-        let bytes = rows.bytes() / 3 * 4 + (rows.len() + 2) * NAMES_BYTES;
+        let bytes = rows.bytes() / 3 * 4 + (rows.len() + 2) * ROW_OVERHEAD_BYTES;
         Self { out: Vec::with_capacity(bytes), modified: (None, String::new()) }
     }
 
@@ -99,7 +99,7 @@ impl Writer {
     /// Closes the field name that the caller opened, and writes `bytes` as its value. Appends `_base64` to the name if
     /// the bytes are not UTF-8.
     fn bytes(&mut self, bytes: &[u8]) {
-        let (first, rest) = bytes.split_at(bytes.len().min(FIRST_LOOK_BYTES));
+        let (first, rest) = bytes.split_at(bytes.len().min(PREFIX_CHECK_BYTES));
         if is_plain(first) && is_plain(rest) {
             self.put(r#"":""#);
             self.out.extend_from_slice(bytes);
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_has_the_names_that_users_know() {
+    fn page_has_the_documented_fields() {
         let mut rows = RowsBuilder::new(true);
         rows.push(b"a/1", Version(7), LogTime(86_401_900_000), Some(30), b"Ada");
         rows.push(b"\xff", Version(8), LogTime(u64::MAX), None, b"");
@@ -166,7 +166,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn bytes_come_back_as_they_were(key in any_bytes(), value in any_bytes()) {
+        fn arbitrary_bytes_round_trip(key in any_bytes(), value in any_bytes()) {
             let mut rows = RowsBuilder::new(false);
             rows.push(&key, Version(1), LogTime(1), None, &value);
             let line = lines(&rows.finish());

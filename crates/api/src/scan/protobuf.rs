@@ -8,57 +8,57 @@ use scatter_core::scan::{Row, Rows};
 pub(crate) const SCHEMA: &str = include_str!("../../page.proto");
 
 /// The maximum extra size of a protobuf row over its binary encoding in [`Rows`].
-const TAGS_BYTES: usize = 16;
+const ROW_OVERHEAD_BYTES: usize = 16;
 
 /// The protobuf wire types, stored in the low three bits of a tag.
 const VARINT: u8 = 0;
 const FIXED_64: u8 = 1;
-const WITH_LENGTH: u8 = 2;
+const LENGTH_DELIMITED: u8 = 2;
 
 /// Encodes a `Page` message.
 pub(super) fn page(rows: &Rows, cursor: Option<&str>) -> Vec<u8> {
-    let mut out = Vec::with_capacity(rows.bytes() + (rows.len() + 1) * TAGS_BYTES + cursor.map_or(0, str::len));
+    let mut out = Vec::with_capacity(rows.bytes() + (rows.len() + 1) * ROW_OVERHEAD_BYTES + cursor.map_or(0, str::len));
     rows.iter().for_each(|row| put_row(&row, &mut out));
     if let Some(cursor) = cursor {
-        out.extend_from_slice(Numbers::new().length(2, cursor.len()).bytes());
+        out.extend_from_slice(FieldBuffer::new().length(2, cursor.len()).bytes());
         out.extend_from_slice(cursor.as_bytes());
     }
     out
 }
 
 fn put_row(row: &Row<'_>, out: &mut Vec<u8>) {
-    let (mut before_key, mut behind_key) = (Numbers::new(), Numbers::new());
+    let (mut before_key, mut after_key) = (FieldBuffer::new(), FieldBuffer::new());
     before_key.length(1, row.key.len());
-    behind_key.fixed(2, row.version.0).varint(3, seconds(row.modified)).varint(4, row.bytes.into());
+    after_key.fixed(2, row.version.0).varint(3, seconds(row.modified)).varint(4, row.bytes.into());
     if let Some(ttl_ms) = row.ttl_ms {
-        behind_key.varint(5, ttl_ms);
+        after_key.varint(5, ttl_ms);
     }
     if let Some(value) = row.value {
-        behind_key.length(6, value.len());
+        after_key.length(6, value.len());
     }
-    let parts = [before_key.bytes(), row.key, behind_key.bytes(), row.value.unwrap_or_default()];
-    out.extend_from_slice(Numbers::new().length(1, parts.iter().map(|part| part.len()).sum()).bytes());
+    let parts = [before_key.bytes(), row.key, after_key.bytes(), row.value.unwrap_or_default()];
+    out.extend_from_slice(FieldBuffer::new().length(1, parts.iter().map(|part| part.len()).sum()).bytes());
     parts.iter().for_each(|part| out.extend_from_slice(part));
 }
 
 /// A stack buffer for up to five field tags, each followed by a number.
-struct Numbers {
-    room: [u8; 5 * 11],
+struct FieldBuffer {
+    buffer: [u8; 5 * 11],
     used: usize,
 }
 
-impl Numbers {
+impl FieldBuffer {
     const fn new() -> Self {
-        Self { room: [0; _], used: 0 }
+        Self { buffer: [0; _], used: 0 }
     }
 
     fn bytes(&self) -> &[u8] {
-        &self.room[..self.used]
+        &self.buffer[..self.used]
     }
 
     #[inline]
     fn put(&mut self, bytes: &[u8]) -> &mut Self {
-        self.room[self.used..][..bytes.len()].copy_from_slice(bytes);
+        self.buffer[self.used..][..bytes.len()].copy_from_slice(bytes);
         self.used += bytes.len();
         self
     }
@@ -84,7 +84,7 @@ impl Numbers {
 
     #[inline]
     fn length(&mut self, field: u8, length: usize) -> &mut Self {
-        self.put(&[field << 3 | WITH_LENGTH]).number(length as u64)
+        self.put(&[field << 3 | LENGTH_DELIMITED]).number(length as u64)
     }
 }
 
@@ -123,7 +123,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_library_reads_what_was_listed(
+        fn prost_decodes_the_page(
             listed in prop::collection::vec(
                 (any::<Vec<u8>>(), any::<u64>(), 0_u64..1 << 37, prop::option::of(1_u64..), prop::collection::vec(any::<u8>(), 0..400)),
                 0..8,

@@ -72,7 +72,7 @@ pub enum ConfigurationError {
 
 /// An invalid value of a setting.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("bad value for the setting `{key}` = {value} {origin}: {problem}{}", explained(meaning))]
+#[error("bad value for the setting `{key}` = {value} {origin}: {problem}{}", description_suffix(description))]
 pub struct BadValue {
     /// The key.
     pub key: String,
@@ -83,11 +83,11 @@ pub struct BadValue {
     /// The reason the value is invalid.
     pub problem: String,
     /// The key's description from the sample file.
-    pub meaning: String,
+    pub description: String,
 }
 
-fn explained(meaning: &str) -> String {
-    if meaning.is_empty() { String::new() } else { format!(" (description: {meaning})") }
+fn description_suffix(description: &str) -> String {
+    if description.is_empty() { String::new() } else { format!(" (description: {description})") }
 }
 
 /// A validation error from [`crate::Settings::check`].

@@ -1,6 +1,6 @@
 //! The `--generate` flag: builds the man page and shell completions from the clap definition and the sample files.
 
-use super::layers::{Known, PREFIX};
+use super::layers::{PREFIX, Schema};
 use clap::{Arg, Command, ValueEnum};
 use clap_complete::Shell;
 use clap_mangen::Man;
@@ -29,9 +29,9 @@ pub(super) fn argument() -> Arg {
 }
 
 /// Returns the man page or completion script for `command`.
-pub(super) fn generate(document: Document, mut command: Command, known: &Known) -> String {
+pub(super) fn generate(document: Document, mut command: Command, schema: &Schema) -> String {
     let shell = match document {
-        Document::Man => return manual(command, known),
+        Document::Man => return manual(command, schema),
         Document::Bash => Shell::Bash,
         Document::Fish => Shell::Fish,
         Document::Zsh => Shell::Zsh,
@@ -41,7 +41,7 @@ pub(super) fn generate(document: Document, mut command: Command, known: &Known) 
     String::from_utf8_lossy(&script).into_owned()
 }
 
-fn manual(command: Command, known: &Known) -> String {
+fn manual(command: Command, schema: &Schema) -> String {
     let man = Man::new(command).section(SECTION).manual("Scatter");
     let mut page = Vec::new();
     // Writing to memory cannot fail.
@@ -50,12 +50,12 @@ fn manual(command: Command, known: &Known) -> String {
     let _ = man.render_synopsis_section(&mut page);
     let _ = man.render_description_section(&mut page);
     let _ = man.render_options_section(&mut page);
-    let _ = settings(known).to_writer(&mut page);
-    let _ = around().to_writer(&mut page);
+    let _ = settings(schema).to_writer(&mut page);
+    let _ = common_sections().to_writer(&mut page);
     String::from_utf8_lossy(&page).into_owned()
 }
 
-fn settings(known: &Known) -> Roff {
+fn settings(schema: &Schema) -> Roff {
     let mut roff = Roff::new();
     roff.control("SH", ["SETTINGS"]);
     roff.text([
@@ -63,16 +63,16 @@ fn settings(known: &Known) -> Roff {
         bold("--config"),
         roman(" is TOML, with one table per section. The keys and their defaults are:"),
     ]);
-    for (key, default, meaning) in known.settings() {
+    for (key, default, description) in schema.settings() {
         roff.control("TP", []);
         roff.text([bold(key), roman(format!(" = {default}"))]);
-        roff.text([roman(meaning)]);
+        roff.text([roman(description)]);
     }
     roff
 }
 
 /// Returns the man page sections that are the same for all programs.
-fn around() -> Roff {
+fn common_sections() -> Roff {
     let mut roff = Roff::new();
     roff.control("SH", ["ENVIRONMENT"]);
     roff.control("TP", []);
@@ -82,14 +82,14 @@ fn around() -> Roff {
     roff.text([bold("NOTIFY_SOCKET")]);
     roff.text([roman("The socket on which the program notifies systemd that it is ready.")]);
     roff.control("SH", ["EXIT STATUS"]);
-    for (code, meaning) in [
+    for (code, description) in [
         ("0", "The program shut down on request, or printed the requested output."),
         ("1", "A fatal error occurred. The last log lines on standard error give the cause."),
         ("2", "The settings or the command line are invalid."),
     ] {
         roff.control("TP", []);
         roff.text([bold(code)]);
-        roff.text([roman(meaning)]);
+        roff.text([roman(description)]);
     }
     roff.control("SH", ["SIGNALS"]);
     roff.text([roman("SIGTERM and SIGINT start a graceful shutdown. A second signal exits immediately.")]);
@@ -120,12 +120,12 @@ mod tests {
     };
 
     fn written(document: Document) -> String {
-        let known = Known::new(&[crate::COMMON_SAMPLE]).expect("a good sample");
-        generate(document, super::super::command(&PROGRAM, &known), &known)
+        let schema = Schema::new(&[crate::COMMON_SAMPLE]).expect("a good sample");
+        generate(document, super::super::command(&PROGRAM, &schema), &schema)
     }
 
     #[test]
-    fn the_manual_has_every_flag_and_every_setting() {
+    fn manual_has_every_flag_and_every_setting() {
         let page = written(Document::Man);
         assert!(page.starts_with(".ie") || page.contains(".TH scatter-sample 8"), "{page}");
         assert!(page.contains("scatter\\-sample \\- A sample"), "{page}");

@@ -11,7 +11,7 @@ use toml::de::{DeTable, DeValue};
 pub(super) const PREFIX: &str = "SCATTER_";
 
 /// All valid keys, as defined by the sample files.
-pub(super) struct Known {
+pub(super) struct Schema {
     samples: Vec<&'static str>,
     keys: BTreeMap<String, Entry>,
 }
@@ -21,24 +21,24 @@ struct Entry {
     /// The default value, which also determines the key's type.
     default: toml::Value,
     /// The comment above the key, joined into one line.
-    meaning: String,
+    description: String,
 }
 
-impl Known {
+impl Schema {
     /// Parses the sample files. Later files override earlier ones.
     pub(super) fn new(samples: &[&'static str]) -> Result<Self, ConfigurationError> {
         let mut keys = BTreeMap::new();
         for sample in samples {
-            let wrong = |error: toml::de::Error| ConfigurationError::Sample(error.to_string());
-            let table: toml::Table = toml::from_str(sample).map_err(wrong)?;
-            let spans = DeTable::parse(sample).map_err(wrong)?;
+            let invalid = |error: toml::de::Error| ConfigurationError::Sample(error.to_string());
+            let table: toml::Table = toml::from_str(sample).map_err(invalid)?;
+            let spans = DeTable::parse(sample).map_err(invalid)?;
             let mut lines = BTreeMap::new();
             find_lines(spans.get_ref(), sample, "", &mut lines);
             let mut found = BTreeMap::new();
             flatten(&table, "", &mut found);
             for (key, default) in found {
-                let meaning = lines.get(&key).map(|line| comment_above(sample, *line)).unwrap_or_default();
-                keys.insert(key, Entry { default, meaning });
+                let description = lines.get(&key).map(|line| comment_above(sample, *line)).unwrap_or_default();
+                keys.insert(key, Entry { default, description });
             }
         }
         Ok(Self { samples: samples.to_vec(), keys })
@@ -49,41 +49,41 @@ impl Known {
     }
 
     /// Returns the description of `key` from the sample file.
-    pub(super) fn meaning(&self, key: &str) -> Option<&str> {
-        self.keys.get(key).map(|entry| entry.meaning.as_str())
+    pub(super) fn description(&self, key: &str) -> Option<&str> {
+        self.keys.get(key).map(|entry| entry.description.as_str())
     }
 
     /// Returns every key with its default and description.
     pub(super) fn settings(&self) -> impl Iterator<Item = (&str, &toml::Value, &str)> {
-        self.keys.iter().map(|(key, entry)| (key.as_str(), &entry.default, entry.meaning.as_str()))
+        self.keys.iter().map(|(key, entry)| (key.as_str(), &entry.default, entry.description.as_str()))
     }
 
     /// Formats all keys, defaults and descriptions for `--help`.
     pub(super) fn list(&self) -> String {
         let mut text = String::new();
-        for (key, default, meaning) in self.settings() {
+        for (key, default, description) in self.settings() {
             // Writing to a string cannot fail.
-            let _ = writeln!(text, "  {key} = {default}\n      {meaning}");
+            let _ = writeln!(text, "  {key} = {default}\n      {description}");
         }
         text
     }
 
     fn unknown(&self, key: &str, value: String, origin: Origin) -> ConfigurationError {
-        let inside: Vec<_> = self.keys().filter(|known| known.starts_with(&format!("{key}."))).collect();
+        let children: Vec<_> = self.keys().filter(|known| known.starts_with(&format!("{key}."))).collect();
         let section = key.rsplit_once('.').map_or("", |(section, _)| section);
-        let beside: Vec<_> = self
+        let siblings: Vec<_> = self
             .keys()
             .filter_map(|known| known.rsplit_once('.').filter(|(other, _)| *other == section).map(|(_, name)| name))
             .collect();
-        let allowed = if !inside.is_empty() {
-            format!("`{key}` is a section, with the keys {}", inside.join(", "))
-        } else if beside.is_empty() {
+        let allowed = if !children.is_empty() {
+            format!("`{key}` is a section, with the keys {}", children.join(", "))
+        } else if siblings.is_empty() {
             let mut sections: Vec<_> =
                 self.keys().filter_map(|known| known.split_once('.')).map(|pair| pair.0).collect();
             sections.dedup();
             format!("the sections are {}", sections.join(", "))
         } else {
-            format!("the keys of [{section}] are {}", beside.join(", "))
+            format!("the keys of [{section}] are {}", siblings.join(", "))
         };
         ConfigurationError::UnknownKey { key: key.to_owned(), value, origin, allowed }
     }
@@ -101,15 +101,15 @@ impl File {
     pub(super) fn read(path: &Path) -> Result<Self, ConfigurationError> {
         let text = std::fs::read_to_string(path)
             .map_err(|source| ConfigurationError::Unreadable { path: path.to_owned(), source })?;
-        let wrong = |error: toml::de::Error| ConfigurationError::Syntax {
+        let invalid = |error: toml::de::Error| ConfigurationError::Syntax {
             path: path.to_owned(),
             problem: error.to_string().trim_end().to_owned(),
         };
-        let table: toml::Table = toml::from_str(&text).map_err(wrong)?;
+        let table: toml::Table = toml::from_str(&text).map_err(invalid)?;
         let mut values = BTreeMap::new();
         flatten(&table, "", &mut values);
         let mut lines = BTreeMap::new();
-        find_lines(DeTable::parse(&text).map_err(wrong)?.get_ref(), &text, "", &mut lines);
+        find_lines(DeTable::parse(&text).map_err(invalid)?.get_ref(), &text, "", &mut lines);
         Ok(Self { path: path.to_owned(), text, values, lines })
     }
 }
@@ -123,35 +123,35 @@ pub(super) struct Override {
 
 /// The result of merging all sources of settings.
 pub(super) struct Merged<'a> {
-    known: &'a Known,
+    schema: &'a Schema,
     config: Config,
     origins: BTreeMap<String, (String, Origin)>,
 }
 
 /// Applies `file` and then `overrides` on top of the defaults. Rejects unknown keys.
 pub(super) fn merge<'a>(
-    known: &'a Known,
+    schema: &'a Schema,
     file: Option<&File>,
     overrides: &[Override],
 ) -> Result<Merged<'a>, ConfigurationError> {
     let mut builder = Config::builder();
-    for sample in &known.samples {
+    for sample in &schema.samples {
         builder = builder.add_source(config::File::from_str(sample, FileFormat::Toml));
     }
     let mut origins = BTreeMap::new();
     if let Some(file) = file {
         for (key, value) in &file.values {
             let origin = Origin::File(file.path.clone(), file.lines.get(key).copied());
-            if !known.keys.contains_key(key) {
-                return Err(known.unknown(key, value.to_string(), origin));
+            if !schema.keys.contains_key(key) {
+                return Err(schema.unknown(key, value.to_string(), origin));
             }
             origins.insert(key.clone(), (value.to_string(), origin));
         }
         builder = builder.add_source(config::File::from_str(&file.text, FileFormat::Toml));
     }
     for item in overrides {
-        let Some(entry) = known.keys.get(&item.key) else {
-            return Err(known.unknown(&item.key, format!("\"{}\"", item.value), item.origin.clone()));
+        let Some(entry) = schema.keys.get(&item.key) else {
+            return Err(schema.unknown(&item.key, format!("\"{}\"", item.value), item.origin.clone()));
         };
         let value = match entry.default {
             toml::Value::Array(_) => ValueKind::Array(split(&item.value)),
@@ -163,7 +163,7 @@ pub(super) fn merge<'a>(
         origins.insert(item.key.clone(), (format!("\"{}\"", item.value), item.origin.clone()));
     }
     let config = builder.build().map_err(|error| ConfigurationError::Sample(error.to_string()))?;
-    Ok(Merged { known, config, origins })
+    Ok(Merged { schema, config, origins })
 }
 
 fn split(list: &str) -> Vec<Value> {
@@ -177,14 +177,14 @@ impl Merged<'_> {
             let path = error.path().to_string();
             // `path[0]` is an element of the list `path`.
             let key = path.split('[').next().unwrap_or_default().to_owned();
-            self.refuse(&key, &plain(error.inner()))
+            self.invalid_value(&key, &bare_message(error.inner()))
         })
     }
 
     /// Builds the error for an invalid value of `key`.
-    pub(super) fn refuse(&self, key: &str, problem: &str) -> ConfigurationError {
+    pub(super) fn invalid_value(&self, key: &str, problem: &str) -> ConfigurationError {
         let by_default = || {
-            let default = self.known.keys.get(key).map(|entry| entry.default.to_string()).unwrap_or_default();
+            let default = self.schema.keys.get(key).map(|entry| entry.default.to_string()).unwrap_or_default();
             (default, Origin::Default)
         };
         let (value, origin) = self.origins.get(key).cloned().unwrap_or_else(by_default);
@@ -193,16 +193,18 @@ impl Merged<'_> {
             value,
             origin,
             problem: problem.to_owned(),
-            meaning: self.known.meaning(key).unwrap_or_default().to_owned(),
+            description: self.schema.description(key).unwrap_or_default().to_owned(),
         }))
     }
 
     /// Formats the effective settings as TOML. Each value is converted to the type of its default.
     pub(super) fn print(&self) -> Result<String, ConfigurationError> {
         let mut table = toml::Table::new();
-        for (key, entry) in &self.known.keys {
-            let value = self.config.get::<Value>(key).map_err(|error| self.refuse(key, &plain(&error)))?;
-            let value = typed(value, &entry.default).map_err(|error| self.refuse(key, &plain(&error)))?;
+        for (key, entry) in &self.schema.keys {
+            let value =
+                self.config.get::<Value>(key).map_err(|error| self.invalid_value(key, &bare_message(&error)))?;
+            let value =
+                convert_like(value, &entry.default).map_err(|error| self.invalid_value(key, &bare_message(&error)))?;
             insert(&mut table, key, value);
         }
         toml::to_string(&table).map_err(|error| ConfigurationError::Sample(error.to_string()))
@@ -210,16 +212,16 @@ impl Merged<'_> {
 }
 
 /// Returns the error message without the location that the `config` crate adds, because [`Origin`] is more precise.
-fn plain(error: &config::ConfigError) -> String {
+fn bare_message(error: &config::ConfigError) -> String {
     match error {
         config::ConfigError::Type { unexpected, expected, .. } => format!("{unexpected} is not {expected}"),
-        config::ConfigError::At { error, .. } => plain(error),
+        config::ConfigError::At { error, .. } => bare_message(error),
         config::ConfigError::Message(text) => text.clone(),
         other => other.to_string(),
     }
 }
 
-fn typed(value: Value, like: &toml::Value) -> Result<toml::Value, config::ConfigError> {
+fn convert_like(value: Value, like: &toml::Value) -> Result<toml::Value, config::ConfigError> {
     Ok(match like {
         toml::Value::Integer(_) => toml::Value::Integer(value.into_int()?),
         toml::Value::Float(_) => toml::Value::Float(value.into_float()?),
@@ -227,7 +229,7 @@ fn typed(value: Value, like: &toml::Value) -> Result<toml::Value, config::Config
         toml::Value::Array(items) => {
             let like = items.first().cloned().unwrap_or_else(|| toml::Value::String(String::new()));
             toml::Value::Array(
-                value.into_array()?.into_iter().map(|item| typed(item, &like)).collect::<Result<_, _>>()?,
+                value.into_array()?.into_iter().map(|item| convert_like(item, &like)).collect::<Result<_, _>>()?,
             )
         }
         toml::Value::String(_) | toml::Value::Datetime(_) | toml::Value::Table(_) => {

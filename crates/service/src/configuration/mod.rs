@@ -9,7 +9,7 @@ mod generate;
 mod layers;
 
 pub use error::{BadValue, ConfigurationError, Origin, Unacceptable};
-use layers::{File, Known, Override, PREFIX};
+use layers::{File, Override, PREFIX, Schema};
 
 use crate::check::Probe;
 use crate::http::HttpSettings;
@@ -87,21 +87,21 @@ pub fn load<T: Settings>(
     arguments: impl IntoIterator<Item = OsString>,
     environment: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Result<Loaded<T>, ConfigurationError> {
-    let known = Known::new(&[crate::COMMON_SAMPLE, T::SAMPLE])?;
-    let matches = match command(program, &known).try_get_matches_from(arguments) {
+    let schema = Schema::new(&[crate::COMMON_SAMPLE, T::SAMPLE])?;
+    let matches = match command(program, &schema).try_get_matches_from(arguments) {
         Ok(matches) => matches,
         Err(error) if error.use_stderr() => return Err(ConfigurationError::Usage(error.to_string())),
         Err(shown) => return Ok(Loaded::Print(shown.to_string())),
     };
     if let Some(document) = matches.get_one(generate::FLAG) {
-        return Ok(Loaded::Print(generate::generate(*document, command(program, &known), &known)));
+        return Ok(Loaded::Print(generate::generate(*document, command(program, &schema), &schema)));
     }
     let file = matches.get_one::<PathBuf>("config").map(|path| File::read(path)).transpose()?;
-    let mut overrides = from_environment(&known, environment)?;
+    let mut overrides = from_environment(&schema, environment)?;
     overrides.extend(from_flags(program, &matches)?);
-    let merged = layers::merge(&known, file.as_ref(), &overrides)?;
+    let merged = layers::merge(&schema, file.as_ref(), &overrides)?;
     let settings: T = merged.read()?;
-    settings.check().map_err(|refused| merged.refuse(refused.key, &refused.problem))?;
+    settings.check().map_err(|invalid| merged.invalid_value(invalid.key, &invalid.problem))?;
     if matches.get_flag("print-config") {
         return Ok(Loaded::Print(merged.print()?));
     }
@@ -116,22 +116,22 @@ pub fn load<T: Settings>(
 /// Checks that a program's sample file is valid, includes all common keys, and has a comment above each key. Each
 /// program calls this from a test.
 pub fn check_sample<T: Settings>() -> Result<(), ConfigurationError> {
-    let known = Known::new(&[crate::COMMON_SAMPLE, T::SAMPLE])?;
-    let merged = layers::merge(&known, None, &[])?;
-    merged.read::<T>()?.check().map_err(|refused| merged.refuse(refused.key, &refused.problem))?;
-    let own = Known::new(&[T::SAMPLE])?;
-    for key in known.keys() {
-        if own.meaning(key).is_none_or(str::is_empty) {
+    let schema = Schema::new(&[crate::COMMON_SAMPLE, T::SAMPLE])?;
+    let merged = layers::merge(&schema, None, &[])?;
+    merged.read::<T>()?.check().map_err(|invalid| merged.invalid_value(invalid.key, &invalid.problem))?;
+    let own = Schema::new(&[T::SAMPLE])?;
+    for key in schema.keys() {
+        if own.description(key).is_none_or(str::is_empty) {
             return Err(ConfigurationError::Sample(format!("the sample lacks `{key}` or a comment right above it")));
         }
     }
-    let unlisted = known.keys().find(|key| !SECTIONS.contains(&section(key)));
+    let unlisted = schema.keys().find(|key| !SECTIONS.contains(&section(key)));
     unlisted.map_or(Ok(()), |key| {
         Err(ConfigurationError::Sample(format!("the section of `{key}` is missing from `SECTIONS`")))
     })
 }
 
-fn command(program: &Program, known: &Known) -> Command {
+fn command(program: &Program, schema: &Schema) -> Command {
     let mut command = Command::new(program.name)
         .about(program.about)
         .version(program.version)
@@ -171,7 +171,7 @@ fn command(program: &Program, known: &Known) -> Command {
     command.after_help(format!(
         "Each key can also be set in the environment, as {PREFIX}<SECTION>__<KEY>; flags override the environment, which \
          overrides the file.\n\nSettings and their defaults:\n{}",
-        known.list()
+        schema.list()
     ))
 }
 
@@ -202,7 +202,7 @@ fn from_flags(program: &Program, matches: &ArgMatches) -> Result<Vec<Override>, 
 /// Collects variables of the form `SCATTER_<SECTION>__<KEY>`, except those for other programs' sections. Variables
 /// without `__` are ignored, because Kubernetes creates such variables for a service named `scatter`.
 fn from_environment(
-    known: &Known,
+    schema: &Schema,
     environment: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Result<Vec<Override>, ConfigurationError> {
     let mut overrides = Vec::new();
@@ -210,15 +210,15 @@ fn from_environment(
         let Some(name) = name.to_str() else { continue };
         let Some(rest) = name.strip_prefix(PREFIX).filter(|rest| rest.contains("__")) else { continue };
         let key = rest.to_ascii_lowercase().replace("__", ".");
-        let is_own = known.keys().any(|known| section(known) == section(&key));
+        let is_own = schema.keys().any(|known| section(known) == section(&key));
         if !is_own && SECTIONS.contains(&section(&key)) {
             continue;
         }
         let origin = Origin::Environment(name.to_owned());
         let Ok(value) = value.into_string() else {
             let (value, problem) = ("(not UTF-8)".to_owned(), "the value must be valid UTF-8".to_owned());
-            let refused = BadValue { key, value, origin, problem, meaning: String::new() };
-            return Err(ConfigurationError::BadValue(Box::new(refused)));
+            let invalid = BadValue { key, value, origin, problem, description: String::new() };
+            return Err(ConfigurationError::BadValue(Box::new(invalid)));
         };
         overrides.push(Override { key, value, origin });
     }

@@ -86,7 +86,7 @@ fn print(arguments: &[&str], environment: &[(&str, &str)]) -> String {
 }
 
 #[track_caller]
-fn refused(arguments: &[&str], environment: &[(&str, &str)], parts: &[&str]) {
+fn assert_rejected(arguments: &[&str], environment: &[(&str, &str)], parts: &[&str]) {
     let text = load_with(arguments, environment).expect_err("bad settings").to_string();
     for part in parts {
         assert!(text.contains(part), "`{part}` is missing in: {text}");
@@ -104,7 +104,7 @@ fn path(file: &tempfile::NamedTempFile) -> &str {
 }
 
 #[test]
-fn the_sample_alone_is_enough() {
+fn defaults_come_from_the_sample() {
     let settings = run(&[], &[]);
     assert_eq!(settings.group.lease_ms, 400);
     assert!(!settings.group.quorum);
@@ -128,80 +128,88 @@ fn lists_are_separated_by_commas() {
     let seeds = |settings: Sample| settings.group.seeds.iter().map(Address::to_string).collect::<Vec<_>>();
     assert_eq!(seeds(run(&[], &[("SCATTER_GROUP__SEEDS", "a:1, b:2,")])), ["a:1", "b:2"]);
     assert!(seeds(run(&["--set", "group.seeds="], &[])).is_empty());
-    refused(&["--set", "group.seeds=a:1,b"], &[], &["`group.seeds`", "a:1,b", "`b` is not a host and port"]);
+    assert_rejected(&["--set", "group.seeds=a:1,b"], &[], &["`group.seeds`", "a:1,b", "`b` is not a host and port"]);
 }
 
 #[test]
-fn an_unknown_key_is_refused_with_what_there_is() {
-    refused(
+fn unknown_key_error_lists_valid_keys() {
+    assert_rejected(
         &["--set", "group.leese_ms=3"],
         &[],
         &["unknown setting `group.leese_ms`", "\"3\"", "--set", "lease_ms, quorum"],
     );
-    refused(&[], &[("SCATTER_GROUP__LEESE_MS", "3")], &["`group.leese_ms`", "SCATTER_GROUP__LEESE_MS", "lease_ms"]);
-    refused(&[], &[("SCATTER_GRUP__LEASE_MS", "3")], &["`grup.lease_ms`", "the sections are group, http, log"]);
+    assert_rejected(
+        &[],
+        &[("SCATTER_GROUP__LEESE_MS", "3")],
+        &["`group.leese_ms`", "SCATTER_GROUP__LEESE_MS", "lease_ms"],
+    );
+    assert_rejected(&[], &[("SCATTER_GRUP__LEASE_MS", "3")], &["`grup.lease_ms`", "the sections are group, http, log"]);
     let file = file("# top\n[group]\nlease_ms = 3\nleese_ms = 4\n");
     let line = format!("{} line 4", path(&file));
-    refused(&["--config", path(&file)], &[], &["`group.leese_ms` = 4", &line, "lease_ms"]);
-    refused(&["--set", "group=3"], &[], &["`group` is a section", "group.lease_ms"]);
+    assert_rejected(&["--config", path(&file)], &[], &["`group.leese_ms` = 4", &line, "lease_ms"]);
+    assert_rejected(&["--set", "group=3"], &[], &["`group` is a section", "group.lease_ms"]);
 }
 
 #[test]
-fn variables_of_another_form_are_somebody_elses() {
+fn ignores_unrelated_variables() {
     let others = [("SCATTER_CACHE", "x"), ("SCATTER_SERVICE_PORT_8080_TCP", "tcp://1"), ("OTHER_GROUP__ZONE", "x")];
     assert_eq!(run(&[], &others).group.zone, "a");
 }
 
 #[test]
-fn variables_for_another_program_are_left_to_it() {
+fn ignores_variables_for_other_programs() {
     let environment = [("SCATTER_POLICY__SPLIT", "false"), ("SCATTER_GROUP__ZONE", "b")];
     assert_eq!(run(&[], &environment).group.zone, "b");
     // Flags are not shared between programs, so a flag for another program's section is an error.
-    refused(&["--set", "policy.split=false"], &[], &["unknown setting `policy.split`"]);
+    assert_rejected(&["--set", "policy.split=false"], &[], &["unknown setting `policy.split`"]);
 }
 
 #[test]
-fn a_bad_value_is_refused_with_key_value_origin_and_meaning() {
-    let meaning = "Lease duration in milliseconds, 1 to 60000.";
-    refused(&["--set", "group.lease_ms=soon"], &[], &["`group.lease_ms` = \"soon\"", "--set", "integer", meaning]);
-    refused(
+fn bad_value_error_has_key_value_origin_and_description() {
+    let description = "Lease duration in milliseconds, 1 to 60000.";
+    assert_rejected(
+        &["--set", "group.lease_ms=soon"],
+        &[],
+        &["`group.lease_ms` = \"soon\"", "--set", "integer", description],
+    );
+    assert_rejected(
         &[],
         &[("SCATTER_GROUP__LEASE_MS", "-1")],
-        &["`group.lease_ms` = \"-1\"", "SCATTER_GROUP__LEASE_MS", meaning],
+        &["`group.lease_ms` = \"-1\"", "SCATTER_GROUP__LEASE_MS", description],
     );
-    refused(
+    assert_rejected(
         &["--set", "group.lease_ms=0"],
         &[],
-        &["`group.lease_ms` = \"0\"", "the allowed range is 1 to 60000", meaning],
+        &["`group.lease_ms` = \"0\"", "the allowed range is 1 to 60000", description],
     );
-    refused(&["--set", "group.quorum=perhaps"], &[], &["`group.quorum` = \"perhaps\"", "boolean"]);
-    refused(&["--set", "log.level=loud"], &[], &["`log.level` = \"loud\"", "off, error, warn"]);
-    refused(&["--set", "log.format=xml"], &[], &["`log.format` = \"xml\"", "text", "json"]);
-    refused(&["--listen", "nowhere"], &[], &["`http.listen` = \"nowhere\"", "--listen", "host and port"]);
-    refused(&["--set", "http.maximum_head_bytes=1"], &[], &["`http.maximum_head_bytes` = \"1\"", "8192"]);
+    assert_rejected(&["--set", "group.quorum=perhaps"], &[], &["`group.quorum` = \"perhaps\"", "boolean"]);
+    assert_rejected(&["--set", "log.level=loud"], &[], &["`log.level` = \"loud\"", "off, error, warn"]);
+    assert_rejected(&["--set", "log.format=xml"], &[], &["`log.format` = \"xml\"", "text", "json"]);
+    assert_rejected(&["--listen", "nowhere"], &[], &["`http.listen` = \"nowhere\"", "--listen", "host and port"]);
+    assert_rejected(&["--set", "http.maximum_head_bytes=1"], &[], &["`http.maximum_head_bytes` = \"1\"", "8192"]);
     let file = file("[group]\nzone = \"b\"\nlease_ms = [1]\n");
     let line = format!("{} line 3", path(&file));
-    refused(&["--config", path(&file)], &[], &["`group.lease_ms` = [1]", &line, meaning]);
+    assert_rejected(&["--config", path(&file)], &[], &["`group.lease_ms` = [1]", &line, description]);
 }
 
 #[test]
-fn a_bad_file_is_refused() {
-    refused(&["--config", "/nowhere/at all.toml"], &[], &["cannot read", "/nowhere/at all.toml"]);
+fn bad_file_is_rejected() {
+    assert_rejected(&["--config", "/nowhere/at all.toml"], &[], &["cannot read", "/nowhere/at all.toml"]);
     let bad = file("[group]\nlease_ms = = 3\n");
-    refused(&["--config", path(&bad)], &[], &["not valid TOML", "line 2", path(&bad)]);
+    assert_rejected(&["--config", path(&bad)], &[], &["not valid TOML", "line 2", path(&bad)]);
     let twice = file("[group]\nlease_ms = 3\nlease_ms = 4\n");
-    refused(&["--config", path(&twice)], &[], &["not valid TOML", "line 3"]);
+    assert_rejected(&["--config", path(&twice)], &[], &["not valid TOML", "line 3"]);
 }
 
 #[test]
-fn a_bad_command_line_is_refused() {
-    refused(&["--sett", "a=b"], &[], &["--sett"]);
-    refused(&["--set", "a"], &[], &["section.key=value", "`a`"]);
-    refused(&["stray"], &[], &["stray"]);
+fn bad_command_line_is_rejected() {
+    assert_rejected(&["--sett", "a=b"], &[], &["--sett"]);
+    assert_rejected(&["--set", "a"], &[], &["section.key=value", "`a`"]);
+    assert_rejected(&["stray"], &[], &["stray"]);
 }
 
 #[test]
-fn what_is_printed_reads_back() {
+fn printed_config_round_trips() {
     let text = print(&["--print-config", "--set", "group.seeds=x:1,y:2"], &[("SCATTER_GROUP__LEASE_MS", "7")]);
     let table: toml::Table = toml::from_str(&text).expect("TOML");
     assert_eq!(table["group"]["lease_ms"].as_integer(), Some(7), "{text}");
@@ -227,7 +235,7 @@ fn help_and_version_are_printed() {
 }
 
 #[test]
-fn a_sample_must_be_complete_and_explained() {
+fn sample_must_be_complete_and_explained() {
     let error = check_sample::<Sample>().expect_err("the sample lacks the common keys").to_string();
     assert!(error.contains("http.") && error.contains("comment"), "{error}");
 }

@@ -15,7 +15,7 @@ impl Guard {
 }
 
 fn readings() -> Vec<Reading<Guard>> {
-    let lives = |guard: &Guard| guard.tls().certificates().into_iter().map(|(_, life)| life);
+    let validities = |guard: &Guard| guard.tls().certificates().into_iter().map(|(_, validity)| validity);
     vec![
         Reading::gauge(
             "scatter_unprotected",
@@ -34,20 +34,20 @@ fn readings() -> Vec<Reading<Guard>> {
         Reading::gauge(
             "scatter_certificate_life_left_ratio",
             "Lowest remaining fraction of lifetime among the program's certificates; 1 if it has none.",
-            move |guard: &Guard| lives(guard).map(|life| life.left(SystemTime::now())).fold(1.0, f64::min),
+            move |guard: &Guard| validities(guard).map(|validity| validity.left(SystemTime::now())).fold(1.0, f64::min),
         ),
         Reading::gauge(
             "scatter_certificate_end_timestamp_seconds",
             "Earliest expiry among the program's certificates, as Unix time; 0 if it has none.",
             move |guard: &Guard| {
-                let end = lives(guard).map(|life| life.until).min().unwrap_or(UNIX_EPOCH);
+                let end = validities(guard).map(|validity| validity.until).min().unwrap_or(UNIX_EPOCH);
                 end.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64()
             },
         ),
         Reading::gauge(
             "scatter_security_files_not_taken",
             "Errors in the latest reload of the certificates, the auth file and JWT issuer keys.",
-            |guard: &Guard| guard.not_taken().len() as f64,
+            |guard: &Guard| guard.reload_errors().len() as f64,
         ),
         Reading::gauge(
             "scatter_auth_file_hash",

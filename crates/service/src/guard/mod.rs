@@ -17,11 +17,11 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The interval between reloads. Changes are detected by comparing contents, because file events and modification times
 /// are unreliable for mounted secrets.
-const RELOAD_EVERY: Duration = Duration::from_secs(10);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The interval between checks for JWT issuers whose keys are due for a refresh.
-const ISSUERS_EVERY: Duration = Duration::from_secs(1);
-const SUM_UP_EVERY: Duration = Duration::from_secs(60);
+const ISSUER_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const AUDIT_SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The settings that [`Guard::start`] needs.
 #[derive(Clone, Copy, Debug)]
@@ -59,7 +59,7 @@ struct Inner {
     /// The HTTP and peer listen addresses, in that order. Loopback addresses are `None`.
     public_addresses: [Option<Address>; 2],
     /// The errors from the last reload of the TLS files and the auth file, in that order.
-    not_taken: Mutex<[Option<FileError>; 2]>,
+    reload_errors: Mutex<[Option<FileError>; 2]>,
 }
 
 impl Guard {
@@ -68,12 +68,12 @@ impl Guard {
     /// A [`FileError`] makes the program exit with code 2, like an invalid setting.
     pub async fn start(settings: Guarded<'_>) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
         let tls = Tls::load(settings.tls, settings.cluster, settings.peer.is_some())?;
-        let beyond = |address: &&Address| !address.is_loopback();
-        let open = [Some(settings.http), settings.peer].map(|address| address.filter(beyond).cloned());
+        let is_public = |address: &&Address| !address.is_loopback();
+        let open = [Some(settings.http), settings.peer].map(|address| address.filter(is_public).cloned());
         let guard =
             Self(Arc::new(Inner { tls, auth: Auth::load(settings.auth)?, public_addresses: open, ..Inner::default() }));
         guard.auth().fetch_keys().await;
-        guard.warn_of_open_keys();
+        guard.warn_about_readable_keys();
         for problem in guard.problems() {
             tracing::warn!(kind = problem.kind, "{}", problem.text);
         }
@@ -81,22 +81,22 @@ impl Guard {
             return Ok(guard);
         }
         guard.auth().audit().record("files_taken", guard.active_files());
-        tokio::spawn(guard.clone().keep_reloading(signal(SignalKind::hangup())?));
+        tokio::spawn(guard.clone().reload_loop(signal(SignalKind::hangup())?));
         let auth = guard.auth().clone();
         tokio::spawn(async move {
             loop {
-                tokio::time::sleep(ISSUERS_EVERY).await;
+                tokio::time::sleep(ISSUER_POLL_INTERVAL).await;
                 let before = auth.issuer_errors();
                 auth.fetch_keys().await;
-                for fault in auth.issuer_errors().iter().filter(|fault| !before.contains(fault)) {
-                    tracing::warn!(kind = problems::FILES_NOT_TAKEN, "{fault}");
+                for error in auth.issuer_errors().iter().filter(|error| !before.contains(error)) {
+                    tracing::warn!(kind = problems::FILES_NOT_TAKEN, "{error}");
                 }
             }
         });
         let auth = guard.auth().clone();
         tokio::spawn(async move {
             loop {
-                tokio::time::sleep(SUM_UP_EVERY).await;
+                tokio::time::sleep(AUDIT_SUMMARY_INTERVAL).await;
                 auth.audit().log_summary();
             }
         });
@@ -123,23 +123,23 @@ impl Guard {
 
     /// Wraps a readiness check so that it also fails while the program's certificate is invalid or revoked.
     #[must_use]
-    pub fn readiness(&self, otherwise: Readiness) -> Readiness {
+    pub fn readiness(&self, inner: Readiness) -> Readiness {
         let tls = self.tls().clone();
-        Arc::new(move || tls.unusable().map_or_else(|| otherwise(), |fault| Err(format!("the certificate {fault}"))))
+        Arc::new(move || tls.unusable().map_or_else(|| inner(), |error| Err(format!("the certificate {error}"))))
     }
 
     /// Like [`Guard::readiness`], and also waits for the issuers' first keys. Nodes and the admin program do not wait:
     /// replication and repairs must not depend on an issuer.
     #[must_use]
-    pub fn gateway_readiness(&self, otherwise: Readiness) -> Readiness {
+    pub fn gateway_readiness(&self, inner: Readiness) -> Readiness {
         let auth = self.auth().clone();
-        self.readiness(Arc::new(move || auth.issuers_ready().and_then(|()| otherwise())))
+        self.readiness(Arc::new(move || auth.issuers_ready().and_then(|()| inner())))
     }
 
-    async fn keep_reloading(self, mut hangups: Signal) {
+    async fn reload_loop(self, mut hangups: Signal) {
         loop {
             tokio::select! {
-                () = tokio::time::sleep(RELOAD_EVERY) => {}
+                () = tokio::time::sleep(RELOAD_INTERVAL) => {}
                 _ = hangups.recv() => {}
             }
             let guard = self.clone();
@@ -150,28 +150,28 @@ impl Guard {
 
     fn reload(&self) {
         let (tls, auth, audit) = (self.tls().reload(), self.auth().reload(), self.auth().audit());
-        let cut_off = tls.clone().ok().flatten();
-        let faults = [tls.err(), auth.clone().err()];
-        let before = std::mem::replace(&mut *self.0.not_taken.lock(), faults.clone());
-        for fault in faults.iter().filter(|fault| !before.contains(fault)).flatten() {
-            tracing::warn!("reload failed, keeping the previous files: {fault}");
-            audit.record("files_not_taken", json!({ "fault": fault.to_string() }));
+        let closed = tls.clone().ok().flatten();
+        let errors = [tls.err(), auth.clone().err()];
+        let before = std::mem::replace(&mut *self.0.reload_errors.lock(), errors.clone());
+        for error in errors.iter().filter(|error| !before.contains(error)).flatten() {
+            tracing::warn!("reload failed, keeping the previous files: {error}");
+            audit.record("files_not_taken", json!({ "fault": error.to_string() }));
         }
-        if cut_off.is_some() || auth == Ok(true) {
-            self.warn_of_open_keys();
-            let mut facts = self.active_files();
-            facts["cut_off"] = cut_off.unwrap_or(0).into();
-            audit.record("files_taken", facts);
+        if closed.is_some() || auth == Ok(true) {
+            self.warn_about_readable_keys();
+            let mut fields = self.active_files();
+            fields["cut_off"] = closed.unwrap_or(0).into();
+            audit.record("files_taken", fields);
         }
     }
 
     fn active_files(&self) -> serde_json::Value {
         let certificates =
-            self.tls().certificates().into_iter().map(|(path, life)| format!("{} {life}", path.display()));
+            self.tls().certificates().into_iter().map(|(path, validity)| format!("{} {validity}", path.display()));
         json!({ "certificates": certificates.collect::<Vec<_>>(), "auth_file": self.auth().file().map(|(hash, _)| hash) })
     }
 
-    fn warn_of_open_keys(&self) {
+    fn warn_about_readable_keys(&self) {
         for path in self.tls().open_keys() {
             tracing::warn!("the private key {0} is world-readable; run chmod o-r {0}", path.display());
         }

@@ -13,7 +13,7 @@ pub(super) const FILES_NOT_TAKEN: &str = "files_not_taken";
 pub const SECURITY_PROBLEM_KINDS: [&str; 3] = [UNPROTECTED, CERTIFICATE, FILES_NOT_TAKEN];
 
 /// A certificate is due for renewal when less than this fraction of its lifetime remains.
-const LAST_SHARE: f64 = 0.25;
+const RENEWAL_THRESHOLD: f64 = 0.25;
 
 /// A security problem of one program, such as an unprotected port or an expiring certificate.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -33,24 +33,24 @@ impl Guard {
         if let Some(text) = self.unprotected() {
             add(UNPROTECTED, text);
         }
-        let ending = || {
+        let expiring = || {
             let mut all = self.tls().certificates().into_iter();
-            let (path, life) = all.find(|(_, life)| life.left(SystemTime::now()) < LAST_SHARE)?;
-            Some(format!("{}: it is in the last quarter of its validity period, {life}", path.display()))
+            let (path, validity) = all.find(|(_, validity)| validity.left(SystemTime::now()) < RENEWAL_THRESHOLD)?;
+            Some(format!("{}: it is in the last quarter of its validity period, {validity}", path.display()))
         };
-        if let Some(text) = self.tls().unusable().map(|fault| fault.to_string()).or_else(ending) {
+        if let Some(text) = self.tls().unusable().map(|error| error.to_string()).or_else(expiring) {
             add(CERTIFICATE, format!("the certificate {text}"));
         }
-        for text in self.not_taken() {
+        for text in self.reload_errors() {
             add(FILES_NOT_TAKEN, text);
         }
         problems
     }
 
-    pub(super) fn not_taken(&self) -> Vec<String> {
-        let files = self.0.not_taken.lock().clone().into_iter().flatten();
+    pub(super) fn reload_errors(&self) -> Vec<String> {
+        let files = self.0.reload_errors.lock().clone().into_iter().flatten();
         files
-            .map(|fault| format!("reload failed, keeping the previous files: {fault}"))
+            .map(|error| format!("reload failed, keeping the previous files: {error}"))
             .chain(self.auth().issuer_errors())
             .collect()
     }
@@ -82,8 +82,8 @@ impl Guard {
             lines.push(r#"auth.mode = "on""#);
             lines.extend(self.auth().file().is_none().then_some(r#"auth.file = "auth.toml""#));
         }
-        let way = "docs/how-to/secure.md explains how to enable them on a running cluster";
-        (!open.is_empty()).then(|| format!("{}. Missing settings: {}; {way}", open.join("; "), lines.join(", ")))
+        let hint = "docs/how-to/secure.md explains how to enable them on a running cluster";
+        (!open.is_empty()).then(|| format!("{}. Missing settings: {}; {hint}", open.join("; "), lines.join(", ")))
     }
 }
 
@@ -94,7 +94,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn an_open_port_is_told_with_every_line_to_add() {
+    fn unprotected_port_warning_lists_missing_settings() {
         assert_eq!(Guard::default().problems(), []);
         let open = ["0.0.0.0:8080", "10.0.0.1:7000"].map(|address| address.parse().ok());
         let [problem] = &Guard(Arc::new(Inner { public_addresses: open, ..Inner::default() })).problems()[..] else {

@@ -50,10 +50,10 @@ impl Body {
     }
 
     /// Runs `callback` when the stream ends, or immediately if the body is not a stream.
-    pub(super) fn on_end(&mut self, told: OnEnd) {
+    pub(super) fn on_end(&mut self, callback: OnEnd) {
         match &mut self.0 {
             Inner::Whole(_) => {}
-            Inner::Stream(_, end) => *end = Some(told),
+            Inner::Stream(_, end) => *end = Some(callback),
         }
     }
 }

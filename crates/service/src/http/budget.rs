@@ -26,7 +26,7 @@ use tokio::time::Instant;
 pub const SMALL_REPLY_BYTES: usize = 64 << 10;
 
 /// How often a queued request checks for leases that can be revoked.
-const RECHECK: Duration = Duration::from_millis(100);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A shared limit. Clones refer to the same budget.
 #[derive(Clone)]
@@ -113,7 +113,7 @@ impl Lease {
                 return Err(self.overloaded());
             }
             // A timeout only means that it is time to check again.
-            let _ = tokio::time::timeout_at(deadline.min(Instant::now() + RECHECK), changed).await;
+            let _ = tokio::time::timeout_at(deadline.min(Instant::now() + RECHECK_INTERVAL), changed).await;
         }
     }
 

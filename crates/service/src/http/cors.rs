@@ -41,8 +41,8 @@ impl Cors {
     /// Returns the reply to a preflight request, or `None` for other requests. Browsers send preflights without
     /// credentials.
     pub(super) fn preflight<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
-        let asked = request.headers();
-        if request.method() != Method::OPTIONS || !asked.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD) {
+        let requested = request.headers();
+        if request.method() != Method::OPTIONS || !requested.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD) {
             return None;
         }
         match self {
@@ -56,7 +56,7 @@ impl Cors {
                 let headers = response.headers_mut();
                 headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static(METHODS));
                 headers.insert(header::ACCESS_CONTROL_MAX_AGE, MAX_AGE_SECONDS.into());
-                for names in asked.get_all(header::ACCESS_CONTROL_REQUEST_HEADERS) {
+                for names in requested.get_all(header::ACCESS_CONTROL_REQUEST_HEADERS) {
                     headers.append(header::ACCESS_CONTROL_ALLOW_HEADERS, names.clone());
                 }
                 Some(response)
@@ -104,7 +104,7 @@ mod tests {
     use crate::http::HttpSettings;
 
     #[test]
-    fn a_bad_origin_is_rejected_with_the_reason() {
+    fn bad_origin_is_rejected_with_the_reason() {
         let check = |origin: &str| HttpSettings { cors_origins: vec![origin.into()], ..Default::default() }.check();
         for origin in ["https://App.example", "http://localhost:3000", "http://[::1]", "http://[::1]:81", "tauri://a"] {
             check(origin).expect(origin);

@@ -11,24 +11,24 @@ use std::net::IpAddr;
 /// Validates the `Host`, `Transfer-Encoding` and `Expect` headers.
 pub(super) fn check<B>(request: &Request<B>) -> Result<(), Problem> {
     let headers = request.headers();
-    let is_new = request.version() >= Version::HTTP_11;
-    check_host(headers, is_new).and_then(|()| check_transfer(headers))?;
+    let is_http_11 = request.version() >= Version::HTTP_11;
+    check_host(headers, is_http_11).and_then(|()| check_transfer(headers))?;
     // `Expect` must be ignored in HTTP/1.0 requests.
-    if is_new { check_expectations(headers) } else { Ok(()) }
+    if is_http_11 { check_expectations(headers) } else { Ok(()) }
 }
 
 /// Rejects cross-site writes (CSRF) and untrusted host names (DNS rebinding) in requests from browsers.
 ///
 /// `hosts` lists extra trusted names. `allow_any_host` skips the host check where authentication protects the request.
-pub(super) fn check_browser<B>(request: &Request<B>, hosts: &[String], has_proof: bool) -> Result<(), Problem> {
+pub(super) fn check_browser<B>(request: &Request<B>, hosts: &[String], allow_any_host: bool) -> Result<(), Problem> {
     let headers = request.headers();
     if !is_browser(headers) {
         return Ok(());
     }
-    if !has_proof {
+    if !allow_any_host {
         check_name(headers, hosts)?;
     }
-    if !request.method().is_safe() && is_foreign(headers) {
+    if !request.method().is_safe() && is_cross_origin(headers) {
         let detail = "cross-origin writes are not allowed unless the origin is listed in `http.cors_origins`";
         return Err(Problem::new(Kind::Forbidden, detail));
     }
@@ -53,7 +53,7 @@ fn is_browser(headers: &HeaderMap) -> bool {
 ///
 /// Browsers omit `Sec-Fetch-Site` over plain HTTP, so the fallback compares `Origin` with `Host`. `X-Forwarded-Host`
 /// also counts, because a proxy may have rewritten `Host`.
-fn is_foreign(headers: &HeaderMap) -> bool {
+fn is_cross_origin(headers: &HeaderMap) -> bool {
     let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
     if let Some(site) = text("sec-fetch-site") {
         return site != "same-origin" && site != "none";
@@ -66,13 +66,13 @@ fn is_foreign(headers: &HeaderMap) -> bool {
 
 fn check_host(headers: &HeaderMap, is_needed: bool) -> Result<(), Problem> {
     let mut hosts = headers.get_all(header::HOST).iter();
-    let wrong = match (hosts.next(), hosts.next()) {
+    let invalid = match (hosts.next(), hosts.next()) {
         (None, _) if is_needed => "is missing",
         (Some(_), Some(_)) => "is given twice",
         (Some(host), None) if !is_host(host) => "is not a host, or a host and a port",
         (None | Some(_), None | Some(_)) => return Ok(()),
     };
-    Err(Problem::new(Kind::Malformed, format!("the header `Host` {wrong}")))
+    Err(Problem::new(Kind::Malformed, format!("the header `Host` {invalid}")))
 }
 
 /// Returns true for a valid `Host` value. HTTP allows an empty value for a target without a host.
@@ -86,7 +86,7 @@ fn is_host(host: &HeaderValue) -> bool {
 }
 
 /// Domain suffixes that only private DNS servers resolve.
-const PRIVATE_ENDS: [&str; 3] = [".svc", ".cluster.local", ".internal"];
+const PRIVATE_SUFFIXES: [&str; 3] = [".svc", ".cluster.local", ".internal"];
 
 /// Rejects a host name that an attacker could own. With DNS rebinding, the attacker points such a name at this server,
 /// and the browser then treats the attacker's page as same-origin.
@@ -95,7 +95,7 @@ fn check_name(headers: &HeaderMap, hosts: &[String]) -> Result<(), Problem> {
     let name = host.as_ref().map_or("", Authority::host);
     let name = name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase();
     let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-    let is_private = !name.contains('.') || PRIVATE_ENDS.iter().any(|end| name.ends_with(end));
+    let is_private = !name.contains('.') || PRIVATE_SUFFIXES.iter().any(|end| name.ends_with(end));
     if !name.is_empty() && (is_address || is_private || hosts.iter().any(|host| host.eq_ignore_ascii_case(&name))) {
         return Ok(());
     }
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_names_one_host() {
+    fn requires_one_valid_host_header() {
         for host in ["t", "t:80", "127.0.0.1:7100", "[::1]:7100", "a_b.example", ""] {
             assert_eq!(status(Version::HTTP_11, &[("host", host)]), 200, "{host}");
         }
@@ -173,20 +173,29 @@ mod tests {
     }
 
     #[test]
-    fn browsers_change_nothing_by_a_strangers_name() {
+    fn rejects_dns_rebinding_and_cross_origin_writes() {
         let browsers = [("sec-fetch-site", "same-origin"), ("sec-fetch-site", "none")];
         for host in
             ["127.0.0.1:8081", "[::1]:8081", "localhost:8081", "node-1", "scatter.prod.svc", "a.svc.cluster.local:80"]
         {
-            assert!(browsers.iter().all(|told| status(Version::HTTP_11, &[("host", host), *told]) == 200), "{host}");
+            assert!(
+                browsers.iter().all(|header| status(Version::HTTP_11, &[("host", host), *header]) == 200),
+                "{host}"
+            );
         }
         for host in ["Admin.example.com:8081", "admin.example.com.", "db.internal"] {
-            assert!(browsers.iter().all(|told| status(Version::HTTP_11, &[("host", host), *told]) == 200), "{host}");
+            assert!(
+                browsers.iter().all(|header| status(Version::HTTP_11, &[("host", host), *header]) == 200),
+                "{host}"
+            );
         }
         for host in
             ["site.example:8081", "127.0.0.1.site.example", "admin.example.com.site.example", "x.svc.example", ""]
         {
-            assert!(browsers.iter().all(|told| status(Version::HTTP_11, &[("host", host), *told]) == 403), "{host}");
+            assert!(
+                browsers.iter().all(|header| status(Version::HTTP_11, &[("host", host), *header]) == 403),
+                "{host}"
+            );
             assert_eq!(status(Version::HTTP_11, &[("host", host)]), 200, "no browser: {host}");
         }
         assert_eq!(status(Version::HTTP_10, &[browsers[0]]), 403);
@@ -198,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_is_not_ignored() {
+    fn rejects_unsupported_codings_and_expectations() {
         for (name, value, expected) in [
             ("transfer-encoding", "chunked", 200),
             ("transfer-encoding", "Chunked", 200),
@@ -215,16 +224,16 @@ mod tests {
     }
 
     #[test]
-    fn encoded_bodies_are_refused() {
-        let refused = |value| {
+    fn encoded_bodies_are_rejected() {
+        let rejected = |value| {
             let value = HeaderValue::from_static(value);
             reject_content_encoding(&HeaderMap::from_iter([(header::CONTENT_ENCODING, value)])).err()
         };
         for value in ["", "identity", "Identity, identity"] {
-            assert_eq!(refused(value), None, "{value}");
+            assert_eq!(rejected(value), None, "{value}");
         }
         for value in ["gzip", "identity, br", "aws-chunked"] {
-            let problem = refused(value).expect(value);
+            let problem = rejected(value).expect(value);
             assert_eq!(problem.response().headers()["accept-encoding"], "identity");
             assert_eq!(problem.kind.status(), 415);
         }

@@ -13,7 +13,7 @@ pub(super) const LARGE_WRITE_BYTES: usize = 64 << 10;
 pub(super) struct LargeWrites(Arc<Semaphore>);
 
 /// A connection's pending request for a permit, if any.
-pub(super) type Place = Option<Pin<Box<dyn Future<Output = Option<OwnedSemaphorePermit>> + Send>>>;
+pub(super) type PendingPermit = Option<Pin<Box<dyn Future<Output = Option<OwnedSemaphorePermit>> + Send>>>;
 
 impl LargeWrites {
     /// Must be called on the runtime that serves the connections.
@@ -23,18 +23,18 @@ impl LargeWrites {
     }
 
     /// Polls for a permit. Dropping the returned value releases the permit.
-    pub(super) fn poll_turn(&self, place: &mut Place, cx: &mut Context<'_>) -> Poll<impl Sized + use<>> {
-        let queued = place.get_or_insert_with(|| {
-            let turn = self.0.clone().acquire_owned();
+    pub(super) fn poll_permit(&self, pending: &mut PendingPermit, cx: &mut Context<'_>) -> Poll<impl Sized + use<>> {
+        let queued = pending.get_or_insert_with(|| {
+            let permit = self.0.clone().acquire_owned();
             Box::pin(async move {
-                let turn = turn.await.ok();
+                let permit = permit.await.ok();
                 // Let the runtime poll its sockets and run other tasks between two large writes.
                 tokio::task::yield_now().await;
-                turn
+                permit
             })
         });
-        let turn = ready!(queued.as_mut().poll(cx));
-        *place = None;
-        Poll::Ready(turn)
+        let permit = ready!(queued.as_mut().poll(cx));
+        *pending = None;
+        Poll::Ready(permit)
     }
 }

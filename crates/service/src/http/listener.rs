@@ -1,6 +1,6 @@
 //! Binds the listening sockets of an HTTP server.
 
-use super::room::OTHER_FILES;
+use super::overload::DEFAULT_RESERVED_FILES;
 use crate::Address;
 use crate::guard::Guard;
 use std::future::poll_fn;
@@ -40,8 +40,8 @@ pub struct Listener {
     pub(super) listeners: Vec<TcpListener>,
     /// The address of the first socket.
     pub(super) local: SocketAddr,
-    pub(super) other_files: u64,
-    pub(super) guard: Guard,
+    pub(super) reserved_files: u64,
+    pub(super) security: Guard,
 }
 
 impl Listener {
@@ -55,14 +55,14 @@ impl Listener {
     /// lowered to fit the remaining descriptors.
     #[must_use]
     pub const fn with_other_files(mut self, files: u64) -> Self {
-        self.other_files = files;
+        self.reserved_files = files;
         self
     }
 
     /// Sets the TLS and authentication state. By default both are off.
     #[must_use]
-    pub fn with_guard(self, guard: Guard) -> Self {
-        Self { guard, ..self }
+    pub fn with_guard(self, security: Guard) -> Self {
+        Self { security, ..self }
     }
 }
 
@@ -70,27 +70,27 @@ impl Listener {
 ///
 /// Binding is separate from serving so that a program detects a port conflict before it starts anything else.
 pub async fn bind(address: &Address, setting: &'static str) -> Result<Listener, BindError> {
-    let wrong = |source| BindError { address: address.clone(), setting, source };
+    let invalid = |source| BindError { address: address.clone(), setting, source };
     let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
     let mut listeners = Vec::new();
     let mut local: Option<SocketAddr> = None;
-    for mut socket_address in address.resolve().await.map_err(wrong)? {
+    for mut socket_address in address.resolve().await.map_err(invalid)? {
         // If the OS chose the port of the first socket, use that port for the other sockets too.
         socket_address.set_port(local.map_or(socket_address.port(), |first| first.port()));
         match listen(socket_address) {
             Ok(listener) => {
-                local = Some(local.unwrap_or(listener.local_addr().map_err(wrong)?));
+                local = Some(local.unwrap_or(listener.local_addr().map_err(invalid)?));
                 listeners.push(listener);
             }
             Err(error) => failure = error,
         }
     }
-    let Some(local) = local else { return Err(wrong(failure)) };
+    let Some(local) = local else { return Err(invalid(failure)) };
     // `AddrNotAvailable` is expected: a name may also resolve to addresses of other hosts.
     if failure.kind() != io::ErrorKind::AddrNotAvailable {
         tracing::warn!(%address, error = %failure, "cannot listen on some addresses of `{setting}`");
     }
-    Ok(Listener { listeners, local, other_files: OTHER_FILES, guard: Guard::default() })
+    Ok(Listener { listeners, local, reserved_files: DEFAULT_RESERVED_FILES, security: Guard::default() })
 }
 
 /// Accepts the next connection from any of the listeners.

@@ -12,24 +12,24 @@ pub struct ServerMetrics {
 
 /// The reason the server closed a connection. The discriminant is the index of its counter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Ended {
-    IdleTooLong,
-    HeadTooSlow,
-    ReplyNotTaken,
-    MadeRoom,
-    NoRoom,
+pub(super) enum CloseReason {
+    IdleTimeout,
+    HeaderTimeout,
+    WriteTimeout,
+    EvictedForSlot,
+    Rejected,
     Drained,
-    Evicted,
+    LeaseRevoked,
 }
 
-impl Ended {
+impl CloseReason {
     const NAMES: [&str; 7] = ["idle", "head_timeout", "write_timeout", "made_room", "no_room", "drained", "evicted"];
 }
 
 impl ServerMetrics {
     /// Creates the metrics and registers them.
     pub fn register(registry: &prometheus::Registry) -> prometheus::Result<Self> {
-        let series: Vec<_> = Ended::NAMES.iter().map(|name| vec![*name]).collect();
+        let series: Vec<_> = CloseReason::NAMES.iter().map(|name| vec![*name]).collect();
         let metrics = Self {
             connections: prometheus::IntGauge::new("scatter_http_connections", "Open HTTP connections.")?,
             parked: prometheus::IntGauge::new(

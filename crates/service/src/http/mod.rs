@@ -4,21 +4,21 @@
 //! periodic sweep closes the connections that have timed out. An idle connection is *parked*: it frees hyper's buffers
 //! and keeps only its socket and a small task.
 
+mod admission;
 mod body;
 mod budget;
+mod common;
 mod connection;
 mod cors;
-mod door;
 mod handler;
 mod head;
 mod large_writes;
 mod listener;
 mod metrics;
-mod room;
+mod overload;
 mod routes;
 mod server;
 mod settings;
-mod site;
 mod socket;
 mod state;
 mod table;
@@ -27,6 +27,7 @@ mod value;
 
 pub use body::Body;
 pub use budget::{Budget, Lease, SMALL_REPLY_BYTES};
+pub use common::{Readiness, Site};
 pub use handler::Handler;
 pub use head::reject_content_encoding;
 pub use listener::{BindError, Listener, bind};
@@ -34,7 +35,6 @@ pub use metrics::ServerMetrics;
 pub use routes::Routes;
 pub use server::serve;
 pub use settings::HttpSettings;
-pub use site::{Readiness, Site};
 pub use state::RequestBody;
 pub use upload::{BodyLimits, SMALL_REQUEST_BYTES, read_body};
 pub use value::short_value;

@@ -1,6 +1,6 @@
 //! Program-specific routes. Each route declares a permission, which is checked before the body is read.
 
-use super::door::is_upload;
+use super::admission::is_upload;
 use super::{BodyLimits, Budget, read_body, reject_content_encoding};
 use crate::problem::{Kind, Problem, WriteOutcome};
 use axum::body::Body;
@@ -17,14 +17,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const MAX_BODY_BYTES: usize = 1 << 20;
-const MAX_BODY_TIME: Duration = Duration::from_secs(60);
+const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The maximum size of an admin operation's path, body or response in an audit line.
-const MOST_AUDITED: usize = 8 << 10;
+const MAX_AUDITED_BYTES: usize = 8 << 10;
 
 /// Per-request state that [`super::Site`] passes to the routes as a request extension.
 #[derive(Clone)]
-pub(super) struct Asked {
+pub(super) struct RouteContext {
     pub(super) caller: Caller,
     pub(super) body_idle: Duration,
     pub(super) bodies: Budget,
@@ -38,9 +38,12 @@ pub struct Routes<S = ()>(Router<S>);
 
 impl<S: Clone + Send + Sync + 'static> Default for Routes<S> {
     fn default() -> Self {
-        let unknown = async |Extension(asked): Extension<Asked>, uri: http::Uri| match asked.caller.allow(Need::Name) {
+        let unknown = async |Extension(context): Extension<RouteContext>, uri: http::Uri| match context
+            .caller
+            .allow(Need::Name)
+        {
             Ok(_) => Problem::unknown_path(uri.path()),
-            Err(refusal) => refusal.into(),
+            Err(rejection) => rejection.into(),
         };
         Self(Router::new().fallback(unknown))
     }
@@ -49,14 +52,17 @@ impl<S: Clone + Send + Sync + 'static> Default for Routes<S> {
 impl<S: Clone + Send + Sync + 'static> Routes<S> {
     /// Adds a route that requires the given permission.
     #[must_use]
-    pub fn route(self, path: &str, need: Need<'static>, methods: MethodRouter<S>) -> Self {
+    pub fn route(self, path: &str, permission: Need<'static>, methods: MethodRouter<S>) -> Self {
         let wrong_method = async |Extension(caller): Extension<Caller>, method: Method| match caller.allow(Need::Name) {
             Ok(_) => {
                 Problem::new(Kind::MethodNotAllowed, format!("this path does not allow {method}; see the Allow header"))
             }
-            Err(refusal) => refusal.into(),
+            Err(rejection) => rejection.into(),
         };
-        Self(self.0.route(path, methods.fallback(wrong_method).layer(from_fn_with_state(need, judge))))
+        Self(
+            self.0
+                .route(path, methods.fallback(wrong_method).layer(from_fn_with_state(permission, authorize_and_audit))),
+        )
     }
 
     /// Gives the handlers their state.
@@ -78,25 +84,25 @@ impl Routes {
     }
 }
 
-async fn judge(
-    State(need): State<Need<'static>>,
-    Extension(asked): Extension<Asked>,
+async fn authorize_and_audit(
+    State(permission): State<Need<'static>>,
+    Extension(context): Extension<RouteContext>,
     request: Request,
     next: Next,
 ) -> Response {
-    let (Asked { caller, body_idle, bodies }, (mut head, mut body)) = (asked, request.into_parts());
-    if let Err(refusal) = caller.allow(need) {
-        return Problem::from(refusal).into_response();
+    let (RouteContext { caller, body_idle, bodies }, (mut head, mut body)) = (context, request.into_parts());
+    if let Err(rejection) = caller.allow(permission) {
+        return Problem::from(rejection).into_response();
     }
     let limits = BodyLimits {
         maximum_bytes: MAX_BODY_BYTES,
         setting: None,
         idle: body_idle,
-        deadline: Instant::now() + MAX_BODY_TIME,
+        deadline: Instant::now() + BODY_TIMEOUT,
     };
     let upload = async {
         // Unauthenticated clients must not be able to fill the memory.
-        if need == Need::Nothing || !is_upload(&head.method) {
+        if permission == Need::Nothing || !is_upload(&head.method) {
             return Ok((Bytes::new(), caller, None, None));
         }
         if !http_body::Body::is_end_stream(&body) {
@@ -105,46 +111,47 @@ async fn judge(
         let (body, lease) = read_body(&mut body, limits, &bodies, &caller).await?;
         // The credential may have expired or been revoked during the upload.
         let caller = caller.renewed();
-        caller.precheck(need)?;
-        let turn = caller.acquire_permit()?;
-        Ok::<_, Problem>((body, caller, lease, turn))
+        caller.precheck(permission)?;
+        let permit = caller.acquire_permit()?;
+        Ok::<_, Problem>((body, caller, lease, permit))
     };
-    let (body, caller, _lease, _turn) = match upload.await {
+    let (body, caller, _lease, _permit) = match upload.await {
         Ok(upload) => upload,
         Err(problem) => return problem.with_outcome(WriteOutcome::NotApplied).into_response(),
     };
     head.extensions.insert(caller.clone());
-    let (Need::Order(order), &Method::POST) = (need, &head.method) else {
+    let (Need::Order(operation), &Method::POST) = (permission, &head.method) else {
         return next.run(Request::from_parts(head, body.into())).await;
     };
     // Audit the start and the end separately, because an admin operation continues if its client disconnects.
     let id = crate::trace::with_id(str::to_owned);
-    let path = head.uri.path_and_query().map(|path| path.as_str().chars().take(MOST_AUDITED).collect::<String>());
-    caller.audit("order", json!({ "order": order.name(), "request_id": id, "path": path, "body": audited(&body) }));
-    let mut ended = Ended { caller, facts: json!({ "order": order.name(), "request_id": id, "status": "abandoned" }) };
+    let path = head.uri.path_and_query().map(|path| path.as_str().chars().take(MAX_AUDITED_BYTES).collect::<String>());
+    caller.audit("order", json!({ "order": operation.name(), "request_id": id, "path": path, "body": audited(&body) }));
+    let mut ended =
+        AuditOnDrop { caller, fields: json!({ "order": operation.name(), "request_id": id, "status": "abandoned" }) };
     let (head, body) = next.run(Request::from_parts(head, body.into())).await.into_parts();
     let Ok(body) = axum::body::to_bytes(body, usize::MAX).await else {
         return Problem::new(Kind::Internal, "the response was interrupted")
             .with_outcome(WriteOutcome::Unknown)
             .into_response();
     };
-    (ended.facts["status"], ended.facts["answer"]) = (head.status.as_u16().into(), audited(&body));
+    (ended.fields["status"], ended.fields["answer"]) = (head.status.as_u16().into(), audited(&body));
     Response::from_parts(head, Body::from(body))
 }
 
 /// A drop guard that audits the end of an admin operation's request, even if the request is cancelled.
-struct Ended {
+struct AuditOnDrop {
     caller: Caller,
-    facts: Value,
+    fields: Value,
 }
 
-impl Drop for Ended {
+impl Drop for AuditOnDrop {
     fn drop(&mut self) {
-        self.caller.audit("order_ended", self.facts.take());
+        self.caller.audit("order_ended", self.fields.take());
     }
 }
 
 fn audited(body: &Bytes) -> Value {
-    let body = &body[..body.len().min(MOST_AUDITED)];
+    let body = &body[..body.len().min(MAX_AUDITED_BYTES)];
     serde_json::from_slice(body).unwrap_or_else(|_| String::from_utf8_lossy(body).into())
 }

@@ -2,9 +2,9 @@
 
 use super::connection;
 use super::listener::{Listener, next};
-use super::metrics::{Ended, ServerMetrics};
-use super::room::{self, Complaint, Refused};
-use super::table::{Shared, TICK};
+use super::metrics::{CloseReason, ServerMetrics};
+use super::overload::{self, LogThrottle, RejectedConnections};
+use super::table::{ServerState, TICK};
 use super::{Handler, HttpSettings};
 use crate::Shutdown;
 use std::io;
@@ -33,8 +33,8 @@ pub async fn serve<H: Handler>(
     handler: Arc<H>,
     shutdown: Shutdown,
 ) {
-    let most_connections = room::most_connections(settings.maximum_connections, listener.other_files);
-    let shared = Arc::new(Shared::new(settings, listener.guard.clone(), most_connections, metrics));
+    let max_connections = overload::max_connections(settings.maximum_connections, listener.reserved_files);
+    let shared = Arc::new(ServerState::new(settings, listener.security.clone(), max_connections, metrics));
     tracing::info!(address = %listener.local, "serving HTTP");
     let mut sweep = tokio::time::interval(TICK);
     sweep.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -46,7 +46,7 @@ pub async fn serve<H: Handler>(
     };
     let end = async {
         shutdown.requested().await;
-        shared.leaving.store(true, Ordering::Relaxed);
+        shared.shutting_down.store(true, Ordering::Relaxed);
         tokio::time::sleep(Duration::from_millis(settings.linger_ms)).await;
     };
     tokio::select! {
@@ -59,17 +59,17 @@ pub async fn serve<H: Handler>(
     drain(&shared).await;
 }
 
-async fn accept<H: Handler>(listeners: &[TcpListener], shared: &Arc<Shared>, handler: &Arc<H>) {
-    let (mut complaint, mut refused) = (Complaint::default(), Refused::default());
+async fn accept<H: Handler>(listeners: &[TcpListener], shared: &Arc<ServerState>, handler: &Arc<H>) {
+    let (mut throttle, mut rejected) = (LogThrottle::default(), RejectedConnections::default());
     loop {
         match next(listeners).await {
-            Ok(stream) => admit(stream, shared, handler, &mut refused).await,
+            Ok(stream) => admit(stream, shared, handler, &mut rejected).await,
             // The client disconnected before it was accepted.
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             Err(error) => {
                 // The process is out of file descriptors or memory. Evict a connection and back off.
-                let made_room = shared.make_room();
-                if let Some(times) = complaint.due() {
+                let made_room = shared.evict_one();
+                if let Some(times) = throttle.due() {
                     tracing::warn!(%error, made_room, times, "cannot accept connections");
                 }
                 tokio::time::sleep(TICK).await;
@@ -78,14 +78,19 @@ async fn accept<H: Handler>(listeners: &[TcpListener], shared: &Arc<Shared>, han
     }
 }
 
-async fn admit<H: Handler>(stream: TcpStream, shared: &Arc<Shared>, handler: &Arc<H>, refused: &mut Refused) {
-    if shared.is_full() && !shared.make_room() {
-        shared.metrics.ended.raise(Ended::NoRoom as usize);
-        return refused.refuse(stream).await;
+async fn admit<H: Handler>(
+    stream: TcpStream,
+    shared: &Arc<ServerState>,
+    handler: &Arc<H>,
+    rejected: &mut RejectedConnections,
+) {
+    if shared.is_full() && !shared.evict_one() {
+        shared.metrics.ended.raise(CloseReason::Rejected as usize);
+        return rejected.reject(stream).await;
     }
     // An evicted connection keeps its file descriptor until its task has exited.
-    while shared.open() >= shared.most_connections {
-        shared.gone.notified().await;
+    while shared.open() >= shared.max_connections {
+        shared.connection_closed.notified().await;
     }
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%error, "a connection closed before its first request");
@@ -95,11 +100,11 @@ async fn admit<H: Handler>(stream: TcpStream, shared: &Arc<Shared>, handler: &Ar
     if let Err(error) = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES) {
         tracing::debug!(%error, "cannot limit the unsent bytes of a connection");
     }
-    shared.spawn(|watch| connection::run(stream, watch, Arc::clone(shared), Arc::clone(handler)));
+    shared.spawn(|state| connection::run(stream, state, Arc::clone(shared), Arc::clone(handler)));
 }
 
 /// Closes idle connections and waits for in-flight requests. Aborts the remaining requests after `http.drain_ms`.
-async fn drain(shared: &Shared) {
+async fn drain(shared: &ServerState) {
     shared.draining.store(true, Ordering::Relaxed);
     let deadline = Instant::now() + Duration::from_millis(shared.settings.drain_ms);
     loop {

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sample_says_the_defaults() {
+    fn sample_matches_defaults() {
         let sample: toml::Table = toml::from_str(crate::COMMON_SAMPLE).expect("TOML");
         let read: HttpSettings = sample["http"].clone().try_into().expect("settings");
         assert_eq!(read, HttpSettings::default());

@@ -1,9 +1,9 @@
 //! The stream that hyper reads and writes. It tracks progress, meters bandwidth and detects client disconnects.
 
-use super::door::Door;
-use super::large_writes::{LARGE_WRITE_BYTES, Place};
-use super::state::{Phase, Watch};
-use super::table::Shared;
+use super::admission::Admission;
+use super::large_writes::{LARGE_WRITE_BYTES, PendingPermit};
+use super::state::{ConnectionState, Phase};
+use super::table::ServerState;
 use bytes::{Buf as _, Bytes};
 use parking_lot::Mutex;
 use scatter_tls::Stream;
@@ -18,81 +18,86 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Vectored writes up to this size are copied into one buffer, because a plain write is cheaper in the kernel.
-const JOINED_BYTES: usize = 2048;
+const MAX_COALESCED_BYTES: usize = 2048;
 
 /// The limit on bytes read ahead to detect a client disconnect. If a client has sent more, its disconnect is detected
 /// only after the reply.
-const MOST_AHEAD_BYTES: usize = 16 << 10;
+const MAX_READ_AHEAD_BYTES: usize = 16 << 10;
 
-const AHEAD_PIECE_BYTES: usize = 2048;
+const READ_AHEAD_CHUNK_BYTES: usize = 2048;
 
-/// A stream that records I/O progress in its connection's [`Watch`].
-pub(super) struct Watched {
+/// A stream that records I/O progress in its connection's [`ConnectionState`].
+pub(super) struct TrackedStream {
     pub(super) stream: Stream,
-    pub(super) door: Arc<Mutex<Door>>,
+    pub(super) admission: Arc<Mutex<Admission>>,
     /// Bytes read and written that have not been charged to the bandwidth meter yet.
-    moved: u64,
+    uncharged_bytes: u64,
     /// Bytes read before hyper asked for them.
-    pub(super) before: Bytes,
-    pub(super) watch: Arc<Watch>,
-    pub(super) shared: Arc<Shared>,
+    pub(super) read_ahead: Bytes,
+    pub(super) state: Arc<ConnectionState>,
+    pub(super) shared: Arc<ServerState>,
     blocked: bool,
-    pub(super) ended: bool,
+    pub(super) is_eof: bool,
     /// True if closing the socket sends a TCP reset.
-    pub(super) resets: bool,
-    pub(super) large_write: Place,
+    pub(super) resets_on_close: bool,
+    pub(super) large_write: PendingPermit,
 }
 
-impl Watched {
-    pub(super) fn new(stream: Stream, door: Arc<Mutex<Door>>, watch: Arc<Watch>, shared: Arc<Shared>) -> Self {
+impl TrackedStream {
+    pub(super) fn new(
+        stream: Stream,
+        admission: Arc<Mutex<Admission>>,
+        state: Arc<ConnectionState>,
+        shared: Arc<ServerState>,
+    ) -> Self {
         Self {
             stream,
-            door,
-            moved: 0,
+            admission,
+            uncharged_bytes: 0,
             large_write: None,
-            before: Bytes::new(),
-            watch,
+            read_ahead: Bytes::new(),
+            state,
             shared,
             blocked: false,
-            ended: false,
-            resets: false,
+            is_eof: false,
+            resets_on_close: false,
         }
     }
 
     /// Makes the kernel reset the connection if it closes during an unframed reply, even when the process is killed.
     /// After a normal close the client would take the truncated reply for a complete one.
     fn guard_unframed_reply(&mut self) -> io::Result<()> {
-        self.reset_on_close(self.watch.is_unframed.load(Ordering::Relaxed))
+        self.reset_on_close(self.state.is_unframed.load(Ordering::Relaxed))
     }
 
-    fn reset_on_close(&mut self, resets: bool) -> io::Result<()> {
-        if self.resets != resets {
-            SockRef::from(self.stream.socket()).set_linger(resets.then_some(Duration::ZERO))?;
-            self.resets = resets;
+    fn reset_on_close(&mut self, resets_on_close: bool) -> io::Result<()> {
+        if self.resets_on_close != resets_on_close {
+            SockRef::from(self.stream.socket()).set_linger(resets_on_close.then_some(Duration::ZERO))?;
+            self.resets_on_close = resets_on_close;
         }
         Ok(())
     }
 
     /// Waits until the socket is writable, and then for a large-write permit. Waiting for the permit does not count as
     /// a client stall.
-    fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<impl Sized + use<>> {
+    fn poll_permit(&mut self, cx: &mut Context<'_>) -> Poll<impl Sized + use<>> {
         let writable = self.stream.socket().poll_write_ready(cx);
         if self.record_blocking(writable).is_pending() {
             self.large_write = None;
             return Poll::Pending;
         }
-        let turn = self.shared.large_writes.poll_turn(&mut self.large_write, cx);
-        if let Some(lease) = &*self.watch.reply_lease.lock() {
-            if turn.is_ready() { lease.start_transfer() } else { lease.pause_transfer() }
+        let permit = self.shared.large_writes.poll_permit(&mut self.large_write, cx);
+        if let Some(lease) = &*self.state.reply_lease.lock() {
+            if permit.is_ready() { lease.start_transfer() } else { lease.pause_transfer() }
         }
-        turn
+        permit
     }
 
-    fn wrote(&mut self, result: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+    fn record_write(&mut self, result: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if let Poll::Ready(Ok(written)) = result {
-            self.moved += written as u64;
+            self.uncharged_bytes += written as u64;
             self.charge();
-            if let Some(lease) = &*self.watch.reply_lease.lock() {
+            if let Some(lease) = &*self.state.reply_lease.lock() {
                 lease.record_progress(written);
             }
         }
@@ -103,20 +108,20 @@ impl Watched {
     /// event.
     ///
     /// hyper's own detection allocates a new read buffer for each request, and stops at the first pipelined byte.
-    fn has_left(&mut self, cx: &mut Context<'_>) -> bool {
+    fn has_disconnected(&mut self, cx: &mut Context<'_>) -> bool {
         // While the handler waits for the body, hyper reports the disconnect as a body error.
-        if self.watch.phase().0 != Phase::Busy || self.watch.awaits_body.load(Ordering::Relaxed) {
+        if self.state.phase().0 != Phase::Busy || self.state.awaits_body.load(Ordering::Relaxed) {
             return false;
         }
-        if self.before.len() >= MOST_AHEAD_BYTES {
+        if self.read_ahead.len() >= MAX_READ_AHEAD_BYTES {
             return false;
         }
-        let mut ahead = [MaybeUninit::uninit(); AHEAD_PIECE_BYTES];
+        let mut ahead = [MaybeUninit::uninit(); READ_AHEAD_CHUNK_BYTES];
         let mut ahead = ReadBuf::uninit(&mut ahead);
         match Pin::new(&mut self.stream).poll_read(cx, &mut ahead) {
             Poll::Pending => false,
             Poll::Ready(Ok(())) if !ahead.filled().is_empty() => {
-                self.before = [&self.before, ahead.filled()].concat().into();
+                self.read_ahead = [&self.read_ahead, ahead.filled()].concat().into();
                 // Poll again: hyper may be waiting for these bytes, and EOF may follow them.
                 cx.waker().wake_by_ref();
                 false
@@ -126,9 +131,9 @@ impl Watched {
     }
 
     fn charge(&mut self) {
-        let moved = std::mem::take(&mut self.moved);
-        if let Some(meter) = &*self.watch.meter.lock() {
-            meter.charge(moved);
+        let uncharged_bytes = std::mem::take(&mut self.uncharged_bytes);
+        if let Some(meter) = &*self.state.meter.lock() {
+            meter.charge(uncharged_bytes);
         }
     }
 
@@ -136,49 +141,49 @@ impl Watched {
         if result.is_pending() {
             if !self.blocked {
                 self.blocked = true;
-                self.watch.blocked_since.store(self.shared.tick().max(1), Ordering::Relaxed);
+                self.state.blocked_since.store(self.shared.tick().max(1), Ordering::Relaxed);
             }
         } else if self.blocked {
             self.blocked = false;
-            self.watch.blocked_since.store(0, Ordering::Relaxed);
+            self.state.blocked_since.store(0, Ordering::Relaxed);
         }
         result
     }
 }
 
-impl Drop for Watched {
+impl Drop for TrackedStream {
     fn drop(&mut self) {
         self.charge();
     }
 }
 
-impl AsyncRead for Watched {
+impl AsyncRead for TrackedStream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let filled = buffer.filled().len();
-        if this.before.is_empty() {
+        if this.read_ahead.is_empty() {
             ready!(Pin::new(&mut this.stream).poll_read(cx, buffer))?;
         } else {
-            let length = this.before.len().min(buffer.remaining());
-            buffer.put_slice(&this.before[..length]);
-            this.before.advance(length);
+            let length = this.read_ahead.len().min(buffer.remaining());
+            buffer.put_slice(&this.read_ahead[..length]);
+            this.read_ahead.advance(length);
         }
-        this.moved += (buffer.filled().len() - filled) as u64;
+        this.uncharged_bytes += (buffer.filled().len() - filled) as u64;
         if buffer.filled().len() == filled {
-            this.ended = true;
-        } else if this.watch.phase().0 == Phase::Idle {
-            this.watch.enter(Phase::Head, this.shared.tick());
+            this.is_eof = true;
+        } else if this.state.phase().0 == Phase::Idle {
+            this.state.enter(Phase::Head, this.shared.tick());
         }
         Poll::Ready(Ok(()))
     }
 }
 
-impl AsyncWrite for Watched {
+impl AsyncWrite for TrackedStream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         this.guard_unframed_reply()?;
         let result = Pin::new(&mut this.stream).poll_write(cx, bytes);
-        this.wrote(result)
+        this.record_write(result)
     }
 
     fn poll_write_vectored(
@@ -187,17 +192,17 @@ impl AsyncWrite for Watched {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let bytes: usize = slices.iter().map(|slice| slice.len()).sum();
-        if bytes <= JOINED_BYTES {
-            let mut joined = [MaybeUninit::uninit(); JOINED_BYTES];
+        if bytes <= MAX_COALESCED_BYTES {
+            let mut joined = [MaybeUninit::uninit(); MAX_COALESCED_BYTES];
             let mut joined = ReadBuf::uninit(&mut joined);
             slices.iter().for_each(|slice| joined.put_slice(slice));
             return self.poll_write(cx, joined.filled());
         }
         let this = self.get_mut();
         this.guard_unframed_reply()?;
-        let _turn = if bytes > LARGE_WRITE_BYTES { Some(ready!(this.poll_turn(cx))) } else { None };
+        let _permit = if bytes > LARGE_WRITE_BYTES { Some(ready!(this.poll_permit(cx))) } else { None };
         let result = Pin::new(&mut this.stream).poll_write_vectored(cx, slices);
-        this.wrote(result)
+        this.record_write(result)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -210,14 +215,14 @@ impl AsyncWrite for Watched {
             let flushed = Pin::new(&mut self.stream).poll_flush(cx);
             ready!(self.record_blocking(flushed))?;
         }
-        if self.has_left(cx) {
-            self.ended = true;
+        if self.has_disconnected(cx) {
+            self.is_eof = true;
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
-        if self.watch.phase().0 == Phase::Answered {
-            *self.watch.reply_lease.lock() = None;
-            let ends = self.watch.unread.load(Ordering::Relaxed);
-            self.watch.enter(if ends { Phase::Lingers } else { Phase::Idle }, self.shared.tick());
+        if self.state.phase().0 == Phase::Sending {
+            *self.state.reply_lease.lock() = None;
+            let ends = self.state.has_unread_body.load(Ordering::Relaxed);
+            self.state.enter(if ends { Phase::Lingering } else { Phase::Idle }, self.shared.tick());
         }
         Poll::Ready(Ok(()))
     }

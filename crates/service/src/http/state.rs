@@ -22,14 +22,14 @@ pub(super) enum Phase {
     /// Running the handler or streaming its response.
     Busy = 2,
     /// Sending the rest of a complete response.
-    Answered = 3,
+    Sending = 3,
     /// Discarding input before closing, so that a TCP reset does not destroy the response.
-    Lingers = 4,
+    Lingering = 4,
 }
 
 /// Connection state that the connection's task shares with the server's periodic timeout sweep.
 #[derive(Default)]
-pub(super) struct Watch {
+pub(super) struct ConnectionState {
     /// The [`Phase`] in the low byte, and the tick at which the phase began in the other bytes.
     phase: AtomicU64,
     /// The tick at which writes to the client blocked, or zero if they are not blocked.
@@ -39,7 +39,7 @@ pub(super) struct Watch {
     /// Wakes the task after a request to park.
     pub(super) waker: OnceLock<Waker>,
     /// True if the request body has not been read to its end.
-    pub(super) unread: AtomicBool,
+    pub(super) has_unread_body: AtomicBool,
     /// True while the handler waits for more of the request body.
     pub(super) awaits_body: AtomicBool,
     /// The part of the request body that the handler did not read.
@@ -52,15 +52,15 @@ pub(super) struct Watch {
     pub(super) is_unframed: AtomicBool,
 }
 
-impl Watch {
+impl ConnectionState {
     pub(super) fn phase(&self) -> (Phase, u64) {
         let word = self.phase.load(Ordering::Relaxed);
         let phase = match word & 0xff {
             0 => Phase::Idle,
             1 => Phase::Head,
             2 => Phase::Busy,
-            3 => Phase::Answered,
-            _ => Phase::Lingers,
+            3 => Phase::Sending,
+            _ => Phase::Lingering,
         };
         (phase, word >> 8)
     }
@@ -82,12 +82,12 @@ impl Watch {
     }
 
     /// Returns true if the memory lease of the current reply was revoked.
-    pub(super) fn is_evicted(&self) -> bool {
+    pub(super) fn is_lease_revoked(&self) -> bool {
         self.reply_lease.lock().as_ref().is_some_and(|lease| lease.is_revoked())
     }
 
     /// Asks the task of an idle connection to free its buffers.
-    pub(super) fn ask_to_park(&self) {
+    pub(super) fn request_park(&self) {
         if let Some(waker) = self.waker.get()
             && !self.park.swap(true, Ordering::Relaxed)
         {
@@ -96,7 +96,7 @@ impl Watch {
     }
 
     /// Returns true if the client has never started a request. The waker is set when the first request begins.
-    pub(super) fn is_silent(&self) -> bool {
+    pub(super) fn is_unused(&self) -> bool {
         self.waker.get().is_none()
     }
 
@@ -109,14 +109,14 @@ impl Watch {
 pub struct RequestBody {
     /// Always `Some` until the drop.
     pub(super) body: Option<Incoming>,
-    pub(super) watch: Arc<Watch>,
+    pub(super) state: Arc<ConnectionState>,
 }
 
 impl Drop for RequestBody {
     fn drop(&mut self) {
-        self.watch.awaits_body.store(false, Ordering::Relaxed);
-        if self.watch.unread.load(Ordering::Relaxed) {
-            *self.watch.unread_body.lock() = self.body.take();
+        self.state.awaits_body.store(false, Ordering::Relaxed);
+        if self.state.has_unread_body.load(Ordering::Relaxed) {
+            *self.state.unread_body.lock() = self.body.take();
         }
     }
 }
@@ -129,10 +129,10 @@ impl HttpBody for RequestBody {
         let this = self.get_mut();
         let Some(body) = &mut this.body else { return Poll::Ready(None) };
         let frame = Pin::new(body).poll_frame(cx);
-        this.watch.awaits_body.store(frame.is_pending(), Ordering::Relaxed);
+        this.state.awaits_body.store(frame.is_pending(), Ordering::Relaxed);
         let frame = ready!(frame);
         if frame.is_none() {
-            this.watch.unread.store(false, Ordering::Relaxed);
+            this.state.has_unread_body.store(false, Ordering::Relaxed);
         }
         Poll::Ready(frame)
     }

@@ -2,8 +2,8 @@
 
 use super::HttpSettings;
 use super::large_writes::LargeWrites;
-use super::metrics::{Ended, ServerMetrics};
-use super::state::{Phase, Watch};
+use super::metrics::{CloseReason, ServerMetrics};
+use super::state::{ConnectionState, Phase};
 use crate::guard::Guard;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -23,88 +23,93 @@ const PARK_TICKS: u64 = 20;
 const FULL_IDLE_DIVISOR: u64 = 10;
 
 /// The state shared by all connections of a server.
-pub(super) struct Shared {
+pub(super) struct ServerState {
     pub(super) settings: HttpSettings,
-    pub(super) guard: Guard,
+    pub(super) security: Guard,
     /// [`HttpSettings::maximum_connections`], capped by the open file limit.
-    pub(super) most_connections: usize,
+    pub(super) max_connections: usize,
     started: Instant,
     tick: AtomicU64,
     /// True once shutdown has begun. Every reply then has `Connection: close`.
-    pub(super) leaving: AtomicBool,
+    pub(super) shutting_down: AtomicBool,
     pub(super) draining: AtomicBool,
     connections: Mutex<Connections>,
     /// Notified whenever a connection is removed.
-    pub(super) gone: Notify,
+    pub(super) connection_closed: Notify,
     pub(super) large_writes: LargeWrites,
     pub(super) metrics: ServerMetrics,
 }
 
 #[derive(Default)]
 struct Connections {
-    open: HashMap<u64, Open>,
+    open: HashMap<u64, OpenConnection>,
     next: u64,
     /// The number of connections in `open` whose task was aborted but has not exited yet.
-    ending: usize,
+    closing: usize,
 }
 
-struct Open {
-    watch: Arc<Watch>,
+struct OpenConnection {
+    state: Arc<ConnectionState>,
     task: AbortHandle,
-    is_ending: bool,
+    is_closing: bool,
 }
 
 impl Connections {
-    fn end(&mut self, id: u64) -> bool {
-        let Some(open) = self.open.get_mut(&id).filter(|open| !open.is_ending) else { return false };
-        open.is_ending = true;
+    fn close(&mut self, id: u64) -> bool {
+        let Some(open) = self.open.get_mut(&id).filter(|open| !open.is_closing) else { return false };
+        open.is_closing = true;
         open.task.abort();
-        self.ending += 1;
+        self.closing += 1;
         true
     }
 
     fn remove(&mut self, id: u64) {
-        if self.open.remove(&id).is_some_and(|open| open.is_ending) {
-            self.ending -= 1;
+        if self.open.remove(&id).is_some_and(|open| open.is_closing) {
+            self.closing -= 1;
         }
     }
 }
 
-impl Shared {
-    pub(super) fn new(settings: &HttpSettings, guard: Guard, most_connections: usize, metrics: ServerMetrics) -> Self {
+impl ServerState {
+    pub(super) fn new(
+        settings: &HttpSettings,
+        security: Guard,
+        max_connections: usize,
+        metrics: ServerMetrics,
+    ) -> Self {
         Self {
             settings: settings.clone(),
-            guard,
-            most_connections,
+            security,
+            max_connections,
             large_writes: LargeWrites::new(),
             started: Instant::now(),
             tick: AtomicU64::new(0),
-            leaving: AtomicBool::new(false),
+            shutting_down: AtomicBool::new(false),
             draining: AtomicBool::new(false),
             connections: Mutex::default(),
-            gone: Notify::new(),
+            connection_closed: Notify::new(),
             metrics,
         }
     }
 
     /// Spawns the task of a new connection and adds the connection to the table.
-    pub(super) fn spawn<F>(self: &Arc<Self>, serve: impl FnOnce(Arc<Watch>) -> F)
+    pub(super) fn spawn<F>(self: &Arc<Self>, serve: impl FnOnce(Arc<ConnectionState>) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let watch = Arc::new(Watch::default());
-        watch.enter(Phase::Idle, self.tick());
+        let state = Arc::new(ConnectionState::default());
+        state.enter(Phase::Idle, self.tick());
         let mut connections = self.connections.lock();
         let id = connections.next;
         connections.next += 1;
         self.metrics.connections.inc();
-        let listed = Listed { shared: Arc::clone(self), id };
-        let run = serve(Arc::clone(&watch));
+        let guard = RemoveOnDrop { shared: Arc::clone(self), id };
+        let run = serve(Arc::clone(&state));
         let task = tokio::spawn(async move {
-            let _listed = listed;
+            let _guard = guard;
             run.await;
         });
-        connections.open.insert(id, Open { watch, task: task.abort_handle(), is_ending: false });
+        connections.open.insert(id, OpenConnection { state, task: task.abort_handle(), is_closing: false });
     }
 
     pub(super) fn abort_all(&self) {
@@ -118,8 +123,8 @@ impl Shared {
         self.tick.load(Ordering::Relaxed)
     }
 
-    pub(super) fn is_leaving(&self) -> bool {
-        self.leaving.load(Ordering::Relaxed)
+    pub(super) fn is_shutting_down(&self) -> bool {
+        self.shutting_down.load(Ordering::Relaxed)
     }
 
     fn is_draining(&self) -> bool {
@@ -130,8 +135,8 @@ impl Shared {
         self.connections.lock().open.len()
     }
 
-    fn end(&self, connections: &mut Connections, id: u64, reason: Ended) {
-        if connections.end(id) {
+    fn close(&self, connections: &mut Connections, id: u64, reason: CloseReason) {
+        if connections.close(id) {
             self.metrics.ended.raise(reason as usize);
         }
     }
@@ -142,45 +147,46 @@ impl Shared {
         let tick = u64::try_from(tick).unwrap_or(u64::MAX);
         self.tick.store(tick, Ordering::Relaxed);
         let mut connections = self.connections.lock();
-        let late = |(id, open): (&u64, &Open)| self.overdue(&open.watch, tick).map(|reason| (*id, reason));
+        let late =
+            |(id, open): (&u64, &OpenConnection)| self.close_reason(&open.state, tick).map(|reason| (*id, reason));
         let late: Vec<_> = connections.open.iter().filter_map(late).collect();
         for (id, reason) in late {
-            self.end(&mut connections, id, reason);
+            self.close(&mut connections, id, reason);
         }
     }
 
     /// Returns the reason to close a connection, if any. Also asks a long-idle connection to park.
-    fn overdue(&self, watch: &Watch, tick: u64) -> Option<Ended> {
+    fn close_reason(&self, state: &ConnectionState, tick: u64) -> Option<CloseReason> {
         let ticks = |ms: u64| ms.div_ceil(TICK.as_millis() as u64);
         let settings = &self.settings;
-        let blocked = watch.blocked_since();
+        let blocked = state.blocked_since();
         if blocked.is_some_and(|since| tick.saturating_sub(since) > ticks(settings.write_idle_ms)) {
-            return Some(Ended::ReplyNotTaken);
+            return Some(CloseReason::WriteTimeout);
         }
-        if blocked.is_some() && watch.is_evicted() {
-            return Some(Ended::Evicted);
+        if blocked.is_some() && state.is_lease_revoked() {
+            return Some(CloseReason::LeaseRevoked);
         }
-        let (phase, since) = watch.phase();
+        let (phase, since) = state.phase();
         let spent = tick.saturating_sub(since);
         match phase {
             Phase::Idle if blocked.is_some() => None,
-            Phase::Idle if self.is_draining() => Some(Ended::Drained),
-            Phase::Idle if spent > ticks(settings.keep_alive_idle_ms) => Some(Ended::IdleTooLong),
-            Phase::Head if spent > ticks(settings.header_read_ms) => Some(Ended::HeadTooSlow),
+            Phase::Idle if self.is_draining() => Some(CloseReason::Drained),
+            Phase::Idle if spent > ticks(settings.keep_alive_idle_ms) => Some(CloseReason::IdleTimeout),
+            Phase::Head if spent > ticks(settings.header_read_ms) => Some(CloseReason::HeaderTimeout),
             Phase::Idle => {
                 if spent > PARK_TICKS {
-                    watch.ask_to_park();
+                    state.request_park();
                 }
                 None
             }
-            Phase::Head | Phase::Busy | Phase::Answered | Phase::Lingers => None,
+            Phase::Head | Phase::Busy | Phase::Sending | Phase::Lingering => None,
         }
     }
 
     /// Returns true at the connection limit. Connections that are already closing do not count.
     pub(super) fn is_full(&self) -> bool {
         let connections = self.connections.lock();
-        connections.open.len() - connections.ending >= self.most_connections
+        connections.open.len() - connections.closing >= self.max_connections
     }
 
     /// Closes one connection to free a slot. Returns false if all connections are busy.
@@ -188,35 +194,36 @@ impl Shared {
     /// Prefers a long-idle connection, then a stalled one, then a recently idle one, and takes the oldest of its kind.
     /// If over half of the connections have never sent a request, other idle connections are spared. This keeps a
     /// connection flood from evicting real clients.
-    pub(super) fn make_room(&self) -> bool {
+    pub(super) fn evict_one(&self) -> bool {
         let mut connections = self.connections.lock();
-        let staying = || connections.open.iter().filter(|(_, open)| !open.is_ending);
-        let silent = staying().filter(|(_, open)| open.watch.is_silent()).count();
-        let is_crowd = silent > self.most_connections / 2;
-        let idle = staying().filter_map(|(id, open)| match open.watch.phase() {
-            (Phase::Idle, since) => (!is_crowd || open.watch.is_silent()).then_some((since, *id)),
-            (Phase::Head | Phase::Busy | Phase::Answered | Phase::Lingers, _) => None,
+        let candidates = || connections.open.iter().filter(|(_, open)| !open.is_closing);
+        let unused = candidates().filter(|(_, open)| open.state.is_unused()).count();
+        let is_flooded = unused > self.max_connections / 2;
+        let idle = candidates().filter_map(|(id, open)| match open.state.phase() {
+            (Phase::Idle, since) => (!is_flooded || open.state.is_unused()).then_some((since, *id)),
+            (Phase::Head | Phase::Busy | Phase::Sending | Phase::Lingering, _) => None,
         });
         let idle = idle.min();
         let limit = (self.settings.body_idle_ms / FULL_IDLE_DIVISOR).div_ceil(TICK.as_millis() as u64);
         let is_old = |(since, _): &(u64, u64)| self.tick().saturating_sub(*since) > limit;
-        let stalled = staying().filter_map(|(id, open)| Some((open.watch.awaits_client_since()?, *id))).filter(is_old);
+        let stalled =
+            candidates().filter_map(|(id, open)| Some((open.state.awaits_client_since()?, *id))).filter(is_old);
         let Some((_, longest)) = idle.filter(is_old).or_else(|| stalled.min()).or(idle) else { return false };
-        self.end(&mut connections, longest, Ended::MadeRoom);
+        self.close(&mut connections, longest, CloseReason::EvictedForSlot);
         true
     }
 }
 
 /// A drop guard that removes a connection from the table when its task exits or is aborted.
-struct Listed {
-    shared: Arc<Shared>,
+struct RemoveOnDrop {
+    shared: Arc<ServerState>,
     id: u64,
 }
 
-impl Drop for Listed {
+impl Drop for RemoveOnDrop {
     fn drop(&mut self) {
         self.shared.metrics.connections.dec();
         self.shared.connections.lock().remove(self.id);
-        self.shared.gone.notify_one();
+        self.shared.connection_closed.notify_one();
     }
 }

@@ -48,12 +48,12 @@ pub async fn read_body<B>(
 where
     B: HttpBody<Data = Bytes> + Unpin,
 {
-    let most = match body.size_hint().exact().map(usize::try_from) {
+    let max = match body.size_hint().exact().map(usize::try_from) {
         None => limits.maximum_bytes,
         Some(Ok(length)) if length <= limits.maximum_bytes => length,
         Some(_) => return Err(limits.too_large()),
     };
-    let mut buffer = Buffer { first: Bytes::new(), joined: Vec::new(), most };
+    let mut buffer = Buffer { first: Bytes::new(), joined: Vec::new(), max };
     while let Some(piece) = next_piece(body, limits).await? {
         if buffer.length_with(&piece, limits)? > SMALL_REQUEST_BYTES {
             let lease = budget.lease(caller);
@@ -80,9 +80,9 @@ where
     lease.start_transfer();
     let mut next = Some(piece);
     while let Some(piece) = next {
-        if !lease.try_reserve_part(buffer.length_with(&piece, limits)?, buffer.most) {
+        if !lease.try_reserve_part(buffer.length_with(&piece, limits)?, buffer.max) {
             // Memory is scarce, so reserve the full length before reading more.
-            lease.reserve(buffer.most, limits.deadline).await?;
+            lease.reserve(buffer.max, limits.deadline).await?;
             lease.start_transfer();
         }
         lease.record_progress(piece.len());
@@ -103,13 +103,13 @@ struct Buffer {
     first: Bytes,
     joined: Vec<u8>,
     /// The `Content-Length`, or the size limit if the header is absent.
-    most: usize,
+    max: usize,
 }
 
 impl Buffer {
     fn length_with(&self, piece: &Bytes, limits: BodyLimits) -> Result<usize, Problem> {
         let length = self.first.len() + self.joined.len() + piece.len();
-        if length <= self.most { Ok(length) } else { Err(limits.too_large()) }
+        if length <= self.max { Ok(length) } else { Err(limits.too_large()) }
     }
 
     fn push(&mut self, piece: Bytes) {
@@ -119,7 +119,7 @@ impl Buffer {
         }
         let length = self.first.len() + self.joined.len() + piece.len();
         if length > self.joined.capacity() {
-            self.joined.reserve_exact((2 * length).min(self.most) - self.joined.len());
+            self.joined.reserve_exact((2 * length).min(self.max) - self.joined.len());
         }
         self.joined.extend_from_slice(&std::mem::take(&mut self.first));
         self.joined.extend_from_slice(&piece);
@@ -136,11 +136,11 @@ where
 {
     loop {
         // Poll once before creating a timer. The data has usually arrived, and the timer costs more than the read.
-        let at_hand = poll_fn(|cx| match Pin::new(&mut *body).poll_frame(cx) {
+        let immediate = poll_fn(|cx| match Pin::new(&mut *body).poll_frame(cx) {
             Poll::Ready(frame) => Poll::Ready(Some(frame)),
             Poll::Pending => Poll::Ready(None),
         });
-        let frame = match at_hand.await {
+        let frame = match immediate.await {
             Some(frame) => frame,
             None => {
                 let end = limits.deadline.min(Instant::now() + limits.idle);
@@ -212,20 +212,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_over_the_limit_is_refused() {
-        let refused = |problem: Problem| {
+    async fn body_over_the_limit_is_rejected() {
+        let rejected = |problem: Problem| {
             assert_eq!(problem.kind, Kind::TooLarge);
             assert!(problem.detail.contains("10 bytes") && problem.detail.contains("api.maximum_value_bytes"));
         };
         let mut declared = Full::new(Bytes::from_static(b"01234567890"));
-        refused(read_small(&mut declared, limits()).await.expect_err("too large"));
+        rejected(read_small(&mut declared, limits()).await.expect_err("too large"));
         assert!(declared.frame().await.is_some(), "the body is still unread");
         let mut stream = StreamBody::new(futures::stream::iter(pieces(&["01234", "56789", "0"])));
-        refused(read_small(&mut stream, limits()).await.expect_err("too large"));
+        rejected(read_small(&mut stream, limits()).await.expect_err("too large"));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_body_that_stalls_is_given_up() {
+    async fn stalled_body_times_out() {
         let first = futures::stream::iter(pieces(&["a"]));
         let mut stalled = StreamBody::new(futures::StreamExt::chain(first, futures::stream::pending()));
         let problem = read_small(&mut stalled, limits()).await.expect_err("too slow");

@@ -12,22 +12,22 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// How long an exiting program waits for queued lines to be written.
-pub(super) const LAST_LINES: Duration = Duration::from_secs(1);
+pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The capacity of the queue, sized to absorb bursts. Lines that do not fit are dropped.
-const MOST_WAITING_BYTES: usize = 4 << 20;
+const MAX_QUEUED_BYTES: usize = 4 << 20;
 
 /// The delay before retrying a write that returned `WouldBlock`.
-const ASK_AGAIN: Duration = Duration::from_millis(20);
+const WRITE_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The program's log.
-pub(super) static LOG: Lines = Lines::new();
+pub(super) static LOG: LogQueue = LogQueue::new();
 
 /// A queue of log lines. Its writer thread starts when the first line is pushed.
-pub(super) struct Lines {
+pub(super) struct LogQueue {
     queue: Mutex<Queue>,
     /// Wakes the writer thread when a line is queued.
-    came: Condvar,
+    line_queued: Condvar,
     /// Wakes callers of `flush` when all lines have been written.
     written: Condvar,
     has_thread: OnceLock<bool>,
@@ -49,11 +49,11 @@ struct Queue {
     is_writing: bool,
 }
 
-impl Lines {
+impl LogQueue {
     const fn new() -> Self {
         Self {
             queue: Mutex::new(Queue { waiting: VecDeque::new(), bytes: 0, is_writing: false }),
-            came: Condvar::new(),
+            line_queued: Condvar::new(),
             written: Condvar::new(),
             has_thread: OnceLock::new(),
             dropped: AtomicU64::new(0),
@@ -64,18 +64,18 @@ impl Lines {
     /// Queues a line, or drops it if the queue is full. Never blocks on standard error.
     pub(super) fn push(&'static self, line: Entry) {
         self.has_thread.get_or_init(|| {
-            let write = move || self.write_for_ever(Place::new(io::stderr()));
+            let write = move || self.run_writer(Sink::new(io::stderr()));
             std::thread::Builder::new().name("log".to_owned()).spawn(write).is_ok()
         });
         let mut queue = self.queue.lock();
-        if queue.bytes + line.bytes.len() > MOST_WAITING_BYTES {
+        if queue.bytes + line.bytes.len() > MAX_QUEUED_BYTES {
             self.count_dropped(&line);
             return;
         }
         queue.bytes += line.bytes.len();
         queue.waiting.push_back(line);
         drop(queue);
-        self.came.notify_one();
+        self.line_queued.notify_one();
     }
 
     /// Returns the number of dropped lines.
@@ -94,38 +94,38 @@ impl Lines {
 
     /// Waits until all lines are written, but no longer than `limit`.
     pub(super) fn flush(&self, limit: Duration) {
-        let end = Instant::now() + limit;
+        let deadline = Instant::now() + limit;
         if self.has_thread.get() == Some(&false) {
             // The writer thread could not be spawned. Write directly, so that the reason for exiting is still logged.
-            let mut place = Place::new(Until { out: io::stderr(), end });
+            let mut sink = Sink::new(DeadlineWriter { out: io::stderr(), deadline });
             while let Some(line) = self.take() {
-                self.write(&mut place, &line);
+                self.write(&mut sink, &line);
             }
             return;
         }
         let mut queue = self.queue.lock();
         while queue.is_writing || !queue.waiting.is_empty() {
-            if self.written.wait_until(&mut queue, end).timed_out() {
+            if self.written.wait_until(&mut queue, deadline).timed_out() {
                 return;
             }
         }
     }
 
-    fn write_for_ever(&self, mut place: Place<Stderr>) {
-        let mut told = 0;
+    fn run_writer(&self, mut sink: Sink<Stderr>) {
+        let mut reported = 0;
         loop {
             let Some(line) = self.take() else {
                 let mut queue = self.queue.lock();
                 if queue.waiting.is_empty() {
-                    self.came.wait(&mut queue);
+                    self.line_queued.wait(&mut queue);
                 }
                 continue;
             };
             let dropped = self.dropped();
             // Report dropped lines once writing works again and the queue is empty.
-            if self.write(&mut place, &line) && dropped > told && self.queue.lock().waiting.is_empty() {
-                tracing::warn!(lines = dropped - told, "earlier log lines could not be written and are lost");
-                told = dropped;
+            if self.write(&mut sink, &line) && dropped > reported && self.queue.lock().waiting.is_empty() {
+                tracing::warn!(lines = dropped - reported, "earlier log lines could not be written and are lost");
+                reported = dropped;
             }
         }
     }
@@ -142,8 +142,8 @@ impl Lines {
         line
     }
 
-    fn write<W: Write>(&self, place: &mut Place<W>, line: &Entry) -> bool {
-        let is_written = place.write_line(&line.bytes).is_ok();
+    fn write<W: Write>(&self, sink: &mut Sink<W>, line: &Entry) -> bool {
+        let is_written = sink.write_line(&line.bytes).is_ok();
         if !is_written {
             self.count_dropped(line);
         }
@@ -152,17 +152,17 @@ impl Lines {
 }
 
 /// A writer that fails with `TimedOut` instead of blocking past a deadline.
-struct Until<W> {
+struct DeadlineWriter<W> {
     out: W,
-    end: Instant,
+    deadline: Instant,
 }
 
-impl<W: Write + AsRawFd> Write for Until<W> {
+impl<W: Write + AsRawFd> Write for DeadlineWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let left = self.end.saturating_duration_since(Instant::now()).as_millis();
-        let mut asked = libc::pollfd { fd: self.out.as_raw_fd(), events: libc::POLLOUT, revents: 0 };
+        let left = self.deadline.saturating_duration_since(Instant::now()).as_millis();
+        let mut descriptor = libc::pollfd { fd: self.out.as_raw_fd(), events: libc::POLLOUT, revents: 0 };
         // SAFETY: the pointer refers to exactly one `pollfd`, which outlives the call.
-        match unsafe { libc::poll(&raw mut asked, 1, libc::c_int::try_from(left).unwrap_or(libc::c_int::MAX)) } {
+        match unsafe { libc::poll(&raw mut descriptor, 1, libc::c_int::try_from(left).unwrap_or(libc::c_int::MAX)) } {
             0 => Err(io::ErrorKind::TimedOut.into()),
             // A writable pipe accepts `PIPE_BUF` bytes without blocking.
             1.. => self.out.write(&bytes[..bytes.len().min(libc::PIPE_BUF)]),
@@ -176,13 +176,13 @@ impl<W: Write + AsRawFd> Write for Until<W> {
 }
 
 /// A log destination whose writes may fail, even in the middle of a line.
-struct Place<W> {
+struct Sink<W> {
     out: W,
     /// True if the last line was only partly written.
     is_torn: bool,
 }
 
-impl<W: Write> Place<W> {
+impl<W: Write> Sink<W> {
     const fn new(out: W) -> Self {
         Self { out, is_torn: false }
     }
@@ -205,7 +205,7 @@ impl<W: Write> Place<W> {
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 // Another process that shares the terminal or pipe has made it non-blocking.
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => std::thread::sleep(ASK_AGAIN),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => std::thread::sleep(WRITE_RETRY_DELAY),
                 Err(error) => return Err(error),
             }
         }
@@ -218,15 +218,15 @@ mod tests {
     use super::*;
 
     /// A mock writer. Each entry of `plan` scripts one write: the number of bytes to accept, or an error.
-    struct Planned {
+    struct MockWriter {
         plan: VecDeque<Result<usize, io::ErrorKind>>,
         taken: Vec<u8>,
     }
 
-    impl Write for Planned {
+    impl Write for MockWriter {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            let most = self.plan.pop_front().unwrap_or(Ok(usize::MAX))?;
-            let count = bytes.len().min(most);
+            let max = self.plan.pop_front().unwrap_or(Ok(usize::MAX))?;
+            let count = bytes.len().min(max);
             self.taken.extend_from_slice(&bytes[..count]);
             Ok(count)
         }
@@ -237,23 +237,23 @@ mod tests {
     }
 
     fn written(plan: &[Result<usize, io::ErrorKind>], lines: &[&str]) -> (String, Vec<bool>) {
-        let mut place = Place::new(Planned { plan: plan.iter().copied().collect(), taken: Vec::new() });
-        let whole = lines.iter().map(|line| place.write_line(line.as_bytes()).is_ok()).collect();
-        (String::from_utf8(place.out.taken).expect("text"), whole)
+        let mut sink = Sink::new(MockWriter { plan: plan.iter().copied().collect(), taken: Vec::new() });
+        let whole = lines.iter().map(|line| sink.write_line(line.as_bytes()).is_ok()).collect();
+        (String::from_utf8(sink.out.taken).expect("text"), whole)
     }
 
     #[test]
     fn dropped_audit_lines_are_counted_separately() {
-        static LINES: Lines = Lines::new();
+        static LINES: LogQueue = LogQueue::new();
         for is_audit in [true, false] {
-            LINES.push(Entry { bytes: vec![0; MOST_WAITING_BYTES + 1], is_audit });
-            LINES.write(&mut Place::new(&mut [0_u8; 0][..]), &Entry { bytes: vec![0], is_audit });
+            LINES.push(Entry { bytes: vec![0; MAX_QUEUED_BYTES + 1], is_audit });
+            LINES.write(&mut Sink::new(&mut [0_u8; 0][..]), &Entry { bytes: vec![0], is_audit });
         }
         assert_eq!((LINES.dropped(), LINES.dropped_audit()), (4, 2));
     }
 
     #[test]
-    fn a_line_after_a_torn_one_begins_on_a_line_of_its_own() {
+    fn partial_line_is_terminated_before_the_next() {
         let full = Err(io::ErrorKind::StorageFull);
         let lines = ["one\n", "two\n", "three\n", "four\n"];
         assert_eq!(
@@ -264,17 +264,17 @@ mod tests {
     }
 
     #[test]
-    fn a_pipe_that_nobody_empties_is_given_up() {
+    fn write_to_full_pipe_times_out() {
         let (reader, out) = io::pipe().expect("a pipe");
-        let mut place = Place::new(Until { out, end: Instant::now() });
-        let lines = std::iter::repeat_with(|| place.write_line(&[b'x'; 10_000]));
+        let mut sink = Sink::new(DeadlineWriter { out, deadline: Instant::now() });
+        let lines = std::iter::repeat_with(|| sink.write_line(&[b'x'; 10_000]));
         let failed = lines.take(1000).find_map(Result::err).expect("the pipe should fill up");
         assert_eq!(failed.kind(), io::ErrorKind::TimedOut);
         drop(reader);
     }
 
     #[test]
-    fn a_place_that_has_no_room_for_the_moment_is_asked_again() {
+    fn retries_blocked_and_interrupted_writes() {
         let (later, interrupted) = (Err(io::ErrorKind::WouldBlock), Err(io::ErrorKind::Interrupted));
         let plan = [interrupted, later, Ok(1), later, Ok(2)];
         assert_eq!(written(&plan, &["one\n", "two\n"]), ("one\ntwo\n".to_owned(), vec![true, true]));

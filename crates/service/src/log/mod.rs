@@ -7,7 +7,7 @@ mod settings;
 pub use settings::{Level, LogFormat, LogSettings};
 
 use crate::trace;
-use lines::{Entry, LAST_LINES, LOG};
+use lines::{Entry, FLUSH_TIMEOUT, LOG};
 use scatter_auth::{Audit, escape_controls};
 use std::io::{self, IsTerminal as _, Write};
 use tracing::level_filters::{LevelFilter, STATIC_MAX_LEVEL};
@@ -16,10 +16,10 @@ use tracing_subscriber::fmt::MakeWriter;
 
 /// Installs the global subscriber and the panic hook. Later calls have no effect.
 pub fn start(settings: &LogSettings) {
-    let filter = within(&settings.level.0, STATIC_MAX_LEVEL);
+    let filter = cap_levels(&settings.level.0, STATIC_MAX_LEVEL);
     let filter = EnvFilter::try_new(filter).unwrap_or_else(|_| EnvFilter::new("info"));
     let format = settings.format;
-    let writer = Line { format, has_colour: io::stderr().is_terminal(), is_audit: false };
+    let writer = EventWriter { format, has_colour: io::stderr().is_terminal(), is_audit: false };
     let lines = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer).log_internal_errors(false);
     let started = match format {
         LogFormat::Text => lines.with_ansi(writer.has_colour).try_init(),
@@ -32,7 +32,7 @@ pub fn start(settings: &LogSettings) {
 }
 
 /// Caps all levels in `filter` at `finest`. `EnvFilter` warns on standard error about levels that are compiled out.
-fn within(filter: &str, finest: LevelFilter) -> String {
+fn cap_levels(filter: &str, finest: LevelFilter) -> String {
     let part = |part: &str| {
         let (target, level) = part.rsplit_once('=').map_or((None, part), |(target, level)| (Some(target), level));
         match (level.parse::<LevelFilter>(), target) {
@@ -51,7 +51,7 @@ pub(crate) fn write_raw(text: &str) {
 
 /// Waits briefly for queued lines to be written. Call this before the process exits.
 pub(crate) fn flush() {
-    LOG.flush(LAST_LINES);
+    LOG.flush(FLUSH_TIMEOUT);
 }
 
 /// Returns the number of log lines that could not be written.
@@ -66,13 +66,13 @@ pub(crate) fn dropped_audit_lines() -> u64 {
 
 /// The subscriber's writer. Each `write` call receives one complete event.
 #[derive(Clone, Copy)]
-struct Line {
+struct EventWriter {
     format: LogFormat,
     has_colour: bool,
     is_audit: bool,
 }
 
-impl Line {
+impl EventWriter {
     /// Escapes control characters and indents continuation lines, so that logged input cannot forge an event.
     fn escaped(self, line: &[u8]) -> Vec<u8> {
         let keep: &[char] = if self.has_colour { &['\n', '\x1b'] } else { &['\n'] };
@@ -81,7 +81,7 @@ impl Line {
     }
 }
 
-impl MakeWriter<'_> for Line {
+impl MakeWriter<'_> for EventWriter {
     type Writer = Self;
 
     fn make_writer(&self) -> Self {
@@ -93,12 +93,12 @@ impl MakeWriter<'_> for Line {
     }
 }
 
-impl Write for Line {
+impl Write for EventWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         // An audit line ends with a JSON object in the text format too.
         let format = if self.is_audit { LogFormat::Json } else { self.format };
         let escaped = self.escaped(line);
-        let bytes = trace::with_id(|id| named(&escaped, format, id)).unwrap_or(escaped);
+        let bytes = trace::with_id(|id| with_request_id(&escaped, format, id)).unwrap_or(escaped);
         LOG.push(Entry { bytes, is_audit: self.is_audit });
         Ok(line.len())
     }
@@ -109,7 +109,7 @@ impl Write for Line {
 }
 
 /// Returns `line` with a `request_id` field appended, unless the line already has one.
-fn named(line: &[u8], format: LogFormat, id: &str) -> Vec<u8> {
+fn with_request_id(line: &[u8], format: LogFormat, id: &str) -> Vec<u8> {
     const NAME: &[u8] = b"request_id";
     let end: &[u8] = match format {
         LogFormat::Text => b"\n",
@@ -130,13 +130,13 @@ mod tests {
 
     #[test]
     fn fields_cannot_control_a_terminal_or_forge_a_line() {
-        let writer = Line { format: LogFormat::Text, has_colour: false, is_audit: false };
+        let writer = EventWriter { format: LogFormat::Text, has_colour: false, is_audit: false };
         let line = writer.escaped("path=/é\u{9b}\u{202e}\x1b\r\nINFO\n".as_bytes());
         assert_eq!(line, "path=/é\\u009b\\u202e\\u001b\\u000d\n  INFO\n".as_bytes());
     }
 
     #[test]
-    fn a_level_is_checked_when_read() {
+    fn level_is_checked_when_read() {
         for text in ["info", "WARN", "off", "info,scatter_core=debug", "scatter_core::paxos=trace"] {
             assert!(Level::try_from(text.to_owned()).is_ok(), "{text}");
         }
@@ -147,19 +147,20 @@ mod tests {
     }
 
     #[test]
-    fn a_line_names_its_request_once() {
-        let told = |line: &str, format| String::from_utf8(named(line.as_bytes(), format, "a\"b")).expect("text");
-        assert_eq!(told("one x=1\n", LogFormat::Text), "one x=1 request_id=a\"b\n");
-        assert_eq!(told("{\"x\":1}\n", LogFormat::Json), "{\"x\":1,\"request_id\":\"a\\\"b\"}\n");
+    fn request_id_is_appended_once() {
+        let tagged =
+            |line: &str, format| String::from_utf8(with_request_id(line.as_bytes(), format, "a\"b")).expect("text");
+        assert_eq!(tagged("one x=1\n", LogFormat::Text), "one x=1 request_id=a\"b\n");
+        assert_eq!(tagged("{\"x\":1}\n", LogFormat::Json), "{\"x\":1,\"request_id\":\"a\\\"b\"}\n");
         for line in ["{\"request_id\":\"c\"}\n", "{\"x\""] {
-            assert_eq!(told(line, LogFormat::Json), line);
+            assert_eq!(tagged(line, LogFormat::Json), line);
         }
     }
 
     #[test]
-    fn levels_that_the_build_lacks_are_not_asked_for() {
+    fn filter_is_capped_at_the_compiled_level() {
         let filter = "trace,scatter_core=TRACE,scatter_node=info,warn";
-        assert_eq!(within(filter, LevelFilter::DEBUG), "debug,scatter_core=debug,scatter_node=info,warn");
-        assert_eq!(within(filter, LevelFilter::TRACE), filter);
+        assert_eq!(cap_levels(filter, LevelFilter::DEBUG), "debug,scatter_core=debug,scatter_node=info,warn");
+        assert_eq!(cap_levels(filter, LevelFilter::TRACE), filter);
     }
 }

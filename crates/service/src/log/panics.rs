@@ -1,6 +1,6 @@
 //! The panic hook, which writes panic messages to the log.
 
-use super::lines::{Entry, LAST_LINES, LOG};
+use super::lines::{Entry, FLUSH_TIMEOUT, LOG};
 use super::settings::LogFormat;
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt::Write as _;
@@ -20,7 +20,7 @@ pub(super) fn install_hook(format: LogFormat) {
         }
         LOG.push(Entry { bytes: line(format, &text), is_audit: false });
         if cfg!(panic = "abort") {
-            LOG.flush(LAST_LINES);
+            LOG.flush(FLUSH_TIMEOUT);
         }
     }));
 }

@@ -23,7 +23,7 @@ impl TryFrom<String> for Level {
 
     fn try_from(text: String) -> Result<Self, String> {
         // Parse each directive separately, because `EnvFilter` would print its own warnings to standard error.
-        if text.split(',').all(is_directive) { Ok(Self(text)) } else { Err(wrong(&text)) }
+        if text.split(',').all(is_directive) { Ok(Self(text)) } else { Err(invalid(&text)) }
     }
 }
 
@@ -36,7 +36,7 @@ fn is_directive(part: &str) -> bool {
     is_level && part.parse::<Directive>().is_ok()
 }
 
-fn wrong(text: &str) -> String {
+fn invalid(text: &str) -> String {
     format!(
         "`{text}` is not a log level: off, error, warn, info, debug or trace, or a list such as info,scatter_core=debug"
     )

@@ -5,7 +5,7 @@ use prometheus::core::{Collector, Desc};
 use prometheus::process_collector::ProcessCollector;
 use prometheus::proto::MetricFamily;
 
-const PROCESSOR_TIME: &str = "process_cpu_seconds_total";
+const CPU_SECONDS: &str = "process_cpu_seconds_total";
 
 /// Wraps [`ProcessCollector`] to report fractional CPU seconds. Whole seconds make the rate of an idle process jump.
 pub(super) struct OwnProcess(ProcessCollector);
@@ -23,8 +23,8 @@ impl Collector for OwnProcess {
 
     fn collect(&self) -> Vec<MetricFamily> {
         let mut families = self.0.collect();
-        if let Some(seconds) = processor_seconds()
-            && let Some(family) = families.iter_mut().find(|family| family.name() == PROCESSOR_TIME)
+        if let Some(seconds) = cpu_seconds()
+            && let Some(family) = families.iter_mut().find(|family| family.name() == CPU_SECONDS)
         {
             family.set_metric(vec![counter(seconds)]);
         }
@@ -33,7 +33,7 @@ impl Collector for OwnProcess {
 }
 
 /// Returns the CPU time that this process has used.
-fn processor_seconds() -> Option<f64> {
+fn cpu_seconds() -> Option<f64> {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: the pointer refers to a valid, writable `timespec`.
     let result = unsafe { libc::clock_gettime(libc::CLOCK_PROCESS_CPUTIME_ID, &raw mut time) };
@@ -45,9 +45,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_of_processors_has_fractions() {
+    fn cpu_seconds_are_fractional() {
         let families = OwnProcess::new().collect();
-        let family = families.iter().find(|family| family.name() == PROCESSOR_TIME).expect("a family");
+        let family = families.iter().find(|family| family.name() == CPU_SECONDS).expect("a family");
         let seconds = family.get_metric()[0].get_counter().get_value();
         assert!(seconds.fract() > 0.0, "{seconds}");
     }

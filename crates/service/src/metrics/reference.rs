@@ -11,13 +11,13 @@ const PREFIX: &str = "scatter_";
 struct Row {
     labels: String,
     kind: String,
-    meaning: String,
+    help: String,
 }
 
 impl Row {
     fn text(&self, name: &str) -> String {
         let labels = if self.labels.is_empty() { String::new() } else { format!("{{{}}}", self.labels) };
-        format!("| `{name}{labels}` | {} | {} |", self.kind, self.meaning)
+        format!("| `{name}{labels}` | {} | {} |", self.kind, self.help)
     }
 }
 
@@ -25,46 +25,45 @@ impl Row {
 /// differs or is missing on one side.
 ///
 /// A row has the form ``| `name{label,…}` | type | help text | programs |``.
-pub fn check_reference(document: &str, program: &str, shown: &str) -> Result<(), String> {
-    let shown = shown_rows(shown);
+pub fn check_reference(document: &str, program: &str, exported: &str) -> Result<(), String> {
+    let exported = exported_rows(exported);
     let documented = documented_rows(document, program);
-    let names: BTreeSet<&String> = shown.keys().chain(documented.keys()).collect();
-    let mut wrong = String::new();
+    let names: BTreeSet<&String> = exported.keys().chain(documented.keys()).collect();
+    let mut differences = String::new();
     for name in names {
-        let (ours, theirs) = (shown.get(name), documented.get(name));
+        let (ours, theirs) = (exported.get(name), documented.get(name));
         if ours == theirs {
             continue;
         }
         let row = |row: Option<&Row>| row.map_or_else(|| "nothing".to_owned(), |row| row.text(name));
         // Writing to a string cannot fail.
-        let _ = write!(wrong, "\n{program} shows  {}\nthe list has  {}", row(ours), row(theirs));
+        let _ = write!(differences, "\n{program} shows  {}\nthe list has  {}", row(ours), row(theirs));
     }
-    if wrong.is_empty() { Ok(()) } else { Err(wrong) }
+    if differences.is_empty() { Ok(()) } else { Err(differences) }
 }
 
 fn documented_rows(document: &str, program: &str) -> BTreeMap<String, Row> {
     let mut rows = BTreeMap::new();
     for line in document.lines() {
         let cells: Vec<&str> = line.split('|').map(str::trim).collect();
-        let ["", metric, kind, meaning, programs, ""] = cells[..] else { continue };
+        let ["", metric, kind, help, programs, ""] = cells[..] else { continue };
         let Some(metric) = metric.strip_prefix('`').and_then(|rest| rest.strip_suffix('`')) else { continue };
         if !metric.starts_with(PREFIX) || !programs.split(", ").any(|one| one == program) {
             continue;
         }
         let (name, labels) = metric.split_once('{').unwrap_or((metric, ""));
-        let row =
-            Row { labels: labels.trim_end_matches('}').to_owned(), kind: kind.to_owned(), meaning: meaning.to_owned() };
+        let row = Row { labels: labels.trim_end_matches('}').to_owned(), kind: kind.to_owned(), help: help.to_owned() };
         rows.insert(name.to_owned(), row);
     }
     rows
 }
 
-fn shown_rows(text: &str) -> BTreeMap<String, Row> {
+fn exported_rows(text: &str) -> BTreeMap<String, Row> {
     let mut rows: BTreeMap<String, Row> = BTreeMap::new();
-    let blank = || Row { labels: String::new(), kind: String::new(), meaning: String::new() };
+    let blank = || Row { labels: String::new(), kind: String::new(), help: String::new() };
     for line in text.lines() {
         if let Some((name, help)) = line.strip_prefix("# HELP ").and_then(|rest| rest.split_once(' ')) {
-            rows.entry(name.to_owned()).or_insert_with(blank).meaning = help.to_owned();
+            rows.entry(name.to_owned()).or_insert_with(blank).help = help.to_owned();
         } else if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' ')) {
             rows.entry(name.to_owned()).or_insert_with(blank).kind = kind.to_owned();
         } else if let Some((sample, rest)) = line.split_once('{') {
@@ -86,7 +85,7 @@ fn shown_rows(text: &str) -> BTreeMap<String, Row> {
 mod tests {
     use super::*;
 
-    const SHOWN: &str = "\
+    const EXPORTED: &str = "\
 # HELP process_threads Threads.\n# TYPE process_threads gauge\nprocess_threads 3\n\
 # HELP scatter_a_total As.\n# TYPE scatter_a_total counter\nscatter_a_total{by=\"x\",of=\"y\"} 1\n\
 # HELP scatter_b_seconds Bs.\n# TYPE scatter_b_seconds histogram\nscatter_b_seconds_bucket{le=\"1\"} 1\n";
@@ -97,21 +96,21 @@ mod tests {
         | `scatter.key` | `1` | A setting. |\n";
 
     #[test]
-    fn what_agrees_passes() {
-        assert_eq!(check_reference(LIST, "gateway", SHOWN), Ok(()));
+    fn matching_reference_passes() {
+        assert_eq!(check_reference(LIST, "gateway", EXPORTED), Ok(()));
     }
 
     #[test]
-    fn what_differs_is_told() {
-        let told = check_reference(LIST, "node", SHOWN).expect_err("b and c differ");
+    fn differences_are_reported() {
+        let report = check_reference(LIST, "node", EXPORTED).expect_err("b and c differ");
         assert!(
-            told.contains("node shows  | `scatter_b_seconds` | histogram | Bs. |\nthe list has  nothing"),
-            "{told}"
+            report.contains("node shows  | `scatter_b_seconds` | histogram | Bs. |\nthe list has  nothing"),
+            "{report}"
         );
-        assert!(told.contains("node shows  nothing\nthe list has  | `scatter_c` | gauge | Cs. |"), "{told}");
-        assert!(!told.contains("scatter_a_total"), "{told}");
-        let told =
-            check_reference(&LIST.replace("As.", "Other."), "gateway", SHOWN).expect_err("the help text differs");
-        assert!(told.contains("As.") && told.contains("Other."), "{told}");
+        assert!(report.contains("node shows  nothing\nthe list has  | `scatter_c` | gauge | Cs. |"), "{report}");
+        assert!(!report.contains("scatter_a_total"), "{report}");
+        let report =
+            check_reference(&LIST.replace("As.", "Other."), "gateway", EXPORTED).expect_err("the help text differs");
+        assert!(report.contains("As.") && report.contains("Other."), "{report}");
     }
 }

@@ -97,7 +97,7 @@ impl<S> Reading<S> {
 
 /// A collector that reads several metrics from one snapshot `S`.
 pub struct Sampled<S: 'static> {
-    look: Box<dyn Fn() -> S + Send + Sync>,
+    snapshot: Box<dyn Fn() -> S + Send + Sync>,
     readings: Vec<Reading<S>>,
     descriptions: Vec<Desc>,
 }
@@ -107,11 +107,11 @@ impl<S> Sampled<S> {
     pub fn register(
         registry: &prometheus::Registry,
         readings: Vec<Reading<S>>,
-        look: impl Fn() -> S + Send + Sync + 'static,
+        snapshot: impl Fn() -> S + Send + Sync + 'static,
     ) -> prometheus::Result<()> {
         let describe = |reading: &Reading<S>| describe(&reading.name, reading.help, reading.label().as_slice());
         let descriptions = readings.iter().map(describe).collect::<prometheus::Result<_>>()?;
-        registry.register(Box::new(Self { look: Box::new(look), readings, descriptions }))
+        registry.register(Box::new(Self { snapshot: Box::new(snapshot), readings, descriptions }))
     }
 }
 
@@ -121,17 +121,17 @@ impl<S> Collector for Sampled<S> {
     }
 
     fn collect(&self) -> Vec<MetricFamily> {
-        let look = (self.look)();
+        let snapshot = (self.snapshot)();
         let of = |(reading, description): (&Reading<S>, &Desc)| {
             let (kind, metrics) = match &reading.kind {
-                Kind::Gauge(read) => (MetricType::GAUGE, vec![gauge(Vec::new(), read(&look))]),
-                Kind::Counter(read) => (MetricType::COUNTER, vec![counter(read(&look))]),
+                Kind::Gauge(read) => (MetricType::GAUGE, vec![gauge(Vec::new(), read(&snapshot))]),
+                Kind::Counter(read) => (MetricType::COUNTER, vec![counter(read(&snapshot))]),
                 Kind::Gauges(name, read) => {
-                    let series = read(&look).into_iter().map(|(of, value)| gauge(pairs(&[name], &[&of]), value));
+                    let series = read(&snapshot).into_iter().map(|(of, value)| gauge(pairs(&[name], &[&of]), value));
                     (MetricType::GAUGE, series.collect())
                 }
                 Kind::Counters(name, read) => {
-                    let series = read(&look).into_iter().map(|(of, value)| {
+                    let series = read(&snapshot).into_iter().map(|(of, value)| {
                         let mut metric = counter(value);
                         metric.set_label(pairs(&[name], &[&of]));
                         metric
@@ -139,7 +139,7 @@ impl<S> Collector for Sampled<S> {
                     (MetricType::COUNTER, series.collect())
                 }
                 Kind::Spread(read) => {
-                    let Spread { bounds, counts, sum } = read(&look);
+                    let Spread { bounds, counts, sum } = read(&snapshot);
                     (MetricType::HISTOGRAM, vec![histogram(Vec::new(), &bounds, &counts, sum)])
                 }
             };
@@ -171,11 +171,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_look_gives_all() {
+    fn scrape_takes_one_snapshot() {
         let readings = vec![
-            Reading::gauge("scatter_test", "Test.", |look: &u64| *look as f64),
-            Reading::counter("scatter_test_total", "Test.", |look| *look as f64 * 2.0),
-            Reading::gauges("scatter_test_levels", "Test.", "level", |look| vec![("0".to_owned(), *look as f64)]),
+            Reading::gauge("scatter_test", "Test.", |snapshot: &u64| *snapshot as f64),
+            Reading::counter("scatter_test_total", "Test.", |snapshot| *snapshot as f64 * 2.0),
+            Reading::gauges("scatter_test_levels", "Test.", "level", |snapshot| {
+                vec![("0".to_owned(), *snapshot as f64)]
+            }),
             Reading::spread("scatter_test_hops", "Test.", |_| Spread {
                 bounds: vec![1.0, 2.0],
                 counts: vec![3, 2, 1],
@@ -183,9 +185,9 @@ mod tests {
             }),
         ];
         let registry = prometheus::Registry::new();
-        let looks = std::sync::atomic::AtomicU64::new(0);
-        let look = move || looks.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        Sampled::register(&registry, readings, look).expect("registered");
+        let snapshots = std::sync::atomic::AtomicU64::new(0);
+        let snapshot = move || snapshots.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        Sampled::register(&registry, readings, snapshot).expect("registered");
         drop(registry.gather());
         let text = prometheus::TextEncoder::new().encode_to_string(&registry.gather()).expect("text");
         for line in [

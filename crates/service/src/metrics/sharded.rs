@@ -40,16 +40,16 @@ const SIZE_BOUNDS: [u64; 13] = [1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024, 204
 fn shard() -> usize {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
     thread_local! {
-        static MINE: usize = NEXT.fetch_add(1, Ordering::Relaxed) % SHARDS;
+        static INDEX: usize = NEXT.fetch_add(1, Ordering::Relaxed) % SHARDS;
     }
     // Use shard 0 if the thread-local has already been destroyed.
-    MINE.try_with(|mine| *mine).unwrap_or(0)
+    INDEX.try_with(|index| *index).unwrap_or(0)
 }
 
 /// One shard of a metric's counters.
-struct Line(Box<[AtomicU64]>);
+struct Shard(Box<[AtomicU64]>);
 
-impl Line {
+impl Shard {
     fn new(cells: usize) -> Self {
         // Pad the allocation to avoid false sharing with the next one.
         let cells = cells.next_multiple_of(16) + 16;
@@ -62,7 +62,7 @@ impl Line {
 pub struct Counters {
     description: Arc<Desc>,
     labels: Arc<[Vec<LabelPair>]>,
-    shards: Arc<[Line]>,
+    shards: Arc<[Shard]>,
 }
 
 impl Counters {
@@ -71,7 +71,7 @@ impl Counters {
         Ok(Self {
             description: Arc::new(describe(name, help, labels)?),
             labels: series.iter().map(|values| pairs(labels, values)).collect(),
-            shards: (0..SHARDS).map(|_| Line::new(series.len())).collect(),
+            shards: (0..SHARDS).map(|_| Shard::new(series.len())).collect(),
         })
     }
 
@@ -112,22 +112,22 @@ impl Collector for Counters {
 
 /// A family of integer histograms with a fixed set of label values. Clones share the histograms.
 #[derive(Clone)]
-struct Distributions {
+struct Histograms {
     description: Arc<Desc>,
     labels: Arc<[Vec<LabelPair>]>,
-    shards: Arc<[Line]>,
+    shards: Arc<[Shard]>,
     bounds: &'static [u64],
     /// The divisor from recorded to exported units, such as 1e9 from nanoseconds to seconds.
     per_unit: f64,
 }
 
-impl Distributions {
+impl Histograms {
     fn new(description: Desc, labels: Arc<[Vec<LabelPair>]>, bounds: &'static [u64], per_unit: f64) -> Self {
         let cells = labels.len() * (bounds.len() + 2);
         Self {
             description: Arc::new(description),
             labels,
-            shards: (0..SHARDS).map(|_| Line::new(cells)).collect(),
+            shards: (0..SHARDS).map(|_| Shard::new(cells)).collect(),
             bounds,
             per_unit,
         }
@@ -162,13 +162,13 @@ impl Distributions {
 
 /// A family of duration histograms, in seconds, with a fixed set of label values. Clones share the histograms.
 #[derive(Clone)]
-pub struct Durations(Distributions);
+pub struct Durations(Histograms);
 
 impl Durations {
     /// Creates one histogram for each entry of `series`. An entry holds one value for each of `labels`.
     pub fn new(name: &str, help: &str, labels: &[&str], series: &[Vec<&str>]) -> prometheus::Result<Self> {
         let pairs = series.iter().map(|values| pairs(labels, values)).collect();
-        Ok(Self(Distributions::new(describe(name, help, labels)?, pairs, &DURATION_BOUNDS, 1e9)))
+        Ok(Self(Histograms::new(describe(name, help, labels)?, pairs, &DURATION_BOUNDS, 1e9)))
     }
 
     /// Adds one observation to `series[index]`.
@@ -189,12 +189,12 @@ impl Collector for Durations {
 
 /// A histogram of batch sizes. Clones share the histogram.
 #[derive(Clone)]
-pub struct Sizes(Distributions);
+pub struct Sizes(Histograms);
 
 impl Sizes {
     /// Creates a histogram without labels.
     pub fn new(name: &str, help: &str) -> prometheus::Result<Self> {
-        Ok(Self(Distributions::new(describe(name, help, &[])?, [Vec::new()].into(), &SIZE_BOUNDS, 1.0)))
+        Ok(Self(Histograms::new(describe(name, help, &[])?, [Vec::new()].into(), &SIZE_BOUNDS, 1.0)))
     }
 
     /// Adds one observation.
@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_threads_lose_nothing() {
+    fn concurrent_updates_are_all_counted() {
         let series = [vec!["get"], vec!["put"]];
         let counters = Counters::new("scatter_test_total", "Test.", &["operation"], &series).expect("counters");
         let durations = Durations::new("scatter_test_seconds", "Test.", &["operation"], &series).expect("durations");

@@ -15,7 +15,7 @@ pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const TRACE_PARENT: HeaderName = HeaderName::from_static("traceparent");
 
 /// The maximum length of a request ID. Nodes do not accept longer IDs.
-const MOST_CHARACTERS: usize = 128;
+const MAX_CHARACTERS: usize = 128;
 
 /// The length of a generated request ID, which equals the length of a trace ID.
 const DIGITS: usize = 32;
@@ -24,7 +24,7 @@ const DIGITS: usize = 32;
 pub(super) fn from_headers(headers: &HeaderMap) -> Option<&HeaderValue> {
     let id = single_header(headers, &REQUEST_ID)?;
     let bytes = id.as_bytes();
-    ((1..=MOST_CHARACTERS).contains(&bytes.len()) && bytes.iter().all(u8::is_ascii_graphic)).then_some(id)
+    ((1..=MAX_CHARACTERS).contains(&bytes.len()) && bytes.iter().all(u8::is_ascii_graphic)).then_some(id)
 }
 
 /// Generates a random ID of 32 hexadecimal digits.
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_is_short_and_visible() {
+    fn accepts_only_short_visible_ascii_ids() {
         let is_given = |pairs: &[_]| from_headers(&headers(pairs)).is_some();
         let (longest, long) = ("x".repeat(128), "x".repeat(129));
         for id in ["a", "018f-4c", "Root=1-67891233-abc", &longest] {
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn made_ids_differ_and_are_hexadecimal() {
+    fn generated_ids_are_unique_and_hexadecimal() {
         let ids: std::collections::BTreeSet<String> =
             (0..1000).map(|_| generate().to_str().expect("text").to_owned()).collect();
         assert_eq!(ids.len(), 1000);
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_parent_is_read_as_the_standard_says() {
+    fn parses_w3c_traceparent() {
         let read = |text: &str| TraceParent::from_headers(&headers(&[("traceparent", text)]));
         let (trace, span) = ("4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7");
         let parent = TraceParent {
@@ -139,7 +139,7 @@ mod tests {
         assert_eq!(read(&format!("00-{trace}-{span}-02")), Some(TraceParent { is_sampled: false, ..parent }));
         assert_eq!(read(&format!("cc-{trace}-{span}-01-what-comes")), Some(parent));
         let zero = "0".repeat(32);
-        for wrong in [
+        for invalid in [
             String::new(),
             format!("00-{trace}-{span}"),
             format!("00-{trace}-{span}-01-more"),
@@ -151,7 +151,7 @@ mod tests {
             format!("00_{trace}-{span}-01"),
             format!("00-{trace}-{span}-0g"),
         ] {
-            assert_eq!(read(&wrong), None, "{wrong}");
+            assert_eq!(read(&invalid), None, "{invalid}");
         }
         let twice = format!("00-{trace}-{span}-01");
         assert_eq!(TraceParent::from_headers(&headers(&[("traceparent", &twice), ("traceparent", &twice)])), None);

@@ -4,20 +4,20 @@
 //! bodies and log lines. A request is *traced* if it is sampled, or if the client supplies an ID or asks for timings.
 //! Only traced requests pass their ID on to nodes, collect annotations and get their own log line.
 
-mod followed;
+mod export;
 mod id;
 mod otlp;
+mod request;
 mod settings;
 mod span;
-mod spans;
 
-pub use followed::{Followed, Note};
+pub use export::{Call, record};
 pub use id::REQUEST_ID;
+pub use request::{Followed, Note};
 pub use settings::{Endpoint, SampleRatio, TraceSettings};
 pub use span::{Context, Kind, Span};
-pub use spans::{Call, record};
 
-pub(crate) use spans::{Counts, counts, finish, start};
+pub(crate) use export::{Counts, counts, finish, start};
 
 use crate::http::Body;
 use http::header::HeaderValue;
@@ -34,21 +34,21 @@ tokio::task_local! {
 #[derive(Debug)]
 pub(crate) struct RequestScope {
     id: HeaderValue,
-    followed: Option<Arc<Followed>>,
+    trace: Option<Arc<Followed>>,
 }
 
 impl RequestScope {
     /// Reads the tracing headers. Generates an ID if the request has no valid one.
     pub(crate) fn new<B>(request: &Request<B>) -> Self {
-        let followed = Followed::start(request);
-        let id = followed.as_ref().map_or_else(id::generate, |followed| followed.header().clone());
-        Self { id, followed: followed.map(Arc::new) }
+        let trace = Followed::start(request);
+        let id = trace.as_ref().map_or_else(id::generate, |trace| trace.header().clone());
+        Self { id, trace: trace.map(Arc::new) }
     }
 
     /// Runs the handler's future with this request as the task-local context. The future is passed by reference because
     /// it is large and costly to move.
-    pub(crate) async fn run(self, answer: Pin<&mut impl Future<Output = Response<Body>>>) -> Response<Body> {
-        let mut scope = pin!(CURRENT.scope(self, answer));
+    pub(crate) async fn run(self, handler: Pin<&mut impl Future<Output = Response<Body>>>) -> Response<Body> {
+        let mut scope = pin!(CURRENT.scope(self, handler));
         let mut response = scope.as_mut().await;
         if let Some(current) = scope.take_value() {
             current.finish(&mut response);
@@ -59,8 +59,8 @@ impl RequestScope {
     /// Adds the request ID to the response and finishes the trace.
     fn finish(self, response: &mut Response<Body>) {
         response.headers_mut().insert(REQUEST_ID, self.id);
-        if let Some(followed) = self.followed {
-            followed.finish(response);
+        if let Some(trace) = self.trace {
+            trace.finish(response);
         }
     }
 }
@@ -73,5 +73,5 @@ pub(crate) fn with_id<T>(take: impl FnOnce(&str) -> T) -> Option<T> {
 /// Returns the trace of the current request, if the request is traced.
 #[must_use]
 pub fn followed() -> Option<Arc<Followed>> {
-    CURRENT.try_with(|current| current.followed.clone()).ok().flatten()
+    CURRENT.try_with(|current| current.trace.clone()).ok().flatten()
 }

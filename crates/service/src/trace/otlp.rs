@@ -19,16 +19,16 @@ use std::time::{Duration, Instant, SystemTime};
 use tokio::net::TcpStream;
 
 /// The timeout for exporting one batch.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-const MOST_ANSWER_BYTES: usize = 64 << 10;
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
 
 const MEDIA_TYPE: &str = "application/x-protobuf";
 
 /// The reason a batch could not be exported.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ExportError {
-    #[error("no answer within {} s", PATIENCE.as_secs())]
+    #[error("no answer within {} s", TIMEOUT.as_secs())]
     Timeout,
     #[error("{0}")]
     Unreachable(#[from] std::io::Error),
@@ -66,7 +66,7 @@ impl Exporter {
     /// Sends a batch. Returns the number of spans that the collector rejected.
     pub(super) async fn send(&self, endpoint: &Endpoint, batch: &[Span]) -> Result<u64, ExportError> {
         let body = self.export_request(batch).encode_to_vec();
-        tokio::time::timeout(PATIENCE, post(endpoint, body.into())).await.unwrap_or(Err(Untaken::Timeout))
+        tokio::time::timeout(TIMEOUT, post(endpoint, body.into())).await.unwrap_or(Err(Untaken::Timeout))
     }
 
     fn export_request(&self, batch: &[Span]) -> ExportTraceServiceRequest {
@@ -94,7 +94,7 @@ async fn post(endpoint: &Endpoint, body: Bytes) -> Result<u64, ExportError> {
         let response = sender.send_request(request).await?;
         let status = response.status();
         // If the body cannot be read, rely on the status alone.
-        let answer = Limited::new(response.into_body(), MOST_ANSWER_BYTES).collect().await;
+        let answer = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await;
         let answer = answer.map(http_body_util::Collected::to_bytes).unwrap_or_default();
         if !status.is_success() {
             return Err(Untaken::Rejected(status));
@@ -111,7 +111,7 @@ async fn post(endpoint: &Endpoint, body: Bytes) -> Result<u64, ExportError> {
 }
 
 fn to_proto(span: &Span, (now, wall): (Instant, SystemTime)) -> proto::Span {
-    let begun = wall.checked_sub(now.saturating_duration_since(span.started)).unwrap_or(SystemTime::UNIX_EPOCH);
+    let started = wall.checked_sub(now.saturating_duration_since(span.started)).unwrap_or(SystemTime::UNIX_EPOCH);
     let nanoseconds = |time: SystemTime| {
         let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
@@ -129,8 +129,8 @@ fn to_proto(span: &Span, (now, wall): (Instant, SystemTime)) -> proto::Span {
             Kind::Client => SpanKind::Client,
         }
         .into(),
-        start_time_unix_nano: nanoseconds(begun),
-        end_time_unix_nano: nanoseconds(begun + span.duration),
+        start_time_unix_nano: nanoseconds(started),
+        end_time_unix_nano: nanoseconds(started + span.duration),
         attributes: texts.chain(status).collect(),
         status: span.is_failure.then(|| proto::Status { code: Code::Error.into(), ..proto::Status::default() }),
         ..proto::Span::default()
@@ -160,10 +160,10 @@ mod tests {
 
     fn spans() -> [Span; 2] {
         let whole = Context { trace: 1, span: 2 };
-        let begun = Instant::now();
-        let mut first = Span::part(whole, "first", begun, Duration::from_millis(3));
+        let started = Instant::now();
+        let mut first = Span::part(whole, "first", started, Duration::from_millis(3));
         (first.status, first.is_failure) = (Some(503), true);
-        [first, Span::part(whole, "second", begun, Duration::ZERO)]
+        [first, Span::part(whole, "second", started, Duration::ZERO)]
     }
 
     #[test]
@@ -176,18 +176,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_batch_arrives_whole_and_what_is_rejected_is_counted() {
+    async fn exports_batch_and_counts_rejected_spans() {
         let (listener, endpoint) = listen().await;
-        let (tell, mut told) = mpsc::channel(1);
+        let (sender, mut batches) = mpsc::channel(1);
         let take = axum::routing::post(async move |body: Bytes| {
-            tell.send(ExportTraceServiceRequest::decode(body).expect("OTLP")).await.expect("the receiver is alive");
+            sender.send(ExportTraceServiceRequest::decode(body).expect("OTLP")).await.expect("the receiver is alive");
             let rejected = ExportTracePartialSuccess { rejected_spans: 1, ..Default::default() };
             ExportTraceServiceResponse { partial_success: Some(rejected) }.encode_to_vec()
         });
         tokio::spawn(async move { axum::serve(listener, axum::Router::new().route("/v1/traces", take)).await });
         let rejected = Exporter::new(&PROGRAM).send(&endpoint, &spans()).await.expect("the export succeeds");
         assert_eq!(rejected, 1);
-        let batch = told.recv().await.expect("a batch");
+        let batch = batches.recv().await.expect("a batch");
         let spans = &batch.resource_spans[0].scope_spans[0].spans;
         assert_eq!(spans.iter().map(|span| span.name.as_str()).collect::<Vec<_>>(), ["first", "second"]);
         assert_eq!(spans[0].end_time_unix_nano - spans[0].start_time_unix_nano, 3_000_000);
@@ -197,13 +197,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_receiver_that_refuses_or_is_gone_is_an_error() {
+    async fn failing_or_unreachable_collector_is_an_error() {
         let (listener, endpoint) = listen().await;
-        let receiver = Exporter::new(&PROGRAM);
+        let exporter = Exporter::new(&PROGRAM);
         let served = tokio::spawn(async move { axum::serve(listener, axum::Router::new()).await });
-        assert!(matches!(receiver.send(&endpoint, &spans()).await, Err(Untaken::Rejected(StatusCode::NOT_FOUND))));
+        assert!(matches!(exporter.send(&endpoint, &spans()).await, Err(Untaken::Rejected(StatusCode::NOT_FOUND))));
         served.abort();
         drop(served.await);
-        assert!(matches!(receiver.send(&endpoint, &spans()).await, Err(Untaken::Unreachable(_))));
+        assert!(matches!(exporter.send(&endpoint, &spans()).await, Err(Untaken::Unreachable(_))));
     }
 }

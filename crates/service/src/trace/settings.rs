@@ -57,12 +57,12 @@ impl Endpoint {
     /// Deserializes an endpoint. The empty string becomes `None`.
     fn optional<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Self>, D::Error> {
         let text = String::deserialize(from)?;
-        let wrong =
+        let invalid =
             || format!("`{text}` is not an address such as http://collector:4318; only plain HTTP is supported");
         if text.is_empty() {
             Ok(None)
         } else {
-            Self::parse(&text).map(Some).ok_or_else(wrong).map_err(serde::de::Error::custom)
+            Self::parse(&text).map(Some).ok_or_else(invalid).map_err(serde::de::Error::custom)
         }
     }
 
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_receiver_has_a_port_and_a_path() {
+    fn parses_endpoint_with_default_port_and_path() {
         for (text, host, port, path) in [
             ("http://collector", "collector", 4318, "/v1/traces"),
             ("http://127.0.0.1:4000/", "127.0.0.1", 4000, "/v1/traces"),
@@ -121,14 +121,14 @@ mod tests {
         for text in
             ["collector:4318", "https://collector", "http://", "http://me@collector", "http://a:99999", "grpc://a"]
         {
-            let refused = read(&format!("otlp = \"{text}\"\nsample = 1")).expect_err(text);
-            assert!(refused.contains("only plain HTTP"), "{refused}");
+            let rejected = read(&format!("otlp = \"{text}\"\nsample = 1")).expect_err(text);
+            assert!(rejected.contains("only plain HTTP"), "{rejected}");
         }
         assert_eq!(read("otlp = \"\"\nsample = 0.5").map(|settings| settings.otlp), Ok(None));
     }
 
     #[test]
-    fn a_share_is_no_more_than_all() {
+    fn sample_ratio_must_be_between_0_and_1() {
         for (text, share) in [("0", 0.0), ("0.25", 0.25), ("1", 1.0)] {
             assert_eq!(
                 read(&format!("otlp = \"\"\nsample = {text}")).map(|settings| settings.sample.into()),

@@ -49,15 +49,15 @@ pub struct Span {
 impl Span {
     /// Creates an internal child span with a new ID.
     #[must_use]
-    pub fn part(of: Context, name: &'static str, begun: Instant, took: Duration) -> Self {
-        let context = Context { trace: of.trace, span: rand::random() };
+    pub fn part(parent: Context, name: &'static str, started: Instant, duration: Duration) -> Self {
+        let context = Context { trace: parent.trace, span: rand::random() };
         Self {
             context,
-            parent: Some(of.span),
+            parent: Some(parent.span),
             kind: Kind::Internal,
             name: name.into(),
-            started: begun,
-            duration: took,
+            started,
+            duration,
             is_failure: false,
             status: None,
             attributes: Vec::new(),

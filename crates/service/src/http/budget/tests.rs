@@ -29,7 +29,7 @@ fn clients_converge_on_equal_shares() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_queue_serves_the_smallest_client_and_then_the_smallest_request() {
+async fn queue_serves_the_smallest_client_and_then_the_smallest_request() {
     let budget = Budget::new(3, "full");
     let (_kept, freed) = (budget.take_now(&client(1), 1).unwrap(), budget.take_now(&client(1), 2).unwrap());
     let [large, small, other] = [1, 1, 2].map(|number| budget.lease(&client(number)));
@@ -44,7 +44,7 @@ async fn the_queue_serves_the_smallest_client_and_then_the_smallest_request() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_trickle_counts_as_a_stall_and_progress_does_not() {
+async fn trickle_counts_as_a_stall_and_progress_does_not() {
     let budget = Budget::new(2, "full");
     let leases = take_all(&budget, &client(1));
     leases.iter().for_each(Lease::start_transfer);

@@ -56,27 +56,27 @@ fn encoded(key: &[u8], slashes_too: bool) -> String {
         .collect()
 }
 
-struct World {
+struct Store {
     api: Api<MemoryBackend>,
     memory: MemoryBackend,
 }
 
-impl World {
+impl Store {
     /// Creates and fills a store. Every key is written twice, even if it ends up deleted, so versions match across
     /// stores.
     async fn new(value_of: impl Fn(&[u8]) -> Option<&'static str>) -> Self {
-        let site = Site::new(&PROGRAM, prometheus::Registry::new(), Arc::new(|| Ok(())), "{}", Shutdown::new());
+        let common = Site::new(&PROGRAM, prometheus::Registry::new(), Arc::new(|| Ok(())), "{}", Shutdown::new());
         let (memory, metrics) = (MemoryBackend::new(), ApiMetrics::register(&prometheus::Registry::new()).unwrap());
-        let world = Self {
-            api: Api::new(memory.clone(), &ApiSettings::default(), &HttpSettings::default(), metrics, site),
+        let store = Self {
+            api: Api::new(memory.clone(), &ApiSettings::default(), &HttpSettings::default(), metrics, common),
             memory,
         };
         let root = Auth::default().peer(None, None);
         for key in KEYS {
             let path = format!("/v1/kv/{}", encoded(key, true));
-            world.ask(&root, "PUT", &path, None, "first").await;
-            world
-                .ask(
+            store.send(&root, "PUT", &path, None, "first").await;
+            store
+                .send(
                     &root,
                     if value_of(key).is_some() { "PUT" } else { "DELETE" },
                     &path,
@@ -85,11 +85,11 @@ impl World {
                 )
                 .await;
         }
-        world.memory.record_writes();
-        world
+        store.memory.record_writes();
+        store
     }
 
-    async fn ask(
+    async fn send(
         &self,
         caller: &Caller,
         method: &str,
@@ -115,7 +115,7 @@ fn target() -> impl Strategy<Value = String> {
         document["paths"].as_object().unwrap().keys().cloned().chain(["/v1/none".to_owned()]).collect();
     let of_key = select(&["", "", "?consistency=any", "?wait=1ms", "?ttl=1h"][..]);
     let of_scan = select(&["", "&reverse", "&limit=1", "&limit=1&reverse", "&keys_only"][..]);
-    let stretch = prop_oneof![
+    let range = prop_oneof![
         key().prop_map(|prefix| format!("prefix={prefix}")),
         (key(), key()).prop_map(|(start, end)| format!("start={start}&end={end}")),
         key().prop_map(|start| format!("start={start}")),
@@ -125,7 +125,7 @@ fn target() -> impl Strategy<Value = String> {
         1 => (select(paths), key()).prop_map(|(path, key)| path.replace("{key}", &key)),
         3 => (key(), of_key).prop_map(|(key, query)| format!("/v1/kv/{key}{query}")),
         1 => key().prop_map(|key| format!("/v1/kv/?key={key}")),
-        3 => (stretch, of_scan).prop_map(|(stretch, more)| format!("/v1/kv?{stretch}{more}")),
+        3 => (range, of_scan).prop_map(|(range, more)| format!("/v1/kv?{range}{more}")),
     ]
 }
 
@@ -149,7 +149,7 @@ fn auth_of(text: &str, file: &tempfile::NamedTempFile) -> Auth {
 
 proptest! {
     #[test]
-    fn a_caller_cannot_tell_two_worlds_apart(
+    fn responses_do_not_depend_on_unreadable_keys(
         read in proptest::collection::vec(select(&PATTERNS[..]), 0..3),
         write in proptest::collection::vec(select(&PATTERNS[..]), 0..3),
         is_named: bool,
@@ -162,17 +162,17 @@ proptest! {
         let bearer = format!("Bearer {token}");
         let caller = auth.connection(None, None).caller(if is_named { Credentials::One(bearer.as_bytes()) } else { Credentials::None });
         tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap().block_on(async {
-            let one = World::new(|_| Some("one")).await;
+            let one = Store::new(|_| Some("one")).await;
             // A write reveals whether a key exists, so only keys that the user can neither read nor write may be
             // missing.
             let is_gone = |key: &[u8]| !covers(&write, key) && gone >> KEYS.iter().position(|known| *known == key).unwrap() & 1 == 1;
-            let other = World::new(|key| if covers(&read, key) { Some("one") } else { (!is_gone(key)).then_some("another") }).await;
+            let other = Store::new(|key| if covers(&read, key) { Some("one") } else { (!is_gone(key)).then_some("another") }).await;
             for (method, target, header) in &requests {
-                let answer = one.ask(&caller, method, target, *header, "new").await;
-                assert_eq!(answer, other.ask(&caller, method, target, *header, "new").await, "{method} {target} {header:?}");
+                let answer = one.send(&caller, method, target, *header, "new").await;
+                assert_eq!(answer, other.send(&caller, method, target, *header, "new").await, "{method} {target} {header:?}");
                 if let Some(cursor) = serde_json::from_slice::<Value>(&answer.2).unwrap_or_default()["cursor"].as_str() {
                     let next = format!("{target}&cursor={cursor}");
-                    assert_eq!(one.ask(&caller, "GET", &next, None, "").await, other.ask(&caller, "GET", &next, None, "").await);
+                    assert_eq!(one.send(&caller, "GET", &next, None, "").await, other.send(&caller, "GET", &next, None, "").await);
                 }
             }
             for request in one.memory.writes() {
@@ -182,31 +182,31 @@ proptest! {
             // Also check that permitted requests succeed. A server that rejects everything would pass the checks above.
             for key in KEYS {
                 let path = format!("/v1/kv/{}", encoded(key, false));
-                assert_eq!(one.ask(&caller, "PUT", &path, None, "").await.0.is_success(), covers(&write, key));
-                assert_eq!(matches!(one.ask(&caller, "GET", &path, None, "").await.0.as_u16(), 200 | 404), covers(&read, key));
+                assert_eq!(one.send(&caller, "PUT", &path, None, "").await.0.is_success(), covers(&write, key));
+                assert_eq!(matches!(one.send(&caller, "GET", &path, None, "").await.0.as_u16(), 200 | 404), covers(&read, key));
             }
         });
     }
 }
 
 #[tokio::test]
-async fn waits_and_streams_end_with_their_right() {
+async fn revocation_ends_long_polls_and_streams() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let auth = auth_of("[role.a]\nread = [\"a/\"]\nwrite = [\"a/\"]\n[who.anyone]\nroles = [\"a\"]", &file);
-    let (world, caller) = (World::new(|_| Some("one")).await, auth.connection(None, None).caller(Credentials::None));
+    let (store, caller) = (Store::new(|_| Some("one")).await, auth.connection(None, None).caller(Credentials::None));
     let root = Auth::default().peer(None, None);
     for number in 0..1001 {
-        world.ask(&root, "PUT", &format!("/v1/kv/a/many/{number}"), None, "").await;
+        store.send(&root, "PUT", &format!("/v1/kv/a/many/{number}"), None, "").await;
     }
     let lines =
         Request::get("/v1/kv?prefix=a/many/").header("accept", "application/x-ndjson").body(Full::default()).unwrap();
-    let lines = world.api.respond(lines, caller.clone()).await;
-    let wait = |method| world.ask(&caller, method, "/v1/kv/a/b?wait=10m", Some(("if-none-match", "*")), "");
-    let take_away = async {
+    let lines = store.api.respond(lines, caller.clone()).await;
+    let wait = |method| store.send(&caller, method, "/v1/kv/a/b?wait=10m", Some(("if-none-match", "*")), "");
+    let revoke = async {
         std::fs::write(&file, "[who.other]").unwrap();
         auth.reload().unwrap();
     };
-    let (read, written, ()) = tokio::join!(biased; wait("GET"), wait("PUT"), take_away);
+    let (read, written, ()) = tokio::join!(biased; wait("GET"), wait("PUT"), revoke);
     assert_eq!((read.0.as_u16(), written.0.as_u16()), (401, 401));
     let text = String::from_utf8(lines.into_body().collect().await.unwrap().to_bytes().into()).unwrap();
     assert_eq!(text.lines().count(), 1001);
@@ -214,15 +214,15 @@ async fn waits_and_streams_end_with_their_right() {
 }
 
 #[tokio::test]
-async fn a_right_that_is_revoked_during_the_upload_writes_nothing() {
+async fn revocation_during_upload_prevents_the_write() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let auth = auth_of("[role.a]\nwrite = [\"a/\"]\n[who.anyone]\nroles = [\"a\"]", &file);
-    let (world, caller) = (World::new(|_| None).await, auth.connection(None, None).caller(Credentials::None));
+    let (store, caller) = (Store::new(|_| None).await, auth.connection(None, None).caller(Credentials::None));
     let body = futures::stream::once(async move {
         std::fs::write(&file, "[who.other]").unwrap();
         auth.reload().map(|_| "value")
     });
     let request = Request::put("/v1/kv/a/b").body(axum::body::Body::from_stream(body)).unwrap();
-    assert_eq!(world.api.respond(request, caller).await.status(), 401);
-    assert_eq!(world.memory.writes(), []);
+    assert_eq!(store.api.respond(request, caller).await.status(), 401);
+    assert_eq!(store.memory.writes(), []);
 }

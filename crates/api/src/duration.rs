@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// The error for an invalid duration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub(crate) enum SpanError {
+pub(crate) enum DurationError {
     #[error("is not a whole number with one of the units ms, s, m, h, d, such as 500ms or 30s")]
     Malformed,
     #[error("must be more than zero")]
@@ -19,7 +19,7 @@ const MAX_DAYS: u64 = 36_500;
 const DAY_MS: u64 = 86_400_000;
 
 /// Parses a duration of at least one millisecond.
-pub(crate) fn parse(text: &str) -> Result<Duration, SpanError> {
+pub(crate) fn parse(text: &str) -> Result<Duration, DurationError> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
     let unit_ms = match unit {
@@ -28,17 +28,17 @@ pub(crate) fn parse(text: &str) -> Result<Duration, SpanError> {
         "m" => 60_000,
         "h" => 3_600_000,
         "d" => DAY_MS,
-        _ => return Err(SpanError::Malformed),
+        _ => return Err(DurationError::Malformed),
     };
     if number.is_empty() {
-        return Err(SpanError::Malformed);
+        return Err(DurationError::Malformed);
     }
     // `number` contains only digits, so a parse error means overflow.
     let ms = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit_ms));
     match ms {
-        Some(0) => Err(SpanError::Zero),
+        Some(0) => Err(DurationError::Zero),
         Some(ms) if ms <= MAX_DAYS * DAY_MS => Ok(Duration::from_millis(ms)),
-        _ => Err(SpanError::TooLong(MAX_DAYS)),
+        _ => Err(DurationError::TooLong(MAX_DAYS)),
     }
 }
 
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_unit_is_read() {
+    fn parses_every_unit() {
         for (text, ms) in
             [("1ms", 1), ("500ms", 500), ("30s", 30_000), ("2m", 120_000), ("1h", 3_600_000), ("1d", DAY_MS)]
         {
@@ -56,13 +56,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_span_is_refused() {
+    fn rejects_invalid_durations() {
         for text in ["", "5", "s", "-1s", "1.5s", "1 s", "1S", "1w", "s1", "1s1", "+1s", "١s", "1é"] {
-            assert_eq!(parse(text), Err(SpanError::Malformed), "{text}");
+            assert_eq!(parse(text), Err(DurationError::Malformed), "{text}");
         }
-        assert_eq!(parse("0s"), Err(SpanError::Zero));
+        assert_eq!(parse("0s"), Err(DurationError::Zero));
         for text in ["36501d", "99999999999999999999s", "18446744073709551615d"] {
-            assert_eq!(parse(text), Err(SpanError::TooLong(MAX_DAYS)), "{text}");
+            assert_eq!(parse(text), Err(DurationError::TooLong(MAX_DAYS)), "{text}");
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Decides whether a request is traced, and produces its `Server-Timing` header, log line and server span.
 
+use super::export::{self, Call};
 use super::id::{self, TraceParent};
 use super::span::{Context, Kind, Span};
-use super::spans::{self, Call};
 use crate::http::Body;
 use http::header::{HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
@@ -13,23 +13,23 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The request headers that can enable tracing.
-const TELLING: [&str; 3] = ["x-request-id", "traceparent", "scatter-trace"];
+const TRACE_HEADERS: [&str; 3] = ["x-request-id", "traceparent", "scatter-trace"];
 
 /// The header with which a client requests a timing breakdown.
-const ASK: HeaderName = HeaderName::from_static("scatter-trace");
-const ASK_TIMES: &[u8] = b"times";
+const SCATTER_TRACE: HeaderName = HeaderName::from_static("scatter-trace");
+const TIMINGS_VALUE: &[u8] = b"times";
 
 /// The response header that carries the timing breakdown (W3C Server Timing).
-const TIMING: HeaderName = HeaderName::from_static("server-timing");
+const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 
 /// The path prefix of API routes, which excludes health checks and metrics.
-const API: &str = "/v1/";
+const API_PREFIX: &str = "/v1/";
 
 /// The path prefix of keys. Keys are left out of logs and spans, because they are user data and have high cardinality.
-const KEYS: &str = "/v1/kv/";
+const KEY_PREFIX: &str = "/v1/kv/";
 
 /// The maximum length of a path in logs and spans.
-const MOST_PATH: usize = 100;
+const MAX_PATH_CHARACTERS: usize = 100;
 
 /// The trace state of one request.
 #[derive(Debug)]
@@ -43,7 +43,7 @@ pub struct Followed {
     method: Method,
     path: Cow<'static, str>,
     started: Instant,
-    notes: Mutex<Vec<(&'static str, Note)>>,
+    annotations: Mutex<Vec<(&'static str, Note)>>,
 }
 
 /// An annotation on a traced request.
@@ -60,34 +60,34 @@ impl Followed {
     pub(super) fn start<B>(request: &Request<B>) -> Option<Self> {
         let (headers, path) = (request.headers(), request.uri().path());
         // Sample only API requests. Health checks and metric scrapes would add noise.
-        let is_drawn = path.starts_with(API) && spans::should_sample();
+        let is_sampled_locally = path.starts_with(API_PREFIX) && export::should_sample();
         // Fast path for untraced requests: one pass over the header names is faster than three lookups.
-        if !is_drawn && !headers.keys().any(|name| TELLING.contains(&name.as_str())) {
+        if !is_sampled_locally && !headers.keys().any(|name| TRACE_HEADERS.contains(&name.as_str())) {
             return None;
         }
         let (given, parent) = (id::from_headers(headers), TraceParent::from_headers(headers));
-        let asks_times = headers.get(&ASK).is_some_and(|asked| asked.as_bytes() == ASK_TIMES);
+        let asks_times = headers.get(&SCATTER_TRACE).is_some_and(|value| value.as_bytes() == TIMINGS_VALUE);
         // The sampling decision in `traceparent` overrides the local one.
-        let is_sampled = parent.map_or(is_drawn, |parent| parent.is_sampled);
+        let is_sampled = parent.map_or(is_sampled_locally, |parent| parent.is_sampled);
         if given.is_none() && parent.is_none() && !asks_times && !is_sampled {
             return None;
         }
         let trace = parent.map_or_else(rand::random, |parent| parent.trace);
-        let collects = is_sampled && spans::is_exporting();
-        let span = if collects { Some(rand::random()) } else { parent.map(|parent| parent.span) };
+        let exports = is_sampled && export::is_exporting();
+        let span = if exports { Some(rand::random()) } else { parent.map(|parent| parent.span) };
         Some(Self {
             id: given.cloned().unwrap_or_else(|| id::from_trace_id(trace)),
             asks_times,
             context: span.filter(|_| is_sampled).map(|span| Context { trace, span }),
-            own_span_parent: collects.then(|| parent.map(|parent| parent.span)),
+            own_span_parent: exports.then(|| parent.map(|parent| parent.span)),
             method: request.method().clone(),
-            path: if path.starts_with(KEYS) {
+            path: if path.starts_with(KEY_PREFIX) {
                 Cow::Borrowed("/v1/kv/{key}")
             } else {
-                Cow::Owned(path.chars().take(MOST_PATH).collect())
+                Cow::Owned(path.chars().take(MAX_PATH_CHARACTERS).collect())
             },
             started: Instant::now(),
-            notes: Mutex::default(),
+            annotations: Mutex::default(),
         })
     }
 
@@ -122,30 +122,30 @@ impl Followed {
     /// Sets the annotation `name`, replacing any earlier value. Annotations appear in `Server-Timing` if the client
     /// requested timings. Attribute values are also added to the span.
     pub fn note(&self, name: &'static str, note: Note) {
-        let mut notes = self.notes.lock();
-        notes.retain(|(known, _)| *known != name);
-        notes.push((name, note));
+        let mut annotations = self.annotations.lock();
+        annotations.retain(|(known, _)| *known != name);
+        annotations.push((name, note));
     }
 
     /// Returns true if the request is known to have passed authorization. Other requests are logged at `debug`, so that
     /// anonymous clients cannot fill the log. The status alone is not enough: probes, preflights and 400 replies need
     /// no credentials.
     fn was_authorized(&self, status: StatusCode, reached_backend: bool) -> bool {
-        let is_api_success = status.is_success() && self.path.starts_with(API) && self.method != Method::OPTIONS;
+        let is_api_success = status.is_success() && self.path.starts_with(API_PREFIX) && self.method != Method::OPTIONS;
         is_api_success || (reached_backend && !matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN))
     }
 
     /// Finishes the trace: adds `Server-Timing` if requested, logs the request, and records its span.
     pub(super) fn finish(self: Arc<Self>, response: &mut Response<Body>) {
-        let (took, status) = (self.started.elapsed(), response.status());
-        let notes = std::mem::take(&mut *self.notes.lock());
-        let (method, path, micros) = (&self.method, &self.path, took.as_micros() as u64);
+        let (duration, status) = (self.started.elapsed(), response.status());
+        let annotations = std::mem::take(&mut *self.annotations.lock());
+        let (method, path, micros) = (&self.method, &self.path, duration.as_micros() as u64);
         if self.asks_times
-            && let Ok(timing) = HeaderValue::try_from(timing(took, &notes))
+            && let Ok(timing) = HeaderValue::try_from(timing(duration, &annotations))
         {
-            response.headers_mut().insert(TIMING, timing);
+            response.headers_mut().insert(SERVER_TIMING, timing);
         }
-        if self.asks_times && self.was_authorized(status, !notes.is_empty()) {
+        if self.asks_times && self.was_authorized(status, !annotations.is_empty()) {
             tracing::info!(target: "request", request_id = %self.id(), %method, %path, status = status.as_u16(), micros, "answered");
         } else {
             tracing::debug!(target: "request", request_id = %self.id(), %method, %path, status = status.as_u16(), micros, "answered");
@@ -156,17 +156,17 @@ impl Followed {
             ("http.route", path.to_string()),
             ("scatter.request_id", self.id().to_owned()),
         ];
-        attributes.extend(notes.into_iter().filter_map(|(name, note)| match note {
-            Note::Is(what) => Some((name, what)),
+        attributes.extend(annotations.into_iter().filter_map(|(name, note)| match note {
+            Note::Is(value) => Some((name, value)),
             Note::Took(_) => None,
         }));
-        spans::record(Span {
+        export::record(Span {
             context,
             parent,
             kind: Kind::Asked,
             name: format!("{method} {path}").into(),
             started: self.started,
-            duration: took,
+            duration,
             is_failure: status.is_server_error(),
             status: Some(status.as_u16()),
             attributes,
@@ -175,14 +175,14 @@ impl Followed {
 }
 
 /// Formats a `Server-Timing` value: the total duration, then the annotations. Durations are in milliseconds.
-fn timing(took: Duration, notes: &[(&'static str, Note)]) -> String {
-    let milliseconds = |took: Duration| took.as_micros() as f64 / 1000.0;
-    let mut text = format!("total;dur={}", milliseconds(took));
-    for (name, note) in notes {
+fn timing(duration: Duration, annotations: &[(&'static str, Note)]) -> String {
+    let milliseconds = |duration: Duration| duration.as_micros() as f64 / 1000.0;
+    let mut text = format!("total;dur={}", milliseconds(duration));
+    for (name, note) in annotations {
         // Writing to a string cannot fail.
         let _ = match note {
-            Note::Took(took) => write!(text, ", {name};dur={}", milliseconds(*took)),
-            Note::Is(what) => write!(text, ", {name};desc=\"{what}\""),
+            Note::Took(duration) => write!(text, ", {name};dur={}", milliseconds(*duration)),
+            Note::Is(value) => write!(text, ", {name};desc=\"{value}\""),
         };
     }
     text
@@ -192,7 +192,7 @@ fn timing(took: Duration, notes: &[(&'static str, Note)]) -> String {
 mod tests {
     use super::*;
 
-    fn followed(headers: &[(&str, &str)]) -> Option<Followed> {
+    fn start_trace(headers: &[(&str, &str)]) -> Option<Followed> {
         let request =
             headers.iter().fold(Request::get("/v1/kv/secret"), |request, (name, value)| request.header(*name, *value));
         Followed::start(&request.body(()).expect("a request"))
@@ -201,33 +201,33 @@ mod tests {
     const PARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
     #[test]
-    fn a_request_is_followed_if_its_client_says_so() {
-        assert!(followed(&[]).is_none());
-        assert!(followed(&[("x-request-id", "not good")]).is_none());
-        let given = followed(&[("x-request-id", "r-1")]).expect("traced");
+    fn request_headers_enable_tracing() {
+        assert!(start_trace(&[]).is_none());
+        assert!(start_trace(&[("x-request-id", "not good")]).is_none());
+        let given = start_trace(&[("x-request-id", "r-1")]).expect("traced");
         assert_eq!((given.id(), given.asks_times(), given.context()), ("r-1", false, None));
         assert_eq!(given.path, "/v1/kv/{key}");
-        let asking = followed(&[("scatter-trace", "times")]).expect("traced");
-        assert_eq!((asking.id().len(), asking.asks_times()), (32, true));
+        let timed = start_trace(&[("scatter-trace", "times")]).expect("traced");
+        assert_eq!((timed.id().len(), timed.asks_times()), (32, true));
     }
 
     #[test]
-    fn the_id_of_a_trace_is_that_of_the_request_if_there_is_no_other() {
-        let traced = followed(&[("traceparent", PARENT)]).expect("traced");
+    fn request_id_defaults_to_trace_id() {
+        let traced = start_trace(&[("traceparent", PARENT)]).expect("traced");
         assert_eq!(traced.id(), "4bf92f3577b34da6a3ce929d0e0e4736");
         // This process exports no spans, so the client's span is the parent of downstream spans.
         let context = traced.context().expect("it is sampled");
         assert_eq!((context.span, traced.own_span_parent), (0x00f0_67aa_0ba9_02b7, None));
-        let both = followed(&[("traceparent", PARENT), ("x-request-id", "r-1")]).expect("traced");
+        let both = start_trace(&[("traceparent", PARENT), ("x-request-id", "r-1")]).expect("traced");
         assert_eq!((both.id(), both.context()), ("r-1", Some(context)));
-        let unsampled = followed(&[("traceparent", &PARENT.replace("-01", "-00"))]).expect("traced");
+        let unsampled = start_trace(&[("traceparent", &PARENT.replace("-01", "-00"))]).expect("traced");
         assert_eq!(unsampled.context(), None);
     }
 
     #[test]
-    fn times_are_told_in_milliseconds() {
-        let notes = [("node", Note::Is("7".into())), ("queue", Note::Took(Duration::from_micros(1500)))];
-        let text = timing(Duration::from_millis(2), &notes);
+    fn server_timing_uses_milliseconds() {
+        let annotations = [("node", Note::Is("7".into())), ("queue", Note::Took(Duration::from_micros(1500)))];
+        let text = timing(Duration::from_millis(2), &annotations);
         assert_eq!(text, "total;dur=2, node;desc=\"7\", queue;dur=1.5");
     }
 }

@@ -4,7 +4,7 @@ use http::header::{self, HeaderMap};
 
 /// The response format of a scan.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Form {
+pub(crate) enum Format {
     /// One page as a JSON document.
     Json,
     /// One page as Protocol Buffers.
@@ -13,7 +13,7 @@ pub(crate) enum Form {
     Lines,
 }
 
-impl Form {
+impl Format {
     pub(crate) const fn media_type(self) -> &'static str {
         match self {
             Self::Json => "application/json",
@@ -29,12 +29,12 @@ impl Form {
         let named = values.flat_map(|value| value.split(',')).filter_map(|range| {
             let mut parts = range.split(';').map(str::trim);
             let name = parts.next()?;
-            let mut forms = [Self::Json, Self::Protobuf, Self::Lines].into_iter();
-            let form = forms.find(|form| name.eq_ignore_ascii_case(form.media_type()))?;
+            let mut formats = [Self::Json, Self::Protobuf, Self::Lines].into_iter();
+            let format = formats.find(|format| name.eq_ignore_ascii_case(format.media_type()))?;
             let weight = parts.find_map(|part| part.strip_prefix("q=")?.parse::<f32>().ok()).unwrap_or(1.0);
-            (weight > 0.0).then_some(((weight * 1_000.0) as u16, form))
+            (weight > 0.0).then_some(((weight * 1_000.0) as u16, format))
         });
-        named.max_by_key(|(weight, form)| (*weight, *form as u8)).map_or(Self::Json, |(_, form)| form)
+        named.max_by_key(|(weight, format)| (*weight, *format as u8)).map_or(Self::Json, |(_, format)| format)
     }
 }
 
@@ -43,17 +43,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_heaviest_form_is_taken_and_json_where_none_is_named() {
-        for (accept, form) in [
-            ("*/*", Form::Json),
-            ("text/plain, application/x-ndjson;q=0.9", Form::Lines),
-            ("application/x-ndjson; q=0.0", Form::Json),
-            ("Application/X-Protobuf, application/json", Form::Protobuf),
-            ("application/json, application/x-protobuf;q=0.5", Form::Json),
-            ("application/x-ndjson;q=0.1, application/x-protobuf;q=NaN", Form::Lines),
+    fn picks_highest_quality_and_defaults_to_json() {
+        for (accept, format) in [
+            ("*/*", Format::Json),
+            ("text/plain, application/x-ndjson;q=0.9", Format::Lines),
+            ("application/x-ndjson; q=0.0", Format::Json),
+            ("Application/X-Protobuf, application/json", Format::Protobuf),
+            ("application/json, application/x-protobuf;q=0.5", Format::Json),
+            ("application/x-ndjson;q=0.1, application/x-protobuf;q=NaN", Format::Lines),
         ] {
             let headers = HeaderMap::from_iter([(header::ACCEPT, accept.parse().expect("a value"))]);
-            assert_eq!(Form::accepted(&headers), form, "{accept}");
+            assert_eq!(Format::accepted(&headers), format, "{accept}");
         }
     }
 }

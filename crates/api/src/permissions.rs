@@ -6,37 +6,37 @@ use scatter_core::command::{Condition, Operation, Write};
 use scatter_core::ring::Key;
 
 impl Needs for ReadRequest {
-    fn needs<E>(&self, mut need: impl FnMut(Need<'_>) -> Result<(), E>) -> Result<(), E> {
+    fn needs<E>(&self, mut check: impl FnMut(Need<'_>) -> Result<(), E>) -> Result<(), E> {
         let Self { key, consistency: _, deadline: _ } = self;
-        need(Need::Read(key.bytes()))
+        check(Need::Read(key.bytes()))
     }
 }
 
 impl Needs for WriteRequest {
-    fn needs<E>(&self, mut need: impl FnMut(Need<'_>) -> Result<(), E>) -> Result<(), E> {
+    fn needs<E>(&self, mut check: impl FnMut(Need<'_>) -> Result<(), E>) -> Result<(), E> {
         let Self { operation, idempotency: _, deadline: _ } = self;
-        needs_of(operation, &mut need)
+        needs_of(operation, &mut check)
     }
 }
 
 impl Needs for ScanRequest {
-    fn needs<E>(&self, mut need: impl FnMut(Need<'_>) -> Result<(), E>) -> Result<(), E> {
+    fn needs<E>(&self, mut check: impl FnMut(Need<'_>) -> Result<(), E>) -> Result<(), E> {
         let Self { scan, limit: _, keys_only: _, consistency: _, deadline: _ } = self;
-        need(Need::List(scan.bounds().into()))
+        check(Need::List(scan.bounds().into()))
     }
 }
 
 /// Calls `check` for each permission that `operation` requires.
-pub fn needs_of<E>(operation: &Operation, need: &mut impl FnMut(Need<'_>) -> Result<(), E>) -> Result<(), E> {
+pub fn needs_of<E>(operation: &Operation, check: &mut impl FnMut(Need<'_>) -> Result<(), E>) -> Result<(), E> {
     match operation {
         Operation::Put { key, value: _, ttl_ms: _, condition } | Operation::Delete { key, condition } => {
-            need(condition_permission(key, condition))
+            check(condition_permission(key, condition))
         }
         Operation::Batch { conditions, writes } => {
-            conditions.iter().try_for_each(|(key, condition)| need(condition_permission(key, condition)))?;
+            conditions.iter().try_for_each(|(key, condition)| check(condition_permission(key, condition)))?;
             writes.iter().try_for_each(|write| {
                 let (Write::Put { key, value: _, ttl_ms: _ } | Write::Delete { key }) = write;
-                need(Need::Write(key.bytes()))
+                check(Need::Write(key.bytes()))
             })
         }
     }

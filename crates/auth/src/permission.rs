@@ -52,7 +52,7 @@ impl Order {
     pub fn named(name: &str) -> Result<Self, String> {
         let known =
             || format!("unknown admin operation `{name}`; expected one of: {}", Self::ALL.map(Self::name).join(", "));
-        Self::ALL.into_iter().find(|order| order.name() == name).ok_or_else(known)
+        Self::ALL.into_iter().find(|operation| operation.name() == name).ok_or_else(known)
     }
 }
 
@@ -98,21 +98,21 @@ pub enum Need<'a> {
 /// forces a decision about its permissions.
 pub trait Needs {
     /// Calls `check` for each required permission, and stops at the first error.
-    fn needs<E>(&self, need: impl FnMut(Need<'_>) -> Result<(), E>) -> Result<(), E>;
+    fn needs<E>(&self, check: impl FnMut(Need<'_>) -> Result<(), E>) -> Result<(), E>;
 }
 
 impl Needs for Need<'_> {
-    fn needs<E>(&self, mut need: impl FnMut(Need<'_>) -> Result<(), E>) -> Result<(), E> {
-        need(*self)
+    fn needs<E>(&self, mut check: impl FnMut(Need<'_>) -> Result<(), E>) -> Result<(), E> {
+        check(*self)
     }
 }
 
 /// The maximum length of a key quoted in an error message.
-const MOST_SHOWN: usize = 200;
+const MAX_DISPLAYED_KEY_BYTES: usize = 200;
 
-fn shown(key: &[u8]) -> String {
-    let more = if key.len() > MOST_SHOWN { "…" } else { "" };
-    let key = &key[..key.len().min(MOST_SHOWN)];
+fn display_key(key: &[u8]) -> String {
+    let more = if key.len() > MAX_DISPLAYED_KEY_BYTES { "…" } else { "" };
+    let key = &key[..key.len().min(MAX_DISPLAYED_KEY_BYTES)];
     match std::str::from_utf8(key) {
         Ok(text) => format!("{}{more}", text.escape_debug()),
         Err(_) => format!("{}{more}", key.escape_ascii()),
@@ -124,13 +124,15 @@ impl fmt::Display for Need<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Nothing | Self::Name => f.write_str("make this request"),
-            Self::Read(key) => write!(f, "read {}", shown(key)),
-            Self::Write(key) => write!(f, "write {}", shown(key)),
+            Self::Read(key) => write!(f, "read {}", display_key(key)),
+            Self::Write(key) => write!(f, "write {}", display_key(key)),
             Self::List(Keys::All) => f.write_str("scan all keys (required for a prefix without a slash)"),
-            Self::List(Keys::Between(from, to)) => write!(f, "list the keys from {} up to {}", shown(from), shown(to)),
+            Self::List(Keys::Between(from, to)) => {
+                write!(f, "list the keys from {} up to {}", display_key(from), display_key(to))
+            }
             Self::Status => f.write_str("see the status"),
             Self::Metrics => f.write_str("see the metrics"),
-            Self::Order(order) => write!(f, "run the admin operation {}", order.name()),
+            Self::Order(operation) => write!(f, "run the admin operation {}", operation.name()),
         }
     }
 }

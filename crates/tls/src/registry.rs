@@ -12,46 +12,46 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
 /// The certificate chain that authenticated a connection.
-pub(crate) struct Grounds {
+pub(crate) struct PeerChain {
     pub(crate) side: Side,
     pub(crate) chain: Vec<CertificateDer<'static>>,
     /// The time of the handshake. The chain is verified again as of this time, so expiry alone does not close a
     /// connection.
     pub(crate) at: SystemTime,
-    pub(crate) is_cut: AtomicBool,
+    pub(crate) is_distrusted: AtomicBool,
 }
 
 /// All certificate-authenticated connections of a program, by file descriptor.
 #[derive(Clone, Default)]
-pub(crate) struct Standing(Arc<Mutex<HashMap<RawFd, Arc<Grounds>>>>);
+pub(crate) struct Registry(Arc<Mutex<HashMap<RawFd, Arc<PeerChain>>>>);
 
 /// A connection's entry in the registry. It must be dropped before the socket is closed.
-pub(crate) struct Place {
-    standing: Standing,
+pub(crate) struct Registration {
+    registry: Registry,
     socket: RawFd,
-    grounds: Arc<Grounds>,
+    peer_chain: Arc<PeerChain>,
 }
 
-impl Standing {
-    pub(crate) fn register(&self, socket: RawFd, grounds: Grounds) -> Place {
-        let grounds = Arc::new(grounds);
-        self.0.lock().insert(socket, grounds.clone());
-        Place { standing: self.clone(), socket, grounds }
+impl Registry {
+    pub(crate) fn register(&self, socket: RawFd, peer_chain: PeerChain) -> Registration {
+        let peer_chain = Arc::new(peer_chain);
+        self.0.lock().insert(socket, peer_chain.clone());
+        Registration { registry: self.clone(), socket, peer_chain }
     }
 
     /// Closes the connections that `material` does not trust, and returns their number.
     pub(crate) fn verify(&self, material: &Material) -> usize {
         let all: Vec<_> = self.0.lock().values().cloned().collect();
-        all.iter().filter(|grounds| self.cut_unless_trusted(grounds, material)).count()
+        all.iter().filter(|peer_chain| self.close_if_untrusted(peer_chain, material)).count()
     }
 
-    fn cut_unless_trusted(&self, grounds: &Arc<Grounds>, material: &Material) -> bool {
-        if material.verify(grounds.side, &grounds.chain, grounds.at).is_ok() {
+    fn close_if_untrusted(&self, peer_chain: &Arc<PeerChain>, material: &Material) -> bool {
+        if material.verify(peer_chain.side, &peer_chain.chain, peer_chain.at).is_ok() {
             return false;
         }
-        grounds.is_cut.store(true, Ordering::Relaxed);
-        let standing = self.0.lock();
-        if let Some((socket, _)) = standing.iter().find(|(_, known)| Arc::ptr_eq(known, grounds)) {
+        peer_chain.is_distrusted.store(true, Ordering::Relaxed);
+        let registry = self.0.lock();
+        if let Some((socket, _)) = registry.iter().find(|(_, known)| Arc::ptr_eq(known, peer_chain)) {
             // SAFETY: a socket stays open while it is registered, and the registry is locked.
             let socket = unsafe { BorrowedFd::borrow_raw(*socket) };
             // The shutdown wakes the connection's task. It fails harmlessly if the peer has already disconnected.
@@ -61,26 +61,26 @@ impl Standing {
     }
 }
 
-impl Place {
-    pub(crate) fn is_cut(&self) -> bool {
-        self.grounds.is_cut.load(Ordering::Relaxed)
+impl Registration {
+    pub(crate) fn is_distrusted(&self) -> bool {
+        self.peer_chain.is_distrusted.load(Ordering::Relaxed)
     }
 
     /// Registers the connection under a new file descriptor. The old descriptor may be closed afterwards.
     pub(crate) fn move_to(&mut self, socket: RawFd) {
-        let mut standing = self.standing.0.lock();
-        standing.remove(&std::mem::replace(&mut self.socket, socket));
-        standing.insert(socket, self.grounds.clone());
+        let mut registry = self.registry.0.lock();
+        registry.remove(&std::mem::replace(&mut self.socket, socket));
+        registry.insert(socket, self.peer_chain.clone());
     }
 
     /// Closes this connection if `material` does not trust it.
     pub(crate) fn verify(&self, material: &Material) {
-        self.standing.cut_unless_trusted(&self.grounds, material);
+        self.registry.close_if_untrusted(&self.peer_chain, material);
     }
 }
 
-impl Drop for Place {
+impl Drop for Registration {
     fn drop(&mut self) {
-        self.standing.0.lock().remove(&self.socket);
+        self.registry.0.lock().remove(&self.socket);
     }
 }

@@ -1,7 +1,7 @@
 //! Parses and validates the query string of a scan.
 
 use crate::backend::Consistency;
-use crate::request::{self, brief, malformed};
+use crate::request::{self, malformed, truncate};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use scatter_core::scan::{MAX_PAGE_ROWS, Scan, ScanError};
@@ -12,7 +12,7 @@ pub(super) const DEFAULT_LIMIT: u32 = 1_000;
 
 /// The parameters of a scan request.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Question {
+pub(super) struct ScanQuery {
     /// The full scan, ignoring the cursor.
     whole: Scan,
     /// The remainder of the scan, starting at the cursor.
@@ -24,7 +24,7 @@ pub(super) struct Question {
     pub(super) consistency: Consistency,
 }
 
-impl Question {
+impl ScanQuery {
     pub(super) fn parse(query: Option<&str>) -> Result<Self, Problem> {
         // HTTP libraries encode a space in a query as `+`.
         let query = query.map(|query| query.replace('+', "%20"));
@@ -46,17 +46,17 @@ impl Question {
         let [limit, keys_only, reverse, end_marker, consistency, max_staleness] =
             [limit, keys_only, reverse, end_marker, consistency, max_staleness]
                 .map(|value| value.map(|value| String::from_utf8_lossy(&value).into_owned()));
-        let refused = |error: ScanError| malformed(error.to_string());
+        let rejected = |error: ScanError| malformed(error.to_string());
         let whole = match (prefix, start.is_some() || end.is_some()) {
             (Some(_), true) => return Err(malformed("a scan takes `prefix`, or `start` and `end`, not both")),
             (None, true) => Scan::between(start.as_deref(), end.as_deref()),
             (prefix, false) => Scan::prefix(prefix.unwrap_or_default()),
         };
-        let whole = whole.map_err(refused)?;
+        let whole = whole.map_err(rejected)?;
         let whole = if flag("reverse", reverse)? { whole.reversed() } else { whole };
         let rest = match cursor.map(|cursor| URL_SAFE_NO_PAD.decode(cursor)) {
             None => whole.clone(),
-            Some(cursor) => whole.resume(&cursor.unwrap_or_default()).map_err(refused)?,
+            Some(cursor) => whole.resume(&cursor.unwrap_or_default()).map_err(rejected)?,
         };
         Ok(Self {
             whole,
@@ -64,7 +64,7 @@ impl Question {
             limit: limit.map(|text| rows(&text)).transpose()?,
             keys_only: flag("keys_only", keys_only)?,
             end_marker: flag("end_marker", end_marker)?,
-            consistency: request::consistency_of(consistency, max_staleness)?,
+            consistency: request::parse_consistency(consistency, max_staleness)?,
         })
     }
 
@@ -79,14 +79,17 @@ fn flag(name: &str, value: Option<String>) -> Result<bool, Problem> {
         None | Some("false" | "0") => Ok(false),
         Some("" | "true" | "1") => Ok(true),
         Some(other) => {
-            Err(malformed(format!("the query parameter `{name}` = `{}` is not true or false", brief(other))))
+            Err(malformed(format!("the query parameter `{name}` = `{}` is not true or false", truncate(other))))
         }
     }
 }
 
 fn rows(text: &str) -> Result<u32, Problem> {
     text.parse().ok().filter(|rows| (1..=MAX_PAGE_ROWS).contains(rows)).ok_or_else(|| {
-        malformed(format!("the query parameter `limit` = `{}` is not a number from 1 to {MAX_PAGE_ROWS}", brief(text)))
+        malformed(format!(
+            "the query parameter `limit` = `{}` is not a number from 1 to {MAX_PAGE_ROWS}",
+            truncate(text)
+        ))
     })
 }
 
@@ -95,21 +98,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_query_is_read_as_libraries_write_it() {
-        let read = |query| Question::parse(Some(query)).expect(query);
-        assert_eq!(Question::parse(None).expect("all keys").rest, Scan::all());
+    fn accepts_common_query_encodings() {
+        let read = |query| ScanQuery::parse(Some(query)).expect(query);
+        assert_eq!(ScanQuery::parse(None).expect("all keys").rest, Scan::all());
         assert_eq!(read("prefix=&cursor=&start=&end=").rest, Scan::all());
         assert_eq!(Ok(read("prefix=a+b%2F%2B%ff").rest), Scan::prefix(&b"a b/+\xff"[..]));
-        let asked = read("start=a/1&reverse&keys_only=True&limit=10000");
-        assert_eq!(Ok(asked.rest), Scan::between(Some(b"a/1"), None).map(Scan::reversed));
-        assert_eq!((asked.keys_only, asked.limit, read("keys_only=0").keys_only), (true, Some(10_000), false));
+        let parsed = read("start=a/1&reverse&keys_only=True&limit=10000");
+        assert_eq!(Ok(parsed.rest), Scan::between(Some(b"a/1"), None).map(Scan::reversed));
+        assert_eq!((parsed.keys_only, parsed.limit, read("keys_only=0").keys_only), (true, Some(10_000), false));
     }
 
     #[test]
-    fn bad_queries_are_told_what_is_allowed() {
-        let users = Question::parse(Some("prefix=users/")).expect("a valid query");
+    fn query_errors_state_the_allowed_values() {
+        let users = ScanQuery::parse(Some("prefix=users/")).expect("a valid query");
         let cursor = users.cursor(&users.rest);
-        assert_eq!(Question::parse(Some(&format!("prefix=users/&cursor={cursor}"))), Ok(users));
+        assert_eq!(ScanQuery::parse(Some(&format!("prefix=users/&cursor={cursor}"))), Ok(users));
         for (query, part) in [
             ("start=a/1&end=b/1", "alike up to a first slash"),
             ("start=a/2&end=a/1", "`start` must come before `end`"),
@@ -125,7 +128,7 @@ mod tests {
             (&format!("prefix=other/&cursor={cursor}"), "belongs to another"),
             (&format!("prefix=users/&reverse&cursor={cursor}"), "belongs to another"),
         ] {
-            let problem = Question::parse(Some(query)).expect_err(query);
+            let problem = ScanQuery::parse(Some(query)).expect_err(query);
             assert!(problem.kind.status() == 400 && problem.detail.contains(part), "{query}: {problem:?}");
         }
     }

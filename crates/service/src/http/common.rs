@@ -1,6 +1,6 @@
 //! Serves the routes common to all programs (health, metrics, version) and dispatches to program-specific routes.
 
-use super::routes::Asked;
+use super::routes::RouteContext;
 use super::{Body, Budget, Handler, Lease, RequestBody, Routes, SMALL_REPLY_BYTES};
 use crate::Program;
 use crate::Shutdown;
@@ -19,10 +19,10 @@ use tower::ServiceExt as _;
 /// block.
 pub type Readiness = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
 
-type Answer = fn(&Site, &Caller) -> Response<Body>;
+type RouteFn = fn(&Site, &Caller) -> Response<Body>;
 
 /// The methods that the common routes allow.
-const READS: &str = "GET, HEAD";
+const READ_METHODS: &str = "GET, HEAD";
 
 /// The size of each of the two memory budgets: one for large request bodies and one for large replies.
 const BUFFERED_BYTES: usize = 64 << 20;
@@ -97,14 +97,15 @@ impl Site {
     {
         let method = request.method().clone();
         let mut response = match Self::common(request.uri().path()) {
-            Some((need, answer)) => match (caller.allow(need), request.method()) {
-                (Err(refusal), _) => Problem::from(refusal).response(),
+            Some((permission, answer)) => match (caller.allow(permission), request.method()) {
+                (Err(rejection), _) => Problem::from(rejection).response(),
                 (Ok(_), &Method::GET | &Method::HEAD) => answer(self, &caller),
-                (Ok(_), method) => Problem::method_not_allowed(method, READS).response(),
+                (Ok(_), method) => Problem::method_not_allowed(method, READ_METHODS).response(),
             },
             None => {
-                let asked = Asked { caller: caller.clone(), body_idle: self.body_idle, bodies: self.bodies.clone() };
-                request.extensions_mut().insert(asked);
+                let context =
+                    RouteContext { caller: caller.clone(), body_idle: self.body_idle, bodies: self.bodies.clone() };
+                request.extensions_mut().insert(context);
                 let Ok(response) = self.router.clone().oneshot(request).await;
                 response.map(Body::stream)
             }
@@ -130,13 +131,13 @@ impl Site {
         Ok(())
     }
 
-    fn common(path: &str) -> Option<(Need<'static>, Answer)> {
+    fn common(path: &str) -> Option<(Need<'static>, RouteFn)> {
         match path {
             "/livez" => Some((Need::Nothing, |_, _| text("ok\n"))),
-            "/readyz" => Some((Need::Nothing, |site, _| site.ready())),
-            "/metrics" => Some((Need::Metrics, |site, _| site.metrics())),
-            "/version" => Some((Need::Name, |site, _| json(site.version.clone()))),
-            "/openapi.json" => Some((Need::Name, |site, _| json(site.openapi.clone()))),
+            "/readyz" => Some((Need::Nothing, |common, _| common.ready())),
+            "/metrics" => Some((Need::Metrics, |common, _| common.metrics())),
+            "/version" => Some((Need::Name, |common, _| json(common.version.clone()))),
+            "/openapi.json" => Some((Need::Name, |common, _| json(common.openapi.clone()))),
             "/v1/auth" => Some((Need::Name, |_, caller| json(caller.describe().to_string().into()))),
             _ => None,
         }

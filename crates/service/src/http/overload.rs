@@ -10,18 +10,18 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 /// The default number of file descriptors reserved for uses other than HTTP connections.
-pub(super) const OTHER_FILES: u64 = 256;
+pub(super) const DEFAULT_RESERVED_FILES: u64 = 256;
 
 /// The maximum number of rejected connections kept open to deliver their 503. Beyond that, the oldest is closed early,
 /// and a TCP reset may destroy its reply.
-pub(super) const MOST_REFUSED: usize = 32;
+pub(super) const MAX_REJECTED: usize = 32;
 
 /// The minimum interval between log lines about a recurring error.
-const COMPLAIN_EVERY: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Raises the open file limit to its maximum. Returns `wanted`, reduced if necessary to leave `other_files` descriptors
+/// Raises the open file limit to its maximum. Returns `wanted`, reduced if necessary to leave `reserved_files` descriptors
 /// free.
-pub(super) fn most_connections(wanted: usize, other_files: u64) -> usize {
+pub(super) fn max_connections(wanted: usize, reserved_files: u64) -> usize {
     let files = match rlimit::increase_nofile_limit(u64::MAX) {
         Ok(files) => files,
         Err(error) => {
@@ -29,93 +29,94 @@ pub(super) fn most_connections(wanted: usize, other_files: u64) -> usize {
             return wanted;
         }
     };
-    let most = within(files, other_files);
-    if most < wanted {
+    let max = connection_capacity(files, reserved_files);
+    if max < wanted {
         tracing::warn!(
             files,
-            connections = most,
+            connections = max,
             "the open file limit is too low for `http.maximum_connections`; raise it (ulimit -n)"
         );
     }
-    wanted.min(most)
+    wanted.min(max)
 }
 
 /// Returns the number of connections that fit in a limit of `files` descriptors. Connections get at least a quarter of
 /// the limit, so that the program stays reachable.
-fn within(files: u64, other_files: u64) -> usize {
-    let most = files.saturating_sub(other_files + MOST_REFUSED as u64).max(files / 4).max(1);
-    usize::try_from(most).unwrap_or(usize::MAX)
+fn connection_capacity(files: u64, reserved_files: u64) -> usize {
+    let max = files.saturating_sub(reserved_files + MAX_REJECTED as u64).max(files / 4).max(1);
+    usize::try_from(max).unwrap_or(usize::MAX)
 }
 
 /// The start of a liveness probe. A full server still passes the probe, because a restart would not help.
-const ASKS_FOR_LIFE: &[u8] = b"GET /livez ";
+const LIVENESS_REQUEST: &[u8] = b"GET /livez ";
 
-const ALIVE: &[u8] =
+const LIVENESS_RESPONSE: &[u8] =
     b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-type: text/plain; charset=utf-8\r\ncache-control: no-store\r\n\
     content-length: 3\r\n\r\nok\n";
 
 /// How long to wait for the request line of a rejected connection.
-const FIRST_WORDS: Duration = Duration::from_secs(1);
+const REQUEST_LINE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Connections over the limit that are still receiving their reply, oldest first.
 #[derive(Default)]
-pub(super) struct Refused(VecDeque<Seat>);
+pub(super) struct RejectedConnections(VecDeque<RejectionTask>);
 
-struct Seat {
-    leave: CancellationToken,
+struct RejectionTask {
+    cancel: CancellationToken,
     task: JoinHandle<()>,
 }
 
-impl Refused {
+impl RejectedConnections {
     /// Replies with 503, or with 200 to a liveness probe, and closes the connection.
     ///
     /// If too many rejected connections are open, the oldest is closed first. Normal clients send their request
     /// immediately, so the oldest is the most likely to be stalled.
-    pub(super) async fn refuse(&mut self, stream: TcpStream) {
-        self.0.retain(|seat| !seat.task.is_finished());
-        if self.0.len() >= MOST_REFUSED
-            && let Some(Seat { leave, task }) = self.0.pop_front()
+    pub(super) async fn reject(&mut self, stream: TcpStream) {
+        self.0.retain(|entry| !entry.task.is_finished());
+        if self.0.len() >= MAX_REJECTED
+            && let Some(RejectionTask { cancel, task }) = self.0.pop_front()
         {
-            leave.cancel();
+            cancel.cancel();
             // Wait until the task has closed its socket. The panic hook logs any panic.
             drop(task.await);
         }
-        let leave = CancellationToken::new();
-        let task = tokio::spawn(hear(stream, leave.clone()));
-        self.0.push_back(Seat { leave, task });
+        let cancel = CancellationToken::new();
+        let task = tokio::spawn(reply_and_close(stream, cancel.clone()));
+        self.0.push_back(RejectionTask { cancel, task });
     }
 }
 
-async fn hear(mut stream: TcpStream, leave: CancellationToken) {
-    let asks_for_life = tokio::select! {
+async fn reply_and_close(mut stream: TcpStream, cancel: CancellationToken) {
+    let is_liveness_probe = tokio::select! {
         // Read a request that has already arrived, even if the task is cancelled.
         biased;
-        asks = tokio::time::timeout(FIRST_WORDS, asks_for_life(&mut stream)) => asks.unwrap_or(false),
-        () = leave.cancelled() => false,
+        result = tokio::time::timeout(REQUEST_LINE_TIMEOUT, is_liveness_probe(&mut stream)) => result.unwrap_or(false),
+        () = cancel.cancelled() => false,
     };
     // One write is enough, because the reply fits in the empty send buffer.
-    let _ = if asks_for_life { stream.try_write(ALIVE) } else { stream.try_write(&no_room()) };
+    let _ =
+        if is_liveness_probe { stream.try_write(LIVENESS_RESPONSE) } else { stream.try_write(&overloaded_response()) };
     tokio::select! {
         // Drain received input even if cancelled. Otherwise the kernel sends a reset that can destroy the reply.
         biased;
         () = connection::linger(&mut stream) => {}
-        () = leave.cancelled() => {}
+        () = cancel.cancelled() => {}
     }
 }
 
-async fn asks_for_life(stream: &mut TcpStream) -> bool {
-    let mut said = [0; ASKS_FOR_LIFE.len()];
+async fn is_liveness_probe(stream: &mut TcpStream) -> bool {
+    let mut received = [0; LIVENESS_REQUEST.len()];
     let mut length = 0;
-    while length < said.len() && ASKS_FOR_LIFE.starts_with(&said[..length]) {
-        match stream.read(&mut said[length..]).await {
+    while length < received.len() && LIVENESS_REQUEST.starts_with(&received[..length]) {
+        match stream.read(&mut received[length..]).await {
             Ok(0) | Err(_) => return false,
             Ok(read) => length += read,
         }
     }
-    said == ASKS_FOR_LIFE
+    received == LIVENESS_REQUEST
 }
 
-fn no_room() -> Vec<u8> {
+fn overloaded_response() -> Vec<u8> {
     let detail = "all connections are busy (`http.maximum_connections`, or the limit on open files)";
     let body = Problem::new(Kind::Overloaded, detail).with_outcome(WriteOutcome::NotApplied).document();
     let head = format!(
@@ -129,16 +130,16 @@ fn no_room() -> Vec<u8> {
 
 /// Rate-limits log lines about a recurring error.
 #[derive(Default)]
-pub(super) struct Complaint {
+pub(super) struct LogThrottle {
     logged: Option<Instant>,
     times: u64,
 }
 
-impl Complaint {
+impl LogThrottle {
     /// Records one occurrence. If a log line is due, returns the number of occurrences since the previous line.
     pub(super) fn due(&mut self) -> Option<u64> {
         self.times += 1;
-        if self.logged.is_some_and(|at| at.elapsed() < COMPLAIN_EVERY) {
+        if self.logged.is_some_and(|at| at.elapsed() < LOG_INTERVAL) {
             return None;
         }
         self.logged = Some(Instant::now());
@@ -151,20 +152,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connections_leave_files_for_the_rest() {
-        let refused = MOST_REFUSED as u64;
-        assert_eq!(within(1024, 500), 524 - MOST_REFUSED);
-        assert_eq!(within(1024, 1024 - refused - 256), 256);
-        assert_eq!(within(1024, 5000), 256, "connections get at least a quarter");
-        assert_eq!(within(2, 256), 1);
-        assert_eq!(within(u64::MAX, 256), usize::MAX - 256 - MOST_REFUSED);
+    fn connection_limit_reserves_file_descriptors() {
+        let rejected = MAX_REJECTED as u64;
+        assert_eq!(connection_capacity(1024, 500), 524 - MAX_REJECTED);
+        assert_eq!(connection_capacity(1024, 1024 - rejected - 256), 256);
+        assert_eq!(connection_capacity(1024, 5000), 256, "connections get at least a quarter");
+        assert_eq!(connection_capacity(2, 256), 1);
+        assert_eq!(connection_capacity(u64::MAX, 256), usize::MAX - 256 - MAX_REJECTED);
     }
 
     #[test]
-    fn the_same_trouble_is_logged_now_and_then() {
-        let mut complaint = Complaint::default();
-        assert_eq!((complaint.due(), complaint.due(), complaint.due()), (Some(1), None, None));
-        complaint.logged = Instant::now().checked_sub(COMPLAIN_EVERY);
-        assert_eq!(complaint.due(), Some(3));
+    fn repeated_errors_are_throttled() {
+        let mut throttle = LogThrottle::default();
+        assert_eq!((throttle.due(), throttle.due(), throttle.due()), (Some(1), None, None));
+        throttle.logged = Instant::now().checked_sub(LOG_INTERVAL);
+        assert_eq!(throttle.due(), Some(3));
     }
 }

@@ -16,41 +16,41 @@ const PROBES: [&str; 2] = ["/livez", "/readyz"];
 const TOKEN_PARAMETERS: [&str; 2] = ["token", "access_token"];
 
 /// The admission state of one connection.
-pub(super) struct Door {
-    visit: ConnectionAuth,
+pub(super) struct Admission {
+    auth: ConnectionAuth,
     /// True if the connection is plaintext although TLS is required.
-    is_exposed: bool,
+    lacks_required_tls: bool,
 }
 
 /// A request that may go to the handler.
 pub(super) struct Admitted {
     pub(super) caller: Caller,
     /// The request's in-flight permit, held until the handler returns.
-    pub(super) _turn: Option<RequestPermit>,
+    pub(super) _permit: Option<RequestPermit>,
 }
 
-impl Door {
-    pub(super) fn new(guard: &Guard, stream: &Stream) -> Self {
+impl Admission {
+    pub(super) fn new(security: &Guard, stream: &Stream) -> Self {
         let from = stream.socket().peer_addr().ok().map(|address| address.ip().to_canonical());
-        let is_exposed = !stream.is_tls() && guard.tls().mode(Port::Http) == Mode::Require;
-        Self { visit: guard.auth().connection(stream.peer(), from), is_exposed }
+        let lacks_required_tls = !stream.is_tls() && security.tls().mode(Port::Http) == Mode::Require;
+        Self { auth: security.auth().connection(stream.peer(), from), lacks_required_tls }
     }
 
     /// Admits a request and removes its `Authorization` header, so that no handler sees the token. Returns `Err` with
     /// the reply for a rejected request or a CORS preflight.
     pub(super) fn admit<B>(
         &mut self,
-        guard: &Guard,
+        security: &Guard,
         hosts: &[String],
         cors: &Cors,
         request: &mut Request<B>,
     ) -> Result<Admitted, Box<Response<Body>>> {
-        if !self.is_exposed
+        if !self.lacks_required_tls
             && let Some(reply) = cors.preflight(request)
         {
             return Err(Box::new(reply));
         }
-        let admitted = self.look(guard, hosts, cors, request);
+        let admitted = self.check(security, hosts, cors, request);
         request.headers_mut().remove(AUTHORIZATION);
         admitted.map_err(|problem| {
             let is_safe = request.method().is_safe();
@@ -58,24 +58,24 @@ impl Door {
         })
     }
 
-    fn look<B>(
+    fn check<B>(
         &mut self,
-        guard: &Guard,
+        security: &Guard,
         hosts: &[String],
         cors: &Cors,
         request: &Request<B>,
     ) -> Result<Admitted, Problem> {
-        let (auth, path, credentials) = (guard.auth(), request.uri().path(), credentials(request.headers()));
+        let (auth, path, credentials) = (security.auth(), request.uri().path(), credentials(request.headers()));
         let is_probe = PROBES.contains(&path);
         let closing = |problem: Problem| problem.with_header(CONNECTION, HeaderValue::from_static("close"));
         let parameters = request.uri().query().filter(|_| auth.mode() != scatter_auth::Mode::Off).unwrap_or_default();
-        let mut waits = false;
+        let mut is_long_poll = false;
         for (name, value) in parameters.split('&').filter_map(|pair| pair.split_once('=')) {
             if TOKEN_PARAMETERS.contains(&name) {
                 let header = format!("Bearer {value}");
                 auth.record_exposed_token(
                     Credentials::One(header.as_bytes()),
-                    self.visit.address(),
+                    self.auth.address(),
                     "the token was sent in a URL; replace it",
                 );
                 return Err(Problem::new(
@@ -83,12 +83,12 @@ impl Door {
                     "send the token in the `Authorization: Bearer` header, not in the URL",
                 ));
             }
-            waits |= name == "wait";
+            is_long_poll |= name == "wait";
         }
-        if self.is_exposed {
+        if self.lacks_required_tls {
             auth.record_exposed_token(
                 credentials,
-                self.visit.address(),
+                self.auth.address(),
                 "the token was sent over plain HTTP; replace it",
             );
             if !is_probe {
@@ -98,18 +98,18 @@ impl Door {
         }
         head::check(request)?;
         if is_probe {
-            return Ok(Admitted { caller: self.visit.caller(Credentials::None), _turn: None });
+            return Ok(Admitted { caller: self.auth.caller(Credentials::None), _permit: None });
         }
         // A DNS rebinding attacker has no valid token, and the admin page at `/` contains no data.
-        let has_proof =
+        let allow_any_host =
             auth.mode() == scatter_auth::Mode::On && (path == "/" || !matches!(credentials, Credentials::None));
         // A page cannot forge its origin, even by DNS rebinding, so a listed origin may use any host name.
         if !matches!(cors, Cors::Listed(_)) {
-            head::check_browser(request, hosts, has_proof)?;
+            head::check_browser(request, hosts, allow_any_host)?;
         }
-        let caller = self.visit.caller(credentials);
-        self.visit.count_connection(&caller).map_err(|refusal| closing(refusal.into()))?;
-        Ok(Admitted { _turn: caller.admit(waits || is_upload(request.method()))?, caller })
+        let caller = self.auth.caller(credentials);
+        self.auth.count_connection(&caller).map_err(|rejection| closing(rejection.into()))?;
+        Ok(Admitted { _permit: caller.admit(is_long_poll || is_upload(request.method()))?, caller })
     }
 }
 

@@ -18,9 +18,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 const PROGRAM: Program = Program { name: "scatter-test", about: "A test.", version: "0.0.0", flags: &[] };
 
 /// Headers that HTTP itself defines for any reply.
-const ANYWHERE: [&str; 2] = ["content-type", "content-length"];
+const STANDARD_HEADERS: [&str; 2] = ["content-type", "content-length"];
 
-struct Checked {
+struct Checker {
     api: Api<MemoryBackend>,
     memory: MemoryBackend,
     is_ready: Arc<AtomicBool>,
@@ -28,7 +28,7 @@ struct Checked {
     seen: BTreeSet<(String, String, String)>,
 }
 
-impl Checked {
+impl Checker {
     fn new() -> Self {
         let registry = metrics::registry();
         let api_metrics = ApiMetrics::register(&registry).expect("metrics");
@@ -38,10 +38,10 @@ impl Checked {
             let is_ready = Arc::clone(&is_ready);
             Arc::new(move || if is_ready.load(Ordering::Relaxed) { Ok(()) } else { Err("a test".to_owned()) })
         };
-        let site = Site::new(&PROGRAM, registry, readiness, document.clone(), Shutdown::new());
+        let common = Site::new(&PROGRAM, registry, readiness, document.clone(), Shutdown::new());
         let memory = MemoryBackend::new();
         let settings = ApiSettings { maximum_value_bytes: 100, ..ApiSettings::default() };
-        let api = Api::new(memory.clone(), &settings, &HttpSettings::default(), api_metrics, site);
+        let api = Api::new(memory.clone(), &settings, &HttpSettings::default(), api_metrics, common);
         let document = serde_json::from_slice(&document).expect("JSON");
         Self { api, memory, is_ready, document, seen: BTreeSet::new() }
     }
@@ -74,7 +74,7 @@ impl Checked {
         };
         for name in response.headers().keys() {
             assert!(
-                ANYWHERE.contains(&name.as_str()) || documented(name.as_str()),
+                STANDARD_HEADERS.contains(&name.as_str()) || documented(name.as_str()),
                 "{what}: {name} is not in the document"
             );
         }
@@ -120,27 +120,27 @@ const FAILURES: [(Reason, u16); 11] = [
 ];
 
 #[tokio::test]
-async fn the_server_does_what_the_document_says_and_nothing_else() {
-    let mut checked = Checked::new();
-    writes(&mut checked).await;
-    reads(&mut checked).await;
-    failures(&mut checked).await;
-    scans(&mut checked).await;
+async fn server_conforms_to_the_openapi_document() {
+    let mut checker = Checker::new();
+    writes(&mut checker).await;
+    reads(&mut checker).await;
+    failures(&mut checker).await;
+    scans(&mut checker).await;
     for path in ["/livez", "/readyz", "/metrics", "/version", "/openapi.json", "/v1/auth"] {
-        assert_eq!(checked.send(&format!("GET {path}"), &[], "").await.status(), 200);
+        assert_eq!(checker.send(&format!("GET {path}"), &[], "").await.status(), 200);
     }
-    checked.is_ready.store(false, Ordering::Relaxed);
-    assert_eq!(checked.send("GET /readyz", &[], "").await.status(), 503);
-    assert_eq!(checked.send("GET /livez", &[], "").await.status(), 200, "liveness does not depend on readiness");
+    checker.is_ready.store(false, Ordering::Relaxed);
+    assert_eq!(checker.send("GET /readyz", &[], "").await.status(), 503);
+    assert_eq!(checker.send("GET /livez", &[], "").await.status(), 200, "liveness does not depend on readiness");
     // A body timeout needs a real connection, so `wire.rs` tests it.
-    checked.seen.insert(("/v1/kv/{key}".into(), "put".into(), "408".into()));
+    checker.seen.insert(("/v1/kv/{key}".into(), "put".into(), "408".into()));
     // The end-to-end tests check the authentication and quota errors against the document.
-    let documented = checked.documented();
-    checked.seen.extend(documented.iter().filter(|(.., status)| ["401", "403", "429"].contains(&&**status)).cloned());
-    assert_eq!(checked.seen, documented);
+    let documented = checker.documented();
+    checker.seen.extend(documented.iter().filter(|(.., status)| ["401", "403", "429"].contains(&&**status)).cloned());
+    assert_eq!(checker.seen, documented);
 }
 
-async fn writes(checked: &mut Checked) {
+async fn writes(checker: &mut Checker) {
     for (line, headers, body, status) in [
         ("PUT /v1/kv/a/b", &[][..], "one", 201),
         ("PUT /v1/kv/a/b", &[], "two", 200),
@@ -166,22 +166,22 @@ async fn writes(checked: &mut Checked) {
         ("DELETE /v1/kv/i", &[("idempotency-key", "\"x\"")], "", 422),
         ("DELETE /v1/kv/i%", &[], "", 400),
     ] {
-        assert_eq!(checked.send(line, headers, body).await.status(), status, "{line} {headers:?}");
+        assert_eq!(checker.send(line, headers, body).await.status(), status, "{line} {headers:?}");
     }
     let long: &'static str = "x".repeat(101).leak();
-    assert_eq!(checked.send("PUT /v1/kv/a", &[], long).await.status(), 413);
+    assert_eq!(checker.send("PUT /v1/kv/a", &[], long).await.status(), 413);
     for (outcome, status) in [(Outcome::Unknown, 504), (Outcome::NotOwner, 500)] {
         for line in ["PUT /v1/kv/a", "DELETE /v1/kv/a"] {
-            checked.memory.inject(Planned::Outcome(outcome.clone()));
-            assert_eq!(checked.send(line, &[], "").await.status(), status);
+            checker.memory.inject(Planned::Outcome(outcome.clone()));
+            assert_eq!(checker.send(line, &[], "").await.status(), status);
         }
     }
     let too_late = Outcome::Forgotten { stamp: Version(1) };
-    checked.memory.inject(Planned::Outcome(too_late));
-    assert_eq!(checked.send("PUT /v1/kv/a", &[], "").await.status(), 500);
+    checker.memory.inject(Planned::Outcome(too_late));
+    assert_eq!(checker.send("PUT /v1/kv/a", &[], "").await.status(), 500);
 }
 
-async fn reads(checked: &mut Checked) {
+async fn reads(checker: &mut Checker) {
     for method in ["GET", "HEAD"] {
         for (target, headers, status) in [
             ("/v1/kv/a/b", &[][..], 200),
@@ -197,7 +197,7 @@ async fn reads(checked: &mut Checked) {
             ("/v1/kv/none?wait=1m", &[("if-none-match", "\"2\"")], 404),
             ("/v1/kv/none?x", &[], 400),
         ] {
-            let response = checked.send(&format!("{method} {target}"), headers, "").await;
+            let response = checker.send(&format!("{method} {target}"), headers, "").await;
             assert_eq!(response.status(), status, "{method} {target} {headers:?}");
             let is_empty = method == "HEAD" || status == 304;
             assert_eq!(response.body().is_empty(), is_empty, "{method} {target} {headers:?}");
@@ -205,44 +205,44 @@ async fn reads(checked: &mut Checked) {
     }
 }
 
-async fn failures(checked: &mut Checked) {
+async fn failures(checker: &mut Checker) {
     for (reason, status) in FAILURES {
         for method in ["GET", "HEAD", "PUT", "DELETE"] {
             // Only a put has a body that can be too large.
             if reason == Reason::TooLarge && method != "PUT" {
                 continue;
             }
-            checked.memory.inject(Planned::Failure(Failure::refused(reason, "a test")));
-            let response = checked.send(&format!("{method} /v1/kv/a"), &[], "").await;
+            checker.memory.inject(Planned::Failure(Failure::refused(reason, "a test")));
+            let response = checker.send(&format!("{method} /v1/kv/a"), &[], "").await;
             assert_eq!(response.status(), status, "{method} {reason:?}");
         }
     }
 }
 
-async fn scans(checked: &mut Checked) {
+async fn scans(checker: &mut Checker) {
     const LINES: &[(&str, &str)] = &[("accept", "text/plain, application/x-ndjson;q=0.9")];
     let lines = |text: &[u8]| serde_json::Deserializer::from_slice(text).into_iter().flatten().collect::<Vec<Value>>();
     for nth in 0..1_500 {
-        checked.send(&format!("PUT /v1/kv/s/{nth:04}"), &[], "x").await;
+        checker.send(&format!("PUT /v1/kv/s/{nth:04}"), &[], "x").await;
     }
-    let page = lines(checked.send("GET /v1/kv?prefix=s/", &[], "").await.body()).remove(0);
+    let page = lines(checker.send("GET /v1/kv?prefix=s/", &[], "").await.body()).remove(0);
     assert_eq!((page["keys"].as_array().map(Vec::len), &page["keys"][999]["key"]), (Some(1_000), &"s/0999".into()));
-    let all = lines(checked.send("GET /v1/kv?prefix=s/", LINES, "").await.body());
+    let all = lines(checker.send("GET /v1/kv?prefix=s/", LINES, "").await.body());
     assert_eq!((all.len(), &all[1_499]["key"]), (1_500, &"s/1499".into()));
-    let limited = lines(checked.send("GET /v1/kv?prefix=s/&limit=1000", LINES, "").await.body());
+    let limited = lines(checker.send("GET /v1/kv?prefix=s/&limit=1000", LINES, "").await.body());
     assert_eq!((&limited[..1_000], &limited[1_000]["cursor"]), (&all[..1_000], &page["cursor"]));
-    let packed = checked.send("GET /v1/kv?prefix=s/", &[("accept", "application/x-protobuf")], "").await;
+    let packed = checker.send("GET /v1/kv?prefix=s/", &[("accept", "application/x-protobuf")], "").await;
     assert_eq!(packed.headers()["content-type"], "application/x-protobuf");
     assert!(packed.body().ends_with(page["cursor"].as_str().expect("a cursor").as_bytes()));
     // The second page fails.
-    checked.memory.inject(Planned::Outcome(Outcome::Unknown));
-    checked.memory.inject(Planned::Failure(Failure::refused(Reason::Unavailable, "a test")));
-    let cut = lines(checked.send("GET /v1/kv?prefix=s/", LINES, "").await.body());
+    checker.memory.inject(Planned::Outcome(Outcome::Unknown));
+    checker.memory.inject(Planned::Failure(Failure::refused(Reason::Unavailable, "a test")));
+    let cut = lines(checker.send("GET /v1/kv?prefix=s/", LINES, "").await.body());
     assert_eq!((cut.len(), &cut[1_000]["status"], &cut[1_000]["cursor"]), (1_001, &503.into(), &page["cursor"]));
-    assert_eq!(checked.send("GET /v1/kv?limit=0", LINES, "").await.status(), 400);
+    assert_eq!(checker.send("GET /v1/kv?limit=0", LINES, "").await.status(), 400);
     for (reason, status) in [(Reason::Internal, 500), (Reason::Deadline, 503)] {
-        checked.memory.inject(Planned::Failure(Failure::refused(reason, "a test")));
-        let refused = checked.send("GET /v1/kv", LINES, "").await;
-        assert!(refused.status() == status && lines(refused.body())[0]["cursor"].is_string(), "{reason:?}");
+        checker.memory.inject(Planned::Failure(Failure::refused(reason, "a test")));
+        let rejected = checker.send("GET /v1/kv", LINES, "").await;
+        assert!(rejected.status() == status && lines(rejected.body())[0]["cursor"].is_string(), "{reason:?}");
     }
 }
