@@ -311,7 +311,10 @@ impl<B: Backend> Api<B> {
         let is_idempotent = request.idempotency.is_some();
         while !others.is_empty() {
             let answer = self.backend.write(caller.allow(request.clone())?).await;
-            let is_current = |version: &Version| matches!(&answer, Ok(WriteReply { outcome: Outcome::ConditionFailed { current, .. }, .. }) if *current == Some(*version));
+            let is_current = |version: &Version| match &answer {
+                Ok(WriteReply { outcome: Outcome::ConditionFailed { current, .. }, .. }) => *current == Some(*version),
+                _ => false,
+            };
             let Some(at) = others.iter().position(is_current) else { return write_response(answer, is_idempotent) };
             if let Operation::Put { condition, .. } | Operation::Delete { condition, .. } = &mut request.operation {
                 *condition = Condition::VersionIs { version: others.remove(at) };

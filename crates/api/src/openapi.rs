@@ -48,7 +48,11 @@ fn document(program: &Program, mut paths: Map<String, Value>, more: &Value) -> B
         "components": { "schemas": {
             "Problem": problem_schema(), "Page": scan::page_schema(), "Row": scan::row_schema(),
         }, "securitySchemes": {
-            "token": { "type": "http", "scheme": "bearer", "description": "A static token or a JWT, if `auth.mode` enables authentication." },
+            "token": {
+                "type": "http",
+                "scheme": "bearer",
+                "description": "A static token or a JWT, if `auth.mode` enables authentication.",
+            },
         } },
         "security": [{}, { "token": [] }],
     });
@@ -79,7 +83,11 @@ fn add_auth_responses(operation: &mut Value, is_public: bool) {
 }
 
 /// The description of behaviour common to all routes.
-const ANY_REQUEST: &str = "Any request can be rejected with 400 (missing or invalid `Host`), 417 (`Expect` other than `100-continue`), 431 (headers too large), 501 (`Transfer-Encoding` other than `chunked`) or 503 (connection limit reached). Every reply has an X-Request-Id header. It echoes the request's ID if that has 1 to 128 visible ASCII characters. Otherwise it holds the trace ID from `traceparent`, or a generated ID. Send `Scatter-Trace: times` to get a timing breakdown in `Server-Timing`.";
+const ANY_REQUEST: &str = "Any request can be rejected with 400 (missing or invalid `Host`), 417 (`Expect` other \
+    than `100-continue`), 431 (headers too large), 501 (`Transfer-Encoding` other than `chunked`) or 503 \
+    (connection limit reached). Every reply has an X-Request-Id header. It echoes the request's ID if that has 1 \
+    to 128 visible ASCII characters. Otherwise it holds the trace ID from `traceparent`, or a generated ID. Send \
+    `Scatter-Trace: times` to get a timing breakdown in `Server-Timing`.";
 
 fn problem_schema() -> Value {
     let types: Vec<_> = Kind::ALL.iter().map(|kind| kind.uri()).collect();
@@ -99,7 +107,8 @@ fn problem_schema() -> Value {
             "outcome": {
                 "type": "string",
                 "enum": ["not_applied", "unknown"],
-                "description": "For writes. `not_applied`: the write had no effect. `unknown`: the write may have been applied, or may still be applied later.",
+                "description": "For writes. `not_applied`: the write had no effect. `unknown`: the write may have \
+                    been applied, or may still be applied later.",
             },
             "cursor": { "type": "string", "description": "For scans: the cursor to resume from." },
             "request_id": { "type": "string", "description": "The value of the X-Request-Id header." },

@@ -160,30 +160,52 @@ proptest! {
         let who = if is_named { format!("[who.a]\ntokens = [\"{line}\"]") } else { "[who.anyone]".to_owned() };
         let auth = auth_of(&format!("[role.a]\nread = {read:?}\nwrite = {write:?}\n{who}\nroles = [\"a\"]"), &file);
         let bearer = format!("Bearer {token}");
-        let caller = auth.connection(None, None).caller(if is_named { Credentials::One(bearer.as_bytes()) } else { Credentials::None });
-        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap().block_on(async {
+        let caller = auth.connection(None, None).caller(if is_named {
+            Credentials::One(bearer.as_bytes())
+        } else {
+            Credentials::None
+        });
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+        runtime.block_on(async {
             let one = Store::new(|_| Some("one")).await;
             // A write reveals whether a key exists, so only keys that the user can neither read nor write may be
             // missing.
-            let is_gone = |key: &[u8]| !covers(&write, key) && gone >> KEYS.iter().position(|known| *known == key).unwrap() & 1 == 1;
-            let other = Store::new(|key| if covers(&read, key) { Some("one") } else { (!is_gone(key)).then_some("another") }).await;
+            let is_gone = |key: &[u8]| {
+                !covers(&write, key) && gone >> KEYS.iter().position(|known| *known == key).unwrap() & 1 == 1
+            };
+            let other =
+                Store::new(|key| if covers(&read, key) { Some("one") } else { (!is_gone(key)).then_some("another") })
+                    .await;
             for (method, target, header) in &requests {
                 let answer = one.send(&caller, method, target, *header, "new").await;
-                assert_eq!(answer, other.send(&caller, method, target, *header, "new").await, "{method} {target} {header:?}");
-                if let Some(cursor) = serde_json::from_slice::<Value>(&answer.2).unwrap_or_default()["cursor"].as_str() {
+                assert_eq!(
+                    answer,
+                    other.send(&caller, method, target, *header, "new").await,
+                    "{method} {target} {header:?}"
+                );
+                if let Some(cursor) = serde_json::from_slice::<Value>(&answer.2).unwrap_or_default()["cursor"].as_str()
+                {
                     let next = format!("{target}&cursor={cursor}");
-                    assert_eq!(one.send(&caller, "GET", &next, None, "").await, other.send(&caller, "GET", &next, None, "").await);
+                    assert_eq!(
+                        one.send(&caller, "GET", &next, None, "").await,
+                        other.send(&caller, "GET", &next, None, "").await
+                    );
                 }
             }
             for request in one.memory.writes() {
-                let (Operation::Put { key, .. } | Operation::Delete { key, .. }) = &request.operation else { panic!("a batch") };
+                let (Operation::Put { key, .. } | Operation::Delete { key, .. }) = &request.operation else {
+                    panic!("a batch")
+                };
                 assert!(covers(&write, key.bytes()), "{key:?}");
             }
             // Also check that permitted requests succeed. A server that rejects everything would pass the checks above.
             for key in KEYS {
                 let path = format!("/v1/kv/{}", encoded(key, false));
                 assert_eq!(one.send(&caller, "PUT", &path, None, "").await.0.is_success(), covers(&write, key));
-                assert_eq!(matches!(one.send(&caller, "GET", &path, None, "").await.0.as_u16(), 200 | 404), covers(&read, key));
+                assert_eq!(
+                    matches!(one.send(&caller, "GET", &path, None, "").await.0.as_u16(), 200 | 404),
+                    covers(&read, key)
+                );
             }
         });
     }

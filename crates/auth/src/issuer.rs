@@ -111,7 +111,9 @@ impl Issuer {
         }
         let issuer = known.issuer.as_ref().filter(|_| known.lacks_own_key)?;
         Some(format!(
-            "the API server does not publish the key that signed this pod's token, as on Amazon EKS; in `[issuer.{name}]` replace `kubernetes = true` by `issuer = \"{issuer}\"` and the URL of its keys, on EKS `keys = \"{issuer}/keys\"` (docs/reference/auth.md#amazon-eks)"
+            "the API server does not publish the key that signed this pod's token, as on Amazon EKS; in \
+             `[issuer.{name}]` replace `kubernetes = true` by `issuer = \"{issuer}\"` and the URL of its keys, on \
+             EKS `keys = \"{issuer}/keys\"` (docs/reference/auth.md#amazon-eks)"
         ))
     }
 

@@ -135,7 +135,10 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(20_000))]
         #[test]
         fn range_is_allowed_only_if_all_its_keys_are(
-            pattern in "[a/0]{1,2}\\*?", from in "[a/0\\x00]{0,3}", to in "[ab/01\\x00]{0,3}", key in "[ab/01\\x00]{1,3}",
+            pattern in "[a/0]{1,2}\\*?",
+            from in "[a/0\\x00]{0,3}",
+            to in "[ab/01\\x00]{0,3}",
+            key in "[ab/01\\x00]{1,3}",
         ) {
             let pattern = Pattern::new(&pattern).expect("a pattern");
             if pattern.matches_all(Keys::Between(from.as_bytes(), to.as_bytes())) && from <= key && key < to {

@@ -61,7 +61,8 @@ fn each_request_is_authenticated_separately() {
     let (expired_line, short_line) = (token::line(&expired, 0), token::line("short", u64::MAX));
     let file = file(&format!(
         "[role.a]\nread = [\"a\"]\n[role.open]\nread = [\"open\"]\n[who.anyone]\nroles = [\"open\"]\n\
-         [who.one]\nroles = [\"a\"]\ntokens = [\"{line}\", \"{expired_line}\", \"{short_line}\"]\n[who.other]\ntokens = [\"{other_line}\"]"
+         [who.one]\nroles = [\"a\"]\ntokens = [\"{line}\", \"{expired_line}\", \"{short_line}\"]\n\
+         [who.other]\ntokens = [\"{other_line}\"]"
     ));
     let auth = load(Mode::On, &file);
     let mut connection = auth.connection(None, None);

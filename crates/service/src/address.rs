@@ -82,7 +82,10 @@ impl Address {
                 Err(error) => error,
             };
             if !std::mem::replace(&mut has_warned, true) {
-                tracing::warn!(name = self.host, %error, patience = ?RESOLVE_TIMEOUT, "cannot resolve the host name yet; retrying");
+                tracing::warn!(
+                    name = self.host, %error, patience = ?RESOLVE_TIMEOUT,
+                    "cannot resolve the host name yet; retrying"
+                );
             }
             tokio::time::sleep(RESOLVE_RETRY_DELAY).await;
         }

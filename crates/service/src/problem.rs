@@ -77,13 +77,15 @@ kinds! {
     /// The body is over a limit, which the detail names.
     TooLarge = "too-large", PAYLOAD_TOO_LARGE, "The request body is too large", false;
     /// The body has a `Content-Encoding`.
-    UnsupportedEncoding = "unsupported-encoding", UNSUPPORTED_MEDIA_TYPE, "The content encoding is not supported", false;
+    UnsupportedEncoding = "unsupported-encoding", UNSUPPORTED_MEDIA_TYPE,
+        "The content encoding is not supported", false;
     /// `Expect` has a value other than `100-continue`.
     ExpectationFailed = "expectation-failed", EXPECTATION_FAILED, "The Expect header is not supported", false;
     /// This node does not own the key, and forwarding is disabled.
     Misdirected = "misdirected", MISDIRECTED_REQUEST, "Another node owns the key", true;
     /// The idempotency key was used for another request.
-    IdempotencyMismatch = "idempotency-mismatch", UNPROCESSABLE_ENTITY, "The idempotency key was used for another request", false;
+    IdempotencyMismatch = "idempotency-mismatch", UNPROCESSABLE_ENTITY,
+        "The idempotency key was used for another request", false;
     /// The client has exceeded a rate or concurrency limit.
     Quota = "quota", TOO_MANY_REQUESTS, "A quota is exceeded", true;
     /// The server hit a bug or corrupt data.

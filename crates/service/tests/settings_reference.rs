@@ -70,13 +70,15 @@ fn definition(program: &str, sample: &str) -> String {
         let keys: Vec<String> = section.iter().map(property).collect();
         let name = section.first().map_or("", |setting| setting.section);
         format!(
-            "        \"{name}\": {{\"type\": \"object\", \"additionalProperties\": false, \"properties\": {{\n{}\n        }}}}",
+            "        \"{name}\": {{\"type\": \"object\", \"additionalProperties\": false, \
+             \"properties\": {{\n{}\n        }}}}",
             keys.join(",\n")
         )
     };
     let sections: Vec<String> = settings.chunk_by(|one, next| one.section == next.section).map(of_section).collect();
     format!(
-        "    \"{program}\": {{\n      \"type\": \"object\",\n      \"additionalProperties\": false,\n      \"properties\": {{\n{}\n      }}\n    }}",
+        "    \"{program}\": {{\n      \"type\": \"object\",\n      \"additionalProperties\": false,\n      \
+         \"properties\": {{\n{}\n      }}\n    }}",
         sections.join(",\n")
     )
 }

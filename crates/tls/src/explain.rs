@@ -212,7 +212,8 @@ pub(crate) fn revocation_list(error: &webpki::Error) -> &'static str {
         }
         Fault::UnsupportedCriticalExtension => "has an unsupported critical extension; regenerate it without that",
         _ => {
-            "is version 1, has no extensions or is corrupt; regenerate it as version 2 (`openssl ca -gencrl` needs `crlnumber` in its configuration)"
+            "is version 1, has no extensions or is corrupt; regenerate it as version 2 (`openssl ca -gencrl` \
+             needs `crlnumber` in its configuration)"
         }
     }
 }

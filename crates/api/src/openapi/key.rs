@@ -32,7 +32,9 @@ pub(super) fn key_path() -> Value {
             {
                 "name": "key", "in": "path", "required": true,
                 "description": format!(
-                    "The rest of the path, percent-decoded: 1 to {MAX_KEY_BYTES} arbitrary bytes. Slashes need no encoding. Keys that are equal up to the first slash are stored together. Pass a key that clients would normalize, such as `..`, as /v1/kv/?key=… instead."
+                    "The rest of the path, percent-decoded: 1 to {MAX_KEY_BYTES} arbitrary bytes. Slashes need no \
+                     encoding. Keys that are equal up to the first slash are stored together. Pass a key that \
+                     clients would normalize, such as `..`, as /v1/kv/?key=… instead."
                 ),
                 "schema": { "type": "string" },
             },
@@ -57,7 +59,8 @@ fn idempotency_key() -> Value {
     json!({
         "name": "Idempotency-Key", "in": "header",
         "description": format!(
-            "1 to {MAX_IDEMPOTENCY_KEY_BYTES} bytes, optionally in double quotes. Makes the write safe to retry at any server: a retry gets the result of the first attempt. Use a random value, such as a UUID."
+            "1 to {MAX_IDEMPOTENCY_KEY_BYTES} bytes, optionally in double quotes. Makes the write safe to retry \
+             at any server: a retry gets the result of the first attempt. Use a random value, such as a UUID."
         ),
         "schema": { "type": "string" },
     })
@@ -100,7 +103,8 @@ fn read_operation(summary: &str, is_head: bool) -> Value {
         "parameters": [
             consistency,
             max_staleness,
-            wait("Long poll: the maximum time to wait until If-None-Match or If-Match holds, for example until the key changes or is created. The read is linearizable."),
+            wait("Long poll: the maximum time to wait until If-None-Match or If-Match holds, for example until \
+                the key changes or is created. The read is linearizable."),
             {
                 "name": "If-None-Match", "in": "header",
                 "description": "Versions that the client has; if the value still has one of them, the reply is 304.",
@@ -137,7 +141,8 @@ fn write_replies(more: Vec<Reply>) -> Value {
     replies(&all)
 }
 
-const WRITE_IF_MATCH: &str = "The key must have one of these versions. `*` matches any version. With an `Idempotency-Key`, only one version or `*` is allowed.";
+const WRITE_IF_MATCH: &str = "The key must have one of these versions. `*` matches any version. With an \
+    `Idempotency-Key`, only one version or `*` is allowed.";
 
 fn put_operation() -> Value {
     const WRITTEN: &[&str] = &["ETag", "Scatter-Group", "Scatter-Epoch"];
@@ -157,7 +162,8 @@ fn put_operation() -> Value {
                 "description": "The key's time to live, such as 30s, 500ms, 2m, 1h or 1d.",
                 "schema": duration_schema(),
             },
-            wait("Long poll: the maximum time to wait until If-None-Match or If-Match holds. Waiting writes are served in order of arrival."),
+            wait("Long poll: the maximum time to wait until If-None-Match or If-Match holds. Waiting writes are \
+                served in order of arrival."),
             if_match(WRITE_IF_MATCH),
             {
                 "name": "If-None-Match", "in": "header", "description": "`*`: the key must not exist.",
@@ -174,7 +180,10 @@ fn put_operation() -> Value {
             reply(201, "The key was created."),
             problem(408, "Reading the request body timed out."),
             problem(413, "The value is too large; the detail names the setting."),
-            Reply { required_headers: &["Cache-Control", "Accept-Encoding"], ..problem(415, "Content-Encoding is not supported.") },
+            Reply {
+                required_headers: &["Cache-Control", "Accept-Encoding"],
+                ..problem(415, "Content-Encoding is not supported.")
+            },
         ]),
     })
 }

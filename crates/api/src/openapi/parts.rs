@@ -63,7 +63,8 @@ fn header(name: &str, required: bool) -> Value {
     let description = match name {
         "ETag" => "The version of the key's last write, in double quotes.",
         "Last-Modified" => {
-            "The time of the key's last write by its group's clock, at least one second in the past. Informational only: use the ETag to detect changes. Reads ignore date-based preconditions."
+            "The time of the key's last write by its group's clock, at least one second in the past. \
+             Informational only: use the ETag to detect changes. Reads ignore date-based preconditions."
         }
         "WWW-Authenticate" => "The authentication scheme: Bearer.",
         "Accept-Encoding" => "The only supported content coding: identity.",
@@ -91,7 +92,8 @@ pub(super) fn duration_schema() -> Value {
 /// Describes `Request-Timeout`. The schema has no default, because generated clients would send it and cut long polls
 /// short.
 pub(super) fn request_timeout() -> Value {
-    let description = "The timeout for the whole request, such as 2s or 500ms. The default is api.default_timeout_ms plus any `wait`.";
+    let description = "The timeout for the whole request, such as 2s or 500ms. The default is \
+        api.default_timeout_ms plus any `wait`.";
     json!({ "name": "Request-Timeout", "in": "header", "description": description, "schema": duration_schema() })
 }
 

@@ -8,7 +8,11 @@ use serde_json::{Value, json};
 /// Returns the OpenAPI path item for scans.
 #[must_use]
 pub fn scan_path() -> Value {
-    let parameter = |name, description: &str, schema| json!({ "name": name, "in": "query", "description": description, "schema": schema });
+    let parameter = |name, description: &str, schema| {
+        json!({
+            "name": name, "in": "query", "description": description, "schema": schema,
+        })
+    };
     let text = |name, description| parameter(name, description, json!({ "type": "string" }));
     let flag = |name, description| parameter(name, description, json!({ "type": "boolean", "default": false }));
     let limit = json!({ "type": "integer", "minimum": 1, "maximum": MAX_PAGE_ROWS });
@@ -16,11 +20,13 @@ pub fn scan_path() -> Value {
         text("prefix", "Lists keys with this prefix: in key order if it has a slash, otherwise in ring order."),
         text(
             "start",
-            "The inclusive start of a range within one partition. Must contain a slash. Cannot be combined with prefix.",
+            "The inclusive start of a range within one partition. Must contain a slash. Cannot be combined with \
+             prefix.",
         ),
         text(
             "end",
-            "The exclusive end of a range within one partition. Must equal start up to the first slash. Cannot be combined with prefix.",
+            "The exclusive end of a range within one partition. Must equal start up to the first slash. Cannot be \
+             combined with prefix.",
         ),
         parameter("limit", "The maximum number of keys in the page. The default is 1000.", limit),
         text("cursor", "The cursor from the previous page. Send it with the same prefix, start, end and reverse."),
@@ -48,7 +54,9 @@ pub fn scan_path() -> Value {
         problem(500, "The server failed."),
         retryable_problem(503, "The page cannot be read at the moment; the error includes the cursor to resume from."),
     ]);
-    let lines = "One Row per line. Without limit, all pages are streamed, and a failed page ends the stream with a Problem. With limit, one page is returned, followed by a {\"cursor\"} line if more keys remain. A server that shuts down also ends the stream with a Problem.";
+    let lines = "One Row per line. Without limit, all pages are streamed, and a failed page ends the stream with \
+        a Problem. With limit, one page is returned, followed by a {\"cursor\"} line if more keys remain. A \
+        server that shuts down also ends the stream with a Problem.";
     let messages = format!("A Page message with this schema:\n\n```proto\n{SCHEMA}```");
     responses["200"]["content"] = json!({
         Format::Json.media_type(): { "schema": { "$ref": "#/components/schemas/Page" } },
@@ -56,7 +64,9 @@ pub fn scan_path() -> Value {
         Format::Protobuf.media_type(): { "schema": { "type": "string", "format": "binary", "description": messages } },
     });
     let description = format!(
-        "A page ends at its limit, at {MAX_PAGE_BYTES} bytes of keys and values, after examining {MAX_PAGE_RECORDS} records, or at the end of its group's key range. A key that exists throughout the scan is returned exactly once."
+        "A page ends at its limit, at {MAX_PAGE_BYTES} bytes of keys and values, after examining \
+         {MAX_PAGE_RECORDS} records, or at the end of its group's key range. A key that exists throughout the \
+         scan is returned exactly once."
     );
     json!({ "get": {
         "summary": "Lists keys", "description": description, "operationId": "scan",
@@ -81,13 +91,28 @@ pub(super) fn row_schema() -> Value {
         "required": ["version", "modified", "bytes", "ttl_ms"],
         "properties": {
             "key": { "type": "string", "description": "The key, if it is UTF-8." },
-            "key_base64": { "type": "string", "contentEncoding": "base64", "description": "The key, if it is not UTF-8." },
+            "key_base64": {
+                "type": "string",
+                "contentEncoding": "base64",
+                "description": "The key, if it is not UTF-8.",
+            },
             "version": { "type": "integer", "format": "int64", "description": "The key's version, as in its ETag." },
-            "modified": { "type": "string", "format": "date-time", "description": "The time of the last write, by the group's clock. Informational only." },
+            "modified": {
+                "type": "string",
+                "format": "date-time",
+                "description": "The time of the last write, by the group's clock. Informational only.",
+            },
             "bytes": { "type": "integer", "description": "The size of the value in bytes." },
-            "ttl_ms": { "type": ["integer", "null"], "description": "The approximate remaining time to live, or null if the key does not expire." },
+            "ttl_ms": {
+                "type": ["integer", "null"],
+                "description": "The approximate remaining time to live, or null if the key does not expire.",
+            },
             "value": { "type": "string", "description": "The value, if it is UTF-8; missing with keys_only." },
-            "value_base64": { "type": "string", "contentEncoding": "base64", "description": "The value, if it is not UTF-8." },
+            "value_base64": {
+                "type": "string",
+                "contentEncoding": "base64",
+                "description": "The value, if it is not UTF-8.",
+            },
         },
     })
 }

@@ -125,7 +125,13 @@ mod tests {
         #[test]
         fn prost_decodes_the_page(
             listed in prop::collection::vec(
-                (any::<Vec<u8>>(), any::<u64>(), 0_u64..1 << 37, prop::option::of(1_u64..), prop::collection::vec(any::<u8>(), 0..400)),
+                (
+                    any::<Vec<u8>>(),
+                    any::<u64>(),
+                    0_u64..1 << 37,
+                    prop::option::of(1_u64..),
+                    prop::collection::vec(any::<u8>(), 0..400),
+                ),
                 0..8,
             ),
             keys_only: bool,
@@ -134,7 +140,8 @@ mod tests {
             let mut rows = RowsBuilder::new(keys_only);
             let keys = Vec::from_iter(listed.into_iter().map(|(key, version, modified, ttl_ms, value)| {
                 rows.push(&key, Version(version), LogTime(modified * 1_000_000 + 7), ttl_ms, &value);
-                Listed { key, version, modified, bytes: value.len() as u32, ttl_ms, value: (!keys_only).then_some(value) }
+                let bytes = value.len() as u32;
+                Listed { key, version, modified, bytes, ttl_ms, value: (!keys_only).then_some(value) }
             }));
             let written = page(&rows.finish(), cursor.as_deref());
             prop_assert_eq!(Page::decode(&written[..]), Ok(Page { keys, cursor }));

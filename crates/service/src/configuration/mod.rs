@@ -169,8 +169,8 @@ fn command(program: &Program, schema: &Schema) -> Command {
         );
     }
     command.after_help(format!(
-        "Each key can also be set in the environment, as {PREFIX}<SECTION>__<KEY>; flags override the environment, which \
-         overrides the file.\n\nSettings and their defaults:\n{}",
+        "Each key can also be set in the environment, as {PREFIX}<SECTION>__<KEY>; flags override the environment, \
+         which overrides the file.\n\nSettings and their defaults:\n{}",
         schema.list()
     ))
 }

@@ -168,7 +168,8 @@ impl Guard {
     fn active_files(&self) -> serde_json::Value {
         let certificates =
             self.tls().certificates().into_iter().map(|(path, validity)| format!("{} {validity}", path.display()));
-        json!({ "certificates": certificates.collect::<Vec<_>>(), "auth_file": self.auth().file().map(|(hash, _)| hash) })
+        let auth_file = self.auth().file().map(|(hash, _)| hash);
+        json!({ "certificates": certificates.collect::<Vec<_>>(), "auth_file": auth_file })
     }
 
     fn warn_about_readable_keys(&self) {

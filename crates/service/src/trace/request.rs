@@ -146,9 +146,15 @@ impl Followed {
             response.headers_mut().insert(SERVER_TIMING, timing);
         }
         if self.asks_times && self.was_authorized(status, !annotations.is_empty()) {
-            tracing::info!(target: "request", request_id = %self.id(), %method, %path, status = status.as_u16(), micros, "answered");
+            tracing::info!(
+                target: "request", request_id = %self.id(), %method, %path, status = status.as_u16(), micros,
+                "answered"
+            );
         } else {
-            tracing::debug!(target: "request", request_id = %self.id(), %method, %path, status = status.as_u16(), micros, "answered");
+            tracing::debug!(
+                target: "request", request_id = %self.id(), %method, %path, status = status.as_u16(), micros,
+                "answered"
+            );
         }
         let (Some(parent), Some(context)) = (self.own_span_parent, self.context) else { return };
         let mut attributes = vec![
