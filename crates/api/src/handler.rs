@@ -202,10 +202,11 @@ impl<B: Backend> Api<B> {
         let request =
             ReadRequest { key: key.clone(), consistency: Consistency::Linearizable, deadline: long_poll.deadline };
         let request = caller.allow(request)?;
+        let is_wanted = |version| headers.preconditions_hold(version);
         let answer = tokio::select! {
             biased;
             rejection = caller.loses(permission) => return Err(rejection.into()),
-            answer = self.backend.read_when(request, |version| headers.preconditions_hold(version), long_poll.until) => answer,
+            answer = self.backend.read_when(request, is_wanted, long_poll.until) => answer,
             problem = long_poll.revoked() => return Err(problem),
             () = self.long_polls.closed() => Err(Failure::refused(Reason::Draining, "the server is shutting down")),
         };

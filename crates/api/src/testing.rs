@@ -95,7 +95,7 @@ impl MemoryBackend {
 impl Backend for MemoryBackend {
     async fn read(&self, request: Allowed<ReadRequest>) -> Result<ReadReply, Failure> {
         let mut state = self.state.lock();
-        if let Some(Planned::Failure(failure)) = state.injected.pop_front() {
+        if let Some(InjectedResult::Failure(failure)) = state.injected.pop_front() {
             return Err(failure);
         }
         let (path, staleness) = match request.consistency {
@@ -111,8 +111,8 @@ impl Backend for MemoryBackend {
             state.writes.push(WriteRequest::clone(&request));
         }
         let outcome = match state.injected.pop_front() {
-            Some(Planned::Failure(failure)) => return Err(failure),
-            Some(Planned::Outcome(outcome)) => outcome,
+            Some(InjectedResult::Failure(failure)) => return Err(failure),
+            Some(InjectedResult::Outcome(outcome)) => outcome,
             None => state.write(request.into_inner()),
         };
         self.written.notify_waiters();
@@ -122,7 +122,7 @@ impl Backend for MemoryBackend {
     async fn scan(&self, request: Allowed<ScanRequest>) -> Result<ScanReply, Failure> {
         let ScanRequest { scan, limit, keys_only, .. } = request.into_inner();
         let mut state = self.state.lock();
-        if let Some(Planned::Failure(failure)) = state.injected.pop_front() {
+        if let Some(InjectedResult::Failure(failure)) = state.injected.pop_front() {
             return Err(failure);
         }
         let mut keys: Vec<_> = state.keys.iter().filter(|(key, _)| scan.contains(key)).collect();

@@ -172,12 +172,12 @@ async fn writes(checker: &mut Checker) {
     assert_eq!(checker.send("PUT /v1/kv/a", &[], long).await.status(), 413);
     for (outcome, status) in [(Outcome::Unknown, 504), (Outcome::NotOwner, 500)] {
         for line in ["PUT /v1/kv/a", "DELETE /v1/kv/a"] {
-            checker.memory.inject(Planned::Outcome(outcome.clone()));
+            checker.memory.inject(InjectedResult::Outcome(outcome.clone()));
             assert_eq!(checker.send(line, &[], "").await.status(), status);
         }
     }
     let too_late = Outcome::Forgotten { stamp: Version(1) };
-    checker.memory.inject(Planned::Outcome(too_late));
+    checker.memory.inject(InjectedResult::Outcome(too_late));
     assert_eq!(checker.send("PUT /v1/kv/a", &[], "").await.status(), 500);
 }
 
@@ -212,7 +212,7 @@ async fn failures(checker: &mut Checker) {
             if reason == Reason::TooLarge && method != "PUT" {
                 continue;
             }
-            checker.memory.inject(Planned::Failure(Failure::refused(reason, "a test")));
+            checker.memory.inject(InjectedResult::Failure(Failure::refused(reason, "a test")));
             let response = checker.send(&format!("{method} /v1/kv/a"), &[], "").await;
             assert_eq!(response.status(), status, "{method} {reason:?}");
         }
@@ -235,13 +235,13 @@ async fn scans(checker: &mut Checker) {
     assert_eq!(packed.headers()["content-type"], "application/x-protobuf");
     assert!(packed.body().ends_with(page["cursor"].as_str().expect("a cursor").as_bytes()));
     // The second page fails.
-    checker.memory.inject(Planned::Outcome(Outcome::Unknown));
-    checker.memory.inject(Planned::Failure(Failure::refused(Reason::Unavailable, "a test")));
+    checker.memory.inject(InjectedResult::Outcome(Outcome::Unknown));
+    checker.memory.inject(InjectedResult::Failure(Failure::refused(Reason::Unavailable, "a test")));
     let cut = lines(checker.send("GET /v1/kv?prefix=s/", LINES, "").await.body());
     assert_eq!((cut.len(), &cut[1_000]["status"], &cut[1_000]["cursor"]), (1_001, &503.into(), &page["cursor"]));
     assert_eq!(checker.send("GET /v1/kv?limit=0", LINES, "").await.status(), 400);
     for (reason, status) in [(Reason::Internal, 500), (Reason::Deadline, 503)] {
-        checker.memory.inject(Planned::Failure(Failure::refused(reason, "a test")));
+        checker.memory.inject(InjectedResult::Failure(Failure::refused(reason, "a test")));
         let rejected = checker.send("GET /v1/kv", LINES, "").await;
         assert!(rejected.status() == status && lines(rejected.body())[0]["cursor"].is_string(), "{reason:?}");
     }

@@ -153,7 +153,7 @@ impl Caller {
         loop {
             let renewed = caller.renewed();
             // JWT verification was rate-limited. The token may still be valid, so try again later.
-            let throttled = renewed.0.user.error.as_ref().filter(|error| error.kind == RefusalKind::Quota);
+            let throttled = renewed.0.user.error.as_ref().filter(|error| error.kind == RejectionKind::Quota);
             if let Some(wait) = throttled.and_then(|error| error.retry_after) {
                 tokio::time::sleep(wait).await;
                 continue;

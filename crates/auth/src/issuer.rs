@@ -101,7 +101,7 @@ impl Issuer {
     /// Returns the error for this issuer's JWTs while its keys have not been fetched.
     pub(crate) fn unavailable(&self) -> Rejection {
         let text = format!("the keys of `[issuer.{}]` are not fetched yet; the server's log has the cause", self.name);
-        Rejection { kind: RefusalKind::Unavailable, text, retry_after: Some(FIRST_RETRY) }
+        Rejection { kind: RejectionKind::Unavailable, text, retry_after: Some(FIRST_RETRY) }
     }
 
     pub(crate) fn error(&self) -> Option<String> {

@@ -74,18 +74,18 @@ impl Policy {
         }
         let roles = raw.role.into_iter().map(|(name, raw)| Ok((name.clone(), Arc::new(role(name, raw)?))));
         let roles: BTreeMap<_, _> = roles.collect::<Result<_, ParseError>>()?;
-        raw.who.into_iter().try_for_each(|(name, who)| policy.add(name, who, &roles))?;
+        raw.who.into_iter().try_for_each(|(name, user)| policy.add(name, user, &roles))?;
         Ok(policy)
     }
 
     fn add(
         &mut self,
         name: Spanned<String>,
-        who: file::User,
+        user: file::User,
         roles: &BTreeMap<String, Arc<Role>>,
     ) -> Result<(), ParseError> {
         let file::User { roles: named, tokens, certificate, jwt, requests_per_second, bytes_per_second, connections } =
-            who;
+            user;
         if name.get_ref().is_empty() || name.get_ref().contains(':') {
             return Err(error_at(
                 &name,
@@ -180,12 +180,12 @@ impl Policy {
     #[must_use]
     pub fn explain(&self, caller: &str, permission: Need<'_>) -> Option<Result<String, String>> {
         let entry = self.entries.get(caller)?;
-        let who = User::from_entries(&entry.name, &[entry], self.anyone());
-        Some(match who.roles.iter().find(|role| role.allows(permission)) {
+        let user = User::from_entries(&entry.name, &[entry], self.anyone());
+        Some(match user.roles.iter().find(|role| role.allows(permission)) {
             Some(role) => {
                 Ok(format!("{caller} may {permission}; {}", role.describe_rule(permission).unwrap_or_default()))
             }
-            None => Err(who.rejection(permission).text),
+            None => Err(user.rejection(permission).text),
         })
     }
 }

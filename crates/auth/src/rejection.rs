@@ -45,10 +45,10 @@ pub struct Rejection {
 
 impl Rejection {
     pub(crate) fn unauthenticated(text: impl Into<String>) -> Self {
-        Self { kind: RefusalKind::Unauthenticated, text: text.into(), retry_after: None }
+        Self { kind: RejectionKind::Unauthenticated, text: text.into(), retry_after: None }
     }
 
     pub(crate) fn quota(text: String, retry_after: Duration) -> Self {
-        Self { kind: RefusalKind::Quota, text, retry_after: Some(retry_after) }
+        Self { kind: RejectionKind::Quota, text, retry_after: Some(retry_after) }
     }
 }

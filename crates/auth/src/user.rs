@@ -2,7 +2,7 @@
 
 use crate::limits::Limits;
 use crate::permission::Need;
-use crate::rejection::Rejection;
+use crate::rejection::{Rejection, RejectionKind};
 use crate::role::Role;
 use std::sync::Arc;
 
@@ -78,7 +78,7 @@ impl User {
             rules.join("; ")
         };
         Rejection {
-            kind: RefusalKind::Forbidden,
+            kind: RejectionKind::Forbidden,
             text: format!("{} may not {permission}; {rules}", self.name),
             retry_after: None,
         }

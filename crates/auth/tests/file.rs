@@ -71,11 +71,12 @@ fn each_request_is_authenticated_separately() {
             connection.caller(header.as_ref().map_or(Credentials::None, |header| Credentials::One(header.as_bytes())));
         caller.allow(Need::Read(key.as_bytes())).err().map(|rejection| rejection.kind)
     };
-    let (bearer, unauthenticated) = (|token: &str| Some(format!("Bearer {token}")), Some(RefusalKind::Unauthenticated));
+    let (bearer, unauthenticated) =
+        (|token: &str| Some(format!("Bearer {token}")), Some(RejectionKind::Unauthenticated));
     assert_eq!([check(bearer(&one), "a"), check(bearer(&one), "open"), check(None, "open")], [None; 3]);
     assert_eq!(
         [check(bearer(&one), "a"), check(bearer(&other), "a"), check(None, "a")],
-        [None, Some(RefusalKind::Forbidden), unauthenticated]
+        [None, Some(RejectionKind::Forbidden), unauthenticated]
     );
     for bad in [
         bearer(&unknown),
@@ -90,7 +91,7 @@ fn each_request_is_authenticated_separately() {
     assert_eq!(check(bearer(&one), "a"), None);
     std::fs::write(&file, "[who.one]").unwrap();
     assert_eq!((auth.reload(), check(bearer(&one), "a")), (Ok(true), unauthenticated));
-    assert_eq!(auth.rejections(RefusalKind::Forbidden), 1);
+    assert_eq!(auth.rejections(RejectionKind::Forbidden), 1);
 }
 
 #[test]
@@ -100,7 +101,7 @@ fn observe_mode_does_not_apply_to_the_peer_port() {
         &file("[role.public]\nread = [\"public/\"]\n[who.edge]\nroles = [\"public\"]\ncertificate = \"Edge.example\""),
     );
     assert!(auth.connection(None, None).caller(Credentials::None).allow(Need::Status).is_ok());
-    assert_eq!(auth.rejections(RefusalKind::Unauthenticated), 1);
+    assert_eq!(auth.rejections(RejectionKind::Unauthenticated), 1);
     let needs = [Need::Name, Need::Read(b"public/1"), Need::Write(b"other"), Need::Status, Need::Order(Order::Recover)];
     for (program, name, expected) in [
         (Some(Program::Node), "n", [true; 5]),

@@ -243,7 +243,7 @@ async fn issuer_without_keys_is_retried_and_reported_unavailable() {
     for (seconds, attempts) in [0, 1, 2, 4, 8].into_iter().zip(1..) {
         assert_eq!(fixture.after(seconds).await, attempts);
     }
-    assert_eq!([rejection("test"), rejection("other")], [RefusalKind::Unavailable, RefusalKind::Unauthenticated]);
+    assert_eq!([rejection("test"), rejection("other")], [RejectionKind::Unavailable, RejectionKind::Unauthenticated]);
     assert!(fixture.auth.issuers_ready().is_err());
     fixture.publish(&fixture.key, "1");
     fixture.after(8).await;
@@ -257,7 +257,7 @@ async fn issuer_without_keys_is_retried_and_reported_unavailable() {
     fixture.auth.reload().unwrap();
     fixture.auth.fetch_keys().await;
     assert_eq!(fixture.auth.issuers_ready(), Ok(()));
-    assert_eq!(open.loses(Need::Read(b"a")).await.kind, RefusalKind::Unavailable);
+    assert_eq!(open.loses(Need::Read(b"a")).await.kind, RejectionKind::Unavailable);
 }
 
 #[tokio::test]

@@ -250,11 +250,11 @@ impl Problem {
 impl From<Rejection> for Problem {
     fn from(rejection: Rejection) -> Self {
         let problem = match rejection.kind {
-            RefusalKind::Unauthenticated => Self::new(Kind::Unauthenticated, rejection.text)
+            RejectionKind::Unauthenticated => Self::new(Kind::Unauthenticated, rejection.text)
                 .with_header(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"scatter\"")),
-            RefusalKind::Forbidden => Self::new(Kind::Forbidden, rejection.text),
-            RefusalKind::Quota => Self::new(Kind::Quota, rejection.text),
-            RefusalKind::Unavailable => Self::new(Kind::Unavailable, rejection.text),
+            RejectionKind::Forbidden => Self::new(Kind::Forbidden, rejection.text),
+            RejectionKind::Quota => Self::new(Kind::Quota, rejection.text),
+            RejectionKind::Unavailable => Self::new(Kind::Unavailable, rejection.text),
         };
         problem.with_outcome(WriteOutcome::NotApplied).with_retry_after(rejection.retry_after)
     }

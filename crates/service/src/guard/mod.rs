@@ -69,9 +69,9 @@ impl Guard {
     pub async fn start(settings: Guarded<'_>) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
         let tls = Tls::load(settings.tls, settings.cluster, settings.peer.is_some())?;
         let is_public = |address: &&Address| !address.is_loopback();
-        let open = [Some(settings.http), settings.peer].map(|address| address.filter(is_public).cloned());
+        let public_addresses = [Some(settings.http), settings.peer].map(|address| address.filter(is_public).cloned());
         let guard =
-            Self(Arc::new(Inner { tls, auth: Auth::load(settings.auth)?, public_addresses: open, ..Inner::default() }));
+            Self(Arc::new(Inner { tls, auth: Auth::load(settings.auth)?, public_addresses, ..Inner::default() }));
         guard.auth().fetch_keys().await;
         guard.warn_about_readable_keys();
         for problem in guard.problems() {

@@ -96,8 +96,8 @@ mod tests {
     #[test]
     fn unprotected_port_warning_lists_missing_settings() {
         assert_eq!(Guard::default().problems(), []);
-        let open = ["0.0.0.0:8080", "10.0.0.1:7000"].map(|address| address.parse().ok());
-        let [problem] = &Guard(Arc::new(Inner { public_addresses: open, ..Inner::default() })).problems()[..] else {
+        let public_addresses = ["0.0.0.0:8080", "10.0.0.1:7000"].map(|address| address.parse().ok());
+        let [problem] = &Guard(Arc::new(Inner { public_addresses, ..Inner::default() })).problems()[..] else {
             panic!("expected one problem")
         };
         assert_eq!(problem.kind, UNPROTECTED);

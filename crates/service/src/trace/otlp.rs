@@ -66,7 +66,7 @@ impl Exporter {
     /// Sends a batch. Returns the number of spans that the collector rejected.
     pub(super) async fn send(&self, endpoint: &Endpoint, batch: &[Span]) -> Result<u64, ExportError> {
         let body = self.export_request(batch).encode_to_vec();
-        tokio::time::timeout(TIMEOUT, post(endpoint, body.into())).await.unwrap_or(Err(Untaken::Timeout))
+        tokio::time::timeout(TIMEOUT, post(endpoint, body.into())).await.unwrap_or(Err(ExportError::Timeout))
     }
 
     fn export_request(&self, batch: &[Span]) -> ExportTraceServiceRequest {
@@ -97,7 +97,7 @@ async fn post(endpoint: &Endpoint, body: Bytes) -> Result<u64, ExportError> {
         let answer = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await;
         let answer = answer.map(http_body_util::Collected::to_bytes).unwrap_or_default();
         if !status.is_success() {
-            return Err(Untaken::Rejected(status));
+            return Err(ExportError::Rejected(status));
         }
         let rejected = ExportTraceServiceResponse::decode(answer).ok().and_then(|answer| answer.partial_success);
         Ok(rejected.map_or(0, |rejected| u64::try_from(rejected.rejected_spans).unwrap_or(0)))
@@ -201,9 +201,9 @@ mod tests {
         let (listener, endpoint) = listen().await;
         let exporter = Exporter::new(&PROGRAM);
         let served = tokio::spawn(async move { axum::serve(listener, axum::Router::new()).await });
-        assert!(matches!(exporter.send(&endpoint, &spans()).await, Err(Untaken::Rejected(StatusCode::NOT_FOUND))));
+        assert!(matches!(exporter.send(&endpoint, &spans()).await, Err(ExportError::Rejected(StatusCode::NOT_FOUND))));
         served.abort();
         drop(served.await);
-        assert!(matches!(exporter.send(&endpoint, &spans()).await, Err(Untaken::Unreachable(_))));
+        assert!(matches!(exporter.send(&endpoint, &spans()).await, Err(ExportError::Unreachable(_))));
     }
 }
