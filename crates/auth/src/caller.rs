@@ -3,7 +3,7 @@
 use crate::auth::{Auth, Credential};
 use crate::limits::{Account, BandwidthMeter, RequestPermit};
 use crate::permission::{Need, Needs, Order};
-use crate::rejection::Rejection;
+use crate::rejection::{Rejection, RejectionKind};
 use crate::settings::Mode;
 use crate::time;
 use crate::user::{ANYONE, User};
