@@ -1,13 +1,13 @@
 //! The routes of the data API.
 
 use crate::backend::{Backend, Consistency, Failure, ReadReply, ReadRequest, Reason, WriteReply, WriteRequest};
-use crate::metrics::{ApiMetrics, Called};
+use crate::metrics::{ApiMetrics, RequestKind};
 use crate::outgoing::{Outgoing, reread_budget};
-use crate::reply::{self, Asked};
-use crate::request::{self, Headers, Wanted, WriteKind};
+use crate::reply::{self, Access};
+use crate::request::{self, Headers, Precondition, WriteKind};
 use crate::scan::Scans;
 use crate::settings::ApiSettings;
-use crate::wait::{Seat, WaitingRoom};
+use crate::wait::{LongPoll, LongPollLimits};
 use bytes::Bytes;
 use http::request::Parts;
 use http::{Method, Request, Response};
@@ -18,20 +18,19 @@ use scatter_core::ring::Key;
 use scatter_core::types::Version;
 use scatter_service::http::{
     Body, BodyLimits, Budget, Handler, HttpSettings, Lease, RequestBody, SMALL_REPLY_BYTES, Site, read_body,
-    refuse_encoded,
+    reject_content_encoding,
 };
 use scatter_service::{Problem, WriteOutcome};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// What all keys' paths begin with.
-const PREFIX: &str = "/v1/kv/";
+/// The path prefix of single-key routes.
+const KEY_PREFIX: &str = "/v1/kv/";
 
-/// The path of scans.
-const KEYS: &str = "/v1/kv";
+const SCAN_PATH: &str = "/v1/kv";
 
-/// The methods of a key's path.
+/// The methods that single-key routes allow.
 const METHODS: &str = "GET, HEAD, PUT, DELETE";
 
 /// The data API over a backend; all other paths go to a [`Site`].
@@ -44,14 +43,14 @@ pub struct Api<B> {
     rereads: Budget,
     outgoing: Outgoing,
     scans: Scans<B>,
-    waiting: WaitingRoom,
+    long_polls: LongPollLimits,
     metrics: ApiMetrics,
-    site: Site,
+    common: Site,
 }
 
 impl<B: Backend> Api<B> {
-    /// The data API with these limits.
-    pub fn new(backend: B, settings: &ApiSettings, http: &HttpSettings, metrics: ApiMetrics, site: Site) -> Self {
+    /// Creates the handler with the limits in `settings` and `http`.
+    pub fn new(backend: B, settings: &ApiSettings, http: &HttpSettings, metrics: ApiMetrics, common: Site) -> Self {
         let bodies = Budget::with_gauge(
             settings.maximum_buffered_bytes,
             "too many bytes of request bodies are in memory (`api.maximum_buffered_bytes`)",
@@ -63,8 +62,8 @@ impl<B: Backend> Api<B> {
             metrics.reply_bytes.clone(),
         );
         Self {
-            scans: Scans::new(backend.clone(), settings, http, replies.clone(), site.shutdown().clone()),
-            waiting: WaitingRoom::new(settings, http, site.shutdown().clone()),
+            scans: Scans::new(backend.clone(), settings, http, replies.clone(), common.shutdown().clone()),
+            long_polls: LongPollLimits::new(settings, http, common.shutdown().clone()),
             backend,
             settings: settings.clone(),
             body_idle: Duration::from_millis(http.body_idle_ms),
@@ -73,7 +72,7 @@ impl<B: Backend> Api<B> {
             rereads: reread_budget(),
             outgoing: Outgoing::default(),
             metrics,
-            site,
+            common,
         }
     }
 
@@ -82,24 +81,25 @@ impl<B: Backend> Api<B> {
     where
         T: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Send + Unpin + 'static,
     {
-        if !request.uri().path().starts_with(PREFIX) {
-            // Boxed, because they are rare and large, and each request's future is moved into its connection. So are waits.
-            if request.uri().path() == KEYS {
+        if !request.uri().path().starts_with(KEY_PREFIX) {
+            // Box the large futures of less common requests, here and for long polls. Otherwise they would enlarge the
+            // future that is moved for every request.
+            if request.uri().path() == SCAN_PATH {
                 return Box::pin(self.scan(request.into_parts().0, caller)).await;
             }
-            return Box::pin(self.site.respond(request, caller)).await;
+            return Box::pin(self.common.respond(request, caller)).await;
         }
         let started = Instant::now();
         let (head, body) = request.into_parts();
-        let mut operation = Called::from(&head.method);
-        let is_head = operation == Called::Head;
+        let mut operation = RequestKind::from(&head.method);
+        let is_head = operation == RequestKind::Head;
         let answer = match operation {
-            Called::Get | Called::Head => self.read(&head, &caller, started, &mut operation).await,
-            Called::Put => self.put(&head, &caller, body, started, &mut operation).await.map_err(not_applied),
-            Called::Delete => self.delete(&head, &caller, started).await.map_err(not_applied),
-            Called::Other | Called::Scan | Called::Wait => Err(wrong_method(&head, &caller, METHODS)),
+            RequestKind::Get | RequestKind::Head => self.read(&head, &caller, started, &mut operation).await,
+            RequestKind::Put => self.put(&head, &caller, body, started, &mut operation).await.map_err(not_applied),
+            RequestKind::Delete => self.delete(&head, &caller, started).await.map_err(not_applied),
+            RequestKind::Other | RequestKind::Scan | RequestKind::Wait => Err(wrong_method(&head, &caller, METHODS)),
         };
-        let response = self.answered(operation, answer, started);
+        let response = self.finish(operation, answer, started);
         if is_head { reply::without_body(response) } else { response }
     }
 
@@ -109,36 +109,37 @@ impl<B: Backend> Api<B> {
             Method::GET => self.scans.respond(head.uri.query(), &head.headers, caller).await,
             _ => Err(wrong_method(&head, &caller, "GET")),
         };
-        self.answered(Called::Scan, answer, started)
+        self.finish(RequestKind::Scan, answer, started)
     }
 
-    /// Counts a request, and makes a reply of its problem.
-    fn answered(&self, called: Called, answer: Result<Response<Body>, Problem>, started: Instant) -> Response<Body> {
+    /// Converts an error into a response, and records the request in the metrics.
+    fn finish(&self, kind: RequestKind, answer: Result<Response<Body>, Problem>, started: Instant) -> Response<Body> {
         let response = answer.unwrap_or_else(|problem| {
-            self.metrics.refused(called, problem.kind);
+            self.metrics.record_error(kind, problem.kind);
             problem.response()
         });
-        self.metrics.answered(called, response.status().as_u16(), started.elapsed());
+        self.metrics.record_response(kind, response.status().as_u16(), started.elapsed());
         response
     }
 
-    /// A read that waits is counted apart, under what `called` is afterwards: it is meant to take long.
+    /// Handles GET and HEAD. For a long poll, sets `kind` to `Wait`, so that its duration does not distort the read
+    /// latency metric.
     async fn read(
         &self,
         head: &Parts,
         caller: &Caller,
         started: Instant,
-        called: &mut Called,
+        kind: &mut RequestKind,
     ) -> Result<Response<Body>, Problem> {
-        let (key, query) = addressed(head);
+        let (key, query) = key_and_query(head);
         let key = request::key(key)?;
         let (mut consistency, wait) = request::read_query(query)?;
-        let headers = Headers::read(&head.headers)?;
+        let headers = Headers::parse(&head.headers)?;
         let timeout = headers.timeout(&self.settings)?;
         let mut deadline = started + timeout;
         let mut answer = if let Some(wait) = wait {
-            // Only the leader knows that nothing has changed.
-            (*called, consistency) = (Called::Wait, Consistency::Linearizable);
+            // Long polls are always linearizable, because only the leader knows that the key has not changed.
+            (*kind, consistency) = (RequestKind::Wait, Consistency::Linearizable);
             let answer = Box::pin(self.read_when(key, caller, &headers, wait, started)).await?;
             if !headers.has_timeout() {
                 deadline = Instant::now() + timeout;
@@ -146,12 +147,12 @@ impl<B: Backend> Api<B> {
             answer
         } else {
             let answer = self.backend.read(caller.allow(ReadRequest { key, consistency, deadline })?).await;
-            answer.map_err(|failure| reply::failure(failure, Asked::Read))?
+            answer.map_err(|failure| reply::failure(failure, Access::Read))?
         };
         let mut lease = None;
         if large_value(&mut answer, &headers).is_some() && head.method == Method::GET {
             // The key is parsed again so that reads of small values need not clone it.
-            let again = ReadRequest { key: request::key(addressed(head).0)?, consistency, deadline };
+            let again = ReadRequest { key: request::key(key_and_query(head).0)?, consistency, deadline };
             lease = Box::pin(self.charge(&mut answer, again, caller, &headers)).await?;
         }
         self.metrics.reads.raise(answer.path as usize);
@@ -162,8 +163,8 @@ impl<B: Backend> Api<B> {
         Ok(response)
     }
 
-    /// Charges a large value to the reply budget. If there is no room, the request drops the value, queues, and reads
-    /// `again`: queued requests must not hold memory.
+    /// Charges a large value to the reply budget. If the budget is full, drops the value, queues, and repeats the read,
+    /// because queued requests must not hold memory.
     async fn charge(
         &self,
         answer: &mut ReadReply,
@@ -178,11 +179,11 @@ impl<B: Backend> Api<B> {
             }
             let bytes = std::mem::take(&mut found.value).len();
             own.release();
-            own.hold(bytes, again.deadline.into()).await?;
+            own.reserve(bytes, again.deadline.into()).await?;
             let reread = self.rereads.lease(caller);
-            reread.hold(bytes, again.deadline.into()).await?;
+            reread.reserve(bytes, again.deadline.into()).await?;
             let read = self.backend.read(caller.renewed().allow(again.clone())?).await;
-            *answer = read.map_err(|failure| reply::failure(failure, Asked::Read))?;
+            *answer = read.map_err(|failure| reply::failure(failure, Access::Read))?;
         }
         Ok(None)
     }
@@ -195,19 +196,21 @@ impl<B: Backend> Api<B> {
         wait: Duration,
         started: Instant,
     ) -> Result<ReadReply, Problem> {
-        let need = Need::Read(key.bytes());
-        caller.foresee(need)?;
-        let seat = self.waiting.seat(caller, wait, headers, started, 0)?;
-        let request = ReadRequest { key: key.clone(), consistency: Consistency::Linearizable, deadline: seat.deadline };
+        let permission = Need::Read(key.bytes());
+        caller.precheck(permission)?;
+        let long_poll = self.long_polls.admit(caller, wait, headers, started, 0)?;
+        let request =
+            ReadRequest { key: key.clone(), consistency: Consistency::Linearizable, deadline: long_poll.deadline };
         let request = caller.allow(request)?;
+        let is_wanted = |version| headers.preconditions_hold(version);
         let answer = tokio::select! {
             biased;
-            refusal = caller.loses(need) => return Err(refusal.into()),
-            answer = self.backend.read_when(request, |version| headers.hold_for(version), seat.until) => answer,
-            problem = seat.revoked() => return Err(problem),
-            () = self.waiting.closes() => Err(Failure::refused(Reason::Draining, "the program is about to end")),
+            rejection = caller.loses(permission) => return Err(rejection.into()),
+            answer = self.backend.read_when(request, is_wanted, long_poll.until) => answer,
+            problem = long_poll.revoked() => return Err(problem),
+            () = self.long_polls.closed() => Err(Failure::refused(Reason::Draining, "the server is shutting down")),
         };
-        answer.map_err(|failure| reply::failure(failure, Asked::Read))
+        answer.map_err(|failure| reply::failure(failure, Access::Read))
     }
 
     async fn put<T>(
@@ -216,19 +219,19 @@ impl<B: Backend> Api<B> {
         caller: &Caller,
         mut body: T,
         started: Instant,
-        called: &mut Called,
+        kind: &mut RequestKind,
     ) -> Result<Response<Body>, Problem>
     where
         T: HttpBody<Data = Bytes> + Unpin,
     {
-        let (key, query) = addressed(head);
+        let (key, query) = key_and_query(head);
         let key = request::key(key)?;
-        caller.foresee(Need::Write(key.bytes()))?;
+        caller.precheck(Need::Write(key.bytes()))?;
         let (ttl_ms, wait) = request::put_query(query)?;
-        let headers = Headers::read(&head.headers)?;
+        let headers = Headers::parse(&head.headers)?;
         let deadline = started + headers.timeout(&self.settings)?;
-        let Wanted { condition, others } = headers.condition(WriteKind::Put)?;
-        refuse_encoded(&head.headers)?;
+        let Precondition { condition, others } = headers.condition(WriteKind::Put)?;
+        reject_content_encoding(&head.headers)?;
         let limits = BodyLimits {
             maximum_bytes: self.settings.maximum_value_bytes,
             setting: Some("api.maximum_value_bytes"),
@@ -239,7 +242,7 @@ impl<B: Backend> Api<B> {
         let _counted = lease.is_none().then(|| self.metrics.small_body(value.len()));
         // The credential may have expired or been revoked during the upload.
         let caller = &caller.renewed();
-        let _turn = if wait.is_none() { caller.turn()? } else { None };
+        let _permit = if wait.is_none() { caller.acquire_permit()? } else { None };
         let idempotency = headers.idempotency_key.clone();
         let idempotency =
             idempotency.map(|id| request::idempotency(id, WriteKind::Put, &key, &condition, ttl_ms, &value));
@@ -252,9 +255,9 @@ impl<B: Backend> Api<B> {
                 Err(request::malformed("with `wait`, `If-Match` takes one version or `*`"))
             }
             Some((wait, key)) => {
-                *called = Called::Wait;
-                let seat = self.waiting.seat(caller, wait, &headers, started, bytes)?;
-                Box::pin(self.write_when(caller, &key, request, seat)).await
+                *kind = RequestKind::Wait;
+                let long_poll = self.long_polls.admit(caller, wait, &headers, started, bytes)?;
+                Box::pin(self.write_when(caller, &key, request, long_poll)).await
             }
         };
         drop(lease);
@@ -266,31 +269,31 @@ impl<B: Backend> Api<B> {
         caller: &Caller,
         key: &Key,
         request: WriteRequest,
-        seat: Seat,
+        long_poll: LongPoll,
     ) -> Result<Response<Body>, Problem> {
-        let is_repeatable = request.idempotency.is_some();
-        let request = caller.allow(WriteRequest { deadline: seat.deadline, ..request })?;
+        let is_idempotent = request.idempotency.is_some();
+        let request = caller.allow(WriteRequest { deadline: long_poll.deadline, ..request })?;
         let mut lost = None;
         let stop = async {
             tokio::select! {
-                () = self.waiting.closes() => {}
-                refusal = caller.loses(Need::Write(key.bytes())) => lost = Some(refusal.into()),
-                problem = seat.revoked() => lost = Some(problem),
+                () = self.long_polls.closed() => {}
+                rejection = caller.loses(Need::Write(key.bytes())) => lost = Some(rejection.into()),
+                problem = long_poll.revoked() => lost = Some(problem),
             }
         };
-        match (self.backend.write_when(request, seat.until, stop).await, lost) {
+        match (self.backend.write_when(request, long_poll.until, stop).await, lost) {
             (Err(failure), Some(problem)) if failure.outcome == WriteOutcome::NotApplied => Err(problem),
-            (answer, _) => written(answer, is_repeatable),
+            (answer, _) => write_response(answer, is_idempotent),
         }
     }
 
     async fn delete(&self, head: &Parts, caller: &Caller, started: Instant) -> Result<Response<Body>, Problem> {
-        let (key, query) = addressed(head);
+        let (key, query) = key_and_query(head);
         let key = request::key(key)?;
         request::no_parameters(query)?;
-        let headers = Headers::read(&head.headers)?;
+        let headers = Headers::parse(&head.headers)?;
         let deadline = started + headers.timeout(&self.settings)?;
-        let Wanted { condition, others } = headers.condition(WriteKind::Delete)?;
+        let Precondition { condition, others } = headers.condition(WriteKind::Delete)?;
         let idempotency = headers
             .idempotency_key
             .map(|id| request::idempotency(id, WriteKind::Delete, &key, &condition, None, &Bytes::new()));
@@ -298,24 +301,27 @@ impl<B: Backend> Api<B> {
         self.write(caller, WriteRequest { operation, idempotency, deadline }, others).await
     }
 
-    /// Carries out a write. If the key turns out to have one of the other versions that will do, that is the condition
-    /// of the next attempt.
+    /// Applies a write. `others` holds the further versions listed in `If-Match`. If the condition fails and the key
+    /// has one of these versions, retries with that version as the condition.
     async fn write(
         &self,
         caller: &Caller,
         mut request: WriteRequest,
         mut others: Vec<Version>,
     ) -> Result<Response<Body>, Problem> {
-        let is_repeatable = request.idempotency.is_some();
+        let is_idempotent = request.idempotency.is_some();
         while !others.is_empty() {
             let answer = self.backend.write(caller.allow(request.clone())?).await;
-            let is_current = |version: &Version| matches!(&answer, Ok(WriteReply { outcome: Outcome::ConditionFailed { current, .. }, .. }) if *current == Some(*version));
-            let Some(at) = others.iter().position(is_current) else { return written(answer, is_repeatable) };
+            let is_current = |version: &Version| match &answer {
+                Ok(WriteReply { outcome: Outcome::ConditionFailed { current, .. }, .. }) => *current == Some(*version),
+                _ => false,
+            };
+            let Some(at) = others.iter().position(is_current) else { return write_response(answer, is_idempotent) };
             if let Operation::Put { condition, .. } | Operation::Delete { condition, .. } = &mut request.operation {
                 *condition = Condition::VersionIs { version: others.remove(at) };
             }
         }
-        written(self.backend.write(caller.allow(request)?).await, is_repeatable)
+        write_response(self.backend.write(caller.allow(request)?).await, is_idempotent)
     }
 }
 
@@ -325,27 +331,30 @@ impl<B: Backend> Handler for Api<B> {
     }
 }
 
-/// The value of `answer`, if a GET would send it and it needs a lease.
+/// Returns the value if a GET would send it and it is large enough to need a memory lease.
 fn large_value<'a>(answer: &'a mut ReadReply, headers: &Headers) -> Option<&'a mut Found> {
-    answer.found.as_mut().filter(|found| found.value.len() > SMALL_REPLY_BYTES && headers.hold_for(Some(found.version)))
+    answer
+        .found
+        .as_mut()
+        .filter(|found| found.value.len() > SMALL_REPLY_BYTES && headers.preconditions_hold(Some(found.version)))
 }
 
 fn wrong_method(head: &Parts, caller: &Caller, allowed: &'static str) -> Problem {
     caller.allow(Need::Name).map_or_else(Problem::from, |_| Problem::method_not_allowed(&head.method, allowed))
 }
 
-fn addressed(head: &Parts) -> (&str, Option<&str>) {
-    request::addressed(head.uri.path().get(PREFIX.len()..).unwrap_or_default(), head.uri.query())
+fn key_and_query(head: &Parts) -> (&str, Option<&str>) {
+    request::key_and_query(head.uri.path().get(KEY_PREFIX.len()..).unwrap_or_default(), head.uri.query())
 }
 
-fn written(answer: Result<WriteReply, Failure>, is_repeatable: bool) -> Result<Response<Body>, Problem> {
+fn write_response(answer: Result<WriteReply, Failure>, is_idempotent: bool) -> Result<Response<Body>, Problem> {
     match answer {
-        Ok(answer) => Ok(reply::write(answer, is_repeatable)),
-        Err(failure) => Err(reply::failure(failure, Asked::Write { is_repeatable })),
+        Ok(answer) => Ok(reply::write(answer, is_idempotent)),
+        Err(failure) => Err(reply::failure(failure, Access::Write { is_idempotent })),
     }
 }
 
-/// A write that never reached the backend was not applied.
+/// Marks an error without an outcome as `NotApplied`, because such a write never reached the backend.
 fn not_applied(mut problem: Problem) -> Problem {
     problem.outcome.get_or_insert(WriteOutcome::NotApplied);
     problem

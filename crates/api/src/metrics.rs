@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// What was called, for metrics.
+/// The value of the `operation` metric label.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Called {
+pub(crate) enum RequestKind {
     Get,
     Head,
     Put,
@@ -21,11 +21,11 @@ pub(crate) enum Called {
     Wait,
 }
 
-impl Called {
+impl RequestKind {
     const NAMES: [&str; 7] = ["get", "head", "put", "delete", "other", "scan", "wait"];
 }
 
-impl From<&Method> for Called {
+impl From<&Method> for RequestKind {
     fn from(method: &Method) -> Self {
         match *method {
             Method::GET => Self::Get,
@@ -37,7 +37,7 @@ impl From<&Method> for Called {
     }
 }
 
-/// The statuses that are counted apart; all others share the last counter.
+/// The statuses that have their own counter. All other statuses share the last counter.
 const STATUSES: [(u16, &str); 21] = [
     (200, "200"),
     (201, "201"),
@@ -69,16 +69,16 @@ pub struct ApiMetrics {
     seconds: Durations,
     pub(crate) reads: Counters,
     shed: Counters,
-    /// Bytes of request bodies in memory; the budget counts here.
+    /// Bytes of request bodies in memory. The request body budget also updates this gauge.
     pub(crate) body_bytes: Arc<AtomicUsize>,
     /// Bytes of the reply budget in use.
     pub(crate) reply_bytes: Arc<AtomicUsize>,
 }
 
-/// Bytes that are added to a gauge until this is dropped.
-pub(crate) struct Counted<'a>(&'a AtomicUsize, usize);
+/// A drop guard that subtracts its bytes from a gauge.
+pub(crate) struct GaugeGuard<'a>(&'a AtomicUsize, usize);
 
-impl Drop for Counted<'_> {
+impl Drop for GaugeGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(self.1, Ordering::Relaxed);
     }
@@ -87,32 +87,34 @@ impl Drop for Counted<'_> {
 impl ApiMetrics {
     /// Creates the metrics and registers them.
     pub fn register(registry: &prometheus::Registry) -> prometheus::Result<Self> {
-        let operations: Vec<_> = Called::NAMES.iter().map(|name| vec![*name]).collect();
-        let by_status: Vec<_> =
-            Called::NAMES.iter().flat_map(|name| STATUSES.iter().map(|(_, status)| vec![*name, *status])).collect();
+        let operations: Vec<_> = RequestKind::NAMES.iter().map(|name| vec![*name]).collect();
+        let by_status: Vec<_> = RequestKind::NAMES
+            .iter()
+            .flat_map(|name| STATUSES.iter().map(|(_, status)| vec![*name, *status]))
+            .collect();
         let paths: Vec<_> = ReadPath::ALL.iter().map(|path| vec![path.name()]).collect();
         let metrics = Self {
             requests: Counters::new(
                 "scatter_requests_total",
-                "Requests of the data API, by operation and status.",
+                "Data API requests, by operation and status.",
                 &["operation", "status"],
                 &by_status,
             )?,
             seconds: Durations::new(
                 "scatter_request_seconds",
-                "Time from a request's head to its reply, by operation.",
+                "Time from receiving the request headers to the reply, by operation.",
                 &["operation"],
                 &operations,
             )?,
             reads: Counters::new(
                 "scatter_reads_total",
-                "Reads answered over the data API, by the way they were answered.",
+                "Reads served by the data API, by read path.",
                 &["path"],
                 &paths,
             )?,
             shed: Counters::new(
                 "scatter_requests_shed_total",
-                "Requests of the data API refused because too much work was under way, by operation.",
+                "Data API requests rejected because of overload or a quota, by operation.",
                 &["operation"],
                 &operations,
             )?,
@@ -133,22 +135,22 @@ impl ApiMetrics {
         Ok(metrics)
     }
 
-    /// Counts a request body that is too small for the budget to count it.
-    pub(crate) fn small_body(&self, bytes: usize) -> Counted<'_> {
+    /// Adds a small request body, which bypasses the budget, to the gauge of body bytes.
+    pub(crate) fn small_body(&self, bytes: usize) -> GaugeGuard<'_> {
         self.body_bytes.fetch_add(bytes, Ordering::Relaxed);
-        Counted(&self.body_bytes, bytes)
+        GaugeGuard(&self.body_bytes, bytes)
     }
 
-    pub(crate) fn refused(&self, called: Called, kind: Kind) {
+    pub(crate) fn record_error(&self, operation: RequestKind, kind: Kind) {
         if matches!(kind, Kind::Overloaded | Kind::Quota) {
-            self.shed.raise(called as usize);
+            self.shed.raise(operation as usize);
         }
     }
 
-    pub(crate) fn answered(&self, called: Called, status: u16, took: Duration) {
+    pub(crate) fn record_response(&self, operation: RequestKind, status: u16, duration: Duration) {
         let other = STATUSES.len() - 1;
         let status = STATUSES.iter().position(|(known, _)| *known == status).unwrap_or(other);
-        self.requests.raise(called as usize * STATUSES.len() + status);
-        self.seconds.observe(called as usize, took);
+        self.requests.raise(operation as usize * STATUSES.len() + status);
+        self.seconds.observe(operation as usize, duration);
     }
 }

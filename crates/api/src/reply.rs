@@ -1,4 +1,4 @@
-//! Answers as HTTP: the one place where outcomes and failures become statuses and headers.
+//! Maps backend results and failures to HTTP statuses and headers.
 
 use crate::backend::{Consistency, Epoch, Failure, ReadReply, Reason, WriteReply};
 use crate::request::Headers;
@@ -18,30 +18,30 @@ pub(crate) const GROUP: HeaderName = HeaderName::from_static("scatter-group");
 pub(crate) const EPOCH: HeaderName = HeaderName::from_static("scatter-epoch");
 pub(crate) const STALENESS: HeaderName = HeaderName::from_static("scatter-staleness");
 
-/// Headers of the fullest reply, so that the map is allocated once, with its content length, date and connection.
+/// The maximum number of headers in a reply, including those that the server adds. Reserving it avoids reallocation.
 const HEADERS: usize = 12;
 
-/// When a client should come back if the backend does not say.
+/// The `Retry-After` delay if the backend suggests none.
 const DEFAULT_RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// What HTTP dates count in.
+/// The resolution of HTTP dates.
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The latest time that an HTTP date can tell: the end of the year 9999, in seconds.
+/// The latest time that an HTTP date can represent (the end of the year 9999), in Unix seconds.
 const LAST_HTTP_DATE: u64 = 253_402_300_799;
 
-/// The reply to a GET.
+/// Builds the response to a GET.
 pub(crate) fn read(reply: ReadReply, consistency: Consistency, conditions: &Headers) -> Response<Body> {
     let mut response = match reply.found {
-        None => Problem::new(Kind::KeyNotFound, "the key has no value").response(),
+        None => Problem::new(Kind::KeyNotFound, "the key does not exist").response(),
         Some(found) => value(found, conditions),
     };
-    read_origin(response.headers_mut(), consistency, reply.group, reply.epoch, reply.staleness);
+    add_read_headers(response.headers_mut(), consistency, reply.group, reply.epoch, reply.staleness);
     response
 }
 
-/// Adds who answered a read, and how fresh it is.
-pub(crate) fn read_origin(
+/// Adds the headers for a read's consistency, group, epoch and staleness.
+pub(crate) fn add_read_headers(
     headers: &mut HeaderMap,
     consistency: Consistency,
     group: GroupId,
@@ -49,18 +49,18 @@ pub(crate) fn read_origin(
     staleness: Option<Duration>,
 ) {
     headers.insert(CONSISTENCY, HeaderValue::from_static(consistency.name()));
-    origin(headers, group, epoch);
+    add_group_headers(headers, group, epoch);
     if let Some(staleness) = staleness {
-        // It is never older than that.
+        // Round up, because the header is an upper bound.
         let millis = staleness.as_micros().div_ceil(1_000);
-        headers.insert(STALENESS, text(format_args!("{millis}ms")));
+        headers.insert(STALENESS, format_header(format_args!("{millis}ms")));
     }
 }
 
 fn value(found: Found, conditions: &Headers) -> Response<Body> {
     let (version, modified) = (found.version, whole_seconds(found.modified));
-    // Conditions on time are ignored: a group's clock may lag behind others and jumps at a merger, so a later write may have
-    // an earlier date.
+    // `If-Modified-Since` and `If-Unmodified-Since` are ignored. A group's clock can lag behind other groups and jumps
+    // in a merge, so a later write may have an earlier date.
     if conditions.if_match.as_ref().is_some_and(|tags| !tags.matches_strongly(version)) {
         return condition_failed(Some(version)).response();
     }
@@ -68,7 +68,7 @@ fn value(found: Found, conditions: &Headers) -> Response<Body> {
     let mut headers = HeaderMap::with_capacity(HEADERS);
     headers.insert(header::ETAG, entity_tag(version));
     headers.insert(header::LAST_MODIFIED, last_modified(modified, SystemTime::now()));
-    // A cache may keep the value but must ask each time whether it still is the one.
+    // Caches may store the value but must revalidate it on every use.
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     let (status, body) = if is_known {
         (StatusCode::NOT_MODIFIED, Body::empty())
@@ -83,9 +83,9 @@ fn value(found: Found, conditions: &Headers) -> Response<Body> {
     response
 }
 
-/// The reply to a write that was decided. `is_repeatable` tells that it came with an `Idempotency-Key`.
-pub(crate) fn write(reply: WriteReply, is_repeatable: bool) -> Response<Body> {
-    let refused =
+/// Builds the response to a decided write. `is_idempotent` is true if the request had an `Idempotency-Key`.
+pub(crate) fn write(reply: WriteReply, is_idempotent: bool) -> Response<Body> {
+    let rejected =
         |kind, detail: &'static str| Problem::new(kind, detail).with_outcome(WriteOutcome::NotApplied).response();
     let mut response = match reply.outcome {
         Outcome::Written { version, created } => {
@@ -99,22 +99,22 @@ pub(crate) fn write(reply: WriteReply, is_repeatable: bool) -> Response<Body> {
             *response.status_mut() = StatusCode::NO_CONTENT;
             response
         }
-        Outcome::NotFound => refused(Kind::KeyNotFound, "the key has no value"),
+        Outcome::NotFound => rejected(Kind::KeyNotFound, "the key does not exist"),
         Outcome::ConditionFailed { index: _, current } => {
             condition_failed(current).with_outcome(WriteOutcome::NotApplied).response()
         }
         Outcome::IdempotencyMismatch => {
-            refused(Kind::IdempotencyMismatch, "another request to this path came with this Idempotency-Key before")
+            rejected(Kind::IdempotencyMismatch, "this Idempotency-Key was used for a different request to this path")
         }
         Outcome::Unknown => {
-            let detail = "the write may or may not have happened; the system no longer remembers";
+            let detail = "the write may or may not have happened; its result is not available";
             let mut problem = Problem::new(Kind::OutcomeUnknown, detail).with_outcome(WriteOutcome::Unknown);
-            problem.retryable = is_repeatable;
+            problem.retryable = is_idempotent;
             problem.response()
         }
         Outcome::Forgotten { .. } | Outcome::StampAhead { .. } | Outcome::NotOwner | Outcome::Malformed => {
-            tracing::error!(outcome = ?reply.outcome, "the backend let through an outcome that is its own to deal with");
-            refused(Kind::Internal, "the write was refused for a reason that clients do not know")
+            tracing::error!(outcome = ?reply.outcome, "the backend returned an outcome that it should have handled");
+            rejected(Kind::Internal, "the write was rejected for an internal reason")
         }
         Outcome::BatchWritten { .. } => {
             tracing::error!("a single write was answered as a batch");
@@ -122,9 +122,9 @@ pub(crate) fn write(reply: WriteReply, is_repeatable: bool) -> Response<Body> {
             problem.with_outcome(WriteOutcome::Unknown).response()
         }
     };
-    // If nobody answered in time, nobody knows which group would have.
+    // The group is unknown if no group replied before the deadline.
     if reply.group != GroupId::default() {
-        origin(response.headers_mut(), reply.group, reply.epoch);
+        add_group_headers(response.headers_mut(), reply.group, reply.epoch);
     }
     response
 }
@@ -137,21 +137,19 @@ fn condition_failed(current: Option<Version>) -> Problem {
     }
 }
 
-/// What a failure means for the kind of request that met it.
+/// The kind of request that failed, which determines how the failure is reported.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Asked {
-    /// A read.
+pub(crate) enum Access {
     Read,
-    /// A write.
     Write {
-        /// It came with an `Idempotency-Key`, so sending it again is safe whatever became of it.
-        is_repeatable: bool,
+        /// True if the write had an `Idempotency-Key`, which makes a retry safe after any outcome.
+        is_idempotent: bool,
     },
 }
 
-/// The problem of a request without an answer.
-pub(crate) fn failure(failure: Failure, asked: Asked) -> Problem {
-    let is_unknown = asked != Asked::Read && failure.outcome == WriteOutcome::Unknown;
+/// Converts a backend failure into an error reply.
+pub(crate) fn failure(failure: Failure, access: Access) -> Problem {
+    let is_unknown = access != Access::Read && failure.outcome == WriteOutcome::Unknown;
     let kind = match failure.reason {
         Reason::Malformed => Kind::Malformed,
         Reason::Forbidden => Kind::Forbidden,
@@ -170,17 +168,17 @@ pub(crate) fn failure(failure: Failure, asked: Asked) -> Problem {
     let waits = matches!(kind.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS);
     let retry_after = failure.retry_after.or(waits.then_some(DEFAULT_RETRY_AFTER));
     let mut problem = Problem::new(kind, failure.detail).with_retry_after(retry_after);
-    if let Asked::Write { is_repeatable } = asked {
+    if let Access::Write { is_idempotent } = access {
         problem.outcome = Some(failure.outcome);
-        // Sending a write again that may have happened is for the client to decide, unless the repeat is harmless.
+        // A write that may have been applied is retryable only if it has an idempotency key.
         if is_unknown {
-            problem.retryable = is_repeatable && (kind.retryable() || kind == Kind::OutcomeUnknown);
+            problem.retryable = is_idempotent && (kind.retryable() || kind == Kind::OutcomeUnknown);
         }
     }
     problem
 }
 
-/// The same head without the body, for HEAD.
+/// Turns a GET response into a HEAD response.
 pub(crate) fn without_body(response: Response<Body>) -> Response<Body> {
     let (mut head, body) = response.into_parts();
     if head.status != StatusCode::NOT_MODIFIED
@@ -191,10 +189,10 @@ pub(crate) fn without_body(response: Response<Body>) -> Response<Body> {
     Response::from_parts(head, Body::empty())
 }
 
-/// Adds who answered.
-fn origin(headers: &mut HeaderMap, group: GroupId, epoch: Epoch) {
+/// Adds the `Scatter-Group` and `Scatter-Epoch` headers.
+fn add_group_headers(headers: &mut HeaderMap, group: GroupId, epoch: Epoch) {
     thread_local! {
-        /// The last origin's headers: replies in a row mostly come from the same group.
+        /// A cache of the last header values, because consecutive replies usually come from the same group.
         static LAST: RefCell<Option<(GroupId, Epoch, HeaderValue, HeaderValue)>> = const { RefCell::new(None) };
     }
     let (group, epoch) = LAST.with_borrow_mut(|last| match last {
@@ -202,8 +200,8 @@ fn origin(headers: &mut HeaderMap, group: GroupId, epoch: Epoch) {
             (group_text.clone(), epoch_text.clone())
         }
         _ => {
-            let group_text = text(format_args!("{group}"));
-            let epoch_text = text(format_args!("{}.{}", epoch.configuration, epoch.range));
+            let group_text = format_header(format_args!("{group}"));
+            let epoch_text = format_header(format_args!("{}.{}", epoch.configuration, epoch.range));
             *last = Some((group, epoch, group_text.clone(), epoch_text.clone()));
             (group_text, epoch_text)
         }
@@ -213,36 +211,35 @@ fn origin(headers: &mut HeaderMap, group: GroupId, epoch: Epoch) {
 }
 
 fn entity_tag(version: Version) -> HeaderValue {
-    text(format_args!("\"{version}\""))
+    format_header(format_args!("\"{version}\""))
 }
 
 pub(crate) fn whole_seconds(time: LogTime) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs(seconds(time))
 }
 
-/// The same as a number.
+/// Converts a log time to Unix seconds, capped at the latest HTTP date.
 pub(crate) fn seconds(time: LogTime) -> u64 {
     (time.0 / 1_000_000).min(LAST_HTTP_DATE)
 }
 
-/// When a value was written, as clients are told.
+/// Returns the `Last-Modified` value, capped at one second before `now`.
 ///
-/// A value of this very second may be followed by another one before it is over, and a cache on the way may compare their
-/// dates. So the second before is told. Then it is never after the reply's own date either, whatever the group's clock
-/// says.
+/// The key may be written again within the current second, and a cache that compares dates would miss that write. The
+/// cap also keeps the value from exceeding the `Date` header when the group's clock is ahead.
 fn last_modified(modified: SystemTime, now: SystemTime) -> HeaderValue {
-    let told = modified.min(now.checked_sub(SECOND).unwrap_or(now)).max(SystemTime::UNIX_EPOCH);
-    text(format_args!("{}", httpdate::HttpDate::from(told)))
+    let reported = modified.min(now.checked_sub(SECOND).unwrap_or(now)).max(SystemTime::UNIX_EPOCH);
+    format_header(format_args!("{}", httpdate::HttpDate::from(reported)))
 }
 
-/// The longest text of [`text`], in bytes: twice what the longest, a date, has.
+/// The buffer size for formatted header values, about twice the length of the longest value (a date).
 const TEXT_BYTES: usize = 64;
 
-/// A short header value of ASCII.
-fn text(arguments: std::fmt::Arguments<'_>) -> HeaderValue {
+/// Formats a short ASCII header value.
+fn format_header(arguments: std::fmt::Arguments<'_>) -> HeaderValue {
     let mut buffer = [0; TEXT_BYTES];
     let mut rest = &mut buffer[..];
-    // Digits, letters and quotes that fit are always good in a header.
+    // The write cannot fail, because all callers' values fit in the buffer.
     let _ = rest.write_fmt(arguments);
     let length = TEXT_BYTES - rest.len();
     short_value(&buffer[..length])
@@ -253,28 +250,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_told_to_be_a_second_old_at_least() {
+    fn last_modified_is_at_least_one_second_old() {
         let at = |millis: u64| SystemTime::UNIX_EPOCH + Duration::from_millis(millis);
-        for (modified, now, told) in [
+        for (modified, now, reported) in [
             (5000, 9999, "Thu, 01 Jan 1970 00:00:05 GMT"),
             (5000, 6000, "Thu, 01 Jan 1970 00:00:05 GMT"),
             (5000, 5999, "Thu, 01 Jan 1970 00:00:04 GMT"),
-            // The group's clock is ahead of this one.
+            // The group's clock is ahead of the server's clock.
             (9000, 5000, "Thu, 01 Jan 1970 00:00:04 GMT"),
             (9000, 0, "Thu, 01 Jan 1970 00:00:00 GMT"),
         ] {
-            assert_eq!(last_modified(at(modified), at(now)), told, "{modified} at {now}");
+            assert_eq!(last_modified(at(modified), at(now)), reported, "{modified} at {now}");
         }
     }
 
     #[test]
-    fn only_versions_tell_whether_a_value_has_changed() {
+    fn reads_ignore_date_preconditions() {
         let found = Found { version: Version(7), modified: LogTime(5_900_000), value: "x".into() };
         let status = |pairs: &[(&'static str, &str)]| {
             let pairs = pairs
                 .iter()
                 .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_str(value).expect("a header")));
-            let headers = Headers::read(&pairs.collect()).expect("headers");
+            let headers = Headers::parse(&pairs.collect()).expect("headers");
             value(found.clone(), &headers).status().as_u16()
         };
         let (earlier, later) = ("Thu, 01 Jan 1970 00:00:01 GMT", "Thu, 01 Jan 1970 00:00:09 GMT");

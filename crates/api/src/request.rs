@@ -1,9 +1,9 @@
-//! What a request says: its key, query and headers, checked. Everything here refuses rather than guesses.
+//! Parses and validates a request's key, query and headers. Ambiguous input is rejected.
 
 use crate::backend::Consistency;
+use crate::duration;
 use crate::entity_tag::{TagError, Tags};
 use crate::settings::ApiSettings;
-use crate::span;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue};
 use scatter_core::codec::Encode as _;
@@ -19,16 +19,18 @@ pub(crate) fn malformed(detail: impl Into<std::borrow::Cow<'static, str>>) -> Pr
     Problem::new(Kind::Malformed, detail)
 }
 
-/// The raw key and the query of a request whose path goes on with `rest`. A key that clients would take for a step in the path, such as
-/// `..`, may stand first in the query instead: `/v1/kv/?key=..`.
-pub(crate) fn addressed<'a>(rest: &'a str, query: Option<&'a str>) -> (&'a str, Option<&'a str>) {
+/// Returns the percent-encoded key and the remaining query. `rest` is the path after `/v1/kv/`.
+///
+/// HTTP clients normalize path segments such as `..`, so the key may instead be the first query parameter:
+/// `/v1/kv/?key=..`.
+pub(crate) fn key_and_query<'a>(rest: &'a str, query: Option<&'a str>) -> (&'a str, Option<&'a str>) {
     match query.filter(|_| rest.is_empty()).and_then(|query| query.strip_prefix("key=")) {
         Some(named) => named.split_once('&').map_or((named, None), |(key, query)| (key, Some(query))),
         None => (rest, query),
     }
 }
 
-/// The key that the rest of a raw path names.
+/// Decodes and validates a percent-encoded key.
 pub(crate) fn key(raw: &str) -> Result<Key, Problem> {
     let bytes =
         decode(raw).ok_or_else(|| malformed("the key has a `%` that is not followed by two hexadecimal digits"))?;
@@ -40,7 +42,7 @@ pub(crate) fn key(raw: &str) -> Result<Key, Problem> {
 fn decode(raw: &str) -> Option<Bytes> {
     let raw = raw.as_bytes();
     if !raw.contains(&b'%') {
-        // One allocation holds a short key and the count of its clones.
+        // `SmallVec` puts a short key and its reference count in a single allocation.
         return Some(Bytes::from_owner(SmallVec::<[u8; 64]>::from_slice(raw)));
     }
     let mut bytes = Vec::with_capacity(raw.len());
@@ -63,12 +65,12 @@ fn digit(byte: u8) -> Option<u8> {
     }
 }
 
-/// [`raw_parameters`] whose values are text.
+/// Like [`raw_parameters`], but converts the values to strings.
 fn parameters<const N: usize>(query: Option<&str>, names: [&'static str; N]) -> Result<[Option<String>; N], Problem> {
     Ok(raw_parameters(query, names)?.map(|value| value.map(|value| String::from_utf8_lossy(&value).into_owned())))
 }
 
-/// The value of each of `names` in the query, in their order. Any other name, and any name twice, is refused.
+/// Returns the decoded query parameters in the order of `names`. Rejects unknown and duplicate parameters.
 pub(crate) fn raw_parameters<const N: usize>(
     query: Option<&str>,
     names: [&'static str; N],
@@ -78,12 +80,18 @@ pub(crate) fn raw_parameters<const N: usize>(
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         let name = decode(name).and_then(|bytes| String::from_utf8(bytes.into()).ok());
         let (Some(name), Some(value)) = (name, decode(value)) else {
-            return Err(malformed(format!("the query parameter `{}` is not well encoded", brief(pair))));
+            return Err(malformed(format!(
+                "the query parameter `{}` is not correctly percent-encoded",
+                truncate(pair)
+            )));
         };
         let Some(index) = names.iter().position(|known| *known == name) else {
-            let known =
-                if N == 0 { "this request takes none".to_owned() } else { format!("known are {}", names.join(", ")) };
-            return Err(malformed(format!("the query parameter `{}` is unknown; {known}", brief(&name))));
+            let known = if N == 0 {
+                "this request takes none".to_owned()
+            } else {
+                format!("expected one of: {}", names.join(", "))
+            };
+            return Err(malformed(format!("the query parameter `{}` is unknown; {known}", truncate(&name))));
         };
         if values[index].replace(value).is_some() {
             return Err(malformed(format!("the query parameter `{name}` is given twice")));
@@ -92,89 +100,90 @@ pub(crate) fn raw_parameters<const N: usize>(
     Ok(values)
 }
 
-pub(crate) fn brief(text: &str) -> String {
+pub(crate) fn truncate(text: &str) -> String {
     text.chars().take(64).collect()
 }
 
-/// The consistency that a read's query asks for, and how long it may wait.
+/// Parses the query of a read. Returns the consistency level and the long poll duration.
 pub(crate) fn read_query(query: Option<&str>) -> Result<(Consistency, Option<Duration>), Problem> {
     if query.is_none() {
         return Ok((Consistency::Linearizable, None));
     }
     let [consistency, max_staleness, wait] = parameters(query, ["consistency", "max_staleness", "wait"])?;
-    Ok((consistency_of(consistency, max_staleness)?, wait_of(wait)?))
+    Ok((parse_consistency(consistency, max_staleness)?, parse_wait(wait)?))
 }
 
-fn wait_of(text: Option<String>) -> Result<Option<Duration>, Problem> {
-    text.map(|text| parse_span("query parameter", "wait", &text)).transpose()
+fn parse_wait(text: Option<String>) -> Result<Option<Duration>, Problem> {
+    text.map(|text| parse_duration("query parameter", "wait", &text)).transpose()
 }
 
-/// The consistency that the values of `consistency` and `max_staleness` ask for.
-pub(crate) fn consistency_of(
+/// Parses the query parameters `consistency` and `max_staleness`.
+pub(crate) fn parse_consistency(
     consistency: Option<String>,
     max_staleness: Option<String>,
 ) -> Result<Consistency, Problem> {
-    let max_staleness = max_staleness.map(|text| parse_span("query parameter", "max_staleness", &text)).transpose()?;
+    let max_staleness =
+        max_staleness.map(|text| parse_duration("query parameter", "max_staleness", &text)).transpose()?;
     match (consistency.as_deref().unwrap_or("linearizable"), max_staleness) {
         ("linearizable", None) => Ok(Consistency::Linearizable),
         ("any", None) => Ok(Consistency::Any),
         ("bounded", Some(max_staleness)) => Ok(Consistency::Bounded { max_staleness }),
         ("bounded", None) => Err(malformed("`consistency=bounded` needs `max_staleness`, such as max_staleness=5s")),
-        ("linearizable" | "any", Some(_)) => Err(malformed("`max_staleness` goes with `consistency=bounded` only")),
+        ("linearizable" | "any", Some(_)) => Err(malformed("`max_staleness` is valid with `consistency=bounded` only")),
         (other, _) => Err(malformed(format!(
             "the query parameter `consistency` = `{}` is not linearizable, bounded or any",
-            brief(other)
+            truncate(other)
         ))),
     }
 }
 
-/// The time-to-live that a put's query asks for, in milliseconds, and how long it may wait.
+/// Parses the query of a PUT. Returns the time to live in milliseconds and the long poll duration.
 pub(crate) fn put_query(query: Option<&str>) -> Result<(Option<u64>, Option<Duration>), Problem> {
     let [ttl, wait] = parameters(query, ["ttl", "wait"])?;
-    let ttl = ttl.map(|text| parse_span("query parameter", "ttl", &text)).transpose()?;
-    Ok((ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)), wait_of(wait)?))
+    let ttl = ttl.map(|text| parse_duration("query parameter", "ttl", &text)).transpose()?;
+    Ok((ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)), parse_wait(wait)?))
 }
 
-/// For requests that take no parameter.
+/// Rejects any query parameter.
 pub(crate) fn no_parameters(query: Option<&str>) -> Result<(), Problem> {
     parameters(query, []).map(|[]| ())
 }
 
-fn parse_span(what: &str, name: &str, text: &str) -> Result<Duration, Problem> {
-    span::parse(text).map_err(|error| malformed(format!("the {what} `{name}` = `{}` {error}", brief(text))))
+fn parse_duration(what: &str, name: &str, text: &str) -> Result<Duration, Problem> {
+    duration::parse(text).map_err(|error| malformed(format!("the {what} `{name}` = `{}` {error}", truncate(text))))
 }
 
-/// The headers that matter, of any request.
+/// The parsed request headers that the data API uses.
 #[derive(Default, Debug)]
 pub(crate) struct Headers {
     pub(crate) if_match: Option<Tags>,
     pub(crate) if_none_match: Option<Tags>,
     pub(crate) idempotency_key: Option<Bytes>,
     timeout: Option<Duration>,
-    /// What is not supported, and must not be ignored on a write.
+    /// True if the request has `If-Unmodified-Since`, which writes do not support and must not silently ignore.
     has_time_condition: bool,
     has_content_range: bool,
 }
 
-/// What must hold for a write to happen.
+/// The precondition of a write.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Wanted {
+pub(crate) struct Precondition {
     pub(crate) condition: Condition,
-    /// Further versions that will do in place of the condition's.
+    /// Further versions from `If-Match` that also satisfy the precondition.
     pub(crate) others: Vec<Version>,
 }
 
-impl From<Condition> for Wanted {
+impl From<Condition> for Precondition {
     fn from(condition: Condition) -> Self {
         Self { condition, others: Vec::new() }
     }
 }
 
-/// The version of no key: they begin with 1.
+/// A version that matches no key, because versions start at 1.
 const NO_VERSION: Version = Version(0);
 
 impl Headers {
-    pub(crate) fn read(headers: &HeaderMap) -> Result<Self, Problem> {
+    pub(crate) fn parse(headers: &HeaderMap) -> Result<Self, Problem> {
         let mut read = Self::default();
         for (name, value) in headers {
             match name.as_str() {
@@ -190,27 +199,27 @@ impl Headers {
         Ok(read)
     }
 
-    /// How long the whole request may take.
+    /// Returns the timeout for the whole request.
     pub(crate) fn timeout(&self, settings: &ApiSettings) -> Result<Duration, Problem> {
         let Some(timeout) = self.timeout else { return Ok(Duration::from_millis(settings.default_timeout_ms)) };
         if timeout > Duration::from_millis(settings.maximum_timeout_ms) {
-            let most = settings.maximum_timeout_ms;
-            return Err(malformed(format!("the header `Request-Timeout` is over {most}ms (`api.maximum_timeout_ms`)")));
+            let max = settings.maximum_timeout_ms;
+            return Err(malformed(format!("the header `Request-Timeout` is over {max}ms (`api.maximum_timeout_ms`)")));
         }
         Ok(timeout)
     }
 
-    /// Whether the client has said how long that is.
+    /// Returns true if the client sent `Request-Timeout`.
     pub(crate) const fn has_timeout(&self) -> bool {
         self.timeout.is_some()
     }
 
-    /// Whether the conditions of a read hold for a key of this version, or for one that is not there.
-    pub(crate) fn hold_for(&self, version: Option<Version>) -> bool {
+    /// Returns true if a read's preconditions hold for a key at `version`. `None` means that the key does not exist.
+    pub(crate) fn preconditions_hold(&self, version: Option<Version>) -> bool {
         let is_wanted = |tags: &Tags| version.is_some_and(|version| tags.matches_strongly(version));
         let is_known = |tags: &Tags| match version {
             Some(version) => tags.matches_weakly(version),
-            // A client that names no version has no value, so a missing key is no change for it.
+            // A client that sends only `""` has no cached value, so a missing key counts as unchanged.
             None => tags.is_empty(),
         };
         self.if_match.as_ref().is_none_or(is_wanted) && !self.if_none_match.as_ref().is_some_and(is_known)
@@ -220,13 +229,13 @@ impl Headers {
         self.if_match.is_some() || self.if_none_match.is_some()
     }
 
-    /// The condition of a write.
-    pub(crate) fn condition(&self, write: WriteKind) -> Result<Wanted, Problem> {
+    /// Derives a write's precondition from the headers, and rejects unsupported combinations.
+    pub(crate) fn condition(&self, write: WriteKind) -> Result<Precondition, Problem> {
         if self.has_content_range {
-            return Err(malformed("the header `Content-Range` is not supported: a write is of the whole value"));
+            return Err(malformed("the header `Content-Range` is not supported: a write replaces the whole value"));
         }
         match (&self.if_match, &self.if_none_match) {
-            // Beside If-Match it means nothing (RFC 9110, 13.1.4).
+            // `If-Unmodified-Since` must be ignored if `If-Match` is present (RFC 9110, 13.1.4).
             (None, _) if self.has_time_condition => Err(malformed(
                 "the header `If-Unmodified-Since` is not supported on writes; use If-Match with a version",
             )),
@@ -239,20 +248,20 @@ impl Headers {
         }
     }
 
-    /// The key must have one of these versions. A list of none is one that no key matches.
-    fn one_of(&self, versions: Vec<Version>) -> Result<Wanted, Problem> {
+    /// Returns the precondition that the key has one of `versions`. An empty list matches no key.
+    fn one_of(&self, versions: Vec<Version>) -> Result<Precondition, Problem> {
         let mut versions = versions.into_iter();
         let version = versions.next().unwrap_or(NO_VERSION);
-        let wanted = Wanted { condition: Condition::VersionIs { version }, others: versions.collect() };
-        // Each is an attempt of its own, and what a repeat hears is what the first attempt heard.
-        if !wanted.others.is_empty() && self.idempotency_key.is_some() {
+        let precondition = Precondition { condition: Condition::VersionIs { version }, others: versions.collect() };
+        // Each version needs a separate attempt, but an idempotency key would replay the first attempt's result.
+        if !precondition.others.is_empty() && self.idempotency_key.is_some() {
             return Err(malformed("with an `Idempotency-Key`, `If-Match` on a write takes one version or `*`"));
         }
-        Ok(wanted)
+        Ok(precondition)
     }
 }
 
-/// Which write; the number is what [`Idempotency::method`] holds.
+/// The method of a write. The discriminant is stored in [`Idempotency::method`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum WriteKind {
     Put = b'P' as isize,
@@ -260,23 +269,23 @@ pub(crate) enum WriteKind {
 }
 
 fn add_tags(tags: &mut Option<Tags>, name: &str, value: &HeaderValue) -> Result<(), Problem> {
-    let wrong = |error: TagError| malformed(format!("the header `{name}` {error}"));
-    let more = Tags::parse(value.as_bytes()).map_err(wrong)?;
+    let invalid = |error: TagError| malformed(format!("the header `{name}` {error}"));
+    let more = Tags::parse(value.as_bytes()).map_err(invalid)?;
     *tags = Some(match tags.take() {
         None => more,
-        Some(before) => before.join(more).map_err(wrong)?,
+        Some(before) => before.join(more).map_err(invalid)?,
     });
     Ok(())
 }
 
-fn once<T>(place: &mut Option<T>, name: &str, value: T) -> Result<(), Problem> {
-    match place.replace(value) {
+fn once<T>(slot: &mut Option<T>, name: &str, value: T) -> Result<(), Problem> {
+    match slot.replace(value) {
         None => Ok(()),
         Some(_) => Err(malformed(format!("the header `{name}` is given twice"))),
     }
 }
 
-/// The key with or without the double quotes that a structured header field has.
+/// Parses an `Idempotency-Key`. The double quotes of a structured header field are optional.
 fn idempotency_key(value: &HeaderValue) -> Result<Bytes, Problem> {
     let value = value.as_bytes().trim_ascii();
     let key = match value {
@@ -285,7 +294,7 @@ fn idempotency_key(value: &HeaderValue) -> Result<Bytes, Problem> {
     };
     if key.is_empty() || key.len() > MAX_IDEMPOTENCY_KEY_BYTES {
         return Err(malformed(format!(
-            "the header `Idempotency-Key` has 1 to {MAX_IDEMPOTENCY_KEY_BYTES} bytes, not {}",
+            "the header `Idempotency-Key` must have 1 to {MAX_IDEMPOTENCY_KEY_BYTES} bytes, not {}",
             key.len()
         )));
     }
@@ -294,11 +303,11 @@ fn idempotency_key(value: &HeaderValue) -> Result<Bytes, Problem> {
 
 fn timeout(value: &HeaderValue) -> Result<Duration, Problem> {
     let text = value.to_str().map_err(|_| malformed("the header `Request-Timeout` is not text"))?;
-    parse_span("header", "Request-Timeout", text.trim_ascii())
+    parse_duration("header", "Request-Timeout", text.trim_ascii())
 }
 
-/// The record of an `Idempotency-Key`: the digest covers all that the request asks for, each part of a known length or
-/// preceded by it.
+/// Builds the idempotency record of a write. The digest covers the method, key, condition, TTL and body. Every part
+/// before the body has a fixed length or a length prefix, so the encoding is unambiguous.
 pub(crate) fn idempotency(
     idempotency_key: Bytes,
     write: WriteKind,
@@ -308,13 +317,13 @@ pub(crate) fn idempotency(
     body: &Bytes,
 ) -> Idempotency {
     let method = write as u8;
-    let mut asked = BytesMut::with_capacity(64 + key.bytes().len());
-    asked.put_u8(method);
-    key.encode(&mut asked);
-    condition.encode(&mut asked);
-    ttl_ms.encode(&mut asked);
+    let mut encoded = BytesMut::with_capacity(64 + key.bytes().len());
+    encoded.put_u8(method);
+    key.encode(&mut encoded);
+    condition.encode(&mut encoded);
+    ttl_ms.encode(&mut encoded);
     let mut digest = Xxh3::new();
-    digest.update(&asked);
+    digest.update(&encoded);
     digest.update(body);
     Idempotency { key: idempotency_key, method, digest: digest.digest128() }
 }
@@ -355,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_key_is_refused() {
+    fn rejects_invalid_keys() {
         for raw in ["%", "a%", "%4", "%4g", "%g4", "%%41", "%+1", "% 1"] {
             assert!(detail(key(raw)).contains("two hexadecimal digits"), "{raw}");
         }
@@ -365,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn consistency_is_read() {
+    fn parses_consistency() {
         let bounded = Consistency::Bounded { max_staleness: Duration::from_secs(5) };
         for (query, expected) in [
             (None, Consistency::Linearizable),
@@ -381,17 +390,17 @@ mod tests {
     }
 
     #[test]
-    fn bad_queries_are_refused_by_name() {
+    fn query_errors_name_the_parameter() {
         for (query, part) in [
             ("consistency=strong", "`strong` is not linearizable, bounded or any"),
             ("consistency=bounded", "needs `max_staleness`"),
             ("max_staleness=5s", "`consistency=bounded` only"),
             ("consistency=bounded&max_staleness=5", "`max_staleness` = `5`"),
-            ("ttl=5s", "`ttl` is unknown; known are consistency, max_staleness"),
+            ("ttl=5s", "`ttl` is unknown; expected one of: consistency, max_staleness"),
             ("consistency=any&consistency=any", "`consistency` is given twice"),
             ("consistency=%ff", "is not linearizable, bounded or any"),
             ("wait=30", "`wait` = `30` is not a whole number"),
-            ("consistency=%f", "not well encoded"),
+            ("consistency=%f", "not correctly percent-encoded"),
         ] {
             let detail = detail(consistency(Some(query)));
             assert!(detail.contains(part), "{query}: {detail}");
@@ -402,7 +411,7 @@ mod tests {
             ("ttl=forever", "`ttl` = `forever`"),
             ("ttl=1s&ttl=1s", "`ttl` is given twice"),
             ("ttl=999999d", "36500 days"),
-            ("consistency=any", "`consistency` is unknown; known are ttl"),
+            ("consistency=any", "`consistency` is unknown; expected one of: ttl"),
         ] {
             let detail = detail(ttl_ms(Some(query)));
             assert!(detail.contains(part), "{query}: {detail}");
@@ -416,11 +425,11 @@ mod tests {
         for (name, value) in pairs {
             map.append(*name, HeaderValue::from_bytes(value.as_bytes()).expect("a header"));
         }
-        Headers::read(&map)
+        Headers::parse(&map)
     }
 
     #[test]
-    fn conditions_of_writes() {
+    fn parses_write_preconditions() {
         let condition = |pairs: &[_], write| headers(pairs).and_then(|headers| headers.condition(write));
         let put = |pairs: &[_]| condition(pairs, WriteKind::Put);
         let version = |version| Condition::VersionIs { version: Version(version) };
@@ -432,7 +441,7 @@ mod tests {
         for nothing in ["W/\"7\"", "\"x\"", "W/\"7\", \"x\""] {
             assert_eq!(put(&[("if-match", nothing)]), Ok(version(0).into()), "{nothing}");
         }
-        let several = Ok(Wanted { condition: version(9), others: vec![Version(8), Version(7)] });
+        let several = Ok(Precondition { condition: version(9), others: vec![Version(8), Version(7)] });
         assert_eq!(put(&[("if-match", "\"8\", W/\"10\", \"9\", \"x\""), ("if-match", "\"7\", \"8\"")]), several);
         for (pairs, part) in [
             (&[("if-match", "7")][..], "`If-Match` is not `*` or a list"),
@@ -478,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn the_digest_covers_all_that_is_asked() {
+    fn digest_covers_the_whole_request() {
         let key = |text: &'static str| Key::new(text.as_bytes()).expect("a key");
         let body = Bytes::from_static;
         let digest = |write, key: &Key, condition, ttl, body: &Bytes| {
@@ -498,14 +507,14 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn any_text_is_read_or_refused(text: String) {
+        fn arbitrary_text_does_not_panic(text: String) {
             let _ = key(&text);
             let _ = consistency(Some(&text));
             let _ = ttl_ms(Some(&text));
         }
 
         #[test]
-        fn encoded_keys_read_back(bytes in proptest::collection::vec(proptest::prelude::any::<u8>(), 1..300)) {
+        fn encoded_keys_round_trip(bytes in proptest::collection::vec(proptest::prelude::any::<u8>(), 1..300)) {
             let raw: String = bytes.iter().map(|byte| format!("%{byte:02X}")).collect();
             let key = key(&raw).expect("a key");
             proptest::prop_assert_eq!(key.bytes(), &bytes);

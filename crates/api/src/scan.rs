@@ -1,19 +1,19 @@
-//! `GET /v1/kv?…`: one page of keys as a JSON document or as Protocol Buffers, or page after page as JSON lines.
+//! Scans (`GET /v1/kv?…`). Returns one page as JSON or Protocol Buffers, or streams all pages as JSON lines.
 
-mod form;
+mod format;
 mod json;
 mod protobuf;
-mod question;
+mod query;
 
 use crate::backend::{Backend, Failure, Reason, ScanReply, ScanRequest};
 use crate::outgoing::reread_budget;
-use crate::reply::{self, Asked};
+use crate::reply::{self, Access};
 use crate::request::Headers;
 use crate::settings::ApiSettings;
 use futures::{StreamExt as _, stream};
 use http::Response;
 use http::header::{self, HeaderMap, HeaderValue};
-use question::Question;
+use query::ScanQuery;
 use scatter_auth::{Caller, Need};
 use scatter_core::scan::{Rows, Scan};
 use scatter_service::http::{Body, Budget, HttpSettings, Lease, SMALL_REPLY_BYTES};
@@ -22,7 +22,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub(crate) use form::Form;
+pub(crate) use format::Format;
 pub(crate) use protobuf::SCHEMA;
 
 /// The last line of a complete listing with `end_marker`.
@@ -32,7 +32,8 @@ const END_LINE: &[u8] = b"{\"end\":true}\n";
 pub struct Scans<B> {
     backend: B,
     settings: ApiSettings,
-    /// One slot for each page that is being read. A slow client holds none.
+    /// Limits the number of pages being read. A slot is released before its page is sent, so slow clients hold no
+    /// slots.
     slots: Budget,
     replies: Budget,
     rereads: Budget,
@@ -41,87 +42,91 @@ pub struct Scans<B> {
 }
 
 impl<B: Backend> Scans<B> {
-    /// Scans within these limits. Large pages are charged to `replies` until they are sent.
+    /// Creates the scan handler. Large pages are charged to `replies` until they are sent.
     pub fn new(backend: B, settings: &ApiSettings, http: &HttpSettings, replies: Budget, shutdown: Shutdown) -> Self {
-        let slots = Budget::new(settings.maximum_scans, "too many scans are under way (`api.maximum_scans`)");
+        let slots = Budget::new(settings.maximum_scans, "too many scans are in progress (`api.maximum_scans`)");
         let linger = Duration::from_millis(http.linger_ms);
         Self { backend, settings: settings.clone(), slots, replies, rereads: reread_budget(), shutdown, linger }
     }
 
-    /// Answers a request with this query and these headers.
+    /// Handles one scan request.
     pub async fn respond(
         &self,
         query: Option<&str>,
         headers: &HeaderMap,
         caller: Caller,
     ) -> Result<Response<Body>, Problem> {
-        let (question, timeout) = (Question::read(query)?, Headers::read(headers)?.timeout(&self.settings)?);
-        caller.foresee(Need::List(question.rest.bounds().into()))?;
-        let (form, consistency) = (Form::accepted(headers), question.consistency);
+        let (query, timeout) = (ScanQuery::parse(query)?, Headers::parse(headers)?.timeout(&self.settings)?);
+        caller.precheck(Need::List(query.rest.bounds().into()))?;
+        let (format, consistency) = (Format::accepted(headers), query.consistency);
         let (backend, slots, rereads) = (self.backend.clone(), self.slots.clone(), self.rereads.clone());
         let memory = Arc::new(self.replies.lease(&caller));
-        let scanning =
-            Scanning { backend, caller, question, form, timeout, slots, rereads, memory: Arc::clone(&memory) };
-        let (bytes, ScanReply { rest, group, epoch, staleness, .. }) = scanning.page(&scanning.question.rest).await?;
-        let is_stream = form == Form::Lines && scanning.question.limit.is_none();
+        let scan = ActiveScan { backend, caller, query, format, timeout, slots, rereads, memory: Arc::clone(&memory) };
+        let (bytes, ScanReply { rest, group, epoch, staleness, .. }) = scan.page(&scan.query.rest).await?;
+        let is_stream = format == Format::Lines && scan.query.limit.is_none();
         let mut response = Response::new(match rest {
-            Some(rest) if is_stream => scanning.stream(bytes, rest, self.shutdown.clone(), self.linger),
+            Some(rest) if is_stream => scan.stream(bytes, rest, self.shutdown.clone(), self.linger),
             _ => Body::from(bytes),
         });
         response.extensions_mut().insert(memory);
         let headers = response.headers_mut();
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(form.media_type()));
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(format.media_type()));
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-        reply::read_origin(headers, consistency, group, epoch, staleness);
+        reply::add_read_headers(headers, consistency, group, epoch, staleness);
         Ok(response)
     }
 }
 
-/// One scan under way.
-struct Scanning<B> {
+/// A scan in progress.
+struct ActiveScan<B> {
     backend: B,
-    /// Judged anew for each page.
+    /// The user, who is authorized again for each page.
     caller: Caller,
-    question: Question,
-    /// For each page.
+    query: ScanQuery,
+    /// The timeout for each page.
     timeout: Duration,
-    form: Form,
+    format: Format,
     slots: Budget,
     rereads: Budget,
-    /// Covers the page that is being sent.
+    /// The memory lease for the page being sent.
     memory: Arc<Lease>,
 }
 
-impl<B: Backend> Scanning<B> {
-    /// The next page, encoded, and its reply without the rows. A problem has the cursor to resume from.
+impl<B: Backend> ActiveScan<B> {
+    /// Reads the next page. Returns the encoded page and the backend's reply without its rows. Errors include the
+    /// cursor to resume from.
     async fn page(&self, rest: &Scan) -> Result<(Vec<u8>, ScanReply), Problem> {
-        let resumable = |problem: Problem| problem.with_cursor(self.question.cursor(rest));
+        let resumable = |problem: Problem| problem.with_cursor(self.query.cursor(rest));
         self.memory.release();
-        self.caller.pace().await;
+        self.caller.throttle().await;
         let deadline = Instant::now() + self.timeout;
         let mut reread = None;
         loop {
             let mut reply = self.read(rest, deadline).await.map_err(resumable)?;
             let bytes = self.encode(&std::mem::take(&mut reply.rows), reply.rest.as_ref());
             let length = bytes.len();
-            if length <= SMALL_REPLY_BYTES || self.memory.try_hold(length) {
+            if length <= SMALL_REPLY_BYTES || self.memory.try_reserve(length) {
                 self.memory.start_transfer();
                 return Ok((bytes, reply));
             }
-            // Queued requests must not hold memory, so the page is read again once there is room.
+            // Queued requests must not hold memory, so drop the page and read it again once the budget allows.
             drop((bytes, reply, reread.take()));
             self.memory.release();
-            self.memory.hold(length, deadline.into()).await.map_err(resumable)?;
-            reread.insert(self.rereads.lease(&self.caller)).hold(length, deadline.into()).await.map_err(resumable)?;
+            self.memory.reserve(length, deadline.into()).await.map_err(resumable)?;
+            reread
+                .insert(self.rereads.lease(&self.caller))
+                .reserve(length, deadline.into())
+                .await
+                .map_err(resumable)?;
         }
     }
 
     async fn read(&self, rest: &Scan, deadline: Instant) -> Result<ScanReply, Problem> {
-        let Question { limit, keys_only, consistency, .. } = self.question;
-        let limit = limit.unwrap_or(question::DEFAULT_LIMIT);
+        let ScanQuery { limit, keys_only, consistency, .. } = self.query;
+        let limit = limit.unwrap_or(query::DEFAULT_LIMIT);
         let slot = self.slots.lease(&self.caller);
-        slot.hold(1, deadline.into()).await?;
+        slot.reserve(1, deadline.into()).await?;
         let request = ScanRequest { scan: rest.clone(), limit, keys_only, consistency, deadline };
         let request = self.caller.renewed().allow(request)?;
         let page = tokio::select! {
@@ -130,25 +135,26 @@ impl<B: Backend> Scanning<B> {
             problem = slot.revoked() => return Err(problem),
         };
         page.map_err(|failure| {
-            // A group whose members are silent lacks a majority no less than one whose members say so.
+            // Report a timeout as 503: a group that does not respond is unavailable, like one that reports a lost
+            // quorum.
             let is_late = failure.reason == Reason::Deadline;
             let failure = if is_late { Failure { reason: Reason::Unavailable, ..failure } } else { failure };
-            reply::failure(failure, Asked::Read)
+            reply::failure(failure, Access::Read)
         })
     }
 
     fn encode(&self, rows: &Rows, rest: Option<&Scan>) -> Vec<u8> {
-        let cursor = rest.map(|rest| self.question.cursor(rest));
-        match self.form {
-            Form::Json => json::document(rows, cursor.as_deref()),
-            Form::Protobuf => protobuf::page(rows, cursor.as_deref()),
-            Form::Lines => {
+        let cursor = rest.map(|rest| self.query.cursor(rest));
+        match self.format {
+            Format::Json => json::document(rows, cursor.as_deref()),
+            Format::Protobuf => protobuf::page(rows, cursor.as_deref()),
+            Format::Lines => {
                 let mut lines = json::lines(rows);
                 match cursor {
-                    Some(cursor) if self.question.limit.is_some() => {
+                    Some(cursor) if self.query.limit.is_some() => {
                         lines.extend_from_slice(format!("{{\"cursor\":\"{cursor}\"}}\n").as_bytes());
                     }
-                    None if self.question.end_marker => lines.extend_from_slice(END_LINE),
+                    None if self.query.end_marker => lines.extend_from_slice(END_LINE),
                     _ => {}
                 }
                 lines
@@ -159,21 +165,21 @@ impl<B: Backend> Scanning<B> {
     /// Streams `first` and all further pages, each read when the client has received the previous one. A failed page
     /// or a shutdown ends the stream with a problem line.
     fn stream(self, first: Vec<u8>, rest: Scan, shutdown: Shutdown, linger: Duration) -> Body {
-        let pages = stream::unfold((self, Some(rest), shutdown), move |(scanning, rest, shutdown)| async move {
+        let pages = stream::unfold((self, Some(rest), shutdown), move |(scan, rest, shutdown)| async move {
             let rest = rest?;
             let page = tokio::select! {
                 biased;
                 () = shutdown.after(linger) => {
                     let problem = Problem::new(Kind::NotReady, "the server is shutting down; resume from the cursor");
-                    Err(problem.with_cursor(scanning.question.cursor(&rest)))
+                    Err(problem.with_cursor(scan.query.cursor(&rest)))
                 }
-                page = scanning.page(&rest) => page,
+                page = scan.page(&rest) => page,
             };
             let (lines, rest) = match page {
                 Ok((lines, reply)) => (lines, reply.rest),
                 Err(problem) => ([&problem.document()[..], b"\n"].concat(), None),
             };
-            Some((lines, (scanning, rest, shutdown)))
+            Some((lines, (scan, rest, shutdown)))
         });
         Body::stream(axum::body::Body::from_stream(stream::iter([first]).chain(pages).map(Ok::<_, Infallible>)))
     }

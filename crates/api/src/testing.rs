@@ -1,4 +1,4 @@
-//! A backend in memory, for tests and for measuring the API by itself.
+//! An in-memory backend for tests.
 
 use crate::backend::{
     Backend, Consistency, Epoch, Failure, ReadPath, ReadReply, ReadRequest, Reason, ScanReply, ScanRequest, WriteReply,
@@ -16,18 +16,18 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The group that [`Memory`] says it is.
+/// The group ID that [`MemoryBackend`] reports.
 pub const GROUP: GroupId = GroupId(0xabc);
 
-/// The versions that [`Memory`] says its group has.
+/// The epoch that [`MemoryBackend`] reports.
 pub const EPOCH: Epoch = Epoch { configuration: ConfigurationVersion(3), range: RangeVersion(2) };
 
-/// The log time of [`Memory`]'s first write: the end of 2023.
+/// The log time of [`MemoryBackend`]'s first write: the end of 2023.
 const FIRST: LogTime = LogTime(1_704_067_199_000_000);
 
-/// Keys in a map. Clones share it.
+/// A backend that stores keys in a hash map. Clones share the map.
 #[derive(Clone, Default, Debug)]
-pub struct Memory {
+pub struct MemoryBackend {
     state: Arc<Mutex<State>>,
     written: Arc<tokio::sync::Notify>,
 }
@@ -37,9 +37,9 @@ struct State {
     keys: HashMap<Key, Stored>,
     records: HashMap<(Key, u8, Bytes), (u128, Outcome)>,
     last: u64,
-    planned: VecDeque<Planned>,
+    injected: VecDeque<InjectedResult>,
     writes: Vec<WriteRequest>,
-    keeps_writes: bool,
+    records_writes: bool,
 }
 
 #[derive(Debug)]
@@ -48,34 +48,34 @@ struct Stored {
     expires: Option<Instant>,
 }
 
-/// What the next request gets instead of an answer from the map.
+/// An injected result that replaces the normal handling of one request.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Planned {
-    /// This failure.
+pub enum InjectedResult {
+    /// The request fails with this error.
     Failure(Failure),
-    /// For a write, this outcome.
+    /// A write returns this outcome. A read or scan consumes the entry and runs normally.
     Outcome(Outcome),
 }
 
-impl Memory {
-    /// An empty map.
+impl MemoryBackend {
+    /// Creates an empty store.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Has a later request meet this; each plan is used once, in order.
-    pub fn plan(&self, planned: Planned) {
-        self.state.lock().planned.push_back(planned);
+    /// Queues an injected result. Each request consumes one queued result, in order.
+    pub fn inject(&self, injected: InjectedResult) {
+        self.state.lock().injected.push_back(injected);
     }
 
-    /// Keeps writes from here on, for [`Self::writes`].
-    pub fn keep_writes(&self) {
-        self.state.lock().keeps_writes = true;
+    /// Starts recording write requests for [`Self::writes`].
+    pub fn record_writes(&self) {
+        self.state.lock().records_writes = true;
     }
 
-    /// Returns once a key's version is wanted, or at `until`.
-    async fn until(&self, key: &Key, is_wanted: impl Fn(Option<Version>) -> bool, until: Instant) {
+    /// Waits until `is_wanted` accepts the key's version or `until` passes.
+    async fn wait_for_version(&self, key: &Key, is_wanted: impl Fn(Option<Version>) -> bool, until: Instant) {
         loop {
             let written = self.written.notified();
             let version = self.state.lock().live(key).map(|found| found.version);
@@ -85,17 +85,17 @@ impl Memory {
         }
     }
 
-    /// The writes that came since [`Self::keep_writes`].
+    /// Returns the write requests recorded since [`Self::record_writes`].
     #[must_use]
     pub fn writes(&self) -> Vec<WriteRequest> {
         self.state.lock().writes.clone()
     }
 }
 
-impl Backend for Memory {
+impl Backend for MemoryBackend {
     async fn read(&self, request: Allowed<ReadRequest>) -> Result<ReadReply, Failure> {
         let mut state = self.state.lock();
-        if let Some(Planned::Failure(failure)) = state.planned.pop_front() {
+        if let Some(InjectedResult::Failure(failure)) = state.injected.pop_front() {
             return Err(failure);
         }
         let (path, staleness) = match request.consistency {
@@ -107,12 +107,12 @@ impl Backend for Memory {
 
     async fn write(&self, request: Allowed<WriteRequest>) -> Result<WriteReply, Failure> {
         let mut state = self.state.lock();
-        if state.keeps_writes {
+        if state.records_writes {
             state.writes.push(WriteRequest::clone(&request));
         }
-        let outcome = match state.planned.pop_front() {
-            Some(Planned::Failure(failure)) => return Err(failure),
-            Some(Planned::Outcome(outcome)) => outcome,
+        let outcome = match state.injected.pop_front() {
+            Some(InjectedResult::Failure(failure)) => return Err(failure),
+            Some(InjectedResult::Outcome(outcome)) => outcome,
             None => state.write(request.into_inner()),
         };
         self.written.notify_waiters();
@@ -122,7 +122,7 @@ impl Backend for Memory {
     async fn scan(&self, request: Allowed<ScanRequest>) -> Result<ScanReply, Failure> {
         let ScanRequest { scan, limit, keys_only, .. } = request.into_inner();
         let mut state = self.state.lock();
-        if let Some(Planned::Failure(failure)) = state.planned.pop_front() {
+        if let Some(InjectedResult::Failure(failure)) = state.injected.pop_front() {
             return Err(failure);
         }
         let mut keys: Vec<_> = state.keys.iter().filter(|(key, _)| scan.contains(key)).collect();
@@ -144,7 +144,7 @@ impl Backend for Memory {
         is_wanted: impl Fn(Option<Version>) -> bool + Send + Sync,
         until: Instant,
     ) -> Result<ReadReply, Failure> {
-        self.until(&request.key, is_wanted, until).await;
+        self.wait_for_version(&request.key, is_wanted, until).await;
         self.read(request).await
     }
 
@@ -156,8 +156,8 @@ impl Backend for Memory {
     ) -> Result<WriteReply, Failure> {
         if let Operation::Put { key, condition, .. } = &request.operation {
             tokio::select! {
-                () = self.until(key, |version| condition.holds(version), until) => {}
-                () = stop => return Err(Failure::refused(Reason::Draining, "it is about to stop")),
+                () = self.wait_for_version(key, |version| condition.holds(version), until) => {}
+                () = stop => return Err(Failure::refused(Reason::Draining, "the server is shutting down")),
             }
         }
         self.write(request).await
@@ -178,21 +178,21 @@ impl State {
             Operation::Batch { .. } => return Outcome::Malformed,
         };
         let Some(Idempotency { key: id, method, digest }) = request.idempotency else {
-            return self.carry_out(request.operation);
+            return self.apply(request.operation);
         };
-        let place = (key, method, id);
-        match self.records.get(&place) {
+        let record_key = (key, method, id);
+        match self.records.get(&record_key) {
             Some((known, outcome)) if *known == digest => outcome.clone(),
             Some(_) => Outcome::IdempotencyMismatch,
             None => {
-                let outcome = self.carry_out(request.operation);
-                self.records.insert(place, (digest, outcome.clone()));
+                let outcome = self.apply(request.operation);
+                self.records.insert(record_key, (digest, outcome.clone()));
                 outcome
             }
         }
     }
 
-    fn carry_out(&mut self, operation: Operation) -> Outcome {
+    fn apply(&mut self, operation: Operation) -> Outcome {
         match operation {
             Operation::Put { key, value, ttl_ms, condition } => {
                 let current = self.live(&key).map(|found| found.version);

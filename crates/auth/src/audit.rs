@@ -1,7 +1,8 @@
-//! The audit log: JSON lines to a file or the program's log. It holds nothing up: lines that do not fit are counted.
+//! The audit log: JSON lines written to a file or to the program's log. Writing never blocks. Lines that do not fit in
+//! the queue are dropped and counted.
 
 use crate::escape_controls;
-use crate::refusal::{Refusal, RefusalKind};
+use crate::rejection::{Rejection, RejectionKind};
 use parking_lot::Mutex;
 use scatter_tls::FileError;
 use serde_json::{Value, json};
@@ -14,26 +15,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender};
 
-/// The size at which a file takes the place of the one older file.
-const FILE_BYTES: u64 = 64 << 20;
+/// The size at which the file is rotated. One rotated file is kept.
+const ROTATION_BYTES: u64 = 64 << 20;
 
-/// The most lines that wait for the disk.
-const MOST_WAITING: usize = 4096;
+const MAX_QUEUED_LINES: usize = 4096;
 
-/// The most callers whose refusals are told apart in a minute. Those of further ones are counted together.
-const MOST_TALLIED: usize = 1024;
+/// The maximum number of separate rejection counters per minute. Further clients are counted together as `(others)`.
+const MAX_REJECTION_KEYS: usize = 1024;
 
-/// A caller, its address, and the ground.
-type Tallied = (String, Option<IpAddr>, RefusalKind);
+/// The user name, client address and kind by which rejections are grouped.
+type RejectionKey = (String, Option<IpAddr>, RejectionKind);
 
 /// The audit log of a program.
 #[derive(Default)]
 pub struct Audit {
-    /// To the file's thread; without a file lines go to the log.
+    /// The queue to the file writer thread, or `None` if lines go to the program's log.
     lines: Option<SyncSender<String>>,
-    lost: Arc<AtomicU64>,
-    /// Refusals since the last line about their like.
-    repeats: Mutex<HashMap<Tallied, u64>>,
+    dropped: Arc<AtomicU64>,
+    /// The number of repeated rejections that were not logged, since the last summary.
+    repeats: Mutex<HashMap<RejectionKey, u64>>,
 }
 
 impl Audit {
@@ -44,56 +44,60 @@ impl Audit {
         if path.as_os_str().is_empty() {
             return Ok(Self::default());
         }
-        let fault = |error| FileError::new(Some("auth.audit_file"), path, format!("it cannot be written: {error}"));
-        append(path).map_err(fault)?;
-        let (lines, waiting) = std::sync::mpsc::sync_channel(MOST_WAITING);
+        let error = |error| FileError::new(Some("auth.audit_file"), path, format!("it cannot be written: {error}"));
+        append(path).map_err(error)?;
+        let (lines, waiting) = std::sync::mpsc::sync_channel(MAX_QUEUED_LINES);
         let audit = Self { lines: Some(lines), ..Self::default() };
-        let (path, lost) = (path.to_owned(), audit.lost.clone());
-        let keep = move || keep(&path, &waiting, &lost, FILE_BYTES);
-        std::thread::Builder::new().name("audit".to_owned()).spawn(keep).map_err(fault)?;
+        let (path, dropped) = (path.to_owned(), audit.dropped.clone());
+        let writer = move || run_writer(&path, &waiting, &dropped, ROTATION_BYTES);
+        std::thread::Builder::new().name("audit".to_owned()).spawn(writer).map_err(error)?;
         Ok(audit)
     }
 
-    /// Writes a line: `facts`, an object that holds no value and no credential, with the time and `event`.
-    pub fn tell(&self, event: &str, mut facts: Value) {
-        facts["at"] = humantime::format_rfc3339_millis(std::time::SystemTime::now()).to_string().into();
-        facts["event"] = event.into();
-        let line = escape_controls(&facts.to_string(), &[]);
+    /// Writes an audit line with the time, `event` and the members of the JSON object `fields`. The fields must not
+    /// contain stored values or credentials.
+    pub fn record(&self, event: &str, mut fields: Value) {
+        fields["at"] = humantime::format_rfc3339_millis(std::time::SystemTime::now()).to_string().into();
+        fields["event"] = event.into();
+        let line = escape_controls(&fields.to_string(), &[]);
         match &self.lines {
             None => tracing::info!(target: Audit::TARGET, "{line}"),
             Some(lines) if lines.try_send(format!("{line}\n")).is_ok() => {}
-            Some(_) => _ = self.lost.fetch_add(1, Ordering::Relaxed),
+            Some(_) => _ = self.dropped.fetch_add(1, Ordering::Relaxed),
         }
     }
 
-    /// Lines that the file did not take.
+    /// Returns the number of lines that could not be written to the audit file.
     #[must_use]
-    pub fn lost(&self) -> u64 {
-        self.lost.load(Ordering::Relaxed)
+    pub fn dropped(&self) -> u64 {
+        self.dropped.load(Ordering::Relaxed)
     }
 
-    /// Tells of the first refusal of its like, and counts the others.
-    pub(crate) fn refused(&self, event: &str, caller: &str, from: Option<IpAddr>, refusal: &Refusal) {
+    /// Logs the first rejection for each user, address and kind. Repeats are only counted until the next summary.
+    pub(crate) fn record_rejection(&self, event: &str, caller: &str, from: Option<IpAddr>, rejection: &Rejection) {
         let mut repeats = self.repeats.lock();
-        let mut like = (caller.to_owned(), from, refusal.kind);
-        if repeats.len() >= MOST_TALLIED && !repeats.contains_key(&like) {
-            like = ("(others)".to_owned(), None, refusal.kind);
+        let mut key = (caller.to_owned(), from, rejection.kind);
+        if repeats.len() >= MAX_REJECTION_KEYS && !repeats.contains_key(&key) {
+            key = ("(others)".to_owned(), None, rejection.kind);
         }
-        let is_first = *repeats.entry(like).and_modify(|count| *count += 1).or_default() == 0;
+        let is_first = *repeats.entry(key).and_modify(|count| *count += 1).or_default() == 0;
         drop(repeats);
         if is_first {
-            self.tell(
+            self.record(
                 event,
-                json!({ "caller": caller, "from": from, "kind": refusal.kind.name(), "text": refusal.text }),
+                json!({ "caller": caller, "from": from, "kind": rejection.kind.name(), "text": rejection.text }),
             );
         }
     }
 
-    /// Tells the counts of refusals, and begins anew. To be called each minute.
-    pub fn sum_up(&self) {
+    /// Logs and resets the counts of repeated rejections. Call this once a minute.
+    pub fn log_summary(&self) {
         let repeats = std::mem::take(&mut *self.repeats.lock());
         for ((caller, from, kind), count) in repeats.into_iter().filter(|(_, count)| *count > 0) {
-            self.tell("more_refusals", json!({ "caller": caller, "from": from, "kind": kind.name(), "count": count }));
+            self.record(
+                "more_refusals",
+                json!({ "caller": caller, "from": from, "kind": kind.name(), "count": count }),
+            );
         }
     }
 }
@@ -102,12 +106,12 @@ fn append(path: &Path) -> io::Result<File> {
     File::options().create(true).append(true).open(path)
 }
 
-/// Opens the file for each burst of lines, so that it may be moved or removed meanwhile.
-fn keep(path: &Path, waiting: &Receiver<String>, lost: &AtomicU64, file_bytes: u64) {
+/// Writes queued lines to the file. Reopens the file for each batch, so that other tools can move or delete it.
+fn run_writer(path: &Path, waiting: &Receiver<String>, dropped: &AtomicU64, file_bytes: u64) {
     while let Ok(first) = waiting.recv() {
-        let lines: Vec<String> = std::iter::once(first).chain(waiting.try_iter().take(MOST_WAITING)).collect();
+        let lines: Vec<String> = std::iter::once(first).chain(waiting.try_iter().take(MAX_QUEUED_LINES)).collect();
         if write(path, &lines.concat(), file_bytes).is_err() {
-            lost.fetch_add(lines.len() as u64, Ordering::Relaxed);
+            dropped.fetch_add(lines.len() as u64, Ordering::Relaxed);
         }
     }
 }
@@ -120,7 +124,7 @@ fn write(path: &Path, lines: &str, file_bytes: u64) -> io::Result<()> {
     }
     let mut file = append(path)?;
     let length = file.metadata()?.len();
-    // Half a line would spoil the next one too.
+    // Truncate after a failed write, because a partial line would also corrupt the next line.
     file.write_all(lines.as_bytes()).inspect_err(|_| drop(file.set_len(length)))
 }
 
@@ -129,23 +133,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_older_file_is_kept() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let read = |name| std::fs::read_to_string(folder.path().join(name)).expect("a file");
+    fn rotation_keeps_one_old_file() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let read = |name| std::fs::read_to_string(directory.path().join(name)).expect("a file");
         for line in ["one\n", "two\n", "three\n", "four\n", "five\n"] {
-            write(&folder.path().join("audit"), line, 8).expect("written");
+            write(&directory.path().join("audit"), line, 8).expect("written");
         }
         assert_eq!((read("audit.1"), read("audit")), ("three\nfour\n".to_owned(), "five\n".to_owned()));
     }
 
     #[test]
-    fn the_first_refusal_is_told_and_the_others_counted() {
+    fn logs_first_rejection_and_counts_repeats() {
         let (lines, waiting) = std::sync::mpsc::sync_channel(2);
         let audit = Audit { lines: Some(lines), ..Audit::default() };
-        (0..5).for_each(|_| audit.refused("refused", "a", None, &Refusal::unauthenticated("no")));
-        audit.sum_up();
-        audit.tell("one too many", json!({}));
-        let told: Vec<Value> = waiting.try_iter().map(|line| serde_json::from_str(&line).expect("JSON")).collect();
-        assert_eq!((&told[0]["text"], &told[1]["count"], audit.lost()), (&json!("no"), &json!(4), 1));
+        (0..5).for_each(|_| audit.record_rejection("refused", "a", None, &Rejection::unauthenticated("no")));
+        audit.log_summary();
+        audit.record("one too many", json!({}));
+        let listed: Vec<Value> = waiting.try_iter().map(|line| serde_json::from_str(&line).expect("JSON")).collect();
+        assert_eq!((&listed[0]["text"], &listed[1]["count"], audit.dropped()), (&json!("no"), &json!(4), 1));
     }
 }

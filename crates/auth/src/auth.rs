@@ -1,15 +1,17 @@
-//! A program's view of its callers: the file in force, and the way from a credential to a [`Caller`].
+//! Authentication: holds the active auth file and resolves credentials to a [`Caller`].
 
 use crate::audit::Audit;
-use crate::caller::{Caller, Identified, Who};
+use crate::caller::{Caller, CallerInner};
 use crate::issuer::Issuer;
 use crate::jwt::Verifier;
-use crate::limits::{Ledger, Seat};
-use crate::policy::{ANYONE, Policy};
-use crate::refusal::{Refusal, RefusalKind};
+use crate::limits::{Accounts, ConnectionPermit};
+use crate::policy::Policy;
+use crate::rejection::{Rejection, RejectionKind};
 use crate::role::Role;
 use crate::settings::{AuthSettings, Mode};
+use crate::time;
 use crate::token;
+use crate::user::{ANYONE, User};
 use arc_swap::ArcSwap;
 use constant_time_eq::constant_time_eq;
 use parking_lot::Mutex;
@@ -20,33 +22,33 @@ use std::sync::{Arc, Weak};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// The most bytes of an `Authorization` header.
-const MOST_HEADER_BYTES: usize = 16 << 10;
+/// The maximum size of an `Authorization` header.
+const MAX_HEADER_BYTES: usize = 16 << 10;
 
-/// Clones share everything. The default has the mode off.
+/// A shared handle to a program's authentication state. By default authentication is off.
 #[derive(Clone)]
 pub struct Auth(Arc<Inner>);
 
 struct Inner {
     settings: AuthSettings,
-    in_force: ArcSwap<InForce>,
-    /// Rises after each change of the file or of an issuer's keys.
+    active: ArcSwap<ActivePolicy>,
+    /// Incremented whenever the auth file or an issuer's keys change.
     generation: AtomicU64,
     changes: watch::Sender<()>,
     verifier: Verifier,
-    /// All issuers have had keys at some time since the start.
+    /// True if all issuers have had keys at some point since startup.
     had_all_keys: AtomicBool,
-    /// The header of the last caller that came with one.
+    /// The most recently interned `Authorization` header.
     last_header: Mutex<Option<Weak<[u8]>>>,
-    ledger: Ledger,
+    accounts: Accounts,
     audit: Audit,
-    refusals: [AtomicU64; RefusalKind::ALL.len()],
+    rejections: [AtomicU64; RejectionKind::ALL.len()],
 }
 
 #[derive(Default)]
-struct InForce {
+struct ActivePolicy {
     policy: Policy,
-    /// Seconds since 1970; `None` without a file.
+    /// The Unix time in seconds at which the file was loaded, or `None` without a file.
     since: Option<u64>,
     issuers: Vec<Arc<Issuer>>,
 }
@@ -54,25 +56,25 @@ struct InForce {
 /// The `Authorization` headers of a request.
 #[derive(Clone, Copy)]
 pub enum Credentials<'a> {
-    /// None.
+    /// No header.
     None,
-    /// One.
+    /// The value of the only header.
     One(&'a [u8]),
-    /// More, which is a fault.
+    /// More than one header, which is invalid.
     Several,
 }
 
-/// The proof of a caller, kept so that it can be judged again.
+/// The credential that a client presented, kept so that the client can be authenticated again.
 #[derive(Clone)]
 pub(crate) enum Credential {
-    /// It needs none: the mode is off, or it came plain to the peer port.
-    Unasked,
-    /// An `Authorization` header. It goes before a certificate, which may be a proxy's.
+    /// No credential is required: authentication is off, or this is a plaintext connection to the peer port.
+    NotRequired,
+    /// An `Authorization` header. It takes precedence over a client certificate, which may belong to a proxy.
     Header(Arc<[u8]>),
     SeveralHeaders,
-    /// The names in a certificate that came to the HTTP port; none without one.
+    /// The names in a client certificate on the HTTP port. Empty if the client sent no certificate.
     Names(Vec<String>),
-    /// A certificate that came to the peer port.
+    /// A client certificate on the peer port.
     Peer(Peer),
 }
 
@@ -92,49 +94,50 @@ impl Auth {
     fn new(settings: &AuthSettings, audit: Audit) -> Self {
         Self(Arc::new(Inner {
             settings: settings.clone(),
-            in_force: ArcSwap::default(),
+            active: ArcSwap::default(),
             generation: 0.into(),
             changes: watch::Sender::default(),
             verifier: Verifier::new(),
             had_all_keys: false.into(),
             last_header: Mutex::default(),
-            ledger: Ledger::new(settings.maximum_in_flight),
+            accounts: Accounts::new(settings.maximum_in_flight),
             audit,
-            refusals: Default::default(),
+            rejections: Default::default(),
         }))
     }
 
-    /// Reads the auth file, if one is named, and opens the audit log. JWTs are known after [`Auth::fetch_keys`].
+    /// Loads the auth file, if configured, and opens the audit log. JWTs can be verified only after
+    /// [`Auth::fetch_keys`].
     pub fn load(settings: &AuthSettings) -> Result<Self, FileError> {
         let auth = Self::new(settings, Audit::open(&settings.audit_file)?);
         auth.reload()?;
         Ok(auth)
     }
 
-    /// Reads the file again. True if it has changed and is taken.
+    /// Reloads the auth file. Returns true if it changed. On error the previous version stays active.
     pub fn reload(&self) -> Result<bool, FileError> {
         if self.0.settings.file.as_os_str().is_empty() {
             return Ok(false);
         }
-        let (policy, before) = (Policy::read(Some("auth.file"), &self.0.settings.file)?, self.0.in_force.load());
+        let (policy, before) = (Policy::read(Some("auth.file"), &self.0.settings.file)?, self.0.active.load());
         if policy.hash == before.policy.hash {
             return Ok(false);
         }
-        let issuers = policy.issuers.iter().map(|(name, written)| {
-            let same = before.issuers.iter().find(|known| known.name == *name && known.written == *written);
-            same.cloned().unwrap_or_else(|| Arc::new(Issuer::new(name, written, &before.issuers)))
+        let issuers = policy.issuers.iter().map(|(name, config)| {
+            let same = before.issuers.iter().find(|known| known.name == *name && known.config == *config);
+            same.cloned().unwrap_or_else(|| Arc::new(Issuer::new(name, config, &before.issuers)))
         });
         let issuers = issuers.collect();
-        self.0.in_force.store(Arc::new(InForce { policy, since: Some(crate::now()), issuers }));
+        self.0.active.store(Arc::new(ActivePolicy { policy, since: Some(time::now()), issuers }));
         self.changed();
         Ok(true)
     }
 
-    /// Fetches the keys of those issuers for which it is time. To be called each second, by one task.
+    /// Fetches the keys of all issuers that are due for a refresh. Call this once a second from a single task.
     pub async fn fetch_keys(&self) {
-        let in_force = self.0.in_force.load_full();
+        let active = self.0.active.load_full();
         let mut fetches = JoinSet::new();
-        for issuer in in_force.issuers.iter().filter(|issuer| self.mode() != Mode::Off && issuer.is_due()) {
+        for issuer in active.issuers.iter().filter(|issuer| self.mode() != Mode::Off && issuer.is_due()) {
             let (auth, issuer) = (self.clone(), issuer.clone());
             fetches.spawn(async move {
                 if issuer.refresh().await {
@@ -143,16 +146,16 @@ impl Auth {
             });
         }
         while fetches.join_next().await.is_some() {}
-        self.0.had_all_keys.fetch_or(in_force.issuers.iter().all(|issuer| issuer.has_keys()), Ordering::Relaxed);
+        self.0.had_all_keys.fetch_or(active.issuers.iter().all(|issuer| issuer.has_keys()), Ordering::Relaxed);
     }
 
-    /// Fails after a start until every issuer has keys, so that a rolling restart does not replace the gateways that
-    /// still have them. An issuer that is added later does not count: it would take all gateways out at once.
+    /// Fails after startup until every issuer has keys, so that a rolling restart does not replace the gateways that
+    /// still have keys. Issuers added later are ignored, because they would make all gateways unready at once.
     pub fn issuers_ready(&self) -> Result<(), String> {
         if self.mode() != Mode::On || self.0.had_all_keys.load(Ordering::Relaxed) {
             return Ok(());
         }
-        match self.0.in_force.load().issuers.iter().find(|issuer| !issuer.has_keys()) {
+        match self.0.active.load().issuers.iter().find(|issuer| !issuer.has_keys()) {
             Some(issuer) => Err(issuer.unavailable().text),
             None => Ok(()),
         }
@@ -171,32 +174,32 @@ impl Auth {
         self.0.changes.subscribe()
     }
 
-    /// The treatment of HTTP callers.
+    /// Returns the authentication mode of the HTTP port.
     #[must_use]
     pub fn mode(&self) -> Mode {
         self.0.settings.mode
     }
 
-    /// The hash of the file in force, and the second since which it is.
+    /// Returns the hash of the active auth file and the Unix time in seconds at which it was loaded.
     #[must_use]
     pub fn file(&self) -> Option<(String, u64)> {
-        let in_force = self.0.in_force.load();
-        Some((in_force.policy.hash(), in_force.since?))
+        let active = self.0.active.load();
+        Some((active.policy.hash(), active.since?))
     }
 
-    /// See [`Policy::tokens_end`].
+    /// See [`Policy::earliest_token_expiry`].
     #[must_use]
-    pub fn tokens_end(&self) -> Option<u64> {
-        self.0.in_force.load().policy.tokens_end()
+    pub fn earliest_token_expiry(&self) -> Option<u64> {
+        self.0.active.load().policy.earliest_token_expiry()
     }
 
-    /// A sentence for each issuer whose keys could not be fetched the last time, or are the wrong ones.
+    /// Returns an error message for each issuer whose last key fetch failed or returned the wrong keys.
     #[must_use]
-    pub fn issuer_faults(&self) -> Vec<String> {
-        self.0.in_force.load().issuers.iter().filter_map(|issuer| issuer.fault()).collect()
+    pub fn issuer_errors(&self) -> Vec<String> {
+        self.0.active.load().issuers.iter().filter_map(|issuer| issuer.error()).collect()
     }
 
-    /// The audit log.
+    /// Returns the audit log.
     #[must_use]
     pub fn audit(&self) -> &Audit {
         &self.0.audit
@@ -206,80 +209,90 @@ impl Auth {
         self.mode() != Mode::Off || !self.0.settings.audit_file.as_os_str().is_empty()
     }
 
-    /// Refusals of a kind so far, those that were only observed included.
+    /// Returns the number of rejections of `kind`, including those that `observe` mode let through.
     #[must_use]
-    pub fn refusals(&self, kind: RefusalKind) -> u64 {
-        self.0.refusals[kind as usize].load(Ordering::Relaxed)
+    pub fn rejections(&self, kind: RejectionKind) -> u64 {
+        self.0.rejections[kind as usize].load(Ordering::Relaxed)
     }
 
-    pub(crate) fn refused(&self, event: &str, caller: &str, from: Option<IpAddr>, refusal: &Refusal) {
-        self.0.refusals[refusal.kind as usize].fetch_add(1, Ordering::Relaxed);
-        self.0.audit.refused(event, caller, from, refusal);
+    pub(crate) fn record_rejection(&self, event: &str, caller: &str, address: Option<IpAddr>, rejection: &Rejection) {
+        self.0.rejections[rejection.kind as usize].fetch_add(1, Ordering::Relaxed);
+        self.0.audit.record_rejection(event, caller, address, rejection);
     }
 
-    /// Counts and audits a connection that was refused before any request.
-    pub fn turned_away(&self, from: Option<IpAddr>, why: &str) {
-        self.refused("refused", "(connection)", from, &Refusal::unauthenticated(why));
+    /// Counts and audits a connection that was rejected before its first request.
+    pub fn turned_away(&self, address: Option<IpAddr>, why: &str) {
+        self.record_rejection("refused", "(connection)", address, &Rejection::unauthenticated(why));
     }
 
-    /// Audits a credential that came where others may have seen it, under the name of its holder.
-    pub fn exposed(&self, credentials: Credentials<'_>, from: Option<IpAddr>, how: &str) {
+    /// Audits a token that was sent insecurely, under the name of the token's owner.
+    pub fn record_exposed_token(&self, credentials: Credentials<'_>, address: Option<IpAddr>, how: &str) {
         if let Credentials::One(header) = credentials {
             let name = self
-                .by_header(header, from, &self.0.in_force.load())
-                .map_or_else(|_| "(unknown)".to_owned(), |who| who.name);
-            self.refused("exposed", &format!("{name} (exposed)"), from, &Refusal::unauthenticated(how));
+                .authenticate_header(header, address, &self.0.active.load())
+                .map_or_else(|_| "(unknown)".to_owned(), |user| user.name);
+            self.record_rejection("exposed", &format!("{name} (exposed)"), address, &Rejection::unauthenticated(how));
         }
     }
 
-    /// A connection to the HTTP port.
+    /// Creates the authentication state for a new HTTP connection.
     #[must_use]
-    pub fn visit(&self, peer: Option<&Peer>, from: Option<IpAddr>) -> Visit {
+    pub fn connection(&self, peer: Option<&Peer>, address: Option<IpAddr>) -> ConnectionAuth {
         let names = peer.map(|peer| peer.names.clone()).unwrap_or_default();
-        Visit { auth: self.clone(), names, from, last: None, seat: None }
+        ConnectionAuth { auth: self.clone(), names, address, last: None, count_connection: None }
     }
 
-    /// The caller behind a connection to the peer port, whatever the mode. A plain one may do everything: only `tls.peers` keeps it out.
+    /// Authenticates a connection to the peer port, regardless of `auth.mode`. A plaintext connection gets all
+    /// permissions, so only `tls.peers` can keep it out.
     #[must_use]
-    pub fn peer(&self, peer: Option<&Peer>, from: Option<IpAddr>) -> Caller {
-        self.caller(peer.cloned().map_or(Credential::Unasked, Credential::Peer), from)
+    pub fn peer(&self, peer: Option<&Peer>, address: Option<IpAddr>) -> Caller {
+        self.caller(peer.cloned().map_or(Credential::NotRequired, Credential::Peer), address)
     }
 
-    pub(crate) fn caller(&self, credential: Credential, from: Option<IpAddr>) -> Caller {
-        // In this order, so that a caller is never newer by its number than by its rights.
-        let (generation, in_force) = (self.generation(), self.0.in_force.load());
-        let policy = &in_force.policy;
-        let who = match &credential {
-            Credential::Unasked => Ok(Who::with_role(ANYONE, Role::everything())),
-            Credential::Header(header) => self.by_header(header, from, &in_force),
-            Credential::SeveralHeaders => Err(Refusal::unauthenticated("the header `Authorization` is given twice")),
+    pub(crate) fn caller(&self, credential: Credential, address: Option<IpAddr>) -> Caller {
+        // Read the generation first. After a concurrent reload, old permissions then never carry the new generation.
+        let (generation, active) = (self.generation(), self.0.active.load());
+        let policy = &active.policy;
+        let user = match &credential {
+            Credential::NotRequired => Ok(User::with_role(ANYONE, Role::everything())),
+            Credential::Header(header) => self.authenticate_header(header, address, &active),
+            Credential::SeveralHeaders => Err(Rejection::unauthenticated("the header `Authorization` is given twice")),
             Credential::Names(names) => Ok(match policy.by_names(names) {
-                Some(entry) => Who::of(&entry.name, &[entry], policy.anyone()),
-                None => Who::of(ANYONE, &[], policy.anyone()),
+                Some(entry) => User::from_entries(&entry.name, &[entry], policy.anyone()),
+                None => User::from_entries(ANYONE, &[], policy.anyone()),
             }),
             Credential::Peer(peer) => match (policy.by_names(&peer.names), peer.program) {
-                (Some(entry), _) => Ok(Who::of(&entry.name, &[entry], policy.anyone())),
-                (None, Some(program)) => Ok(Who::with_role(program.label(), Role::of(program))),
-                (None, None) => Err(Refusal::unauthenticated(format!(
-                    "the certificate of {} names no program of this cluster, and no caller of the auth file",
-                    peer.names.first().map_or("nobody", String::as_str)
+                (Some(entry), _) => Ok(User::from_entries(&entry.name, &[entry], policy.anyone())),
+                (None, Some(program)) => Ok(User::with_role(program.label(), Role::for_program(program))),
+                (None, None) => Err(Rejection::unauthenticated(format!(
+                    "the certificate of {} matches no program of this cluster and no user in the auth file",
+                    peer.names.first().map_or("an unnamed peer", String::as_str)
                 ))),
             },
         };
-        let who = who.unwrap_or_else(Who::unknown);
-        let is_http = !matches!(credential, Credential::Unasked | Credential::Peer(_));
-        let account = (is_http && who.fault.is_none()).then(|| match from.filter(|_| !who.is_named) {
-            // Else any stranger could use up the limits of `anyone`.
-            Some(from) => self.0.ledger.account(&format!("{ANYONE} at {from}"), who.limits),
-            None => self.0.ledger.account(&who.name, who.limits),
+        let user = user.unwrap_or_else(User::unknown);
+        let is_http = !matches!(credential, Credential::NotRequired | Credential::Peer(_));
+        let account = (is_http && user.error.is_none()).then(|| match address.filter(|_| !user.is_authenticated) {
+            // Limit anonymous clients per address. Otherwise one client could exhaust the limits of `anyone`.
+            Some(address) => self.0.accounts.account(&format!("{ANYONE} at {address}"), user.limits),
+            None => self.0.accounts.account(&user.name, user.limits),
         });
-        let is_held_to_it = !is_http || self.mode() == Mode::On;
-        Caller(Arc::new(Identified { auth: self.clone(), credential, from, generation, who, account, is_held_to_it }))
+        let is_enforced = !is_http || self.mode() == Mode::On;
+        Caller(Arc::new(CallerInner {
+            auth: self.clone(),
+            credential,
+            address,
+            generation,
+            user,
+            account,
+            is_enforced,
+        }))
     }
 
-    /// A client's connections share one copy of its header: each request is compared with it, and one copy stays in the processor's cache.
-    fn keep(&self, header: &[u8]) -> Arc<[u8]> {
-        let header = &header[..header.len().min(MOST_HEADER_BYTES + 1)];
+    /// Interns a header, so that a client's connections share one copy. Every request is compared with that copy, and a
+    /// single copy stays in the CPU cache.
+    fn intern_header(&self, header: &[u8]) -> Arc<[u8]> {
+        let header = &header[..header.len().min(MAX_HEADER_BYTES + 1)];
         let mut last = self.0.last_header.lock();
         let same = last.as_ref().and_then(Weak::upgrade).filter(|last| constant_time_eq(last, header));
         let kept = same.unwrap_or_else(|| header.into());
@@ -287,61 +300,67 @@ impl Auth {
         kept
     }
 
-    fn by_header(&self, header: &[u8], from: Option<IpAddr>, in_force: &InForce) -> Result<Who, Refusal> {
-        let policy = &in_force.policy;
+    fn authenticate_header(
+        &self,
+        header: &[u8],
+        address: Option<IpAddr>,
+        active: &ActivePolicy,
+    ) -> Result<User, Rejection> {
+        let policy = &active.policy;
         let token = bearer(header)
-            .ok_or_else(|| Refusal::unauthenticated("the header `Authorization` is not `Bearer TOKEN`"))?;
-        let (who, until) = if token.iter().filter(|byte| **byte == b'.').count() == 2 {
-            let jwt = self.0.verifier.verify(token, from, &in_force.issuers)?;
+            .ok_or_else(|| Rejection::unauthenticated("the header `Authorization` is not `Bearer TOKEN`"))?;
+        let (user, expires_at) = if token.iter().filter(|byte| **byte == b'.').count() == 2 {
+            let jwt = self.0.verifier.verify(token, address, &active.issuers)?;
             let entries = policy.by_claims(&jwt.issuer.name, &jwt.claims);
-            let who = Who::of(&format!("{}:{}", jwt.issuer.name, jwt.subject), &entries, policy.anyone());
-            (who, jwt.until)
+            let user = User::from_entries(&format!("{}:{}", jwt.issuer.name, jwt.subject), &entries, policy.anyone());
+            (user, jwt.expires_at)
         } else {
-            let known = policy.tokens.get(&token::hash(token)).filter(|_| token.len() >= token::LEAST_LENGTH);
-            let (entry, until) = known.ok_or_else(|| Refusal::unauthenticated("the token is not known"))?;
-            (Who::of(&entry.name, &[entry], policy.anyone()), *until)
+            let known = policy.tokens.get(&token::hash(token)).filter(|_| token.len() >= token::MIN_LENGTH);
+            let (entry, expires_at) = known.ok_or_else(|| Rejection::unauthenticated("the token is not known"))?;
+            (User::from_entries(&entry.name, &[entry], policy.anyone()), *expires_at)
         };
-        if crate::now() >= until {
-            return Err(Refusal::unauthenticated(format!(
-                "the token of {} ended at {}",
-                who.name,
-                crate::moment(until)
+        if time::now() >= expires_at {
+            return Err(Rejection::unauthenticated(format!(
+                "the token of {} expired at {}",
+                user.name,
+                time::format_rfc3339(expires_at)
             )));
         }
-        Ok(Who { until: Some(until), ..who })
+        Ok(User { expires_at: Some(expires_at), ..user })
     }
 }
 
 fn bearer(header: &[u8]) -> Option<&[u8]> {
-    let (scheme, token) = header.split_at_checked("Bearer ".len()).filter(|_| header.len() <= MOST_HEADER_BYTES)?;
+    let (scheme, token) = header.split_at_checked("Bearer ".len()).filter(|_| header.len() <= MAX_HEADER_BYTES)?;
     let token = token.trim_ascii();
     (scheme.eq_ignore_ascii_case(b"Bearer ") && token.iter().all(u8::is_ascii_graphic)).then_some(token)
 }
 
-/// One HTTP connection. It remembers its last caller, and counts as that one's; a proxy's carries many.
-pub struct Visit {
+/// The authentication state of one HTTP connection. It caches the last user and counts against that user's connection
+/// limit. The user can change between requests, for example behind a proxy.
+pub struct ConnectionAuth {
     auth: Auth,
     names: Vec<String>,
-    from: Option<IpAddr>,
+    address: Option<IpAddr>,
     last: Option<Caller>,
-    seat: Option<Seat>,
+    count_connection: Option<ConnectionPermit>,
 }
 
-impl Visit {
-    /// The address that it comes from.
+impl ConnectionAuth {
+    /// Returns the client's IP address.
     #[must_use]
-    pub const fn from(&self) -> Option<IpAddr> {
-        self.from
+    pub const fn address(&self) -> Option<IpAddr> {
+        self.address
     }
 
-    /// The caller of its next request.
+    /// Authenticates a request. Reuses the cached result if the credentials are unchanged and still valid.
     pub fn caller(&mut self, credentials: Credentials<'_>) -> Caller {
         let is_same = |last: &&Caller| match (&last.0.credential, credentials) {
-            (Credential::Unasked, _) => true,
+            (Credential::NotRequired, _) => true,
             (Credential::Names(_), Credentials::None) => last.is_current(),
             (Credential::Header(known), Credentials::One(header)) => {
                 let is_equal = constant_time_eq(known, header);
-                is_equal && last.0.who.fault.is_none() && last.is_current()
+                is_equal && last.0.user.error.is_none() && last.is_current()
             }
             _ => false,
         };
@@ -349,20 +368,21 @@ impl Visit {
             return last.clone();
         }
         let credential = match credentials {
-            _ if self.auth.mode() == Mode::Off => Credential::Unasked,
+            _ if self.auth.mode() == Mode::Off => Credential::NotRequired,
             Credentials::None => Credential::Names(self.names.clone()),
-            Credentials::One(header) => Credential::Header(self.auth.keep(header)),
+            Credentials::One(header) => Credential::Header(self.auth.intern_header(header)),
             Credentials::Several => Credential::SeveralHeaders,
         };
-        self.last.insert(self.auth.caller(credential, self.from)).clone()
+        self.last.insert(self.auth.caller(credential, self.address)).clone()
     }
 
-    /// Counts the connection as this caller's. After a refusal it is to be closed.
-    pub fn seat(&mut self, caller: &Caller) -> Result<(), Refusal> {
+    /// Counts this connection against the user's connection limit. On error the connection must be closed.
+    pub fn count_connection(&mut self, caller: &Caller) -> Result<(), Rejection> {
         let Some(account) = &caller.0.account else { return Ok(()) };
-        if !self.seat.as_ref().is_some_and(|seat| seat.is_of(account)) {
-            self.seat = None;
-            self.seat = account.seat().map(Some).or_else(|refusal| caller.refuse(refusal).map(|()| None))?;
+        if !self.count_connection.as_ref().is_some_and(|permit| permit.belongs_to(account)) {
+            self.count_connection = None;
+            self.count_connection =
+                account.acquire_connection().map(Some).or_else(|rejection| caller.reject(rejection).map(|()| None))?;
         }
         Ok(())
     }

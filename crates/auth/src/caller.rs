@@ -1,89 +1,26 @@
-//! The judge: a caller, and the requests that it is allowed.
+//! Authorization: checks each request against the user's roles and limits.
 
 use crate::auth::{Auth, Credential};
-use crate::limits::{Account, Limits, Meter, Turn};
-use crate::need::{Need, Needs, Order};
-use crate::policy::{ANYONE, Entry};
-use crate::refusal::{Refusal, RefusalKind};
-use crate::role::Role;
+use crate::limits::{Account, BandwidthMeter, RequestPermit};
+use crate::permission::{Need, Needs, Order};
+use crate::rejection::{Rejection, RejectionKind};
 use crate::settings::Mode;
+use crate::time;
+use crate::user::{ANYONE, User};
 use serde_json::{Value, json};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The longest that a stream or wait goes without a look at the clock, which may be set meanwhile.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
+/// The maximum interval between expiry checks for a stream or long poll, in case the wall clock is adjusted.
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The holder of a credential, as the auth file has it.
-#[derive(Default)]
-pub(crate) struct Who {
-    pub(crate) name: String,
-    /// False without a good credential.
-    pub(crate) is_named: bool,
-    pub(crate) roles: Vec<Arc<Role>>,
-    pub(crate) limits: Limits,
-    /// The second at which its credential ends.
-    pub(crate) until: Option<u64>,
-    /// The fault of its credential. Such a caller does not count as `anyone`: it is to notice.
-    pub(crate) fault: Option<Refusal>,
-}
-
-impl Who {
-    pub(crate) fn of(name: &str, entries: &[&Entry], anyone: Option<&Arc<Entry>>) -> Self {
-        let mut roles: Vec<Arc<Role>> = Vec::new();
-        for role in entries.iter().copied().chain(anyone.map(|entry| &**entry)).flat_map(|entry| &entry.roles) {
-            if !roles.iter().any(|known| Arc::ptr_eq(known, role)) {
-                roles.push(role.clone());
-            }
-        }
-        let limits = entries.iter().map(|entry| entry.limits).reduce(Limits::wider);
-        let limits = limits.or(anyone.map(|entry| entry.limits)).unwrap_or_default();
-        Self { name: name.to_owned(), is_named: name != ANYONE, roles, limits, until: None, fault: None }
-    }
-
-    pub(crate) fn with_role(name: &str, role: Role) -> Self {
-        Self { name: name.to_owned(), is_named: true, roles: vec![Arc::new(role)], ..Self::default() }
-    }
-
-    pub(crate) fn unknown(fault: Refusal) -> Self {
-        Self { name: "(unknown)".to_owned(), fault: Some(fault), ..Self::default() }
-    }
-
-    fn may(&self, need: Need<'_>) -> bool {
-        match need {
-            Need::Nothing => true,
-            Need::Name => self.is_named,
-            need => self.roles.iter().any(|role| role.allows(need)),
-        }
-    }
-
-    /// It tells nothing but the request and the caller's own rules.
-    pub(crate) fn refusal(&self, need: Need<'_>) -> Refusal {
-        if let Some(fault) = &self.fault {
-            return fault.clone();
-        }
-        if !self.is_named {
-            return Refusal::unauthenticated(format!(
-                "a caller without a name may not {need}; send `Authorization: Bearer TOKEN`"
-            ));
-        }
-        let rules: Vec<String> = self.roles.iter().filter_map(|role| role.rule(need)).collect();
-        let rules = if rules.is_empty() { "none of its roles allows the like".to_owned() } else { rules.join("; ") };
-        Refusal {
-            kind: RefusalKind::Forbidden,
-            text: format!("{} may not {need}; {rules}", self.name),
-            retry_after: None,
-        }
-    }
-}
-
-/// A request that its caller may make. [`Caller::allow`] alone makes one, and it cannot be changed.
+/// An authorized request. Only [`Caller::allow`] creates this type, and the request inside is immutable.
 #[derive(Clone, Debug)]
 pub struct Allowed<T>(T);
 
 impl<T> Allowed<T> {
-    /// The request, to be carried out.
+    /// Returns the request for execution.
     pub fn into_inner(self) -> T {
         self.0
     }
@@ -97,20 +34,20 @@ impl<T> std::ops::Deref for Allowed<T> {
     }
 }
 
-/// The sender of a request, as of one auth file. Clones are cheap.
+/// The sender of a request, with its permissions under one version of the auth file. Clones are cheap.
 #[derive(Clone)]
-pub struct Caller(pub(crate) Arc<Identified>);
+pub struct Caller(pub(crate) Arc<CallerInner>);
 
-pub(crate) struct Identified {
+pub(crate) struct CallerInner {
     pub(crate) auth: Auth,
     pub(crate) credential: Credential,
-    pub(crate) from: Option<IpAddr>,
-    /// Of the file and the issuers' keys.
+    pub(crate) address: Option<IpAddr>,
+    /// The generation of the auth file and issuer keys at the time of authentication.
     pub(crate) generation: u64,
-    pub(crate) who: Who,
+    pub(crate) user: User,
     pub(crate) account: Option<Arc<Account>>,
-    /// False while refusals are only observed.
-    pub(crate) is_held_to_it: bool,
+    /// True if rejections are enforced. In `observe` mode they are only logged.
+    pub(crate) is_enforced: bool,
 }
 
 impl std::fmt::Debug for Caller {
@@ -120,124 +57,142 @@ impl std::fmt::Debug for Caller {
 }
 
 impl Caller {
-    /// Its name in the audit log.
+    /// Returns the user name, as it appears in the audit log.
     #[must_use]
     pub fn name(&self) -> &str {
-        &self.0.who.name
+        &self.0.user.name
     }
 
-    /// Judges a request.
-    pub fn allow<T: Needs>(&self, request: T) -> Result<Allowed<T>, Refusal> {
-        // Its role is `everything`, and some requests have to be decoded to tell their needs.
-        if !matches!(self.0.credential, Credential::Unasked) {
-            request.needs(|need| self.judge(need)).or_else(|refusal| self.refuse(refusal))?;
+    /// Checks that the user has every permission that `request` requires.
+    pub fn allow<T: Needs>(&self, request: T) -> Result<Allowed<T>, Rejection> {
+        // Skip the check if authentication is off, because some requests must be decoded to list their permissions.
+        if !matches!(self.0.credential, Credential::NotRequired) {
+            request
+                .needs(|permission| self.check_permission(permission))
+                .or_else(|rejection| self.reject(rejection))?;
         }
         Ok(Allowed(request))
     }
 
-    /// Refuses ahead of [`Caller::allow`], before a body is read for a request that will not pass.
-    pub fn foresee(&self, need: Need<'_>) -> Result<(), Refusal> {
-        if self.0.is_held_to_it { self.allow(need).map(drop) } else { Ok(()) }
+    /// Checks a permission ahead of [`Caller::allow`], to avoid reading the body of a request that will be rejected.
+    pub fn precheck(&self, permission: Need<'_>) -> Result<(), Rejection> {
+        if self.0.is_enforced { self.allow(permission).map(drop) } else { Ok(()) }
     }
 
-    fn judge(&self, need: Need<'_>) -> Result<(), Refusal> {
-        if self.0.who.may(need) { Ok(()) } else { Err(self.0.who.refusal(need)) }
+    fn check_permission(&self, permission: Need<'_>) -> Result<(), Rejection> {
+        if self.0.user.may(permission) { Ok(()) } else { Err(self.0.user.rejection(permission)) }
     }
 
-    /// Counts and audits a refusal, and lets it pass where it is only observed.
-    pub(crate) fn refuse(&self, refusal: Refusal) -> Result<(), Refusal> {
-        let holds = self.0.is_held_to_it;
-        self.0.auth.refused(if holds { "refused" } else { "would_refuse" }, self.name(), self.0.from, &refusal);
-        if holds { Err(refusal) } else { Ok(()) }
+    /// Counts and audits a rejection. Returns `Ok` in `observe` mode.
+    pub(crate) fn reject(&self, rejection: Rejection) -> Result<(), Rejection> {
+        let is_enforced = self.0.is_enforced;
+        self.0.auth.record_rejection(
+            if is_enforced { "refused" } else { "would_refuse" },
+            self.name(),
+            self.0.address,
+            &rejection,
+        );
+        if is_enforced { Err(rejection) } else { Ok(()) }
     }
 
-    /// Counts a request against its limits. One that waits for a key takes no turn: it has bounds of its own.
-    pub fn admit(&self, waits: bool) -> Result<Option<Turn>, Refusal> {
+    /// Counts a request against the user's rate limits and acquires an in-flight permit.
+    ///
+    /// Set `skip_permit` for long polls, which have their own limits, and for uploads, which acquire the permit later.
+    pub fn admit(&self, skip_permit: bool) -> Result<Option<RequestPermit>, Rejection> {
         let Some(account) = &self.0.account else { return Ok(None) };
-        let turn = || (!waits).then(|| account.turn()).transpose();
-        account.admit().and_then(|()| turn()).or_else(|refusal| self.refuse(refusal).map(|()| None))
+        let permit = || (!skip_permit).then(|| account.acquire_request()).transpose();
+        account.admit().and_then(|()| permit()).or_else(|rejection| self.reject(rejection).map(|()| None))
     }
 
-    /// Takes the turn of an upload that was admitted without one, once its body has arrived.
-    pub fn turn(&self) -> Result<Option<Turn>, Refusal> {
-        self.0.account.as_ref().map(Account::turn).transpose().or_else(|refusal| self.refuse(refusal).map(|()| None))
+    /// Acquires the in-flight permit for an upload, once its body has arrived.
+    pub fn acquire_permit(&self) -> Result<Option<RequestPermit>, Rejection> {
+        self.0
+            .account
+            .as_ref()
+            .map(Account::acquire_request)
+            .transpose()
+            .or_else(|rejection| self.reject(rejection).map(|()| None))
     }
 
-    /// Distinguishes clients for fair sharing: users by name, all others by address.
+    /// Returns the key for fair sharing: the name of an authenticated user, plus the IP address for other clients.
     #[must_use]
     pub fn identity(&self) -> (&str, Option<IpAddr>) {
-        (self.name(), self.0.from.filter(|_| !self.0.who.is_named || self.name() == ANYONE))
+        (self.name(), self.0.address.filter(|_| !self.0.user.is_authenticated || self.name() == ANYONE))
     }
 
-    /// Waits until it is no longer over its limit on bytes: between the pages of a stream.
-    pub async fn pace(&self) {
-        if let Some(debt) = self.0.account.as_ref().filter(|_| self.0.is_held_to_it).and_then(|account| account.debt())
+    /// Waits until the user is back within the bandwidth limit. Streams call this between pages.
+    pub async fn throttle(&self) {
+        if let Some(throttle_delay) =
+            self.0.account.as_ref().filter(|_| self.0.is_enforced).and_then(|account| account.throttle_delay())
         {
-            tokio::time::sleep(debt).await;
+            tokio::time::sleep(throttle_delay).await;
         }
     }
 
-    /// The meter of its bytes, if it has a limit on them.
+    /// Returns the user's bandwidth meter, if the user has a bandwidth limit.
     #[must_use]
-    pub fn meter(&self) -> Option<Meter> {
+    pub fn meter(&self) -> Option<BandwidthMeter> {
         self.0.account.as_ref()?.meter()
     }
 
-    /// Whether the file, the keys and its credential are as they were.
+    /// Returns true if the auth file and issuer keys are unchanged and the credential has not expired.
     pub(crate) fn is_current(&self) -> bool {
-        self.0.generation == self.0.auth.generation() && self.0.who.until.is_none_or(|until| crate::now() < until)
+        self.0.generation == self.0.auth.generation()
+            && self.0.user.expires_at.is_none_or(|expires_at| time::now() < expires_at)
     }
 
-    /// The same caller as it stands at this moment.
+    /// Returns the caller with up-to-date permissions, authenticating again if necessary.
     #[must_use]
     pub fn renewed(&self) -> Self {
-        if self.is_current() { self.clone() } else { self.0.auth.caller(self.0.credential.clone(), self.0.from) }
+        if self.is_current() { self.clone() } else { self.0.auth.caller(self.0.credential.clone(), self.0.address) }
     }
 
-    /// Resolves once a request that was allowed is no longer: for streams and waits.
-    pub async fn loses(&self, need: Need<'_>) -> Refusal {
+    /// Waits until the user loses the permission, and returns the error. Streams and long polls use this to end early.
+    pub async fn loses(&self, permission: Need<'_>) -> Rejection {
         let (mut caller, mut changes) = (self.clone(), self.0.auth.changes());
         loop {
             let renewed = caller.renewed();
-            // Its JWT could not be verified at the moment, which says nothing about it.
-            let throttled = renewed.0.who.fault.as_ref().filter(|fault| fault.kind == RefusalKind::Quota);
-            if let Some(wait) = throttled.and_then(|fault| fault.retry_after) {
+            // JWT verification was rate-limited. The token may still be valid, so try again later.
+            let throttled = renewed.0.user.error.as_ref().filter(|error| error.kind == RejectionKind::Quota);
+            if let Some(wait) = throttled.and_then(|error| error.retry_after) {
                 tokio::time::sleep(wait).await;
                 continue;
             }
             caller = renewed;
-            if let Err(refusal) = caller.foresee(need) {
-                return refusal;
+            if let Err(rejection) = caller.precheck(permission) {
+                return rejection;
             }
-            let left = caller.0.who.until.map(|until| Duration::from_secs(until.saturating_sub(crate::now())));
+            let left =
+                caller.0.user.expires_at.map(|expires_at| Duration::from_secs(expires_at.saturating_sub(time::now())));
             tokio::select! {
                 _ = changes.changed() => {}
-                () = tokio::time::sleep(left.unwrap_or_default().min(LOOK_EVERY)), if left.is_some() => {}
+                () = tokio::time::sleep(left.unwrap_or_default().min(EXPIRY_CHECK_INTERVAL)), if left.is_some() => {}
             }
         }
     }
 
-    /// Writes a line about it to the audit log, unless callers have no names.
-    pub fn audit(&self, event: &str, mut facts: Value) {
+    /// Writes an audit line with the user's name and address. Does nothing if authentication is off and no audit file
+    /// is set.
+    pub fn audit(&self, event: &str, mut fields: Value) {
         if self.0.auth.is_audited() {
-            (facts["caller"], facts["from"]) = (self.name().into(), json!(self.0.from));
-            self.0.auth.audit().tell(event, facts);
+            (fields["caller"], fields["from"]) = (self.name().into(), json!(self.0.address));
+            self.0.auth.audit().record(event, fields);
         }
     }
 
-    /// The answer to `GET /v1/auth`.
+    /// Returns the response body for `GET /v1/auth`.
     #[must_use]
     pub fn describe(&self) -> Value {
-        let Identified { auth, who, .. } = &*self.0;
-        let passes = |need| auth.mode() == Mode::Observe || who.may(need);
-        let orders = Order::ALL.into_iter().filter(|order| passes(Need::Order(*order)));
+        let CallerInner { auth, user, .. } = &*self.0;
+        let passes = |permission| auth.mode() == Mode::Observe || user.may(permission);
+        let orders = Order::ALL.into_iter().filter(|operation| passes(Need::Order(*operation)));
         json!({
             "mode": auth.mode(),
-            "name": who.name,
-            "roles": who.roles.iter().map(|role| &role.name).collect::<Vec<_>>(),
+            "name": user.name,
+            "roles": user.roles.iter().map(|role| &role.name).collect::<Vec<_>>(),
             "orders": orders.map(Order::name).collect::<Vec<_>>(),
-            "until": who.until.map(crate::moment),
-            "file": auth.file().map(|(hash, since)| json!({ "sha256": hash, "since": crate::moment(since) })),
+            "until": user.expires_at.map(time::format_rfc3339),
+            "file": auth.file().map(|(hash, since)| json!({ "sha256": hash, "since": time::format_rfc3339(since) })),
         })
     }
 }

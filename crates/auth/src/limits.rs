@@ -1,6 +1,6 @@
-//! Limits of one caller at one program, and fair shares among callers.
+//! Per-user rate and connection limits, and fair sharing of in-flight requests. Limits apply per process.
 
-use crate::refusal::Refusal;
+use crate::rejection::Rejection;
 use governor::clock::Clock as _;
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
 use std::num::{NonZeroU32, NonZeroU64};
@@ -9,13 +9,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::{Duration, Instant};
 
-/// The most callers whose accounts are remembered. One that is forgotten begins afresh.
-const MOST_ACCOUNTS: usize = 16_384;
+/// The capacity of the account cache. An evicted user's usage restarts from zero.
+const MAX_ACCOUNTS: usize = 16_384;
 
-/// A caller may be ahead of its rates by so much.
+/// The burst allowance: a user may run ahead of a rate limit by this much time.
 const BURST: Duration = Duration::from_secs(1);
 
-/// `None` is no limit.
+/// A user's limits. `None` means unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Limits {
     pub(crate) requests_per_second: Option<NonZeroU32>,
@@ -24,7 +24,7 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    /// The limits of a caller that fits two entries: it has all that either gives.
+    /// Combines the limits of two entries that match one user, taking the higher value of each limit.
     pub(crate) fn wider(self, other: Self) -> Self {
         fn wider<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
             Some(one?.max(other?))
@@ -37,37 +37,38 @@ impl Limits {
     }
 }
 
-/// All accounts of a program. They outlive a new auth file that leaves their limits as they are.
-pub(crate) struct Ledger {
+/// The usage accounts of all users. An account survives a reload of the auth file if its limits are unchanged.
+pub(crate) struct Accounts {
     accounts: quick_cache::sync::Cache<(String, Limits), Arc<Account>>,
     load: Arc<Load>,
 }
 
-/// The requests under way of all callers.
+/// The number of in-flight requests, and of users that have any.
 struct Load {
-    /// From so many on, shares count.
+    /// Half of `auth.maximum_in_flight`. Fair shares are enforced once this many requests are in flight.
     half: usize,
     requests: AtomicUsize,
     callers: AtomicUsize,
 }
 
-/// One caller's use.
+/// One user's current usage.
 pub(crate) struct Account {
     name: String,
     limits: Limits,
     requests: Option<DefaultDirectRateLimiter>,
     opened: Instant,
-    /// The bytes so far are paid for at so many nanoseconds after `opened`. They are known only afterwards, so a caller may be in debt.
-    paid_at: AtomicU64,
+    /// The time by which the bandwidth limit covers all bytes transferred so far, in nanoseconds since the account was
+    /// created. Bytes are charged after the transfer, so a user can temporarily exceed the limit.
+    covered_until: AtomicU64,
     connections: AtomicUsize,
     in_flight: AtomicUsize,
     load: Arc<Load>,
 }
 
-impl Ledger {
+impl Accounts {
     pub(crate) fn new(maximum_in_flight: usize) -> Self {
         let load = Load { half: maximum_in_flight / 2, requests: 0.into(), callers: 0.into() };
-        Self { accounts: quick_cache::sync::Cache::new(MOST_ACCOUNTS), load: Arc::new(load) }
+        Self { accounts: quick_cache::sync::Cache::new(MAX_ACCOUNTS), load: Arc::new(load) }
     }
 
     pub(crate) fn account(&self, name: &str, limits: Limits) -> Arc<Account> {
@@ -77,7 +78,7 @@ impl Ledger {
                 limits,
                 requests: limits.requests_per_second.map(|rate| RateLimiter::direct(Quota::per_second(rate))),
                 opened: Instant::now(),
-                paid_at: 0.into(),
+                covered_until: 0.into(),
                 connections: 0.into(),
                 in_flight: 0.into(),
                 load: self.load.clone(),
@@ -89,62 +90,62 @@ impl Ledger {
 }
 
 impl Account {
-    /// The time until its bytes are within their limit again.
-    pub(crate) fn debt(&self) -> Option<Duration> {
+    /// Returns the time until the user is back within the bandwidth limit, or `None` if the user is within it.
+    pub(crate) fn throttle_delay(&self) -> Option<Duration> {
         self.limits.bytes_per_second?;
-        Duration::from_nanos(self.paid_at.load(Relaxed)).checked_sub(self.opened.elapsed() + BURST)
+        Duration::from_nanos(self.covered_until.load(Relaxed)).checked_sub(self.opened.elapsed() + BURST)
     }
 
-    /// Counts a request against the rates.
-    pub(crate) fn admit(&self) -> Result<(), Refusal> {
-        let over = |limit: &str, most: u64, wait| {
-            Refusal::quota(format!("{} is over its `{limit}` of {most}", self.name), wait)
+    /// Checks the bandwidth limit and counts one request against the request rate limit.
+    pub(crate) fn admit(&self) -> Result<(), Rejection> {
+        let over = |limit: &str, max: u64, wait| {
+            Rejection::quota(format!("{} is over its `{limit}` of {max}", self.name), wait)
         };
-        if let Some((debt, most)) = self.debt().zip(self.limits.bytes_per_second) {
-            return Err(over("bytes_per_second", most.get(), debt));
+        if let Some((throttle_delay, max)) = self.throttle_delay().zip(self.limits.bytes_per_second) {
+            return Err(over("bytes_per_second", max.get(), throttle_delay));
         }
-        let (Some(limiter), Some(most)) = (&self.requests, self.limits.requests_per_second) else { return Ok(()) };
+        let (Some(limiter), Some(max)) = (&self.requests, self.limits.requests_per_second) else { return Ok(()) };
         limiter
             .check()
-            .map_err(|not| over("requests_per_second", most.get().into(), not.wait_time_from(limiter.clock().now())))
+            .map_err(|not| over("requests_per_second", max.get().into(), not.wait_time_from(limiter.clock().now())))
     }
 
-    /// Counts a request as under way. Once half of the room is taken, a caller with its share of that half gets no more: the other half is for those
-    /// that have less.
-    pub(crate) fn turn(self: &Arc<Self>) -> Result<Turn, Refusal> {
+    /// Acquires an in-flight permit. Once half of the capacity is in use, each user is limited to an equal share of
+    /// that half. The other half stays available for users below their share.
+    pub(crate) fn acquire_request(self: &Arc<Self>) -> Result<RequestPermit, Rejection> {
         let load = &self.load;
         let (own, all) = (self.in_flight.fetch_add(1, Relaxed), load.requests.fetch_add(1, Relaxed));
         if own == 0 {
             load.callers.fetch_add(1, Relaxed);
         }
-        let turn = Turn(self.clone());
+        let permit = RequestPermit(self.clone());
         if all >= load.half && own > 0 && own >= load.half / load.callers.load(Relaxed).max(1) {
-            let text = format!("{} has more than its share of `auth.maximum_in_flight` under way", self.name);
-            return Err(Refusal::quota(text, BURST));
+            let text = format!("{} exceeds its fair share of `auth.maximum_in_flight`", self.name);
+            return Err(Rejection::quota(text, BURST));
         }
-        Ok(turn)
+        Ok(permit)
     }
 
-    /// Counts a connection.
-    pub(crate) fn seat(self: &Arc<Self>) -> Result<Seat, Refusal> {
-        let (before, seat) = (self.connections.fetch_add(1, Relaxed), Seat(self.clone()));
+    /// Counts a connection, or fails at the user's connection limit.
+    pub(crate) fn acquire_connection(self: &Arc<Self>) -> Result<ConnectionPermit, Rejection> {
+        let (before, permit) = (self.connections.fetch_add(1, Relaxed), ConnectionPermit(self.clone()));
         match self.limits.connections {
-            Some(most) if before >= most.get() as usize => {
-                Err(Refusal::quota(format!("{} is over its `connections` of {most}", self.name), BURST))
+            Some(max) if before >= max.get() as usize => {
+                Err(Rejection::quota(format!("{} is over its `connections` of {max}", self.name), BURST))
             }
-            Some(_) | None => Ok(seat),
+            Some(_) | None => Ok(permit),
         }
     }
 
-    pub(crate) fn meter(self: &Arc<Self>) -> Option<Meter> {
-        self.limits.bytes_per_second.map(|rate| Meter(self.clone(), rate))
+    pub(crate) fn meter(self: &Arc<Self>) -> Option<BandwidthMeter> {
+        self.limits.bytes_per_second.map(|rate| BandwidthMeter(self.clone(), rate))
     }
 }
 
-/// A request under way.
-pub struct Turn(Arc<Account>);
+/// A permit for one in-flight request, released on drop.
+pub struct RequestPermit(Arc<Account>);
 
-impl Drop for Turn {
+impl Drop for RequestPermit {
     fn drop(&mut self) {
         self.0.load.requests.fetch_sub(1, Relaxed);
         if self.0.in_flight.fetch_sub(1, Relaxed) == 1 {
@@ -153,30 +154,30 @@ impl Drop for Turn {
     }
 }
 
-/// An open connection.
-pub(crate) struct Seat(Arc<Account>);
+/// A permit for one open connection, released on drop.
+pub(crate) struct ConnectionPermit(Arc<Account>);
 
-impl Seat {
-    pub(crate) fn is_of(&self, account: &Arc<Account>) -> bool {
+impl ConnectionPermit {
+    pub(crate) fn belongs_to(&self, account: &Arc<Account>) -> bool {
         Arc::ptr_eq(&self.0, account)
     }
 }
 
-impl Drop for Seat {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.0.connections.fetch_sub(1, Relaxed);
     }
 }
 
-/// Takes the bytes of a caller that has a limit on them.
-pub struct Meter(Arc<Account>, NonZeroU64);
+/// Counts transferred bytes against a user's bandwidth limit.
+pub struct BandwidthMeter(Arc<Account>, NonZeroU64);
 
-impl Meter {
-    /// So many have come or gone.
+impl BandwidthMeter {
+    /// Records bytes that were sent or received.
     pub fn charge(&self, bytes: u64) {
         let cost = u64::try_from(u128::from(bytes) * 1_000_000_000 / u128::from(self.1.get())).unwrap_or(u64::MAX);
         let now = u64::try_from(self.0.opened.elapsed().as_nanos()).unwrap_or(u64::MAX);
-        self.0.paid_at.update(Relaxed, Relaxed, |at| at.max(now).saturating_add(cost));
+        self.0.covered_until.update(Relaxed, Relaxed, |at| at.max(now).saturating_add(cost));
     }
 }
 
@@ -185,11 +186,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_caller_that_takes_all_it_can_leaves_room_for_others() {
-        let ledger = Ledger::new(16);
+    fn greedy_user_leaves_capacity_for_others() {
+        let accounts = Accounts::new(16);
         let all_of = |name| {
-            let account = ledger.account(name, Limits::default());
-            std::iter::from_fn(move || account.turn().ok()).take(100).collect::<Vec<_>>()
+            let account = accounts.account(name, Limits::default());
+            std::iter::from_fn(move || account.acquire_request().ok()).take(100).collect::<Vec<_>>()
         };
         let greedy = all_of("greedy");
         let modest = all_of("modest");
@@ -199,20 +200,24 @@ mod tests {
     }
 
     #[test]
-    fn each_limit_is_named_with_a_time_to_come_again() {
-        let ledger = Ledger::new(16);
+    fn quota_error_has_the_limit_and_a_retry_delay() {
+        let accounts = Accounts::new(16);
         let limits =
             Limits { bytes_per_second: NonZeroU64::new(1), connections: NonZeroU32::new(1), ..Limits::default() };
-        let account = ledger.account("a", limits);
-        let seat = account.seat().expect("room");
-        assert!(ledger.account("a", limits).seat().err().expect("full").text.contains("`connections` of 1"));
-        drop(seat);
-        assert!(account.seat().is_ok() && account.admit().is_ok());
+        let account = accounts.account("a", limits);
+        let permit = account.acquire_connection().expect("below the limit");
+        assert!(
+            accounts.account("a", limits).acquire_connection().err().expect("full").text.contains("`connections` of 1")
+        );
+        drop(permit);
+        assert!(account.acquire_connection().is_ok() && account.admit().is_ok());
         account.meter().expect("a limit").charge(100_000);
-        let refusal = account.admit().expect_err("in debt");
-        assert!(refusal.text.contains("`bytes_per_second`") && refusal.retry_after > Some(Duration::from_secs(90_000)));
-        let account = ledger.account("b", Limits { requests_per_second: NonZeroU32::new(1), ..Limits::default() });
-        let refusal = std::iter::repeat_with(|| account.admit()).take(1000).find_map(Result::err).expect("a refusal");
-        assert!(refusal.text.contains("`requests_per_second` of 1") && refusal.retry_after.is_some());
+        let rejection = account.admit().expect_err("over the bandwidth limit");
+        assert!(
+            rejection.text.contains("`bytes_per_second`") && rejection.retry_after > Some(Duration::from_secs(90_000))
+        );
+        let account = accounts.account("b", Limits { requests_per_second: NonZeroU32::new(1), ..Limits::default() });
+        let rejection = std::iter::repeat_with(|| account.admit()).take(1000).find_map(Result::err).expect("a refusal");
+        assert!(rejection.text.contains("`requests_per_second` of 1") && rejection.retry_after.is_some());
     }
 }

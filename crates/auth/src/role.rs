@@ -1,19 +1,20 @@
-//! A role: rights under a name. No rule forbids, so their order never matters.
+//! Roles: named sets of permissions. There are no deny rules, so the order of rules does not matter.
 
-use crate::need::{Keys, Need, Order};
+use crate::permission::{Keys, Need, Order};
 use scatter_tls::Program;
 
-/// The most patterns of a role that a refusal names.
-const MOST_TOLD: usize = 8;
+/// The maximum number of a role's patterns listed in an error message.
+const MAX_LISTED_PATTERNS: usize = 8;
 
-/// Keys as the auth file writes them: with `/` or `*` at the end all that begin so, else this one.
+/// A key pattern from the auth file. A pattern that ends in `/` or `*` matches a prefix. Any other pattern matches one
+/// key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Pattern(String);
 
 impl Pattern {
     pub(crate) fn new(text: &str) -> Result<Self, String> {
         if text.is_empty() {
-            return Err("a pattern is empty; `*` stands for all keys".to_owned());
+            return Err("a pattern is empty; use `*` for all keys".to_owned());
         }
         if text.strip_suffix('*').unwrap_or(text).contains('*') {
             return Err(format!("the pattern `{text}` has a `*` before its end"));
@@ -25,16 +26,16 @@ impl Pattern {
         self.0.strip_suffix('*').or(self.0.ends_with('/').then_some(&self.0)).map(str::as_bytes)
     }
 
-    fn has(&self, key: &[u8]) -> bool {
+    fn matches(&self, key: &[u8]) -> bool {
         self.prefix().map_or(self.0.as_bytes() == key, |prefix| key.starts_with(prefix))
     }
 
-    fn has_all(&self, keys: Keys<'_>) -> bool {
+    fn matches_all(&self, keys: Keys<'_>) -> bool {
         match (self.prefix(), keys) {
             (Some([]), _) => true,
             (_, Keys::All) => false,
-            (None, Keys::Between(from, to)) => self.has(from) && to.strip_suffix(&[0]) == Some(from),
-            // The last byte of UTF-8 is never the highest.
+            (None, Keys::Between(from, to)) => self.matches(from) && to.strip_suffix(&[0]) == Some(from),
+            // `last + 1` cannot overflow, because UTF-8 never contains the byte 0xff.
             (Some(prefix @ [head @ .., last]), Keys::Between(from, to)) => {
                 prefix <= from && to <= &[head, &[last + 1]].concat()[..]
             }
@@ -59,8 +60,8 @@ impl Role {
         Self { name, read: all.clone(), write: all, status: true, metrics: true, orders: Order::ALL.to_vec() }
     }
 
-    /// The role that a program's certificate gives at a node.
-    pub(crate) fn of(program: Program) -> Self {
+    /// Returns the built-in role that a program's certificate grants on the peer port.
+    pub(crate) fn for_program(program: Program) -> Self {
         let all = Self { name: format!("the certificate of {}s", program.label()), ..Self::everything() };
         match program {
             Program::Node => all,
@@ -69,31 +70,31 @@ impl Role {
         }
     }
 
-    pub(crate) fn allows(&self, need: Need<'_>) -> bool {
-        match need {
+    pub(crate) fn allows(&self, permission: Need<'_>) -> bool {
+        match permission {
             Need::Nothing | Need::Name => false,
-            Need::Read(key) => self.read.iter().any(|pattern| pattern.has(key)),
-            Need::Write(key) => self.write.iter().any(|pattern| pattern.has(key)),
-            Need::List(keys) => self.read.iter().any(|pattern| pattern.has_all(keys)),
+            Need::Read(key) => self.read.iter().any(|pattern| pattern.matches(key)),
+            Need::Write(key) => self.write.iter().any(|pattern| pattern.matches(key)),
+            Need::List(keys) => self.read.iter().any(|pattern| pattern.matches_all(keys)),
             Need::Status => self.status,
             Need::Metrics => self.metrics,
-            Need::Order(order) => self.orders.contains(&order),
+            Need::Order(operation) => self.orders.contains(&operation),
         }
     }
 
-    /// Its rule for needs of this kind, in words; `None` if it has none.
-    pub(crate) fn rule(&self, need: Need<'_>) -> Option<String> {
-        let (verb, names): (_, Vec<&str>) = match need {
+    /// Describes what the role grants for this kind of permission. Returns `None` if it grants nothing of that kind.
+    pub(crate) fn describe_rule(&self, permission: Need<'_>) -> Option<String> {
+        let (verb, names): (_, Vec<&str>) = match permission {
             Need::Read(_) | Need::List(_) => ("reads", self.read.iter().map(|pattern| &*pattern.0).collect()),
             Need::Write(_) => ("writes", self.write.iter().map(|pattern| &*pattern.0).collect()),
-            Need::Order(_) => ("orders", self.orders.iter().map(|order| order.name()).collect()),
+            Need::Order(_) => ("may run", self.orders.iter().map(|operation| operation.name()).collect()),
             Need::Status => ("sees", Vec::from_iter(self.status.then_some("the status"))),
             Need::Metrics => ("sees", Vec::from_iter(self.metrics.then_some("the metrics"))),
             Need::Nothing | Need::Name => return None,
         };
-        let more = if names.len() > MOST_TOLD { " and more" } else { "" };
-        let told = names[..names.len().min(MOST_TOLD)].join(", ");
-        (!names.is_empty()).then(|| format!("{} {verb} {told}{more}", self.name))
+        let more = if names.len() > MAX_LISTED_PATTERNS { " and more" } else { "" };
+        let listed = names[..names.len().min(MAX_LISTED_PATTERNS)].join(", ");
+        (!names.is_empty()).then(|| format!("{} {verb} {listed}{more}", self.name))
     }
 }
 
@@ -115,30 +116,33 @@ mod tests {
             ("foo*", "foobar", true),
             ("*", "x", true),
         ] {
-            assert_eq!(Pattern::new(pattern).expect(pattern).has(key.as_bytes()), has, "{pattern} {key}");
+            assert_eq!(Pattern::new(pattern).expect(pattern).matches(key.as_bytes()), has, "{pattern} {key}");
         }
         assert!(Pattern::new("").is_err() && Pattern::new("a/*/b").is_err());
     }
 
     #[test]
-    fn a_pattern_lists_its_own_keys() {
+    fn pattern_allows_scans_of_its_own_keys() {
         let has = |pattern, from: &str, to: &str| {
-            Pattern::new(pattern).expect(pattern).has_all(Keys::Between(from.as_bytes(), to.as_bytes()))
+            Pattern::new(pattern).expect(pattern).matches_all(Keys::Between(from.as_bytes(), to.as_bytes()))
         };
         assert!(has("a/", "a/", "a0") && has("a/b*", "a/bc", "a/c") && has("a/b", "a/b", "a/b\0"));
         assert!(!has("a/b*", "a/", "a0") && !has("a/b", "a/b", "a/c"));
-        assert!(!Pattern::new("a*").expect("a pattern").has_all(Keys::All));
+        assert!(!Pattern::new("a*").expect("a pattern").matches_all(Keys::All));
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(20_000))]
         #[test]
-        fn a_stretch_is_allowed_only_if_each_of_its_keys_is(
-            pattern in "[a/0]{1,2}\\*?", from in "[a/0\\x00]{0,3}", to in "[ab/01\\x00]{0,3}", key in "[ab/01\\x00]{1,3}",
+        fn range_is_allowed_only_if_all_its_keys_are(
+            pattern in "[a/0]{1,2}\\*?",
+            from in "[a/0\\x00]{0,3}",
+            to in "[ab/01\\x00]{0,3}",
+            key in "[ab/01\\x00]{1,3}",
         ) {
             let pattern = Pattern::new(&pattern).expect("a pattern");
-            if pattern.has_all(Keys::Between(from.as_bytes(), to.as_bytes())) && from <= key && key < to {
-                prop_assert!(pattern.has(key.as_bytes()));
+            if pattern.matches_all(Keys::Between(from.as_bytes(), to.as_bytes())) && from <= key && key < to {
+                prop_assert!(pattern.matches(key.as_bytes()));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! A first auth file with its tokens, for a cluster that has none.
+//! Generates an initial auth file and tokens for a new cluster.
 
 use crate::token;
 use scatter_tls::FileError;
@@ -8,12 +8,12 @@ use std::path::Path;
 /// The name of the auth file.
 pub const FILE: &str = "auth.toml";
 
-/// Its callers, with their roles.
-pub const CALLERS: [(&str, &str); 3] =
+/// The users in the generated file, with their roles.
+pub const USERS: [(&str, &str); 3] =
     [("operator", r#""operator", "data", "scrape""#), ("app", r#""data""#), ("prometheus", r#""scrape""#)];
 
-const ROLES: &str = r#"# Callers and their rights. This file holds no secret, and all programs read it anew within ten seconds.
-# `scatterctl auth token` makes a token and its line; `scatterctl auth check` reads the file as they do.
+const ROLES: &str = r#"# Users and permissions. This file contains no secrets. Changes apply within ten seconds.
+# `scatterctl auth token` generates a token and its entry for this file. `scatterctl auth check` validates the file.
 
 [role.data]
 read = ["*"]
@@ -27,18 +27,19 @@ orders = ["*", "recover"]
 metrics = true
 "#;
 
-/// Writes `auth.toml` into a folder that has none, and for each caller `NAME.token` and `NAME.header`, which is for `curl -H @FILE`.
-pub fn create(folder: &Path, days: u64) -> Result<(), FileError> {
-    let path = folder.join(FILE);
+/// Writes `auth.toml`, plus `NAME.token` and `NAME.header` (for `curl -H @FILE`) for each user. Fails if `auth.toml`
+/// already exists.
+pub fn create(directory: &Path, days: u64) -> Result<(), FileError> {
+    let path = directory.join(FILE);
     if path.exists() {
-        return Err(FileError::new(None, &path, "it is there already, and is not overwritten"));
+        return Err(FileError::new(None, &path, "it already exists and was not overwritten"));
     }
-    std::fs::create_dir_all(folder).map_err(|error| FileError::new(None, folder, error))?;
+    std::fs::create_dir_all(directory).map_err(|error| FileError::new(None, directory, error))?;
     let mut text = ROLES.to_owned();
-    for (name, roles) in CALLERS {
+    for (name, roles) in USERS {
         let (token, line) = token::generate(days);
-        write(&folder.join(format!("{name}.token")), &format!("{token}\n"), true)?;
-        write(&folder.join(format!("{name}.header")), &format!("Authorization: Bearer {token}\n"), true)?;
+        write(&directory.join(format!("{name}.token")), &format!("{token}\n"), true)?;
+        write(&directory.join(format!("{name}.header")), &format!("Authorization: Bearer {token}\n"), true)?;
         text.push_str(&format!("\n[who.{name}]\nroles = [{roles}]\ntokens = [\"{line}\"]\n"));
     }
     write(&path, &text, false)

@@ -1,5 +1,5 @@
-//! Tells the service manager how the program is, in systemd's protocol: a datagram of lines to the socket that `NOTIFY_SOCKET`
-//! names. A unit of `Type=notify` counts as started only once the program says so. Where nobody listens, nothing is said.
+//! The systemd notification protocol (`sd_notify`). A unit with `Type=notify` counts as started once the program calls
+//! [`ready`]. Nothing is sent if `NOTIFY_SOCKET` is unset.
 
 use std::ffi::OsStr;
 use std::io;
@@ -10,31 +10,31 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 /// The variable that names the service manager's socket.
 const SOCKET: &str = "NOTIFY_SOCKET";
 
-/// The program has begun to serve.
+/// Notifies systemd that the program has started serving.
 pub fn ready() {
-    say("READY=1\nSTATUS=");
+    notify("READY=1\nSTATUS=");
 }
 
-/// What the program waits for before it serves, in one line; `systemctl status` shows it.
-pub fn waits(what: &str) {
-    say(&format!("STATUS={}", what.replace('\n', " ")));
+/// Sets the line that `systemctl status` shows, to explain what startup is waiting for.
+pub fn waits(status: &str) {
+    notify(&format!("STATUS={}", status.replace('\n', " ")));
 }
 
-fn say(state: &str) {
+fn notify(state: &str) {
     let Some(socket) = std::env::var_os(SOCKET) else { return };
     if let Err(error) = send(&socket, state) {
-        tracing::warn!(%error, ?socket, "the service manager ({SOCKET}) cannot be told");
+        tracing::warn!(%error, ?socket, "cannot notify the service manager ({SOCKET})");
     }
 }
 
-/// Sends to a path, or after an `@` to an abstract name.
+/// Sends `state` to a Unix socket. A leading `@` denotes an abstract socket name.
 fn send(socket: &OsStr, state: &str) -> io::Result<()> {
     let address = match socket.as_bytes() {
         [b'@', name @ ..] => SocketAddr::from_abstract_name(name),
         _ => SocketAddr::from_pathname(socket),
     }?;
     let from = UnixDatagram::unbound()?;
-    // A service manager that does not read must not hold up the program.
+    // Do not block if the service manager has stopped reading.
     from.set_nonblocking(true)?;
     from.send_to_addr(state.as_bytes(), &address).map(drop)
 }
@@ -43,7 +43,7 @@ fn send(socket: &OsStr, state: &str) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn heard(by: &UnixDatagram) -> String {
+    fn receive(by: &UnixDatagram) -> String {
         let mut bytes = [0; 100];
         let length = by.recv(&mut bytes).expect("a datagram");
         String::from_utf8_lossy(&bytes[..length]).into_owned()
@@ -51,21 +51,21 @@ mod tests {
 
     #[test]
     fn sockets_are_paths_or_abstract_names() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("notify");
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("notify");
         let by_path = UnixDatagram::bind(&path).expect("bound");
         send(path.as_os_str(), "READY=1").expect("sent");
-        assert_eq!(heard(&by_path), "READY=1");
+        assert_eq!(receive(&by_path), "READY=1");
 
         let name = format!("scatter-notify-{}", std::process::id());
         let address = SocketAddr::from_abstract_name(&name).expect("a name");
         let by_name = UnixDatagram::bind_addr(&address).expect("bound");
         send(OsStr::new(&format!("@{name}")), "STATUS=waits").expect("sent");
-        assert_eq!(heard(&by_name), "STATUS=waits");
+        assert_eq!(receive(&by_name), "STATUS=waits");
     }
 
     #[test]
-    fn nobody_who_listens_is_an_error_and_no_more() {
+    fn missing_socket_returns_an_error() {
         send(OsStr::new("/nowhere/notify"), "READY=1").expect_err("no such socket");
     }
 }

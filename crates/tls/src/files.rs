@@ -1,7 +1,7 @@
-//! PEM files as they lie on disk.
+//! Reads certificates, keys and revocation lists from PEM files, and diagnoses common mistakes.
 
-use crate::certificate::has_explicit_curve;
-use crate::{explain, provider};
+use crate::crypto::provider;
+use crate::explain;
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
@@ -10,9 +10,11 @@ use std::fmt;
 use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use x509_parser::oid_registry::OID_KEY_TYPE_EC_PUBLIC_KEY;
+use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-/// The most bytes of a file. All public roots together have a quarter of a MiB.
-const MOST_BYTES: u64 = 16 << 20;
+/// The maximum file size. For comparison, a bundle of all public roots is about 256 KiB.
+const MAX_FILE_BYTES: u64 = 16 << 20;
 
 /// PEM labels that are found in place of the expected one, each with a description and the remedy.
 const OTHER_CONTENTS: [(&str, &str); 8] = [
@@ -26,32 +28,32 @@ const OTHER_CONTENTS: [(&str, &str); 8] = [
     ("CERTIFICATE-", "a certificate; check the file name"),
 ];
 
-/// A file that cannot be used.
+/// The error for a file that is invalid or cannot be read or written.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub struct FileError {
-    /// The file.
+    /// The path of the file.
     pub path: PathBuf,
-    /// The setting that names it.
+    /// The setting that holds the path, if any.
     pub setting: Option<&'static str>,
-    /// The line at fault, from 1.
+    /// The 1-based line number of the error, if known.
     pub line: Option<usize>,
-    /// The fault. It quotes nothing of the file.
+    /// The error message. It never quotes secrets from the file.
     pub fault: String,
 }
 
 impl FileError {
-    /// A fault of a whole file.
+    /// Creates an error without a line number.
     pub fn new(setting: Option<&'static str>, path: &Path, fault: impl fmt::Display) -> Self {
         Self { path: path.to_owned(), setting, line: None, fault: fault.to_string() }
     }
 
-    /// The bytes of a file of settings, which is not huge.
+    /// Reads a configuration file of at most 16 MiB.
     pub fn read(setting: Option<&'static str>, path: &Path) -> Result<Vec<u8>, Self> {
         let mut bytes = Vec::new();
-        let read = std::fs::File::open(path).and_then(|file| file.take(MOST_BYTES + 1).read_to_end(&mut bytes));
+        let read = std::fs::File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes));
         match read {
             Err(error) => Err(Self::new(setting, path, format!("it cannot be read: {error}"))),
-            Ok(length) if length as u64 > MOST_BYTES => Err(Self::new(setting, path, "it is over 16 MiB")),
+            Ok(length) if length as u64 > MAX_FILE_BYTES => Err(Self::new(setting, path, "it is over 16 MiB")),
             Ok(_) => Ok(bytes),
         }
     }
@@ -66,13 +68,13 @@ impl fmt::Display for FileError {
     }
 }
 
-/// Whether every user of the machine may read a file.
+/// Returns true if the file is world-readable.
 #[must_use]
 pub fn is_open_to_all(path: &Path) -> bool {
     std::fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & 0o004 != 0)
 }
 
-/// The contents of a file at one moment.
+/// A snapshot of a file's contents.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct File {
     pub(crate) setting: Option<&'static str>,
@@ -83,24 +85,24 @@ pub(crate) struct File {
 impl File {
     pub(crate) fn read(setting: Option<&'static str>, path: &Path) -> Result<Self, FileError> {
         let mut bytes = FileError::read(setting, path)?;
-        // Some editors begin a file with it.
+        // Strip the byte order mark that some editors add.
         if bytes.starts_with("\u{feff}".as_bytes()) {
             bytes.drain(..3);
         }
         Ok(Self { setting, path: path.to_owned(), bytes })
     }
 
-    pub(crate) fn fault(&self, fault: impl fmt::Display) -> FileError {
+    pub(crate) fn error(&self, fault: impl fmt::Display) -> FileError {
         FileError::new(self.setting, &self.path, fault)
     }
 
     pub(crate) fn malformed(&self) -> FileError {
-        self.fault(format!("a certificate in it {}", explain::MALFORMED))
+        self.error(format!("a certificate in it {}", explain::MALFORMED))
     }
 
     pub(crate) fn unsupported_key(&self) -> FileError {
-        self.fault(format!(
-            "the key is damaged or of an unsupported type, such as RSA-PSS, Ed448 or secp256k1; use {}",
+        self.error(format!(
+            "the key is corrupt or of an unsupported type, such as RSA-PSS, Ed448 or secp256k1; use {}",
             explain::KEY_TYPES
         ))
     }
@@ -109,8 +111,9 @@ impl File {
         self.bytes.windows(text.len()).any(|part| part == text.as_bytes())
     }
 
-    /// The error for a file without the `expected` block. `command` is the openssl command that converts such blocks.
-    fn lacks(&self, expected: &str, command: &str) -> FileError {
+    /// Builds the error for a file without the `expected` PEM block. `command` is the openssl subcommand that converts
+    /// such blocks.
+    fn missing_block(&self, expected: &str, command: &str) -> FileError {
         let other = OTHER_CONTENTS.iter().find(|(label, _)| self.contains(label));
         let reason = match (other, self.bytes.trim_ascii()) {
             (Some((_, contents)), _) => format!("it holds {contents}"),
@@ -123,10 +126,10 @@ impl File {
             (_, [b'L', b'S', b'0', b't', ..]) => "the file is base64; decode it with `base64 -d`".to_owned(),
             _ => "it has no matching `-----BEGIN` line; check the file name".to_owned(),
         };
-        self.fault(format!("no PEM {expected} was found: {reason}"))
+        self.error(format!("no PEM {expected} was found: {reason}"))
     }
 
-    /// All blocks of one kind. A block that is damaged is named by its first line.
+    /// Parses all PEM blocks of type `T`. The error for a corrupt block gives the block's first line number.
     fn blocks<T: PemObject>(&self) -> Result<Vec<T>, FileError> {
         let mut blocks: Vec<(usize, String)> = Vec::new();
         for (line, number) in String::from_utf8_lossy(&self.bytes).lines().zip(1..) {
@@ -141,18 +144,18 @@ impl File {
             }
         }
         let mut found = Vec::new();
-        // The parser takes the headers of an encrypted PKCS#1 or SEC1 key for damage.
+        // Skip encrypted PKCS#1 and SEC1 keys, whose headers the parser would report as corruption.
         for (line, block) in blocks.into_iter().filter(|(_, block)| !block.contains("-\nProc-Type: 4,ENCRYPTED")) {
-            let fault = "the PEM block is damaged or cut short; copy the file again";
-            let damaged = |_| FileError { line: Some(line), ..self.fault(fault) };
+            let fault = "the PEM block is corrupt or truncated; copy the file again";
+            let damaged = |_| FileError { line: Some(line), ..self.error(fault) };
             found.extend(T::pem_slice_iter(block.as_bytes()).collect::<Result<Vec<_>, _>>().map_err(damaged)?);
         }
         Ok(found)
     }
 
-    /// At least one.
+    /// Returns the certificates in the file. Fails if there are none.
     pub(crate) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, FileError> {
-        Some(self.blocks()?).filter(|all| !all.is_empty()).ok_or_else(|| self.lacks("certificate", "x509"))
+        Some(self.blocks()?).filter(|all| !all.is_empty()).ok_or_else(|| self.missing_block("certificate", "x509"))
     }
 
     pub(crate) fn key(&self) -> Result<PrivateKeyDer<'static>, FileError> {
@@ -160,21 +163,21 @@ impl File {
             Some(key) => Ok(key),
             None if self.contains("ENCRYPTED") => {
                 Err(self
-                    .fault("the key is encrypted with a password; decrypt it with `openssl pkey -in FILE -out NEW`"))
+                    .error("the key is encrypted with a password; decrypt it with `openssl pkey -in FILE -out NEW`"))
             }
-            None => Err(self.lacks("private key", "pkey")),
+            None => Err(self.missing_block("private key", "pkey")),
         }
     }
 
-    /// The certificate chain in this file, with the matching private key from `key`.
+    /// Returns the certificate chain in this file, with the matching private key from `key`.
     pub(crate) fn with_key(&self, key: &Self) -> Result<CertifiedKey, FileError> {
         let chain = self.certificates()?;
         CertifiedKey::from_der(chain.clone(), key.key()?, &provider()).map_err(|error| match error {
-            rustls::Error::InconsistentKeys(_) if has_explicit_curve(&chain[0]) => self.fault(
+            rustls::Error::InconsistentKeys(_) if has_explicit_curve(&chain[0]) => self.error(
                 "its key has explicit curve parameters; convert the key with `openssl ec -param_enc named_curve`, and \
                  reissue the certificate",
             ),
-            rustls::Error::InconsistentKeys(_) => key.fault(format!(
+            rustls::Error::InconsistentKeys(_) => key.error(format!(
                 "it is not the key of {}; use the matching pair, and check that the key's own certificate comes first",
                 self.path.display()
             )),
@@ -183,21 +186,21 @@ impl File {
         })
     }
 
-    /// The error for a certificate in this file that fails verification against `roots`.
+    /// Builds the error for a certificate in this file that fails verification against `roots`.
     pub(crate) fn rejected(&self, error: &rustls::Error, roots: &str) -> FileError {
-        self.fault(format!("it {}", explain::certificate(error, roots)))
+        self.error(format!("it {}", explain::certificate(error, roots)))
     }
 
-    /// None if the file is empty.
+    /// Returns the revocation lists in the file. An empty file is valid and has no lists.
     pub(crate) fn revocations(&self) -> Result<Vec<CertificateRevocationListDer<'static>>, FileError> {
         let lists = self.blocks()?;
         if lists.is_empty() && !self.bytes.trim_ascii().is_empty() {
-            return Err(self.lacks("revocation list", "crl"));
+            return Err(self.missing_block("revocation list", "crl"));
         }
         Ok(lists)
     }
 
-    /// At least one.
+    /// Returns the certificates in the file as trust roots. Fails if there are none.
     pub(crate) fn roots(&self) -> Result<RootCertStore, FileError> {
         let mut roots = RootCertStore::empty();
         for certificate in self.certificates()? {
@@ -205,4 +208,12 @@ impl File {
         }
         Ok(roots)
     }
+}
+
+/// Returns true if the certificate's EC key has explicit curve parameters instead of a named curve.
+fn has_explicit_curve(der: &[u8]) -> bool {
+    let Ok((_, certificate)) = X509Certificate::from_der(der) else { return false };
+    let key = &certificate.public_key().algorithm;
+    key.algorithm == OID_KEY_TYPE_EC_PUBLIC_KEY
+        && key.parameters.as_ref().is_some_and(|curve| curve.as_sequence().is_ok())
 }

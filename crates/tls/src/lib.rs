@@ -1,21 +1,23 @@
-//! TLS for both ports of Scatter's programs. `docs/how-to/secure.md` is the manual.
+//! TLS for the peer and HTTP ports. See `docs/how-to/secure.md` for setup.
 //!
-//! A [`Tls`] holds what the PEM files of [`TlsSettings`] said when they last fitted together. It turns sockets into [`Stream`]s, plain or
-//! not as its [`Mode`]s allow, and tells who is at the other end ([`Peer`]). When [`Tls::reload`] takes new files it cuts off whoever they no longer
-//! trust. [`issue`] makes certificates, and [`client`] the settings of an HTTPS client.
+//! [`Tls`] holds the last valid set of the PEM files named in [`TlsSettings`]. It turns sockets into plaintext or
+//! encrypted [`Stream`]s, depending on the port's [`Mode`], and identifies the remote [`Peer`]. [`Tls::reload`] loads
+//! changed files and closes connections that are no longer trusted. [`issue`] creates certificates, and [`client`]
+//! configures HTTPS clients.
 
 mod certificate;
 pub mod client;
+mod crypto;
 mod explain;
 mod files;
 mod handshakes;
 pub mod issue;
 mod material;
 mod peer;
+mod registry;
 mod replace;
 mod revocation;
 mod settings;
-mod standing;
 mod stream;
 mod tls;
 mod warning;
@@ -27,10 +29,3 @@ pub use replace::follow_links;
 pub use settings::{Mode, Port, TlsSettings};
 pub use stream::{Detached, Stream};
 pub use tls::Tls;
-
-use rustls::crypto::CryptoProvider;
-use std::sync::Arc;
-
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::aws_lc_rs::default_provider())
-}

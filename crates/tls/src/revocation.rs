@@ -1,7 +1,7 @@
-//! Revocation lists. A certificate is revoked if any list of its issuer names it.
+//! Certificate revocation lists (CRLs). A certificate is revoked if any list of its issuer names it.
 //!
 //! rustls consults only the first list of each issuer, so [`AllLists`] checks the others. Choosing the newest list
-//! instead would lose entries: two copies of an authority's folder produce different lists with the same number.
+//! instead would lose entries: two copies of a CA's directory produce different lists with the same number.
 
 use crate::explain;
 use crate::files::{File, FileError};
@@ -18,7 +18,7 @@ use webpki::{CertRevocationList, EndEntityCert, OwnedCertRevocationList};
 #[derive(Default)]
 pub(crate) struct Revocations {
     pub(crate) lists: Vec<CertificateRevocationListDer<'static>>,
-    /// The lists that follow another of the same issuer.
+    /// All lists except the first of each issuer.
     further: Arc<[CertRevocationList<'static>]>,
 }
 
@@ -26,7 +26,7 @@ impl Revocations {
     pub(crate) fn read(file: &File) -> Result<Self, FileError> {
         let (lists, mut issuers, mut further) = (file.revocations()?, HashSet::new(), Vec::new());
         for (der, number) in lists.iter().zip(1..) {
-            let fault = |error| file.fault(format!("revocation list {number} {}", explain::revocation_list(&error)));
+            let fault = |error| file.error(format!("revocation list {number} {}", explain::revocation_list(&error)));
             let list = CertRevocationList::from(OwnedCertRevocationList::from_der(der).map_err(fault)?);
             if !issuers.insert(list.issuer().to_vec()) {
                 further.push(list);

@@ -1,12 +1,12 @@
-//! A program's TLS: its modes, the files in force, and the making of connections.
+//! Accepts and opens TLS connections, and reloads certificates.
 
 use crate::certificate::Validity;
 use crate::files::{FileError, is_open_to_all};
 use crate::handshakes::Handshakes;
 use crate::material::{Files, Material, Side};
 use crate::peer::Peer;
+use crate::registry::{PeerChain, Registry};
 use crate::settings::{Mode, Port, TlsSettings};
-use crate::standing::{Grounds, Standing};
 use crate::stream::Stream;
 use crate::{explain, warning};
 use arc_swap::ArcSwap;
@@ -23,17 +23,18 @@ use tokio::net::TcpStream;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 use tokio_util::io::InspectReader;
 
-/// The first byte of a TLS connection. Frames begin with `S`, and HTTP with a letter.
+/// The first byte of a TLS connection. The peer protocol starts with `S`, and HTTP with a letter.
 const HANDSHAKE: u8 = 0x16;
 
-/// The longest that a handshake may take from its first byte.
-const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
+/// The timeout for a handshake, counted from its first byte.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A refused client is heard out for so long and so many bytes: closing with bytes unread would destroy the alert on its way.
+/// How long to discard input after a failed handshake. Closing with unread input sends a TCP reset, which can destroy
+/// the TLS alert in transit.
 const LINGER: Duration = Duration::from_millis(200);
 const LINGER_BYTES: u64 = 64 << 10;
 
-/// Clones share everything. The default has both modes off.
+/// A shared handle to a program's TLS state. By default TLS is off on both ports.
 #[derive(Clone, Default)]
 pub struct Tls(Arc<Inner>);
 
@@ -43,10 +44,10 @@ struct Inner {
     cluster: String,
     is_node: bool,
     material: ArcSwap<Material>,
-    standing: Standing,
-    /// By port.
+    registry: Registry,
+    /// The handshake threads, indexed by [`Port`].
     handshakes: [Handshakes; 2],
-    /// By port; each plain connection that was accepted holds a clone.
+    /// Counters of accepted plaintext connections, indexed by [`Port`]. Each connection holds a clone of the `Arc`.
     plain: [Arc<()>; 2],
 }
 
@@ -57,14 +58,16 @@ impl std::fmt::Debug for Tls {
 }
 
 impl Tls {
-    /// Reads the files of a program of this cluster. A certificate outside its dates is taken: see [`Tls::unusable`].
+    /// Loads the configured files. An expired or not yet valid certificate is accepted here, and reported by
+    /// [`Tls::unusable`].
     pub fn load(settings: &TlsSettings, cluster: &str, is_node: bool) -> Result<Self, FileError> {
         let material = ArcSwap::from_pointee(Material::new(Files::read(settings)?, cluster, is_node)?);
         let (settings, cluster) = (settings.clone(), cluster.to_owned());
         Ok(Self(Arc::new(Inner { settings, cluster, is_node, material, ..Inner::default() })))
     }
 
-    /// Reads the files again, and takes them if they have changed and fit together. Then it tells how many connections that cut off.
+    /// Reloads the files. Returns `None` if they are unchanged, or else the number of connections closed as no longer
+    /// trusted. On error the previous files stay active.
     pub fn reload(&self) -> Result<Option<usize>, FileError> {
         let (files, before) = (Files::read(&self.0.settings)?, self.0.material.load_full());
         if files == before.files {
@@ -77,32 +80,32 @@ impl Tls {
         }
         let material = Arc::new(material);
         self.0.material.store(material.clone());
-        Ok(Some(self.0.standing.verify(&material)))
+        Ok(Some(self.0.registry.verify(&material)))
     }
 
-    /// The mode of a port.
+    /// Returns the TLS mode of `port`.
     #[must_use]
     pub fn mode(&self, port: Port) -> Mode {
         self.0.settings.mode(port)
     }
 
-    /// The certificates that this program shows: their files and lives.
+    /// Returns the path and validity period of each certificate that this program presents.
     #[must_use]
     pub fn certificates(&self) -> Vec<(PathBuf, Validity)> {
         self.0.material.load().own.iter().map(|own| (own.file.path.clone(), own.validity)).collect()
     }
 
-    /// The reason why others refuse a certificate of this program's, if they do.
+    /// Returns an error if one of this program's certificates is expired, not yet valid or revoked.
     #[must_use]
     pub fn unusable(&self) -> Option<FileError> {
         let now = SystemTime::now();
         self.0.material.load().own.iter().find_map(|own| match own.validity.contains(now) {
             false => Some(own.out_of_date(now)),
-            true => own.is_revoked.then(|| own.file.fault("it is revoked; issue a new one")),
+            true => own.is_revoked.then(|| own.file.error("it is revoked; issue a new one")),
         })
     }
 
-    /// Files of private keys that every user of the machine may read.
+    /// Returns the paths of private keys that are world-readable.
     #[must_use]
     pub fn open_keys(&self) -> Vec<PathBuf> {
         let mut paths: Vec<_> = self.0.material.load().files.keys().map(|key| key.path.clone()).collect();
@@ -111,14 +114,16 @@ impl Tls {
         paths
     }
 
-    /// How many plain connections that others made are open.
+    /// Returns the number of open inbound plaintext connections on `port`.
     #[must_use]
     pub fn plain_connections(&self, port: Port) -> usize {
         Arc::strong_count(&self.0.plain[port as usize]) - 1
     }
 
-    /// Waits for the first byte of a connection, and shakes hands if that asks for it. A plain one is returned in every mode, so that it can be told why it is
-    /// refused. The wait for that byte is the caller's to end.
+    /// Waits for the first byte of a connection, and performs the handshake if the client speaks TLS.
+    ///
+    /// A plaintext connection is returned in every mode, so that the caller can reject it with an explanation. The
+    /// caller must apply a timeout to the wait for the first byte.
     pub async fn accept(&self, port: Port, socket: TcpStream) -> io::Result<Stream> {
         let mut first = [0];
         if socket.peek(&mut first).await? == 0 {
@@ -127,11 +132,11 @@ impl Tls {
         if first != [HANDSHAKE] || self.mode(port) == Mode::Off {
             return Ok(Stream::counted(socket, self.0.plain[port as usize].clone()));
         }
-        // Boxed: an idle connection is not to carry the room for it.
-        Box::pin(self.answer(port, socket)).await
+        // Boxed so that the handshake state does not enlarge the task of every idle connection.
+        Box::pin(self.accept_tls(port, socket)).await
     }
 
-    async fn answer(&self, port: Port, socket: TcpStream) -> io::Result<Stream> {
+    async fn accept_tls(&self, port: Port, socket: TcpStream) -> io::Result<Stream> {
         let (tls, from) = (self.clone(), socket.peer_addr()?.ip());
         let material = self.0.material.load_full();
         let (side, config) = match port {
@@ -139,28 +144,31 @@ impl Tls {
             Port::Http => (Side::HttpClient, material.http.clone()),
         };
         let config = config.ok_or(io::ErrorKind::Unsupported)?;
-        let shake = async move |socket| {
+        let handshake = async move |socket| {
             let hello = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
-            let seat = tls.0.handshakes[port as usize].seat(from).await?;
-            // Other handshakes get on meanwhile, and other addresses in line.
+            let permit = tls.0.handshakes[port as usize].acquire(from).await?;
+            // Yield so that other handshakes make progress and other addresses can queue for a permit.
             tokio::task::yield_now().await;
             let rest = hello.into_stream(config).into_fallible();
-            drop(seat);
+            drop(permit);
             match rest.await {
                 Ok(stream) => Ok(stream.into_inner()),
                 Err((error, socket)) => {
-                    drop(tokio::time::timeout(LINGER, hear_out(socket)).await);
+                    drop(tokio::time::timeout(LINGER, discard_input(socket)).await);
                     Err(error)
                 }
             }
         };
-        let result = tokio::time::timeout(HANDSHAKE_LIMIT, self.0.handshakes[port as usize].run(socket, shake)).await?;
+        let result =
+            tokio::time::timeout(HANDSHAKE_TIMEOUT, self.0.handshakes[port as usize].run(socket, handshake)).await?;
         let (socket, tls) = result.map_err(|error| explain::io_error(error, side.roots()))?;
         Ok(self.secured(socket, tls.into(), side, &material))
     }
 
-    /// Makes the connection to a node that the mode asks for. `None` if the node hangs up without a byte and plain ones are allowed: it knows no
-    /// TLS, and is to be dialled again.
+    /// Sets up an outgoing connection to a node, with TLS unless `tls.peers` is off.
+    ///
+    /// In `allow` mode, returns `None` if the node closes the connection without sending a byte. Such a node has TLS
+    /// off, and the caller should reconnect in plaintext.
     pub async fn connect(&self, socket: TcpStream) -> io::Result<Option<Stream>> {
         let material = self.0.material.load_full();
         let Some(peers) = &material.peers else { return Ok(Some(socket.into())) };
@@ -169,23 +177,23 @@ impl Tls {
         let (connector, name) = (TlsConnector::from(peers.client.clone()), peers.node.clone());
         let has_answered = Arc::new(AtomicBool::new(false));
         let note = has_answered.clone();
-        let shake = async move |socket| {
+        let handshake = async move |socket| {
             let socket = InspectReader::new(socket, move |read: &[u8]| {
                 note.fetch_or(!read.is_empty(), Ordering::Relaxed);
             });
             let (socket, tls) = connector.connect(name, socket).await?.into_inner();
             Ok((socket.into_inner(), tls))
         };
-        let hangs_up = |error: &io::Error| {
+        let closed_silently = |error: &io::Error| {
             use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
             !has_answered.load(Ordering::Relaxed)
                 && matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
         };
-        let error = match self.0.handshakes[Port::Peer as usize].run(socket, shake).await {
+        let error = match self.0.handshakes[Port::Peer as usize].run(socket, handshake).await {
             Ok((socket, tls)) => return Ok(Some(self.secured(socket, tls.into(), Side::Node, &material))),
-            Err(error) if !hangs_up(&error) => explain::io_error(error, Side::Node.roots()),
+            Err(error) if !closed_silently(&error) => explain::io_error(error, Side::Node.roots()),
             Err(_) if self.mode(Port::Peer) == Mode::Allow => return Ok(None),
-            Err(_) => io::Error::other("it hangs up on TLS; check that it is running and has `tls.peers` turned on"),
+            Err(_) => io::Error::other("the node closed the connection; check that it is running with `tls.peers` on"),
         };
         warning::dial_failed(address, &error);
         Err(error)
@@ -193,21 +201,22 @@ impl Tls {
 
     fn secured(&self, socket: TcpStream, tls: Connection, side: Side, by: &Arc<Material>) -> Stream {
         let peer = tls.peer_certificates().and_then(|chain| {
-            let peer = Peer::of(chain.first()?, (side != Side::HttpClient).then_some(&self.0.cluster));
-            let grounds = Grounds { side, chain: chain.to_vec(), at: SystemTime::now(), is_cut: false.into() };
-            let place = self.0.standing.enter(socket.as_raw_fd(), grounds);
-            // Files that were taken during the handshake did not find it listed.
+            let peer = Peer::from_certificate(chain.first()?, (side != Side::HttpClient).then_some(&self.0.cluster));
+            let peer_chain =
+                PeerChain { side, chain: chain.to_vec(), at: SystemTime::now(), is_distrusted: false.into() };
+            let registration = self.0.registry.register(socket.as_raw_fd(), peer_chain);
+            // A reload during the handshake missed this connection, so verify it against the new files.
             let material = self.0.material.load();
             if !Arc::ptr_eq(&material, by) {
-                place.verify(&material);
+                registration.verify(&material);
             }
-            Some((peer, place))
+            Some((peer, registration))
         });
         Stream::secured(socket, tls, peer)
     }
 }
 
-async fn hear_out(mut socket: TcpStream) -> io::Result<u64> {
+async fn discard_input(mut socket: TcpStream) -> io::Result<u64> {
     socket.shutdown().await?;
     tokio::io::copy(&mut socket.take(LINGER_BYTES), &mut tokio::io::sink()).await
 }

@@ -1,19 +1,17 @@
-//! What a package of the program brings beside it, written from the command line's own definition and the samples: the manual page
-//! and completions for shells.
+//! The `--generate` flag: builds the man page and shell completions from the clap definition and the sample files.
 
-use super::layers::Known;
+use super::layers::{PREFIX, Schema};
 use clap::{Arg, Command, ValueEnum};
 use clap_complete::Shell;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, italic, roman};
 
-/// The flag that asks for one of these.
 pub(super) const FLAG: &str = "generate";
 
-/// Section of the manual for programs that run on their own.
+/// The manual section for daemons.
 const SECTION: &str = "8";
 
-/// What `--generate` takes.
+/// The values that `--generate` accepts.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Document {
     Man,
@@ -27,13 +25,13 @@ pub(super) fn argument() -> Arg {
         .long(FLAG)
         .value_name("KIND")
         .value_parser(clap::value_parser!(Document))
-        .help("Prints the manual page, or completions for a shell, and ends")
+        .help("Prints the man page or shell completions and exits")
 }
 
-/// Writes one document about the program whose command line this is.
-pub(super) fn generate(document: Document, mut command: Command, known: &Known) -> String {
+/// Returns the man page or completion script for `command`.
+pub(super) fn generate(document: Document, mut command: Command, schema: &Schema) -> String {
     let shell = match document {
-        Document::Man => return manual(command, known),
+        Document::Man => return manual(command, schema),
         Document::Bash => Shell::Bash,
         Document::Fish => Shell::Fish,
         Document::Zsh => Shell::Zsh,
@@ -43,7 +41,7 @@ pub(super) fn generate(document: Document, mut command: Command, known: &Known) 
     String::from_utf8_lossy(&script).into_owned()
 }
 
-fn manual(command: Command, known: &Known) -> String {
+fn manual(command: Command, schema: &Schema) -> String {
     let man = Man::new(command).section(SECTION).manual("Scatter");
     let mut page = Vec::new();
     // Writing to memory cannot fail.
@@ -52,49 +50,49 @@ fn manual(command: Command, known: &Known) -> String {
     let _ = man.render_synopsis_section(&mut page);
     let _ = man.render_description_section(&mut page);
     let _ = man.render_options_section(&mut page);
-    let _ = settings(known).to_writer(&mut page);
-    let _ = around().to_writer(&mut page);
+    let _ = settings(schema).to_writer(&mut page);
+    let _ = common_sections().to_writer(&mut page);
     String::from_utf8_lossy(&page).into_owned()
 }
 
-fn settings(known: &Known) -> Roff {
+fn settings(schema: &Schema) -> Roff {
     let mut roff = Roff::new();
     roff.control("SH", ["SETTINGS"]);
     roff.text([
-        roman("The file that "),
+        roman("The file given to "),
         bold("--config"),
-        roman(" names is TOML, with a table for each section. Each key and its default:"),
+        roman(" is TOML, with one table per section. The keys and their defaults are:"),
     ]);
-    for (key, default, meaning) in known.settings() {
+    for (key, default, description) in schema.settings() {
         roff.control("TP", []);
         roff.text([bold(key), roman(format!(" = {default}"))]);
-        roff.text([roman(meaning)]);
+        roff.text([roman(description)]);
     }
     roff
 }
 
-/// What all programs have in common around their settings.
-fn around() -> Roff {
+/// Returns the man page sections that are the same for all programs.
+fn common_sections() -> Roff {
     let mut roff = Roff::new();
     roff.control("SH", ["ENVIRONMENT"]);
     roff.control("TP", []);
-    roff.text([bold(super::PREFIX), italic("SECTION"), bold("__"), italic("KEY")]);
-    roff.text([roman("Sets one key, over the file and under the flags.")]);
+    roff.text([bold(PREFIX), italic("SECTION"), bold("__"), italic("KEY")]);
+    roff.text([roman("Sets one key. Overrides the settings file, and is overridden by flags.")]);
     roff.control("TP", []);
     roff.text([bold("NOTIFY_SOCKET")]);
-    roff.text([roman("Where the service manager hears that the program serves.")]);
+    roff.text([roman("The socket on which the program notifies systemd that it is ready.")]);
     roff.control("SH", ["EXIT STATUS"]);
-    for (code, meaning) in [
-        ("0", "It was asked to end, or to print something."),
-        ("1", "It cannot go on; the last lines of the log, on standard error, say why."),
-        ("2", "The settings or the command line are wrong."),
+    for (code, description) in [
+        ("0", "The program shut down on request, or printed the requested output."),
+        ("1", "A fatal error occurred. The last log lines on standard error give the cause."),
+        ("2", "The settings or the command line are invalid."),
     ] {
         roff.control("TP", []);
         roff.text([bold(code)]);
-        roff.text([roman(meaning)]);
+        roff.text([roman(description)]);
     }
     roff.control("SH", ["SIGNALS"]);
-    roff.text([roman("SIGTERM and SIGINT drain the program and end it; a second one ends it at once.")]);
+    roff.text([roman("SIGTERM and SIGINT start a graceful shutdown. A second signal exits immediately.")]);
     roff.control("SH", ["SEE ALSO"]);
     roff.text([
         bold("scatterctl"),
@@ -122,12 +120,12 @@ mod tests {
     };
 
     fn written(document: Document) -> String {
-        let known = Known::new(&[crate::COMMON_SAMPLE]).expect("a good sample");
-        generate(document, super::super::command(&PROGRAM, &known), &known)
+        let schema = Schema::new(&[crate::COMMON_SAMPLE]).expect("a good sample");
+        generate(document, super::super::command(&PROGRAM, &schema), &schema)
     }
 
     #[test]
-    fn the_manual_has_every_flag_and_every_setting() {
+    fn manual_has_every_flag_and_every_setting() {
         let page = written(Document::Man);
         assert!(page.starts_with(".ie") || page.contains(".TH scatter-sample 8"), "{page}");
         assert!(page.contains("scatter\\-sample \\- A sample"), "{page}");

@@ -1,28 +1,27 @@
-//! Settings: the program's sample file holds every key with its default; a file, then the environment, then flags
-//! override it. A key that the sample does not have is an error that lists what it has, so a misspelt key never passes
-//! for a default.
+//! Loads a program's settings.
+//!
+//! The program's sample file defines every key and its default. The settings file, environment variables and flags
+//! override the defaults, in that order. An unknown key is an error, so a typo cannot silently leave a default in
+//! effect.
 
 mod error;
 mod generate;
 mod layers;
 
-pub use error::{BadValue, ConfigurationError, Origin};
-use layers::{File, Known, Override};
+pub use error::{BadValue, ConfigurationError, Origin, Unacceptable};
+use layers::{File, Override, PREFIX, Schema};
 
 use crate::check::Probe;
 use crate::http::HttpSettings;
-use crate::{LogSettings, TraceSettings};
+use crate::{LogSettings, Program, TraceSettings};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use serde::de::DeserializeOwned;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// What environment variables that hold settings begin with.
-const PREFIX: &str = "SCATTER_";
-
-/// The sections of all of Scatter's programs. In an environment that several of them share, a variable for a section of another
-/// one is none of this program's business, and only one for a section that none of them has is a mistake.
+/// The sections of all Scatter programs. Several programs may share one environment, so each ignores the variables for
+/// other programs' sections. A variable for an unknown section is an error.
 const SECTIONS: &[&str] = &[
     "admin",
     "api",
@@ -41,141 +40,98 @@ const SECTIONS: &[&str] = &[
     "trace",
 ];
 
-/// Who the program is, for `--help`, `--version` and `/version`.
-#[derive(Clone, Copy, Debug)]
-pub struct Program {
-    /// The binary's name.
-    pub name: &'static str,
-    /// One sentence.
-    pub about: &'static str,
-    /// Usually `env!("CARGO_PKG_VERSION")`.
-    pub version: &'static str,
-    /// Flags beside `--set` for settings that are often set by hand.
-    pub flags: &'static [Flag],
-}
-
-/// A flag that sets one key.
-#[derive(Clone, Copy, Debug)]
-pub struct Flag {
-    /// The flag without its dashes.
-    pub name: &'static str,
-    /// The key it sets, as `section.key`.
-    pub key: &'static str,
-    /// One line for `--help`.
-    pub help: &'static str,
-}
-
 /// A program's settings.
 pub trait Settings: DeserializeOwned {
-    /// The program's commented TOML file: each key that it has beside [`crate::COMMON_SAMPLE`], or with another default
-    /// than there, under comments that say what it is and what is allowed.
+    /// The program's sample TOML file, which adds to and overrides [`crate::COMMON_SAMPLE`]. Each key needs a comment
+    /// that describes it and its allowed values.
     const SAMPLE: &'static str;
 
-    /// The `[log]` section.
+    /// Returns the `[log]` section.
     fn log(&self) -> &LogSettings;
 
-    /// The `[trace]` section; a program without it sends no spans.
+    /// Returns the `[trace]` section, or `None` if the program does not export spans.
     fn trace(&self) -> Option<&TraceSettings> {
         None
     }
 
-    /// The `[http]` section, by which `--check` finds the running program; a program without it cannot be asked.
+    /// Returns the `[http]` section, which `--check` needs to find the running program.
     fn http(&self) -> Option<&HttpSettings> {
         None
     }
 
-    /// How long requests under way get after SIGTERM.
+    /// Returns the time that in-flight requests get to finish after SIGTERM.
     fn drain(&self) -> Duration;
 
-    /// What types alone cannot tell: bounds, and keys that go together.
+    /// Validates value ranges and dependencies between keys.
     fn check(&self) -> Result<(), Unacceptable> {
         Ok(())
     }
 }
 
-/// A value that [`Settings::check`] refuses.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Unacceptable {
-    /// The key, as `section.key`.
-    pub key: &'static str,
-    /// What is wrong with its value, or what is allowed.
-    pub problem: String,
-}
-
-impl Unacceptable {
-    /// Refuses `value` under `key` unless it lies within `allowed`.
-    pub fn unless_within(key: &'static str, value: u64, allowed: std::ops::RangeInclusive<u64>) -> Result<(), Self> {
-        if allowed.contains(&value) {
-            return Ok(());
-        }
-        Err(Self { key, problem: format!("allowed is {} to {}", allowed.start(), allowed.end()) })
-    }
-}
-
-/// What the command line asks for.
+/// The action that the command line requests.
 #[derive(Debug)]
 pub enum Loaded<T> {
-    /// To run with these settings.
+    /// Run with these settings.
     Run(Box<T>),
-    /// To ask the running program that these settings describe.
+    /// Check the health of the program that is running with these settings.
     Check(Box<T>, Probe),
-    /// To print this on standard output and end well.
+    /// Print this text to standard output and exit with code 0.
     Print(String),
 }
 
-/// Reads the settings of `program`: its sample, `--config FILE`, environment, flags; the later wins.
+/// Loads settings from the sample file, `--config FILE`, the environment and flags. Later sources take precedence.
 ///
-/// `arguments` begin with the program's own name, as `std::env::args_os` gives them.
+/// The first item of `arguments` is the program's name, as in `std::env::args_os`.
 pub fn load<T: Settings>(
     program: &Program,
     arguments: impl IntoIterator<Item = OsString>,
     environment: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Result<Loaded<T>, ConfigurationError> {
-    let known = Known::new(&[crate::COMMON_SAMPLE, T::SAMPLE])?;
-    let matches = match command(program, &known).try_get_matches_from(arguments) {
+    let schema = Schema::new(&[crate::COMMON_SAMPLE, T::SAMPLE])?;
+    let matches = match command(program, &schema).try_get_matches_from(arguments) {
         Ok(matches) => matches,
         Err(error) if error.use_stderr() => return Err(ConfigurationError::Usage(error.to_string())),
         Err(shown) => return Ok(Loaded::Print(shown.to_string())),
     };
     if let Some(document) = matches.get_one(generate::FLAG) {
-        return Ok(Loaded::Print(generate::generate(*document, command(program, &known), &known)));
+        return Ok(Loaded::Print(generate::generate(*document, command(program, &schema), &schema)));
     }
     let file = matches.get_one::<PathBuf>("config").map(|path| File::read(path)).transpose()?;
-    let mut overrides = from_environment(&known, environment)?;
+    let mut overrides = from_environment(&schema, environment)?;
     overrides.extend(from_flags(program, &matches)?);
-    let merged = layers::merge(&known, file.as_ref(), &overrides)?;
+    let merged = layers::merge(&schema, file.as_ref(), &overrides)?;
     let settings: T = merged.read()?;
-    settings.check().map_err(|refused| merged.refuse(refused.key, &refused.problem))?;
+    settings.check().map_err(|invalid| merged.invalid_value(invalid.key, &invalid.problem))?;
     if matches.get_flag("print-config") {
         return Ok(Loaded::Print(merged.print()?));
     }
     let settings = Box::new(settings);
-    let probe = matches.get_one::<String>("check").and_then(|name| Probe::named(name));
+    let probe = matches.get_one::<String>("check").and_then(|name| Probe::from_name(name));
     Ok(match probe {
         Some(probe) => Loaded::Check(settings, probe),
         None => Loaded::Run(settings),
     })
 }
 
-/// Checks that a sample reads as its settings, that every key in it is explained by a comment above it, and that it has
-/// every common key. For a test of each program.
+/// Checks that a program's sample file is valid, includes all common keys, and has a comment above each key. Each
+/// program calls this from a test.
 pub fn check_sample<T: Settings>() -> Result<(), ConfigurationError> {
-    let known = Known::new(&[crate::COMMON_SAMPLE, T::SAMPLE])?;
-    let merged = layers::merge(&known, None, &[])?;
-    merged.read::<T>()?.check().map_err(|refused| merged.refuse(refused.key, &refused.problem))?;
-    let own = Known::new(&[T::SAMPLE])?;
-    for key in known.keys() {
-        if own.meaning(key).is_none_or(str::is_empty) {
+    let schema = Schema::new(&[crate::COMMON_SAMPLE, T::SAMPLE])?;
+    let merged = layers::merge(&schema, None, &[])?;
+    merged.read::<T>()?.check().map_err(|invalid| merged.invalid_value(invalid.key, &invalid.problem))?;
+    let own = Schema::new(&[T::SAMPLE])?;
+    for key in schema.keys() {
+        if own.description(key).is_none_or(str::is_empty) {
             return Err(ConfigurationError::Sample(format!("the sample lacks `{key}` or a comment right above it")));
         }
     }
-    let unlisted = known.keys().find(|key| !SECTIONS.contains(&section(key)));
+    let unlisted = schema.keys().find(|key| !SECTIONS.contains(&section(key)));
     unlisted.map_or(Ok(()), |key| {
-        Err(ConfigurationError::Sample(format!("the list of all programs' sections lacks that of `{key}`")))
+        Err(ConfigurationError::Sample(format!("the section of `{key}` is missing from `SECTIONS`")))
     })
 }
 
-fn command(program: &Program, known: &Known) -> Command {
+fn command(program: &Program, schema: &Schema) -> Command {
     let mut command = Command::new(program.name)
         .about(program.about)
         .version(program.version)
@@ -197,7 +153,7 @@ fn command(program: &Program, known: &Known) -> Command {
             Arg::new("print-config")
                 .long("print-config")
                 .action(ArgAction::SetTrue)
-                .help("Prints the settings in effect as TOML and ends"),
+                .help("Prints the effective settings as TOML and exits"),
         )
         .arg(generate::argument())
         .arg(
@@ -205,7 +161,7 @@ fn command(program: &Program, known: &Known) -> Command {
                 .long("check")
                 .value_name("PROBE")
                 .value_parser(Probe::NAMES)
-                .help("Asks the program that runs with these settings; ends with 0 if all is well, else with 1"),
+                .help("Probes the program running with these settings; exits with 0 if healthy, otherwise 1"),
         );
     for flag in program.flags {
         command = command.arg(
@@ -213,9 +169,9 @@ fn command(program: &Program, known: &Known) -> Command {
         );
     }
     command.after_help(format!(
-        "Each key can also be set in the environment, as {PREFIX}<SECTION>__<KEY>; flags override the environment, which \
-         overrides the file.\n\nSettings and their defaults:\n{}",
-        known.list()
+        "Each key can also be set in the environment, as {PREFIX}<SECTION>__<KEY>; flags override the environment, \
+         which overrides the file.\n\nSettings and their defaults:\n{}",
+        schema.list()
     ))
 }
 
@@ -243,10 +199,10 @@ fn from_flags(program: &Program, matches: &ArgMatches) -> Result<Vec<Override>, 
     Ok(overrides)
 }
 
-/// Variables of the form `SCATTER_<SECTION>__<KEY>`. Others with the prefix are somebody else's, such as those that
-/// Kubernetes makes for a service named `scatter`; so are those for another program's section.
+/// Collects variables of the form `SCATTER_<SECTION>__<KEY>`, except those for other programs' sections. Variables
+/// without `__` are ignored, because Kubernetes creates such variables for a service named `scatter`.
 fn from_environment(
-    known: &Known,
+    schema: &Schema,
     environment: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Result<Vec<Override>, ConfigurationError> {
     let mut overrides = Vec::new();
@@ -254,19 +210,19 @@ fn from_environment(
         let Some(name) = name.to_str() else { continue };
         let Some(rest) = name.strip_prefix(PREFIX).filter(|rest| rest.contains("__")) else { continue };
         let key = rest.to_ascii_lowercase().replace("__", ".");
-        let is_own = known.keys().any(|known| section(known) == section(&key));
+        let is_own = schema.keys().any(|known| section(known) == section(&key));
         if !is_own && SECTIONS.contains(&section(&key)) {
             continue;
         }
         let origin = Origin::Environment(name.to_owned());
         let Ok(value) = value.into_string() else {
-            let (value, problem) = ("(not UTF-8)".to_owned(), "a value is UTF-8 text".to_owned());
-            let refused = BadValue { key, value, origin, problem, meaning: String::new() };
-            return Err(ConfigurationError::BadValue(Box::new(refused)));
+            let (value, problem) = ("(not UTF-8)".to_owned(), "the value must be valid UTF-8".to_owned());
+            let invalid = BadValue { key, value, origin, problem, description: String::new() };
+            return Err(ConfigurationError::BadValue(Box::new(invalid)));
         };
         overrides.push(Override { key, value, origin });
     }
-    // The environment has no order; errors should not depend on it.
+    // Sort so that the reported error does not depend on the order of the environment.
     overrides.sort_by(|one, other| one.key.cmp(&other.key));
     Ok(overrides)
 }

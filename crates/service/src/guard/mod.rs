@@ -1,4 +1,4 @@
-//! A program's security: its TLS and its callers, their files read anew, and the problems of both.
+//! Loads a program's TLS and authentication files, reloads them periodically, and reports security problems.
 
 mod metrics;
 mod problems;
@@ -15,30 +15,31 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// How often the files are read: their contents count, since events and dates mislead on mounted secrets.
-const RELOAD_EVERY: Duration = Duration::from_secs(10);
+/// The interval between reloads. Changes are detected by comparing contents, because file events and modification times
+/// are unreliable for mounted secrets.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How often issuers are looked after, and repeated refusals summed up.
-const ISSUERS_EVERY: Duration = Duration::from_secs(1);
-const SUM_UP_EVERY: Duration = Duration::from_secs(60);
+/// The interval between checks for JWT issuers whose keys are due for a refresh.
+const ISSUER_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const AUDIT_SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The settings that concern a guard.
+/// The settings that [`Guard::start`] needs.
 #[derive(Clone, Copy, Debug)]
 pub struct Guarded<'a> {
     /// The section `[tls]`.
     pub tls: &'a TlsSettings,
     /// The section `[auth]`.
     pub auth: &'a AuthSettings,
-    /// `cluster.name`.
+    /// The setting `cluster.name`.
     pub cluster: &'a str,
-    /// `http.listen`.
+    /// The setting `http.listen`.
     pub http: &'a Address,
-    /// `peer.listen` of a node.
+    /// The setting `peer.listen`, which only nodes have.
     pub peer: Option<&'a Address>,
 }
 
 impl Guarded<'_> {
-    /// For [`crate::Settings::check`]. It reads no file.
+    /// Validates the settings without reading any file. Call this from [`crate::Settings::check`].
     pub fn check(self) -> Result<(), Unacceptable> {
         self.tls
             .check(self.cluster)
@@ -47,7 +48,7 @@ impl Guarded<'_> {
     }
 }
 
-/// Clones share everything. The default has all modes off.
+/// A shared handle to a program's TLS and authentication state. By default both are off.
 #[derive(Clone, Default, Debug)]
 pub struct Guard(Arc<Inner>);
 
@@ -55,122 +56,125 @@ pub struct Guard(Arc<Inner>);
 struct Inner {
     tls: Tls,
     auth: Auth,
-    /// The ports that listen beyond this machine: HTTP, peers.
-    open: [Option<Address>; 2],
-    /// The faults of the files that were last not taken: of TLS, of callers.
-    not_taken: Mutex<[Option<FileError>; 2]>,
+    /// The HTTP and peer listen addresses, in that order. Loopback addresses are `None`.
+    public_addresses: [Option<Address>; 2],
+    /// The errors from the last reload of the TLS files and the auth file, in that order.
+    reload_errors: Mutex<[Option<FileError>; 2]>,
 }
 
 impl Guard {
-    /// Reads the files, says what stands open, and reads them again from time to time and on SIGHUP. A [`FileError`] ends a program with the exit
-    /// code of wrong settings.
+    /// Loads the TLS and auth files, logs security problems, and starts reloading periodically and on SIGHUP.
+    ///
+    /// A [`FileError`] makes the program exit with code 2, like an invalid setting.
     pub async fn start(settings: Guarded<'_>) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
         let tls = Tls::load(settings.tls, settings.cluster, settings.peer.is_some())?;
-        let beyond = |address: &&Address| !address.is_loopback();
-        let open = [Some(settings.http), settings.peer].map(|address| address.filter(beyond).cloned());
-        let guard = Self(Arc::new(Inner { tls, auth: Auth::load(settings.auth)?, open, ..Inner::default() }));
+        let is_public = |address: &&Address| !address.is_loopback();
+        let public_addresses = [Some(settings.http), settings.peer].map(|address| address.filter(is_public).cloned());
+        let guard =
+            Self(Arc::new(Inner { tls, auth: Auth::load(settings.auth)?, public_addresses, ..Inner::default() }));
         guard.auth().fetch_keys().await;
-        guard.warn_of_open_keys();
+        guard.warn_about_readable_keys();
         for problem in guard.problems() {
             tracing::warn!(kind = problem.kind, "{}", problem.text);
         }
         if guard.tls().certificates().is_empty() && guard.auth().file().is_none() {
             return Ok(guard);
         }
-        guard.auth().audit().tell("files_taken", guard.in_force());
-        tokio::spawn(guard.clone().keep_reloading(signal(SignalKind::hangup())?));
+        guard.auth().audit().record("files_taken", guard.active_files());
+        tokio::spawn(guard.clone().reload_loop(signal(SignalKind::hangup())?));
         let auth = guard.auth().clone();
         tokio::spawn(async move {
             loop {
-                tokio::time::sleep(ISSUERS_EVERY).await;
-                let before = auth.issuer_faults();
+                tokio::time::sleep(ISSUER_POLL_INTERVAL).await;
+                let before = auth.issuer_errors();
                 auth.fetch_keys().await;
-                for fault in auth.issuer_faults().iter().filter(|fault| !before.contains(fault)) {
-                    tracing::warn!(kind = problems::FILES_NOT_TAKEN, "{fault}");
+                for error in auth.issuer_errors().iter().filter(|error| !before.contains(error)) {
+                    tracing::warn!(kind = problems::FILES_NOT_TAKEN, "{error}");
                 }
             }
         });
         let auth = guard.auth().clone();
         tokio::spawn(async move {
             loop {
-                tokio::time::sleep(SUM_UP_EVERY).await;
-                auth.audit().sum_up();
+                tokio::time::sleep(AUDIT_SUMMARY_INTERVAL).await;
+                auth.audit().log_summary();
             }
         });
         Ok(guard)
     }
 
-    /// A guard of parts that its maker reloads.
+    /// Wraps existing state without starting background tasks. The caller is responsible for reloading.
     #[must_use]
-    pub fn of(tls: Tls, auth: Auth) -> Self {
+    pub fn from_parts(tls: Tls, auth: Auth) -> Self {
         Self(Arc::new(Inner { tls, auth, ..Inner::default() }))
     }
 
-    /// Its TLS.
+    /// Returns the TLS state.
     #[must_use]
     pub fn tls(&self) -> &Tls {
         &self.0.tls
     }
 
-    /// Its callers.
+    /// Returns the authentication state.
     #[must_use]
     pub fn auth(&self) -> &Auth {
         &self.0.auth
     }
 
-    /// A program whose certificate others refuse is not ready, whatever `otherwise` says.
+    /// Wraps a readiness check so that it also fails while the program's certificate is invalid or revoked.
     #[must_use]
-    pub fn readiness(&self, otherwise: Readiness) -> Readiness {
+    pub fn readiness(&self, inner: Readiness) -> Readiness {
         let tls = self.tls().clone();
-        Arc::new(move || tls.unusable().map_or_else(|| otherwise(), |fault| Err(format!("the certificate {fault}"))))
+        Arc::new(move || tls.unusable().map_or_else(|| inner(), |error| Err(format!("the certificate {error}"))))
     }
 
     /// Like [`Guard::readiness`], and also waits for the issuers' first keys. Nodes and the admin program do not wait:
     /// replication and repairs must not depend on an issuer.
     #[must_use]
-    pub fn gateway_readiness(&self, otherwise: Readiness) -> Readiness {
+    pub fn gateway_readiness(&self, inner: Readiness) -> Readiness {
         let auth = self.auth().clone();
-        self.readiness(Arc::new(move || auth.issuers_ready().and_then(|()| otherwise())))
+        self.readiness(Arc::new(move || auth.issuers_ready().and_then(|()| inner())))
     }
 
-    async fn keep_reloading(self, mut hangups: Signal) {
+    async fn reload_loop(self, mut hangups: Signal) {
         loop {
             tokio::select! {
-                () = tokio::time::sleep(RELOAD_EVERY) => {}
+                () = tokio::time::sleep(RELOAD_INTERVAL) => {}
                 _ = hangups.recv() => {}
             }
             let guard = self.clone();
-            // A panic there is in the log.
+            // Ignore a panic in the task: the panic hook has already logged it.
             drop(tokio::task::spawn_blocking(move || guard.reload()).await);
         }
     }
 
     fn reload(&self) {
         let (tls, auth, audit) = (self.tls().reload(), self.auth().reload(), self.auth().audit());
-        let cut_off = tls.clone().ok().flatten();
-        let faults = [tls.err(), auth.clone().err()];
-        let before = std::mem::replace(&mut *self.0.not_taken.lock(), faults.clone());
-        for fault in faults.iter().filter(|fault| !before.contains(fault)).flatten() {
-            tracing::warn!("a file is not taken, and the earlier ones stay: {fault}");
-            audit.tell("files_not_taken", json!({ "fault": fault.to_string() }));
+        let closed = tls.clone().ok().flatten();
+        let errors = [tls.err(), auth.clone().err()];
+        let before = std::mem::replace(&mut *self.0.reload_errors.lock(), errors.clone());
+        for error in errors.iter().filter(|error| !before.contains(error)).flatten() {
+            tracing::warn!("reload failed, keeping the previous files: {error}");
+            audit.record("files_not_taken", json!({ "fault": error.to_string() }));
         }
-        if cut_off.is_some() || auth == Ok(true) {
-            self.warn_of_open_keys();
-            let mut facts = self.in_force();
-            facts["cut_off"] = cut_off.unwrap_or(0).into();
-            audit.tell("files_taken", facts);
+        if closed.is_some() || auth == Ok(true) {
+            self.warn_about_readable_keys();
+            let mut fields = self.active_files();
+            fields["cut_off"] = closed.unwrap_or(0).into();
+            audit.record("files_taken", fields);
         }
     }
 
-    fn in_force(&self) -> serde_json::Value {
+    fn active_files(&self) -> serde_json::Value {
         let certificates =
-            self.tls().certificates().into_iter().map(|(path, life)| format!("{} {life}", path.display()));
-        json!({ "certificates": certificates.collect::<Vec<_>>(), "auth_file": self.auth().file().map(|(hash, _)| hash) })
+            self.tls().certificates().into_iter().map(|(path, validity)| format!("{} {validity}", path.display()));
+        let auth_file = self.auth().file().map(|(hash, _)| hash);
+        json!({ "certificates": certificates.collect::<Vec<_>>(), "auth_file": auth_file })
     }
 
-    fn warn_of_open_keys(&self) {
+    fn warn_about_readable_keys(&self) {
         for path in self.tls().open_keys() {
-            tracing::warn!("every user of this machine may read the key {0}: chmod o-r {0}", path.display());
+            tracing::warn!("the private key {0} is world-readable; run chmod o-r {0}", path.display());
         }
     }
 }

@@ -1,139 +1,40 @@
-//! The HTTP server: HTTP/1.1 on hyper, made for many small requests and many idle connections.
+//! The HTTP/1.1 server, built on hyper and optimized for many small requests and many idle connections.
 //!
-//! A request costs no timer. Each connection notes in one word what it is doing and since when; one task looks at all of
-//! them a few times a second and ends those that take too long. An idle connection gives hyper's buffers back and keeps
-//! only its socket and a small task.
+//! There are no per-request timers. Each connection stores its phase and the phase's start time in one atomic. A
+//! periodic sweep closes the connections that have timed out. An idle connection is *parked*: it frees hyper's buffers
+//! and keeps only its socket and a small task.
 
+mod admission;
 mod body;
 mod budget;
+mod common;
 mod connection;
 mod cors;
-mod door;
+mod handler;
 mod head;
 mod large_writes;
-mod room;
+mod listener;
+mod metrics;
+mod overload;
 mod routes;
 mod server;
-mod site;
+mod settings;
+mod socket;
+mod state;
+mod table;
+mod upload;
 mod value;
 
-pub use body::{Body, BodyLimits, SMALL_REQUEST_BYTES, read_body};
+pub use body::Body;
 pub use budget::{Budget, Lease, SMALL_REPLY_BYTES};
-pub use connection::RequestBody;
-pub use head::refuse_encoded;
+pub use common::{Readiness, Site};
+pub use handler::Handler;
+pub use head::reject_content_encoding;
+pub use listener::{BindError, Listener, bind};
+pub use metrics::ServerMetrics;
 pub use routes::Routes;
-pub use server::{BindError, Listener, ServerMetrics, bind, serve};
-pub use site::{Readiness, Site};
+pub use server::serve;
+pub use settings::HttpSettings;
+pub use state::RequestBody;
+pub use upload::{BodyLimits, SMALL_REQUEST_BYTES, read_body};
 pub use value::short_value;
-
-use crate::{Address, Unacceptable};
-use http::{Request, Response};
-use scatter_auth::Caller;
-use serde::{Deserialize, Serialize};
-use std::future::Future;
-use std::sync::Arc;
-use std::time::Duration;
-
-/// The `[http]` section. The sample file says what each key means.
-#[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
-#[allow(missing_docs, reason = "the sample file explains each key")]
-pub struct HttpSettings {
-    pub listen: Address,
-    /// Where others reach the program; for programs whose sample has it, else none. Empty means `listen`.
-    #[serde(default, deserialize_with = "Address::optional")]
-    pub advertise: Option<Address>,
-    pub maximum_connections: usize,
-    pub header_read_ms: u64,
-    pub maximum_head_bytes: usize,
-    pub body_idle_ms: u64,
-    pub keep_alive_idle_ms: u64,
-    pub write_idle_ms: u64,
-    pub linger_ms: u64,
-    pub drain_ms: u64,
-    pub hosts: Vec<String>,
-    pub cors_origins: Vec<String>,
-}
-
-impl Default for HttpSettings {
-    /// What [`crate::COMMON_SAMPLE`] says.
-    fn default() -> Self {
-        Self {
-            listen: Address::from(std::net::SocketAddr::from(([127, 0, 0, 1], 8080))),
-            advertise: None,
-            maximum_connections: 20_000,
-            header_read_ms: 10_000,
-            maximum_head_bytes: 65_536,
-            body_idle_ms: 10_000,
-            keep_alive_idle_ms: 75_000,
-            write_idle_ms: 30_000,
-            linger_ms: 0,
-            drain_ms: 5_000,
-            hosts: Vec::new(),
-            cors_origins: Vec::new(),
-        }
-    }
-}
-
-/// The longest any of the times may be: a day.
-const MAX_MS: u64 = 86_400_000;
-
-impl HttpSettings {
-    /// How long after SIGTERM clients may be served; for [`crate::Settings::drain`].
-    #[must_use]
-    pub const fn ending(&self) -> Duration {
-        Duration::from_millis(self.linger_ms + self.drain_ms)
-    }
-
-    /// Checks the bounds; for [`crate::Settings::check`].
-    pub fn check(&self) -> Result<(), Unacceptable> {
-        Unacceptable::unless_within("http.maximum_connections", self.maximum_connections as u64, 1..=1_000_000)?;
-        Unacceptable::unless_within("http.maximum_head_bytes", self.maximum_head_bytes as u64, 8192..=1 << 20)?;
-        Unacceptable::unless_within("http.linger_ms", self.linger_ms, 0..=MAX_MS)?;
-        Unacceptable::unless_within("http.drain_ms", self.drain_ms, 0..=MAX_MS)?;
-        for (key, value) in [
-            ("http.header_read_ms", self.header_read_ms),
-            ("http.body_idle_ms", self.body_idle_ms),
-            ("http.keep_alive_idle_ms", self.keep_alive_idle_ms),
-            ("http.write_idle_ms", self.write_idle_ms),
-        ] {
-            Unacceptable::unless_within(key, value, 1..=MAX_MS)?;
-        }
-        if let Some(other) = self.hosts.iter().find(|host| !head::is_name(host)) {
-            let problem = format!("`{other}` is not a name such as admin.example.com, without scheme and port");
-            return Err(Unacceptable { key: "http.hosts", problem });
-        }
-        for origin in &self.cors_origins {
-            cors::check_origin(origin).map_err(|reason| Unacceptable {
-                key: "http.cors_origins",
-                problem: format!("{origin:?} is not an origin such as https://app.example.com: {reason}"),
-            })?;
-        }
-        Ok(())
-    }
-}
-
-/// What answers requests.
-pub trait Handler: Send + Sync + 'static {
-    /// Answers one request. The connection waits for it; dropped if the client goes away.
-    fn handle(&self, request: Request<RequestBody>, caller: Caller) -> impl Future<Output = Response<Body>> + Send;
-}
-
-impl<H: Handler> Handler for Arc<H> {
-    fn handle(&self, request: Request<RequestBody>, caller: Caller) -> impl Future<Output = Response<Body>> + Send {
-        H::handle(self, request, caller)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_sample_says_the_defaults() {
-        let sample: toml::Table = toml::from_str(crate::COMMON_SAMPLE).expect("TOML");
-        let read: HttpSettings = sample["http"].clone().try_into().expect("settings");
-        assert_eq!(read, HttpSettings::default());
-        read.check().expect("good defaults");
-    }
-}

@@ -1,7 +1,7 @@
-//! Lines on their way to standard error.
+//! A non-blocking log writer.
 //!
-//! Whoever logs puts a line in a queue and goes on; one thread writes. So a pipe that nobody empties holds up that
-//! thread alone, and a line that cannot be written is dropped and counted.
+//! Logging threads push lines onto a bounded queue, and a dedicated thread writes them to standard error. A full pipe
+//! therefore blocks only that thread. Lines that cannot be queued or written are dropped and counted.
 
 use parking_lot::{Condvar, Mutex};
 use std::collections::VecDeque;
@@ -11,25 +11,28 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Most bytes of lines that wait to be written. Bursts fit; what a pipe that stands still collects beyond is dropped.
-const MOST_WAITING_BYTES: usize = 4 << 20;
+/// How long an exiting program waits for queued lines to be written.
+pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// When a standard error that takes nothing at the moment, and does not wait by itself, is asked again.
-const ASK_AGAIN: Duration = Duration::from_millis(20);
+/// The capacity of the queue, sized to absorb bursts. Lines that do not fit are dropped.
+const MAX_QUEUED_BYTES: usize = 4 << 20;
+
+/// The delay before retrying a write that returned `WouldBlock`.
+const WRITE_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The program's log.
-pub(super) static LOG: Lines = Lines::new();
+pub(super) static LOG: LogQueue = LogQueue::new();
 
-/// A queue of lines and the thread that writes them, which starts with the first.
-pub(super) struct Lines {
+/// A queue of log lines. Its writer thread starts when the first line is pushed.
+pub(super) struct LogQueue {
     queue: Mutex<Queue>,
-    /// Tells the thread of a line.
-    came: Condvar,
-    /// Tells those who wait for the end that all is written.
+    /// Wakes the writer thread when a line is queued.
+    line_queued: Condvar,
+    /// Wakes callers of `flush` when all lines have been written.
     written: Condvar,
     has_thread: OnceLock<bool>,
     dropped: AtomicU64,
-    /// The audit lines among the dropped ones.
+    /// The number of dropped lines that were audit lines.
     dropped_audit: AtomicU64,
 }
 
@@ -42,15 +45,15 @@ pub(super) struct Entry {
 struct Queue {
     waiting: VecDeque<Entry>,
     bytes: usize,
-    /// The thread has taken a line and is not done with it.
+    /// True while a dequeued line is being written.
     is_writing: bool,
 }
 
-impl Lines {
+impl LogQueue {
     const fn new() -> Self {
         Self {
             queue: Mutex::new(Queue { waiting: VecDeque::new(), bytes: 0, is_writing: false }),
-            came: Condvar::new(),
+            line_queued: Condvar::new(),
             written: Condvar::new(),
             has_thread: OnceLock::new(),
             dropped: AtomicU64::new(0),
@@ -58,24 +61,24 @@ impl Lines {
         }
     }
 
-    /// Has a line written, its end included. Never waits for standard error.
+    /// Queues a line, or drops it if the queue is full. Never blocks on standard error.
     pub(super) fn push(&'static self, line: Entry) {
         self.has_thread.get_or_init(|| {
-            let write = move || self.write_for_ever(Place::new(io::stderr()));
+            let write = move || self.run_writer(Sink::new(io::stderr()));
             std::thread::Builder::new().name("log".to_owned()).spawn(write).is_ok()
         });
         let mut queue = self.queue.lock();
-        if queue.bytes + line.bytes.len() > MOST_WAITING_BYTES {
+        if queue.bytes + line.bytes.len() > MAX_QUEUED_BYTES {
             self.count_dropped(&line);
             return;
         }
         queue.bytes += line.bytes.len();
         queue.waiting.push_back(line);
         drop(queue);
-        self.came.notify_one();
+        self.line_queued.notify_one();
     }
 
-    /// How many lines could not be written.
+    /// Returns the number of dropped lines.
     pub(super) fn dropped(&self) -> u64 {
         self.dropped.load(Ordering::Relaxed)
     }
@@ -91,43 +94,43 @@ impl Lines {
 
     /// Waits until all lines are written, but no longer than `limit`.
     pub(super) fn flush(&self, limit: Duration) {
-        let end = Instant::now() + limit;
+        let deadline = Instant::now() + limit;
         if self.has_thread.get() == Some(&false) {
-            // Whoever has no thread left still tells why it ends.
-            let mut place = Place::new(Until { out: io::stderr(), end });
+            // The writer thread could not be spawned. Write directly, so that the reason for exiting is still logged.
+            let mut sink = Sink::new(DeadlineWriter { out: io::stderr(), deadline });
             while let Some(line) = self.take() {
-                self.write(&mut place, &line);
+                self.write(&mut sink, &line);
             }
             return;
         }
         let mut queue = self.queue.lock();
         while queue.is_writing || !queue.waiting.is_empty() {
-            if self.written.wait_until(&mut queue, end).timed_out() {
+            if self.written.wait_until(&mut queue, deadline).timed_out() {
                 return;
             }
         }
     }
 
-    fn write_for_ever(&self, mut place: Place<Stderr>) {
-        let mut told = 0;
+    fn run_writer(&self, mut sink: Sink<Stderr>) {
+        let mut reported = 0;
         loop {
             let Some(line) = self.take() else {
                 let mut queue = self.queue.lock();
                 if queue.waiting.is_empty() {
-                    self.came.wait(&mut queue);
+                    self.line_queued.wait(&mut queue);
                 }
                 continue;
             };
             let dropped = self.dropped();
-            // Once all can be written again, the log says that it has a hole.
-            if self.write(&mut place, &line) && dropped > told && self.queue.lock().waiting.is_empty() {
-                tracing::warn!(lines = dropped - told, "lines before this one could not be written and are lost");
-                told = dropped;
+            // Report dropped lines once writing works again and the queue is empty.
+            if self.write(&mut sink, &line) && dropped > reported && self.queue.lock().waiting.is_empty() {
+                tracing::warn!(lines = dropped - reported, "earlier log lines could not be written and are lost");
+                reported = dropped;
             }
         }
     }
 
-    /// The next line. Without one, those who wait for the end are told.
+    /// Dequeues the next line. If the queue is empty, wakes callers of `flush`.
     fn take(&self) -> Option<Entry> {
         let mut queue = self.queue.lock();
         let line = queue.waiting.pop_front();
@@ -139,8 +142,8 @@ impl Lines {
         line
     }
 
-    fn write<W: Write>(&self, place: &mut Place<W>, line: &Entry) -> bool {
-        let is_written = place.write_line(&line.bytes).is_ok();
+    fn write<W: Write>(&self, sink: &mut Sink<W>, line: &Entry) -> bool {
+        let is_written = sink.write_line(&line.bytes).is_ok();
         if !is_written {
             self.count_dropped(line);
         }
@@ -148,20 +151,20 @@ impl Lines {
     }
 }
 
-/// Writes as long as somebody takes it, and no longer than until `end`.
-struct Until<W> {
+/// A writer that fails with `TimedOut` instead of blocking past a deadline.
+struct DeadlineWriter<W> {
     out: W,
-    end: Instant,
+    deadline: Instant,
 }
 
-impl<W: Write + AsRawFd> Write for Until<W> {
+impl<W: Write + AsRawFd> Write for DeadlineWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let left = self.end.saturating_duration_since(Instant::now()).as_millis();
-        let mut asked = libc::pollfd { fd: self.out.as_raw_fd(), events: libc::POLLOUT, revents: 0 };
-        // SAFETY: the one entry that it is told of is there until it returns.
-        match unsafe { libc::poll(&raw mut asked, 1, libc::c_int::try_from(left).unwrap_or(libc::c_int::MAX)) } {
+        let left = self.deadline.saturating_duration_since(Instant::now()).as_millis();
+        let mut descriptor = libc::pollfd { fd: self.out.as_raw_fd(), events: libc::POLLOUT, revents: 0 };
+        // SAFETY: the pointer refers to exactly one `pollfd`, which outlives the call.
+        match unsafe { libc::poll(&raw mut descriptor, 1, libc::c_int::try_from(left).unwrap_or(libc::c_int::MAX)) } {
             0 => Err(io::ErrorKind::TimedOut.into()),
-            // So much a pipe takes that takes anything.
+            // A writable pipe accepts `PIPE_BUF` bytes without blocking.
             1.. => self.out.write(&bytes[..bytes.len().min(libc::PIPE_BUF)]),
             _ => Err(io::Error::last_os_error()),
         }
@@ -172,19 +175,19 @@ impl<W: Write + AsRawFd> Write for Until<W> {
     }
 }
 
-/// Where lines go: it may fail at any of them, and in the middle of one.
-struct Place<W> {
+/// A log destination whose writes may fail, even in the middle of a line.
+struct Sink<W> {
     out: W,
-    /// The last thing written is the beginning of a line.
+    /// True if the last line was only partly written.
     is_torn: bool,
 }
 
-impl<W: Write> Place<W> {
+impl<W: Write> Sink<W> {
     const fn new(out: W) -> Self {
         Self { out, is_torn: false }
     }
 
-    /// Writes a line. Behind one that was torn it begins on a line of its own.
+    /// Writes a line. If the previous line was only partly written, writes a line break first.
     fn write_line(&mut self, line: &[u8]) -> io::Result<()> {
         if self.is_torn {
             self.write_all(b"\n")?;
@@ -201,8 +204,8 @@ impl<W: Write> Place<W> {
                     self.is_torn = !bytes.is_empty();
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                // Another program has made the terminal or pipe that it shares with this one non-blocking.
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => std::thread::sleep(ASK_AGAIN),
+                // Another process that shares the terminal or pipe has made it non-blocking.
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => std::thread::sleep(WRITE_RETRY_DELAY),
                 Err(error) => return Err(error),
             }
         }
@@ -214,16 +217,16 @@ impl<W: Write> Place<W> {
 mod tests {
     use super::*;
 
-    /// Takes what is planned of each write: so many bytes, or an error.
-    struct Planned {
+    /// A mock writer. Each entry of `plan` scripts one write: the number of bytes to accept, or an error.
+    struct MockWriter {
         plan: VecDeque<Result<usize, io::ErrorKind>>,
         taken: Vec<u8>,
     }
 
-    impl Write for Planned {
+    impl Write for MockWriter {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            let most = self.plan.pop_front().unwrap_or(Ok(usize::MAX))?;
-            let count = bytes.len().min(most);
+            let max = self.plan.pop_front().unwrap_or(Ok(usize::MAX))?;
+            let count = bytes.len().min(max);
             self.taken.extend_from_slice(&bytes[..count]);
             Ok(count)
         }
@@ -234,23 +237,23 @@ mod tests {
     }
 
     fn written(plan: &[Result<usize, io::ErrorKind>], lines: &[&str]) -> (String, Vec<bool>) {
-        let mut place = Place::new(Planned { plan: plan.iter().copied().collect(), taken: Vec::new() });
-        let whole = lines.iter().map(|line| place.write_line(line.as_bytes()).is_ok()).collect();
-        (String::from_utf8(place.out.taken).expect("text"), whole)
+        let mut sink = Sink::new(MockWriter { plan: plan.iter().copied().collect(), taken: Vec::new() });
+        let whole = lines.iter().map(|line| sink.write_line(line.as_bytes()).is_ok()).collect();
+        (String::from_utf8(sink.out.taken).expect("text"), whole)
     }
 
     #[test]
     fn dropped_audit_lines_are_counted_separately() {
-        static LINES: Lines = Lines::new();
+        static LINES: LogQueue = LogQueue::new();
         for is_audit in [true, false] {
-            LINES.push(Entry { bytes: vec![0; MOST_WAITING_BYTES + 1], is_audit });
-            LINES.write(&mut Place::new(&mut [0_u8; 0][..]), &Entry { bytes: vec![0], is_audit });
+            LINES.push(Entry { bytes: vec![0; MAX_QUEUED_BYTES + 1], is_audit });
+            LINES.write(&mut Sink::new(&mut [0_u8; 0][..]), &Entry { bytes: vec![0], is_audit });
         }
         assert_eq!((LINES.dropped(), LINES.dropped_audit()), (4, 2));
     }
 
     #[test]
-    fn a_line_after_a_torn_one_begins_on_a_line_of_its_own() {
+    fn partial_line_is_terminated_before_the_next() {
         let full = Err(io::ErrorKind::StorageFull);
         let lines = ["one\n", "two\n", "three\n", "four\n"];
         assert_eq!(
@@ -261,17 +264,17 @@ mod tests {
     }
 
     #[test]
-    fn a_pipe_that_nobody_empties_is_given_up() {
+    fn write_to_full_pipe_times_out() {
         let (reader, out) = io::pipe().expect("a pipe");
-        let mut place = Place::new(Until { out, end: Instant::now() });
-        let lines = std::iter::repeat_with(|| place.write_line(&[b'x'; 10_000]));
-        let failed = lines.take(1000).find_map(Result::err).expect("a pipe holds less");
+        let mut sink = Sink::new(DeadlineWriter { out, deadline: Instant::now() });
+        let lines = std::iter::repeat_with(|| sink.write_line(&[b'x'; 10_000]));
+        let failed = lines.take(1000).find_map(Result::err).expect("the pipe should fill up");
         assert_eq!(failed.kind(), io::ErrorKind::TimedOut);
         drop(reader);
     }
 
     #[test]
-    fn a_place_that_has_no_room_for_the_moment_is_asked_again() {
+    fn retries_blocked_and_interrupted_writes() {
         let (later, interrupted) = (Err(io::ErrorKind::WouldBlock), Err(io::ErrorKind::Interrupted));
         let plan = [interrupted, later, Ok(1), later, Ok(2)];
         assert_eq!(written(&plan, &["one\n", "two\n"]), ("one\ntwo\n".to_owned(), vec![true, true]));

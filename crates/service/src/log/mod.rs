@@ -1,97 +1,38 @@
-//! Logs: `tracing` events as lines on standard error. No program waits for them, and none ends because they cannot be
-//! written.
+//! Writes `tracing` events to standard error. Logging never blocks, and write errors never stop the program.
 
 mod lines;
 mod panics;
+mod settings;
+
+pub use settings::{Level, LogFormat, LogSettings};
 
 use crate::trace;
-use lines::{Entry, LOG};
+use lines::{Entry, FLUSH_TIMEOUT, LOG};
 use scatter_auth::{Audit, escape_controls};
-use serde::{Deserialize, Serialize};
 use std::io::{self, IsTerminal as _, Write};
-use std::time::Duration;
 use tracing::level_filters::{LevelFilter, STATIC_MAX_LEVEL};
 use tracing_subscriber::EnvFilter;
-use tracing_subscriber::filter::Directive;
 use tracing_subscriber::fmt::MakeWriter;
 
-/// How long a program that ends waits for its last lines to be written.
-const LAST_LINES: Duration = Duration::from_secs(1);
-
-/// The `[log]` section.
-#[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
-pub struct LogSettings {
-    /// What is logged.
-    pub level: Level,
-    /// How a line looks.
-    pub format: LogFormat,
-}
-
-/// A filter such as `info` or `warn,scatter_core=debug`, known to be well formed.
-#[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
-#[serde(try_from = "String", into = "String")]
-pub struct Level(String);
-
-impl TryFrom<String> for Level {
-    type Error = String;
-
-    fn try_from(text: String) -> Result<Self, String> {
-        // Read one by one: as a whole, the subscriber would write what it thinks of them to standard error.
-        if text.split(',').all(is_directive) { Ok(Self(text)) } else { Err(wrong(&text)) }
-    }
-}
-
-/// A bare word that is no level would pass as the name of a target and silence everything else.
-fn is_directive(part: &str) -> bool {
-    let level = part.rsplit('=').next().unwrap_or(part);
-    let is_level =
-        ["off", "error", "warn", "info", "debug", "trace"].iter().any(|known| level.eq_ignore_ascii_case(known));
-    is_level && part.parse::<Directive>().is_ok()
-}
-
-fn wrong(text: &str) -> String {
-    format!(
-        "`{text}` is not a log level: off, error, warn, info, debug or trace, or a list such as info,scatter_core=debug"
-    )
-}
-
-impl From<Level> for String {
-    fn from(level: Level) -> Self {
-        level.0
-    }
-}
-
-/// How a log line looks.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum LogFormat {
-    /// For a person.
-    Text,
-    /// One JSON object.
-    Json,
-}
-
-/// Sends events and the messages of panics to standard error from here on. A second call changes nothing.
+/// Installs the global subscriber and the panic hook. Later calls have no effect.
 pub fn start(settings: &LogSettings) {
-    let filter = within(&settings.level.0, STATIC_MAX_LEVEL);
+    let filter = cap_levels(&settings.level.0, STATIC_MAX_LEVEL);
     let filter = EnvFilter::try_new(filter).unwrap_or_else(|_| EnvFilter::new("info"));
     let format = settings.format;
-    let writer = Line { format, has_colour: io::stderr().is_terminal(), is_audit: false };
+    let writer = EventWriter { format, has_colour: io::stderr().is_terminal(), is_audit: false };
     let lines = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer).log_internal_errors(false);
     let started = match format {
         LogFormat::Text => lines.with_ansi(writer.has_colour).try_init(),
         LogFormat::Json => lines.json().flatten_event(true).try_init(),
     };
-    // An error means that a subscriber is there: a test's, or a first call's.
+    // Initialization fails if a test or an earlier call has already installed a subscriber.
     if started.is_ok() {
-        panics::log(format);
+        panics::install_hook(format);
     }
 }
 
-/// The filter without levels finer than those that the build has: of such the subscriber would complain to standard
-/// error.
-fn within(filter: &str, finest: LevelFilter) -> String {
+/// Caps all levels in `filter` at `finest`. `EnvFilter` warns on standard error about levels that are compiled out.
+fn cap_levels(filter: &str, finest: LevelFilter) -> String {
     let part = |part: &str| {
         let (target, level) = part.rsplit_once('=').map_or((None, part), |(target, level)| (Some(target), level));
         match (level.parse::<LevelFilter>(), target) {
@@ -103,36 +44,36 @@ fn within(filter: &str, finest: LevelFilter) -> String {
     filter.split(',').map(part).collect::<Vec<_>>().join(",")
 }
 
-/// Says something for which no event would do: settings that cannot be read also say how to log.
-pub(crate) fn say(text: &str) {
+/// Writes a raw line to standard error, for errors that occur before logging is configured.
+pub(crate) fn write_raw(text: &str) {
     LOG.push(Entry { bytes: format!("{text}\n").into_bytes(), is_audit: false });
 }
 
-/// Waits a moment for the last lines to be written: before the process ends.
+/// Waits briefly for queued lines to be written. Call this before the process exits.
 pub(crate) fn flush() {
-    LOG.flush(LAST_LINES);
+    LOG.flush(FLUSH_TIMEOUT);
 }
 
-/// How many lines could not be written.
+/// Returns the number of log lines that could not be written.
 pub(crate) fn dropped() -> u64 {
     LOG.dropped()
 }
 
-/// The number of audit lines that could not be written to the log.
+/// Returns the number of audit lines that could not be written to the log.
 pub(crate) fn dropped_audit_lines() -> u64 {
     LOG.dropped_audit()
 }
 
-/// Takes one event, which the subscriber writes in one piece.
+/// The subscriber's writer. Each `write` call receives one complete event.
 #[derive(Clone, Copy)]
-struct Line {
+struct EventWriter {
     format: LogFormat,
     has_colour: bool,
     is_audit: bool,
 }
 
-impl Line {
-    /// Escapes control characters, and indents continuation lines so that none can pass for an event.
+impl EventWriter {
+    /// Escapes control characters and indents continuation lines, so that logged input cannot forge an event.
     fn escaped(self, line: &[u8]) -> Vec<u8> {
         let keep: &[char] = if self.has_colour { &['\n', '\x1b'] } else { &['\n'] };
         let text = escape_controls(&String::from_utf8_lossy(line), keep);
@@ -140,7 +81,7 @@ impl Line {
     }
 }
 
-impl MakeWriter<'_> for Line {
+impl MakeWriter<'_> for EventWriter {
     type Writer = Self;
 
     fn make_writer(&self) -> Self {
@@ -152,12 +93,12 @@ impl MakeWriter<'_> for Line {
     }
 }
 
-impl Write for Line {
+impl Write for EventWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         // An audit line ends with a JSON object in the text format too.
         let format = if self.is_audit { LogFormat::Json } else { self.format };
         let escaped = self.escaped(line);
-        let bytes = trace::with_id(|id| named(&escaped, format, id)).unwrap_or(escaped);
+        let bytes = trace::with_id(|id| with_request_id(&escaped, format, id)).unwrap_or(escaped);
         LOG.push(Entry { bytes, is_audit: self.is_audit });
         Ok(line.len())
     }
@@ -167,8 +108,8 @@ impl Write for Line {
     }
 }
 
-/// The line with the id of the request for which it was written, unless it has one.
-fn named(line: &[u8], format: LogFormat, id: &str) -> Vec<u8> {
+/// Returns `line` with a `request_id` field appended, unless the line already has one.
+fn with_request_id(line: &[u8], format: LogFormat, id: &str) -> Vec<u8> {
     const NAME: &[u8] = b"request_id";
     let end: &[u8] = match format {
         LogFormat::Text => b"\n",
@@ -189,13 +130,13 @@ mod tests {
 
     #[test]
     fn fields_cannot_control_a_terminal_or_forge_a_line() {
-        let writer = Line { format: LogFormat::Text, has_colour: false, is_audit: false };
+        let writer = EventWriter { format: LogFormat::Text, has_colour: false, is_audit: false };
         let line = writer.escaped("path=/é\u{9b}\u{202e}\x1b\r\nINFO\n".as_bytes());
         assert_eq!(line, "path=/é\\u009b\\u202e\\u001b\\u000d\n  INFO\n".as_bytes());
     }
 
     #[test]
-    fn a_level_is_checked_when_read() {
+    fn level_is_checked_when_read() {
         for text in ["info", "WARN", "off", "info,scatter_core=debug", "scatter_core::paxos=trace"] {
             assert!(Level::try_from(text.to_owned()).is_ok(), "{text}");
         }
@@ -206,19 +147,20 @@ mod tests {
     }
 
     #[test]
-    fn a_line_names_its_request_once() {
-        let told = |line: &str, format| String::from_utf8(named(line.as_bytes(), format, "a\"b")).expect("text");
-        assert_eq!(told("one x=1\n", LogFormat::Text), "one x=1 request_id=a\"b\n");
-        assert_eq!(told("{\"x\":1}\n", LogFormat::Json), "{\"x\":1,\"request_id\":\"a\\\"b\"}\n");
+    fn request_id_is_appended_once() {
+        let tagged =
+            |line: &str, format| String::from_utf8(with_request_id(line.as_bytes(), format, "a\"b")).expect("text");
+        assert_eq!(tagged("one x=1\n", LogFormat::Text), "one x=1 request_id=a\"b\n");
+        assert_eq!(tagged("{\"x\":1}\n", LogFormat::Json), "{\"x\":1,\"request_id\":\"a\\\"b\"}\n");
         for line in ["{\"request_id\":\"c\"}\n", "{\"x\""] {
-            assert_eq!(told(line, LogFormat::Json), line);
+            assert_eq!(tagged(line, LogFormat::Json), line);
         }
     }
 
     #[test]
-    fn levels_that_the_build_lacks_are_not_asked_for() {
+    fn filter_is_capped_at_the_compiled_level() {
         let filter = "trace,scatter_core=TRACE,scatter_node=info,warn";
-        assert_eq!(within(filter, LevelFilter::DEBUG), "debug,scatter_core=debug,scatter_node=info,warn");
-        assert_eq!(within(filter, LevelFilter::TRACE), filter);
+        assert_eq!(cap_levels(filter, LevelFilter::DEBUG), "debug,scatter_core=debug,scatter_node=info,warn");
+        assert_eq!(cap_levels(filter, LevelFilter::TRACE), filter);
     }
 }

@@ -1,14 +1,13 @@
-//! What the process itself uses, under the names that all libraries of Prometheus give it.
+//! The standard Prometheus `process_*` metrics.
 
 use super::sampled::counter;
 use prometheus::core::{Collector, Desc};
 use prometheus::process_collector::ProcessCollector;
 use prometheus::proto::MetricFamily;
 
-const PROCESSOR_TIME: &str = "process_cpu_seconds_total";
+const CPU_SECONDS: &str = "process_cpu_seconds_total";
 
-/// The library's collector, which counts the processor's time in whole seconds, so that rates of a quiet process jump;
-/// here it has fractions.
+/// Wraps [`ProcessCollector`] to report fractional CPU seconds. Whole seconds make the rate of an idle process jump.
 pub(super) struct OwnProcess(ProcessCollector);
 
 impl OwnProcess {
@@ -24,8 +23,8 @@ impl Collector for OwnProcess {
 
     fn collect(&self) -> Vec<MetricFamily> {
         let mut families = self.0.collect();
-        if let Some(seconds) = processor_seconds()
-            && let Some(family) = families.iter_mut().find(|family| family.name() == PROCESSOR_TIME)
+        if let Some(seconds) = cpu_seconds()
+            && let Some(family) = families.iter_mut().find(|family| family.name() == CPU_SECONDS)
         {
             family.set_metric(vec![counter(seconds)]);
         }
@@ -33,10 +32,10 @@ impl Collector for OwnProcess {
     }
 }
 
-/// Time that processors spent on this process.
-fn processor_seconds() -> Option<f64> {
+/// Returns the CPU time that this process has used.
+fn cpu_seconds() -> Option<f64> {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: the call writes one `timespec`, which is there.
+    // SAFETY: the pointer refers to a valid, writable `timespec`.
     let result = unsafe { libc::clock_gettime(libc::CLOCK_PROCESS_CPUTIME_ID, &raw mut time) };
     (result == 0).then(|| time.tv_sec as f64 + time.tv_nsec as f64 / 1e9)
 }
@@ -46,9 +45,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_of_processors_has_fractions() {
+    fn cpu_seconds_are_fractional() {
         let families = OwnProcess::new().collect();
-        let family = families.iter().find(|family| family.name() == PROCESSOR_TIME).expect("a family");
+        let family = families.iter().find(|family| family.name() == CPU_SECONDS).expect("a family");
         let seconds = family.get_metric()[0].get_counter().get_value();
         assert!(seconds.fract() > 0.0, "{seconds}");
     }

@@ -1,76 +1,77 @@
-//! Following one request: the id that each one has, where its time went, and spans for those who collect them.
+//! Request tracing: request IDs, `Server-Timing` and OpenTelemetry spans.
 //!
-//! Every request has an id, its client's own or one made here, which its reply carries, problems and log lines too. A request is *followed* if
-//! its client gave the id, asks where the time goes, or was chosen for the trace. Only what is followed is told to nodes, logged, and
-//! kept in memory beyond its id.
+//! Every request has an ID, supplied by the client or generated here. The ID appears in the response headers, error
+//! bodies and log lines. A request is *traced* if it is sampled, or if the client supplies an ID or asks for timings.
+//! Only traced requests pass their ID on to nodes, collect annotations and get their own log line.
 
-mod followed;
+mod export;
 mod id;
 mod otlp;
+mod request;
 mod settings;
-mod spans;
+mod span;
 
-pub use followed::{Followed, Note};
-pub use settings::{Endpoint, Share, TraceSettings};
-pub use spans::{Call, Context, Kind, Span, record};
+pub use export::{Call, record};
+pub use id::REQUEST_ID;
+pub use request::{Followed, Note};
+pub use settings::{Endpoint, SampleRatio, TraceSettings};
+pub use span::{Context, Kind, Span};
 
-pub(crate) use spans::{Counts, counts, finish, start};
+pub(crate) use export::{Counts, counts, finish, start};
 
 use crate::http::Body;
-use http::header::{HeaderName, HeaderValue};
+use http::header::HeaderValue;
 use http::{Request, Response};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 
-/// The header that carries a request's id, both ways.
-pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
-
 tokio::task_local! {
-    /// The request that the task answers.
-    static CURRENT: Current;
+    /// The request that the current task is handling.
+    static CURRENT: RequestScope;
 }
 
-/// A request while it is answered.
+/// The ID and trace of the request being handled.
 #[derive(Debug)]
-pub(crate) struct Current {
+pub(crate) struct RequestScope {
     id: HeaderValue,
-    followed: Option<Arc<Followed>>,
+    trace: Option<Arc<Followed>>,
 }
 
-impl Current {
-    /// What a request's head says, with an id of its own if it has none that is good.
-    pub(crate) fn of<B>(request: &Request<B>) -> Self {
-        let followed = Followed::of(request);
-        let id = followed.as_ref().map_or_else(id::make, |followed| followed.header().clone());
-        Self { id, followed: followed.map(Arc::new) }
+impl RequestScope {
+    /// Reads the tracing headers. Generates an ID if the request has no valid one.
+    pub(crate) fn new<B>(request: &Request<B>) -> Self {
+        let trace = Followed::start(request);
+        let id = trace.as_ref().map_or_else(id::generate, |trace| trace.header().clone());
+        Self { id, trace: trace.map(Arc::new) }
     }
 
-    /// Awaits the request's answer, so that all that is said meanwhile can name it. The future stays where it is: it is large.
-    pub(crate) async fn around(self, answer: Pin<&mut impl Future<Output = Response<Body>>>) -> Response<Body> {
-        let mut scope = pin!(CURRENT.scope(self, answer));
+    /// Runs the handler's future with this request as the task-local context. The future is passed by reference because
+    /// it is large and costly to move.
+    pub(crate) async fn run(self, handler: Pin<&mut impl Future<Output = Response<Body>>>) -> Response<Body> {
+        let mut scope = pin!(CURRENT.scope(self, handler));
         let mut response = scope.as_mut().await;
         if let Some(current) = scope.take_value() {
-            current.end(&mut response);
+            current.finish(&mut response);
         }
         response
     }
 
-    /// The request is answered: the reply names it too.
-    fn end(self, response: &mut Response<Body>) {
+    /// Adds the request ID to the response and finishes the trace.
+    fn finish(self, response: &mut Response<Body>) {
         response.headers_mut().insert(REQUEST_ID, self.id);
-        if let Some(followed) = self.followed {
-            followed.end(response);
+        if let Some(trace) = self.trace {
+            trace.finish(response);
         }
     }
 }
 
-/// The id of the request that this task answers.
+/// Calls the closure with the current request's ID. Returns `None` outside a request.
 pub(crate) fn with_id<T>(take: impl FnOnce(&str) -> T) -> Option<T> {
     CURRENT.try_with(|current| current.id.to_str().ok().map(take)).ok().flatten()
 }
 
-/// The request that this task answers, if it is followed.
+/// Returns the trace of the current request, if the request is traced.
 #[must_use]
 pub fn followed() -> Option<Arc<Followed>> {
-    CURRENT.try_with(|current| current.followed.clone()).ok().flatten()
+    CURRENT.try_with(|current| current.trace.clone()).ok().flatten()
 }

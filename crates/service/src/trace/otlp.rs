@@ -1,8 +1,8 @@
-//! Spans as OTLP, over plain HTTP.
+//! Encodes spans as OTLP and sends them to a collector over plain HTTP.
 
 use super::settings::Endpoint;
-use super::spans::{Kind, Span};
-use crate::configuration::Program;
+use super::span::{Kind, Span};
+use crate::Program;
 use bytes::Bytes;
 use http::{Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, Limited};
@@ -18,36 +18,34 @@ use prost::Message as _;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::net::TcpStream;
 
-/// How long a receiver may take for one batch.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// The timeout for exporting one batch.
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The most bytes of an answer.
-const MOST_ANSWER_BYTES: usize = 64 << 10;
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
 
-/// The protocol's media type.
 const MEDIA_TYPE: &str = "application/x-protobuf";
 
-/// Why a receiver did not take a batch.
+/// The reason a batch could not be exported.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Untaken {
-    #[error("no answer within {} s", PATIENCE.as_secs())]
-    Slow,
+pub(super) enum ExportError {
+    #[error("no answer within {} s", TIMEOUT.as_secs())]
+    Timeout,
     #[error("{0}")]
     Unreachable(#[from] std::io::Error),
     #[error("{0}")]
     Http(#[from] hyper::Error),
-    #[error("it answers {0}")]
-    Refused(StatusCode),
+    #[error("the collector returned {0}")]
+    Rejected(StatusCode),
 }
 
-/// Puts spans into requests.
-pub(super) struct Receiver {
-    /// Who sends them.
+/// An OTLP client.
+pub(super) struct Exporter {
+    /// The attributes that identify this process.
     resource: Resource,
     scope: InstrumentationScope,
 }
 
-impl Receiver {
+impl Exporter {
     pub(super) fn new(program: &Program) -> Self {
         let text = |name, value: &str| attribute(name, Value::StringValue(value.to_owned()));
         let mut attributes = vec![
@@ -65,16 +63,16 @@ impl Receiver {
         }
     }
 
-    /// Sends a batch. Returns how many of its spans the receiver did not want.
-    pub(super) async fn send(&self, endpoint: &Endpoint, batch: &[Span]) -> Result<u64, Untaken> {
-        let body = self.document(batch).encode_to_vec();
-        tokio::time::timeout(PATIENCE, post(endpoint, body.into())).await.unwrap_or(Err(Untaken::Slow))
+    /// Sends a batch. Returns the number of spans that the collector rejected.
+    pub(super) async fn send(&self, endpoint: &Endpoint, batch: &[Span]) -> Result<u64, ExportError> {
+        let body = self.export_request(batch).encode_to_vec();
+        tokio::time::timeout(TIMEOUT, post(endpoint, body.into())).await.unwrap_or(Err(ExportError::Timeout))
     }
 
-    fn document(&self, batch: &[Span]) -> ExportTraceServiceRequest {
-        // Spans know the steady clock alone.
+    fn export_request(&self, batch: &[Span]) -> ExportTraceServiceRequest {
+        // Spans hold monotonic times. Read both clocks to convert them to wall-clock times.
         let now = (Instant::now(), SystemTime::now());
-        let spans = batch.iter().map(|span| told(span, now)).collect();
+        let spans = batch.iter().map(|span| to_proto(span, now)).collect();
         let scope_spans = vec![ScopeSpans { scope: Some(self.scope.clone()), spans, ..ScopeSpans::default() }];
         let resource = Some(self.resource.clone());
         ExportTraceServiceRequest {
@@ -83,7 +81,7 @@ impl Receiver {
     }
 }
 
-async fn post(endpoint: &Endpoint, body: Bytes) -> Result<u64, Untaken> {
+async fn post(endpoint: &Endpoint, body: Bytes) -> Result<u64, ExportError> {
     let stream = TcpStream::connect((endpoint.host.as_str(), endpoint.port)).await?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let mut request = Request::post(endpoint.path.as_str()).body(Full::new(body)).unwrap_or_default();
@@ -95,11 +93,11 @@ async fn post(endpoint: &Endpoint, body: Bytes) -> Result<u64, Untaken> {
     let exchange = async {
         let response = sender.send_request(request).await?;
         let status = response.status();
-        // An answer that cannot be read says no more than its status.
-        let answer = Limited::new(response.into_body(), MOST_ANSWER_BYTES).collect().await;
+        // If the body cannot be read, rely on the status alone.
+        let answer = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await;
         let answer = answer.map(http_body_util::Collected::to_bytes).unwrap_or_default();
         if !status.is_success() {
-            return Err(Untaken::Refused(status));
+            return Err(ExportError::Rejected(status));
         }
         let rejected = ExportTraceServiceResponse::decode(answer).ok().and_then(|answer| answer.partial_success);
         Ok(rejected.map_or(0, |rejected| u64::try_from(rejected.rejected_spans).unwrap_or(0)))
@@ -107,13 +105,13 @@ async fn post(endpoint: &Endpoint, body: Bytes) -> Result<u64, Untaken> {
     tokio::pin!(exchange);
     tokio::select! {
         result = &mut exchange => result,
-        // It ends when all is said, or because it failed, which the exchange tells better.
+        // The connection finished or failed. In both cases `exchange` has the more precise result.
         _ = connection => exchange.await,
     }
 }
 
-fn told(span: &Span, (now, wall): (Instant, SystemTime)) -> proto::Span {
-    let begun = wall.checked_sub(now.saturating_duration_since(span.begun)).unwrap_or(SystemTime::UNIX_EPOCH);
+fn to_proto(span: &Span, (now, wall): (Instant, SystemTime)) -> proto::Span {
+    let started = wall.checked_sub(now.saturating_duration_since(span.started)).unwrap_or(SystemTime::UNIX_EPOCH);
     let nanoseconds = |time: SystemTime| {
         let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
@@ -127,12 +125,12 @@ fn told(span: &Span, (now, wall): (Instant, SystemTime)) -> proto::Span {
         name: span.name.to_string(),
         kind: match span.kind {
             Kind::Asked => SpanKind::Server,
-            Kind::Part => SpanKind::Internal,
+            Kind::Internal => SpanKind::Internal,
             Kind::Client => SpanKind::Client,
         }
         .into(),
-        start_time_unix_nano: nanoseconds(begun),
-        end_time_unix_nano: nanoseconds(begun + span.took),
+        start_time_unix_nano: nanoseconds(started),
+        end_time_unix_nano: nanoseconds(started + span.duration),
         attributes: texts.chain(status).collect(),
         status: span.is_failure.then(|| proto::Status { code: Code::Error.into(), ..proto::Status::default() }),
         ..proto::Span::default()
@@ -162,34 +160,34 @@ mod tests {
 
     fn spans() -> [Span; 2] {
         let whole = Context { trace: 1, span: 2 };
-        let begun = Instant::now();
-        let mut first = Span::part(whole, "first", begun, Duration::from_millis(3));
+        let started = Instant::now();
+        let mut first = Span::part(whole, "first", started, Duration::from_millis(3));
         (first.status, first.is_failure) = (Some(503), true);
-        [first, Span::part(whole, "second", begun, Duration::ZERO)]
+        [first, Span::part(whole, "second", started, Duration::ZERO)]
     }
 
     #[test]
     fn instances_of_one_program_have_different_ids() {
         let id = || {
-            let mut attributes = Receiver::new(&PROGRAM).resource.attributes.into_iter();
+            let mut attributes = Exporter::new(&PROGRAM).resource.attributes.into_iter();
             attributes.find(|attribute| attribute.key == "service.instance.id").expect("an id")
         };
         assert_ne!(id(), id());
     }
 
     #[tokio::test]
-    async fn a_batch_arrives_whole_and_what_is_rejected_is_counted() {
+    async fn exports_batch_and_counts_rejected_spans() {
         let (listener, endpoint) = listen().await;
-        let (tell, mut told) = mpsc::channel(1);
+        let (sender, mut batches) = mpsc::channel(1);
         let take = axum::routing::post(async move |body: Bytes| {
-            tell.send(ExportTraceServiceRequest::decode(body).expect("OTLP")).await.expect("heard");
+            sender.send(ExportTraceServiceRequest::decode(body).expect("OTLP")).await.expect("the receiver is alive");
             let rejected = ExportTracePartialSuccess { rejected_spans: 1, ..Default::default() };
             ExportTraceServiceResponse { partial_success: Some(rejected) }.encode_to_vec()
         });
         tokio::spawn(async move { axum::serve(listener, axum::Router::new().route("/v1/traces", take)).await });
-        let rejected = Receiver::new(&PROGRAM).send(&endpoint, &spans()).await.expect("taken");
+        let rejected = Exporter::new(&PROGRAM).send(&endpoint, &spans()).await.expect("the export succeeds");
         assert_eq!(rejected, 1);
-        let batch = told.recv().await.expect("a batch");
+        let batch = batches.recv().await.expect("a batch");
         let spans = &batch.resource_spans[0].scope_spans[0].spans;
         assert_eq!(spans.iter().map(|span| span.name.as_str()).collect::<Vec<_>>(), ["first", "second"]);
         assert_eq!(spans[0].end_time_unix_nano - spans[0].start_time_unix_nano, 3_000_000);
@@ -199,13 +197,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_receiver_that_refuses_or_is_gone_is_an_error() {
+    async fn failing_or_unreachable_collector_is_an_error() {
         let (listener, endpoint) = listen().await;
-        let receiver = Receiver::new(&PROGRAM);
+        let exporter = Exporter::new(&PROGRAM);
         let served = tokio::spawn(async move { axum::serve(listener, axum::Router::new()).await });
-        assert!(matches!(receiver.send(&endpoint, &spans()).await, Err(Untaken::Refused(StatusCode::NOT_FOUND))));
+        assert!(matches!(exporter.send(&endpoint, &spans()).await, Err(ExportError::Rejected(StatusCode::NOT_FOUND))));
         served.abort();
         drop(served.await);
-        assert!(matches!(receiver.send(&endpoint, &spans()).await, Err(Untaken::Unreachable(_))));
+        assert!(matches!(exporter.send(&endpoint, &spans()).await, Err(ExportError::Unreachable(_))));
     }
 }

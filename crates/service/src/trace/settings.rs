@@ -6,20 +6,20 @@ use serde::{Deserialize, Serialize};
 /// The port of OTLP over HTTP.
 const DEFAULT_PORT: u16 = 4318;
 
-/// Where receivers take spans.
+/// The standard OTLP path for traces.
 const DEFAULT_PATH: &str = "/v1/traces";
 
-/// The `[trace]` section. The sample file says what each key means.
+/// The `[trace]` section. The sample file documents each key.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 #[allow(missing_docs, reason = "the sample file explains each key")]
 pub struct TraceSettings {
     #[serde(deserialize_with = "Endpoint::optional", serialize_with = "Endpoint::or_empty")]
     pub otlp: Option<Endpoint>,
-    pub sample: Share,
+    pub sample: SampleRatio,
 }
 
-/// A receiver of spans: OTLP over plain HTTP.
+/// The URL of a collector that accepts OTLP over plain HTTP.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Endpoint {
     text: String,
@@ -29,7 +29,7 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    fn read(text: &str) -> Option<Self> {
+    fn parse(text: &str) -> Option<Self> {
         let uri: Uri = text.parse().ok().filter(|uri: &Uri| uri.scheme_str() == Some("http"))?;
         let authority = uri.authority().filter(|authority| !authority.as_str().contains('@'))?;
         let path = uri.path_and_query().map_or("/", |path| path.as_str());
@@ -45,7 +45,7 @@ impl Endpoint {
         })
     }
 
-    /// The `Host` of a request to it.
+    /// Returns the value for the `Host` header.
     pub(super) fn authority(&self) -> String {
         if self.host.contains(':') {
             format!("[{}]:{}", self.host, self.port)
@@ -54,14 +54,15 @@ impl Endpoint {
         }
     }
 
-    /// Reads a setting that may be empty.
+    /// Deserializes an endpoint. The empty string becomes `None`.
     fn optional<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Self>, D::Error> {
         let text = String::deserialize(from)?;
-        let wrong = || format!("`{text}` is not an address such as http://collector:4318; only plain HTTP is spoken");
+        let invalid =
+            || format!("`{text}` is not an address such as http://collector:4318; only plain HTTP is supported");
         if text.is_empty() {
             Ok(None)
         } else {
-            Self::read(&text).map(Some).ok_or_else(wrong).map_err(serde::de::Error::custom)
+            Self::parse(&text).map(Some).ok_or_else(invalid).map_err(serde::de::Error::custom)
         }
     }
 
@@ -76,15 +77,15 @@ impl std::fmt::Display for Endpoint {
     }
 }
 
-/// A part of a whole, from 0 to 1.
+/// The fraction of requests to sample, from 0 to 1.
 #[derive(Clone, Copy, PartialEq, Debug, Deserialize, Serialize)]
 #[serde(try_from = "f64", into = "f64")]
-pub struct Share(f64);
+pub struct SampleRatio(f64);
 
-/// It is always a number.
-impl Eq for Share {}
+/// `Eq` holds because the value is never NaN.
+impl Eq for SampleRatio {}
 
-impl TryFrom<f64> for Share {
+impl TryFrom<f64> for SampleRatio {
     type Error = String;
 
     fn try_from(share: f64) -> Result<Self, String> {
@@ -92,8 +93,8 @@ impl TryFrom<f64> for Share {
     }
 }
 
-impl From<Share> for f64 {
-    fn from(share: Share) -> Self {
+impl From<SampleRatio> for f64 {
+    fn from(share: SampleRatio) -> Self {
         share.0
     }
 }
@@ -107,27 +108,27 @@ mod tests {
     }
 
     #[test]
-    fn a_receiver_has_a_port_and_a_path() {
+    fn parses_endpoint_with_default_port_and_path() {
         for (text, host, port, path) in [
             ("http://collector", "collector", 4318, "/v1/traces"),
             ("http://127.0.0.1:4000/", "127.0.0.1", 4000, "/v1/traces"),
             ("http://[::1]:80/otlp?to=a", "::1", 80, "/otlp?to=a"),
         ] {
-            let endpoint = Endpoint::read(text).expect(text);
+            let endpoint = Endpoint::parse(text).expect(text);
             assert_eq!((&*endpoint.host, endpoint.port, &*endpoint.path), (host, port, path));
             assert_eq!(endpoint.to_string(), text);
         }
         for text in
             ["collector:4318", "https://collector", "http://", "http://me@collector", "http://a:99999", "grpc://a"]
         {
-            let refused = read(&format!("otlp = \"{text}\"\nsample = 1")).expect_err(text);
-            assert!(refused.contains("only plain HTTP"), "{refused}");
+            let rejected = read(&format!("otlp = \"{text}\"\nsample = 1")).expect_err(text);
+            assert!(rejected.contains("only plain HTTP"), "{rejected}");
         }
         assert_eq!(read("otlp = \"\"\nsample = 0.5").map(|settings| settings.otlp), Ok(None));
     }
 
     #[test]
-    fn a_share_is_no_more_than_all() {
+    fn sample_ratio_must_be_between_0_and_1() {
         for (text, share) in [("0", 0.0), ("0.25", 0.25), ("1", 1.0)] {
             assert_eq!(
                 read(&format!("otlp = \"\"\nsample = {text}")).map(|settings| settings.sample.into()),

@@ -1,6 +1,5 @@
 //! The bookkeeping of a budget: holdings, the queue, and the choice of leases to revoke.
 
-use super::{GRACE, PROGRESS_BYTES};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -8,7 +7,13 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// The minimum time between two searches on behalf of the queue, however long it is. A search visits every lease.
+/// A transfer is stalled if it has moved less than `PROGRESS_BYTES` within `GRACE`.
+pub(super) const GRACE: Duration = Duration::from_secs(1);
+
+pub(super) const PROGRESS_BYTES: usize = 64 << 10;
+
+/// The minimum interval between searches for leases to revoke. Searches are rate-limited because each visits every
+/// lease.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Notifies a lease of a grant or of its revocation.
@@ -21,7 +26,7 @@ pub(super) struct Signal {
 struct Entry {
     client: u64,
     held: usize,
-    /// The additional units for which it is queued, or zero.
+    /// The additional units that the lease is queued for, or zero.
     wanted: usize,
     /// During a transfer: the time of the last progress, and the bytes moved since.
     progress: Option<(Instant, usize)>,
@@ -29,7 +34,7 @@ struct Entry {
     signal: Arc<Signal>,
 }
 
-/// A queued request. The order of the fields is the order of service.
+/// A queued request. The derived ordering determines which request is served first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Queued {
     client_holds: usize,
@@ -38,16 +43,16 @@ struct Queued {
     since: Instant,
 }
 
-/// Operations on a revoked lease do nothing, since its entry is gone.
+/// The state of a budget. Operations on a revoked lease do nothing, because its entry has been removed.
 pub(super) struct Ledger {
     capacity: usize,
     used: usize,
     gauge: Arc<AtomicUsize>,
     next_id: u64,
     entries: BTreeMap<u64, Entry>,
-    /// Units by client, without zeros.
+    /// The units held by each client. Clients that hold nothing have no entry.
     holdings: HashMap<u64, usize>,
-    /// For each client with queued requests: their arrival times, by wanted units and id.
+    /// Each client's queued requests, as a map from (wanted units, lease ID) to arrival time.
     queues: HashMap<u64, BTreeMap<(usize, u64), Instant>>,
     next_search: Instant,
 }
@@ -70,24 +75,24 @@ impl Ledger {
         self.entries.remove(&id);
     }
 
-    pub(super) fn try_hold(&mut self, id: u64, amount: usize) -> bool {
+    pub(super) fn try_reserve(&mut self, id: u64, amount: usize) -> bool {
         let Some(more) = self.missing(id, amount).filter(|more| *more <= self.free()) else { return false };
         self.resize(id, |held| held + more);
         true
     }
 
-    pub(super) fn try_hold_part(&mut self, id: u64, part: usize, whole: usize) -> bool {
+    pub(super) fn try_reserve_part(&mut self, id: u64, part: usize, whole: usize) -> bool {
         let fits = self.missing(id, whole).is_some_and(|more| more == 0 || self.used + more <= self.capacity / 2);
-        fits && self.try_hold(id, part)
+        fits && self.try_reserve(id, part)
     }
 
-    pub(super) fn take_now(&mut self, id: u64, amount: usize) -> bool {
-        self.make_room(id, amount.min(self.capacity), true) && self.try_hold(id, amount)
+    pub(super) fn acquire_now(&mut self, id: u64, amount: usize) -> bool {
+        self.reclaim(id, amount.min(self.capacity), true) && self.try_reserve(id, amount)
     }
 
     /// Grants `amount`, or queues the lease for it.
     pub(super) fn request(&mut self, id: u64, amount: usize) {
-        if !self.try_hold(id, amount)
+        if !self.try_reserve(id, amount)
             && let Some(wanted) = self.missing(id, amount)
             && let Some(entry) = self.entries.get_mut(&id)
         {
@@ -96,11 +101,11 @@ impl Ledger {
         }
     }
 
-    /// Revokes leases in favour of the queue, and returns whether the request of `id` is granted.
+    /// Revokes leases to serve queued requests. Returns true if the request of lease `id` has been granted.
     pub(super) fn poll(&mut self, id: u64) -> bool {
         if !self.queues.is_empty() && Instant::now() >= self.next_search {
             while let Some(first) = self.first_queued(self.capacity)
-                && self.make_room(first.id, first.wanted, first.since.elapsed() >= GRACE)
+                && self.reclaim(first.id, first.wanted, first.since.elapsed() >= GRACE)
             {
                 self.grant(first);
             }
@@ -110,7 +115,7 @@ impl Ledger {
         self.entries.get(&id).is_some_and(|entry| entry.wanted == 0)
     }
 
-    /// Ends the transfer and returns the units beyond `amount`.
+    /// Ends the transfer and releases all units above `amount`.
     pub(super) fn shrink(&mut self, id: u64, amount: usize) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
         entry.progress = None;
@@ -130,7 +135,7 @@ impl Ledger {
         self.entries.entry(id).and_modify(|entry| entry.progress = None);
     }
 
-    pub(super) fn transferred(&mut self, id: u64, bytes: usize) {
+    pub(super) fn record_progress(&mut self, id: u64, bytes: usize) {
         let Some(Entry { progress: Some((since, moved)), .. }) = self.entries.get_mut(&id) else { return };
         *moved += bytes;
         if *moved >= PROGRESS_BYTES {
@@ -170,7 +175,7 @@ impl Ledger {
         };
     }
 
-    /// The next request to serve among those that want at most `limit`.
+    /// Returns the next queued request that wants at most `limit` units.
     fn first_queued(&self, limit: usize) -> Option<Queued> {
         let heads = self.queues.iter().filter_map(|(client, queue)| {
             let (&(wanted, id), &since) = queue.first_key_value()?;
@@ -193,9 +198,9 @@ impl Ledger {
     }
 
     /// Revokes leases until `wanted` units are free for `id`. Returns false if too few can be revoked.
-    fn make_room(&mut self, id: u64, wanted: usize, may_preempt: bool) -> bool {
+    fn reclaim(&mut self, id: u64, wanted: usize, may_preempt: bool) -> bool {
         while self.free() < wanted {
-            let preempted = || if may_preempt { self.over_share(id, wanted) } else { None };
+            let preempted = || if may_preempt { self.preemption_victim(id, wanted) } else { None };
             let Some(victim) = self.longest_stalled().or_else(preempted) else { return false };
             self.resize(victim, |_| 0);
             if let Some(Entry { signal, .. }) = self.entries.remove(&victim) {
@@ -212,8 +217,9 @@ impl Ledger {
         (since.elapsed() >= GRACE).then_some(id)
     }
 
-    /// The newest lease of the largest client without which it still holds as much as the client of `id` will.
-    fn over_share(&self, id: u64, wanted: usize) -> Option<u64> {
+    /// Picks a lease to preempt for lease `id`: the newest eligible lease of the client that holds the most. That
+    /// client must be left with at least as much as the requesting client will hold.
+    fn preemption_victim(&self, id: u64, wanted: usize) -> Option<u64> {
         let (&largest, held) = self.holdings.iter().max_by_key(|(_, held)| **held)?;
         let excess = held.checked_sub(self.held_by(self.entries.get(&id)?.client) + wanted)?;
         let mut candidates = self.entries.iter().filter(|(_, entry)| entry.client == largest && entry.is_preemptible);

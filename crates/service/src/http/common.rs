@@ -1,10 +1,10 @@
-//! The routes that every program has, and those that it adds.
+//! Serves the routes common to all programs (health, metrics, version) and dispatches to program-specific routes.
 
-use super::routes::Asked;
+use super::routes::RouteContext;
 use super::{Body, Budget, Handler, Lease, RequestBody, Routes, SMALL_REPLY_BYTES};
-use crate::configuration::Program;
+use crate::Program;
+use crate::Shutdown;
 use crate::problem::{Kind, Problem};
-use crate::process::Shutdown;
 use bytes::Bytes;
 use http::header::{self, HeaderValue};
 use http::{Method, Request, Response};
@@ -15,18 +15,19 @@ use std::sync::Arc;
 use std::time::Duration;
 use tower::ServiceExt as _;
 
-/// Says whether the program is able to serve, and if not, why. Must be quick: it is asked on a request's thread.
+/// A readiness check that returns the reason if the program cannot serve. It runs on a runtime thread and must not
+/// block.
 pub type Readiness = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
 
-type Answer = fn(&Site, &Caller) -> Response<Body>;
+type RouteFn = fn(&Site, &Caller) -> Response<Body>;
 
-/// What reads take.
-const READS: &str = "GET, HEAD";
+/// The methods that the common routes allow.
+const READ_METHODS: &str = "GET, HEAD";
 
-/// The memory for large request bodies of these routes, and again for their large replies.
+/// The size of each of the two memory budgets: one for large request bodies and one for large replies.
 const BUFFERED_BYTES: usize = 64 << 20;
 
-/// The common routes and, for the rest, the program's own.
+/// The handler for the common routes and the program's own [`Routes`].
 pub struct Site {
     registry: Registry,
     readiness: Readiness,
@@ -46,7 +47,7 @@ struct Version {
 }
 
 impl Site {
-    /// The common routes alone. `openapi` is the OpenAPI document as JSON.
+    /// Creates a handler with only the common routes. `openapi` is the OpenAPI document as JSON.
     #[must_use]
     pub fn new(
         program: &Program,
@@ -60,7 +61,7 @@ impl Site {
             registry,
             readiness,
             shutdown,
-            // Two strings always serialize.
+            // Serializing two strings cannot fail.
             version: serde_json::to_vec(&version).unwrap_or_default().into(),
             openapi: openapi.into(),
             body_idle: Duration::from_secs(10),
@@ -70,20 +71,20 @@ impl Site {
         }
     }
 
-    /// Answers other paths with these routes.
+    /// Sets the program-specific routes.
     #[must_use]
     pub fn with_routes(self, routes: Routes) -> Self {
         Self { router: routes.finish(), ..self }
     }
 
-    /// Gives up bodies of requests to the router that pause for longer than this.
+    /// Sets the maximum pause within a request body for the program-specific routes.
     #[must_use]
     pub const fn with_body_idle(mut self, idle: Duration) -> Self {
         self.body_idle = idle;
         self
     }
 
-    /// Tells when the program is about to end.
+    /// Returns the program's shutdown signal.
     #[must_use]
     pub const fn shutdown(&self) -> &Shutdown {
         &self.shutdown
@@ -96,14 +97,15 @@ impl Site {
     {
         let method = request.method().clone();
         let mut response = match Self::common(request.uri().path()) {
-            Some((need, answer)) => match (caller.allow(need), request.method()) {
-                (Err(refusal), _) => Problem::from(refusal).response(),
+            Some((permission, answer)) => match (caller.allow(permission), request.method()) {
+                (Err(rejection), _) => Problem::from(rejection).response(),
                 (Ok(_), &Method::GET | &Method::HEAD) => answer(self, &caller),
-                (Ok(_), method) => Problem::method_not_allowed(method, READS).response(),
+                (Ok(_), method) => Problem::method_not_allowed(method, READ_METHODS).response(),
             },
             None => {
-                let asked = Asked { caller: caller.clone(), body_idle: self.body_idle, bodies: self.bodies.clone() };
-                request.extensions_mut().insert(asked);
+                let context =
+                    RouteContext { caller: caller.clone(), body_idle: self.body_idle, bodies: self.bodies.clone() };
+                request.extensions_mut().insert(context);
                 let Ok(response) = self.router.clone().oneshot(request).await;
                 response.map(Body::stream)
             }
@@ -129,13 +131,13 @@ impl Site {
         Ok(())
     }
 
-    fn common(path: &str) -> Option<(Need<'static>, Answer)> {
+    fn common(path: &str) -> Option<(Need<'static>, RouteFn)> {
         match path {
             "/livez" => Some((Need::Nothing, |_, _| text("ok\n"))),
-            "/readyz" => Some((Need::Nothing, |site, _| site.ready())),
-            "/metrics" => Some((Need::Metrics, |site, _| site.metrics())),
-            "/version" => Some((Need::Name, |site, _| json(site.version.clone()))),
-            "/openapi.json" => Some((Need::Name, |site, _| json(site.openapi.clone()))),
+            "/readyz" => Some((Need::Nothing, |common, _| common.ready())),
+            "/metrics" => Some((Need::Metrics, |common, _| common.metrics())),
+            "/version" => Some((Need::Name, |common, _| json(common.version.clone()))),
+            "/openapi.json" => Some((Need::Name, |common, _| json(common.openapi.clone()))),
             "/v1/auth" => Some((Need::Name, |_, caller| json(caller.describe().to_string().into()))),
             _ => None,
         }
@@ -143,7 +145,7 @@ impl Site {
 
     fn ready(&self) -> Response<Body> {
         if self.shutdown.is_requested() {
-            return Problem::new(Kind::NotReady, "the program is about to end").response();
+            return Problem::new(Kind::NotReady, "the server is shutting down").response();
         }
         match (self.readiness)() {
             Ok(()) => text("ok\n"),
@@ -181,7 +183,7 @@ fn with_type(body: Body, media_type: &'static str) -> Response<Body> {
     response
 }
 
-/// Makes the reply to GET the reply to HEAD: the same head, with the length that the body would have.
+/// Turns a GET response into a HEAD response: drops the body and keeps its `Content-Length`.
 fn without_body(response: &mut Response<Body>) {
     if let Some(length) = http_body::Body::size_hint(response.body()).exact() {
         response.headers_mut().entry(header::CONTENT_LENGTH).or_insert(HeaderValue::from(length));
