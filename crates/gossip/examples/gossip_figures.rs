@@ -1,4 +1,4 @@
-//! Measures the gossip in a simulated cluster and prints a Markdown table.
+//! Measures convergence time and traffic in simulated clusters, and prints the table in `docs/internals/gossip.md`.
 //!
 //! ```text
 //! cargo run --release -p scatter-gossip --example gossip_figures -- [NODES...]
@@ -123,7 +123,7 @@ fn profile_of(world: &World, index: usize) -> scatter_gossip::Profile {
     gossip.node(gossip.identity().node).and_then(|node| node.profile()).unwrap().clone()
 }
 
-/// How long ago nodes heard each other's loads last: the median and the 99th percentile, in seconds.
+/// Returns the median and the 99th percentile of the time since each stored load report was received, in seconds.
 fn load_ages(world: &World) -> (f64, f64) {
     let now = Instant(world.now);
     let heard = world.running().flat_map(|(_, gossip)| gossip.nodes().filter_map(|node| node.load()));

@@ -1,4 +1,4 @@
-//! Addresses to try when somebody is missing.
+//! The last known addresses of nodes, used to reconnect to nodes that are down or forgotten.
 
 use crate::identity::MAX_ADDRESS_BYTES;
 use crate::nodes::random_index;
@@ -8,15 +8,16 @@ use scatter_core::types::NodeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The most addresses kept; whoever was seen alive longest ago goes first.
+/// The maximum number of addresses. The least recently updated address is evicted first.
 const MAX_CONTACTS: usize = 1024;
 
-/// Where nodes were found: kept beyond their deaths, so that the sides of a partition meet again however long it lasted.
+/// The last known address of each node. An address outlives the node's entry in the node table, so the two sides of a
+/// network partition can reconnect however long the partition lasted.
 #[derive(Default)]
 pub(crate) struct Contacts(BTreeMap<NodeId, (Arc<str>, Instant)>);
 
 impl Contacts {
-    /// A node lives at an address.
+    /// Records the address of `node`.
     pub(crate) fn note(&mut self, node: NodeId, address: &Arc<str>, now: Instant) {
         if address.len() > MAX_ADDRESS_BYTES {
             return;
@@ -30,7 +31,7 @@ impl Contacts {
         self.0.insert(node, (Arc::clone(address), now));
     }
 
-    /// One drawn at random of those that `absent` says are missing.
+    /// Picks a random contact among the nodes for which `absent` returns true.
     pub(crate) fn draw(&self, rng: &mut Rng, absent: impl Fn(NodeId) -> bool) -> Option<(NodeId, Arc<str>)> {
         let missing: Vec<_> = self.0.iter().filter(|(node, _)| absent(**node)).collect();
         let (node, (address, _)) = missing.get(random_index(rng, missing.len()))?;

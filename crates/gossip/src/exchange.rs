@@ -1,46 +1,52 @@
-//! Comparing what two nodes know, so that both end up knowing it, at a cost that follows the difference.
+//! Anti-entropy by range-based set reconciliation. The traffic of an *exchange* grows with the difference between two
+//! nodes' tables, not with the size of the tables.
 //!
-//! What a node knows is, for each [`Kind`], a set of elements: a key and a version. Two nodes compare *spans* of keys. A span
-//! is told in short, as a count and a sum over its elements, or in full, as the list of them. Equal sums end the
-//! matter; unequal ones are answered by the sums of sixteen smaller spans, and small spans by their lists. A list is
-//! answered by what its sender lacks, and by asking for what the answerer lacks.
+//! Each table (one per [`Kind`]) is a set of (key, version) elements. Two nodes compare *spans* of keys. A node
+//! describes a span either by a digest (an element count and a sum of hashes) or by listing the elements:
+//!
+//! - A matching digest needs no reply.
+//! - The reply to a mismatched digest contains the digests of up to 16 smaller spans, or a list if the span is small.
+//! - The reply to a list contains the items that the list's sender lacks, and requests the items that the receiver
+//!   lacks.
 //!
 //! ```text
-//! A                                              B
-//!   | nodes: 40 of sum x; groups: 900 of sum y ->  |   nodes equal: nothing to say
-//!   | <----------- groups, 16 spans with their sums |
-//!   | this span: 29 keys with their versions ----> |   the other 15 spans were equal
-//!   | <-------- descriptor of one; I want another   |
-//!   | its descriptor ----------------------------> |
+//! A                                                   B
+//!   | digest of 40 nodes, digest of 900 groups -----> |   the node digests match
+//!   | <---------------- digests of 16 spans of groups |
+//!   | list of one span: 29 keys and versions -------> |   the other 15 digests match
+//!   | <-------- one descriptor, a request for another |
+//!   | the requested descriptor ---------------------> |
 //! ```
 //!
-//! Nothing is remembered between datagrams: each carries what its answer needs and how many rounds are left, so that it may
-//! be lost, come twice, or come from somebody with odd ideas.
+//! Exchanges are stateless. Each datagram carries everything needed to reply to it, and the number of remaining rounds.
+//! Lost or duplicated datagrams are therefore harmless, and an exchange terminates even if the tables never match.
 
 use scatter_core::{codec_enum, codec_struct};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Into how many parts a span is split.
+/// The number of parts into which a mismatched span is split.
 const PARTS: usize = 16;
 
-/// The most elements of a span that is told in full.
+/// The maximum number of elements in a span that is sent as a list.
 pub(crate) const MAX_LISTED: usize = 32;
 
-/// How many answers may follow the first datagram: enough to get from the whole table to single elements.
+/// The maximum number of replies after the first datagram. This is enough to narrow a whole table down to single
+/// elements.
 pub(crate) const MAX_ROUNDS: u8 = 10;
 
-/// Of what the elements are.
+/// The table to which an element belongs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) enum Kind {
-    /// Nodes. Their versions are ordered: the greater is the newer.
+    /// The node table. A higher version is newer.
     Node,
-    /// Groups. Their versions only tell same from other: each part of a descriptor has its own order.
+    /// The group table. Versions are hashes and can only be tested for equality, because each part of a descriptor is
+    /// versioned separately.
     Group,
 }
 
 codec_enum!(Kind { 1 => Node, 2 => Group });
 
-/// One thing known.
+/// The key and version of a table entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Element {
     pub(crate) key: u64,
@@ -49,7 +55,7 @@ pub(crate) struct Element {
 
 codec_struct!(Element { key, version });
 
-/// Keys from one to another, both included.
+/// An inclusive range of keys in one table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Span {
     pub(crate) kind: Kind,
@@ -60,13 +66,13 @@ pub(crate) struct Span {
 codec_struct!(Span { kind, from, to });
 
 impl Span {
-    /// All keys.
+    /// Returns the span that covers all keys.
     pub(crate) const fn whole(kind: Kind) -> Self {
         Self { kind, from: 0, to: u64::MAX }
     }
 }
 
-/// A span in short.
+/// The number of elements in a span, and the sum of their hashes.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Digest {
     pub(crate) count: u32,
@@ -76,7 +82,6 @@ pub(crate) struct Digest {
 codec_struct!(Digest { count, sum });
 
 impl Digest {
-    /// The digest of elements.
     pub(crate) fn of(elements: &[Element]) -> Self {
         elements.iter().fold(Self::default(), |digest, element| {
             let mut bytes = [0; 24];
@@ -87,12 +92,12 @@ impl Digest {
     }
 }
 
-/// What somebody has in a span.
+/// A description of the sender's elements in a span.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Compare {
-    /// In short.
+    /// A digest of the elements.
     Digest { span: Span, digest: Digest },
-    /// In full, by rising key.
+    /// All elements, in ascending key order.
     List { span: Span, elements: Vec<Element> },
 }
 
@@ -106,18 +111,18 @@ impl Compare {
     }
 }
 
-/// What is to be said to a comparison.
+/// The reply to a [`Compare`].
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Answer {
-    /// Smaller spans.
+    /// More detailed descriptions of the mismatched span.
     pub(crate) compares: Vec<Compare>,
-    /// Keys of what the other lacks.
+    /// The keys of the items to send to the peer.
     pub(crate) push: Vec<u64>,
-    /// Keys of what this side lacks.
+    /// The keys of the items to request from the peer.
     pub(crate) want: Vec<u64>,
 }
 
-/// Answers a comparison; `own` is what this side has in its span, by rising key.
+/// Computes the reply to `theirs`. `own` holds this node's elements in the same span, in ascending key order.
 pub(crate) fn answer(theirs: &Compare, own: &[Element]) -> Answer {
     match theirs {
         Compare::Digest { digest, .. } if *digest == Digest::of(own) => Answer::default(),
@@ -130,12 +135,12 @@ pub(crate) fn answer(theirs: &Compare, own: &[Element]) -> Answer {
     }
 }
 
-/// The sums of the parts of a span. Each part holds about as many elements, wherever in the span they lie.
+/// Splits a span into parts with about equal element counts, and returns the digest of each part.
 fn split(span: Span, own: &[Element]) -> Vec<Compare> {
     let chunks: Vec<&[Element]> = own.chunks(own.len().div_ceil(PARTS).max(1)).collect();
     let starts = chunks.iter().map(|chunk| chunk[0].key);
     let ends = starts.clone().skip(1).map(|next| next - 1).chain([span.to]);
-    // What lies before the first element belongs to the first part.
+    // The first part also covers the keys before the first element.
     let starts = std::iter::once(span.from).chain(starts.skip(1));
     let spans = starts.zip(ends).map(|(from, to)| Span { from, to, ..span });
     spans.zip(&chunks).map(|(span, chunk)| Compare::Digest { span, digest: Digest::of(chunk) }).collect()
@@ -174,7 +179,7 @@ mod tests {
         set.range(span.from..=span.to).map(|(key, version)| Element { key: *key, version: *version }).collect()
     }
 
-    /// Lets two sets of nodes talk until nobody has anything to say. Returns how many rounds it took.
+    /// Runs an exchange between two node tables to completion. Returns the number of rounds.
     fn reconcile(one: &mut Set, other: &mut Set) -> usize {
         let span = Span::whole(Kind::Node);
         let mut said = vec![Compare::Digest { span, digest: Digest::of(&within(one, span)) }];

@@ -1,4 +1,4 @@
-//! The engine: what it is told, what it does by the clock, what it says.
+//! The gossip engine's state, public API and timers.
 
 use crate::contacts::Contacts;
 use crate::exchange::Kind;
@@ -21,64 +21,64 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The most events that wait to be taken; past that the oldest are dropped. The tables hold the truth.
+/// The maximum number of queued events. The oldest events are dropped first, which does not affect the node table.
 pub const MAX_EVENTS: usize = 4096;
 
-/// For how long a descriptor is kept whose claim is past.
+/// How long a descriptor is kept after a newer range claim has superseded it.
 const KEEP_PAST: Duration = Duration::from_secs(60);
 
-/// How many exchanges may follow each other at once within a period, while the other side has more to tell.
+/// The maximum number of extra exchanges per period. An extra exchange starts when a peer's reply was truncated.
 pub(crate) const MAX_BURSTS: u32 = 8;
 
-/// After how long without being taken for dead a node may deny it at once again; also the longest that it waits.
+/// The maximum delay between two rejoins. The backoff resets once the node has not been declared down for this long.
 const CALM: Duration = Duration::from_secs(30);
 
-/// A datagram to be sent. It may be lost.
+/// A datagram to send. Delivery need not be reliable.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Outgoing {
-    /// To whom.
+    /// The destination node.
     pub to: NodeId,
-    /// Where that node was heard of last.
+    /// The destination's last known address.
     pub address: Arc<str>,
-    /// What; at most [`Settings::datagram_bytes`].
+    /// The payload, at most [`Settings::datagram_bytes`] long.
     pub bytes: Bytes,
 }
 
-/// Why gossip does not start.
+/// An error caused by invalid settings, an invalid profile or an invalid address.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum StartError {
-    /// The settings make no sense together.
+    /// The settings are invalid.
     #[error(transparent)]
     Settings(#[from] SettingsError),
-    /// A text is too long.
+    /// An address, a zone name or the list of zones exceeds its length limit.
     #[error(transparent)]
     Text(#[from] DecodeError),
 }
 
-/// Counts since the start.
+/// Statistics since the engine started.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Counters {
-    /// Datagrams handed out.
+    /// Datagrams sent.
     pub sent: u64,
-    /// Their bytes.
+    /// Bytes sent.
     pub sent_bytes: u64,
-    /// Datagrams handed in.
+    /// Datagrams received.
     pub received: u64,
-    /// Their bytes.
+    /// Bytes received.
     pub received_bytes: u64,
-    /// Datagrams that were not taken.
+    /// Datagrams rejected.
     pub rejected: u64,
-    /// News of nodes that the table had no room for.
+    /// Membership updates dropped because the node table was full.
     pub refused_nodes: u64,
-    /// Groups known at present whose descriptors fit no datagram, and so are not told to others.
+    /// The current number of descriptors that are not gossiped because they are too large for a datagram.
     pub oversized: u64,
-    /// How often this node was taken for dead and came back.
+    /// The number of times this node rejoined after being declared down.
     pub rejoined: u64,
-    /// How often this process was found to have been stopped.
+    /// The number of detected pauses of this process.
     pub stalled: u64,
 }
 
-/// One node's end of the gossip.
+/// The gossip engine of one node.
 pub struct Gossip {
     pub(crate) settings: Settings,
     pub(crate) rng: Rng,
@@ -91,14 +91,14 @@ pub struct Gossip {
     pub(crate) bursts: u32,
     pub(crate) outgoing: Vec<Outgoing>,
     events: VecDeque<Event>,
-    /// Whether nobody else is seen alive.
+    /// True if this node knows no live peer.
     pub(crate) lonely: bool,
     left: bool,
-    /// When this node comes back from the dead.
+    /// When this node will rejoin. Set only while the node is declared down.
     rejoin_at: Option<Instant>,
-    /// When it may do so next.
+    /// The earliest time of the next rejoin.
     may_rejoin_at: Instant,
-    /// How long it waited for that last: longer each time, if it happens often.
+    /// The current delay between rejoins. The delay doubles if the node is declared down repeatedly.
     rejoin_pause: Duration,
     pub(crate) gossip_at: Instant,
     exchange_at: Instant,
@@ -107,7 +107,7 @@ pub struct Gossip {
 }
 
 impl Gossip {
-    /// Starts in the given life. Everything random follows from `seed`.
+    /// Creates an engine with the given identity. `seed` determines all random choices.
     pub fn new(
         identity: Identity,
         profile: Profile,
@@ -150,7 +150,8 @@ impl Gossip {
         Ok(gossip)
     }
 
-    /// Somebody lives at an address: a seed that said who it is, or whoever said hello.
+    /// Records the address of a seed node or of a peer that completed a handshake. Announces this node to that peer if
+    /// the peer is unknown or down.
     pub fn meet(&mut self, now: Instant, node: NodeId, address: &str) {
         if self.left || node == self.nodes.own().identity().node || check_address(address).is_err() {
             return;
@@ -163,7 +164,7 @@ impl Gossip {
         self.settle(now);
     }
 
-    /// Does what is due. To be called at [`Gossip::next_deadline`] or soon after; more often does no harm.
+    /// Runs the timers that are due. Call this at or soon after [`Gossip::next_deadline`]. Extra calls are harmless.
     pub fn tick(&mut self, now: Instant) {
         if self.left {
             return;
@@ -189,7 +190,7 @@ impl Gossip {
         self.settle(now);
     }
 
-    /// When the next thing is due, if nothing comes in before. `None` after [`Gossip::leave`].
+    /// Returns when the next timer is due, or `None` after [`Gossip::leave`].
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let own = [self.exchange_at, self.contact_at, self.sweep_at].into_iter();
@@ -198,17 +199,17 @@ impl Gossip {
         next.filter(|_| !self.left)
     }
 
-    /// What is to be sent. To be taken after every call.
+    /// Drains the datagrams to send. Call this after every other call into the engine.
     pub fn outgoing(&mut self) -> std::vec::Drain<'_, Outgoing> {
         self.outgoing.drain(..)
     }
 
-    /// What happened to nodes. To be taken after every call.
+    /// Drains the membership events. Call this after every other call into the engine.
     pub fn events(&mut self) -> std::collections::vec_deque::Drain<'_, Event> {
         self.events.drain(..)
     }
 
-    /// This node tells something else of itself.
+    /// Sets this node's profile, and gossips the profile if it changed.
     pub fn set_profile(&mut self, now: Instant, profile: Profile) -> Result<(), StartError> {
         profile.check()?;
         if self.nodes.set_own_profile(profile) && !self.left {
@@ -217,17 +218,19 @@ impl Gossip {
         Ok(())
     }
 
-    /// This node is as busy as that. Worth calling every few seconds; what is between is never seen.
+    /// Sets this node's load. Calling this every few seconds is enough, because peers would not see more frequent
+    /// updates.
     pub fn set_load(&mut self, now: Instant, load: Load) {
         self.nodes.set_own_load(load, now);
     }
 
-    /// Sets this node's measurements. They travel with its load, to the nodes that announce [`crate::Flags::USAGE`].
+    /// Sets this node's measured resource usage. Usage is sent with the load, but only to nodes that announce
+    /// [`crate::Flags::USAGE`].
     pub fn set_usage(&mut self, usage: Usage) {
         self.nodes.set_own_usage(usage);
     }
 
-    /// This node listens elsewhere: it goes on in another life of the same boot.
+    /// Changes this node's peer address, which starts a new generation within the current boot.
     pub fn set_address(&mut self, now: Instant, address: &str) -> Result<(), StartError> {
         check_address(address)?;
         let own = self.nodes.own().identity().clone();
@@ -240,69 +243,70 @@ impl Gossip {
         Ok(())
     }
 
-    /// Takes in descriptors from elsewhere: of the groups hosted here, from clients' replies, from walks.
+    /// Adds descriptors obtained outside gossip: from local replicas, from replies to client requests, or from ring
+    /// walks.
     pub fn learn_descriptors<'a>(&mut self, now: Instant, heard: impl IntoIterator<Item = &'a Descriptor>) {
         for descriptor in heard {
-            // Who is alone keeps it until it meets somebody: then an exchange tells what the others lack.
+            // An isolated node queues no rumour. Its first exchange with a peer will deliver the descriptor.
             if self.groups.learn(descriptor) && !self.lonely {
                 self.add_rumor(now, Kind::Group, descriptor.group.0);
             }
         }
     }
 
-    /// Says goodbye: the others need not find out. Nothing happens after that.
+    /// Announces that this node is leaving, so that peers need not wait for failure detection. The engine then stops.
     pub fn leave(&mut self, now: Instant) {
         self.left = true;
         self.swim.leave(now);
         self.settle(now);
     }
 
-    /// This node in its present life.
+    /// Returns this node's current identity.
     #[must_use]
     pub fn identity(&self) -> &Identity {
         self.nodes.own().identity()
     }
 
-    /// All nodes known, this one included, by rising id.
+    /// Returns all known nodes, including this node, in ascending ID order.
     pub fn nodes(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter()
     }
 
-    /// What is known of a node.
+    /// Looks up a node.
     #[must_use]
     pub fn node(&self, node: NodeId) -> Option<&Node> {
         self.nodes.get(node)
     }
 
-    /// Every descriptor known.
+    /// Returns all known descriptors.
     pub fn descriptors(&self) -> impl Iterator<Item = &Arc<Descriptor>> {
         self.groups.iter()
     }
 
-    /// What is known of a group.
+    /// Looks up a group's descriptor.
     #[must_use]
     pub fn descriptor(&self, group: GroupId) -> Option<&Arc<Descriptor>> {
         self.groups.get(group)
     }
 
-    /// How many groups are known.
+    /// Returns the number of known groups.
     #[must_use]
     pub fn group_count(&self) -> usize {
         self.groups.len()
     }
 
-    /// The local number of the last change of a descriptor.
+    /// Returns the group table's revision, a local counter of descriptor changes.
     #[must_use]
     pub fn descriptors_revision(&self) -> u64 {
         self.groups.revision()
     }
 
-    /// The descriptors that changed after the change of that number, in order.
+    /// Returns the descriptors that changed after `revision`, oldest change first.
     pub fn descriptors_changed_since(&self, revision: u64) -> impl Iterator<Item = &Arc<Descriptor>> {
         self.groups.changed_since(revision)
     }
 
-    /// Counts since the start.
+    /// Returns the statistics since the engine started.
     #[must_use]
     pub fn counters(&self) -> Counters {
         Counters { oversized: self.groups.oversized() as u64, ..self.counters }
@@ -312,7 +316,7 @@ impl Gossip {
         self.left
     }
 
-    /// Runs the membership protocol up to `now`.
+    /// Runs the SWIM timers up to `now`. Postpones the timers first if the process was paused.
     pub(crate) fn advance(&mut self, now: Instant) {
         let late = self.swim.deadline().map_or(Duration::ZERO, |deadline| now.since(deadline));
         if late > self.settings.probe_period {
@@ -323,7 +327,7 @@ impl Gossip {
         self.settle(now);
     }
 
-    /// Follows what the membership protocol came to, and hands out what it wants sent.
+    /// Applies SWIM's membership changes to the node table, and queues SWIM's outgoing packets.
     pub(crate) fn settle(&mut self, now: Instant) {
         self.follow_members(now, &BTreeMap::new());
         if self.swim.take_dead() && !self.left {
@@ -335,7 +339,7 @@ impl Gossip {
         }
     }
 
-    /// Brings the node table up to date. `ages` says of some for how long they have been down.
+    /// Copies changed member states from SWIM to the node table. `ages` holds the downtimes that a peer reported.
     pub(crate) fn follow_members(&mut self, now: Instant, ages: &BTreeMap<NodeId, Duration>) {
         let touched = self.swim.take_touched();
         if touched.is_empty() {
@@ -361,12 +365,12 @@ impl Gossip {
         self.lonely = lonely;
     }
 
-    /// Whether this node was taken for dead and has not come back yet.
+    /// True if this node was declared down and has not rejoined yet.
     pub(crate) fn is_dead(&self) -> bool {
         self.rejoin_at.is_some()
     }
 
-    /// Comes back from the dead, if it is time.
+    /// Rejoins the cluster in a new generation if this node was declared down and the backoff has elapsed.
     fn rejoin(&mut self, now: Instant) {
         if self.rejoin_at.is_none_or(|at| at > now) {
             return;
@@ -387,7 +391,7 @@ impl Gossip {
         self.events.push_back(event);
     }
 
-    /// Goes on as another identity of this node, which the others are told.
+    /// Switches this node to a new identity and announces that identity.
     pub(crate) fn begin_life(&mut self, now: Instant, identity: Identity) {
         self.nodes.set_own_identity(identity.clone());
         self.swim.become_identity(now, identity);
@@ -406,12 +410,13 @@ impl Gossip {
         self.rumors.add((kind, key));
     }
 
-    /// Whether a node is neither this one nor seen alive.
+    /// True if `node` is unknown or down.
     pub(crate) fn is_missing(&self, node: NodeId) -> bool {
         self.nodes.get(node).is_none_or(|known| known.state() == State::Down)
     }
 
-    /// Makes room for so many more nodes by forgetting the longest dead. Returns whether there is room.
+    /// Frees `count` entries of the node table by evicting the nodes that have been down longest. Returns false if too
+    /// few nodes are down.
     pub(crate) fn make_room(&mut self, count: usize) -> bool {
         while self.nodes.len() + count > self.settings.max_nodes {
             let Some(longest) = self.nodes.longest_down().map(|node| node.identity().clone()) else { return false };
@@ -432,12 +437,13 @@ impl Gossip {
         !self.lonely && (self.swim.has_news() || !self.rumors.is_empty())
     }
 
-    /// For how long the dead are told of.
+    /// Returns how long a down node is still included in exchanges.
     pub(crate) fn tell_down(&self) -> Duration {
         self.settings.forget_after / 2
     }
 
-    /// Forgets, drops and adapts what time has come for.
+    /// Does the periodic maintenance: rescales SWIM, expires down nodes and superseded descriptors, and notifies
+    /// suspects.
     fn sweep(&mut self, now: Instant) {
         self.sweep_at = now.after(self.settings.probe_period);
         self.swim.scale();
@@ -446,7 +452,7 @@ impl Gossip {
             self.forget(identity);
         }
         self.groups.sweep(now, KEEP_PAST);
-        // A rumour of the suspicion reaches almost everybody, and it is the suspect who may be the one it misses.
+        // Notify each suspect directly. Only the suspect can refute a suspicion, and the rumour may not reach it.
         for suspect in self.swim.suspects(now) {
             let mut datagram = Datagram::new(self.settings.datagram_bytes);
             datagram.push(tag::SUSPICION, &suspect);
@@ -454,7 +460,7 @@ impl Gossip {
         }
     }
 
-    /// Introduces this node's new life to somebody: the library takes up its probing when somebody answers to it.
+    /// Announces this node's new generation to a random peer. `foca` resumes probing only after a peer replies.
     fn reconnect(&mut self, now: Instant) {
         self.tell_of_self(now);
         self.contact_at = now;
@@ -463,7 +469,7 @@ impl Gossip {
         }
     }
 
-    /// A period, a quarter longer or shorter, so that nodes do not fall into step.
+    /// Returns `period` with ±25 % jitter, so that the timers of different nodes do not synchronize.
     pub(crate) fn jittered(&mut self, period: Duration) -> Duration {
         self.rng.span(period - period / 4, period + period / 4)
     }

@@ -1,4 +1,4 @@
-//! What is known of groups.
+//! The group table: the latest known descriptor of each group.
 
 use crate::exchange::{Digest, Element, Kind, Span};
 use scatter_core::codec::Encode;
@@ -16,34 +16,37 @@ use xxhash_rust::xxh3::xxh3_64;
 struct Entry {
     descriptor: Arc<Descriptor>,
     version: u128,
-    /// The local number of its last change.
+    /// The table revision at which this entry last changed.
     revision: u64,
-    /// Whether it fits a datagram. If not it stays here.
+    /// True if the descriptor fits in a datagram. Larger descriptors are not gossiped.
     fits: bool,
-    /// Since when later claims lie over its own: it has changed, or is no more.
+    /// When a newer claim was first seen to overlap this group's range. The group has then shrunk or been merged away.
     superseded: Option<Instant>,
 }
 
-/// All groups known.
+/// The descriptors of all known groups.
 ///
-/// A group that was merged away says nothing more, so its descriptor is dropped by what the others say: for each position the
-/// range versions of its successive owners rise, hence a claim under a later one is past. It is kept for a while, since
-/// the group may only have shrunk and its members are the ones to ask; and it is not taken in again from whoever still has it.
+/// A group that was merged away sends no further updates, so its removal is inferred from other descriptors. Successive
+/// owners of a position have increasing range versions. A range claim is therefore *superseded* if a claim with a
+/// higher version overlaps it.
+///
+/// A superseded descriptor is kept for a while, because the group may only have shrunk and its members can still be
+/// queried. Once dropped, the descriptor is not accepted again from peers that still have it.
 pub(crate) struct GroupTable {
     most: usize,
-    /// The most bytes of a descriptor that is told to others.
+    /// The maximum encoded size of a descriptor that is gossiped.
     most_bytes: usize,
     groups: BTreeMap<GroupId, Entry>,
-    /// The groups by the local numbers of their last changes.
+    /// The groups, indexed by the revision of their last change.
     changes: BTreeMap<u64, GroupId>,
     revision: u64,
-    /// The claims that stand, by start, as of the last look.
+    /// The claims that were not superseded at the last sweep, indexed by range start.
     standing: BTreeMap<Position, (KeyRange, RangeVersion)>,
-    /// Whether a range has changed since then.
+    /// True if a range has changed since the last sweep.
     reshaped: bool,
-    /// How many claims are past, as of then.
+    /// The number of superseded claims at the last sweep.
     past: usize,
-    /// The digest of all, if it is known.
+    /// The cached digest of the whole table.
     digest: Option<Digest>,
 }
 
@@ -74,24 +77,24 @@ impl GroupTable {
         self.groups.values().map(|entry| &entry.descriptor)
     }
 
-    /// Some group at or after that id, else the first.
+    /// Returns the first descriptor whose ID is at least `group`, wrapping around to the lowest ID.
     pub(crate) fn around(&self, group: GroupId) -> Option<&Arc<Descriptor>> {
         let found = self.groups.range(group..).next().or_else(|| self.groups.first_key_value());
         found.map(|(_, entry)| &entry.descriptor)
     }
 
-    /// The number of the last change.
+    /// Returns the revision of the last change.
     pub(crate) fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// The groups that changed after that number, the earliest change first.
+    /// Returns the descriptors that changed after `revision`, oldest change first.
     pub(crate) fn changed_since(&self, revision: u64) -> impl Iterator<Item = &Arc<Descriptor>> {
         let later = self.changes.range((Bound::Excluded(revision), Bound::Unbounded));
         later.filter_map(|(_, group)| self.get(*group))
     }
 
-    /// Takes in what was heard of a group. Returns whether it brought news.
+    /// Merges a descriptor into the table. Returns true if the table changed.
     pub(crate) fn learn(&mut self, heard: &Descriptor) -> bool {
         let news = match self.get(heard.group) {
             Some(known) => merged(known, heard),
@@ -103,7 +106,7 @@ impl GroupTable {
         true
     }
 
-    /// Whether the version of `heard` is the one that is known.
+    /// True if the table holds exactly this version of the descriptor.
     pub(crate) fn has(&self, heard: &Descriptor) -> bool {
         self.groups.get(&heard.group).is_some_and(|entry| entry.version == version(heard))
     }
@@ -123,7 +126,7 @@ impl GroupTable {
         self.groups.insert(news.group, Entry { descriptor: Arc::new(news), version, revision, fits, superseded });
     }
 
-    /// Whether a later claim lies over this one.
+    /// True if a claim with a higher range version overlaps `claim`.
     fn is_past(&self, claim: &Descriptor) -> bool {
         let start = &claim.range.start;
         let before = self.standing.range(..=start).next_back().or_else(|| self.standing.last_key_value());
@@ -133,7 +136,7 @@ impl GroupTable {
         covers_start.into_iter().chain(inside).any(|(_, version)| *version > claim.range_version)
     }
 
-    /// Looks which claims are past, and drops those that have been for longer than `keep`.
+    /// Marks superseded descriptors, and drops descriptors that have been superseded for longer than `keep`.
     pub(crate) fn sweep(&mut self, now: Instant, keep: Duration) {
         if self.reshaped {
             self.reshaped = false;
@@ -162,19 +165,19 @@ impl GroupTable {
         }
     }
 
-    /// How many groups are too large to be told of.
+    /// Returns the number of descriptors that are too large for a datagram.
     pub(crate) fn oversized(&self) -> usize {
         self.groups.values().filter(|entry| !entry.fits).count()
     }
 
-    /// What an exchange compares: all but what is past, or too large to be told.
+    /// Returns the elements of `span` for an exchange, omitting superseded and oversized descriptors.
     pub(crate) fn elements(&self, span: Span) -> Vec<Element> {
         let inside = self.groups.range(GroupId(span.from)..=GroupId(span.to));
         let current = inside.filter(|(_, entry)| entry.superseded.is_none() && entry.fits);
         current.map(|(group, entry)| Element { key: group.0, version: entry.version }).collect()
     }
 
-    /// The digest of all.
+    /// Returns the digest of the whole table.
     pub(crate) fn digest(&mut self) -> Digest {
         let digest = self.digest.unwrap_or_else(|| Digest::of(&self.elements(Span::whole(Kind::Group))));
         self.digest = Some(digest);
@@ -182,7 +185,7 @@ impl GroupTable {
     }
 }
 
-/// A number for everything in a descriptor that has a version of its own.
+/// Hashes the versions of all separately versioned parts of a descriptor.
 fn version(descriptor: &Descriptor) -> u128 {
     let Descriptor { configuration, range_version, ballot, leader, .. } = descriptor;
     let mut bytes = bytes::BytesMut::with_capacity(64);

@@ -1,4 +1,4 @@
-//! What a node tells of itself.
+//! The metadata that a node publishes about itself: profile, load and resource usage.
 
 use crate::identity::{Identity, MAX_ADDRESS_BYTES};
 use bytes::{Bytes, BytesMut};
@@ -7,45 +7,45 @@ use scatter_core::codec_struct;
 use scatter_core::policy::Usage;
 use scatter_core::types::{FeatureLevel, NodeId};
 
-/// The longest name of a zone, in bytes.
+/// The maximum length of a zone name, in bytes.
 pub const MAX_ZONE_BYTES: usize = 128;
 
-/// State flags of a node. Those that a version does not know are passed on as they are.
+/// A node's state flags and feature level. Unknown bits are forwarded unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Flags(pub u32);
 
 impl Flags {
-    /// The node gives up what it hosts.
+    /// The node is draining: its replicas are being moved to other nodes.
     pub const DRAINING: Self = Self(1);
-    /// The node has no room for clients' writes.
+    /// The node has too little disk space to accept client writes.
     pub const FULL: Self = Self(1 << 1);
     /// The node understands usage reports. Release 53e02bc rejects a datagram that holds one.
     pub const USAGE: Self = Self(1 << 2);
 
-    /// From which bit on a node tells what its program understands, beyond the first level.
+    /// The bits from this position upwards hold the node's feature level, as an offset from the first level.
     const LEVEL_BIT: u32 = 16;
 
-    /// What the node's program understands: one that says nothing of it, the first level.
+    /// Returns the highest feature level that the node supports. A node that reports no level supports only the first.
     #[must_use]
     pub fn level(self) -> FeatureLevel {
         let above = self.0 >> Self::LEVEL_BIT;
         FeatureLevel(FeatureLevel::FIRST.0.saturating_add(u16::try_from(above).unwrap_or(u16::MAX)))
     }
 
-    /// These, of a node whose program understands `level`.
+    /// Returns these flags with the feature level set to `level`.
     #[must_use]
     pub fn with_level(self, level: FeatureLevel) -> Self {
         let state = self.0 & ((1 << Self::LEVEL_BIT) - 1);
         Self(state | u32::from(level.0.saturating_sub(FeatureLevel::FIRST.0)) << Self::LEVEL_BIT)
     }
 
-    /// Whether all of `flags` are set.
+    /// True if all of `flags` are set.
     #[must_use]
     pub const fn has(self, flags: Self) -> bool {
         self.0 & flags.0 == flags.0
     }
 
-    /// These and those.
+    /// Returns the union of `self` and `flags`.
     #[must_use]
     pub const fn with(self, flags: Self) -> Self {
         Self(self.0 | flags.0)
@@ -64,34 +64,35 @@ impl Decode for Flags {
     }
 }
 
-/// The most zones of which a profile tells how far they are.
+/// The maximum number of zones for which a profile reports a round-trip time.
 pub const MAX_ZONES: usize = 16;
 
-/// How far a zone is from a node.
+/// The round-trip time from a node to a zone.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ZoneTrip {
-    /// The zone; at most [`MAX_ZONE_BYTES`].
+    /// The zone name, at most [`MAX_ZONE_BYTES`] long.
     pub zone: String,
-    /// The mean round trip to its nodes, in microseconds.
+    /// The mean round-trip time to the zone's nodes, in microseconds.
     pub micros: u32,
 }
 
 codec_struct!(ZoneTrip { zone, micros });
 
-/// What seldom changes about a node. A change is news and travels at once.
+/// Node metadata that rarely changes. A change is gossiped immediately as a rumour.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Profile {
-    /// Where it serves HTTP; at most [`MAX_ADDRESS_BYTES`].
+    /// The node's HTTP address, at most [`MAX_ADDRESS_BYTES`] long.
     pub http_address: String,
-    /// Its zone; at most [`MAX_ZONE_BYTES`].
+    /// The node's zone, at most [`MAX_ZONE_BYTES`] long.
     pub zone: String,
-    /// Its state.
+    /// The node's state flags and feature level.
     pub flags: Flags,
-    /// How far zones are from it, as far as it knows; at most [`MAX_ZONES`]. Told anew when it has changed much.
+    /// The measured round-trip times to at most [`MAX_ZONES`] zones. The node republishes them only after a large
+    /// change.
     pub trips: Vec<ZoneTrip>,
 }
 
-/// The plain fields, decoded before they are checked.
+/// A decoded [`Profile`] that has not been validated yet.
 struct ProfileBody {
     http_address: String,
     zone: String,
@@ -102,7 +103,7 @@ struct ProfileBody {
 codec_struct!(ProfileBody { http_address, zone, flags, trips });
 
 impl Profile {
-    /// Whether the texts are within their limits.
+    /// Checks the length limits of all fields.
     pub fn check(&self) -> Result<(), DecodeError> {
         let within = |what, length, limit| {
             if length > limit { Err(DecodeError::TooLong { what, length, limit }) } else { Ok(()) }
@@ -131,61 +132,61 @@ impl Decode for Profile {
     }
 }
 
-/// A profile with its version: the boot that told it, and a count within that boot.
+/// A profile, versioned by `(boot, revision)`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Told {
-    /// The boot.
+    /// The node's boot counter when the profile was published.
     pub boot: u64,
-    /// Rises with every change.
+    /// A counter of profile changes within that boot.
     pub revision: u32,
-    /// What was told.
+    /// The published profile.
     pub profile: Profile,
 }
 
 codec_struct!(Told { boot, revision, profile });
 
 impl Told {
-    /// Whether this is newer than `known`.
+    /// True if this profile is newer than `known`.
     #[must_use]
     pub fn is_newer(&self, known: Option<&Self>) -> bool {
         known.is_none_or(|known| (self.boot, self.revision) > (known.boot, known.revision))
     }
 }
 
-/// How busy a node is. Changes all the time; old figures reach others a little later, in larger clusters later still.
+/// A node's load statistics. Peers see the values with a delay that grows with the cluster size.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Load {
     /// Replicas hosted.
     pub replicas: u32,
-    /// Of those, the ones that still catch up.
+    /// Hosted replicas that are still catching up.
     pub incoming: u32,
     /// Groups led.
     pub leaders: u32,
-    /// Bytes of user data held, all replicas together.
+    /// Bytes of user data in all hosted replicas.
     pub bytes: u64,
-    /// Operations served each second.
+    /// Operations served per second.
     pub operations_per_second: u64,
-    /// Bytes that the disk has left.
+    /// Free disk space, in bytes.
     pub free_disk_bytes: u64,
-    /// For how many seconds the process has run.
+    /// The uptime of the process, in seconds.
     pub uptime_seconds: u64,
 }
 
 codec_struct!(Load { replicas, incoming, leaders, bytes, operations_per_second, free_disk_bytes, uptime_seconds });
 
-/// One node's load with its version.
+/// A node's load, versioned by `(boot, revision)`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LoadReport {
     pub(crate) node: NodeId,
     pub(crate) boot: u64,
-    /// Rises with every change within a boot.
+    /// A counter of load updates within one boot.
     pub(crate) revision: u32,
     pub(crate) load: Load,
 }
 
 codec_struct!(LoadReport { node, boot, revision, load });
 
-/// One node's measurements, with their version.
+/// A node's resource usage, versioned by `(boot, revision)`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct UsageReport {
     pub(crate) node: NodeId,
@@ -196,13 +197,13 @@ pub(crate) struct UsageReport {
 
 codec_struct!(UsageReport { node, boot, revision, usage });
 
-/// What one node tells another of a third: how it lives, and what it told of itself last.
+/// A node's membership state and latest profile, as sent in rumours and exchanges.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct NodeNews {
     pub(crate) identity: Identity,
-    /// The membership protocol's count of denied suspicions.
+    /// The SWIM incarnation number, which increases when the node refutes a suspicion.
     pub(crate) incarnation: u16,
-    /// For how many milliseconds it has been down; `None` if it lives.
+    /// How long the node has been down, in milliseconds, or `None` if it is not down.
     pub(crate) down_ms: Option<u64>,
     pub(crate) told: Option<Told>,
 }

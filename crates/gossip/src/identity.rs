@@ -1,58 +1,59 @@
-//! Who a node is, in one of its lives.
+//! Node identities, and the order of a node's generations.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use scatter_core::codec::{Decode, DecodeError, Encode};
 use scatter_core::types::NodeId;
 use std::sync::Arc;
 
-/// The longest address, in bytes.
+/// The maximum length of an address, in bytes.
 pub const MAX_ADDRESS_BYTES: usize = 255;
 
-/// A node in one of its lives. A later life takes the place of an earlier one wherever both are heard of.
+/// One generation of a node. A later generation always replaces an earlier generation in the node table.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Identity {
-    /// The node.
+    /// The node ID.
     pub node: NodeId,
-    /// How often its data directory was opened: durable, rises with every start.
+    /// The boot counter, which is stored in the data directory and incremented at every start.
     pub boot: u64,
-    /// Rises when the node was taken for dead and is not, or got another address, within one boot.
+    /// The generation within one boot. Incremented when the node rejoins after being declared down, or changes its
+    /// address.
     pub bump: u32,
-    /// Where it listens for peers; at most [`MAX_ADDRESS_BYTES`].
+    /// The node's peer address, at most [`MAX_ADDRESS_BYTES`] long.
     pub address: Arc<str>,
 }
 
 impl Identity {
-    /// The first life of a boot.
+    /// Returns the first generation of a boot.
     #[must_use]
     pub fn new(node: NodeId, boot: u64, address: &str) -> Self {
         Self { node, boot, bump: 0, address: address.into() }
     }
 
-    /// A stand-in for a node of which only id and address are known: older than any real life.
+    /// Returns a placeholder for a node whose generation is unknown. The placeholder is older than any real generation.
     #[must_use]
     pub(crate) fn somebody(node: NodeId, address: Arc<str>) -> Self {
         Self { node, boot: 0, bump: 0, address }
     }
 
-    /// Whether this is a later life than `other`.
+    /// True if `self` is a later generation than `other`.
     #[must_use]
     pub fn is_later(&self, other: &Self) -> bool {
-        // The address comes last and only so that any two differ one way or the other.
+        // The address only breaks ties, which makes the order total.
         (self.boot, self.bump, &self.address) > (other.boot, other.bump, &other.address)
     }
 
-    /// The next life of the same boot, if any are left.
+    /// Returns the next generation of the same boot, or `None` on overflow.
     #[must_use]
     pub(crate) fn bumped(&self) -> Option<Self> {
         Some(Self { bump: self.bump.checked_add(1)?, ..self.clone() })
     }
 
-    /// How many bytes the byte form has.
+    /// Returns the encoded length in bytes.
     fn length(&self) -> usize {
         8 + 8 + 4 + 1 + self.address.len()
     }
 
-    /// Appends the byte form, if there is room.
+    /// Encodes the identity. Fails if `out` is too small.
     pub(crate) fn put(&self, out: &mut impl BufMut) -> Result<(), DecodeError> {
         let length = u8::try_from(self.address.len()).map_err(|_| DecodeError::Invalid("an address is too long"))?;
         if out.remaining_mut() < self.length() {
@@ -66,7 +67,7 @@ impl Identity {
         Ok(())
     }
 
-    /// Reads the byte form back.
+    /// Decodes an identity.
     pub(crate) fn take(from: &mut impl Buf) -> Result<Self, DecodeError> {
         if from.remaining() < 8 + 8 + 4 + 1 {
             return Err(DecodeError::Short("identity"));
@@ -86,8 +87,8 @@ impl foca::Identity for Identity {
     type Addr = NodeId;
 
     fn renew(&self) -> Option<Self> {
-        // The engine begins new lives, since it knows the time: a node that is told again and again that it is dead, say
-        // because another runs under its id, must not argue as fast as datagrams fly.
+        // The engine starts new generations itself, so that it can back off. Without backoff, a node that is declared
+        // down repeatedly (because another process uses its ID, for example) would rejoin in a tight loop.
         None
     }
 

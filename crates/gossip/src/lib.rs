@@ -1,57 +1,62 @@
-//! Hints about nodes and groups, spread by gossip. *Gossip never decides anything*: what is here may be late, partial or
-//! wrong, and whoever acts on it asks the groups concerned, whose logs decide.
+//! Gossip: SWIM failure detection, and dissemination of node metadata and group descriptors.
 //!
-//! No clock, no socket, no thread, no chance of its own: [`Gossip`] is handed the time, a seed and the datagrams that came
-//! in, and hands out datagrams, events and its next deadline. The simulator and a node run the same code.
+//! Gossip provides only *hints*, which may be stale, incomplete or wrong. Any action based on a hint is validated by
+//! the affected group against its own log.
+//!
+//! The crate does no I/O and has no clock or threads. The caller gives [`Gossip`] the time, a random seed and incoming
+//! datagrams. The engine returns outgoing datagrams, events and its next deadline. The simulator and real nodes run the
+//! same code.
 //!
 //! ```text
-//!   hello of a peer ──▶ meet        ┌────────┐ ──▶ outgoing: (node, address, bytes)
-//!   a peer's bytes ───▶ handle ───▶ │ Gossip │ ──▶ events: up, suspect, down, forgotten, profile
-//!   the time ─────────▶ tick ─────▶ └────────┘ ──▶ nodes, descriptors, descriptors_changed_since
-//!   own state ────────▶ set_profile, set_load, learn_descriptors
+//!   peer handshake ───▶ meet        ┌────────┐ ──▶ outgoing: (node, address, bytes)
+//!   datagram ─────────▶ handle ───▶ │ Gossip │ ──▶ events: up, suspect, down, forgotten, profile
+//!   current time ─────▶ tick ─────▶ └────────┘ ──▶ nodes, descriptors, descriptors_changed_since
+//!   local state ──────▶ set_profile, set_load, learn_descriptors
 //! ```
 //!
-//! # What spreads, and how
+//! # Dissemination
 //!
-//! | what | how | how fast | cost when nothing happens |
+//! | data | mechanism | delay | idle cost |
 //! | --- | --- | --- | --- |
-//! | who lives | SWIM with suspicion (the `foca` library): probes, indirect probes, piggybacked updates | a few periods | a probe and its answer each period |
-//! | [`Profile`]s, descriptors | as rumours, a logarithm of times from each node that hears; then by exchanges | as rumours about a second | nothing |
-//! | the same, for newcomers and whoever missed a rumour | exchanges: each period two nodes compare what they know | a logarithm of periods | two digests each period |
-//! | [`Load`]s | a few of them ride on each datagram, those heard last first | grows with the number of nodes | a constant |
+//! | liveness | SWIM with suspicion (the `foca` library) | a few probe periods | one probe and ack per period |
+//! | changed [`Profile`]s and descriptors | rumours: each node forwards a change O(log n) times | about a second | none |
+//! | missed profiles and descriptors | anti-entropy exchanges with a random peer | O(log n) periods | two digests per period |
+//! | [`Load`]s | piggybacked on other datagrams, freshest first | grows with the cluster size | constant |
 //!
-//! **Why not the library's custom broadcasts.** They are owned by a handler inside the library, where the tables would have
-//! to live under a lock; each packet sorts through the whole backlog; and what is lost once is lost. Here a rumour is no more
-//! than a key: what is sent is what is known when it is sent, so a newer version takes the place of an older one by
-//! itself. The backlog is bounded, since exchanges deliver whatever rumours do not.
+//! **Rumours.** The rumour queue holds only keys. The value is read at send time, so a newer version automatically
+//! replaces an older version. The queue can be bounded, because exchanges deliver any update that is dropped.
 //!
-//! **Exchanges.** Both tables are sets of (key, version). Nodes compare counts and sums of spans of keys, split
-//! those that differ, and send what the other lacks: bytes follow the difference, not the size of the tables. A node that knows
-//! nothing is sent everything, a few datagrams at a time, as fast as it takes them in.
+//! The custom broadcasts of `foca` are not used, for three reasons. The library owns the broadcast handler, so the
+//! tables would need a lock. Every packet sorts the whole backlog. A lost broadcast is never repaired.
 //!
-//! **Loads** change all the time, so comparing them would cost as much as sending them.
+//! **Exchanges.** The node table and the group table are sets of (key, version) pairs. Two nodes compare digests of key
+//! ranges, subdivide the ranges that differ, and send each other the missing entries. A new node receives the full
+//! tables, a few datagrams at a time.
 //!
-//! # Lives
+//! **Loads** are not part of exchanges. Loads change constantly, so comparing them would cost as much as sending them.
 //!
-//! A node in one of its lives is an [`Identity`]: id, boot counter, a bump, an address. A later life takes the place of an
-//! earlier one at once, whatever was thought of that. A node that is told of its own death bumps and is back; so does one whose
-//! address changes. Death is final for an identity, so no late rumour revives the dead.
+//! # Generations and failure detection
 //!
-//! Who is down is kept, with since when, until [`Settings::forget_after`], and is told of in exchanges for half as long, with the
-//! age: so that a node that starts later knows for how long another has been gone, and so that two nodes do not go on reminding each
-//! other. Addresses are kept longer than deaths, and one that is missing is tried now and then: the two sides of a
-//! partition find together however long it lasted.
+//! An [`Identity`] names one *generation* of a node. A later generation immediately replaces an earlier generation,
+//! whatever its state. A node starts a new generation when it restarts, changes its address, or learns that it was
+//! declared down. The down state is final for a generation, so a delayed rumour cannot revive a failed node.
 //!
-//! A suspicion goes about as a rumour, which may miss the one who could deny it. So whoever suspects a node says so to that node
-//! itself, once each period. A node that is told over and over that it is dead, because another runs under its id, waits
-//! longer each time before it argues.
+//! A down node stays in the node table for [`Settings::forget_after`]. Exchanges carry the node's downtime, so nodes
+//! that start later know when it failed. Exchanges include the node for only half of the retention time, so that peers
+//! do not keep re-adding it to each other's tables. Addresses are kept longer and are retried periodically, which
+//! reconnects the two sides of a network partition of any duration.
 //!
-//! A process that was stopped for a while puts off what it waited for: that nobody answered meanwhile says nothing about them.
+//! The rumour of a suspicion may not reach the suspect, which alone can refute it. The suspecting node therefore also
+//! notifies the suspect directly, once per probe period. A node that is declared down repeatedly, for example because
+//! another process uses its ID, rejoins with exponential backoff.
 //!
-//! # Bounds
+//! After a process pause, the engine postpones its SWIM timers. Acks that were missed during the pause are no evidence
+//! that a peer has failed.
 //!
-//! Datagrams, nodes, groups, rumours, contacts, events and replies all have a limit with a name. The tables refuse what is over
-//! theirs; the longest dead make room for new nodes.
+//! # Limits
+//!
+//! Datagrams, replies, tables and queues are all bounded. A full node table evicts the node that has been down longest.
+//! Otherwise a full table rejects new entries.
 
 mod contacts;
 mod exchange;

@@ -1,4 +1,4 @@
-//! What policies are told of nodes.
+//! Converts gossip state into the input of the placement policies.
 
 use crate::gossip::Gossip;
 use crate::hint::{Flags, Load};
@@ -9,14 +9,14 @@ use scatter_core::types::NodeId;
 use std::time::Duration;
 
 impl Gossip {
-    /// Returns the policy hints of every node, this one included. A node that answers `capacity` operations per
-    /// second counts as fully loaded, whatever it measures.
+    /// Returns the policy hints of all nodes, including this node. A node that serves `capacity` operations per second
+    /// counts as fully loaded, regardless of its measured resource usage.
     #[must_use]
     pub fn node_hints(&self, capacity: u64) -> Vec<NodeHint> {
         self.nodes().map(|node| hint(node, capacity)).collect()
     }
 
-    /// The members of known groups, for [`scatter_core::policy::Host::member_sets`].
+    /// Returns the member sets of known groups, for [`scatter_core::policy::Host::member_sets`].
     #[must_use]
     pub fn member_sets(&self) -> Vec<Vec<NodeId>> {
         let groups = self.descriptors().take(MAX_MEMBER_SETS);
@@ -24,7 +24,8 @@ impl Gossip {
     }
 }
 
-/// What is known of one node. A node that has not told its load yet has no free disk, so nothing is given to it.
+/// Builds the hint for one node. A node without a load report appears to have no free disk space, so policies place no
+/// replicas on it.
 fn hint(node: &Node, capacity: u64) -> NodeHint {
     let (load, told) = node.load().unwrap_or((Load::default(), Instant(0)));
     let trips = node.profile().map(|profile| profile.trips.as_slice()).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! What is known of nodes: how they live, and what they told of themselves.
+//! The node table: the liveness, profile and load of each known node.
 
 use crate::exchange::{Element, Span};
 use crate::hint::{Flags, Load, LoadReport, NodeNews, Profile, Told, UsageReport};
@@ -9,18 +9,18 @@ use scatter_core::time::Instant;
 use scatter_core::types::NodeId;
 use std::time::Duration;
 
-/// How a node seems to live.
+/// A node's liveness according to the failure detector.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum State {
-    /// It answers, or somebody says so.
+    /// The node responds to probes, or a peer reports it as alive.
     Alive,
-    /// It did not answer somebody, and has a while to say that it lives.
+    /// The node failed a probe and has a limited time to refute the suspicion.
     Suspect,
-    /// It did not.
+    /// The node did not refute a suspicion in time, or left the cluster.
     Down,
 }
 
-/// One node, as far as is known.
+/// An entry of the node table.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Node {
     identity: Identity,
@@ -33,43 +33,44 @@ pub struct Node {
 }
 
 impl Node {
-    /// The node in the latest life heard of.
+    /// Returns the node's latest known generation.
     #[must_use]
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// How it seems to live.
+    /// Returns the node's liveness.
     #[must_use]
     pub fn state(&self) -> State {
         self.state
     }
 
-    /// Since when it is in that state, by this node's boot clock. If others told of its death later, since when they say.
+    /// Returns when the node entered its current state, on the local clock. For a failure learned from a peer, the time
+    /// is backdated by the reported downtime.
     #[must_use]
     pub fn since(&self) -> Instant {
         self.since
     }
 
-    /// For how long it is down, if it is.
+    /// Returns how long the node has been down, or `None` if it is not down.
     #[must_use]
     pub fn down_for(&self, now: Instant) -> Option<Duration> {
         (self.state == State::Down).then(|| now.since(self.since))
     }
 
-    /// What it told of itself last, maybe in an earlier life.
+    /// Returns the node's latest profile, which may be from an earlier generation.
     #[must_use]
     pub fn profile(&self) -> Option<&Profile> {
         self.told.as_ref().map(|told| &told.profile)
     }
 
-    /// Its load when it told of it last, and when this node heard of that.
+    /// Returns the node's latest load and the time when that report was received.
     #[must_use]
     pub fn load(&self) -> Option<(Load, Instant)> {
         self.load.map(|(report, heard)| (report.load, heard))
     }
 
-    /// Its last measurements in its current boot.
+    /// Returns the latest resource usage that the node reported in its current boot.
     #[must_use]
     pub fn usage(&self) -> Option<Usage> {
         self.usage_report().map(|report| report.usage)
@@ -79,17 +80,17 @@ impl Node {
         self.usage.filter(|report| report.boot == self.identity.boot)
     }
 
-    /// Whether its current boot has announced that it understands usage reports.
+    /// True if the node has announced support for usage reports in its current boot.
     pub(crate) fn takes_usage(&self) -> bool {
         self.told.as_ref().is_some_and(|told| told.boot == self.identity.boot && told.profile.flags.has(Flags::USAGE))
     }
 
-    /// How often it has denied a suspicion in this life.
+    /// Returns the SWIM incarnation number, which counts the suspicions refuted in this generation.
     pub(crate) fn incarnation(&self) -> u16 {
         self.incarnation
     }
 
-    /// What this node tells of it.
+    /// Returns the update that describes this entry to peers.
     pub(crate) fn news(&self, now: Instant) -> NodeNews {
         let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
         NodeNews {
@@ -100,7 +101,8 @@ impl Node {
         }
     }
 
-    /// Rises with everything that an exchange is to spread: a later life, the end of one, another profile.
+    /// Returns the version that exchanges compare. The version increases when the node starts a new generation, goes
+    /// down or changes its profile.
     fn version(&self) -> u128 {
         let told = self.told.as_ref().filter(|told| told.boot == self.identity.boot);
         let bump = u128::from(self.identity.bump & (u32::MAX >> 1));
@@ -110,39 +112,39 @@ impl Node {
     }
 }
 
-/// Something happened to a node.
+/// A change in the node table.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Event {
-    /// It lives: new, back, started again, elsewhere, or cleared of a suspicion.
+    /// The node joined, rejoined, restarted, changed its address or refuted a suspicion.
     Up {
         /// The node.
         node: NodeId,
-        /// In which boot.
+        /// The node's boot counter.
         boot: u64,
     },
-    /// It may be dead.
+    /// The node is suspected to have failed.
     Suspect {
         /// The node.
         node: NodeId,
     },
-    /// It is taken for dead.
+    /// The node was declared down.
     Down {
         /// The node.
         node: NodeId,
     },
-    /// It was dead for long, and is forgotten.
+    /// A down node was removed from the table.
     Forgotten {
         /// The node.
         node: NodeId,
     },
-    /// It told something else of itself.
+    /// The node's profile changed.
     Profile {
         /// The node.
         node: NodeId,
     },
 }
 
-/// All nodes known, this one included, by rising id.
+/// All known nodes, including the local node, sorted by ID.
 pub(crate) struct NodeTable {
     nodes: Vec<Node>,
     own: NodeId,
@@ -183,22 +185,20 @@ impl NodeTable {
         self.nodes.len()
     }
 
-    /// This node.
+    /// Returns the local node's entry.
     pub(crate) fn own(&self) -> &Node {
         self.get(self.own).expect("a node knows itself")
     }
 
-    /// This node, to be changed.
     fn own_mut(&mut self) -> &mut Node {
         self.get_mut(self.own).expect("a node knows itself")
     }
 
-    /// This node goes on in another life.
     pub(crate) fn set_own_identity(&mut self, identity: Identity) {
         self.own_mut().identity = identity;
     }
 
-    /// This node tells something else of itself. Returns whether it is something else.
+    /// Sets the local node's profile. Returns true if the profile changed.
     pub(crate) fn set_own_profile(&mut self, profile: Profile) -> bool {
         let own = self.own_mut();
         if own.profile() == Some(&profile) {
@@ -209,7 +209,6 @@ impl NodeTable {
         true
     }
 
-    /// This node is as busy as that.
     pub(crate) fn set_own_load(&mut self, load: Load, now: Instant) {
         let own = self.own_mut();
         let revision = own.load.map_or(0, |(report, _)| report.revision).saturating_add(1);
@@ -217,14 +216,13 @@ impl NodeTable {
         own.load = Some((LoadReport { node, boot, revision, load }, now));
     }
 
-    /// Sets this node's measurements.
     pub(crate) fn set_own_usage(&mut self, usage: Usage) {
         let own = self.own_mut();
         let revision = own.usage.map_or(0, |report| report.revision).saturating_add(1);
         own.usage = Some(UsageReport { node: own.identity.node, boot: own.identity.boot, revision, usage });
     }
 
-    /// Keeps another node's measurements if they are newer than the known ones.
+    /// Stores a peer's usage report if it is newer than the stored report.
     pub(crate) fn learn_usage(&mut self, report: UsageReport) {
         let own = self.own;
         let Some(known) = self.get_mut(report.node).filter(|_| report.node != own) else { return };
@@ -233,7 +231,7 @@ impl NodeTable {
         }
     }
 
-    /// Takes in how a member lives. `age` is how long ago that began.
+    /// Records that a member entered `state` at `now - age`. Returns an event if the state or the generation changed.
     pub(crate) fn observe(
         &mut self,
         identity: &Identity,
@@ -266,7 +264,7 @@ impl NodeTable {
         Some(event(node, identity.boot, state))
     }
 
-    /// Takes in what a node told of itself. Returns whether it is newer than what was known.
+    /// Stores a peer's profile if it is newer than the stored profile. Returns true if the profile was stored.
     pub(crate) fn learn_profile(&mut self, node: NodeId, told: &Told) -> bool {
         if node == self.own {
             return false;
@@ -279,7 +277,7 @@ impl NodeTable {
         newer
     }
 
-    /// Takes in a node's load.
+    /// Stores a peer's load report if it is newer than the stored report.
     pub(crate) fn learn_load(&mut self, report: LoadReport, now: Instant) {
         if report.node == self.own {
             return;
@@ -291,7 +289,6 @@ impl NodeTable {
         }
     }
 
-    /// Forgets a node.
     pub(crate) fn forget(&mut self, node: NodeId) {
         if let Ok(index) = self.index(node)
             && node != self.own
@@ -300,26 +297,26 @@ impl NodeTable {
         }
     }
 
-    /// The node that has been down for the longest time.
+    /// Returns the node that has been down longest.
     pub(crate) fn longest_down(&self) -> Option<&Node> {
         self.nodes.iter().filter(|node| node.state == State::Down).min_by_key(|node| node.since)
     }
 
-    /// Those that have been down for longer than that.
+    /// Returns the nodes whose downtime exceeds the given duration.
     pub(crate) fn down_for_longer(&self, than: Duration, now: Instant) -> Vec<Identity> {
         let long = |node: &&Node| node.down_for(now).is_some_and(|span| span > than);
         self.nodes.iter().filter(long).map(|node| node.identity.clone()).collect()
     }
 
-    /// A random other node that is not down.
+    /// Returns a random peer that is not down.
     pub(crate) fn random_peer(&self, rng: &mut Rng) -> Option<&Node> {
         let start = random_index(rng, self.nodes.len());
         let fits = |node: &&Node| node.state != State::Down && node.identity.node != self.own;
-        // Whoever follows a run of dead ones is chosen a little more often, which does no harm.
+        // This slightly favours a node that follows down nodes in ID order. The bias is harmless.
         self.nodes[start..].iter().chain(&self.nodes[..start]).find(fits)
     }
 
-    /// A few loads to pass on: this node's own, and of some drawn at random those heard last.
+    /// Selects up to `count` load reports to piggyback: the local report, then the freshest reports of a random sample.
     pub(crate) fn some_loads(&self, count: usize, rng: &mut Rng) -> Vec<LoadReport> {
         let own = self.own().load.iter().map(|(report, _)| *report);
         let mut drawn: Vec<(Instant, LoadReport)> = Vec::new();
@@ -337,8 +334,8 @@ impl NodeTable {
         own.chain(drawn.into_iter().map(|(_, report)| report)).take(count).collect()
     }
 
-    /// What an exchange compares. Those that have been down for longer than `tell_down` are not told of: whoever heard
-    /// of them would remember them anew, and pass them on when this node has forgotten.
+    /// Returns the elements of `span` for an exchange. Omits nodes that have been down for longer than `tell_down`.
+    /// Otherwise peers would keep re-adding expired nodes to each other's tables.
     pub(crate) fn elements(&self, span: Span, tell_down: Duration, now: Instant) -> Vec<Element> {
         let from = self.nodes.partition_point(|node| node.identity.node.0 < span.from);
         let inside = self.nodes[from..].iter().take_while(|node| node.identity.node.0 <= span.to);
@@ -355,9 +352,9 @@ fn event(node: NodeId, boot: u64, state: State) -> Event {
     }
 }
 
-/// A random number below `length`, zero if that is zero.
+/// Returns a random index below `length`, or 0 if `length` is 0.
 pub(crate) fn random_index(rng: &mut Rng, length: usize) -> usize {
-    // The remainder of a division by a usize is one.
+    // The cast is lossless, because the remainder is less than a `usize` value.
     (rng.next() % (length.max(1) as u64)) as usize
 }
 

@@ -1,4 +1,4 @@
-//! What comes in.
+//! Handling of incoming datagrams.
 
 use crate::exchange::{Compare, Element, Kind, Span, answer};
 use crate::gossip::Gossip;
@@ -16,13 +16,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The most datagrams that answer one.
+/// The maximum number of datagrams sent in reply to one datagram.
 const MAX_REPLY_DATAGRAMS: usize = 8;
 
-/// The most keys asked for in one part.
+/// The maximum number of keys requested in one [`Part::Want`].
 const WANTED_KEYS: usize = 64;
 
-/// A datagram, sorted.
+/// The parts of a datagram, grouped by type.
 #[derive(Default)]
 struct Sorted {
     packets: Vec<Bytes>,
@@ -30,7 +30,7 @@ struct Sorted {
     groups: Vec<Descriptor>,
     loads: Vec<LoadReport>,
     usages: Vec<UsageReport>,
-    /// Rounds left, if it is part of an exchange.
+    /// The number of remaining rounds, if the datagram belongs to an exchange.
     exchange: Option<u8>,
     compares: Vec<Compare>,
     wants: Vec<(Kind, Vec<u64>)>,
@@ -58,7 +58,7 @@ fn sort(parts: Vec<Part>) -> Sorted {
 }
 
 impl Gossip {
-    /// Takes in a datagram that `from` sent: the transport knows who that is.
+    /// Handles an incoming datagram. `from` is the sender as identified by the transport.
     pub fn handle(&mut self, now: Instant, from: NodeId, datagram: Bytes) -> Result<(), Rejected> {
         if self.left() {
             return Ok(());
@@ -101,13 +101,14 @@ impl Gossip {
         Ok(())
     }
 
-    /// A packet of the membership protocol.
+    /// Handles a SWIM packet.
     fn take_packet(&mut self, now: Instant, from: NodeId, packet: &Bytes) -> Result<(), Rejected> {
         let glance = glance(packet)?;
         if glance.src.node != from {
             return Err(Rejected::OtherSender);
         }
-        // Two that take each other for dead would answer that to each other as fast as datagrams fly.
+        // Stay silent until the rejoin. Two nodes that consider each other down would otherwise exchange "you are down"
+        // replies in a tight loop.
         if self.is_dead() {
             return Ok(());
         }
@@ -124,7 +125,7 @@ impl Gossip {
             if unknown.contains(&from) {
                 return Ok(());
             }
-            // What it says of others is left out; that its sender lives is worth knowing all the same.
+            // Drop the piggybacked updates but keep the header, which shows that the sender is alive.
             packet.truncate(glance.header_bytes);
         }
         self.swim.touch(glance.members.iter().map(|member| member.id().node));
@@ -136,13 +137,13 @@ impl Gossip {
         let taken = self.swim.handle(now, &packet);
         self.settle(now);
         if self.counters.rejoined != rejoined {
-            // Whoever said that this node is dead hears first that it is not.
+            // Announce the new generation directly to the peer that reported this node as down.
             self.swim.announce(now, glance.src);
         }
         taken
     }
 
-    /// Somebody suspects a node, which hopefully is this one: a rumour of that may have missed it.
+    /// Handles a direct suspicion notice. Refutes the suspicion if it names this node's current generation.
     fn deny(&mut self, now: Instant, from: NodeId, identity: Identity, incarnation: u16) {
         let Some(suspicious) = self.nodes.get(from).map(|node| node.identity().clone()) else { return };
         if identity == *self.identity() && !self.is_dead() {
@@ -151,8 +152,8 @@ impl Gossip {
         }
     }
 
-    /// If others have heard of a later life of this boot than this one, goes on in one that is later still. It can
-    /// only be an echo that some bits were changed in: boots are counted on disk, and bumps here.
+    /// Starts a newer generation if a peer reports a higher `bump` for this node's current boot. Such a report can only
+    /// come from a corrupt message, because only this process increments `bump` during this boot.
     fn outlive<'a>(&mut self, now: Instant, told: impl Iterator<Item = &'a Identity>) {
         let own = self.identity();
         let rivals = told.filter(|other| other.node == own.node && other.boot == own.boot && other.bump > own.bump);
@@ -162,7 +163,7 @@ impl Gossip {
         }
     }
 
-    /// News of nodes, from a rumour or an exchange.
+    /// Applies node updates from a rumour or an exchange.
     fn take_nodes(&mut self, now: Instant, heard: &[NodeNews], rumor: bool) {
         let mut members: Vec<Member<Identity>> = Vec::new();
         let mut ages = BTreeMap::new();
@@ -176,7 +177,7 @@ impl Gossip {
                     self.counters.refused_nodes += u64::from(!room);
                     room
                 }
-                // A node hears of its own death alone.
+                // Ignore updates about this node, unless they declare its current generation down.
                 Some(known) if node == self.identity().node => down && news.identity == *known.identity(),
                 Some(known) => news.changes(known),
             };
@@ -217,13 +218,14 @@ impl Gossip {
         }
     }
 
-    /// Others pass on the same: one time less that this node need do it.
+    /// Counts a duplicate rumour as one transmission, because other nodes are already spreading it.
     fn heard_again(&mut self, kind: Kind, key: u64) {
         let most = self.settings.transmissions(self.swim.active() + 1);
         self.rumors.told((kind, key), most);
     }
 
-    /// Answers a part of an exchange: first the questions, which are short, then what the other lacks.
+    /// Replies to an exchange datagram. Comparisons and requests go first because they are small, followed by the items
+    /// that the peer lacks.
     fn reply(&mut self, now: Instant, peer: &Identity, rounds: u8, compares: &[Compare], wants: &[(Kind, Vec<u64>)]) {
         let left = rounds.min(crate::exchange::MAX_ROUNDS).checked_sub(1);
         let mut reply = Reply::new(left.unwrap_or(0), self.settings.datagram_bytes, MAX_REPLY_DATAGRAMS);
@@ -258,7 +260,8 @@ impl Gossip {
         }
     }
 
-    /// Whether all groups are those that the other has: the usual case, told without looking at each.
+    /// True if `compare` matches the cached digest of the whole group table. This avoids a table scan in the common
+    /// case.
     fn agrees(&mut self, compare: &Compare) -> bool {
         match compare {
             Compare::Digest { span, digest } => *span == Span::whole(Kind::Group) && *digest == self.groups.digest(),
@@ -275,7 +278,7 @@ impl Gossip {
 }
 
 impl NodeNews {
-    /// Whether the membership protocol would make something of this, knowing what is known.
+    /// True if this update would change the SWIM state of the `known` node.
     fn changes(&self, known: &Node) -> bool {
         if self.identity != *known.identity() {
             return self.identity.is_later(known.identity());

@@ -1,18 +1,18 @@
-//! News to pass on: only *what* changed is noted, and what is sent is what is known when it is sent.
+//! The rumour queue. The queue holds only the keys of changed entries; the current value is read at send time.
 
 use crate::exchange::Kind;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The most rumours at a time. What is beyond that is left to exchanges.
+/// The maximum number of queued rumours. Exchanges deliver the changes that are dropped from the queue.
 pub(crate) const MAX_RUMORS: usize = 1024;
 
-/// What changed.
+/// The table and key of a changed entry.
 pub(crate) type Topic = (Kind, u64);
 
-/// News to pass on, each a few times, what was passed on least first.
+/// The changes to gossip. Each change is sent a limited number of times, and the least transmitted change goes first.
 #[derive(Default)]
 pub(crate) struct Rumors {
-    /// How often each was passed on, and in which order they came.
+    /// The transmission count and the insertion sequence number of each topic.
     topics: BTreeMap<Topic, (u8, u64)>,
     order: BTreeSet<(u8, u64, Topic)>,
     next: u64,
@@ -23,7 +23,7 @@ impl Rumors {
         self.topics.is_empty()
     }
 
-    /// Something changed.
+    /// Queues `topic` with a transmission count of zero. Evicts the most transmitted topic if the queue is full.
     pub(crate) fn add(&mut self, topic: Topic) {
         self.drop_topic(topic);
         if self.topics.len() >= MAX_RUMORS
@@ -34,7 +34,7 @@ impl Rumors {
         self.place(topic, 0);
     }
 
-    /// Somebody was told, or told this node what it knew already.
+    /// Counts one transmission of `topic`, and removes the topic when the count reaches `most`.
     pub(crate) fn told(&mut self, topic: Topic, most: u8) {
         let Some((times, _)) = self.topics.get(&topic).copied() else { return };
         self.drop_topic(topic);
@@ -43,14 +43,13 @@ impl Rumors {
         }
     }
 
-    /// There is nothing more to tell about that.
     pub(crate) fn drop_topic(&mut self, topic: Topic) {
         if let Some((times, order)) = self.topics.remove(&topic) {
             self.order.remove(&(times, order, topic));
         }
     }
 
-    /// What is to be told next, at most so many.
+    /// Returns up to `count` topics to send next.
     pub(crate) fn next(&self, count: usize) -> Vec<Topic> {
         self.order.iter().take(count).map(|(_, _, topic)| *topic).collect()
     }

@@ -1,4 +1,4 @@
-//! What goes out: to whom, and what a datagram is filled with.
+//! Peer selection and construction of outgoing datagrams.
 
 use crate::exchange::{Compare, Digest, Kind, MAX_ROUNDS, Span};
 use crate::gossip::{Gossip, Outgoing, check_address};
@@ -13,13 +13,13 @@ use scatter_core::time::Instant;
 use scatter_core::types::{GroupId, NodeId};
 use std::sync::Arc;
 
-/// How many rumours are tried for what is left of a datagram.
+/// The maximum number of rumours considered for one datagram.
 const TRIED_RUMORS: usize = 32;
 
-/// To how many missing nodes one that sees nobody speaks at a time.
+/// The number of reconnection attempts that an isolated node makes at a time.
 const LONELY_CONTACTS: usize = 3;
 
-/// Something told to others.
+/// A table entry to send to a peer.
 pub(crate) enum Item<'a> {
     Node(NodeNews),
     Group(&'a Descriptor),
@@ -44,7 +44,7 @@ impl Encode for Item<'_> {
 }
 
 impl Gossip {
-    /// Passes news on to a few others.
+    /// Sends the pending updates to a few random peers.
     pub(crate) fn spread(&mut self, now: Instant) {
         self.gossip_at = now.after(self.settings.gossip_period);
         if self.swim.has_news() {
@@ -58,7 +58,8 @@ impl Gossip {
         }
     }
 
-    /// Tries somebody who is missing: one of those met before, or a member of some group.
+    /// Tries to reach a node that is down or not in the node table. The address comes from the contact list or from a
+    /// descriptor.
     pub(crate) fn contact(&mut self, now: Instant) {
         self.contact_at = now.after(self.jittered(self.settings.contact(self.swim.active())));
         let attempts = if self.lonely { LONELY_CONTACTS } else { 1 };
@@ -80,7 +81,7 @@ impl Gossip {
         missing.then(|| (member.node, member.address.as_str().into()))
     }
 
-    /// Begins to compare what this node knows with what another does.
+    /// Starts an anti-entropy exchange with `peer`.
     pub(crate) fn open_exchange(&mut self, now: Instant, peer: &Identity) {
         let mut datagram = Datagram::new(self.settings.datagram_bytes);
         datagram.push(tag::EXCHANGE, &MAX_ROUNDS);
@@ -92,7 +93,7 @@ impl Gossip {
         self.push_out(peer.node, Arc::clone(&peer.address), datagram.freeze());
     }
 
-    /// Sends a membership packet, or nothing but news, with whatever else there is to say as far as it fits.
+    /// Sends an optional SWIM packet, and fills the rest of the datagram with rumours and load reports.
     pub(crate) fn send(&mut self, now: Instant, to: &Identity, packet: Option<Bytes>) {
         let mut datagram = Datagram::new(self.settings.datagram_bytes);
         if let Some(packet) = packet {
@@ -125,7 +126,7 @@ impl Gossip {
             }
             match self.item(now, kind, key).map(|item| datagram.push(item.tag(), &item)) {
                 Some(true) => self.rumors.told(topic, most),
-                // It fits no datagram at all.
+                // The item does not fit even in an empty datagram.
                 Some(false) if before <= 1 => self.rumors.drop_topic(topic),
                 Some(false) => {}
                 None => self.rumors.drop_topic(topic),
@@ -133,7 +134,7 @@ impl Gossip {
         }
     }
 
-    /// What is known under a key, as it is told to others.
+    /// Returns the current table entry for `key`, ready to be encoded.
     pub(crate) fn item(&self, now: Instant, kind: Kind, key: u64) -> Option<Item<'_>> {
         match kind {
             Kind::Node => self.nodes.get(NodeId(key)).map(|node| Item::Node(node.news(now))),

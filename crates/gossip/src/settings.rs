@@ -1,41 +1,43 @@
-//! Periods and limits.
+//! Gossip settings and their validation.
 
 use crate::wire::MAX_DATAGRAM_BYTES;
 use std::time::Duration;
 
-/// The least that a datagram may be limited to: the membership part of one, and a little room.
+/// The minimum of [`Settings::datagram_bytes`]: the largest SWIM packet plus a small margin.
 pub const MIN_DATAGRAM_BYTES: usize = 1200;
 
-/// Periods and limits. The same in all nodes of a cluster, ideally; nothing breaks if not.
+/// Gossip intervals and limits. All nodes should use the same values, but differences are safe.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Settings {
-    /// How often a node probes one other. A probe that nobody answered by the end of it makes a suspect.
+    /// The interval between probes. A probed node becomes a suspect if no ack arrives within the interval.
     pub probe_period: Duration,
-    /// After how long without an answer others are asked to probe too. Below half of `probe_period`, so that they can.
+    /// How long to wait for a direct ack before requesting indirect probes. Must be less than half of `probe_period`,
+    /// to leave time for the indirect probes.
     pub probe_timeout: Duration,
-    /// How many others are asked.
+    /// The number of peers that are asked to probe indirectly.
     pub indirect_probes: usize,
-    /// How long a suspect has to say that it lives, in a cluster of up to ten; grows with the number of digits.
+    /// The time a suspect has to refute a suspicion in a small cluster. The time grows logarithmically from 16 nodes
+    /// on.
     pub suspect_for: Duration,
-    /// After how long a node that is down is forgotten.
+    /// How long a down node stays in the node table.
     pub forget_after: Duration,
-    /// How often news goes out, while there is some.
+    /// The interval between gossip rounds while updates are pending.
     pub gossip_period: Duration,
-    /// To how many each time.
+    /// The number of peers contacted in each gossip round.
     pub gossip_fanout: usize,
-    /// How often a node compares what it knows with one other. Each such period is drawn anew, a quarter around this.
+    /// The interval between anti-entropy exchanges. Each interval gets ±25 % jitter.
     pub exchange_period: Duration,
-    /// How often a node tries an address of somebody whom it does not see alive. In clusters above 16 nodes each does so
-    /// less often, since they all do.
+    /// The interval between attempts to reach a down or forgotten node. The interval is multiplied by `nodes / 16` in
+    /// larger clusters, because every node makes these attempts.
     pub contact_period: Duration,
-    /// How many nodes' load figures ride on one datagram.
+    /// The maximum number of load reports piggybacked on a datagram.
     pub loads_per_datagram: usize,
-    /// The most bytes of a datagram that is sent. What does not fit one is not spread. What others send is taken up to
+    /// The maximum size of an outgoing datagram. Larger items are not gossiped. Incoming datagrams are accepted up to
     /// [`MAX_DATAGRAM_BYTES`].
     pub datagram_bytes: usize,
-    /// The most nodes known at a time, this one and those that are down included.
+    /// The capacity of the node table, including the local node and down nodes.
     pub max_nodes: usize,
-    /// The most groups known at a time.
+    /// The capacity of the group table.
     pub max_groups: usize,
 }
 
@@ -59,25 +61,25 @@ impl Default for Settings {
     }
 }
 
-/// Why settings are refused.
+/// The reason why [`Settings`] are invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SettingsError {
     /// A period or a count is zero.
     #[error("{0} must not be zero")]
     Zero(&'static str),
-    /// There would be no time for others to probe.
+    /// The probe timeout leaves no time for indirect probes.
     #[error("probe_timeout must be below half of probe_period")]
     ProbeTimeout,
-    /// The dead would be forgotten before everybody has heard of it.
+    /// A down node would be forgotten before all nodes have learned of its failure.
     #[error("forget_after must be at least ten times suspect_for")]
     ForgetAfter,
-    /// A datagram of that size is too small or would be refused.
+    /// The datagram size is too small for a SWIM packet, or larger than peers accept.
     #[error("datagram_bytes must lie between {MIN_DATAGRAM_BYTES} and {MAX_DATAGRAM_BYTES}")]
     DatagramBytes,
 }
 
 impl Settings {
-    /// Whether they make sense together.
+    /// Validates the settings.
     pub fn check(&self) -> Result<(), SettingsError> {
         let periods = [
             ("probe_period", self.probe_period),
@@ -110,20 +112,21 @@ impl Settings {
         Ok(())
     }
 
-    /// How often one piece of news is passed on by each node that heard it, among `nodes` that live.
+    /// Returns how many times each node forwards an update in a cluster of `nodes` live nodes.
     #[must_use]
     pub fn transmissions(&self, nodes: usize) -> u8 {
-        // A logarithm of a usize is at most 63.
+        // The conversion cannot fail: `ilog2` of a `usize` is at most 63.
         u8::try_from(2 + nodes.max(1).ilog2()).unwrap_or(u8::MAX)
     }
 
-    /// How long a suspect has among `nodes` that live: rumours take longer in larger clusters, and so do denials.
+    /// Returns the suspicion timeout for a cluster of `nodes` live nodes. Suspicions and refutations take longer to
+    /// spread in larger clusters.
     #[must_use]
     pub fn suspicion(&self, nodes: usize) -> Duration {
         self.suspect_for * (nodes.max(1).ilog2() * 3).max(10) / 10
     }
 
-    /// How often a node among `nodes` that live tries an address of somebody it does not see.
+    /// Returns the interval between reconnection attempts for a node with `nodes` live peers.
     #[must_use]
     pub fn contact(&self, nodes: usize) -> Duration {
         if nodes == 0 {

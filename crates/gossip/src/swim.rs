@@ -1,4 +1,4 @@
-//! The membership protocol: SWIM as the `foca` library has it, its timers, and its byte format.
+//! The adapter for `foca`, the SWIM membership library: timers, randomness and packet encoding.
 
 use crate::identity::Identity;
 use crate::settings::Settings;
@@ -14,7 +14,7 @@ use std::convert::Infallible;
 use std::num::{NonZeroU8, NonZeroUsize};
 use std::time::Duration;
 
-/// The core's seeded generator, as the library wants it.
+/// Adapts the core's seeded random number generator to the trait that `foca` requires.
 struct Chance(Rng);
 
 impl rand_core::TryRng for Chance {
@@ -36,7 +36,7 @@ impl rand_core::TryRng for Chance {
     }
 }
 
-/// The byte format of what the library says.
+/// The wire encoding of SWIM packets.
 pub(crate) struct Codec;
 
 impl foca::Codec<Identity> for Codec {
@@ -122,17 +122,17 @@ fn take<B: Buf, T>(from: &mut B, length: usize, get: impl FnOnce(&mut B) -> T) -
     if from.remaining() < length { Err(DecodeError::Short("membership packet")) } else { Ok(get(from)) }
 }
 
-/// What a packet says, as far as it matters here before the library sees it.
+/// The parts of a SWIM packet that the engine checks before passing the packet to `foca`.
 pub(crate) struct Glance {
-    /// Who sent it.
+    /// The sender named in the header.
     pub(crate) src: Identity,
-    /// Of whom else it tells.
+    /// The piggybacked membership updates.
     pub(crate) members: Vec<Member<Identity>>,
-    /// How many bytes the header takes: the packet up to here is one that tells of nobody.
+    /// The length of the header. A packet truncated to this length is valid and carries no updates.
     pub(crate) header_bytes: usize,
 }
 
-/// Reads a packet.
+/// Decodes a SWIM packet without applying it.
 pub(crate) fn glance(packet: &[u8]) -> Result<Glance, DecodeError> {
     use foca::Codec as _;
     let mut rest = packet;
@@ -151,7 +151,7 @@ pub(crate) fn glance(packet: &[u8]) -> Result<Glance, DecodeError> {
     Ok(Glance { src: header.src, members, header_bytes })
 }
 
-/// What the library wants done.
+/// Collects the outputs of `foca`.
 #[derive(Default)]
 struct Sink {
     sends: Vec<(Identity, Bytes)>,
@@ -160,12 +160,12 @@ struct Sink {
     dead: bool,
 }
 
-/// Whose state may have changed.
+/// The members whose state may have changed.
 #[derive(Default)]
 pub(crate) struct Touched {
-    /// Anybody's.
+    /// True if any member may have changed.
     pub(crate) all: bool,
-    /// That of these.
+    /// The individual members that may have changed.
     pub(crate) nodes: BTreeSet<NodeId>,
 }
 
@@ -206,9 +206,9 @@ pub(crate) struct Swim {
     timers: BTreeMap<(Instant, u64), Timer<Identity>>,
     next_timer: u64,
     settings: Settings,
-    /// For how many nodes the settings that grow with the cluster are set.
+    /// The cluster size for which `foca` is currently configured.
     scaled_for: usize,
-    /// Who is suspected, by which count of denials, and since when.
+    /// The identity and SWIM incarnation of each suspect, and the time when the suspicion was first seen.
     suspected: Vec<(Identity, u16, Instant)>,
 }
 
@@ -220,11 +220,11 @@ fn config(settings: &Settings, nodes: usize) -> Config {
         num_indirect_probes: count(settings.indirect_probes),
         max_transmissions: NonZeroU8::new(settings.transmissions(nodes)).unwrap_or(NonZeroU8::MIN),
         suspect_to_down_after: settings.suspicion(nodes),
-        // The node table forgets, by age and by room.
+        // The engine removes down members itself, when they expire or the node table is full.
         remove_down_after: None,
         max_packet_size: count(MAX_SWIM_BYTES),
         notify_down_members: true,
-        // Each of these is done here instead: exchanges, contacts, and rumours that share the datagrams.
+        // The engine replaces these three tasks with exchanges, reconnection attempts and its own gossip rounds.
         periodic_announce: None,
         periodic_announce_to_down_members: None,
         periodic_gossip: None,
@@ -246,37 +246,37 @@ impl Swim {
         }
     }
 
-    /// All members it knows, those that are down included; never this node.
+    /// Returns all known peers, including down peers.
     pub(crate) fn members(&self) -> impl Iterator<Item = &Member<Identity>> {
         let own = self.foca.identity().node;
         self.foca.iter_membership_state().filter(move |member| member.id().node != own)
     }
 
-    /// How many members live.
+    /// Returns the number of peers that are not down.
     pub(crate) fn active(&self) -> usize {
         self.foca.num_members()
     }
 
-    /// Whether there is news of members to pass on.
+    /// True if membership updates are waiting to be gossiped.
     pub(crate) fn has_news(&self) -> bool {
         self.foca.updates_backlog() > 0
     }
 
-    /// Takes in a packet.
+    /// Handles an incoming SWIM packet.
     pub(crate) fn handle(&mut self, now: Instant, packet: &[u8]) -> Result<(), Rejected> {
         let result = self.foca.handle_data(packet, &mut self.sink);
         self.arm(now);
         result.map_err(|error| Rejected::Membership(error.to_string()))
     }
 
-    /// Takes in what was told of members outside the protocol's own packets. It is not passed on as a rumour.
+    /// Applies membership updates that arrived outside SWIM packets. `foca` does not rebroadcast these updates.
     pub(crate) fn apply(&mut self, now: Instant, members: Vec<Member<Identity>>) {
-        // The only error is an identity that cannot be encoded, and what was decoded can.
+        // This fails only if an identity cannot be encoded, and a decoded identity can always be encoded.
         let _ = self.foca.apply_many(members.into_iter(), false, &mut self.sink);
         self.arm(now);
     }
 
-    /// Runs what is due.
+    /// Fires the timers that are due.
     pub(crate) fn run(&mut self, now: Instant) {
         while let Some(entry) = self.timers.first_entry()
             && entry.key().0 <= now
@@ -285,16 +285,16 @@ impl Swim {
             if self.is_settled(&timer) {
                 continue;
             }
-            // The end of a probe makes a suspect without a word about whom.
+            // A failed probe marks a member as suspect without a notification, so all members must be rechecked.
             self.sink.touched.all |= matches!(timer, Timer::ProbeRandomMember(_));
-            // Errors are of timers that have lost their meaning; the library goes on by itself.
+            // Errors only indicate stale timers, from which `foca` recovers by itself.
             let _ = self.foca.handle_timer(timer, &mut self.sink);
             self.arm(now);
         }
     }
 
-    /// Whether a timer ends a suspicion that was denied in time. The library would leave the state as it is, but tell the
-    /// member that it is dead all the same, and make it begin another life for nothing.
+    /// True if `timer` is the timeout of a suspicion that is no longer open. Such a timer must be dropped: `foca` would
+    /// still notify the member that it is down, which causes a needless rejoin.
     fn is_settled(&self, timer: &Timer<Identity>) -> bool {
         let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = timer else { return false };
         let suspected = |member: &Member<Identity>| {
@@ -303,9 +303,11 @@ impl Swim {
         !self.foca.iter_membership_state().any(suspected)
     }
 
-    /// Those who are to hear that they are suspected, each with the count of denials that it goes by: whom this node will declare
-    /// dead, and whom it has held for suspect for too long. Whoever was to declare those dead forgot, by dying or by beginning
-    /// another life itself, and their answers to probes say nothing against a suspicion.
+    /// Returns the suspects to notify directly, each with its SWIM incarnation.
+    ///
+    /// The result includes every member for which this node runs a suspicion timer. It also includes members that have
+    /// been suspect for more than twice the suspicion timeout. In that case the node that ran the timer has failed or
+    /// started a new generation, and probe acks alone would never clear the suspicion.
     pub(crate) fn suspects(&mut self, now: Instant) -> Vec<(Identity, u16)> {
         let mut suspects: Vec<(Identity, u16)> = Vec::new();
         for timer in self.timers.values() {
@@ -326,7 +328,7 @@ impl Swim {
         suspects
     }
 
-    /// Keeps since when each member is suspected.
+    /// Records when each current suspicion was first seen.
     fn note_suspected(&mut self, now: Instant) {
         let before = std::mem::take(&mut self.suspected);
         let suspected = self.members().filter(|member| member.state() == foca::State::Suspect);
@@ -339,15 +341,15 @@ impl Swim {
         self.suspected = noted;
     }
 
-    /// This node, in that life, is suspected: denies it.
+    /// Refutes a suspicion of this node.
     pub(crate) fn deny(&mut self, now: Instant, identity: Identity, incarnation: u16) {
-        // As in `apply`.
+        // The result is ignored because a decoded identity can always be encoded.
         let suspicion = std::iter::once(Member::new(identity, incarnation, foca::State::Suspect));
         let _ = self.foca.apply_many(suspicion, false, &mut self.sink);
         self.arm(now);
     }
 
-    /// Moves every timer: this process did not see that time, so nothing that others failed to do in it counts.
+    /// Delays all timers after a process pause, so that peers are not suspected for acks missed during the pause.
     pub(crate) fn postpone(&mut self, by: Duration) {
         let timers = std::mem::take(&mut self.timers);
         self.timers = timers.into_iter().map(|((at, number), timer)| ((at.after(by), number), timer)).collect();
@@ -357,27 +359,27 @@ impl Swim {
         self.timers.keys().next().map(|(at, _)| *at)
     }
 
-    /// Introduces this node to another.
+    /// Announces this node to a peer.
     pub(crate) fn announce(&mut self, now: Instant, to: Identity) {
-        // An address that cannot be encoded reaches nobody.
+        // This fails only if the address cannot be encoded, and such an address is unreachable anyway.
         let _ = self.foca.announce(to, &mut self.sink);
         self.arm(now);
     }
 
-    /// Sends the news of members to some others.
+    /// Sends the pending membership updates to a few peers.
     pub(crate) fn gossip(&mut self, now: Instant) {
         let _ = self.foca.gossip(&mut self.sink);
         self.arm(now);
     }
 
-    /// Goes on as another identity of the same node.
+    /// Switches to a new generation of this node.
     pub(crate) fn become_identity(&mut self, now: Instant, identity: Identity) {
-        // Refused only if nothing changes.
+        // This fails only if the identity is unchanged.
         let _ = self.foca.change_identity(identity, &mut self.sink);
         self.arm(now);
     }
 
-    /// Tells the others that this node is going.
+    /// Announces that this node is leaving the cluster.
     pub(crate) fn leave(&mut self, now: Instant) {
         let _ = self.foca.leave_cluster(&mut self.sink);
         self.arm(now);
@@ -388,7 +390,7 @@ impl Swim {
         let _ = self.foca.handle_timer(Timer::RemoveDown(identity), &mut self.sink);
     }
 
-    /// Forgets what the library keeps of this node's own former lives.
+    /// Removes this node's earlier generations from the member list of `foca`.
     pub(crate) fn forget_former_selves(&mut self) {
         let own = self.foca.identity().node;
         let former: Vec<_> = self.foca.iter_membership_state().filter(|member| member.id().node == own).collect();
@@ -397,37 +399,37 @@ impl Swim {
         }
     }
 
-    /// Lets what grows with the cluster follow its size.
+    /// Adjusts the transmission count and the suspicion timeout to the cluster size.
     pub(crate) fn scale(&mut self) {
         let nodes = self.foca.num_members() + 1;
         if nodes != self.scaled_for {
             self.scaled_for = nodes;
-            // Refused only if periods change, which these do not.
+            // This fails only if the probe timing changes, and the probe timing is constant.
             let _ = self.foca.set_config(config(&self.settings, nodes));
         }
     }
 
-    /// What is to be sent.
+    /// Takes the outgoing packets.
     pub(crate) fn take_sends(&mut self) -> Vec<(Identity, Bytes)> {
         std::mem::take(&mut self.sink.sends)
     }
 
-    /// Notes that the state of these may have changed.
+    /// Marks the state of `nodes` as possibly changed.
     pub(crate) fn touch(&mut self, nodes: impl IntoIterator<Item = NodeId>) {
         self.sink.touched.nodes.extend(nodes);
     }
 
-    /// Whose state may have changed since the last call.
+    /// Takes the set of members whose state may have changed since the last call.
     pub(crate) fn take_touched(&mut self) -> Touched {
         std::mem::take(&mut self.sink.touched)
     }
 
-    /// Whether this node was found to be dead, as the others see it, since the last call.
+    /// True if this node has learned since the last call that peers declared it down.
     pub(crate) fn take_dead(&mut self) -> bool {
         std::mem::take(&mut self.sink.dead)
     }
 
-    /// Notes the timers that the library asked for.
+    /// Schedules the timers that `foca` requested.
     fn arm(&mut self, now: Instant) {
         for (after, timer) in self.sink.timers.drain(..) {
             self.next_timer += 1;
@@ -436,7 +438,7 @@ impl Swim {
     }
 }
 
-/// A member as the library names it, alive or down.
+/// Builds a `foca` member that is either alive or down.
 pub(crate) fn member_of(identity: Identity, incarnation: u16, down: bool) -> Member<Identity> {
     Member::new(identity, incarnation, if down { foca::State::Down } else { foca::State::Alive })
 }

@@ -1,4 +1,4 @@
-//! Datagrams: a version byte, then parts until the bytes end.
+//! The datagram format: a version byte followed by a sequence of tagged parts.
 
 use crate::exchange::{Compare, Kind};
 use crate::hint::{LoadReport, NodeNews, UsageReport};
@@ -7,44 +7,45 @@ use bytes::{BufMut, Bytes, BytesMut};
 use scatter_core::codec::{Decode, DecodeError, Encode};
 use scatter_core::group::Descriptor;
 
-/// The version of the format.
+/// The version of the datagram format.
 pub const FORMAT_VERSION: u8 = 1;
 
-/// The most bytes of a datagram that is taken in.
+/// The maximum size of an incoming datagram.
 pub const MAX_DATAGRAM_BYTES: usize = 16 << 10;
 
-/// The most bytes of a membership packet, in either direction: it fits the smallest datagram that may be set.
+/// The maximum size of an incoming or outgoing SWIM packet. Such a packet fits in the smallest configurable datagram.
 pub(crate) const MAX_SWIM_BYTES: usize = 1100;
 
-/// What a datagram needs around its only item: version, round, tag, last word.
+/// The framing overhead of a datagram with one item: the version, the round count, the item's tag and the `MORE`
+/// marker.
 pub(crate) const FRAME_BYTES: usize = 8;
 
-/// What a datagram is made of.
+/// One part of a datagram.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Part {
-    /// A packet of the membership protocol.
+    /// A SWIM packet.
     Swim(Bytes),
-    /// About a node.
+    /// A node's membership state and profile.
     Node(NodeNews),
-    /// About a group.
+    /// A group's descriptor.
     Group(Descriptor),
     /// A node's load.
     Load(LoadReport),
-    /// The datagram is part of an exchange, of which so many rounds are left.
+    /// Marks the datagram as part of an exchange, and gives the number of remaining rounds.
     Exchange(u8),
-    /// What the sender has in a span, in short or in full.
+    /// A digest or list of the sender's elements in a span.
     Compare(Compare),
-    /// What the sender lacks.
+    /// The keys of the items that the sender requests.
     Want(Kind, Vec<u64>),
-    /// The sender had more to say than fits: ask again.
+    /// The reply was truncated, so the receiver should start another exchange.
     More,
-    /// The sender suspects this member, by that count of denials.
+    /// The sender suspects the member with this identity and SWIM incarnation.
     Suspicion(Identity, u16),
-    /// A node's measurements. Sent only to nodes with [`crate::Flags::USAGE`].
+    /// A node's resource usage. Sent only to nodes with [`crate::Flags::USAGE`].
     Usage(UsageReport),
 }
 
-/// Tags of parts: part of the format, never reused.
+/// The wire tags of datagram parts. Never reuse a tag.
 pub(crate) mod tag {
     pub(crate) const SWIM: u8 = 1;
     pub(crate) const NODE: u8 = 2;
@@ -82,27 +83,27 @@ impl Decode for Part {
     }
 }
 
-/// Why a datagram was not taken.
+/// The reason why a datagram was rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Rejected {
-    /// It is longer than [`MAX_DATAGRAM_BYTES`].
+    /// The datagram is longer than [`MAX_DATAGRAM_BYTES`].
     #[error("a datagram of {0} bytes is too long")]
     TooLong(usize),
-    /// It is of another version of the format.
+    /// The format version is unknown.
     #[error("format version {0} is not known")]
     Version(u8),
-    /// It does not decode.
+    /// The datagram is malformed.
     #[error(transparent)]
     Decode(#[from] DecodeError),
-    /// It speaks in the name of somebody else than who sent it.
+    /// The SWIM header names a different sender than the transport does.
     #[error("the datagram speaks in another node's name")]
     OtherSender,
-    /// The membership protocol makes nothing of it.
+    /// The SWIM library rejected the packet.
     #[error("membership: {0}")]
     Membership(String),
 }
 
-/// Takes a datagram apart.
+/// Decodes a datagram into its parts.
 pub(crate) fn parts(mut datagram: Bytes) -> Result<Vec<Part>, Rejected> {
     if datagram.len() > MAX_DATAGRAM_BYTES {
         return Err(Rejected::TooLong(datagram.len()));
@@ -118,7 +119,7 @@ pub(crate) fn parts(mut datagram: Bytes) -> Result<Vec<Part>, Rejected> {
     Ok(parts)
 }
 
-/// A datagram in the making, never longer than its limit.
+/// A builder for a datagram with a size limit.
 pub(crate) struct Datagram {
     bytes: BytesMut,
     limit: usize,
@@ -131,7 +132,7 @@ impl Datagram {
         Self { bytes, limit }
     }
 
-    /// Appends a part, or nothing at all if it does not fit.
+    /// Appends a part. Returns false and leaves the datagram unchanged if the part does not fit.
     pub(crate) fn push(&mut self, tag: u8, value: &impl Encode) -> bool {
         let before = self.bytes.len();
         self.bytes.put_u8(tag);
@@ -143,12 +144,11 @@ impl Datagram {
         fits
     }
 
-    /// How many bytes it has.
     pub(crate) fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Whether it says nothing.
+    /// True if the datagram has no parts.
     pub(crate) fn is_empty(&self) -> bool {
         self.bytes.len() <= 1
     }
@@ -158,7 +158,7 @@ impl Datagram {
     }
 }
 
-/// Several datagrams of one exchange, at most so many. What does not fit the last is left out, and it says so.
+/// A builder for an exchange reply with a limited number of datagrams. A truncated reply ends with [`Part::More`].
 pub(crate) struct Reply {
     rounds: u8,
     limit: usize,
@@ -173,7 +173,7 @@ impl Reply {
         Self { rounds, limit, most, done: Vec::new(), current: None, cut: false }
     }
 
-    /// Appends a part, if there is room in any datagram. Returns whether there was.
+    /// Appends a part, starting a new datagram if necessary. Returns false if the part does not fit.
     pub(crate) fn push(&mut self, tag: u8, value: &impl Encode) -> bool {
         if self.current.as_mut().is_some_and(|current| current.push(tag, value)) {
             return true;
@@ -185,7 +185,7 @@ impl Reply {
             self.cut = true;
             return false;
         }
-        // One byte stays free for the last word.
+        // Reserve one byte for the `MORE` marker.
         let mut fresh = Datagram::new(self.limit - 1);
         fresh.push(tag::EXCHANGE, &self.rounds);
         let fits = fresh.push(tag, value);
@@ -193,7 +193,7 @@ impl Reply {
         fits
     }
 
-    /// Whether something was left out for want of room.
+    /// True if a part was omitted because the reply has reached its datagram limit.
     pub(crate) fn is_cut(&self) -> bool {
         self.cut
     }

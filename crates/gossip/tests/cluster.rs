@@ -1,4 +1,4 @@
-//! Clusters that gossip, simulated: who learns what, and how soon.
+//! Tests of convergence, failure detection and traffic in simulated clusters.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -12,12 +12,12 @@ use world::{Links, World};
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// How long news may take among so many: two periods for each doubling, and a few.
+/// Returns the time allowed for an update to reach all nodes: 4 s, plus 2 s per doubling of the cluster size.
 fn soon(nodes: usize) -> Duration {
     SECOND * (2 * nodes.ilog2() + 4)
 }
 
-/// How long a death may stay unseen: until somebody probes the dead, the probe ends, the suspicion ends, and all have heard.
+/// Returns the time allowed for all nodes to detect a crash: probing, the suspicion timeout and dissemination.
 fn death(settings: &Settings, nodes: usize) -> Duration {
     settings.probe_period * 12 + settings.suspicion(nodes) + soon(nodes)
 }
@@ -185,7 +185,7 @@ fn who_leaves_is_down_without_a_wait() {
 
 #[test]
 fn sides_of_a_partition_find_together_again() {
-    // Shorter and longer than the dead are remembered.
+    // Test partitions that are shorter and longer than `forget_after`.
     for (minutes, seed) in [(1, 14), (25, 15), (25, 16)] {
         let settings = Settings { forget_after: MINUTE * 10, ..Settings::default() };
         let mut world = World::new(12, settings, seed);
@@ -202,7 +202,7 @@ fn sides_of_a_partition_find_together_again() {
         if minutes > 10 {
             assert!(world.running().all(|(_, gossip)| gossip.nodes().count() < 12), "and forgets it");
         }
-        // What changed meanwhile must reach the other side too.
+        // A change made during the partition must also reach the other side.
         let mut changed = groups[3].clone();
         changed.range_version = RangeVersion(2);
         world.call(11, |gossip, now| gossip.learn_descriptors(now, [&changed]));
@@ -254,7 +254,7 @@ fn the_long_dead_are_forgotten_for_good() {
     let forgotten =
         |world: &World| world.running().all(|(_, gossip)| dead.iter().all(|node| gossip.node(*node).is_none()));
     world.run_until(MINUTE * 4, forgotten).expect("they are forgotten");
-    // A newcomer is not told of them, and nobody is reminded.
+    // The forgotten nodes must not reappear on any node, including a new node.
     world.add();
     for _ in 0..60 {
         world.run(SECOND * 3);

@@ -1,4 +1,4 @@
-//! Bytes from elsewhere: whatever they are, they do no harm.
+//! Tests that malformed, truncated and corrupt datagrams cause no panic and no lasting damage.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -17,7 +17,7 @@ fn alone() -> Gossip {
     Gossip::new(identity, Profile::default(), Settings::default(), 1, Instant(0)).unwrap()
 }
 
-/// What a cluster of three says in its first seconds.
+/// Records the datagrams that a three-node cluster sends in its first 10 seconds.
 fn real_datagrams() -> (World, Vec<Bytes>) {
     let settings = Settings { forget_after: Duration::from_secs(60), ..Settings::default() };
     let mut world = World::new(3, settings, 1);
@@ -50,7 +50,7 @@ fn the_engine_may_move_to_another_thread() {
 
 #[test]
 fn a_length_that_lies_allocates_nothing() {
-    // An exchange part, then a list of elements that is said to be four billion long.
+    // An exchange part, followed by a list whose length prefix claims four billion elements.
     let mut bytes = BytesMut::new();
     bytes.put_slice(&[1, 5, 3, 6, 2, 1]);
     bytes.put_u64_le(0);
@@ -120,8 +120,8 @@ proptest! {
             let from = world.slots[1].id;
             let _ = world.call(0, |gossip, now| gossip.handle(now, from, datagram.into()));
         }
-        // What was made up may be believed until it is forgotten, a later boot of somebody for example. Then those that
-        // live find together.
+        // Nodes may accept a corrupt value, such as a higher boot counter, until the entry expires. The running nodes
+        // must converge after that.
         let sent = world.sent();
         world.run(Duration::from_secs(30));
         prop_assert!(world.sent() - sent < 30 * 3 * 40, "nobody argues without end");

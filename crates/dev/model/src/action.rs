@@ -1,4 +1,4 @@
-//! What may happen next.
+//! The model's transitions: which actions are enabled in a state, and their effects.
 
 use crate::ledger::Ledger;
 use crate::mistake::Mistake;
@@ -7,35 +7,35 @@ use crate::sets::{Members, NODES, NodeIndex, Positions, node_name};
 use crate::state::{Entry, Group, GroupId, Kind, Leader, Presence, State};
 use std::fmt;
 
-/// One step.
+/// One transition of the model.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Action {
-    /// The group's leader proposes, these nodes write it to their logs, and so it is decided.
+    /// The leader proposes an entry and a quorum persists it, in one atomic step.
     Decide {
-        /// In which group's log.
+        /// The group whose log gets the entry.
         group: GroupId,
-        /// What.
+        /// The decided entry.
         entry: Entry,
-        /// Who holds it, and all before it, on disk.
+        /// The nodes that persist this entry and all earlier entries.
         quorum: Members,
     },
-    /// A replica's log is filled from the others', and it applies all that it can.
+    /// A replica fetches missing log entries from its peers and applies as many entries as possible.
     Advance(GroupId, NodeIndex),
-    /// A replica's log is filled from the others'.
+    /// A replica fetches missing log entries from its peers.
     CatchUp(GroupId, NodeIndex),
     /// A replica applies its next slot.
     Apply(GroupId, NodeIndex),
-    /// A replica takes another's snapshot.
+    /// The replica on the first node installs a snapshot from the second node.
     Snapshot(GroupId, NodeIndex, NodeIndex),
-    /// A node becomes a learner, by another's snapshot.
+    /// The first node becomes a learner by installing a snapshot from the second node.
     Join(GroupId, NodeIndex, NodeIndex),
-    /// A node's store makes durable what it has.
+    /// A node flushes its store to disk.
     Flush(NodeIndex),
-    /// A node's store makes durable what it has, and a log is cut up to that.
+    /// A node flushes its store and truncates a group's log up to the flushed slot.
     Cut(GroupId, NodeIndex),
-    /// A process dies and comes back.
+    /// A node crashes and restarts.
     Crash(NodeIndex),
-    /// A replica is elected.
+    /// A replica is elected leader.
     Elect(GroupId, NodeIndex),
     /// A removed replica is destroyed.
     Forget(GroupId, NodeIndex),
@@ -65,16 +65,16 @@ impl fmt::Debug for Action {
     }
 }
 
-/// Which steps are asked for.
+/// Selects which actions are generated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pace {
-    /// All that may happen: faults, orders, writes, messages from long ago.
+    /// All actions, including faults, admin operations, writes and long-delayed messages.
     Anything,
-    /// Only what happens by itself once nothing fails and nobody orders anything: messages that somebody still sends.
+    /// Only actions that need no fault or external request. A message arrives only if its sender still retries it.
     ByItself,
 }
 
-/// The steps that single replicas can take by themselves.
+/// Adds the enabled local actions of all replicas.
 pub fn of_replicas(ledger: &Ledger, state: &State, actions: &mut Vec<Action>) {
     let nodes = &state.nodes;
     for node in 0..NODES {
@@ -105,7 +105,7 @@ pub fn of_replicas(ledger: &Ledger, state: &State, actions: &mut Vec<Action>) {
     }
 }
 
-/// Elections: of somebody where nobody leads, and while the budget lasts of somebody else.
+/// Adds the enabled elections. A leaderless group can always hold an election; deposing a leader consumes budget.
 pub fn elections(ledger: &Ledger, state: &State, pace: Pace, actions: &mut Vec<Action>) {
     for group in GroupId::BOTH {
         let members = ledger.decided(group).members;
@@ -113,7 +113,7 @@ pub fn elections(ledger: &Ledger, state: &State, pace: Pace, actions: &mut Vec<A
         if leader.is_some() && (pace == Pace::ByItself || state.budget.elections == 0) {
             continue;
         }
-        // Who was merged away has nothing left to decide.
+        // A group that was merged away has nothing left to decide.
         if ledger.ended(group).is_some() {
             continue;
         }
@@ -131,7 +131,7 @@ pub fn elections(ledger: &Ledger, state: &State, pace: Pace, actions: &mut Vec<A
     }
 }
 
-/// What goes wrong, and what the rest of the node does when it likes.
+/// Adds the crashes, log truncations and learner joins that the budget allows.
 pub fn faults(ledger: &Ledger, state: &State, nodes: usize, actions: &mut Vec<Action>) {
     for node in 0..nodes {
         let leads = |group: &GroupId| {
@@ -165,7 +165,7 @@ fn joins(ledger: &Ledger, state: &State, group: GroupId, node: NodeIndex, action
 }
 
 impl State {
-    /// The state after a step that may be taken.
+    /// Returns the state after `action`, which must be enabled.
     pub fn after(&self, ledger: &Ledger, action: Action) -> State {
         let mut next = *self;
         match action {
@@ -217,7 +217,7 @@ impl State {
             }
             Entry::Configuration(members) => {
                 self.budget.changes[index] -= 1;
-                // A leader that is not among the new members hands over.
+                // A leader that is not in the new configuration steps down.
                 for node in (0..NODES).filter(|node| !members.contains(*node)) {
                     if self.groups[index].leader.is_some_and(|leader| usize::from(leader.node) == node) {
                         self.groups[index].leader = None;
@@ -256,7 +256,7 @@ impl State {
         }
     }
 
-    /// Two states that differ only in what nothing will ever look at become one.
+    /// Normalizes details that no later step can observe, which reduces the number of distinct states.
     fn settle(&mut self, ledger: &Ledger) {
         let orders = self.budget.merges.iter().chain(&self.budget.shifts).any(|left| *left > 0);
         let may_lag = ledger.makes(Mistake::LaggingLeaderAborts) || ledger.rules.singly;

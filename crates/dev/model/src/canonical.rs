@@ -1,13 +1,13 @@
-//! Names of nodes mean nothing: states that differ in names alone are one.
+//! Symmetry reduction: states that differ only by a permutation of the nodes are treated as one state.
 
 use crate::sets::{Members, NODES, NodeIndex};
 use crate::state::{Entry, Group, Node, State};
 
-/// What a node is, with everything that the groups say of it. Nodes that are equal here may change places.
+/// A node's state and its roles in both groups. Nodes with equal signatures are interchangeable.
 type Portrait = (Node, u64);
 
 impl State {
-    /// The same state, with the nodes in the one order that depends on what they are alone.
+    /// Returns the state with the nodes sorted into an order that does not depend on their names.
     #[must_use]
     pub fn canonical(&self) -> State {
         let portraits: [Portrait; NODES] = std::array::from_fn(|node| (self.nodes[node], said_of(self, node)));
@@ -16,7 +16,7 @@ impl State {
         if order.is_sorted() { *self } else { self.renamed(order) }
     }
 
-    /// The same state with the node `order[0]` in the first place, and so on.
+    /// Returns the state with node `order[i]` moved to index `i`.
     #[must_use]
     pub fn renamed(&self, order: [NodeIndex; NODES]) -> State {
         let mut places = [0; NODES];
@@ -42,7 +42,7 @@ impl State {
     }
 }
 
-/// One bit for each thing that a group says of the node.
+/// Encodes the node's roles in both groups as bits: leader, stale leader, and member of each configuration.
 fn said_of(state: &State, node: NodeIndex) -> u64 {
     let of_group = |bits: u64, group: &Group| {
         let leads = group.leader.is_some_and(|leader| usize::from(leader.node) == node);

@@ -1,4 +1,4 @@
-//! Exploring a scenario to the end.
+//! Exhaustive exploration of a scenario with the `stateright` model checker.
 
 use crate::action::{self, Action, Pace};
 use crate::invariants::{Fault, fault};
@@ -12,22 +12,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-/// What holds in every state. Each invariant by itself would compute the ledger anew, so they are one property here;
-/// [`fault`] names the one that fails.
+/// The name of the only checked property. All invariants share one property so that they share one computation of the
+/// ledger. [`fault`] identifies the violated invariant.
 const ALWAYS: &str = "every invariant holds";
 
-/// After how many steps the search for a shortest path is given up: each state that waits for its turn takes memory.
+/// The maximum number of steps in the search for a shortest counterexample. This bounds the memory of the breadth-first
+/// queue.
 const LOOK_FOR_SHORTEST: usize = 50_000_000;
 
-/// A trial as the checker sees it.
+/// The `stateright` model of a [`Trial`].
 struct World {
     trial: Trial,
-    /// What was seen so far. Properties of the kind *sometimes* would be recorded again at each state that shows them.
+    /// A bit set of the witnesses reached so far. A `sometimes` property would be slower, because `stateright` records
+    /// it again in every matching state.
     seen: Arc<AtomicU32>,
 }
 
-/// A step, as the state it leads to: so the ledger of a state is computed once for all that follow it. Which action it was is
-/// found again for the few that are shown.
+/// A transition, represented by its successor state so that all successors share one computation of the ledger. The
+/// actions are reconstructed only for counterexamples.
 #[derive(Clone, Debug, PartialEq)]
 struct Step(State);
 
@@ -77,7 +79,7 @@ impl Model for World {
 }
 
 impl Trial {
-    /// All that may happen next.
+    /// Adds all actions that are enabled in `state`.
     pub fn actions(&self, ledger: &Ledger, state: &State, actions: &mut Vec<Action>) {
         action::of_replicas(ledger, state, actions);
         action::elections(ledger, state, Pace::Anything, actions);
@@ -85,8 +87,8 @@ impl Trial {
         action::faults(ledger, state, self.scenario.nodes, actions);
     }
 
-    /// Explores every state that can be reached, deep paths first: so only few states wait, and memory is for those that were
-    /// seen. If something is wrong somewhere, a shortest path to such a state is looked for.
+    /// Explores all reachable states depth-first, which keeps the queue small. If an invariant is violated, searches
+    /// again for a shortest counterexample.
     pub fn explore(self, threads: usize) -> Report {
         let report = self.find(threads);
         if report.counterexample.is_none() {
@@ -96,12 +98,13 @@ impl Trial {
         if shortest.counterexample.is_some() { shortest } else { report }
     }
 
-    /// Explores every state that can be reached, or stops at the first in which something is wrong.
+    /// Explores all reachable states depth-first, stopping at the first invariant violation.
     pub fn find(self, threads: usize) -> Report {
         self.search(threads, |builder| builder.spawn_dfs().join())
     }
 
-    /// Looks for a shortest path to a state in which something is wrong. Two threads could meet a longer one first.
+    /// Searches breadth-first for a shortest counterexample. Uses one thread, because a parallel search could find a
+    /// longer path first.
     pub fn shortest(self) -> Report {
         self.search(1, |builder| builder.target_state_count(LOOK_FOR_SHORTEST).spawn_bfs().join())
     }
@@ -126,41 +129,41 @@ impl Trial {
     }
 }
 
-/// What came of exploring a scenario.
+/// The result of exploring a scenario.
 #[derive(Debug)]
 pub struct Report {
-    /// Which one.
+    /// The explored scenario.
     pub scenario: Scenario,
-    /// How many states there are, apart from names of nodes.
+    /// The number of distinct states after symmetry reduction.
     pub states: usize,
-    /// How many steps there are from one state to another.
+    /// The number of transitions explored.
     pub steps: usize,
-    /// How long it took.
+    /// The duration of the search.
     pub time: Duration,
-    /// What the scenario promises to show, and did not.
+    /// The expected witnesses that were never reached.
     pub unseen: Vec<Witness>,
-    /// How an invariant is broken, if one is.
+    /// A path to an invariant violation, if any was found.
     pub counterexample: Option<Counterexample>,
 }
 
 impl Report {
-    /// Whether all is as it should be.
+    /// True if no invariant was violated and all expected witnesses were reached.
     pub fn is_good(&self) -> bool {
         self.counterexample.is_none() && self.unseen.is_empty()
     }
 }
 
-/// A shortest path to a state in which something is wrong.
+/// A path to a state that violates an invariant.
 #[derive(Clone, Debug)]
 pub struct Counterexample {
-    /// What is wrong.
+    /// The violation in the final state.
     pub fault: Option<Fault>,
-    /// The steps, each with the state after it.
+    /// Each action with its resulting state.
     pub steps: Vec<(Action, State)>,
 }
 
 impl Counterexample {
-    /// The path again, with nodes that keep their names: the explored states are canonical, so that nodes change places.
+    /// Replays a path with stable node names. Symmetry reduction may permute the nodes between two explored states.
     fn new(trial: Trial, states: impl Iterator<Item = State>) -> Counterexample {
         let ledger_of = |state: &State| Ledger::of(&state.groups, trial.rules);
         let mut states = states;

@@ -1,4 +1,4 @@
-//! What must hold in every state.
+//! The invariants that are checked in every state.
 
 use crate::action::{self, Action, Pace};
 use crate::ledger::{Commit, Ledger, Lock};
@@ -8,31 +8,32 @@ use crate::recovery;
 use crate::sets::{Data, Positions};
 use crate::state::{Entry, GroupId, Operation, Outcome, State};
 
-/// What was found to be wrong.
+/// An invariant violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The scenario needs a longer log than the model has: what follows would not be explored.
+    /// A log has reached the model's capacity, so the exploration would be incomplete.
     LogFull,
-    /// A position belongs to nobody, or to both groups.
+    /// A position is owned by neither group or by both groups.
     RingNotWhole,
-    /// Two leaders answer for a position.
+    /// Two leaders serve reads for the same position.
     TwoAnswer,
-    /// A leader answers for a position and lacks something that was acknowledged there.
+    /// A leader serves reads for a position but lacks an acknowledged write to that position.
     AnswersWithout,
-    /// The two sides of an operation end it differently.
+    /// The two groups disagree on the outcome of an operation.
     TwoOutcomes,
-    /// A group is sealed, and the coordinator has no record that would ever lift the seal.
+    /// A group is sealed, but the coordinator has no pending operation or undelivered decision that could unseal it.
     SealForEver,
-    /// A replica does not hold what its applied slot says.
+    /// A replica's data does not match its applied slot.
     StoreDiffers,
-    /// A majority of a group's members, left alone, could not go on with all that was acknowledged.
+    /// Some majority of a group's members could not recover all acknowledged writes on its own.
     Lost,
-    /// Nothing more happens by itself, and something is locked, unanswered, behind or left over.
+    /// No progress is possible, but a pending operation, undelivered decision, lagging member or obsolete replica
+    /// remains.
     Stuck,
 }
 
 impl Fault {
-    /// What that means, in words.
+    /// Returns a one-line description of the violation.
     pub const fn meaning(self) -> &'static str {
         match self {
             Fault::LogFull => "the scenario needs longer logs than the model has",
@@ -48,10 +49,10 @@ impl Fault {
     }
 }
 
-/// Something that must hold.
+/// A predicate that is true if an invariant holds.
 type Check = fn(&Ledger, &State) -> bool;
 
-/// The first thing that is wrong in the state.
+/// Returns the first invariant violation in `state`, if any.
 pub fn fault(ledger: &Ledger, state: &State) -> Option<Fault> {
     let checks: [(Fault, Check); 9] = [
         (Fault::LogFull, |_, state| GroupId::BOTH.iter().all(|group| !state.group(*group).log.is_full())),
@@ -67,7 +68,7 @@ pub fn fault(ledger: &Ledger, state: &State) -> Option<Fault> {
     checks.into_iter().find(|(_, holds)| !holds(ledger, state)).map(|(fault, _)| fault)
 }
 
-/// Whether each position is claimed by one group. What is sealed is the loser's until the commit.
+/// True if exactly one group owns each position. A sealed position belongs to the source group until the commit.
 fn ring_is_whole(ledger: &Ledger, _: &State) -> bool {
     Positions::EACH.into_iter().all(|position| {
         let claims = |group: &&GroupId| {
@@ -84,8 +85,8 @@ fn ring_is_whole(ledger: &Ledger, _: &State) -> bool {
     })
 }
 
-/// Whether a reader at the group's leader gets an answer: the leader has its lease and has applied its barrier and whatever
-/// was revealed. The second result is what is read.
+/// Returns the data that the group's leader would serve for `position`, or `None` if it would not serve the read. A
+/// leader serves reads only after applying its barrier and all decided entries.
 fn answers(ledger: &Ledger, state: &State, group: GroupId, position: Positions) -> Option<Data> {
     let leader = state.group(group).leader?;
     let own = state.replica(group, usize::from(leader.node));
@@ -142,10 +143,10 @@ fn stores_agree(ledger: &Ledger, state: &State) -> bool {
     GroupId::BOTH.into_iter().all(|group| {
         state.live(group).all(|node| {
             let store = state.replica(group, node).store;
-            // What was merged away hands its data over.
+            // A replica of a merged group is empty once the local target replica has imported its data.
             let handed_over = ledger.ended(group).is_some() && store.data == Data::NONE;
             let due = ledger.due(group, store.applied);
-            // What the gainer has is not in every store of the loser.
+            // A source replica may lack the data that the target group has already imported.
             let without = |commit: Commit| store.data == due.outside(commit.begin.moves);
             handed_over || store.data == due || ledger.taken(&state.nodes, group, node).is_some_and(without)
         })
@@ -159,7 +160,7 @@ fn nothing_is_lost(ledger: &Ledger, state: &State) -> bool {
         .all(|group| recovery::useless_majority(ledger, state, group).is_none())
 }
 
-/// Whether nothing happens any more unless something fails or is ordered.
+/// True if no action is enabled except faults and external requests.
 pub fn is_at_rest(ledger: &Ledger, state: &State) -> bool {
     let mut actions: Vec<Action> = Vec::new();
     action::of_replicas(ledger, state, &mut actions);
@@ -172,7 +173,7 @@ pub fn is_at_rest(ledger: &Ledger, state: &State) -> bool {
     actions.is_empty()
 }
 
-/// Whether everybody is where they should be once all has come to rest.
+/// True if all operations are finished, all members are up to date, and all obsolete replicas are destroyed.
 fn all_is_done(ledger: &Ledger, state: &State) -> bool {
     GroupId::BOTH.into_iter().all(|group| {
         if ledger.ended(group).is_some() {

@@ -1,57 +1,58 @@
-//! The replicated state of a group: what applying a part of its log makes of it.
+//! Derives each group's replicated state from its log.
 //!
-//! A state of the model holds the logs alone. What follows from them is computed anew for each state, once, as its
-//! [`Ledger`]. Data is not in a machine: that lies in the nodes' stores, and may be missing there.
+//! A model state stores the logs but not the state machines. The [`Ledger`] replays both logs to compute the state
+//! machine at every slot. User data is modelled separately in each node's store, so that the model can detect data
+//! loss.
 
 use crate::mistake::Mistake;
 use crate::sets::{Data, Members, Positions};
 use crate::state::{Begin, Entry, Group, GroupId, Kind, LOG, Operation, Outcome, Slot};
 
-/// How many decisions an outbox has room for; one that is over it is lost, which the invariants would show.
+/// The capacity of an outbox. A decision that does not fit is dropped, which the invariants would detect.
 const OUTBOX: usize = 4;
 
-/// How many commits of one group a run may have.
+/// The maximum number of commits per group in one execution.
 const COMMITS: usize = 3;
 
-/// Why a group is locked.
+/// A group's role in its pending operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lock {
-    /// It coordinates the operation that began at this slot.
+    /// The group coordinates the operation that began at this slot.
     Coordinates(Slot),
-    /// It voted yes, at this slot.
+    /// The group voted yes for the operation at this slot.
     Participates(Operation, Slot),
 }
 
-/// A decision that the other side has not acknowledged.
+/// A decision that the source group has not acknowledged yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sent {
-    /// Where the operation began.
+    /// The slot of the operation's `Begin` entry.
     pub begin: Slot,
-    /// How it ended.
+    /// The outcome of the operation.
     pub outcome: Outcome,
-    /// Where that was decided.
+    /// The slot of the operation's `Decide` entry.
     pub decided: Slot,
 }
 
-/// A commit that takes effect.
+/// A committed range transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Commit {
-    /// Of which operation.
+    /// The operation's ID.
     pub operation: Operation,
-    /// What it began with.
+    /// The operation's parameters.
     pub begin: Begin,
-    /// The slot of the loser's yes-vote.
+    /// The slot of the yes vote in the source group's log.
     pub seal: Slot,
-    /// Where it is decided, in the gainer's log.
+    /// The slot of the commit in the target group's log.
     pub decided: Slot,
 }
 
 /// A group's replicated state.
 #[derive(Clone, Copy, Debug)]
 pub struct Machine {
-    /// What it owns, sealed or not.
+    /// The positions that the group owns, including sealed positions.
     pub range: Positions,
-    /// What of it is sealed.
+    /// The positions that are sealed for a transfer and therefore not served.
     pub sealed: Positions,
     /// The range version.
     pub version: u8,
@@ -59,28 +60,29 @@ pub struct Machine {
     pub members: Members,
     /// The configuration's version.
     pub configuration: u8,
-    /// After which slot the configuration is in force.
+    /// The first slot that uses the current configuration.
     pub configured: Slot,
-    /// Why it is locked, if it is.
+    /// The pending operation, if any.
     pub lock: Option<Lock>,
-    /// Yes-votes and outcomes heard.
+    /// The number of yes votes and outcomes applied. A prepare must match this count, which invalidates delayed
+    /// prepares.
     pub count: u8,
-    /// Decisions under way.
+    /// The undelivered decisions.
     pub outbox: [Option<Sent>; OUTBOX],
 }
 
 impl Machine {
-    /// The decision of that operation, if it is under way.
+    /// Returns the undelivered decision of the operation that began at slot `begin`.
     pub fn sent(&self, begin: Slot) -> Option<Sent> {
         self.outbox.iter().flatten().find(|sent| sent.begin == begin).copied()
     }
 
-    /// All decisions under way.
+    /// Returns all undelivered decisions.
     pub fn outbox(&self) -> impl Iterator<Item = Sent> + '_ {
         self.outbox.iter().flatten().copied()
     }
 
-    /// Whether it answers for these positions.
+    /// True if the group owns all of `positions` and has sealed none of them.
     pub const fn answers(&self, positions: Positions) -> bool {
         self.range.minus(self.sealed).covers(positions)
     }
@@ -100,20 +102,21 @@ impl Machine {
     }
 }
 
-/// By which rules the groups play.
+/// The protocol variant to check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rules {
-    /// The mistake that is planted, if one is.
+    /// The planted bug, if any.
     pub mistake: Option<Mistake>,
-    /// Whether replicas take every step singly. Otherwise steps that nothing can tell apart are taken together.
+    /// True if every replica step is a separate action. Otherwise steps are combined if no observer could tell them
+    /// apart.
     pub singly: bool,
-    /// Whether the loser hears of a commit only once every member of the gainer has assembled.
+    /// True if the source group learns of a commit only after every member of the target group has imported the data.
     pub waits: bool,
 }
 
-/// What follows from the two logs.
+/// The state derived from the two logs: state machines, commits and expected data.
 pub struct Ledger {
-    /// By which rules.
+    /// The protocol variant.
     pub rules: Rules,
     groups: [Group; 2],
     machines: [[Machine; LOG + 1]; 2],
@@ -122,7 +125,7 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// What follows from these logs.
+    /// Replays the logs of both groups.
     pub fn of(groups: &[Group; 2], rules: Rules) -> Ledger {
         let first = GroupId::BOTH.map(|group| first_machine(groups, group));
         let mut ledger = Ledger {
@@ -140,7 +143,8 @@ impl Ledger {
                 ledger.machines[group.index()][usize::from(slot) + 1] = machine;
             }
         }
-        // What a gainer is due depends on what its loser was due before, and each commit is one such step.
+        // The target's expected data depends on the source's expected data at the seal. Each pass resolves one more
+        // commit.
         let commits = ledger.commits.iter().flatten().flatten().count();
         for _ in 0..=commits {
             GroupId::BOTH.into_iter().for_each(|group| ledger.fill_due(group));
@@ -148,37 +152,37 @@ impl Ledger {
         ledger
     }
 
-    /// Whether that mistake is planted.
+    /// True if `mistake` is the planted bug.
     pub fn makes(&self, mistake: Mistake) -> bool {
         self.rules.mistake == Some(mistake)
     }
 
-    /// How many slots of the group are decided.
+    /// Returns the number of decided slots in the group's log.
     pub const fn len(&self, group: GroupId) -> Slot {
         self.groups[group.index()].log.len()
     }
 
-    /// What is decided for the group's slot.
+    /// Returns the entry at `slot` in the group's log.
     pub fn entry(&self, group: GroupId, slot: Slot) -> Entry {
         self.groups[group.index()].log.at(slot)
     }
 
-    /// What the group is after the slots before `upto`.
+    /// Returns the group's state machine after applying the slots before `upto`.
     pub fn machine(&self, group: GroupId, upto: Slot) -> &Machine {
         &self.machines[group.index()][usize::from(upto)]
     }
 
-    /// What the group is after all that is decided.
+    /// Returns the group's state machine after applying all decided slots.
     pub fn decided(&self, group: GroupId) -> &Machine {
         self.machine(group, self.len(group))
     }
 
-    /// What a replica holds that has applied the slots before `upto`, if nothing is lost.
+    /// Returns the data that a replica must hold after applying the slots before `upto`.
     pub const fn due(&self, group: GroupId, upto: Slot) -> Data {
         self.due[group.index()][upto as usize]
     }
 
-    /// What the operation began with.
+    /// Returns the parameters of `operation`.
     pub fn begin(&self, operation: Operation) -> Begin {
         match self.entry(operation.coordinator, operation.begin) {
             Entry::Begin(begin) => begin,
@@ -186,22 +190,23 @@ impl Ledger {
         }
     }
 
-    /// The commits that the group has gained by, in order.
+    /// Returns the commits whose target is `group`, in log order.
     pub fn commits(&self, group: GroupId) -> impl DoubleEndedIterator<Item = Commit> + '_ {
         self.commits[group.index()].iter().flatten().copied()
     }
 
-    /// The commit of the group that is decided at the slot.
+    /// Returns the commit at `slot` in the group's log, if any.
     pub fn commit_at(&self, group: GroupId, slot: Slot) -> Option<Commit> {
         self.commits(group).find(|commit| commit.decided == slot)
     }
 
-    /// The commit by which the other group has taken over all that this one had.
+    /// Returns the commit that merged `group` into the other group, if any.
     pub fn ended(&self, group: GroupId) -> Option<Commit> {
         self.commits(group.other()).find(|commit| commit.begin.kind == Kind::Merge)
     }
 
-    /// How the operation ended, if that is decided: the last word, should there be two.
+    /// Returns the outcome of `operation`, if decided. If a planted bug caused two decisions, returns the later
+    /// outcome.
     pub fn outcome(&self, operation: Operation) -> Option<Outcome> {
         let group = operation.coordinator;
         (operation.begin..self.len(group)).rev().find_map(|slot| {
@@ -210,21 +215,21 @@ impl Ledger {
         })
     }
 
-    /// The slot of the loser's yes-vote for the operation.
+    /// Returns the slot at which the source group voted yes for `operation`.
     pub fn vote(&self, operation: Operation) -> Option<Slot> {
         let group = operation.coordinator.other();
         (0..self.len(group))
             .find(|slot| self.machine(group, slot + 1).lock == Some(Lock::Participates(operation, *slot)))
     }
 
-    /// Every operation that the group began.
+    /// Returns all operations that `group` has begun.
     pub fn began(&self, group: GroupId) -> impl Iterator<Item = Operation> + '_ {
         (0..self.len(group))
             .filter(move |slot| self.machine(group, slot + 1).lock == Some(Lock::Coordinates(*slot)))
             .map(move |begin| Operation { coordinator: group, begin })
     }
 
-    /// Whether the loser votes yes.
+    /// True if a source group in state `machine` would vote yes for `begin`.
     pub fn votes_yes(&self, machine: &Machine, begin: &Begin) -> bool {
         machine.lock.is_none()
             && machine.version == begin.theirs.version
@@ -298,7 +303,8 @@ impl Ledger {
             let began = self.begin(Operation { coordinator: group, begin });
             machine.range = machine.range.and(began.moves);
             machine.version = version_after(&began);
-            // Who ends has no lock that an earlier decision could lift, and nobody is left to acknowledge one.
+            // Drop the earlier decisions for the merged group, which no longer needs them and can never acknowledge
+            // them.
             if began.kind == Kind::Merge && !self.makes(Mistake::OutboxToTheDead) {
                 machine.outbox = [None; OUTBOX];
             }
@@ -325,7 +331,7 @@ impl Ledger {
     }
 }
 
-/// What a group is before anything is decided.
+/// Returns the group's state machine for an empty log.
 fn first_machine(groups: &[Group; 2], group: GroupId) -> Machine {
     Machine {
         range: match group {
@@ -343,7 +349,7 @@ fn first_machine(groups: &[Group; 2], group: GroupId) -> Machine {
     }
 }
 
-/// The range version of both sides after a commit: above that of everybody the positions came from.
+/// Returns the range version of both groups after a commit. The version is higher than that of any previous owner.
 fn version_after(begin: &Begin) -> u8 {
     begin.own.version.max(begin.theirs.version) + 1
 }

@@ -1,25 +1,30 @@
-//! Scatter's operations between groups as a small model, explored state by state, to the end.
+//! An exhaustive model checker for Scatter's merge and repartition protocol.
 //!
-//! The simulator runs the real code through many histories; this explores *every* history of something much smaller. It is
-//! for the protocol, not for the code: two groups on three or four nodes, each with a log whose entries are decided at once by
-//! a majority that holds all before them. How Paxos gets there is the matter of the simulator.
+//! The simulator runs the real code through many random executions. This crate explores *every* execution of a much
+//! smaller abstraction, so it checks the protocol and not the implementation. The model has two groups on three or four
+//! nodes. Paxos is abstracted away: a majority that holds all earlier entries decides an entry in one atomic step.
 //!
-//! ```text
-//!            Scenario: who is there, what may happen          Mistake: what is planted
-//!                     |                                          |
-//! State  --Ledger--> what follows from the logs (machines, commits, votes, data that is due)
-//!   |                 |
-//!   +-- Action ------ what may happen next: proposals of leaders, steps of replicas, faults
-//!   +-- Fault ------- what must never be;   Witness: what must be seen once
-//! ```
+//! A range transfer is a two-phase commit. The *target* group coordinates the transfer and gains positions. The
+//! *source* group votes and seals those positions. After the commit, each target replica *imports* the data from the
+//! source replica on the same node.
 //!
-//! - **Messages** are not in the state. Whatever a group ever said of a decided entry may arrive at any time, any number of
-//!   times, or never: so it can be read from the sender's log. Only answers that depend on how far the one who answers has
-//!   got are taken from that replica.
-//! - **A replica** is a log on disk, a store, and what of the store a crash would leave.
-//! - **Names of nodes** mean nothing: states are explored up to exchanging them.
+//! | type | purpose |
+//! | --- | --- |
+//! | `Scenario` | the initial cluster, and a budget of operations and faults |
+//! | `State` | both groups' logs and every node's replicas |
+//! | `Ledger` | the state machines, commits and expected data derived from the logs |
+//! | `Action` | a transition: a decided proposal, a replica step or a fault |
+//! | `Fault` | an invariant violation |
+//! | `Witness` | a situation that a scenario must reach |
+//! | `Mistake` | a planted protocol bug |
 //!
-//! `docs/internals/model.md` says what is left out, and why that is fair.
+//! - **Messages** are not part of the state. A message about a decided entry may arrive at any time, repeatedly or
+//!   never, so the receiver reads the sender's log instead. Only replies that depend on a replica's applied slot are
+//!   read from that replica.
+//! - **A replica** consists of a durable log, a store, and the flushed copy of the store that survives a crash.
+//! - **Nodes are symmetric**, so states that differ only in node names are explored once.
+//!
+//! `docs/internals/model.md` explains what the model omits and why.
 
 pub mod action;
 pub mod canonical;

@@ -1,4 +1,4 @@
-//! `scatter-model`: explores the model, or shows what a planted mistake does.
+//! The `scatter-model` command: checks the scenarios, or checks that planted bugs are detected.
 
 use clap::{Parser, Subcommand, ValueEnum};
 use scatter_model::check::{Counterexample, Report};
@@ -8,28 +8,28 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Instant;
 
-/// Scatter's operations between groups as a small model, explored to the end.
+/// Exhaustively checks a small model of Scatter's merge and repartition protocol.
 #[derive(Parser)]
 #[command(version)]
 struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,
-    /// How many threads; as many as there are processors if not given.
+    /// The number of threads. Defaults to the number of CPUs.
     #[arg(long, global = true)]
     threads: Option<usize>,
 }
 
 #[derive(Subcommand)]
 enum Command {
-    /// Explore every scenario (what happens if no command is given), or one.
+    /// Check the scenarios (the default command).
     Run {
-        /// Only this scenario.
+        /// Check only this scenario.
         #[arg(long, value_parser = named)]
         scenario: Option<Scenario>,
     },
-    /// Plant every mistake, or one, and show what comes of it.
+    /// Enable each planted bug in turn and report the invariant that it violates.
     Planted {
-        /// Only this mistake, with the shortest path to what goes wrong.
+        /// Enable only this bug, and print a shortest counterexample.
         #[arg(long)]
         mistake: Option<Mistake>,
     },
@@ -59,7 +59,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Explores the scenarios; whether all is well.
+/// Explores the scenarios. Returns true if all of them pass.
 fn explore(scenarios: &[Scenario], threads: usize) -> io::Result<bool> {
     let mut out = io::stdout().lock();
     let mut good = true;
@@ -84,7 +84,7 @@ fn explore(scenarios: &[Scenario], threads: usize) -> io::Result<bool> {
     Ok(good)
 }
 
-/// Plants every mistake; whether each shows as it should.
+/// Checks every planted bug. Returns true if each bug has its expected result.
 fn planted(threads: usize) -> io::Result<bool> {
     let mut out = io::stdout().lock();
     let mut good = true;
@@ -105,7 +105,7 @@ fn planted(threads: usize) -> io::Result<bool> {
     Ok(good)
 }
 
-/// Shows the shortest path to what the mistake does.
+/// Prints a shortest counterexample for a planted bug. Returns true if the bug has its expected result.
 fn show(mistake: Mistake, threads: usize) -> io::Result<bool> {
     let planted = mistake.planted();
     let report = planted.search(threads);

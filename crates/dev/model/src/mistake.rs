@@ -1,4 +1,4 @@
-//! Deliberate mistakes: each must be found, in a world as small as will do.
+//! Planted protocol bugs, each with the smallest scenario that exposes it.
 
 use crate::check::Report;
 use crate::invariants::Fault;
@@ -6,68 +6,69 @@ use crate::scenario::{MERGE, QUIET, SHIFT, Scenario};
 use crate::state::Budget;
 use clap::ValueEnum;
 
-/// A mistake in the protocol, planted to show that the model would see it.
+/// A deliberate protocol bug, used to test that the model detects violations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, ValueEnum)]
 pub enum Mistake {
-    /// The loser votes yes although the count in the prepare is not its own.
+    /// The source group votes yes for a delayed prepare whose operation count is out of date.
     LatePrepareLocks,
-    /// A leader of the coordinator says *aborted* of what it has no record of, whether or not it has applied its barrier.
+    /// The coordinator's leader reports an unknown operation as aborted, even before applying its barrier.
     LaggingLeaderAborts,
-    /// A node buries the loser's replica as soon as it has heard of the commit.
+    /// A node tombstones its source replica as soon as it learns that the merge has committed.
     BuriedAtDecision,
-    /// A node buries the loser's replica although its store could still lose the merge.
+    /// A node tombstones its source replica before flushing the merge.
     BuriedBeforeFlush,
-    /// A leader commits although the loser's replica beside it has not applied the seal.
+    /// The target's leader commits before the source replica on its node has applied the seal.
     CommitUnseen,
-    /// A node buries the loser's replica as soon as its own store holds the merge durably.
+    /// A node tombstones its source replica after flushing the merge, without waiting for the other members.
     BuriedWhileOthersLag,
-    /// A tombstone of a group that was merged away does not tell a learner that asks.
+    /// A node with the tombstone of a merged group does not report the merge to the group's learners.
     LeftoversUntold,
-    /// A node that left the gainer is not told what to do with its replica of the loser.
+    /// A node that was removed from the target group never destroys its source replica.
     LeaverUntold,
-    /// A replica whose machine stands still takes no snapshot, although the logs of the others no longer have what the loser's
-    /// replica beside it lacks.
+    /// A stalled target replica installs no snapshot, although peers have truncated the entries that the local source
+    /// replica needs.
     StandsForEver,
-    /// A replica that has not assembled counts for a change of members.
+    /// A replica counts towards the quorum of a membership change before importing the source's data.
     UnassembledCounts,
-    /// A replica takes over what the loser's replica beside it has, however little it has applied.
+    /// A target replica imports from a source replica that has not applied the seal.
     CommitWithoutTail,
-    /// An abort that is decided after the commit replaces it.
+    /// An abort that is decided after the commit overrides the commit.
     AbortAfterCommit,
-    /// Members change in spite of a lock.
+    /// A group changes its membership while an operation is pending.
     ChangeWhileLocked,
-    /// A leader changes members although it has not applied its whole log, where a lock may wait.
+    /// A leader changes the membership before applying its whole log, which may contain a pending operation.
     ChangeBeforeApplied,
-    /// The loser's prepare does not look at the configuration that the coordinator has seen.
+    /// The source group votes without checking the configuration version that the coordinator saw.
     PrepareIgnoresConfiguration,
-    /// The loser acknowledges an abort of an operation that it does not know, and does not log it.
+    /// The source group acknowledges the abort of an unknown operation without logging the abort.
     AbortNotCounted,
-    /// The loser's leader goes on answering readers between the decision of the seal and its own applying it.
+    /// The source's leader keeps serving reads while the seal is decided but not yet applied.
     LoserAnswers,
-    /// A removed replica of the loser forgets although the gainer's replica beside it has not assembled.
+    /// A removed source replica is destroyed before the local target replica has imported its data.
     ForgetsWhatParted,
-    /// A replica of the loser takes a snapshot past a seal although the gainer's replica beside it has not assembled.
+    /// A source replica installs a snapshot from after the transfer before the local target replica has imported the
+    /// data.
     SnapshotPastSeal,
-    /// A replica of the loser takes a snapshot that leaves out what is sealed, although the gainer's replica beside it has not
-    /// assembled.
+    /// A source replica installs a snapshot that omits the sealed range before the local target replica has imported
+    /// that range.
     SnapshotOfTaken,
-    /// The commit of a merge leaves in the outbox what was meant for the group that ends.
+    /// A merge commit does not remove the decisions for the merged group from the outbox.
     OutboxToTheDead,
 }
 
-/// A mistake, where it shows, and how.
+/// The test case for a planted bug.
 #[derive(Clone, Copy, Debug)]
 pub struct Planted {
-    /// The mistake.
+    /// The planted bug.
     pub mistake: Mistake,
-    /// The smallest world in which it shows.
+    /// The smallest scenario that exposes the bug.
     pub scenario: Scenario,
-    /// What goes wrong; nothing, if the rule only spares snapshots and waiting.
+    /// The expected violation. `None` if the broken rule is only an optimization that avoids snapshots or waiting.
     pub shows: Option<Fault>,
 }
 
 impl Planted {
-    /// Looks for a shortest path to what goes wrong, or at every state if nothing should.
+    /// Searches for a shortest counterexample, or explores all states if no violation is expected.
     pub fn search(&self, threads: usize) -> Report {
         let trial = self.scenario.with(Some(self.mistake));
         if self.shows.is_some() { trial.shortest() } else { trial.find(threads) }
@@ -75,7 +76,7 @@ impl Planted {
 }
 
 impl Mistake {
-    /// Where and how it shows.
+    /// Returns the test case for this bug.
     pub const fn planted(self) -> Planted {
         let (budget, shows) = self.effect();
         let nodes = if budget.changes[0] + budget.changes[1] > 0 { 4 } else { 3 };

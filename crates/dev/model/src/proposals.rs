@@ -1,4 +1,4 @@
-//! What a leader proposes, and who must hold it.
+//! The entries that a leader can propose, and the quorums that can decide them.
 
 use crate::action::{Action, Pace};
 use crate::ledger::{Ledger, Lock, Machine, Sent};
@@ -6,7 +6,7 @@ use crate::mistake::Mistake;
 use crate::sets::{Data, Members, NODES, NodeIndex, Positions};
 use crate::state::{Begin, Entry, GroupId, Kind, Operation, Outcome, Seen, Slot, State};
 
-/// A leader that acts: it has applied what was decided when it was elected.
+/// A leader that has applied its barrier and may therefore propose entries.
 struct Acting<'a> {
     ledger: &'a Ledger,
     state: &'a State,
@@ -16,10 +16,10 @@ struct Acting<'a> {
     machine: &'a Machine,
 }
 
-/// The proposals that may be decided next.
+/// Adds an action for each possible proposal and each quorum that can decide it.
 pub fn proposals(ledger: &Ledger, state: &State, pace: Pace, actions: &mut Vec<Action>) {
     for group in GroupId::BOTH {
-        // Who was merged away is locked for good: it votes no, and nothing it still heard would change anything.
+        // A group that was merged away rejects all prepares, and no message can change its state.
         if ledger.ended(group).is_some() {
             continue;
         }
@@ -35,7 +35,7 @@ pub fn proposals(ledger: &Ledger, state: &State, pace: Pace, actions: &mut Vec<A
             leader.changes(&mut entries);
         }
         for entry in entries {
-            // What it has proposed and not applied yet it does not propose again.
+            // The leader does not repeat a proposal that is decided but not yet applied.
             if state.group(group).log.from(leader.applied).contains(&entry) {
                 continue;
             }
@@ -54,7 +54,8 @@ fn acting<'a>(ledger: &'a Ledger, state: &'a State, group: GroupId) -> Option<Ac
 }
 
 impl Acting<'_> {
-    /// Commit, once the vote is there and the loser's replica beside this leader has applied the seal. Abort at any time.
+    /// Proposes decisions. A commit needs a yes vote that the source replica on the leader's node has applied. An abort
+    /// is always possible.
     fn decisions(&self, entries: &mut Vec<Entry>) {
         let unseen = self.ledger.makes(Mistake::CommitWithoutTail) || self.ledger.makes(Mistake::CommitUnseen);
         let overrides = self.ledger.makes(Mistake::AbortAfterCommit);
@@ -74,7 +75,8 @@ impl Acting<'_> {
         }
     }
 
-    /// A prepare, of any operation that the other group ever began: it may have been under way for long.
+    /// Proposes a prepare for any operation that the other group has ever begun, because messages can be delayed
+    /// indefinitely.
     fn votes(&self, pace: Pace, entries: &mut Vec<Entry>) {
         for operation in self.ledger.began(self.group.other()) {
             let is_sent = pace == Pace::Anything || self.neighbour_holds(Lock::Coordinates(operation.begin));
@@ -84,7 +86,7 @@ impl Acting<'_> {
         }
     }
 
-    /// The leader of the other group that acts, as far as it has applied.
+    /// Returns the applied state of the other group's active leader.
     fn neighbour(&self) -> Option<&Machine> {
         acting(self.ledger, self.state, self.group.other()).map(|leader| {
             let Acting { group, applied, .. } = leader;
@@ -96,7 +98,7 @@ impl Acting<'_> {
         self.neighbour().is_some_and(|machine| machine.lock == Some(lock))
     }
 
-    /// The outcome of an operation that this group takes part in, or has never heard of.
+    /// Proposes the outcomes of the other group's operations, including operations that this group never voted on.
     fn outcomes(&self, pace: Pace, entries: &mut Vec<Entry>) {
         for operation in self.ledger.began(self.group.other()) {
             let holds = matches!(self.machine.lock, Some(Lock::Participates(held, _)) if held == operation);
@@ -118,8 +120,8 @@ impl Acting<'_> {
         }
     }
 
-    /// Whether the coordinator keeps the commit to itself, for one of its members has not assembled. What was said before members
-    /// changed may still be under way.
+    /// True if the coordinator withholds the commit because one of its members has not imported the data. A commit
+    /// message sent before a membership change may still be in flight.
     fn waits_for_members(&self, pace: Pace, operation: Operation) -> bool {
         let coordinator = operation.coordinator;
         let all_told = |members: Members| members.iter().all(|node| self.state.nodes[node].told);
@@ -130,7 +132,8 @@ impl Acting<'_> {
         self.ledger.rules.waits && !all_told(now.members) && !then.is_some_and(|then| all_told(then.members))
     }
 
-    /// Planted: whoever leads the coordinator, or believes it does, says *aborted* of what it has no record of.
+    /// Planted bug: true if a current or stale leader of the coordinator has no record of `operation` and reports it as
+    /// aborted.
     fn is_told_of_an_abort(&self, operation: Operation) -> bool {
         if !self.ledger.makes(Mistake::LaggingLeaderAborts) {
             return false;
@@ -146,7 +149,7 @@ impl Acting<'_> {
         })
     }
 
-    /// Decisions that nobody needs any more.
+    /// Proposes to remove acknowledged decisions from the outbox.
     fn closes(&self, entries: &mut Vec<Entry>) {
         for Sent { begin, outcome, .. } in self.machine.outbox() {
             let operation = Operation { coordinator: self.group, begin };
@@ -164,7 +167,7 @@ impl Acting<'_> {
         }
     }
 
-    /// Planted: the loser acknowledges what it does not know, and logs nothing.
+    /// Planted bug: true if the source group acknowledges the abort of an unknown operation without logging it.
     fn is_acknowledged_unread(&self, operation: Operation, outcome: Outcome) -> bool {
         let unknown =
             |machine: &Machine| !matches!(machine.lock, Some(Lock::Participates(held, _)) if held == operation);
@@ -173,7 +176,8 @@ impl Acting<'_> {
             && self.neighbour().is_some_and(unknown)
     }
 
-    /// An order to gain what the neighbour has. What the neighbour is, one of its leaders said, perhaps one that lags.
+    /// Proposes to begin a merge or repartition. The proposal uses the neighbour's state as reported by a possibly
+    /// stale leader.
     fn begins(&self, entries: &mut Vec<Entry>) {
         let own = Seen { version: self.machine.version, configuration: self.machine.configuration };
         let under_way =
@@ -200,7 +204,7 @@ impl Acting<'_> {
         entries.dedup();
     }
 
-    /// What those who lead the other group, or believe they do, take it to be.
+    /// Returns the applied states of the other group's current and stale leaders.
     fn inspected(&self) -> impl Iterator<Item = &Machine> {
         let other = self.group.other();
         let leader = acting(self.ledger, self.state, other).map(|leader| leader.node);
@@ -223,7 +227,7 @@ impl Acting<'_> {
         }
     }
 
-    /// A change of members: somebody who has joined comes in for somebody else.
+    /// Proposes membership changes in which a learner is added or replaces a member.
     fn changes(&self, entries: &mut Vec<Entry>) {
         let locked = self.machine.lock.is_some() && !self.ledger.makes(Mistake::ChangeWhileLocked);
         let behind = self.applied < self.ledger.len(self.group) && !self.ledger.makes(Mistake::ChangeBeforeApplied);
@@ -236,7 +240,8 @@ impl Acting<'_> {
                 && !self.ledger.was_removed(self.group, *node)
                 && self.state.replica(self.group, *node).is_live()
         };
-        // Groups that differ are aligning for an operation, and policies respect that.
+        // Groups with different members are aligning for a transfer, so policies allow only changes that make the
+        // members equal.
         let neighbours = self.ledger.decided(self.group.other()).members;
         let wanted = |next: &Members| members == neighbours || *next == neighbours;
         for newcomer in (0..NODES).filter(joined) {
@@ -246,7 +251,8 @@ impl Acting<'_> {
         }
     }
 
-    /// Every least set of nodes by which the entry is decided. They take all that is before it from the leader.
+    /// Returns every minimal quorum for `entry` that includes the leader. The quorum also receives all earlier entries
+    /// from the leader.
     fn quorums(&self, entry: Entry) -> impl Iterator<Item = Members> {
         let members = self.ledger.decided(self.group).members;
         let next = match entry {

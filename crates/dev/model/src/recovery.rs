@@ -1,17 +1,17 @@
-//! Whether what was acknowledged could be had again from a majority alone.
+//! The durability check: every majority must be able to recover all acknowledged writes on its own.
 
 use crate::ledger::Ledger;
 use crate::replicas::{self, Nodes};
 use crate::sets::{Members, NODES, NodeIndex};
 use crate::state::{GroupId, Node, State};
 
-/// A majority of a group's members from which alone the group could not go on with all that was acknowledged.
+/// Returns a majority of the group's members that could not recover all acknowledged writes, if there is one.
 pub fn useless_majority(ledger: &Ledger, state: &State, group: GroupId) -> Option<Members> {
     let members = ledger.decided(group).members;
     members.least_majorities().find(|majority| !recovers(ledger, state, group, *majority))
 }
 
-/// Whether the group goes on if all others are lost, and these lose what they have not flushed.
+/// True if `survivors` can recover the group after they lose their unflushed state and all other nodes are lost.
 fn recovers(ledger: &Ledger, state: &State, group: GroupId, survivors: Members) -> bool {
     let mut nodes = state.nodes;
     for (node, place) in nodes.iter_mut().enumerate() {

@@ -1,6 +1,8 @@
-//! What a single node can do with its two replicas: catch up, apply, assemble, take a snapshot, flush, crash, forget.
+//! A node's local steps: catching up, applying, importing, installing snapshots, flushing, crashing and destroying
+//! replicas.
 //!
-//! These steps need the ledger and the nodes alone, so [recovery](crate::recovery) can take them with a part of the nodes.
+//! These steps depend only on the ledger and the nodes, so the [durability check](crate::recovery) can run them on a
+//! subset of the nodes.
 
 use crate::ledger::{Commit, Ledger, Lock};
 use crate::mistake::Mistake;
@@ -10,7 +12,7 @@ use crate::state::{Entry, GroupId, Kind, Node, Outcome, Presence, Replica, Slot,
 /// All nodes.
 pub type Nodes = [Node; NODES];
 
-/// A node's replica of a group.
+/// Returns the node's replica of `group`.
 pub const fn replica(nodes: &Nodes, group: GroupId, node: NodeIndex) -> &Replica {
     &nodes[node].replicas[group.index()]
 }
@@ -20,20 +22,20 @@ const fn replica_mut(nodes: &mut Nodes, group: GroupId, node: NodeIndex) -> &mut
 }
 
 impl Ledger {
-    /// Whether the node's replica of the group has taken over all that the group ever gained.
+    /// True if the node's replica has imported the data of every transfer into `group`.
     pub fn has_assembled(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> bool {
         let gained = self.commits(group).next_back();
         gained.is_none_or(|commit| replica(nodes, group, node).store.applied > commit.decided)
     }
 
-    /// Whether a replica of the gainer on this node has yet to take over what the commit moved.
+    /// True if the node has a target replica that has not yet imported the data of `commit`.
     pub fn awaits(&self, nodes: &Nodes, node: NodeIndex, commit: &Commit) -> bool {
         let gainer = replica(nodes, commit.operation.coordinator, node);
         gainer.is_live() && gainer.store.applied <= commit.decided
     }
 
-    /// Whether the node's replica of the group has ended: the group was merged away, and the gainer's replica beside it has
-    /// assembled, or has left. It votes no more, but keeps its log.
+    /// True if `group` was merged away and the node's target replica has imported the data or was destroyed. The source
+    /// replica then stops voting but keeps its log.
     pub fn has_ended(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> bool {
         self.ended(group).is_some_and(|commit| {
             let gainer = replica(nodes, group.other(), node);
@@ -41,7 +43,8 @@ impl Ledger {
         })
     }
 
-    /// What the loser's replica on this node holds of what moved, once it has applied the seal.
+    /// Returns the data of `commit` from the node's source replica. Returns `None` if that replica has not applied the
+    /// seal or lacks the data.
     pub fn part_beside(&self, nodes: &Nodes, node: NodeIndex, commit: &Commit) -> Option<Data> {
         let loser = commit.operation.coordinator.other();
         let beside = replica(nodes, loser, node);
@@ -55,14 +58,14 @@ impl Ledger {
         }
         let lock = self.machine(loser, store.applied).lock;
         if store.applied > commit.seal && lock == Some(Lock::Participates(commit.operation, commit.seal)) {
-            // A snapshot may have left out what is sealed.
+            // A snapshot may have omitted the sealed range.
             return store.data.holds(moves.first_data()).then(|| store.data.at(moves));
         }
         let parted = store.parted.at(moves);
         (store.applied > commit.seal && parted.holds(moves.first_data())).then_some(parted)
     }
 
-    /// The commit at which the replica's machine stands still, because the replica beside it has not got to the seal.
+    /// Returns the commit at which the replica is stalled because the local source replica cannot supply the data.
     pub fn stands_at(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> Option<Commit> {
         let own = replica(nodes, group, node);
         let commit = self.commit_at(group, own.store.applied)?;
@@ -70,7 +73,7 @@ impl Ledger {
         (next && self.part_beside(nodes, node, &commit).is_none()).then_some(commit)
     }
 
-    /// Whether the replica can apply its next slot.
+    /// True if the replica can apply its next slot.
     pub fn can_apply(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> bool {
         let own = replica(nodes, group, node);
         own.is_live()
@@ -79,7 +82,7 @@ impl Ledger {
             && !self.has_ended(nodes, group, node)
     }
 
-    /// Lets a replica that does not lead have and apply what makes no difference to it or to those who look at it.
+    /// Advances a follower past entries that have no observable effect on it.
     pub fn pass_inert(&self, nodes: &mut Nodes, group: GroupId, node: NodeIndex) {
         loop {
             let own = replica(nodes, group, node);
@@ -94,7 +97,7 @@ impl Ledger {
         }
     }
 
-    /// Whether the entry changes neither data, nor members, nor what is sealed.
+    /// True if the entry has no effect on a follower's data, membership or ability to supply sealed data.
     fn is_inert(&self, group: GroupId, slot: Slot) -> bool {
         let (before, after) = (self.machine(group, slot), self.machine(group, (slot + 1).min(self.len(group))));
         match self.entry(group, slot) {
@@ -105,7 +108,7 @@ impl Ledger {
         }
     }
 
-    /// Fills the replica's log, and applies all that it can.
+    /// Fetches the replica's missing log entries and applies as many entries as possible.
     pub fn advance(&self, nodes: &mut Nodes, group: GroupId, node: NodeIndex) {
         self.catch_up(nodes, group, node);
         while self.can_apply(nodes, group, node) {
@@ -147,7 +150,7 @@ impl Ledger {
         }
     }
 
-    /// What the takeover does to the loser's replica on this node, in the same batch.
+    /// Removes imported data from the node's source replica, atomically with the import.
     fn take_over(&self, nodes: &mut Nodes, node: NodeIndex, commit: &Commit) {
         let beside = &mut replica_mut(nodes, commit.operation.coordinator.other(), node).store;
         beside.parted = beside.parted.outside(commit.begin.moves);
@@ -159,7 +162,7 @@ impl Ledger {
         }
     }
 
-    /// Up to which slot the replica's log could be filled from the others' logs.
+    /// Returns the slot up to which the replica can fetch entries from its peers' logs.
     pub fn catch_up_to(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> Slot {
         let own = replica(nodes, group, node);
         if !own.is_live() || self.was_removed(group, node) || self.has_ended(nodes, group, node) {
@@ -169,19 +172,19 @@ impl Ledger {
         sources.filter(|source| source.is_live() && source.has_slot(own.has)).map(|s| s.has).max().unwrap_or(own.has)
     }
 
-    /// Fills the replica's log from the others' logs.
+    /// Fetches the replica's missing entries from its peers' logs.
     pub fn catch_up(&self, nodes: &mut Nodes, group: GroupId, node: NodeIndex) {
         let upto = self.catch_up_to(nodes, group, node);
         replica_mut(nodes, group, node).has = upto;
     }
 
-    /// Whether the node was a member of the group and is one no longer.
+    /// True if the node is a former member of the group.
     pub fn was_removed(&self, group: GroupId, node: NodeIndex) -> bool {
         let members = |upto| self.machine(group, upto).members;
         !self.decided(group).members.contains(node) && (0..=self.len(group)).any(|upto| members(upto).contains(node))
     }
 
-    /// Whether the replica would take that other replica's snapshot.
+    /// True if the replica on `node` needs a snapshot and may install the snapshot of node `from`.
     pub fn can_take_snapshot(&self, nodes: &Nodes, group: GroupId, node: NodeIndex, from: NodeIndex) -> bool {
         let (own, source) = (replica(nodes, group, node), replica(nodes, group, from));
         if !own.is_live()
@@ -197,8 +200,8 @@ impl Ledger {
         needed && !self.lacks_what_is_needed(nodes, group, node, from)
     }
 
-    /// What the replica has sealed and its gainer beside it has taken over already: the replica's snapshots leave it out, for its
-    /// tablets hold what the gainer makes of it.
+    /// Returns the commit whose range this source replica still has sealed although the target has already imported it.
+    /// The replica's snapshots omit that range, because the target now writes to the shared tablets.
     pub fn taken(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> Option<Commit> {
         let own = replica(nodes, group, node).store;
         let Some(Lock::Participates(operation, _)) = self.machine(group, own.applied).lock else { return None };
@@ -209,7 +212,7 @@ impl Ledger {
         (commit.begin.kind == Kind::Shift && (has_taken || came_without)).then_some(commit)
     }
 
-    /// Whether the replica's machine stands still and, as far as that other node knows, will go on standing.
+    /// True if the replica is stalled at a commit and log entries from node `from` cannot unblock it.
     fn cannot_assemble(&self, nodes: &Nodes, group: GroupId, node: NodeIndex, from: NodeIndex) -> bool {
         let Some(commit) = self.stands_at(nodes, group, node) else { return false };
         let loser = group.other();
@@ -223,8 +226,8 @@ impl Ledger {
             && (self.was_removed(loser, node) || !helper.is_live() || helper.start > beside.has)
     }
 
-    /// Whether that other replica's snapshot is without what the gainer's replica on this node has yet to take over: it jumps
-    /// past where the loser let go of it, or leaves it out. It would throw away what that replica needs.
+    /// True if installing the snapshot of node `from` would discard data that the local target replica has yet to
+    /// import. Such a snapshot either was taken after the transfer or omits the sealed range.
     fn lacks_what_is_needed(&self, nodes: &Nodes, group: GroupId, node: NodeIndex, from: NodeIndex) -> bool {
         let (applied, upto) = (replica(nodes, group, node).store.applied, replica(nodes, group, from).store.applied);
         let jumps = |commit: &Commit| self.resolved(commit).is_some_and(|slot| applied <= slot && slot < upto);
@@ -234,7 +237,7 @@ impl Ledger {
         (jumps_past && !self.makes(Mistake::SnapshotPastSeal)) || (leaves_out && !self.makes(Mistake::SnapshotOfTaken))
     }
 
-    /// Where the loser heard of the commit.
+    /// Returns the slot at which the source group logged the outcome of `commit`.
     pub fn resolved(&self, commit: &Commit) -> Option<Slot> {
         let loser = commit.operation.coordinator.other();
         let heard = Entry::Resolve { operation: commit.operation, outcome: Outcome::Commit };
@@ -242,7 +245,8 @@ impl Ledger {
         (0..self.len(loser)).find(|slot| self.entry(loser, *slot) == heard && self.machine(loser, *slot).lock == held)
     }
 
-    /// Takes a snapshot. It is switched in by one batch, and flushed before anybody hears of it.
+    /// Installs the snapshot of node `from` atomically, and flushes the store before any other node can observe the
+    /// result.
     pub fn take_snapshot(&self, nodes: &mut Nodes, group: GroupId, node: NodeIndex, from: NodeIndex) {
         let source = *replica(nodes, group, from);
         let passed = replica(nodes, group, node).store.applied;
@@ -252,7 +256,7 @@ impl Ledger {
         let data = source.store.data.outside(left_out);
         own.store = Store { applied: source.store.applied, data, parted: own.store.parted };
         if own.has < source.store.applied {
-            // The log has a gap: it begins anew after the snapshot.
+            // The log ends before the snapshot, so restart the log at the snapshot's slot.
             own.start = source.store.applied;
             own.has = source.store.applied;
         }
@@ -264,10 +268,10 @@ impl Ledger {
         flush(nodes, node);
     }
 
-    /// Whether somebody waits for what the replica has applied to be on disk.
+    /// True if another step is waiting for the replica's applied state to be flushed.
     ///
-    /// A store may be flushed at any time. Here it is flushed only when something depends on it: a crash takes back as much
-    /// as it can.
+    /// A real store may flush at any time. The model flushes as late as possible, so that a crash loses as much as
+    /// possible.
     pub fn flush_is_awaited(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> bool {
         let own = replica(nodes, group, node);
         let configured = self.decided(group).configured;
@@ -289,7 +293,7 @@ impl Ledger {
         own.is_live() && (news || merged || needed)
     }
 
-    /// Whether the node may bury its replica of a group that was merged away.
+    /// True if the node may tombstone its replica of a group that was merged away.
     pub fn can_bury(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> bool {
         let Some(commit) = self.ended(group) else { return false };
         let gainer = replica(nodes, group.other(), node);
@@ -297,12 +301,12 @@ impl Ledger {
             return false;
         }
         if !gainer.is_live() && !self.decided(group).members.contains(node) {
-            // A learner, or one that was removed, hears of the end from a tombstone.
+            // A learner or a removed member learns of the merge from a member's tombstone.
             let tombstone = |member: NodeIndex| replica(nodes, group, member).presence == Presence::Gone;
             return self.decided(group).members.iter().any(tombstone) && !self.makes(Mistake::LeftoversUntold);
         }
         if gainer.presence == Presence::Gone {
-            // The gainer's replica has left and was let go: enough others hold the merge on disk.
+            // The target replica was removed and destroyed, so a majority of the target group has flushed the merge.
             return !self.makes(Mistake::LeaverUntold);
         }
         if self.makes(Mistake::BuriedAtDecision) {
@@ -314,14 +318,14 @@ impl Ledger {
         gainer.is_live() && all_assembled && on_disk
     }
 
-    /// Where the gainer logged that nobody needs the loser any more.
+    /// Returns the slot of the `Close` entry, with which the target group records that it no longer needs the source.
     fn closed(&self, commit: Commit) -> Option<Slot> {
         let Commit { operation, .. } = commit;
         let group = operation.coordinator;
         (0..self.len(group)).find(|slot| self.entry(group, *slot) == Entry::Close { begin: operation.begin })
     }
 
-    /// Whether a removed replica may forget.
+    /// True if a replica that was removed from its group may be destroyed.
     pub fn can_forget(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> bool {
         if !replica(nodes, group, node).is_live() || !self.was_removed(group, node) {
             return false;
@@ -335,8 +339,7 @@ impl Ledger {
         machine.members.majority_in(told) && !self.is_needed_beside(nodes, group, node)
     }
 
-    /// Whether the gainer's replica on this node, a member, still needs this one of the loser to assemble, or would after a
-    /// crash.
+    /// True if the node is a member of the target group and has not flushed its import from this source replica.
     fn is_needed_beside(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> bool {
         let gainer = replica(nodes, group.other(), node);
         let is_member = gainer.is_live() && !self.was_removed(group.other(), node);
@@ -345,7 +348,8 @@ impl Ledger {
             && self.commits(group.other()).any(|commit| gainer.flushed.applied <= commit.decided)
     }
 
-    /// Whether the replica may not take a snapshot, or may not forget, for the sake of the gainer's replica beside it.
+    /// True if a pending import by the local target replica keeps this replica from installing a snapshot or being
+    /// destroyed.
     pub fn is_held_back(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> bool {
         let own = replica(nodes, group, node);
         let held_from_snapshot = (0..NODES).any(|from| {
@@ -365,19 +369,19 @@ impl Ledger {
     }
 }
 
-/// Makes durable all that the node's store has.
+/// Flushes the node's store.
 pub fn flush(nodes: &mut Nodes, node: NodeIndex) {
     for own in &mut nodes[node].replicas {
         own.flushed = own.store;
     }
 }
 
-/// Whether a crash would take something back.
+/// True if the node's store has unflushed changes.
 pub fn is_unflushed(nodes: &Nodes, node: NodeIndex) -> bool {
     nodes[node].replicas.iter().any(|own| own.store != own.flushed)
 }
 
-/// Takes back what the node's store had not flushed.
+/// Discards the unflushed changes in the node's store.
 pub fn lose_unflushed(nodes: &mut Nodes, node: NodeIndex) {
     for own in &mut nodes[node].replicas {
         own.store = own.flushed;

@@ -1,4 +1,4 @@
-//! Which small worlds are explored.
+//! The scenarios that the model checker explores.
 
 use crate::ledger::{Ledger, Rules};
 use crate::mistake::Mistake;
@@ -6,26 +6,27 @@ use crate::sets::{Members, NodeIndex};
 use crate::state::{Budget, GroupId, Leader, Presence, Replica, State, Store};
 use crate::witness::Witness;
 
-/// A small world: who is there, and what may happen.
+/// An initial cluster, and a budget of operations and faults.
 #[derive(Clone, Copy, Debug)]
 pub struct Scenario {
-    /// What it is called.
+    /// The name used with `--scenario`.
     pub name: &'static str,
-    /// What it is about.
+    /// A one-line description.
     pub about: &'static str,
-    /// How many nodes there are.
+    /// The number of nodes.
     pub nodes: usize,
-    /// Members of the two groups in the beginning.
+    /// The initial members of each group.
     pub members: [Members; 2],
-    /// Who has a replica of the two groups in the beginning: members and learners.
+    /// The nodes that initially host a replica of each group, as members or learners.
     pub hosts: [Members; 2],
-    /// What may happen that need not.
+    /// The allowed operations and faults.
     pub budget: Budget,
-    /// Whether replicas take every step singly.
+    /// True if every replica step is a separate action.
     pub singly: bool,
-    /// Whether the loser hears of a commit only once every member of the gainer has assembled. For a single shift.
+    /// True if the source group learns of a commit only after every member of the target group has imported the data.
+    /// Valid only for scenarios with a single repartition.
     pub waits: bool,
-    /// What must be seen.
+    /// The witnesses that the exploration must reach.
     pub expects: &'static [Witness],
 }
 
@@ -45,7 +46,7 @@ const AB: Members = Members(0b0011);
 const ABD: Members = Members(0b1011);
 const ABCD: Members = Members(0b1111);
 
-/// Three nodes that are members of both groups, and nothing happens.
+/// The base scenario: three nodes that are members of both groups, and an empty budget.
 pub const QUIET: Scenario = Scenario {
     name: "",
     about: "",
@@ -58,13 +59,13 @@ pub const QUIET: Scenario = Scenario {
     expects: &[],
 };
 
-/// G may merge S into itself.
+/// A budget that lets group G merge group S into itself.
 pub const MERGE: Budget = Budget { merges: [1, 0], ..NOTHING };
 
-/// G may take over the boundary position of S.
+/// A budget that lets group G take over the boundary position of group S.
 pub const SHIFT: Budget = Budget { shifts: [1, 0], ..NOTHING };
 
-/// All that `make model` explores.
+/// The scenarios that `make model` explores.
 pub const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "merge",
@@ -201,13 +202,13 @@ pub const SCENARIOS: &[Scenario] = &[
 ];
 
 impl Scenario {
-    /// The scenario of that name.
+    /// Looks up a scenario by name.
     pub fn named(name: &str) -> Option<Scenario> {
         SCENARIOS.iter().find(|scenario| scenario.name == name).copied()
     }
 
-    /// The states before anything happens: every host has what the group owns, on disk. The leaders live on one node, or do
-    /// not.
+    /// Returns two initial states: with both leaders on the same node, and on different nodes. Every replica starts
+    /// with its group's data flushed.
     pub fn first_states(&self) -> Vec<State> {
         let [gainer, loser] = self.members;
         let leader = gainer.iter().next().unwrap_or_default();
@@ -233,17 +234,17 @@ impl Scenario {
         state
     }
 
-    /// The same, with a mistake or none.
+    /// Combines the scenario with an optional planted bug.
     pub const fn with(self, mistake: Option<Mistake>) -> Trial {
         Trial { scenario: self, rules: Rules { mistake, singly: self.singly, waits: self.waits } }
     }
 }
 
-/// A scenario, explored by these rules.
+/// A scenario together with the protocol variant to check.
 #[derive(Clone, Copy, Debug)]
 pub struct Trial {
     /// The scenario.
     pub scenario: Scenario,
-    /// The rules.
+    /// The protocol variant.
     pub rules: Rules,
 }

@@ -1,11 +1,11 @@
-//! Small sets: members, positions of the ring, and what a store holds of them.
+//! Bit sets of nodes, ring positions and stored data.
 
 use std::fmt;
 
-/// How many nodes there are at most.
+/// The maximum number of nodes.
 pub const NODES: usize = 4;
 
-/// A node, by its place in [`State::nodes`](crate::state::State::nodes).
+/// An index into [`State::nodes`](crate::state::State::nodes).
 pub type NodeIndex = usize;
 
 /// A set of nodes.
@@ -13,7 +13,7 @@ pub type NodeIndex = usize;
 pub struct Members(pub u8);
 
 impl Members {
-    /// Nobody.
+    /// The empty set.
     pub const NONE: Members = Members(0);
 
     /// The nodes before this one.
@@ -21,44 +21,44 @@ impl Members {
         Members((1 << count) - 1)
     }
 
-    /// Whether the node is one of them.
+    /// True if the set contains `node`.
     pub const fn contains(self, node: NodeIndex) -> bool {
         self.0 & (1 << node) != 0
     }
 
-    /// These and the node.
+    /// Returns the set with `node` added.
     #[must_use]
     pub const fn with(self, node: NodeIndex) -> Members {
         Members(self.0 | (1 << node))
     }
 
-    /// These but the node.
+    /// Returns the set with `node` removed.
     #[must_use]
     pub const fn without(self, node: NodeIndex) -> Members {
         Members(self.0 & !(1 << node))
     }
 
-    /// How many they are.
+    /// Returns the number of nodes in the set.
     pub const fn count(self) -> u32 {
         self.0.count_ones()
     }
 
-    /// Whether `votes` holds more than half of them.
+    /// True if `votes` contains a majority of this set.
     pub const fn majority_in(self, votes: Members) -> bool {
         2 * (self.0 & votes.0).count_ones() > self.count()
     }
 
-    /// Whether all of these are among the others.
+    /// True if this set is a subset of `others`.
     pub const fn within(self, others: Members) -> bool {
         self.0 & !others.0 == 0
     }
 
-    /// They, one after the other.
+    /// Returns the nodes in index order.
     pub fn iter(self) -> impl Iterator<Item = NodeIndex> {
         (0..NODES).filter(move |node| self.contains(*node))
     }
 
-    /// Every majority that is none without any one of its members.
+    /// Returns all minimal majorities of this set.
     pub fn least_majorities(self) -> impl Iterator<Item = Members> {
         let needed = self.count() / 2 + 1;
         (1..1 << NODES).map(Members).filter(move |set: &Members| set.within(self) && set.count() == needed)
@@ -75,47 +75,47 @@ impl fmt::Debug for Members {
     }
 }
 
-/// What a node is called in traces: A, B, C, D.
+/// Returns the node's name in traces: A, B, C or D.
 pub fn node_name(node: NodeIndex) -> char {
     ['A', 'B', 'C', 'D'].get(node).copied().unwrap_or('?')
 }
 
-/// A set of the ring's three positions. In the beginning `G` owns the first and `S` the other two; the second lies next to
-/// the boundary.
+/// A subset of the ring's three positions. Initially group `G` owns the first position and group `S` owns the other
+/// two.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Positions(pub u8);
 
 impl Positions {
-    /// None of them.
+    /// The empty set.
     pub const NONE: Positions = Positions(0);
-    /// The position that `G` owns in the beginning.
+    /// The position that group `G` owns initially.
     pub const FIRST: Positions = Positions(1);
-    /// The position of `S` next to the boundary: what a repartition moves.
+    /// The position of group `S` next to the boundary. A repartition moves this position.
     pub const BOUNDARY: Positions = Positions(2);
-    /// The position of `S` away from the boundary.
+    /// The position of group `S` that a repartition does not move.
     pub const LAST: Positions = Positions(4);
 
-    /// Each position alone.
+    /// The three single-position sets.
     pub const EACH: [Positions; 3] = [Self::FIRST, Self::BOUNDARY, Self::LAST];
 
-    /// Both sets together.
+    /// Returns the union of the two sets.
     #[must_use]
     pub const fn and(self, other: Positions) -> Positions {
         Positions(self.0 | other.0)
     }
 
-    /// These but the others.
+    /// Returns the positions that are not in `other`.
     #[must_use]
     pub const fn minus(self, other: Positions) -> Positions {
         Positions(self.0 & !other.0)
     }
 
-    /// Whether all of the others are among these.
+    /// True if `other` is a subset of this set.
     pub const fn covers(self, other: Positions) -> bool {
         other.0 & !self.0 == 0
     }
 
-    /// Whether the two have one in common.
+    /// True if the two sets intersect.
     pub const fn meets(self, other: Positions) -> bool {
         self.0 & other.0 != 0
     }
@@ -125,7 +125,7 @@ impl Positions {
         self.0 == 0
     }
 
-    /// All that could ever be written at these positions.
+    /// Returns the mask of all data bits that belong to these positions.
     pub const fn all_data(self) -> Data {
         let mut bits = 0;
         let mut place = 0;
@@ -138,7 +138,7 @@ impl Positions {
         Data(bits)
     }
 
-    /// What lies at these positions before anything happens.
+    /// Returns the initial data at these positions.
     pub const fn first_data(self) -> Data {
         let all = self.all_data().0;
         Data(all & FIRST_DATA)
@@ -152,47 +152,47 @@ impl fmt::Debug for Positions {
     }
 }
 
-/// The bits of [`Data`] that lie at each position: the lowest is there from the beginning, each other is one write.
+/// The [`Data`] bits of each position. The lowest bit is the initial value, and every other bit is one write.
 const DATA: [u8; 3] = [0b0000_0001, 0b0001_1110, 0b1110_0000];
 const FIRST_DATA: u8 = 0b0010_0011;
 
-/// What a store holds: for each position what was there from the beginning, and each write.
+/// The contents of a store: one bit for the initial value of each position, and one bit for each write.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Data(pub u8);
 
 impl Data {
-    /// Nothing.
+    /// No data.
     pub const NONE: Data = Data(0);
 
-    /// Both together.
+    /// Returns the union of the two sets.
     #[must_use]
     pub const fn and(self, other: Data) -> Data {
         Data(self.0 | other.0)
     }
 
-    /// What of it lies at the positions.
+    /// Returns the data stored at `positions`.
     #[must_use]
     pub const fn at(self, positions: Positions) -> Data {
         Data(self.0 & positions.all_data().0)
     }
 
-    /// What of it lies elsewhere.
+    /// Returns the data stored outside `positions`.
     #[must_use]
     pub const fn outside(self, positions: Positions) -> Data {
         Data(self.0 & !positions.all_data().0)
     }
 
-    /// Whether all of the other is in it.
+    /// True if this set contains all of `other`.
     pub const fn holds(self, other: Data) -> bool {
         other.0 & !self.0 == 0
     }
 
-    /// Where a single write lies.
+    /// Returns the position of a single write.
     pub fn position(self) -> Positions {
         Positions::EACH.into_iter().find(|p| p.all_data().holds(self)).unwrap_or(Positions::NONE)
     }
 
-    /// The write at that position with this number, if there is room for so many.
+    /// Returns the bit for write `number` at `position`, or `None` if the position has too few bits.
     pub fn write(position: Positions, number: u8) -> Option<Data> {
         let lowest = position.first_data().0;
         let bit = Data(lowest.checked_shl(u32::from(number) + 1)?);

@@ -1,30 +1,30 @@
-//! The state that is explored: two groups' logs, and what each node holds of them.
+//! The model state: the logs of two groups, and each node's replicas.
 
 use crate::sets::{Data, Members, NODES, NodeIndex, Positions};
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
-/// How many entries a log has room for. No scenario may need more: [`Fault::LogFull`](crate::invariants::Fault) says so.
+/// The capacity of a log. A scenario that fills a log fails with [`Fault::LogFull`](crate::invariants::Fault).
 pub const LOG: usize = 14;
 
-/// A place in a group's log. A replica that *applied 3* has applied the slots 0, 1 and 2.
+/// A zero-based log index. A replica with `applied == 3` has applied slots 0, 1 and 2.
 pub type Slot = u8;
 
-/// One of the two groups. Which of them gains and which loses is a matter of the operation.
+/// One of the two groups. Either group can be the source or the target of a transfer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum GroupId {
-    /// Owns the first position in the beginning.
+    /// The group that initially owns the first position.
     #[default]
     G,
-    /// Owns the other two.
+    /// The group that initially owns the second and third positions.
     S,
 }
 
 impl GroupId {
-    /// Both.
+    /// Both groups.
     pub const BOTH: [GroupId; 2] = [GroupId::G, GroupId::S];
 
-    /// The neighbour.
+    /// Returns the other group.
     #[must_use]
     pub const fn other(self) -> GroupId {
         match self {
@@ -33,7 +33,7 @@ impl GroupId {
         }
     }
 
-    /// Its place in arrays.
+    /// Returns the group's index in per-group arrays.
     pub const fn index(self) -> usize {
         match self {
             GroupId::G => 0,
@@ -42,104 +42,105 @@ impl GroupId {
     }
 }
 
-/// What an operation does.
+/// The kind of a range transfer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
-    /// The loser loses all it has, and ends.
+    /// The source group transfers its whole range and ceases to exist.
     #[default]
     Merge,
-    /// The loser loses the position next to the boundary.
+    /// The source group transfers the position next to the boundary.
     Shift,
 }
 
-/// How an operation ends.
+/// The outcome of an operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Outcome {
-    /// The positions have moved.
+    /// The positions now belong to the target group.
     Commit,
-    /// Nothing has happened.
+    /// The operation has no effect.
     #[default]
     Abort,
 }
 
-/// An operation's id: the coordinator, and the slot of its begin.
+/// The ID of a range transfer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Operation {
-    /// The group that gains.
+    /// The target group, which coordinates the transfer.
     pub coordinator: GroupId,
-    /// Where in its log the operation began.
+    /// The slot of the `Begin` entry in the coordinator's log.
     pub begin: Slot,
 }
 
-/// What a group was found to be.
+/// A group's versions as observed by the coordinator's leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Seen {
-    /// Its range version.
+    /// The range version.
     pub version: u8,
-    /// Its configuration's version.
+    /// The configuration version.
     pub configuration: u8,
 }
 
-/// The begin of an operation: what it wants, and what it takes for granted.
+/// The parameters and preconditions of a range transfer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Begin {
-    /// Merge or shift.
+    /// Merge or repartition.
     pub kind: Kind,
-    /// The positions that are to move.
+    /// The positions to transfer.
     pub moves: Positions,
-    /// What the coordinator is.
+    /// The expected versions of the target group.
     pub own: Seen,
-    /// What the loser answered when it was inspected.
+    /// The expected versions of the source group.
     pub theirs: Seen,
-    /// The count that the loser answered.
+    /// The source group's expected count of yes votes and outcomes.
     pub count: u8,
 }
 
-/// What is decided for a slot.
+/// A log entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Entry {
-    /// Nothing yet.
+    /// An undecided slot.
     #[default]
     Empty,
-    /// A client's write. It is refused at apply if the group does not own its position there, or has sealed it.
+    /// A client write. The write is rejected at apply time if the group does not own the position or has sealed it.
     Write(Data),
-    /// The coordinator locks itself.
+    /// The coordinator records a pending operation.
     Begin(Begin),
-    /// The loser votes.
+    /// The source group votes on an operation.
     Prepare(Operation),
-    /// The coordinator decides; `seal` is the loser's slot that a commit names.
+    /// The coordinator commits or aborts an operation.
     Decide {
-        /// Which operation, by its begin in this log.
+        /// The slot of the operation's `Begin` entry.
         begin: Slot,
-        /// How it ends.
+        /// The outcome of the operation.
         outcome: Outcome,
-        /// The slot of the loser's yes-vote.
+        /// For a commit, the slot of the yes vote in the source group's log.
         seal: Slot,
     },
-    /// The loser hears how it ended.
+    /// The source group records the outcome of an operation.
     Resolve {
-        /// Which operation.
+        /// The operation's ID.
         operation: Operation,
-        /// How it ended.
+        /// The outcome of the operation.
         outcome: Outcome,
     },
-    /// The coordinator takes a decision from its outbox: it was acknowledged, or all have assembled.
+    /// The coordinator removes a decision from its outbox. Either the source has acknowledged the decision, or all
+    /// members have imported the merged data.
     Close {
-        /// Which operation, by its begin in this log.
+        /// The slot of the operation's `Begin` entry.
         begin: Slot,
     },
-    /// A change of members.
+    /// A membership change.
     Configuration(Members),
 }
 
-/// A group's log, as far as it is decided.
+/// The decided entries of a group's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Log {
     entries: [Entry; LOG],
     len: Slot,
 }
 
-// Most of the room is empty, and states are hashed all the time.
+// Hash only the used entries, because most of the array is empty and hashing is on the hot path.
 impl Hash for Log {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.from(0).hash(state);
@@ -147,32 +148,32 @@ impl Hash for Log {
 }
 
 impl Log {
-    /// How many slots are decided.
+    /// Returns the number of decided slots.
     pub const fn len(&self) -> Slot {
         self.len
     }
 
-    /// Whether none is.
+    /// True if no slot is decided.
     pub const fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Whether there is no room for another.
+    /// True if the log has reached its capacity.
     pub const fn is_full(&self) -> bool {
         self.len as usize == LOG
     }
 
-    /// What is decided for the slot.
+    /// Returns the entry at `slot`.
     pub fn at(&self, slot: Slot) -> Entry {
         self.entries.get(usize::from(slot)).copied().unwrap_or_default()
     }
 
-    /// The entries from one slot on.
+    /// Returns the entries from `slot` onwards.
     pub fn from(&self, slot: Slot) -> &[Entry] {
         self.entries.get(usize::from(slot)..usize::from(self.len)).unwrap_or(&[])
     }
 
-    /// Decides the next slot, if there is room.
+    /// Appends an entry, unless the log is full.
     pub fn push(&mut self, entry: Entry) {
         if let Some(place) = self.entries.get_mut(usize::from(self.len)) {
             *place = entry;
@@ -180,74 +181,76 @@ impl Log {
         }
     }
 
-    /// The entries, to be changed in place (names of nodes).
+    /// Returns the entries mutably, so that symmetry reduction can rename nodes.
     pub(crate) fn entries_mut(&mut self) -> &mut [Entry] {
         let len = usize::from(self.len);
         &mut self.entries[..len]
     }
 }
 
-/// Who leads a group.
+/// A group's leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Leader {
-    /// On which node.
+    /// The index of the leader's node.
     pub node: u8,
-    /// What it must have applied before it acts: all that was decided when it was elected.
+    /// The log length at the election. The leader must apply up to this slot before it proposes entries or serves
+    /// reads.
     pub barrier: Slot,
 }
 
-/// What there is once of each group.
+/// The state of a group that is not specific to one replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Group {
-    /// What is decided.
+    /// The decided entries.
     pub log: Log,
-    /// The members before any change.
+    /// The initial members.
     pub first_members: Members,
-    /// Who leads.
+    /// The current leader.
     pub leader: Option<Leader>,
-    /// Who led and does not know that it no longer does. It decides nothing, but answers.
+    /// Deposed leaders that still consider themselves leader. They cannot decide entries, but still report the group's
+    /// state.
     pub stale: Members,
 }
 
 /// Whether a node has a replica of a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Presence {
-    /// It never had one.
+    /// The node has never had a replica.
     #[default]
     Absent,
-    /// It has one.
+    /// The node has a replica.
     Live,
-    /// It has a tombstone: log and data are forgotten.
+    /// The node has deleted the replica's log and data, and keeps a tombstone.
     Gone,
 }
 
-/// What the data store has of a replica.
+/// A replica's state in the data store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Store {
-    /// Up to which slot the entries are applied.
+    /// The number of applied slots.
     pub applied: Slot,
-    /// The data at positions of the group.
+    /// The data in the group's range.
     pub data: Data,
-    /// Data that moved away and that the neighbour's replica beside this one has not taken over yet.
+    /// Data that has left the group's range and is retained until the local target replica imports it.
     pub parted: Data,
 }
 
 /// One node's replica of a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Replica {
-    /// Whether there is one.
+    /// Whether the replica exists.
     pub presence: Presence,
-    /// The log on disk holds the decided entries from here.
+    /// The first slot in the durable log.
     pub start: Slot,
-    /// The log on disk holds the decided entries up to here.
+    /// The end of the durable log, exclusive.
     pub has: Slot,
-    /// The store as the process sees it.
+    /// The store, including unflushed changes.
     pub store: Store,
-    /// The store as a crash leaves it.
+    /// The flushed store, which survives a crash.
     pub flushed: Store,
 }
 
-// All of it fits into one word, and one word is hashed much faster than its parts.
+// Pack all fields into one `u64`, which is much faster to hash than separate fields.
 impl Hash for Replica {
     fn hash<H: Hasher>(&self, state: &mut H) {
         const SLOT: u32 = usize::BITS - LOG.leading_zeros();
@@ -259,12 +262,12 @@ impl Hash for Replica {
 }
 
 impl Replica {
-    /// Whether there is one.
+    /// True if the replica exists.
     pub fn is_live(&self) -> bool {
         self.presence == Presence::Live
     }
 
-    /// Whether its log holds the slot.
+    /// True if the replica's log contains `slot`.
     pub const fn has_slot(&self, slot: Slot) -> bool {
         self.start <= slot && slot < self.has
     }
@@ -273,67 +276,67 @@ impl Replica {
 /// One node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Node {
-    /// Its replicas of the two groups.
+    /// The node's replica of each group.
     pub replicas: [Replica; 2],
-    /// It told the coordinator once that it has assembled. It may have crashed since. Of shifts it is kept only where somebody waits
-    /// for it.
+    /// True if the node has reported a completed import to the coordinator. The node may have crashed since. For
+    /// repartitions, the flag is set only in scenarios where the coordinator waits for imports.
     pub told: bool,
 }
 
-/// What may still happen that need not.
+/// The remaining number of operations and faults of each kind. The budget keeps the state space finite.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Budget {
-    /// Orders to merge the other group into this one.
+    /// Merges that each group may begin as the target.
     pub merges: [u8; 2],
-    /// Orders to take over the position next to the boundary.
+    /// Repartitions that each group may begin as the target.
     pub shifts: [u8; 2],
-    /// Changes of members.
+    /// Membership changes of each group.
     pub changes: [u8; 2],
-    /// Writes to the position next to the boundary, and to the last.
+    /// Writes to the boundary position and to the last position.
     pub writes: [u8; 2],
-    /// Crashes of nodes.
+    /// Node crashes.
     pub crashes: u8,
-    /// Elections although there is a leader.
+    /// Elections that depose a leader.
     pub elections: u8,
-    /// Cuts of the logs of a node.
+    /// Log truncations.
     pub cuts: u8,
-    /// Outcomes that a loser logs again although it has logged them.
+    /// Duplicate outcomes that a source group may log.
     pub repeats: u8,
 }
 
-/// A state of everything.
+/// The global state of the model.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct State {
     /// The two groups.
     pub groups: [Group; 2],
     /// The nodes.
     pub nodes: [Node; NODES],
-    /// What may still happen.
+    /// The remaining operations and faults.
     pub budget: Budget,
 }
 
 impl State {
-    /// A group.
+    /// Returns a group's state.
     pub const fn group(&self, group: GroupId) -> &Group {
         &self.groups[group.index()]
     }
 
-    /// A group, to be changed.
+    /// Returns a group's state mutably.
     pub const fn group_mut(&mut self, group: GroupId) -> &mut Group {
         &mut self.groups[group.index()]
     }
 
-    /// A node's replica of a group.
+    /// Returns the node's replica of `group`.
     pub const fn replica(&self, group: GroupId, node: NodeIndex) -> &Replica {
         &self.nodes[node].replicas[group.index()]
     }
 
-    /// A node's replica of a group, to be changed.
+    /// Returns the node's replica of `group` mutably.
     pub const fn replica_mut(&mut self, group: GroupId, node: NodeIndex) -> &mut Replica {
         &mut self.nodes[node].replicas[group.index()]
     }
 
-    /// The nodes that have a live replica of the group.
+    /// Returns the nodes that have a live replica of `group`.
     pub fn live(&self, group: GroupId) -> impl Iterator<Item = NodeIndex> + '_ {
         (0..NODES).filter(move |node| self.replica(group, *node).is_live())
     }

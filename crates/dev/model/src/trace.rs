@@ -1,4 +1,4 @@
-//! How a state and a path to it are written down.
+//! Formatting of states and log entries for counterexamples.
 
 use crate::sets::{NODES, node_name};
 use crate::state::{Entry, GroupId, Presence, Replica, State};

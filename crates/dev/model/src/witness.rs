@@ -1,46 +1,46 @@
-//! What must be seen somewhere, lest the invariants hold because nothing happens.
+//! Coverage checks, which ensure that the invariants do not hold vacuously.
 
 use crate::invariants::is_at_rest;
 use crate::ledger::{Commit, Ledger, Lock};
 use crate::sets::{Data, NODES};
 use crate::state::{Entry, GroupId, Kind, Operation, Outcome, Slot, State};
 
-/// Things that must be seen at least once, or the invariants held because nothing happened.
+/// A situation that a scenario must reach in at least one state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Witness {
     /// A merge is committed.
     MergeCommits,
-    /// A shift is committed.
+    /// A repartition is committed.
     ShiftCommits,
     /// An operation is aborted.
     Aborts,
-    /// An operation is aborted that the loser had voted yes for.
+    /// An operation is aborted after the source group voted yes.
     AbortsAfterVote,
-    /// Everything has come to rest after a merge: the loser is buried everywhere.
+    /// A merge has completed, and all source replicas are tombstoned.
     Buried,
-    /// A replica stands still at a commit that the leader's replica has applied.
+    /// A target replica is stalled at a commit, waiting for the source's data.
     StandsStill,
-    /// A replica can assemble by nothing but the gainer's snapshot.
+    /// A stalled target replica needs a snapshot to obtain the transferred data.
     NeedsSnapshot,
-    /// A replica of the loser holds what moved for the gainer's replica beside it.
+    /// A source replica retains transferred data for the local target replica.
     Parts,
     /// Two operations are committed.
     CommitsTwice,
-    /// An operation is committed after one was aborted.
+    /// A group commits an operation after aborting an earlier operation.
     CommitsAfterAbort,
-    /// A prepare that does nothing is in a log.
+    /// A log contains a prepare that had no effect when applied.
     LatePrepare,
-    /// Both groups coordinate at the same time.
+    /// Both groups coordinate an operation at the same time.
     BothBegin,
-    /// Members have changed after a commit.
+    /// A membership change follows a commit.
     ChangesAfterCommit,
-    /// Members have changed, and an operation was committed after that.
+    /// A commit follows a membership change.
     CommitsAfterChange,
-    /// A removed replica has forgotten.
+    /// A removed replica has been destroyed.
     Forgets,
-    /// A replica may not take a snapshot or forget, because of the gainer's replica beside it.
+    /// A pending import keeps a source replica from installing a snapshot or being destroyed.
     WaitsForAssembly,
-    /// A log was cut.
+    /// A log was truncated.
     Cuts,
 }
 
@@ -66,12 +66,12 @@ impl Witness {
         Witness::Cuts,
     ];
 
-    /// Its bit.
+    /// Returns this witness's bit in a set of witnesses.
     pub const fn bit(self) -> u32 {
         1 << self as u32
     }
 
-    /// Whether the state shows it.
+    /// True if this situation occurs in `state`.
     pub fn is_seen(self, ledger: &Ledger, state: &State) -> bool {
         let committed = |kind| commits(ledger).any(|commit| commit.begin.kind == kind);
         let outcomes = || operations(ledger).filter_map(|operation| Some((operation, ledger.outcome(operation)?)));

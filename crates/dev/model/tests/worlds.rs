@@ -1,4 +1,4 @@
-//! The protocol holds in small worlds, and every planted mistake shows.
+//! Tests that the invariants hold in small scenarios and that the planted bugs are detected.
 
 use clap::ValueEnum;
 use scatter_model::action::Action;
@@ -11,7 +11,7 @@ use scatter_model::witness::Witness;
 
 const THREADS: usize = 2;
 
-/// Explores without a mistake. All must be well, and so much must be seen.
+/// Explores the correct protocol. Asserts that no invariant is violated and that all expected witnesses are reached.
 #[track_caller]
 fn holds(budget: Budget, nodes: usize, expects: &'static [Witness]) {
     let scenario = Scenario { name: "test", nodes, budget, expects, ..QUIET };
@@ -55,8 +55,8 @@ fn a_second_attempt_holds() {
     holds(budget, 3, &[Witness::CommitsAfterAbort, Witness::LatePrepare, Witness::Buried]);
 }
 
-/// Every mistake shows as it should. Three that take long to be found have their stories told below, and two that show late
-/// are looked for in the depth first.
+/// Three bugs take too long to find by search, so separate tests replay their counterexamples. Two bugs have long
+/// counterexamples and use depth-first search.
 #[test]
 fn planted_mistakes_show() {
     let told = [Mistake::SnapshotPastSeal, Mistake::SnapshotOfTaken, Mistake::ForgetsWhatParted];
@@ -70,7 +70,8 @@ fn planted_mistakes_show() {
     }
 }
 
-/// Follows a story step by step; what is wrong in the end, or the step that cannot be taken.
+/// Replays a sequence of actions. Returns the violation in the final state, or fails with the first action that is not
+/// enabled.
 fn tell(trial: &Trial, story: &[&'static str]) -> Result<Option<Fault>, &'static str> {
     let mut state = trial.scenario.first_states()[0];
     let ledger_of = |state: &State| Ledger::of(&state.groups, trial.rules);
@@ -84,7 +85,8 @@ fn tell(trial: &Trial, story: &[&'static str]) -> Result<Option<Fault>, &'static
     Ok(fault(&ledger_of(&state), &state))
 }
 
-/// The one replica that has what moved gives snapshots without it to both others, which have not assembled.
+/// Node A sends snapshots without the transferred data to B and C before they import it, which leaves the only copy on
+/// A.
 #[test]
 fn a_snapshot_past_a_seal_loses_what_moved() {
     let story = [
@@ -108,8 +110,8 @@ fn a_snapshot_past_a_seal_loses_what_moved() {
     assert_eq!(tell(&planted.scenario.with(None), &story), Err(story[8]));
 }
 
-/// The one replica whose gainer has taken what moved gives snapshots without it to both others, which have not assembled. Nobody
-/// has told the loser of the commit yet.
+/// Node A imports the sealed range, and then sends snapshots without that range to B and C before they import it. The
+/// source group has not yet learned of the commit.
 #[test]
 fn a_snapshot_of_what_is_taken_loses_what_moved() {
     let story = [
@@ -132,7 +134,7 @@ fn a_snapshot_of_what_is_taken_loses_what_moved() {
     assert_eq!(tell(&planted.scenario.with(None), &story), Err(story[7]));
 }
 
-/// A replica that left the loser forgets what moved, which the gainer's replica on its node has not taken over.
+/// A removed source replica is destroyed before the target replica on the same node has imported the transferred data.
 #[test]
 fn forgetting_what_parted_loses_it() {
     let story = [
@@ -157,7 +159,8 @@ fn forgetting_what_parted_loses_it() {
     assert_eq!(tell(&planted.scenario.with(None), &story), Err(story[13]));
 }
 
-/// The worlds of the planted mistakes are sound without them. The largest are among the scenarios that `make model` explores.
+/// The scenarios of the planted bugs must pass with the bugs disabled. `make model` covers the largest of these
+/// scenarios.
 #[test]
 fn without_its_mistake_each_world_holds() {
     for mistake in [Mistake::LatePrepareLocks, Mistake::BuriedAtDecision, Mistake::OutboxToTheDead] {
@@ -166,7 +169,7 @@ fn without_its_mistake_each_world_holds() {
     }
 }
 
-/// A walk through a scenario, by a generator that needs nothing but its seed.
+/// Returns the states of a seeded random walk through a scenario.
 fn walk(scenario: &Scenario, mut seed: u64) -> Vec<State> {
     let trial = scenario.with(None);
     let mut state = scenario.first_states()[0];

@@ -1,4 +1,4 @@
-//! A world of nodes that gossip, from one seed: lossy links, partitions, crashes, restarts, stalls.
+//! A deterministic simulation of a gossip cluster with lossy links, partitions, crashes, restarts and process pauses.
 
 #![allow(dead_code, unreachable_pub, reason = "several programs share this module, each using a part of it")]
 
@@ -14,16 +14,16 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
-/// What links do.
+/// The behaviour of the simulated network.
 #[derive(Clone, Copy, Debug)]
 pub struct Links {
-    /// Of a thousand datagrams so many are lost,
+    /// Lost datagrams per thousand.
     pub lost: u64,
-    /// and so many come twice.
+    /// Duplicated datagrams per thousand.
     pub doubled: u64,
-    /// The least latency.
+    /// The minimum latency.
     pub least: Duration,
-    /// The most. Those between overtake each other.
+    /// The maximum latency. Latencies are random, so datagrams can be reordered.
     pub most: Duration,
 }
 
@@ -44,12 +44,12 @@ pub struct Slot {
     pub boot: u64,
     pub address: String,
     pub gossip: Option<Gossip>,
-    /// Nodes on different sides do not hear each other.
+    /// The node's side of a network partition. Datagrams between different sides are dropped.
     pub side: u8,
-    /// Until when the process is stopped. What comes in meanwhile waits.
+    /// The time until which the process is paused. Incoming datagrams are queued until then.
     stopped_until: u64,
     armed: u64,
-    /// How often it was told that a node that lives is down.
+    /// The number of `Down` events that this node emitted for running nodes.
     pub false_deaths: usize,
 }
 
@@ -63,9 +63,9 @@ pub struct World {
     sequence: u64,
     rng: Rng,
     trace: DefaultHasher,
-    /// What was sent, if it is to be kept.
+    /// All datagrams sent, if recording is enabled.
     pub record: Option<Vec<Bytes>>,
-    /// Whether deaths told of nodes that live and can be reached are counted.
+    /// True if `Down` events for running nodes are counted.
     pub count_false_deaths: bool,
 }
 
@@ -73,7 +73,7 @@ pub const MILLIS: u64 = 1_000_000;
 pub const SECONDS: u64 = 1_000 * MILLIS;
 
 impl World {
-    /// `count` nodes that start within a second and each know the address of the first.
+    /// Starts `count` nodes that each know only the address of the first node.
     pub fn new(count: usize, settings: Settings, seed: u64) -> Self {
         let mut world = Self {
             now: SECONDS,
@@ -94,7 +94,7 @@ impl World {
         world
     }
 
-    /// Another node with an empty disk. It meets the first node that lives.
+    /// Adds and starts a new node. Returns the node's index.
     pub fn add(&mut self) -> usize {
         let index = self.slots.len();
         self.slots.push(Slot {
@@ -116,7 +116,7 @@ impl World {
         self.slots[index].gossip = None;
     }
 
-    /// Starts a node, again maybe. It meets a node that lives, if there is one.
+    /// Starts or restarts a node. The first reachable running node serves as the seed node.
     pub fn start(&mut self, index: usize) {
         let seed = self.rng.next();
         let slot = &mut self.slots[index];
@@ -140,12 +140,12 @@ impl World {
         });
     }
 
-    /// Stops a process for a while, as SIGSTOP does.
+    /// Pauses a node for `span`, as SIGSTOP does.
     pub fn stop(&mut self, index: usize, span: Duration) {
         self.slots[index].stopped_until = Instant(self.now).after(span).0;
     }
 
-    /// Calls into a node and carries out what it wants.
+    /// Runs `call` on a node's engine, then sends the engine's datagrams and schedules its next tick.
     pub fn call<T>(&mut self, index: usize, call: impl FnOnce(&mut Gossip, Instant) -> T) -> Option<T> {
         let gossip = self.slots[index].gossip.as_mut()?;
         let result = call(gossip, Instant(self.now));
@@ -174,7 +174,7 @@ impl World {
     fn post(&mut self, from: usize, to: NodeId, address: &str, bytes: Bytes) {
         (self.now, from, to.0, &bytes[..]).hash(&mut self.trace);
         self.record.iter_mut().for_each(|record| record.push(bytes.clone()));
-        // Whoever is called by name at a place where somebody else lives does not hear it.
+        // Drop the datagram if the destination node is not at this address.
         let Some(to) = self.index_of.get(&to).copied().filter(|to| self.slots[*to].address == address) else { return };
         if self.slots[from].side != self.slots[to].side || self.rng.next() % 1000 < self.links.lost {
             return;
@@ -191,7 +191,7 @@ impl World {
         self.queue.push(Reverse((at, self.sequence, what)));
     }
 
-    /// Runs for a while.
+    /// Advances the simulation by `span`.
     pub fn run(&mut self, span: Duration) {
         let end = Instant(self.now).after(span).0;
         while let Some(Reverse((at, _, _))) = self.queue.peek()
@@ -216,7 +216,7 @@ impl World {
                     self.slots[index].armed = u64::MAX;
                     self.call(index, |gossip, now| gossip.tick(now));
                 }
-                // Another tick was set since.
+                // A rescheduled tick has replaced this tick.
                 What::Tick(_) => {}
                 What::Deliver { to, from, bytes } => {
                     let from = self.slots[from].id;
@@ -227,7 +227,7 @@ impl World {
         self.now = end;
     }
 
-    /// Runs until `done` or for `most`. Returns how long it took.
+    /// Runs until `done` returns true. Returns the elapsed time, or `None` on timeout.
     pub fn run_until(&mut self, most: Duration, done: impl Fn(&Self) -> bool) -> Option<Duration> {
         let begin = self.now;
         while Instant(self.now).since(Instant(begin)) < most {
@@ -239,13 +239,11 @@ impl World {
         done(self).then_some(most)
     }
 
-    /// The nodes that run.
     pub fn running(&self) -> impl Iterator<Item = (&Slot, &Gossip)> {
         self.slots.iter().filter_map(|slot| slot.gossip.as_ref().map(|gossip| (slot, gossip)))
     }
 
-    /// Whether each node that runs sees each of them alive, in its present boot and with its profile, and nobody else
-    /// but dead ones.
+    /// True if every running node sees exactly the running nodes as alive, each with its current boot and a profile.
     pub fn agrees(&self) -> bool {
         self.running().all(|(_, gossip)| self.sees_all(gossip))
     }
@@ -255,13 +253,13 @@ impl World {
         alive == self.running().count() && self.running().all(|(slot, _)| sees(gossip, slot))
     }
 
-    /// Whether all that run see that node in that state.
+    /// True if all running nodes see node `index` in `state`.
     pub fn all_see(&self, index: usize, state: State) -> bool {
         let id = self.slots[index].id;
         self.running().all(|(_, gossip)| gossip.node(id).is_some_and(|node| node.state() == state))
     }
 
-    /// Whether all that run see those on the other side in that state.
+    /// True if every running node sees all nodes across the partition in `state`.
     pub fn all_see_on_other_side(&self, state: State) -> bool {
         self.running().all(|(slot, gossip)| {
             let others = self.slots.iter().filter(|other| other.side != slot.side);
@@ -269,28 +267,28 @@ impl World {
         })
     }
 
-    /// Whether all that run know that version of a descriptor.
+    /// True if all running nodes have this version of the descriptor.
     pub fn all_know(&self, descriptor: &Descriptor) -> bool {
         self.running()
             .all(|(_, gossip)| gossip.descriptor(descriptor.group).is_some_and(|known| **known == *descriptor))
     }
 
-    /// Bytes sent by all so far.
+    /// Returns the total number of bytes sent by the running nodes.
     pub fn sent_bytes(&self) -> u64 {
         self.running().map(|(_, gossip)| gossip.counters().sent_bytes).sum()
     }
 
-    /// Datagrams sent by all so far.
+    /// Returns the total number of datagrams sent by the running nodes.
     pub fn sent(&self) -> u64 {
         self.running().map(|(_, gossip)| gossip.counters().sent).sum()
     }
 
-    /// A number for all that was sent so far.
+    /// Returns a hash of all datagrams sent so far.
     pub fn trace(&self) -> u64 {
         self.trace.finish()
     }
 
-    /// The descriptor of the `index`th of `count` groups that share the ring equally.
+    /// Returns the descriptor of group `index` in a ring of `count` groups with equal ranges.
     pub fn descriptor(&self, index: usize, count: usize) -> Descriptor {
         let position = |index: usize| {
             if index.is_multiple_of(count) {
