@@ -3,8 +3,8 @@
 //! ```text
 //! cargo run --release -p scatter-gossip --example gossip_figures -- [NODES...]
 //! ```
-#![expect(clippy::print_stdout, reason = "the table is what this program is for")]
-#![allow(clippy::unwrap_used, reason = "a measurement that goes wrong ends")]
+#![expect(clippy::print_stdout, reason = "the table is the program's output")]
+#![allow(clippy::unwrap_used, reason = "a failed measurement should panic")]
 
 #[path = "../tests/world/mod.rs"]
 mod world;
@@ -15,13 +15,13 @@ use std::time::Duration;
 use world::{Links, World};
 
 const MINUTE: Duration = Duration::from_secs(60);
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 fn main() {
-    let asked: Vec<usize> = std::env::args().skip(1).filter_map(|nodes| nodes.parse().ok()).collect();
-    let sizes = if asked.is_empty() { vec![5, 20, 100, 300, 1000] } else { asked };
+    let requested: Vec<usize> = std::env::args().skip(1).filter_map(|nodes| nodes.parse().ok()).collect();
+    let sizes = if requested.is_empty() { vec![5, 20, 100, 300, 1000] } else { requested };
     println!(
-        "| nodes | groups | lost | born | newcomer knows all | newcomer known to all | descriptor | draining \
+        "| nodes | groups | lost | bootstrap | new node knows all | new node known to all | descriptor | draining \
          | dead: suspect | dead: down | load age p50, p99 | idle: datagrams/s | idle: bytes/s | busy: bytes/s |"
     );
     println!("|{}", " ---: |".repeat(14));
@@ -39,14 +39,14 @@ fn seconds(span: Option<Duration>) -> String {
 fn measure(nodes: usize, lost: u64) {
     let groups = nodes * 4;
     let mut world = World::new(nodes, Settings::default(), 7);
-    world.links = Links { lost, doubled: lost / 5, ..Links::default() };
-    let born = world.run_until(PATIENCE, World::agrees);
+    world.links = Links { lost, duplicated: lost / 5, ..Links::default() };
+    let bootstrap = world.run_until(TIMEOUT, World::has_converged);
     // Each node hosts some of the groups.
     for index in 0..groups {
         let descriptor = world.descriptor(index, groups);
         world.call(index % nodes, |gossip, now| gossip.learn_descriptors(now, [&descriptor]));
     }
-    world.run_until(PATIENCE, |world| world.running().all(|(_, gossip)| gossip.group_count() == groups));
+    world.run_until(TIMEOUT, |world| world.running().all(|(_, gossip)| gossip.group_count() == groups));
     world.run(MINUTE / 2);
 
     let rate = |world: &mut World, busy: bool| {
@@ -74,36 +74,35 @@ fn measure(nodes: usize, lost: u64) {
     let mut descriptor = world.descriptor(1, groups);
     descriptor.ballot.round = 9999;
     world.call(0, |gossip, now| gossip.learn_descriptors(now, [&descriptor]));
-    let spread = world.run_until(PATIENCE, |world| world.all_know(&descriptor));
+    let spread = world.run_until(TIMEOUT, |world| world.all_know(&descriptor));
 
-    let newcomer = world.add();
-    let known = world.run_until(PATIENCE, |world| world.all_see(newcomer, State::Alive));
-    let mut world_again = world;
+    let new_node = world.add();
+    let known = world.run_until(TIMEOUT, |world| world.all_see(new_node, State::Alive));
     let knows = |world: &World| {
-        let gossip = world.slots[newcomer].gossip.as_ref().unwrap();
+        let gossip = world.nodes[new_node].gossip.as_ref().unwrap();
         world.sees_all(gossip) && gossip.group_count() == groups
     };
-    let learnt = world_again.run_until(PATIENCE, knows).map(|more| more + known.unwrap_or_default());
+    let learnt = world.run_until(TIMEOUT, knows).map(|more| more + known.unwrap_or_default());
 
-    let profile = scatter_gossip::Profile { flags: scatter_gossip::Flags::DRAINING, ..profile_of(&world_again, 1) };
-    world_again.call(1, |gossip, now| gossip.set_profile(now, profile.clone()).unwrap());
-    let id = world_again.slots[1].id;
-    let draining = world_again.run_until(PATIENCE, |world| {
+    let profile = scatter_gossip::Profile { flags: scatter_gossip::Flags::DRAINING, ..profile_of(&world, 1) };
+    world.call(1, |gossip, now| gossip.set_profile(now, profile.clone()).unwrap());
+    let id = world.nodes[1].id;
+    let draining = world.run_until(TIMEOUT, |world| {
         world.running().all(|(_, gossip)| gossip.node(id).and_then(|node| node.profile()) == Some(&profile))
     });
 
-    world_again.crash(2);
-    let dead = world_again.slots[2].id;
-    let suspected = world_again.run_until(PATIENCE, |world| {
+    world.crash(2);
+    let dead = world.nodes[2].id;
+    let suspected = world.run_until(TIMEOUT, |world| {
         let suspects = |gossip: &Gossip| gossip.node(dead).is_some_and(|node| node.state() != State::Alive);
         world.running().any(|(_, gossip)| suspects(gossip))
     });
-    let down = world_again.run_until(PATIENCE, |world| world.all_see(2, State::Down));
+    let down = world.run_until(TIMEOUT, |world| world.all_see(2, State::Down));
     let down = down.map(|more| more + suspected.unwrap_or_default());
     println!(
         "| {nodes} | {groups} | {} % | {} | {} | {} | {} | {} | {} | {} | {:.0} s, {:.0} s | {:.1} | {:.0} | {:.0} |",
         lost / 10,
-        seconds(born),
+        seconds(bootstrap),
         seconds(learnt),
         seconds(known),
         seconds(spread),
@@ -119,15 +118,15 @@ fn measure(nodes: usize, lost: u64) {
 }
 
 fn profile_of(world: &World, index: usize) -> scatter_gossip::Profile {
-    let gossip = world.slots[index].gossip.as_ref().unwrap();
+    let gossip = world.nodes[index].gossip.as_ref().unwrap();
     gossip.node(gossip.identity().node).and_then(|node| node.profile()).unwrap().clone()
 }
 
 /// Returns the median and the 99th percentile of the time since each stored load report was received, in seconds.
 fn load_ages(world: &World) -> (f64, f64) {
     let now = Instant(world.now);
-    let heard = world.running().flat_map(|(_, gossip)| gossip.nodes().filter_map(|node| node.load()));
-    let mut ages: Vec<Duration> = heard.map(|(_, heard)| now.since(heard)).collect();
+    let received = world.running().flat_map(|(_, gossip)| gossip.nodes().filter_map(|node| node.load()));
+    let mut ages: Vec<Duration> = received.map(|(_, received)| now.since(received)).collect();
     ages.sort();
     let at = |share: usize| ages.get(ages.len() * share / 100).map_or(f64::NAN, Duration::as_secs_f64);
     (at(50), at(99))

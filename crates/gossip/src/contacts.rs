@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_one_seen_longest_ago_makes_room() {
+    fn evicts_oldest_contact() {
         let mut contacts = Contacts::default();
         for node in 0..=MAX_CONTACTS as u64 {
             contacts.note(NodeId(node), &"a".into(), Instant(if node == 7 { 0 } else { 10 + node }));

@@ -182,34 +182,34 @@ mod tests {
     /// Runs an exchange between two node tables to completion. Returns the number of rounds.
     fn reconcile(one: &mut Set, other: &mut Set) -> usize {
         let span = Span::whole(Kind::Node);
-        let mut said = vec![Compare::Digest { span, digest: Digest::of(&within(one, span)) }];
+        let mut sent = vec![Compare::Digest { span, digest: Digest::of(&within(one, span)) }];
         let mut rounds = 0;
-        let (mut speaker, mut hearer) = (&mut *one, &mut *other);
-        while !said.is_empty() {
+        let (mut sender, mut receiver) = (&mut *one, &mut *other);
+        while !sent.is_empty() {
             rounds += 1;
             let mut next = Vec::new();
-            for compare in said {
-                let answer = answer(&compare, &within(hearer, compare.span()));
+            for compare in sent {
+                let answer = answer(&compare, &within(receiver, compare.span()));
                 for key in answer.push {
-                    speaker.insert(key, hearer[&key]);
+                    sender.insert(key, receiver[&key]);
                 }
                 for key in answer.want {
-                    hearer.insert(key, speaker[&key]);
+                    receiver.insert(key, sender[&key]);
                 }
                 next.extend(answer.compares);
             }
-            said = next;
-            std::mem::swap(&mut speaker, &mut hearer);
+            sent = next;
+            std::mem::swap(&mut sender, &mut receiver);
         }
         rounds
     }
 
     #[test]
-    fn who_knows_nothing_is_told_everything_at_once() {
+    fn empty_table_syncs_in_one_round() {
         let (mut one, mut other) = (Set::new(), (0..1000).map(|key| (key, 1)).collect());
         assert_eq!(reconcile(&mut one, &mut other), 1);
         assert_eq!(one.len(), 1000);
-        assert_eq!(reconcile(&mut one, &mut other), 1, "equal sets say so with one digest");
+        assert_eq!(reconcile(&mut one, &mut other), 1, "equal sets need only one digest");
     }
 
     #[test]
@@ -224,13 +224,13 @@ mod tests {
     }
 
     #[test]
-    fn versions_of_groups_only_differ() {
+    fn differing_group_versions_are_sent_both_ways() {
         let span = Span::whole(Kind::Group);
         let element = |version| vec![Element { key: 1, version }];
-        let said = Compare::List { span, elements: element(9) };
-        let both = answer(&said, &element(4));
+        let sent = Compare::List { span, elements: element(9) };
+        let both = answer(&sent, &element(4));
         assert_eq!((both.push, both.want), (vec![1], vec![1]));
-        assert_eq!(answer(&said, &element(9)), Answer::default());
+        assert_eq!(answer(&sent, &element(9)), Answer::default());
     }
 
     #[test]

@@ -25,13 +25,13 @@ use std::time::Duration;
 pub const MAX_EVENTS: usize = 4096;
 
 /// How long a descriptor is kept after a newer range claim has superseded it.
-const KEEP_PAST: Duration = Duration::from_secs(60);
+const SUPERSEDED_RETENTION: Duration = Duration::from_secs(60);
 
 /// The maximum number of extra exchanges per period. An extra exchange starts when a peer's reply was truncated.
 pub(crate) const MAX_BURSTS: u32 = 8;
 
 /// The maximum delay between two rejoins. The backoff resets once the node has not been declared down for this long.
-const CALM: Duration = Duration::from_secs(30);
+const MAX_REJOIN_BACKOFF: Duration = Duration::from_secs(30);
 
 /// A datagram to send. Delivery need not be reliable.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -92,14 +92,14 @@ pub struct Gossip {
     pub(crate) outgoing: Vec<Outgoing>,
     events: VecDeque<Event>,
     /// True if this node knows no live peer.
-    pub(crate) lonely: bool,
+    pub(crate) isolated: bool,
     left: bool,
     /// When this node will rejoin. Set only while the node is declared down.
     rejoin_at: Option<Instant>,
     /// The earliest time of the next rejoin.
     may_rejoin_at: Instant,
     /// The current delay between rejoins. The delay doubles if the node is declared down repeatedly.
-    rejoin_pause: Duration,
+    rejoin_backoff: Duration,
     pub(crate) gossip_at: Instant,
     exchange_at: Instant,
     pub(crate) contact_at: Instant,
@@ -132,11 +132,11 @@ impl Gossip {
             bursts: MAX_BURSTS,
             outgoing: Vec::new(),
             events: VecDeque::new(),
-            lonely: true,
+            isolated: true,
             left: false,
             rejoin_at: None,
             may_rejoin_at: Instant(0),
-            rejoin_pause: settings.probe_period,
+            rejoin_backoff: settings.probe_period,
             gossip_at: now,
             exchange_at: now,
             contact_at: now,
@@ -159,9 +159,9 @@ impl Gossip {
         let address: Arc<str> = address.into();
         self.contacts.note(node, &address, now);
         if self.is_missing(node) {
-            self.swim.announce(now, Identity::somebody(node, address));
+            self.swim.announce(now, Identity::placeholder(node, address));
         }
-        self.settle(now);
+        self.drain_swim(now);
     }
 
     /// Runs the timers that are due. Call this at or soon after [`Gossip::next_deadline`]. Extra calls are harmless.
@@ -187,7 +187,7 @@ impl Gossip {
         if self.gossip_at <= now && self.has_rumors() {
             self.spread(now);
         }
-        self.settle(now);
+        self.drain_swim(now);
     }
 
     /// Returns when the next timer is due, or `None` after [`Gossip::leave`].
@@ -213,7 +213,7 @@ impl Gossip {
     pub fn set_profile(&mut self, now: Instant, profile: Profile) -> Result<(), StartError> {
         profile.check()?;
         if self.nodes.set_own_profile(profile) && !self.left {
-            self.tell_of_self(now);
+            self.publish_self(now);
         }
         Ok(())
     }
@@ -238,17 +238,17 @@ impl Gossip {
             return Ok(());
         }
         let moved = Identity { bump: own.bump.saturating_add(1), address: address.into(), ..own };
-        self.begin_life(now, moved);
-        self.settle(now);
+        self.start_generation(now, moved);
+        self.drain_swim(now);
         Ok(())
     }
 
     /// Adds descriptors obtained outside gossip: from local replicas, from replies to client requests, or from ring
     /// walks.
-    pub fn learn_descriptors<'a>(&mut self, now: Instant, heard: impl IntoIterator<Item = &'a Descriptor>) {
-        for descriptor in heard {
+    pub fn learn_descriptors<'a>(&mut self, now: Instant, received: impl IntoIterator<Item = &'a Descriptor>) {
+        for descriptor in received {
             // An isolated node queues no rumour. Its first exchange with a peer will deliver the descriptor.
-            if self.groups.learn(descriptor) && !self.lonely {
+            if self.groups.learn(descriptor) && !self.isolated {
                 self.add_rumor(now, Kind::Group, descriptor.group.0);
             }
         }
@@ -258,7 +258,7 @@ impl Gossip {
     pub fn leave(&mut self, now: Instant) {
         self.left = true;
         self.swim.leave(now);
-        self.settle(now);
+        self.drain_swim(now);
     }
 
     /// Returns this node's current identity.
@@ -324,12 +324,12 @@ impl Gossip {
             self.swim.postpone(late);
         }
         self.swim.run(now);
-        self.settle(now);
+        self.drain_swim(now);
     }
 
     /// Applies SWIM's membership changes to the node table, and queues SWIM's outgoing packets.
-    pub(crate) fn settle(&mut self, now: Instant) {
-        self.follow_members(now, &BTreeMap::new());
+    pub(crate) fn drain_swim(&mut self, now: Instant) {
+        self.sync_members(now, &BTreeMap::new());
         if self.swim.take_dead() && !self.left {
             self.rejoin_at = Some(now.max(self.may_rejoin_at));
             self.rejoin(now);
@@ -340,7 +340,7 @@ impl Gossip {
     }
 
     /// Copies changed member states from SWIM to the node table. `ages` holds the downtimes that a peer reported.
-    pub(crate) fn follow_members(&mut self, now: Instant, ages: &BTreeMap<NodeId, Duration>) {
+    pub(crate) fn sync_members(&mut self, now: Instant, ages: &BTreeMap<NodeId, Duration>) {
         let touched = self.swim.take_touched();
         if touched.is_empty() {
             return;
@@ -357,12 +357,12 @@ impl Gossip {
         while self.events.len() > MAX_EVENTS {
             self.events.pop_front();
         }
-        let lonely = self.swim.active() == 0;
-        if self.lonely && !lonely {
-            self.tell_of_self(now);
+        let isolated = self.swim.active() == 0;
+        if self.isolated && !isolated {
+            self.publish_self(now);
             self.exchange_at = now;
         }
-        self.lonely = lonely;
+        self.isolated = isolated;
     }
 
     /// True if this node was declared down and has not rejoined yet.
@@ -377,14 +377,15 @@ impl Gossip {
         }
         self.rejoin_at = None;
         let Some(later) = self.identity().bumped() else { return };
-        let calm = now.since(self.may_rejoin_at) > CALM;
-        self.rejoin_pause = if calm { self.settings.probe_period } else { (self.rejoin_pause * 2).min(CALM) };
-        self.may_rejoin_at = now.after(self.rejoin_pause);
+        let reset_backoff = now.since(self.may_rejoin_at) > MAX_REJOIN_BACKOFF;
+        self.rejoin_backoff =
+            if reset_backoff { self.settings.probe_period } else { (self.rejoin_backoff * 2).min(MAX_REJOIN_BACKOFF) };
+        self.may_rejoin_at = now.after(self.rejoin_backoff);
         self.counters.rejoined += 1;
-        self.begin_life(now, later);
+        self.start_generation(now, later);
     }
 
-    pub(crate) fn note_event(&mut self, event: Event) {
+    pub(crate) fn push_event(&mut self, event: Event) {
         if self.events.len() >= MAX_EVENTS {
             self.events.pop_front();
         }
@@ -392,13 +393,13 @@ impl Gossip {
     }
 
     /// Switches this node to a new identity and announces that identity.
-    pub(crate) fn begin_life(&mut self, now: Instant, identity: Identity) {
+    pub(crate) fn start_generation(&mut self, now: Instant, identity: Identity) {
         self.nodes.set_own_identity(identity.clone());
-        self.swim.become_identity(now, identity);
+        self.swim.change_identity(now, identity);
         self.reconnect(now);
     }
 
-    fn tell_of_self(&mut self, now: Instant) {
+    fn publish_self(&mut self, now: Instant) {
         let own = self.nodes.own().identity().node;
         self.add_rumor(now, Kind::Node, own.0);
     }
@@ -417,7 +418,7 @@ impl Gossip {
 
     /// Frees `count` entries of the node table by evicting the nodes that have been down longest. Returns false if too
     /// few nodes are down.
-    pub(crate) fn make_room(&mut self, count: usize) -> bool {
+    pub(crate) fn reserve_nodes(&mut self, count: usize) -> bool {
         while self.nodes.len() + count > self.settings.max_nodes {
             let Some(longest) = self.nodes.longest_down().map(|node| node.identity().clone()) else { return false };
             self.forget(longest);
@@ -430,15 +431,15 @@ impl Gossip {
         self.swim.forget(identity);
         self.nodes.forget(node);
         self.rumors.drop_topic((Kind::Node, node.0));
-        self.note_event(Event::Forgotten { node });
+        self.push_event(Event::Forgotten { node });
     }
 
     fn has_rumors(&self) -> bool {
-        !self.lonely && (self.swim.has_news() || !self.rumors.is_empty())
+        !self.isolated && (self.swim.has_updates() || !self.rumors.is_empty())
     }
 
     /// Returns how long a down node is still included in exchanges.
-    pub(crate) fn tell_down(&self) -> Duration {
+    pub(crate) fn down_gossip_window(&self) -> Duration {
         self.settings.forget_after / 2
     }
 
@@ -447,22 +448,22 @@ impl Gossip {
     fn sweep(&mut self, now: Instant) {
         self.sweep_at = now.after(self.settings.probe_period);
         self.swim.scale();
-        self.swim.forget_former_selves();
+        self.swim.forget_old_generations();
         for identity in self.nodes.down_for_longer(self.settings.forget_after, now) {
             self.forget(identity);
         }
-        self.groups.sweep(now, KEEP_PAST);
+        self.groups.sweep(now, SUPERSEDED_RETENTION);
         // Notify each suspect directly. Only the suspect can refute a suspicion, and the rumour may not reach it.
         for suspect in self.swim.suspects(now) {
             let mut datagram = Datagram::new(self.settings.datagram_bytes);
             datagram.push(tag::SUSPICION, &suspect);
-            self.push_out(suspect.0.node, suspect.0.address, datagram.freeze());
+            self.enqueue(suspect.0.node, suspect.0.address, datagram.freeze());
         }
     }
 
     /// Announces this node's new generation to a random peer. `foca` resumes probing only after a peer replies.
     fn reconnect(&mut self, now: Instant) {
-        self.tell_of_self(now);
+        self.publish_self(now);
         self.contact_at = now;
         if let Some(peer) = self.nodes.random_peer(&mut self.rng).map(|node| node.identity().clone()) {
             self.swim.announce(now, peer);

@@ -33,34 +33,34 @@ struct Entry {
 /// A superseded descriptor is kept for a while, because the group may only have shrunk and its members can still be
 /// queried. Once dropped, the descriptor is not accepted again from peers that still have it.
 pub(crate) struct GroupTable {
-    most: usize,
+    max_groups: usize,
     /// The maximum encoded size of a descriptor that is gossiped.
-    most_bytes: usize,
+    max_descriptor_bytes: usize,
     groups: BTreeMap<GroupId, Entry>,
     /// The groups, indexed by the revision of their last change.
     changes: BTreeMap<u64, GroupId>,
     revision: u64,
     /// The claims that were not superseded at the last sweep, indexed by range start.
-    standing: BTreeMap<Position, (KeyRange, RangeVersion)>,
+    current_claims: BTreeMap<Position, (KeyRange, RangeVersion)>,
     /// True if a range has changed since the last sweep.
-    reshaped: bool,
+    ranges_changed: bool,
     /// The number of superseded claims at the last sweep.
-    past: usize,
+    superseded_claims: usize,
     /// The cached digest of the whole table.
     digest: Option<Digest>,
 }
 
 impl GroupTable {
-    pub(crate) fn new(most: usize, most_bytes: usize) -> Self {
+    pub(crate) fn new(max_groups: usize, max_descriptor_bytes: usize) -> Self {
         Self {
-            most,
-            most_bytes,
+            max_groups,
+            max_descriptor_bytes,
             groups: BTreeMap::new(),
             changes: BTreeMap::new(),
             revision: 0,
-            standing: BTreeMap::new(),
-            reshaped: false,
-            past: 0,
+            current_claims: BTreeMap::new(),
+            ranges_changed: false,
+            superseded_claims: 0,
             digest: None,
         }
     }
@@ -78,7 +78,7 @@ impl GroupTable {
     }
 
     /// Returns the first descriptor whose ID is at least `group`, wrapping around to the lowest ID.
-    pub(crate) fn around(&self, group: GroupId) -> Option<&Arc<Descriptor>> {
+    pub(crate) fn at_or_after(&self, group: GroupId) -> Option<&Arc<Descriptor>> {
         let found = self.groups.range(group..).next().or_else(|| self.groups.first_key_value());
         found.map(|(_, entry)| &entry.descriptor)
     }
@@ -95,73 +95,76 @@ impl GroupTable {
     }
 
     /// Merges a descriptor into the table. Returns true if the table changed.
-    pub(crate) fn learn(&mut self, heard: &Descriptor) -> bool {
-        let news = match self.get(heard.group) {
-            Some(known) => merged(known, heard),
-            None if self.groups.len() >= self.most || self.is_past(heard) => None,
-            None => Some(heard.clone()),
+    pub(crate) fn learn(&mut self, received: &Descriptor) -> bool {
+        let update = match self.get(received.group) {
+            Some(known) => merged(known, received),
+            None if self.groups.len() >= self.max_groups || self.is_superseded(received) => None,
+            None => Some(received.clone()),
         };
-        let Some(news) = news else { return false };
-        self.put(news);
+        let Some(update) = update else { return false };
+        self.put(update);
         true
     }
 
     /// True if the table holds exactly this version of the descriptor.
-    pub(crate) fn has(&self, heard: &Descriptor) -> bool {
-        self.groups.get(&heard.group).is_some_and(|entry| entry.version == version(heard))
+    pub(crate) fn has(&self, received: &Descriptor) -> bool {
+        self.groups.get(&received.group).is_some_and(|entry| entry.version == version(received))
     }
 
-    fn put(&mut self, news: Descriptor) {
-        let known = self.groups.get(&news.group);
-        let same_range = known.is_some_and(|entry| entry.descriptor.range_version == news.range_version);
+    fn put(&mut self, update: Descriptor) {
+        let known = self.groups.get(&update.group);
+        let same_range = known.is_some_and(|entry| entry.descriptor.range_version == update.range_version);
         let superseded = known.filter(|_| same_range).and_then(|entry| entry.superseded);
         if let Some(known) = known {
             self.changes.remove(&known.revision);
         }
-        self.reshaped |= !same_range;
+        self.ranges_changed |= !same_range;
         self.digest = None;
         self.revision += 1;
-        self.changes.insert(self.revision, news.group);
-        let (version, revision, fits) = (version(&news), self.revision, news.to_bytes().len() <= self.most_bytes);
-        self.groups.insert(news.group, Entry { descriptor: Arc::new(news), version, revision, fits, superseded });
+        self.changes.insert(self.revision, update.group);
+        let (version, revision, fits) =
+            (version(&update), self.revision, update.to_bytes().len() <= self.max_descriptor_bytes);
+        self.groups.insert(update.group, Entry { descriptor: Arc::new(update), version, revision, fits, superseded });
     }
 
     /// True if a claim with a higher range version overlaps `claim`.
-    fn is_past(&self, claim: &Descriptor) -> bool {
+    fn is_superseded(&self, claim: &Descriptor) -> bool {
         let start = &claim.range.start;
-        let before = self.standing.range(..=start).next_back().or_else(|| self.standing.last_key_value());
+        let before = self.current_claims.range(..=start).next_back().or_else(|| self.current_claims.last_key_value());
         let covers_start = before.map(|(_, found)| found).filter(|(range, _)| range.contains(start));
-        let next = self.standing.range(start..).next().or_else(|| self.standing.first_key_value());
+        let next = self.current_claims.range(start..).next().or_else(|| self.current_claims.first_key_value());
         let inside = next.filter(|(next, _)| claim.range.contains(next)).map(|(_, found)| found);
         covers_start.into_iter().chain(inside).any(|(_, version)| *version > claim.range_version)
     }
 
     /// Marks superseded descriptors, and drops descriptors that have been superseded for longer than `keep`.
     pub(crate) fn sweep(&mut self, now: Instant, keep: Duration) {
-        if self.reshaped {
-            self.reshaped = false;
+        if self.ranges_changed {
+            self.ranges_changed = false;
             let claims = standing(self.groups.values().map(|entry| &*entry.descriptor));
             let spans = claims.into_iter().map(|it| (it.range.start.clone(), (it.range.clone(), it.range_version)));
-            self.standing = spans.collect();
+            self.current_claims = spans.collect();
             let descriptors = self.groups.values().map(|entry| &*entry.descriptor);
-            let past: BTreeSet<GroupId> =
-                descriptors.filter(|descriptor| self.is_past(descriptor)).map(|descriptor| descriptor.group).collect();
+            let superseded_claims: BTreeSet<GroupId> = descriptors
+                .filter(|descriptor| self.is_superseded(descriptor))
+                .map(|descriptor| descriptor.group)
+                .collect();
             for (group, entry) in &mut self.groups {
-                entry.superseded = past.contains(group).then(|| entry.superseded.unwrap_or(now));
+                entry.superseded = superseded_claims.contains(group).then(|| entry.superseded.unwrap_or(now));
             }
-            self.past = past.len();
+            self.superseded_claims = superseded_claims.len();
             self.digest = None;
         }
-        if self.past == 0 {
+        if self.superseded_claims == 0 {
             return;
         }
-        let long = |entry: &&Entry| entry.superseded.is_some_and(|since| now.since(since) > keep);
+        let expired = |entry: &&Entry| entry.superseded.is_some_and(|since| now.since(since) > keep);
         let gone: Vec<(GroupId, u64)> =
-            self.groups.values().filter(long).map(|entry| (entry.descriptor.group, entry.revision)).collect();
+            self.groups.values().filter(expired).map(|entry| (entry.descriptor.group, entry.revision)).collect();
         for (group, revision) in gone {
             self.groups.remove(&group);
             self.changes.remove(&revision);
-            self.past -= 1;
+            self.superseded_claims -= 1;
         }
     }
 
@@ -231,16 +234,16 @@ mod tests {
     }
 
     #[test]
-    fn parts_are_taken_by_their_own_versions_and_changes_are_numbered() {
+    fn merges_descriptor_parts_by_version_and_tracks_revisions() {
         let mut table = GroupTable::new(10, 1000);
         assert!(table.learn(&descriptor(1, (0, 50), 3)));
         assert!(table.learn(&descriptor(2, (50, 0), 3)));
         assert!(!table.learn(&descriptor(1, (0, 50), 3)));
         let seen = table.revision();
-        let mut heard = descriptor(1, (0, 99), 2);
-        heard.configuration.version = ConfigurationVersion(4);
-        heard.configuration.members.pop();
-        assert!(table.learn(&heard));
+        let mut received = descriptor(1, (0, 99), 2);
+        received.configuration.version = ConfigurationVersion(4);
+        received.configuration.members.pop();
+        assert!(table.learn(&received));
         let changed: Vec<_> = table.changed_since(seen).collect();
         assert_eq!(changed.len(), 1);
         assert_eq!((changed[0].range_version, changed[0].configuration.members.len()), (RangeVersion(3), 1));
@@ -258,16 +261,16 @@ mod tests {
         assert_eq!(keys(&table), [1, 2]);
         table.learn(&descriptor(1, (0, 0), 2));
         table.sweep(Instant(0), MINUTE);
-        assert_eq!(keys(&table), [1], "what is past is not told of");
-        assert!(table.get(GroupId(2)).is_some(), "but it is kept for a while");
+        assert_eq!(keys(&table), [1], "a superseded descriptor is not gossiped");
+        assert!(table.get(GroupId(2)).is_some(), "a superseded descriptor is kept for a while");
         table.sweep(Instant(0).after(MINUTE * 2), MINUTE);
         assert!(table.get(GroupId(2)).is_none());
-        assert!(!table.learn(&merged_away), "and it does not come back");
+        assert!(!table.learn(&merged_away), "a dropped descriptor is not accepted again");
         assert_eq!((table.len(), table.changed_since(0).count()), (1, 1));
     }
 
     #[test]
-    fn a_parent_whose_child_was_heard_of_first_comes_back_smaller() {
+    fn split_parent_is_restored_when_its_update_arrives_after_the_child() {
         let mut table = GroupTable::new(10, 1000);
         table.learn(&descriptor(1, (0, 0), 1));
         table.learn(&descriptor(2, (50, 0), 2));
@@ -280,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_table_takes_in_no_other_group() {
+    fn full_table_rejects_new_groups() {
         let mut table = GroupTable::new(1, 1000);
         assert!(table.learn(&descriptor(1, (0, 50), 1)));
         assert!(!table.learn(&descriptor(2, (50, 0), 1)));
@@ -288,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn the_digest_follows_every_change() {
+    fn digest_changes_with_every_update() {
         let mut table = GroupTable::new(10, 1000);
         let empty = table.digest();
         table.learn(&descriptor(1, (0, 0), 1));

@@ -134,7 +134,7 @@ impl Decode for Profile {
 
 /// A profile, versioned by `(boot, revision)`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Told {
+pub struct VersionedProfile {
     /// The node's boot counter when the profile was published.
     pub boot: u64,
     /// A counter of profile changes within that boot.
@@ -143,9 +143,9 @@ pub struct Told {
     pub profile: Profile,
 }
 
-codec_struct!(Told { boot, revision, profile });
+codec_struct!(VersionedProfile { boot, revision, profile });
 
-impl Told {
+impl VersionedProfile {
     /// True if this profile is newer than `known`.
     #[must_use]
     pub fn is_newer(&self, known: Option<&Self>) -> bool {
@@ -199,13 +199,13 @@ codec_struct!(UsageReport { node, boot, revision, usage });
 
 /// A node's membership state and latest profile, as sent in rumours and exchanges.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct NodeNews {
+pub(crate) struct NodeUpdate {
     pub(crate) identity: Identity,
     /// The SWIM incarnation number, which increases when the node refutes a suspicion.
     pub(crate) incarnation: u16,
     /// How long the node has been down, in milliseconds, or `None` if it is not down.
     pub(crate) down_ms: Option<u64>,
-    pub(crate) told: Option<Told>,
+    pub(crate) published: Option<VersionedProfile>,
 }
 
-codec_struct!(NodeNews { identity, incarnation, down_ms, told });
+codec_struct!(NodeUpdate { identity, incarnation, down_ms, published });

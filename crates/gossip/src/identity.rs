@@ -31,7 +31,7 @@ impl Identity {
 
     /// Returns a placeholder for a node whose generation is unknown. The placeholder is older than any real generation.
     #[must_use]
-    pub(crate) fn somebody(node: NodeId, address: Arc<str>) -> Self {
+    pub(crate) fn placeholder(node: NodeId, address: Arc<str>) -> Self {
         Self { node, boot: 0, bump: 0, address }
     }
 
@@ -57,7 +57,7 @@ impl Identity {
     pub(crate) fn put(&self, out: &mut impl BufMut) -> Result<(), DecodeError> {
         let length = u8::try_from(self.address.len()).map_err(|_| DecodeError::Invalid("an address is too long"))?;
         if out.remaining_mut() < self.length() {
-            return Err(DecodeError::Short("room for an identity"));
+            return Err(DecodeError::Short("identity buffer"));
         }
         out.put_u64_le(self.node.0);
         out.put_u64_le(self.boot);
@@ -104,7 +104,7 @@ impl foca::Identity for Identity {
 impl Encode for Identity {
     fn encode(&self, out: &mut BytesMut) {
         out.reserve(self.length());
-        self.put(out).expect("an identity of this process has an address within its limit");
+        self.put(out).expect("the address length was validated");
     }
 }
 
@@ -120,9 +120,9 @@ mod tests {
     use foca::Identity as _;
 
     #[test]
-    fn later_lives_win() {
+    fn later_generation_wins() {
         let first = Identity::new(NodeId(1), 4, "a:1");
-        let renewed = first.bumped().expect("there is a next");
+        let renewed = first.bumped().expect("the bump does not overflow");
         let rebooted = Identity::new(NodeId(1), 5, "a:1");
         assert!(renewed.win_addr_conflict(&first) && !first.win_addr_conflict(&renewed));
         assert!(rebooted.win_addr_conflict(&renewed) && !renewed.win_addr_conflict(&rebooted));

@@ -1,7 +1,7 @@
 //! The node table: the liveness, profile and load of each known node.
 
 use crate::exchange::{Element, Span};
-use crate::hint::{Flags, Load, LoadReport, NodeNews, Profile, Told, UsageReport};
+use crate::hint::{Flags, Load, LoadReport, NodeUpdate, Profile, UsageReport, VersionedProfile};
 use crate::identity::Identity;
 use scatter_core::policy::Usage;
 use scatter_core::rng::Rng;
@@ -27,7 +27,7 @@ pub struct Node {
     incarnation: u16,
     state: State,
     since: Instant,
-    told: Option<Told>,
+    published: Option<VersionedProfile>,
     load: Option<(LoadReport, Instant)>,
     usage: Option<UsageReport>,
 }
@@ -61,13 +61,13 @@ impl Node {
     /// Returns the node's latest profile, which may be from an earlier generation.
     #[must_use]
     pub fn profile(&self) -> Option<&Profile> {
-        self.told.as_ref().map(|told| &told.profile)
+        self.published.as_ref().map(|published| &published.profile)
     }
 
     /// Returns the node's latest load and the time when that report was received.
     #[must_use]
     pub fn load(&self) -> Option<(Load, Instant)> {
-        self.load.map(|(report, heard)| (report.load, heard))
+        self.load.map(|(report, received)| (report.load, received))
     }
 
     /// Returns the latest resource usage that the node reported in its current boot.
@@ -81,8 +81,10 @@ impl Node {
     }
 
     /// True if the node has announced support for usage reports in its current boot.
-    pub(crate) fn takes_usage(&self) -> bool {
-        self.told.as_ref().is_some_and(|told| told.boot == self.identity.boot && told.profile.flags.has(Flags::USAGE))
+    pub(crate) fn supports_usage(&self) -> bool {
+        self.published
+            .as_ref()
+            .is_some_and(|published| published.boot == self.identity.boot && published.profile.flags.has(Flags::USAGE))
     }
 
     /// Returns the SWIM incarnation number, which counts the suspicions refuted in this generation.
@@ -91,23 +93,23 @@ impl Node {
     }
 
     /// Returns the update that describes this entry to peers.
-    pub(crate) fn news(&self, now: Instant) -> NodeNews {
+    pub(crate) fn update(&self, now: Instant) -> NodeUpdate {
         let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
-        NodeNews {
+        NodeUpdate {
             identity: self.identity.clone(),
             incarnation: self.incarnation,
             down_ms: self.down_for(now).map(millis),
-            told: self.told.clone(),
+            published: self.published.clone(),
         }
     }
 
     /// Returns the version that exchanges compare. The version increases when the node starts a new generation, goes
     /// down or changes its profile.
     fn version(&self) -> u128 {
-        let told = self.told.as_ref().filter(|told| told.boot == self.identity.boot);
+        let published = self.published.as_ref().filter(|published| published.boot == self.identity.boot);
         let bump = u128::from(self.identity.bump & (u32::MAX >> 1));
         let down = u128::from(self.state == State::Down);
-        let revision = u128::from(told.map_or(0, |told| told.revision));
+        let revision = u128::from(published.map_or(0, |published| published.revision));
         u128::from(self.identity.boot) << 64 | bump << 33 | down << 32 | revision
     }
 }
@@ -158,7 +160,7 @@ impl NodeTable {
             incarnation: 0,
             state: State::Alive,
             since: now,
-            told: None,
+            published: None,
             load: None,
             usage: None,
         };
@@ -187,11 +189,11 @@ impl NodeTable {
 
     /// Returns the local node's entry.
     pub(crate) fn own(&self) -> &Node {
-        self.get(self.own).expect("a node knows itself")
+        self.get(self.own).expect("the table contains the local node")
     }
 
     fn own_mut(&mut self) -> &mut Node {
-        self.get_mut(self.own).expect("a node knows itself")
+        self.get_mut(self.own).expect("the table contains the local node")
     }
 
     pub(crate) fn set_own_identity(&mut self, identity: Identity) {
@@ -204,8 +206,8 @@ impl NodeTable {
         if own.profile() == Some(&profile) {
             return false;
         }
-        let revision = own.told.as_ref().map_or(0, |told| told.revision).saturating_add(1);
-        own.told = Some(Told { boot: own.identity.boot, revision, profile });
+        let revision = own.published.as_ref().map_or(0, |published| published.revision).saturating_add(1);
+        own.published = Some(VersionedProfile { boot: own.identity.boot, revision, profile });
         true
     }
 
@@ -246,17 +248,19 @@ impl NodeTable {
             Ok(index) => index,
             Err(index) => {
                 let identity = identity.clone();
-                self.nodes
-                    .insert(index, Node { identity, incarnation, state, since, told: None, load: None, usage: None });
+                self.nodes.insert(
+                    index,
+                    Node { identity, incarnation, state, since, published: None, load: None, usage: None },
+                );
                 return Some(event(node, self.nodes[index].identity.boot, state));
             }
         };
         let known = &mut self.nodes[index];
         known.incarnation = incarnation;
-        let another_life = known.identity != *identity;
+        let new_generation = known.identity != *identity;
         if known.state != state || known.identity.boot != identity.boot {
             known.since = since;
-        } else if !another_life {
+        } else if !new_generation {
             return None;
         }
         known.state = state;
@@ -265,14 +269,14 @@ impl NodeTable {
     }
 
     /// Stores a peer's profile if it is newer than the stored profile. Returns true if the profile was stored.
-    pub(crate) fn learn_profile(&mut self, node: NodeId, told: &Told) -> bool {
+    pub(crate) fn learn_profile(&mut self, node: NodeId, published: &VersionedProfile) -> bool {
         if node == self.own {
             return false;
         }
         let Some(known) = self.get_mut(node) else { return false };
-        let newer = told.is_newer(known.told.as_ref());
+        let newer = published.is_newer(known.published.as_ref());
         if newer {
-            known.told = Some(told.clone());
+            known.published = Some(published.clone());
         }
         newer
     }
@@ -317,30 +321,30 @@ impl NodeTable {
     }
 
     /// Selects up to `count` load reports to piggyback: the local report, then the freshest reports of a random sample.
-    pub(crate) fn some_loads(&self, count: usize, rng: &mut Rng) -> Vec<LoadReport> {
+    pub(crate) fn sample_loads(&self, count: usize, rng: &mut Rng) -> Vec<LoadReport> {
         let own = self.own().load.iter().map(|(report, _)| *report);
         let mut drawn: Vec<(Instant, LoadReport)> = Vec::new();
         for _ in 0..count.saturating_sub(1) * 2 {
             let node = &self.nodes[random_index(rng, self.nodes.len())];
-            if let Some((report, heard)) = node.load
+            if let Some((report, received)) = node.load
                 && node.state != State::Down
                 && node.identity.node != self.own
                 && drawn.iter().all(|(_, known)| known.node != report.node)
             {
-                drawn.push((heard, report));
+                drawn.push((received, report));
             }
         }
-        drawn.sort_by_key(|(heard, report)| (std::cmp::Reverse(*heard), report.node));
+        drawn.sort_by_key(|(received, report)| (std::cmp::Reverse(*received), report.node));
         own.chain(drawn.into_iter().map(|(_, report)| report)).take(count).collect()
     }
 
-    /// Returns the elements of `span` for an exchange. Omits nodes that have been down for longer than `tell_down`.
+    /// Returns the elements of `span` for an exchange. Omits nodes that have been down for longer than `down_gossip_window`.
     /// Otherwise peers would keep re-adding expired nodes to each other's tables.
-    pub(crate) fn elements(&self, span: Span, tell_down: Duration, now: Instant) -> Vec<Element> {
+    pub(crate) fn elements(&self, span: Span, down_gossip_window: Duration, now: Instant) -> Vec<Element> {
         let from = self.nodes.partition_point(|node| node.identity.node.0 < span.from);
         let inside = self.nodes[from..].iter().take_while(|node| node.identity.node.0 <= span.to);
-        let told = inside.filter(|node| node.down_for(now).is_none_or(|span| span <= tell_down));
-        told.map(|node| Element { key: node.identity.node.0, version: node.version() }).collect()
+        let included = inside.filter(|node| node.down_for(now).is_none_or(|span| span <= down_gossip_window));
+        included.map(|node| Element { key: node.identity.node.0, version: node.version() }).collect()
     }
 }
 
@@ -378,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn states_are_dated_and_told_as_events() {
+    fn state_changes_record_time_and_emit_events() {
         let mut table = table();
         let up = Some(Event::Up { node: NodeId(2), boot: 1 });
         assert_eq!(table.observe(&other(1), 0, State::Alive, at(1), Duration::ZERO), up);
@@ -397,14 +401,14 @@ mod tests {
     }
 
     #[test]
-    fn versions_rise_with_lives_deaths_and_profiles() {
+    fn version_increases_with_generation_failure_and_profile() {
         let mut table = table();
         let version = |table: &NodeTable| table.get(NodeId(2)).map(Node::version);
-        let told = |boot, revision| Told { boot, revision, profile: Profile::default() };
+        let published = |boot, revision| VersionedProfile { boot, revision, profile: Profile::default() };
         table.observe(&other(1), 0, State::Alive, at(1), Duration::ZERO);
         let mut versions = vec![version(&table)];
-        assert!(table.learn_profile(NodeId(2), &told(1, 7)));
-        assert!(!table.learn_profile(NodeId(2), &told(1, 6)));
+        assert!(table.learn_profile(NodeId(2), &published(1, 7)));
+        assert!(!table.learn_profile(NodeId(2), &published(1, 6)));
         versions.push(version(&table));
         table.observe(&other(1), 3, State::Down, at(1), Duration::ZERO);
         versions.push(version(&table));
@@ -413,13 +417,13 @@ mod tests {
         versions.push(version(&table));
         table.observe(&other(2), 0, State::Alive, at(1), Duration::ZERO);
         versions.push(version(&table));
-        assert!(table.learn_profile(NodeId(2), &told(2, 1)));
+        assert!(table.learn_profile(NodeId(2), &published(2, 1)));
         versions.push(version(&table));
         assert!(versions.windows(2).all(|pair| pair[0] < pair[1]), "{versions:?}");
     }
 
     #[test]
-    fn the_long_dead_are_not_told_of() {
+    fn exchanges_omit_long_down_nodes() {
         let mut table = table();
         table.observe(&other(1), 0, State::Down, at(10), Duration::ZERO);
         let keys = |now| {
@@ -431,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_else_tells_a_node_of_itself() {
+    fn ignores_reports_about_local_node() {
         let mut table = table();
         let load = Load { replicas: 3, ..Load::default() };
         table.set_own_load(load, at(1));
@@ -440,6 +444,8 @@ mod tests {
         assert_eq!(table.own().load(), Some((load, at(1))));
         assert!(table.set_own_profile(Profile::default()));
         assert!(!table.set_own_profile(Profile::default()));
-        assert!(!table.learn_profile(NodeId(5), &Told { boot: 9, revision: 9, profile: Profile::default() }));
+        assert!(
+            !table.learn_profile(NodeId(5), &VersionedProfile { boot: 9, revision: 9, profile: Profile::default() })
+        );
     }
 }

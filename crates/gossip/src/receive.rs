@@ -2,10 +2,10 @@
 
 use crate::exchange::{Compare, Element, Kind, Span, answer};
 use crate::gossip::Gossip;
-use crate::hint::{LoadReport, NodeNews, UsageReport};
+use crate::hint::{LoadReport, NodeUpdate, UsageReport};
 use crate::identity::Identity;
 use crate::nodes::{Event, Node, State};
-use crate::swim::{glance, member_of};
+use crate::swim::{member_of, preview};
 use crate::wire::{Part, Rejected, Reply, parts, tag};
 use bytes::Bytes;
 use foca::Member;
@@ -20,13 +20,13 @@ use std::time::Duration;
 const MAX_REPLY_DATAGRAMS: usize = 8;
 
 /// The maximum number of keys requested in one [`Part::Want`].
-const WANTED_KEYS: usize = 64;
+const MAX_WANTED_KEYS: usize = 64;
 
 /// The parts of a datagram, grouped by type.
 #[derive(Default)]
-struct Sorted {
+struct GroupedParts {
     packets: Vec<Bytes>,
-    nodes: Vec<NodeNews>,
+    nodes: Vec<NodeUpdate>,
     groups: Vec<Descriptor>,
     loads: Vec<LoadReport>,
     usages: Vec<UsageReport>,
@@ -38,23 +38,23 @@ struct Sorted {
     suspicions: Vec<(Identity, u16)>,
 }
 
-fn sort(parts: Vec<Part>) -> Sorted {
-    let mut sorted = Sorted::default();
+fn group_parts(parts: Vec<Part>) -> GroupedParts {
+    let mut grouped = GroupedParts::default();
     for part in parts {
         match part {
-            Part::Swim(packet) => sorted.packets.push(packet),
-            Part::Node(news) => sorted.nodes.push(news),
-            Part::Group(descriptor) => sorted.groups.push(descriptor),
-            Part::Load(report) => sorted.loads.push(report),
-            Part::Usage(report) => sorted.usages.push(report),
-            Part::Exchange(rounds) => sorted.exchange = Some(rounds),
-            Part::Compare(compare) => sorted.compares.push(compare),
-            Part::Want(kind, keys) => sorted.wants.push((kind, keys)),
-            Part::More => sorted.more = true,
-            Part::Suspicion(identity, incarnation) => sorted.suspicions.push((identity, incarnation)),
+            Part::Swim(packet) => grouped.packets.push(packet),
+            Part::Node(update) => grouped.nodes.push(update),
+            Part::Group(descriptor) => grouped.groups.push(descriptor),
+            Part::Load(report) => grouped.loads.push(report),
+            Part::Usage(report) => grouped.usages.push(report),
+            Part::Exchange(rounds) => grouped.exchange = Some(rounds),
+            Part::Compare(compare) => grouped.compares.push(compare),
+            Part::Want(kind, keys) => grouped.wants.push((kind, keys)),
+            Part::More => grouped.more = true,
+            Part::Suspicion(identity, incarnation) => grouped.suspicions.push((identity, incarnation)),
         }
     }
-    sorted
+    grouped
 }
 
 impl Gossip {
@@ -66,35 +66,35 @@ impl Gossip {
         self.counters.received += 1;
         self.counters.received_bytes += datagram.len() as u64;
         self.advance(now);
-        let taken = self.take_in(now, from, datagram);
-        if taken.is_err() {
+        let result = self.handle_datagram(now, from, datagram);
+        if result.is_err() {
             self.counters.rejected += 1;
         }
-        self.settle(now);
-        taken
+        self.drain_swim(now);
+        result
     }
 
-    fn take_in(&mut self, now: Instant, from: NodeId, datagram: Bytes) -> Result<(), Rejected> {
-        let sorted = sort(parts(datagram)?);
-        for packet in &sorted.packets {
-            self.take_packet(now, from, packet)?;
+    fn handle_datagram(&mut self, now: Instant, from: NodeId, datagram: Bytes) -> Result<(), Rejected> {
+        let grouped = group_parts(parts(datagram)?);
+        for packet in &grouped.packets {
+            self.handle_swim_packet(now, from, packet)?;
         }
-        for (identity, incarnation) in sorted.suspicions {
-            self.deny(now, from, identity, incarnation);
+        for (identity, incarnation) in grouped.suspicions {
+            self.refute(now, from, identity, incarnation);
         }
-        let rumor = sorted.exchange.is_none();
-        self.take_nodes(now, &sorted.nodes, rumor);
-        self.take_groups(now, &sorted.groups, rumor);
-        for report in sorted.loads {
+        let rumor = grouped.exchange.is_none();
+        self.apply_node_updates(now, &grouped.nodes, rumor);
+        self.apply_descriptors(now, &grouped.groups, rumor);
+        for report in grouped.loads {
             self.nodes.learn_load(report, now);
         }
-        for report in sorted.usages {
+        for report in grouped.usages {
             self.nodes.learn_usage(report);
         }
-        let Some(rounds) = sorted.exchange else { return Ok(()) };
+        let Some(rounds) = grouped.exchange else { return Ok(()) };
         let Some(peer) = self.nodes.get(from).map(|node| node.identity().clone()) else { return Ok(()) };
-        self.reply(now, &peer, rounds, &sorted.compares, &sorted.wants);
-        if sorted.more && self.bursts > 0 {
+        self.reply(now, &peer, rounds, &grouped.compares, &grouped.wants);
+        if grouped.more && self.bursts > 0 {
             self.bursts -= 1;
             self.open_exchange(now, &peer);
         }
@@ -102,9 +102,9 @@ impl Gossip {
     }
 
     /// Handles a SWIM packet.
-    fn take_packet(&mut self, now: Instant, from: NodeId, packet: &Bytes) -> Result<(), Rejected> {
-        let glance = glance(packet)?;
-        if glance.src.node != from {
+    fn handle_swim_packet(&mut self, now: Instant, from: NodeId, packet: &Bytes) -> Result<(), Rejected> {
+        let preview = preview(packet)?;
+        if preview.src.node != from {
             return Err(Rejected::OtherSender);
         }
         // Stay silent until the rejoin. Two nodes that consider each other down would otherwise exchange "you are down"
@@ -112,116 +112,116 @@ impl Gossip {
         if self.is_dead() {
             return Ok(());
         }
-        let told = glance.members.iter().map(|member| member.id());
-        self.outlive(now, told.clone());
-        let unknown: BTreeSet<NodeId> = std::iter::once(&glance.src)
-            .chain(told)
+        let reported = preview.members.iter().map(|member| member.id());
+        self.skip_reported_generations(now, reported.clone());
+        let unknown: BTreeSet<NodeId> = std::iter::once(&preview.src)
+            .chain(reported)
             .map(|identity| identity.node)
             .filter(|node| self.nodes.get(*node).is_none())
             .collect();
         let mut packet = packet.clone();
-        if !self.make_room(unknown.len()) {
+        if !self.reserve_nodes(unknown.len()) {
             self.counters.refused_nodes += 1;
             if unknown.contains(&from) {
                 return Ok(());
             }
             // Drop the piggybacked updates but keep the header, which shows that the sender is alive.
-            packet.truncate(glance.header_bytes);
+            packet.truncate(preview.header_bytes);
         }
-        self.swim.touch(glance.members.iter().map(|member| member.id().node));
-        let quiet = |node: &Node| node.state() == State::Alive && *node.identity() == glance.src;
-        if !self.nodes.get(from).is_some_and(quiet) {
+        self.swim.touch(preview.members.iter().map(|member| member.id().node));
+        let unchanged = |node: &Node| node.state() == State::Alive && *node.identity() == preview.src;
+        if !self.nodes.get(from).is_some_and(unchanged) {
             self.swim.touch([from]);
         }
         let rejoined = self.counters.rejoined;
-        let taken = self.swim.handle(now, &packet);
-        self.settle(now);
+        let result = self.swim.handle(now, &packet);
+        self.drain_swim(now);
         if self.counters.rejoined != rejoined {
             // Announce the new generation directly to the peer that reported this node as down.
-            self.swim.announce(now, glance.src);
+            self.swim.announce(now, preview.src);
         }
-        taken
+        result
     }
 
     /// Handles a direct suspicion notice. Refutes the suspicion if it names this node's current generation.
-    fn deny(&mut self, now: Instant, from: NodeId, identity: Identity, incarnation: u16) {
-        let Some(suspicious) = self.nodes.get(from).map(|node| node.identity().clone()) else { return };
+    fn refute(&mut self, now: Instant, from: NodeId, identity: Identity, incarnation: u16) {
+        let Some(sender) = self.nodes.get(from).map(|node| node.identity().clone()) else { return };
         if identity == *self.identity() && !self.is_dead() {
-            self.swim.deny(now, identity, incarnation);
-            self.swim.announce(now, suspicious);
+            self.swim.refute(now, identity, incarnation);
+            self.swim.announce(now, sender);
         }
     }
 
     /// Starts a newer generation if a peer reports a higher `bump` for this node's current boot. Such a report can only
     /// come from a corrupt message, because only this process increments `bump` during this boot.
-    fn outlive<'a>(&mut self, now: Instant, told: impl Iterator<Item = &'a Identity>) {
+    fn skip_reported_generations<'a>(&mut self, now: Instant, reported: impl Iterator<Item = &'a Identity>) {
         let own = self.identity();
-        let rivals = told.filter(|other| other.node == own.node && other.boot == own.boot && other.bump > own.bump);
+        let rivals = reported.filter(|other| other.node == own.node && other.boot == own.boot && other.bump > own.bump);
         if let Some(highest) = rivals.map(|other| other.bump).max().and_then(|bump| bump.checked_add(1)) {
             let later = Identity { bump: highest, ..own.clone() };
-            self.begin_life(now, later);
+            self.start_generation(now, later);
         }
     }
 
     /// Applies node updates from a rumour or an exchange.
-    fn take_nodes(&mut self, now: Instant, heard: &[NodeNews], rumor: bool) {
+    fn apply_node_updates(&mut self, now: Instant, received: &[NodeUpdate], rumor: bool) {
         let mut members: Vec<Member<Identity>> = Vec::new();
         let mut ages = BTreeMap::new();
-        self.outlive(now, heard.iter().map(|news| &news.identity));
-        for news in heard {
-            let node = news.identity.node;
-            let down = news.down_ms.is_some();
+        self.skip_reported_generations(now, received.iter().map(|update| &update.identity));
+        for update in received {
+            let node = update.identity.node;
+            let down = update.down_ms.is_some();
             let changes = match self.nodes.get(node) {
                 None => {
-                    let room = self.make_room(1 + members.len());
-                    self.counters.refused_nodes += u64::from(!room);
-                    room
+                    let has_capacity = self.reserve_nodes(1 + members.len());
+                    self.counters.refused_nodes += u64::from(!has_capacity);
+                    has_capacity
                 }
                 // Ignore updates about this node, unless they declare its current generation down.
-                Some(known) if node == self.identity().node => down && news.identity == *known.identity(),
-                Some(known) => news.changes(known),
+                Some(known) if node == self.identity().node => down && update.identity == *known.identity(),
+                Some(known) => update.changes(known),
             };
             if changes {
-                members.push(member_of(news.identity.clone(), news.incarnation, down));
-                ages.insert(node, Duration::from_millis(news.down_ms.unwrap_or(0)));
+                members.push(member_of(update.identity.clone(), update.incarnation, down));
+                ages.insert(node, Duration::from_millis(update.down_ms.unwrap_or(0)));
             }
         }
         if !members.is_empty() {
             self.swim.touch(ages.keys().copied());
             self.swim.apply(now, members);
-            self.follow_members(now, &ages);
+            self.sync_members(now, &ages);
         }
-        for news in heard {
-            let Some(told) = &news.told else { continue };
-            let node = news.identity.node;
-            if self.nodes.learn_profile(node, told) {
-                self.note_event(Event::Profile { node });
+        for update in received {
+            let Some(published) = &update.published else { continue };
+            let node = update.identity.node;
+            if self.nodes.learn_profile(node, published) {
+                self.push_event(Event::Profile { node });
                 if rumor {
                     self.add_rumor(now, Kind::Node, node.0);
                 }
             } else if rumor {
-                self.heard_again(Kind::Node, node.0);
+                self.count_duplicate(Kind::Node, node.0);
             }
         }
     }
 
-    fn take_groups(&mut self, now: Instant, heard: &[Descriptor], rumor: bool) {
-        for descriptor in heard {
+    fn apply_descriptors(&mut self, now: Instant, received: &[Descriptor], rumor: bool) {
+        for descriptor in received {
             let key = descriptor.group.0;
             if self.groups.learn(descriptor) {
                 if rumor {
                     self.add_rumor(now, Kind::Group, key);
                 }
             } else if rumor && self.groups.has(descriptor) {
-                self.heard_again(Kind::Group, key);
+                self.count_duplicate(Kind::Group, key);
             }
         }
     }
 
     /// Counts a duplicate rumour as one transmission, because other nodes are already spreading it.
-    fn heard_again(&mut self, kind: Kind, key: u64) {
-        let most = self.settings.transmissions(self.swim.active() + 1);
-        self.rumors.told((kind, key), most);
+    fn count_duplicate(&mut self, kind: Kind, key: u64) {
+        let max_transmissions = self.settings.transmissions(self.swim.active() + 1);
+        self.rumors.count_transmission((kind, key), max_transmissions);
     }
 
     /// Replies to an exchange datagram. Comparisons and requests go first because they are small, followed by the items
@@ -231,7 +231,7 @@ impl Gossip {
         let mut reply = Reply::new(left.unwrap_or(0), self.settings.datagram_bytes, MAX_REPLY_DATAGRAMS);
         let mut items: Vec<(Kind, u64)> = Vec::new();
         for compare in compares {
-            if self.agrees(compare) {
+            if self.matches_group_digest(compare) {
                 continue;
             }
             let kind = compare.span().kind;
@@ -243,7 +243,7 @@ impl Gossip {
             for compare in &answer.compares {
                 reply.push(tag::COMPARE, compare);
             }
-            for keys in answer.want.chunks(WANTED_KEYS) {
+            for keys in answer.want.chunks(MAX_WANTED_KEYS) {
                 reply.push(tag::WANT, &(kind, keys.to_vec()));
             }
         }
@@ -251,18 +251,18 @@ impl Gossip {
         for (kind, key) in items {
             let Some(item) = self.item(now, kind, key) else { continue };
             reply.push(item.tag(), &item);
-            if reply.is_cut() {
+            if reply.is_truncated() {
                 break;
             }
         }
         for datagram in reply.finish() {
-            self.push_out(peer.node, Arc::clone(&peer.address), datagram);
+            self.enqueue(peer.node, Arc::clone(&peer.address), datagram);
         }
     }
 
     /// True if `compare` matches the cached digest of the whole group table. This avoids a table scan in the common
     /// case.
-    fn agrees(&mut self, compare: &Compare) -> bool {
+    fn matches_group_digest(&mut self, compare: &Compare) -> bool {
         match compare {
             Compare::Digest { span, digest } => *span == Span::whole(Kind::Group) && *digest == self.groups.digest(),
             Compare::List { .. } => false,
@@ -271,13 +271,13 @@ impl Gossip {
 
     fn elements(&self, span: Span, now: Instant) -> Vec<Element> {
         match span.kind {
-            Kind::Node => self.nodes.elements(span, self.tell_down(), now),
+            Kind::Node => self.nodes.elements(span, self.down_gossip_window(), now),
             Kind::Group => self.groups.elements(span),
         }
     }
 }
 
-impl NodeNews {
+impl NodeUpdate {
     /// True if this update would change the SWIM state of the `known` node.
     fn changes(&self, known: &Node) -> bool {
         if self.identity != *known.identity() {

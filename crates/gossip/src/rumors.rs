@@ -27,18 +27,18 @@ impl Rumors {
     pub(crate) fn add(&mut self, topic: Topic) {
         self.drop_topic(topic);
         if self.topics.len() >= MAX_RUMORS
-            && let Some((_, _, most_told)) = self.order.last().copied()
+            && let Some((_, _, most_sent)) = self.order.last().copied()
         {
-            self.drop_topic(most_told);
+            self.drop_topic(most_sent);
         }
         self.place(topic, 0);
     }
 
-    /// Counts one transmission of `topic`, and removes the topic when the count reaches `most`.
-    pub(crate) fn told(&mut self, topic: Topic, most: u8) {
+    /// Counts one transmission of `topic`, and removes the topic when the count reaches `max_transmissions`.
+    pub(crate) fn count_transmission(&mut self, topic: Topic, max_transmissions: u8) {
         let Some((times, _)) = self.topics.get(&topic).copied() else { return };
         self.drop_topic(topic);
-        if times + 1 < most {
+        if times + 1 < max_transmissions {
             self.place(topic, times + 1);
         }
     }
@@ -66,28 +66,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_is_told_a_few_times_and_the_least_told_first() {
+    fn sends_least_transmitted_first_up_to_limit() {
         let mut rumors = Rumors::default();
         let (one, other) = ((Kind::Node, 1), (Kind::Group, 1));
         rumors.add(one);
         rumors.add(other);
         assert_eq!(rumors.next(9), [one, other]);
-        rumors.told(one, 2);
+        rumors.count_transmission(one, 2);
         assert_eq!(rumors.next(9), [other, one]);
-        rumors.told(one, 2);
+        rumors.count_transmission(one, 2);
         assert_eq!(rumors.next(9), [other]);
-        rumors.told(one, 2);
-        rumors.told(other, 1);
+        rumors.count_transmission(one, 2);
+        rumors.count_transmission(other, 1);
         assert!(rumors.is_empty());
     }
 
     #[test]
-    fn there_are_only_so_many_and_the_most_told_makes_room() {
+    fn full_queue_evicts_most_transmitted() {
         let mut rumors = Rumors::default();
         for key in 0..MAX_RUMORS as u64 {
             rumors.add((Kind::Group, key));
         }
-        rumors.told((Kind::Group, 5), 9);
+        rumors.count_transmission((Kind::Group, 5), 9);
         rumors.add((Kind::Group, u64::MAX));
         assert_eq!(rumors.topics.len(), MAX_RUMORS);
         assert_eq!(rumors.order.len(), MAX_RUMORS);

@@ -74,7 +74,7 @@ pub enum SettingsError {
     #[error("forget_after must be at least ten times suspect_for")]
     ForgetAfter,
     /// The datagram size is too small for a SWIM packet, or larger than peers accept.
-    #[error("datagram_bytes must lie between {MIN_DATAGRAM_BYTES} and {MAX_DATAGRAM_BYTES}")]
+    #[error("datagram_bytes must be between {MIN_DATAGRAM_BYTES} and {MAX_DATAGRAM_BYTES}")]
     DatagramBytes,
 }
 
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_defaults_make_sense_and_nonsense_is_refused() {
+    fn accepts_defaults_and_rejects_invalid_values() {
         let good = Settings::default();
         assert_eq!(good.check(), Ok(()));
         let bad = Settings { probe_timeout: Duration::from_millis(500), ..good.clone() };
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn what_grows_with_the_cluster_grows_slowly() {
+    fn parameters_scale_with_cluster_size() {
         let settings = Settings::default();
         assert_eq!([1, 5, 100, 1000].map(|nodes| settings.transmissions(nodes)), [2, 4, 8, 11]);
         assert_eq!(settings.suspicion(5), Duration::from_secs(4));

@@ -15,9 +15,9 @@ use std::num::{NonZeroU8, NonZeroUsize};
 use std::time::Duration;
 
 /// Adapts the core's seeded random number generator to the trait that `foca` requires.
-struct Chance(Rng);
+struct FocaRng(Rng);
 
-impl rand_core::TryRng for Chance {
+impl rand_core::TryRng for FocaRng {
     type Error = Infallible;
 
     fn try_next_u32(&mut self) -> Result<u32, Infallible> {
@@ -46,7 +46,7 @@ impl foca::Codec<Identity> for Codec {
         header.src.put(&mut out)?;
         header.dst.put(&mut out)?;
         if out.remaining_mut() < 4 {
-            return Err(DecodeError::Short("room for a header"));
+            return Err(DecodeError::Short("header buffer"));
         }
         out.put_u16_le(header.src_incarnation);
         let (tag, number, third) = match &header.message {
@@ -94,7 +94,7 @@ impl foca::Codec<Identity> for Codec {
     fn encode_member(&mut self, member: &Member<Identity>, mut out: impl BufMut) -> Result<(), DecodeError> {
         member.id().put(&mut out)?;
         if out.remaining_mut() < 3 {
-            return Err(DecodeError::Short("room for a member"));
+            return Err(DecodeError::Short("member buffer"));
         }
         out.put_u16_le(member.incarnation());
         out.put_u8(match member.state() {
@@ -123,7 +123,7 @@ fn take<B: Buf, T>(from: &mut B, length: usize, get: impl FnOnce(&mut B) -> T) -
 }
 
 /// The parts of a SWIM packet that the engine checks before passing the packet to `foca`.
-pub(crate) struct Glance {
+pub(crate) struct PacketPreview {
     /// The sender named in the header.
     pub(crate) src: Identity,
     /// The piggybacked membership updates.
@@ -133,7 +133,7 @@ pub(crate) struct Glance {
 }
 
 /// Decodes a SWIM packet without applying it.
-pub(crate) fn glance(packet: &[u8]) -> Result<Glance, DecodeError> {
+pub(crate) fn preview(packet: &[u8]) -> Result<PacketPreview, DecodeError> {
     use foca::Codec as _;
     let mut rest = packet;
     let header = Codec.decode_header(&mut rest)?;
@@ -148,7 +148,7 @@ pub(crate) fn glance(packet: &[u8]) -> Result<Glance, DecodeError> {
     if !rest.is_empty() {
         return Err(DecodeError::Trailing(rest.len()));
     }
-    Ok(Glance { src: header.src, members, header_bytes })
+    Ok(PacketPreview { src: header.src, members, header_bytes })
 }
 
 /// Collects the outputs of `foca`.
@@ -201,7 +201,7 @@ impl foca::Runtime<Identity> for Sink {
 
 /// The membership protocol with its timers.
 pub(crate) struct Swim {
-    foca: Foca<Identity, Codec, Chance, NoCustomBroadcast>,
+    foca: Foca<Identity, Codec, FocaRng, NoCustomBroadcast>,
     sink: Sink,
     timers: BTreeMap<(Instant, u64), Timer<Identity>>,
     next_timer: u64,
@@ -233,7 +233,7 @@ fn config(settings: &Settings, nodes: usize) -> Config {
 
 impl Swim {
     pub(crate) fn new(identity: Identity, settings: &Settings, seed: u64) -> Self {
-        let foca = Foca::new(identity, config(settings, 1), Chance(Rng::new(seed)), Codec);
+        let foca = Foca::new(identity, config(settings, 1), FocaRng(Rng::new(seed)), Codec);
         let settings = settings.clone();
         Self {
             foca,
@@ -258,7 +258,7 @@ impl Swim {
     }
 
     /// True if membership updates are waiting to be gossiped.
-    pub(crate) fn has_news(&self) -> bool {
+    pub(crate) fn has_updates(&self) -> bool {
         self.foca.updates_backlog() > 0
     }
 
@@ -282,7 +282,7 @@ impl Swim {
             && entry.key().0 <= now
         {
             let timer = entry.remove();
-            if self.is_settled(&timer) {
+            if self.is_stale_suspicion(&timer) {
                 continue;
             }
             // A failed probe marks a member as suspect without a notification, so all members must be rechecked.
@@ -295,7 +295,7 @@ impl Swim {
 
     /// True if `timer` is the timeout of a suspicion that is no longer open. Such a timer must be dropped: `foca` would
     /// still notify the member that it is down, which causes a needless rejoin.
-    fn is_settled(&self, timer: &Timer<Identity>) -> bool {
+    fn is_stale_suspicion(&self, timer: &Timer<Identity>) -> bool {
         let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = timer else { return false };
         let suspected = |member: &Member<Identity>| {
             member.incarnation() == *incarnation && member.state() == foca::State::Suspect && member.id() == member_id
@@ -312,16 +312,16 @@ impl Swim {
         let mut suspects: Vec<(Identity, u16)> = Vec::new();
         for timer in self.timers.values() {
             if let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = timer
-                && !self.is_settled(timer)
+                && !self.is_stale_suspicion(timer)
                 && suspects.iter().all(|(known, _)| known != member_id)
             {
                 suspects.push((member_id.clone(), *incarnation));
             }
         }
         self.note_suspected(now);
-        let patience = self.settings.suspicion(self.scaled_for) * 2;
+        let timeout = self.settings.suspicion(self.scaled_for) * 2;
         for (identity, incarnation, since) in &self.suspected {
-            if now.since(*since) > patience && suspects.iter().all(|(known, _)| known != identity) {
+            if now.since(*since) > timeout && suspects.iter().all(|(known, _)| known != identity) {
                 suspects.push((identity.clone(), *incarnation));
             }
         }
@@ -342,7 +342,7 @@ impl Swim {
     }
 
     /// Refutes a suspicion of this node.
-    pub(crate) fn deny(&mut self, now: Instant, identity: Identity, incarnation: u16) {
+    pub(crate) fn refute(&mut self, now: Instant, identity: Identity, incarnation: u16) {
         // The result is ignored because a decoded identity can always be encoded.
         let suspicion = std::iter::once(Member::new(identity, incarnation, foca::State::Suspect));
         let _ = self.foca.apply_many(suspicion, false, &mut self.sink);
@@ -373,7 +373,7 @@ impl Swim {
     }
 
     /// Switches to a new generation of this node.
-    pub(crate) fn become_identity(&mut self, now: Instant, identity: Identity) {
+    pub(crate) fn change_identity(&mut self, now: Instant, identity: Identity) {
         // This fails only if the identity is unchanged.
         let _ = self.foca.change_identity(identity, &mut self.sink);
         self.arm(now);
@@ -391,7 +391,7 @@ impl Swim {
     }
 
     /// Removes this node's earlier generations from the member list of `foca`.
-    pub(crate) fn forget_former_selves(&mut self) {
+    pub(crate) fn forget_old_generations(&mut self) {
         let own = self.foca.identity().node;
         let former: Vec<_> = self.foca.iter_membership_state().filter(|member| member.id().node == own).collect();
         for identity in former.into_iter().map(|member| member.id().clone()).collect::<Vec<_>>() {
@@ -454,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn a_suspicion_that_its_maker_forgot_is_told_of() {
+    fn notifies_suspect_of_orphaned_suspicion() {
         let settings = Settings::default();
         let mut swim = Swim::new(named(1), &settings, 7);
         let suspicion = Member::new(named(2), 0, foca::State::Suspect);
@@ -492,7 +492,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_reads_back(
+        fn encoding_round_trips(
             src in identity(),
             dst in identity(),
             src_incarnation in any::<u16>(),
@@ -513,8 +513,8 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_without_harm(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-            let _ = glance(&bytes);
+        fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+            let _ = preview(&bytes);
         }
     }
 }

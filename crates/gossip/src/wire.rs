@@ -1,7 +1,7 @@
 //! The datagram format: a version byte followed by a sequence of tagged parts.
 
 use crate::exchange::{Compare, Kind};
-use crate::hint::{LoadReport, NodeNews, UsageReport};
+use crate::hint::{LoadReport, NodeUpdate, UsageReport};
 use crate::identity::Identity;
 use bytes::{BufMut, Bytes, BytesMut};
 use scatter_core::codec::{Decode, DecodeError, Encode};
@@ -26,7 +26,7 @@ pub(crate) enum Part {
     /// A SWIM packet.
     Swim(Bytes),
     /// A node's membership state and profile.
-    Node(NodeNews),
+    Node(NodeUpdate),
     /// A group's descriptor.
     Group(Descriptor),
     /// A node's load.
@@ -90,13 +90,13 @@ pub enum Rejected {
     #[error("a datagram of {0} bytes is too long")]
     TooLong(usize),
     /// The format version is unknown.
-    #[error("format version {0} is not known")]
+    #[error("unknown format version {0}")]
     Version(u8),
     /// The datagram is malformed.
     #[error(transparent)]
     Decode(#[from] DecodeError),
     /// The SWIM header names a different sender than the transport does.
-    #[error("the datagram speaks in another node's name")]
+    #[error("the sender in the SWIM header is not the connected peer")]
     OtherSender,
     /// The SWIM library rejected the packet.
     #[error("membership: {0}")]
@@ -162,15 +162,15 @@ impl Datagram {
 pub(crate) struct Reply {
     rounds: u8,
     limit: usize,
-    most: usize,
+    max_datagrams: usize,
     done: Vec<Bytes>,
     current: Option<Datagram>,
-    cut: bool,
+    truncated: bool,
 }
 
 impl Reply {
-    pub(crate) fn new(rounds: u8, limit: usize, most: usize) -> Self {
-        Self { rounds, limit, most, done: Vec::new(), current: None, cut: false }
+    pub(crate) fn new(rounds: u8, limit: usize, max_datagrams: usize) -> Self {
+        Self { rounds, limit, max_datagrams, done: Vec::new(), current: None, truncated: false }
     }
 
     /// Appends a part, starting a new datagram if necessary. Returns false if the part does not fit.
@@ -181,8 +181,8 @@ impl Reply {
         if let Some(full) = self.current.take() {
             self.done.push(full.freeze());
         }
-        if self.done.len() >= self.most {
-            self.cut = true;
+        if self.done.len() >= self.max_datagrams {
+            self.truncated = true;
             return false;
         }
         // Reserve one byte for the `MORE` marker.
@@ -194,15 +194,15 @@ impl Reply {
     }
 
     /// True if a part was omitted because the reply has reached its datagram limit.
-    pub(crate) fn is_cut(&self) -> bool {
-        self.cut
+    pub(crate) fn is_truncated(&self) -> bool {
+        self.truncated
     }
 
     pub(crate) fn finish(mut self) -> Vec<Bytes> {
         if let Some(last) = self.current.take() {
             self.done.push(last.freeze());
         }
-        if self.cut
+        if self.truncated
             && let Some(last) = self.done.pop()
         {
             let mut last = BytesMut::from(last);
@@ -217,7 +217,7 @@ impl Reply {
 mod tests {
     use super::*;
     use crate::exchange::{Digest, Element, Span};
-    use crate::hint::{Flags, Load, Profile, Told, ZoneTrip};
+    use crate::hint::{Flags, Load, Profile, VersionedProfile, ZoneTrip};
     use proptest::prelude::*;
     use scatter_core::types::NodeId;
 
@@ -227,7 +227,7 @@ mod tests {
         })
     }
 
-    fn news() -> impl Strategy<Value = NodeNews> {
+    fn update() -> impl Strategy<Value = NodeUpdate> {
         let trip = ("[a-z0-9-]{0,20}", any::<u32>()).prop_map(|(zone, micros)| ZoneTrip { zone, micros });
         let trips = prop::collection::vec(trip, 0..3);
         let profile = ("[a-z.:0-9]{0,40}", "[a-z0-9-]{0,20}", any::<u32>(), trips);
@@ -237,10 +237,11 @@ mod tests {
             flags: Flags(flags),
             trips,
         });
-        let told = (any::<u64>(), any::<u32>(), profile);
-        let told = told.prop_map(|(boot, revision, profile)| Told { boot, revision, profile });
-        (identity(), any::<u16>(), any::<Option<u64>>(), prop::option::of(told))
-            .prop_map(|(identity, incarnation, down_ms, told)| NodeNews { identity, incarnation, down_ms, told })
+        let published = (any::<u64>(), any::<u32>(), profile);
+        let published = published.prop_map(|(boot, revision, profile)| VersionedProfile { boot, revision, profile });
+        (identity(), any::<u16>(), any::<Option<u64>>(), prop::option::of(published)).prop_map(
+            |(identity, incarnation, down_ms, published)| NodeUpdate { identity, incarnation, down_ms, published },
+        )
     }
 
     fn span() -> impl Strategy<Value = Span> {
@@ -277,8 +278,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_reads_back(
-            news in news(),
+        fn encoding_round_trips(
+            update in update(),
             load in load(),
             compare in compare(),
             keys in prop::collection::vec(any::<u64>(), 0..9),
@@ -290,7 +291,7 @@ mod tests {
             prop_assert!(datagram.is_empty());
             prop_assert!(datagram.push(tag::EXCHANGE, &rounds));
             prop_assert!(datagram.push(tag::SWIM, &packet));
-            prop_assert!(datagram.push(tag::NODE, &news));
+            prop_assert!(datagram.push(tag::NODE, &update));
             prop_assert!(datagram.push(tag::LOAD, &load));
             prop_assert!(datagram.push(tag::COMPARE, &compare));
             prop_assert!(datagram.push(tag::WANT, &(Kind::Group, keys.clone())));
@@ -299,7 +300,7 @@ mod tests {
             prop_assert_eq!(read, Ok(vec![
                 Part::Exchange(rounds),
                 Part::Swim(packet),
-                Part::Node(news),
+                Part::Node(update),
                 Part::Load(load),
                 Part::Compare(compare),
                 Part::Want(Kind::Group, keys),
@@ -309,17 +310,20 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_that_is_cut_says_so_within_its_limits() {
+    fn truncated_reply_ends_with_more_marker() {
         let mut reply = Reply::new(3, 100, 2);
         let text = "x".repeat(60);
         assert!(reply.push(tag::SWIM, &text) && reply.push(tag::SWIM, &text));
-        assert!(!reply.push(tag::SWIM, &text) && reply.is_cut());
+        assert!(!reply.push(tag::SWIM, &text) && reply.is_truncated());
         let datagrams = reply.finish();
         assert_eq!(datagrams.len(), 2);
         assert!(datagrams.iter().all(|datagram| datagram.len() <= 100));
-        let last = parts(datagrams[1].clone()).expect("it reads back");
+        let last = parts(datagrams[1].clone()).expect("the datagram decodes");
         assert_eq!((last.first(), last.last()), (Some(&Part::Exchange(3)), Some(&Part::More)));
         let mut reply = Reply::new(3, 100, 2);
-        assert!(!reply.push(tag::SWIM, &"x".repeat(100)) && !reply.is_cut(), "what fits no datagram is no cut");
+        assert!(
+            !reply.push(tag::SWIM, &"x".repeat(100)) && !reply.is_truncated(),
+            "an oversized part does not truncate the reply"
+        );
     }
 }

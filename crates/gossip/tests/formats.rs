@@ -25,31 +25,31 @@ fn real_datagrams() -> (World, Vec<Bytes>) {
     world.call(1, |gossip, now| gossip.learn_descriptors(now, &groups));
     world.record = Some(Vec::new());
     world.run(Duration::from_secs(10));
-    let heard = world.record.take().unwrap();
-    (world, heard)
+    let received = world.record.take().unwrap();
+    (world, received)
 }
 
 #[test]
-fn what_is_not_a_datagram_is_rejected_and_counted() {
+fn rejects_and_counts_malformed_datagrams() {
     let mut gossip = alone();
-    let mut hear = |bytes: &[u8]| gossip.handle(Instant(1), NodeId(2), Bytes::copy_from_slice(bytes));
-    assert!(matches!(hear(&[]), Err(Rejected::Decode(_))));
-    assert_eq!(hear(&[9]), Err(Rejected::Version(9)));
-    assert!(matches!(hear(&[1, 99]), Err(Rejected::Decode(_))));
-    assert!(matches!(hear(&[1, 6, 2]), Err(Rejected::Decode(_))));
-    assert_eq!(hear(&vec![1; MAX_DATAGRAM_BYTES + 1]), Err(Rejected::TooLong(MAX_DATAGRAM_BYTES + 1)));
-    assert_eq!(hear(&[1]), Ok(()), "a datagram may say nothing");
+    let mut receive = |bytes: &[u8]| gossip.handle(Instant(1), NodeId(2), Bytes::copy_from_slice(bytes));
+    assert!(matches!(receive(&[]), Err(Rejected::Decode(_))));
+    assert_eq!(receive(&[9]), Err(Rejected::Version(9)));
+    assert!(matches!(receive(&[1, 99]), Err(Rejected::Decode(_))));
+    assert!(matches!(receive(&[1, 6, 2]), Err(Rejected::Decode(_))));
+    assert_eq!(receive(&vec![1; MAX_DATAGRAM_BYTES + 1]), Err(Rejected::TooLong(MAX_DATAGRAM_BYTES + 1)));
+    assert_eq!(receive(&[1]), Ok(()), "a datagram without parts is valid");
     assert_eq!((gossip.counters().received, gossip.counters().rejected), (6, 5));
 }
 
 #[test]
-fn the_engine_may_move_to_another_thread() {
+fn engine_is_send() {
     fn may_move(_: impl Send) {}
     may_move(alone());
 }
 
 #[test]
-fn a_length_that_lies_allocates_nothing() {
+fn rejects_huge_length_prefix() {
     // An exchange part, followed by a list whose length prefix claims four billion elements.
     let mut bytes = BytesMut::new();
     bytes.put_slice(&[1, 5, 3, 6, 2, 1]);
@@ -60,22 +60,22 @@ fn a_length_that_lies_allocates_nothing() {
 }
 
 #[test]
-fn nobody_speaks_in_another_name() {
-    let mut speaker =
+fn rejects_mismatched_sender() {
+    let mut sender =
         Gossip::new(Identity::new(NodeId(2), 1, "n2:7000"), Profile::default(), Settings::default(), 2, Instant(0))
             .unwrap();
-    speaker.meet(Instant(0), NodeId(1), "n1:7000");
-    let said: Vec<_> = speaker.outgoing().collect();
-    assert_eq!(said.len(), 1);
+    sender.meet(Instant(0), NodeId(1), "n1:7000");
+    let sent: Vec<_> = sender.outgoing().collect();
+    assert_eq!(sent.len(), 1);
     let mut gossip = alone();
-    assert_eq!(gossip.handle(Instant(1), NodeId(3), said[0].bytes.clone()), Err(Rejected::OtherSender));
+    assert_eq!(gossip.handle(Instant(1), NodeId(3), sent[0].bytes.clone()), Err(Rejected::OtherSender));
     assert_eq!(gossip.nodes().count(), 1);
-    assert_eq!(gossip.handle(Instant(1), NodeId(2), said[0].bytes.clone()), Ok(()));
+    assert_eq!(gossip.handle(Instant(1), NodeId(2), sent[0].bytes.clone()), Ok(()));
     assert_eq!(gossip.nodes().count(), 2);
 }
 
 #[test]
-fn texts_that_are_too_long_are_refused() {
+fn rejects_overlong_zone_and_address() {
     let mut gossip = alone();
     let profile = Profile { zone: "z".repeat(129), ..Profile::default() };
     assert!(matches!(gossip.set_profile(Instant(1), profile), Err(StartError::Text(_))));
@@ -85,23 +85,23 @@ fn texts_that_are_too_long_are_refused() {
 }
 
 #[test]
-fn every_end_of_a_real_datagram_is_read_without_harm() {
-    let (mut world, heard) = real_datagrams();
-    let from = world.slots[1].id;
-    for datagram in heard.iter().take(60) {
+fn tolerates_truncated_datagrams() {
+    let (mut world, received) = real_datagrams();
+    let from = world.nodes[1].id;
+    for datagram in received.iter().take(60) {
         for end in 0..datagram.len() {
             let _ = world.call(0, |gossip, now| gossip.handle(now, from, datagram.slice(..end)));
         }
     }
     world.run(Duration::from_secs(10));
-    assert!(world.agrees());
+    assert!(world.has_converged());
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn any_bytes_are_read_without_harm(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         let mut gossip = alone();
         let mut datagram = vec![1];
         datagram.extend(bytes);
@@ -109,28 +109,28 @@ proptest! {
     }
 
     #[test]
-    fn spoilt_datagrams_do_no_lasting_harm(
-        spoils in prop::collection::vec((any::<prop::sample::Index>(), any::<prop::sample::Index>(), any::<u8>()), 1..40),
+    fn recovers_from_corrupt_datagrams(
+        corruptions in prop::collection::vec((any::<prop::sample::Index>(), any::<prop::sample::Index>(), any::<u8>()), 1..40),
     ) {
-        let (mut world, heard) = real_datagrams();
-        for (which, at, byte) in spoils {
-            let mut datagram = which.get(&heard).to_vec();
+        let (mut world, received) = real_datagrams();
+        for (which, at, byte) in corruptions {
+            let mut datagram = which.get(&received).to_vec();
             let at = at.index(datagram.len());
             datagram[at] = byte;
-            let from = world.slots[1].id;
+            let from = world.nodes[1].id;
             let _ = world.call(0, |gossip, now| gossip.handle(now, from, datagram.into()));
         }
         // Nodes may accept a corrupt value, such as a higher boot counter, until the entry expires. The running nodes
         // must converge after that.
         let sent = world.sent();
         world.run(Duration::from_secs(30));
-        prop_assert!(world.sent() - sent < 30 * 3 * 40, "nobody argues without end");
-        let lives = |world: &World| world.running().all(|(_, gossip)| {
-            world.running().all(|(slot, _)| !matches!(
-                gossip.node(slot.id).map(|node| node.state()),
+        prop_assert!(world.sent() - sent < 30 * 3 * 40, "traffic stays bounded");
+        let is_alive = |world: &World| world.running().all(|(_, gossip)| {
+            world.running().all(|(sim_node, _)| !matches!(
+                gossip.node(sim_node.id).map(|node| node.state()),
                 None | Some(scatter_gossip::State::Down)
             ))
         });
-        prop_assert!(world.run_until(Duration::from_secs(240), lives).is_some());
+        prop_assert!(world.run_until(Duration::from_secs(240), is_alive).is_some());
     }
 }

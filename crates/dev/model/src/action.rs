@@ -32,15 +32,15 @@ pub enum Action {
     /// A node flushes its store to disk.
     Flush(NodeIndex),
     /// A node flushes its store and truncates a group's log up to the flushed slot.
-    Cut(GroupId, NodeIndex),
+    Truncate(GroupId, NodeIndex),
     /// A node crashes and restarts.
     Crash(NodeIndex),
     /// A replica is elected leader.
     Elect(GroupId, NodeIndex),
     /// A removed replica is destroyed.
-    Forget(GroupId, NodeIndex),
+    DestroyRemoved(GroupId, NodeIndex),
     /// A replica of a group that was merged away is destroyed.
-    Bury(GroupId, NodeIndex),
+    Tombstone(GroupId, NodeIndex),
 }
 
 impl fmt::Debug for Action {
@@ -52,30 +52,34 @@ impl fmt::Debug for Action {
             Action::CatchUp(group, node) => write!(f, "{group:?} on {} catches up", on(node)),
             Action::Apply(group, node) => write!(f, "{group:?} on {} applies a slot", on(node)),
             Action::Snapshot(group, node, from) => {
-                write!(f, "{group:?} on {} takes a snapshot of {}", on(node), on(from))
+                write!(f, "{group:?} on {} installs a snapshot from {}", on(node), on(from))
             }
-            Action::Join(group, node, from) => write!(f, "{} joins {group:?} by a snapshot of {}", on(node), on(from)),
+            Action::Join(group, node, from) => {
+                write!(f, "{} joins {group:?} with a snapshot from {}", on(node), on(from))
+            }
             Action::Flush(node) => write!(f, "{} flushes its store", on(node)),
-            Action::Cut(group, node) => write!(f, "{group:?} on {} cuts its log", on(node)),
+            Action::Truncate(group, node) => write!(f, "{group:?} on {} truncates its log", on(node)),
             Action::Crash(node) => write!(f, "{} crashes and restarts", on(node)),
             Action::Elect(group, node) => write!(f, "{group:?} elects {}", on(node)),
-            Action::Forget(group, node) => write!(f, "{group:?} on {}, removed, forgets", on(node)),
-            Action::Bury(group, node) => write!(f, "{} buries its {group:?}", on(node)),
+            Action::DestroyRemoved(group, node) => {
+                write!(f, "{group:?} on {} is destroyed after its removal", on(node))
+            }
+            Action::Tombstone(group, node) => write!(f, "{} tombstones its replica of {group:?}", on(node)),
         }
     }
 }
 
 /// Selects which actions are generated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pace {
+pub enum ActionSet {
     /// All actions, including faults, admin operations, writes and long-delayed messages.
-    Anything,
+    All,
     /// Only actions that need no fault or external request. A message arrives only if its sender still retries it.
-    ByItself,
+    ProgressOnly,
 }
 
 /// Adds the enabled local actions of all replicas.
-pub fn of_replicas(ledger: &Ledger, state: &State, actions: &mut Vec<Action>) {
+pub fn replica_steps(ledger: &Ledger, state: &State, actions: &mut Vec<Action>) {
     let nodes = &state.nodes;
     for node in 0..NODES {
         for group in GroupId::BOTH {
@@ -83,38 +87,38 @@ pub fn of_replicas(ledger: &Ledger, state: &State, actions: &mut Vec<Action>) {
                 continue;
             }
             let can_apply = ledger.can_apply(nodes, group, node);
-            let can_catch_up = ledger.catch_up_to(nodes, group, node) > state.replica(group, node).has;
-            if ledger.rules.singly {
+            let can_catch_up = ledger.catch_up_to(nodes, group, node) > state.replica(group, node).log_end;
+            if ledger.rules.single_steps {
                 actions.extend(can_apply.then_some(Action::Apply(group, node)));
                 actions.extend(can_catch_up.then_some(Action::CatchUp(group, node)));
             } else if can_apply || can_catch_up {
                 actions.push(Action::Advance(group, node));
             }
-            if ledger.can_bury(nodes, group, node) {
-                actions.push(Action::Bury(group, node));
-            } else if ledger.can_forget(nodes, group, node) {
-                actions.push(Action::Forget(group, node));
+            if ledger.can_tombstone(nodes, group, node) {
+                actions.push(Action::Tombstone(group, node));
+            } else if ledger.can_destroy_removed(nodes, group, node) {
+                actions.push(Action::DestroyRemoved(group, node));
             }
-            let sources = (0..NODES).filter(|from| ledger.can_take_snapshot(nodes, group, node, *from));
+            let sources = (0..NODES).filter(|from| ledger.can_install_snapshot(nodes, group, node, *from));
             actions.extend(sources.map(|from| Action::Snapshot(group, node, from)));
         }
         let awaited = GroupId::BOTH.into_iter().any(|group| ledger.flush_is_awaited(nodes, group, node));
-        if awaited || (ledger.rules.singly && replicas::is_unflushed(nodes, node)) {
+        if awaited || (ledger.rules.single_steps && replicas::is_unflushed(nodes, node)) {
             actions.push(Action::Flush(node));
         }
     }
 }
 
 /// Adds the enabled elections. A leaderless group can always hold an election; deposing a leader consumes budget.
-pub fn elections(ledger: &Ledger, state: &State, pace: Pace, actions: &mut Vec<Action>) {
+pub fn elections(ledger: &Ledger, state: &State, action_set: ActionSet, actions: &mut Vec<Action>) {
     for group in GroupId::BOTH {
         let members = ledger.decided(group).members;
         let leader = state.group(group).leader;
-        if leader.is_some() && (pace == Pace::ByItself || state.budget.elections == 0) {
+        if leader.is_some() && (action_set == ActionSet::ProgressOnly || state.budget.elections == 0) {
             continue;
         }
         // A group that was merged away has nothing left to decide.
-        if ledger.ended(group).is_some() {
+        if ledger.merged_away(group).is_some() {
             continue;
         }
         let votes = |node: &NodeIndex| state.replica(group, *node).is_live();
@@ -123,7 +127,7 @@ pub fn elections(ledger: &Ledger, state: &State, pace: Pace, actions: &mut Vec<A
             continue;
         }
         for node in voters.iter() {
-            let has_all = state.replica(group, node).has == ledger.len(group);
+            let has_all = state.replica(group, node).log_end == ledger.len(group);
             if has_all && leader.is_none_or(|leader| usize::from(leader.node) != node) {
                 actions.push(Action::Elect(group, node));
             }
@@ -144,9 +148,9 @@ pub fn faults(ledger: &Ledger, state: &State, nodes: usize, actions: &mut Vec<Ac
         }
         for group in GroupId::BOTH {
             let own = state.replica(group, node);
-            let longer = own.is_live() && own.store.applied > own.start;
-            if state.budget.cuts > 0 && longer && !ledger.has_ended(&state.nodes, group, node) {
-                actions.push(Action::Cut(group, node));
+            let longer = own.is_live() && own.store.applied > own.log_start;
+            if state.budget.truncations > 0 && longer && !ledger.is_retired(&state.nodes, group, node) {
+                actions.push(Action::Truncate(group, node));
             }
             if state.budget.changes[group.index()] > 0 && own.presence == Presence::Absent {
                 joins(ledger, state, group, node, actions);
@@ -156,7 +160,7 @@ pub fn faults(ledger: &Ledger, state: &State, nodes: usize, actions: &mut Vec<Ac
 }
 
 fn joins(ledger: &Ledger, state: &State, group: GroupId, node: NodeIndex, actions: &mut Vec<Action>) {
-    if ledger.ended(group).is_some() {
+    if ledger.merged_away(group).is_some() {
         return;
     }
     for from in state.live(group).filter(|from| ledger.decided(group).members.contains(*from)) {
@@ -173,14 +177,14 @@ impl State {
             Action::Advance(group, node) => ledger.advance(&mut next.nodes, group, node),
             Action::CatchUp(group, node) => ledger.catch_up(&mut next.nodes, group, node),
             Action::Apply(group, node) => ledger.apply_next(&mut next.nodes, group, node),
-            Action::Snapshot(group, node, from) => ledger.take_snapshot(&mut next.nodes, group, node, from),
-            Action::Join(group, node, from) => ledger.take_snapshot(&mut next.nodes, group, node, from),
+            Action::Snapshot(group, node, from) => ledger.install_snapshot(&mut next.nodes, group, node, from),
+            Action::Join(group, node, from) => ledger.install_snapshot(&mut next.nodes, group, node, from),
             Action::Flush(node) => replicas::flush(&mut next.nodes, node),
-            Action::Cut(group, node) => {
+            Action::Truncate(group, node) => {
                 replicas::flush(&mut next.nodes, node);
                 let own = next.replica_mut(group, node);
-                own.start = own.flushed.applied;
-                next.budget.cuts -= 1;
+                own.log_start = own.flushed.applied;
+                next.budget.truncations -= 1;
             }
             Action::Crash(node) => {
                 replicas::lose_unflushed(&mut next.nodes, node);
@@ -188,15 +192,15 @@ impl State {
                 GroupId::BOTH.into_iter().for_each(|group| next.stop_leading(group, node));
             }
             Action::Elect(group, node) => next.elect(ledger, group, node),
-            Action::Forget(group, node) | Action::Bury(group, node) => {
+            Action::DestroyRemoved(group, node) | Action::Tombstone(group, node) => {
                 ledger.destroy(&mut next.nodes, group, node);
                 next.stop_leading(group, node);
             }
         }
         if let Action::Decide { .. } = action {
-            next.settle(&Ledger::of(&next.groups, ledger.rules));
+            next.normalize(&Ledger::of(&next.groups, ledger.rules));
         } else {
-            next.settle(ledger);
+            next.normalize(ledger);
         }
         next
     }
@@ -210,10 +214,10 @@ impl State {
             }
             Entry::Begin(begin) => match begin.kind {
                 Kind::Merge => self.budget.merges[index] -= 1,
-                Kind::Shift => self.budget.shifts[index] -= 1,
+                Kind::Repartition => self.budget.repartitions[index] -= 1,
             },
             Entry::Resolve { .. } if self.groups[index].log.from(0).contains(&entry) => {
-                self.budget.repeats = self.budget.repeats.saturating_sub(1);
+                self.budget.duplicates = self.budget.duplicates.saturating_sub(1);
             }
             Entry::Configuration(members) => {
                 self.budget.changes[index] -= 1;
@@ -228,7 +232,7 @@ impl State {
         }
         self.groups[index].log.push(entry);
         for node in quorum.iter() {
-            self.replica_mut(group, node).has = ledger.len(group) + 1;
+            self.replica_mut(group, node).log_end = ledger.len(group) + 1;
         }
     }
 
@@ -257,11 +261,11 @@ impl State {
     }
 
     /// Normalizes details that no later step can observe, which reduces the number of distinct states.
-    fn settle(&mut self, ledger: &Ledger) {
-        let orders = self.budget.merges.iter().chain(&self.budget.shifts).any(|left| *left > 0);
-        let may_lag = ledger.makes(Mistake::LaggingLeaderAborts) || ledger.rules.singly;
+    fn normalize(&mut self, ledger: &Ledger) {
+        let transfers_left = self.budget.merges.iter().chain(&self.budget.repartitions).any(|left| *left > 0);
+        let may_lag = ledger.has_bug(Mistake::LaggingLeaderAborts) || ledger.rules.single_steps;
         for group in GroupId::BOTH {
-            if !orders && !may_lag {
+            if !transfers_left && !may_lag {
                 self.group_mut(group).stale = Members::NONE;
             }
             let Group { leader, stale, .. } = *self.group(group);

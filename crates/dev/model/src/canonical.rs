@@ -4,15 +4,15 @@ use crate::sets::{Members, NODES, NodeIndex};
 use crate::state::{Entry, Group, Node, State};
 
 /// A node's state and its roles in both groups. Nodes with equal signatures are interchangeable.
-type Portrait = (Node, u64);
+type Signature = (Node, u64);
 
 impl State {
     /// Returns the state with the nodes sorted into an order that does not depend on their names.
     #[must_use]
     pub fn canonical(&self) -> State {
-        let portraits: [Portrait; NODES] = std::array::from_fn(|node| (self.nodes[node], said_of(self, node)));
+        let signatures: [Signature; NODES] = std::array::from_fn(|node| (self.nodes[node], role_bits(self, node)));
         let mut order: [NodeIndex; NODES] = std::array::from_fn(|place| place);
-        order.sort_by(|a, b| portraits[*b].cmp(&portraits[*a]));
+        order.sort_by(|a, b| signatures[*b].cmp(&signatures[*a]));
         if order.is_sorted() { *self } else { self.renamed(order) }
     }
 
@@ -27,7 +27,7 @@ impl State {
         let mut next = *self;
         next.nodes = order.map(|node| self.nodes[node]);
         for group in &mut next.groups {
-            group.first_members = set(group.first_members);
+            group.initial_members = set(group.initial_members);
             group.stale = set(group.stale);
             if let Some(leader) = &mut group.leader {
                 leader.node = u8::try_from(places[usize::from(leader.node)]).unwrap_or(u8::MAX);
@@ -43,10 +43,10 @@ impl State {
 }
 
 /// Encodes the node's roles in both groups as bits: leader, stale leader, and member of each configuration.
-fn said_of(state: &State, node: NodeIndex) -> u64 {
+fn role_bits(state: &State, node: NodeIndex) -> u64 {
     let of_group = |bits: u64, group: &Group| {
         let leads = group.leader.is_some_and(|leader| usize::from(leader.node) == node);
-        let first = [leads, group.stale.contains(node), group.first_members.contains(node)];
+        let first = [leads, group.stale.contains(node), group.initial_members.contains(node)];
         let changes = group.log.from(0).iter().filter_map(|entry| match entry {
             Entry::Configuration(members) => Some(members.contains(node)),
             _ => None,

@@ -1,10 +1,10 @@
 //! Exhaustive exploration of a scenario with the `stateright` model checker.
 
-use crate::action::{self, Action, Pace};
-use crate::invariants::{Fault, fault};
+use crate::action::{self, Action, ActionSet};
+use crate::invariants::{Violation, violation};
 use crate::ledger::Ledger;
 use crate::proposals::proposals;
-use crate::scenario::{Scenario, Trial};
+use crate::scenario::{Exploration, Scenario};
 use crate::state::State;
 use crate::witness::Witness;
 use stateright::{Checker, CheckerBuilder, HasDiscoveries, Model, Property};
@@ -13,16 +13,16 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 /// The name of the only checked property. All invariants share one property so that they share one computation of the
-/// ledger. [`fault`] identifies the violated invariant.
+/// ledger. [`violation`] identifies the violated invariant.
 const ALWAYS: &str = "every invariant holds";
 
 /// The maximum number of steps in the search for a shortest counterexample. This bounds the memory of the breadth-first
 /// queue.
-const LOOK_FOR_SHORTEST: usize = 50_000_000;
+const MAX_BFS_STEPS: usize = 50_000_000;
 
-/// The `stateright` model of a [`Trial`].
-struct World {
-    trial: Trial,
+/// The `stateright` model of a [`Exploration`].
+struct CheckerModel {
+    exploration: Exploration,
     /// A bit set of the witnesses reached so far. A `sometimes` property would be slower, because `stateright` records
     /// it again in every matching state.
     seen: Arc<AtomicU32>,
@@ -33,16 +33,16 @@ struct World {
 #[derive(Clone, Debug, PartialEq)]
 struct Step(State);
 
-impl World {
+impl CheckerModel {
     fn ledger(&self, state: &State) -> Ledger {
-        Ledger::of(&state.groups, self.trial.rules)
+        Ledger::of(&state.groups, self.exploration.rules)
     }
 
     fn holds(&self, state: &State) -> bool {
         let ledger = self.ledger(state);
         let seen = self.seen.load(Ordering::Relaxed);
         let mut now = seen;
-        for witness in self.trial.scenario.expects.iter() {
+        for witness in self.exploration.scenario.expects.iter() {
             if seen & witness.bit() == 0 && witness.is_seen(&ledger, state) {
                 now |= witness.bit();
             }
@@ -50,22 +50,22 @@ impl World {
         if now != seen {
             self.seen.fetch_or(now, Ordering::Relaxed);
         }
-        fault(&ledger, state).is_none()
+        violation(&ledger, state).is_none()
     }
 }
 
-impl Model for World {
+impl Model for CheckerModel {
     type State = State;
     type Action = Step;
 
     fn init_states(&self) -> Vec<State> {
-        self.trial.scenario.first_states().iter().map(State::canonical).collect()
+        self.exploration.scenario.initial_states().iter().map(State::canonical).collect()
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
         let ledger = self.ledger(state);
         let mut actions = Vec::new();
-        self.trial.actions(&ledger, state, &mut actions);
+        self.exploration.actions(&ledger, state, &mut actions);
         steps.extend(actions.into_iter().map(|action| Step(state.after(&ledger, action).canonical())));
     }
 
@@ -73,17 +73,17 @@ impl Model for World {
         Some(next)
     }
 
-    fn properties(&self) -> Vec<Property<World>> {
-        vec![Property::always(ALWAYS, World::holds)]
+    fn properties(&self) -> Vec<Property<CheckerModel>> {
+        vec![Property::always(ALWAYS, CheckerModel::holds)]
     }
 }
 
-impl Trial {
+impl Exploration {
     /// Adds all actions that are enabled in `state`.
     pub fn actions(&self, ledger: &Ledger, state: &State, actions: &mut Vec<Action>) {
-        action::of_replicas(ledger, state, actions);
-        action::elections(ledger, state, Pace::Anything, actions);
-        proposals(ledger, state, Pace::Anything, actions);
+        action::replica_steps(ledger, state, actions);
+        action::elections(ledger, state, ActionSet::All, actions);
+        proposals(ledger, state, ActionSet::All, actions);
         action::faults(ledger, state, self.scenario.nodes, actions);
     }
 
@@ -106,14 +106,18 @@ impl Trial {
     /// Searches breadth-first for a shortest counterexample. Uses one thread, because a parallel search could find a
     /// longer path first.
     pub fn shortest(self) -> Report {
-        self.search(1, |builder| builder.target_state_count(LOOK_FOR_SHORTEST).spawn_bfs().join())
+        self.search(1, |builder| builder.target_state_count(MAX_BFS_STEPS).spawn_bfs().join())
     }
 
-    fn search<C: Checker<World>>(self, threads: usize, run: impl FnOnce(CheckerBuilder<World>) -> C) -> Report {
+    fn search<C: Checker<CheckerModel>>(
+        self,
+        threads: usize,
+        run: impl FnOnce(CheckerBuilder<CheckerModel>) -> C,
+    ) -> Report {
         let began = Instant::now();
         let seen = Arc::new(AtomicU32::new(0));
-        let firsts = self.scenario.first_states().len();
-        let world = World { trial: self, seen: Arc::clone(&seen) };
+        let firsts = self.scenario.initial_states().len();
+        let world = CheckerModel { exploration: self, seen: Arc::clone(&seen) };
         let checker = run(world.checker().threads(threads).finish_when(HasDiscoveries::AnyFailures));
         let path = checker.discovery(ALWAYS).map(|path| path.into_vec());
         let counterexample = path.map(|path| Counterexample::new(self, path.into_iter().map(|(state, _)| state)));
@@ -148,7 +152,7 @@ pub struct Report {
 
 impl Report {
     /// True if no invariant was violated and all expected witnesses were reached.
-    pub fn is_good(&self) -> bool {
+    pub fn passed(&self) -> bool {
         self.counterexample.is_none() && self.unseen.is_empty()
     }
 }
@@ -157,30 +161,30 @@ impl Report {
 #[derive(Clone, Debug)]
 pub struct Counterexample {
     /// The violation in the final state.
-    pub fault: Option<Fault>,
+    pub violation: Option<Violation>,
     /// Each action with its resulting state.
     pub steps: Vec<(Action, State)>,
 }
 
 impl Counterexample {
     /// Replays a path with stable node names. Symmetry reduction may permute the nodes between two explored states.
-    fn new(trial: Trial, states: impl Iterator<Item = State>) -> Counterexample {
-        let ledger_of = |state: &State| Ledger::of(&state.groups, trial.rules);
+    fn new(exploration: Exploration, states: impl Iterator<Item = State>) -> Counterexample {
+        let ledger_of = |state: &State| Ledger::of(&state.groups, exploration.rules);
         let mut states = states;
         let first = states.next();
-        let mut firsts = trial.scenario.first_states().into_iter();
+        let mut firsts = exploration.scenario.initial_states().into_iter();
         let mut state = firsts.find(|state| Some(state.canonical()) == first).unwrap_or_default();
         let mut steps = Vec::new();
         for wanted in states {
             let ledger = ledger_of(&state);
             let mut actions = Vec::new();
-            trial.actions(&ledger, &state, &mut actions);
-            let followers = actions.into_iter().map(|action| (action, state.after(&ledger, action)));
-            let mut matching = followers.filter(|(_, next)| next.canonical() == wanted);
+            exploration.actions(&ledger, &state, &mut actions);
+            let successors = actions.into_iter().map(|action| (action, state.after(&ledger, action)));
+            let mut matching = successors.filter(|(_, next)| next.canonical() == wanted);
             let Some((action, next)) = matching.next() else { break };
             steps.push((action, next));
             state = next;
         }
-        Counterexample { fault: fault(&ledger_of(&state), &state), steps }
+        Counterexample { violation: violation(&ledger_of(&state), &state), steps }
     }
 }

@@ -1,7 +1,7 @@
 //! The invariants that are checked in every state.
 
-use crate::action::{self, Action, Pace};
-use crate::ledger::{Commit, Ledger, Lock};
+use crate::action::{self, Action, ActionSet};
+use crate::ledger::{Commit, Ledger, PendingOperation};
 use crate::mistake::Mistake;
 use crate::proposals::proposals;
 use crate::recovery;
@@ -10,19 +10,19 @@ use crate::state::{Entry, GroupId, Operation, Outcome, State};
 
 /// An invariant violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum Violation {
     /// A log has reached the model's capacity, so the exploration would be incomplete.
     LogFull,
     /// A position is owned by neither group or by both groups.
-    RingNotWhole,
+    RingGapOrOverlap,
     /// Two leaders serve reads for the same position.
-    TwoAnswer,
+    TwoLeadersServe,
     /// A leader serves reads for a position but lacks an acknowledged write to that position.
-    AnswersWithout,
+    StaleRead,
     /// The two groups disagree on the outcome of an operation.
     TwoOutcomes,
     /// A group is sealed, but the coordinator has no pending operation or undelivered decision that could unseal it.
-    SealForEver,
+    OrphanedSeal,
     /// A replica's data does not match its applied slot.
     StoreDiffers,
     /// Some majority of a group's members could not recover all acknowledged writes on its own.
@@ -32,19 +32,19 @@ pub enum Fault {
     Stuck,
 }
 
-impl Fault {
+impl Violation {
     /// Returns a one-line description of the violation.
-    pub const fn meaning(self) -> &'static str {
+    pub const fn description(self) -> &'static str {
         match self {
-            Fault::LogFull => "the scenario needs longer logs than the model has",
-            Fault::RingNotWhole => "a position belongs to nobody, or to both groups",
-            Fault::TwoAnswer => "two leaders answer for a position",
-            Fault::AnswersWithout => "a leader answers and lacks something that was acknowledged",
-            Fault::TwoOutcomes => "the two sides of an operation end it differently",
-            Fault::SealForEver => "a seal that no record of the coordinator will ever lift",
-            Fault::StoreDiffers => "a store does not hold what its applied slot says",
-            Fault::Lost => "a majority, left alone, cannot go on with all that was acknowledged",
-            Fault::Stuck => "nothing happens by itself any more, and something is locked, behind or left over",
+            Violation::LogFull => "the scenario needs longer logs than the model has",
+            Violation::RingGapOrOverlap => "a position is owned by neither group or by both groups",
+            Violation::TwoLeadersServe => "two leaders serve reads for the same position",
+            Violation::StaleRead => "a leader serves reads but lacks an acknowledged write",
+            Violation::TwoOutcomes => "the two groups disagree on the outcome of an operation",
+            Violation::OrphanedSeal => "a group is sealed, and the coordinator has no record that could unseal it",
+            Violation::StoreDiffers => "a replica's data does not match its applied slot",
+            Violation::Lost => "a majority cannot recover all acknowledged writes on its own",
+            Violation::Stuck => "no progress is possible, but an operation, catch-up or cleanup is unfinished",
         }
     }
 }
@@ -53,19 +53,19 @@ impl Fault {
 type Check = fn(&Ledger, &State) -> bool;
 
 /// Returns the first invariant violation in `state`, if any.
-pub fn fault(ledger: &Ledger, state: &State) -> Option<Fault> {
-    let checks: [(Fault, Check); 9] = [
-        (Fault::LogFull, |_, state| GroupId::BOTH.iter().all(|group| !state.group(*group).log.is_full())),
-        (Fault::RingNotWhole, ring_is_whole),
-        (Fault::TwoAnswer, one_answers),
-        (Fault::AnswersWithout, answers_are_whole),
-        (Fault::TwoOutcomes, outcomes_agree),
-        (Fault::SealForEver, seals_have_an_end),
-        (Fault::StoreDiffers, stores_agree),
-        (Fault::Lost, nothing_is_lost),
-        (Fault::Stuck, |ledger, state| !is_at_rest(ledger, state) || all_is_done(ledger, state)),
+pub fn violation(ledger: &Ledger, state: &State) -> Option<Violation> {
+    let checks: [(Violation, Check); 9] = [
+        (Violation::LogFull, |_, state| GroupId::BOTH.iter().all(|group| !state.group(*group).log.is_full())),
+        (Violation::RingGapOrOverlap, ring_is_whole),
+        (Violation::TwoLeadersServe, at_most_one_leader_serves),
+        (Violation::StaleRead, reads_see_acknowledged_writes),
+        (Violation::TwoOutcomes, outcomes_agree),
+        (Violation::OrphanedSeal, seals_can_be_lifted),
+        (Violation::StoreDiffers, stores_agree),
+        (Violation::Lost, nothing_is_lost),
+        (Violation::Stuck, |ledger, state| !is_quiescent(ledger, state) || all_is_done(ledger, state)),
     ];
-    checks.into_iter().find(|(_, holds)| !holds(ledger, state)).map(|(fault, _)| fault)
+    checks.into_iter().find(|(_, holds)| !holds(ledger, state)).map(|(violation, _)| violation)
 }
 
 /// True if exactly one group owns each position. A sealed position belongs to the source group until the commit.
@@ -73,8 +73,8 @@ fn ring_is_whole(ledger: &Ledger, _: &State) -> bool {
     Positions::EACH.into_iter().all(|position| {
         let claims = |group: &&GroupId| {
             let machine = ledger.decided(**group);
-            let moved = match machine.lock {
-                Some(Lock::Participates(operation, _)) => {
+            let moved = match machine.pending {
+                Some(PendingOperation::Participates(operation, _)) => {
                     machine.sealed.covers(position) && ledger.outcome(operation) == Some(Outcome::Commit)
                 }
                 _ => false,
@@ -87,29 +87,29 @@ fn ring_is_whole(ledger: &Ledger, _: &State) -> bool {
 
 /// Returns the data that the group's leader would serve for `position`, or `None` if it would not serve the read. A
 /// leader serves reads only after applying its barrier and all decided entries.
-fn answers(ledger: &Ledger, state: &State, group: GroupId, position: Positions) -> Option<Data> {
+fn serves(ledger: &Ledger, state: &State, group: GroupId, position: Positions) -> Option<Data> {
     let leader = state.group(group).leader?;
     let own = state.replica(group, usize::from(leader.node));
     let applied = own.store.applied;
-    let floor = if ledger.makes(Mistake::LoserAnswers) { leader.barrier } else { ledger.len(group) };
-    (own.is_live() && applied >= floor && ledger.machine(group, applied).answers(position))
+    let floor = if ledger.has_bug(Mistake::LoserAnswers) { leader.barrier } else { ledger.len(group) };
+    (own.is_live() && applied >= floor && ledger.machine(group, applied).serves(position))
         .then(|| own.store.data.at(position))
 }
 
-fn one_answers(ledger: &Ledger, state: &State) -> bool {
+fn at_most_one_leader_serves(ledger: &Ledger, state: &State) -> bool {
     Positions::EACH.into_iter().all(|position| {
-        GroupId::BOTH.iter().filter(|group| answers(ledger, state, **group, position).is_some()).count() <= 1
+        GroupId::BOTH.iter().filter(|group| serves(ledger, state, **group, position).is_some()).count() <= 1
     })
 }
 
-fn answers_are_whole(ledger: &Ledger, state: &State) -> bool {
+fn reads_see_acknowledged_writes(ledger: &Ledger, state: &State) -> bool {
     let acknowledged = GroupId::BOTH
         .iter()
-        .filter(|group| ledger.ended(**group).is_none())
-        .fold(Data::NONE, |all, group| all.and(ledger.due(*group, ledger.len(*group))));
+        .filter(|group| ledger.merged_away(**group).is_none())
+        .fold(Data::NONE, |all, group| all.and(ledger.expected_data(*group, ledger.len(*group))));
     Positions::EACH.into_iter().all(|position| {
         GroupId::BOTH.iter().all(|group| {
-            answers(ledger, state, *group, position).is_none_or(|data| data.holds(acknowledged.at(position)))
+            serves(ledger, state, *group, position).is_none_or(|data| data.holds(acknowledged.at(position)))
         })
     })
 }
@@ -122,18 +122,18 @@ fn outcomes_agree(ledger: &Ledger, state: &State) -> bool {
             _ => None,
         })
         .filter(|(operation, _, slot)| {
-            matches!(ledger.machine(group, *slot).lock, Some(Lock::Participates(held, _)) if held == *operation)
+            matches!(ledger.machine(group, *slot).pending, Some(PendingOperation::Participates(held, _)) if held == *operation)
         })
         .all(|(operation, outcome, _)| ledger.outcome(operation) == Some(outcome))
     })
 }
 
-fn seals_have_an_end(ledger: &Ledger, _: &State) -> bool {
-    GroupId::BOTH.into_iter().all(|group| match ledger.decided(group).lock {
-        Some(Lock::Participates(Operation { coordinator, begin }, _)) => {
+fn seals_can_be_lifted(ledger: &Ledger, _: &State) -> bool {
+    GroupId::BOTH.into_iter().all(|group| match ledger.decided(group).pending {
+        Some(PendingOperation::Participates(Operation { coordinator, begin }, _)) => {
             let machine = ledger.decided(coordinator);
-            let pending = machine.lock == Some(Lock::Coordinates(begin));
-            pending || machine.sent(begin).is_some() || ledger.ended(group).is_some()
+            let pending = machine.pending == Some(PendingOperation::Coordinates(begin));
+            pending || machine.undelivered(begin).is_some() || ledger.merged_away(group).is_some()
         }
         _ => true,
     })
@@ -144,11 +144,13 @@ fn stores_agree(ledger: &Ledger, state: &State) -> bool {
         state.live(group).all(|node| {
             let store = state.replica(group, node).store;
             // A replica of a merged group is empty once the local target replica has imported its data.
-            let handed_over = ledger.ended(group).is_some() && store.data == Data::NONE;
-            let due = ledger.due(group, store.applied);
+            let imported = ledger.merged_away(group).is_some() && store.data == Data::NONE;
+            let expected_data = ledger.expected_data(group, store.applied);
             // A source replica may lack the data that the target group has already imported.
-            let without = |commit: Commit| store.data == due.outside(commit.begin.moves);
-            handed_over || store.data == due || ledger.taken(&state.nodes, group, node).is_some_and(without)
+            let without = |commit: Commit| store.data == expected_data.outside(commit.begin.moves);
+            imported
+                || store.data == expected_data
+                || ledger.imported_while_sealed(&state.nodes, group, node).is_some_and(without)
         })
     })
 }
@@ -156,19 +158,19 @@ fn stores_agree(ledger: &Ledger, state: &State) -> bool {
 fn nothing_is_lost(ledger: &Ledger, state: &State) -> bool {
     GroupId::BOTH
         .into_iter()
-        .filter(|group| ledger.ended(*group).is_none())
-        .all(|group| recovery::useless_majority(ledger, state, group).is_none())
+        .filter(|group| ledger.merged_away(*group).is_none())
+        .all(|group| recovery::unrecoverable_majority(ledger, state, group).is_none())
 }
 
 /// True if no action is enabled except faults and external requests.
-pub fn is_at_rest(ledger: &Ledger, state: &State) -> bool {
+pub fn is_quiescent(ledger: &Ledger, state: &State) -> bool {
     let mut actions: Vec<Action> = Vec::new();
-    action::of_replicas(ledger, state, &mut actions);
+    action::replica_steps(ledger, state, &mut actions);
     if actions.is_empty() {
-        action::elections(ledger, state, Pace::ByItself, &mut actions);
+        action::elections(ledger, state, ActionSet::ProgressOnly, &mut actions);
     }
     if actions.is_empty() {
-        proposals(ledger, state, Pace::ByItself, &mut actions);
+        proposals(ledger, state, ActionSet::ProgressOnly, &mut actions);
     }
     actions.is_empty()
 }
@@ -176,15 +178,15 @@ pub fn is_at_rest(ledger: &Ledger, state: &State) -> bool {
 /// True if all operations are finished, all members are up to date, and all obsolete replicas are destroyed.
 fn all_is_done(ledger: &Ledger, state: &State) -> bool {
     GroupId::BOTH.into_iter().all(|group| {
-        if ledger.ended(group).is_some() {
+        if ledger.merged_away(group).is_some() {
             return state.live(group).next().is_none();
         }
         let machine = ledger.decided(group);
         let up_to_date = |node| {
             let own = state.replica(group, node);
-            own.is_live() && own.store.applied == ledger.len(group) && own.store.parted == Data::NONE
+            own.is_live() && own.store.applied == ledger.len(group) && own.store.retained == Data::NONE
         };
-        machine.lock.is_none()
+        machine.pending.is_none()
             && machine.outbox().next().is_none()
             && machine.members.iter().all(up_to_date)
             && state.live(group).all(|node| !ledger.was_removed(group, node))

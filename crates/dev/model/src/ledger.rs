@@ -6,17 +6,17 @@
 
 use crate::mistake::Mistake;
 use crate::sets::{Data, Members, Positions};
-use crate::state::{Begin, Entry, Group, GroupId, Kind, LOG, Operation, Outcome, Slot};
+use crate::state::{Begin, Entry, Group, GroupId, Kind, LOG_CAPACITY, Operation, Outcome, Slot};
 
 /// The capacity of an outbox. A decision that does not fit is dropped, which the invariants would detect.
-const OUTBOX: usize = 4;
+const OUTBOX_CAPACITY: usize = 4;
 
 /// The maximum number of commits per group in one execution.
-const COMMITS: usize = 3;
+const MAX_COMMITS: usize = 3;
 
 /// A group's role in its pending operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lock {
+pub enum PendingOperation {
     /// The group coordinates the operation that began at this slot.
     Coordinates(Slot),
     /// The group voted yes for the operation at this slot.
@@ -25,7 +25,7 @@ pub enum Lock {
 
 /// A decision that the source group has not acknowledged yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sent {
+pub struct Decision {
     /// The slot of the operation's `Begin` entry.
     pub begin: Slot,
     /// The outcome of the operation.
@@ -49,7 +49,7 @@ pub struct Commit {
 
 /// A group's replicated state.
 #[derive(Clone, Copy, Debug)]
-pub struct Machine {
+pub struct StateMachine {
     /// The positions that the group owns, including sealed positions.
     pub range: Positions,
     /// The positions that are sealed for a transfer and therefore not served.
@@ -63,39 +63,39 @@ pub struct Machine {
     /// The first slot that uses the current configuration.
     pub configured: Slot,
     /// The pending operation, if any.
-    pub lock: Option<Lock>,
+    pub pending: Option<PendingOperation>,
     /// The number of yes votes and outcomes applied. A prepare must match this count, which invalidates delayed
     /// prepares.
     pub count: u8,
     /// The undelivered decisions.
-    pub outbox: [Option<Sent>; OUTBOX],
+    pub outbox: [Option<Decision>; OUTBOX_CAPACITY],
 }
 
-impl Machine {
+impl StateMachine {
     /// Returns the undelivered decision of the operation that began at slot `begin`.
-    pub fn sent(&self, begin: Slot) -> Option<Sent> {
-        self.outbox.iter().flatten().find(|sent| sent.begin == begin).copied()
+    pub fn undelivered(&self, begin: Slot) -> Option<Decision> {
+        self.outbox.iter().flatten().find(|undelivered| undelivered.begin == begin).copied()
     }
 
     /// Returns all undelivered decisions.
-    pub fn outbox(&self) -> impl Iterator<Item = Sent> + '_ {
+    pub fn outbox(&self) -> impl Iterator<Item = Decision> + '_ {
         self.outbox.iter().flatten().copied()
     }
 
     /// True if the group owns all of `positions` and has sealed none of them.
-    pub const fn answers(&self, positions: Positions) -> bool {
+    pub const fn serves(&self, positions: Positions) -> bool {
         self.range.minus(self.sealed).covers(positions)
     }
 
-    fn send(&mut self, sent: Sent) {
+    fn send(&mut self, undelivered: Decision) {
         if let Some(place) = self.outbox.iter_mut().find(|place| place.is_none()) {
-            *place = Some(sent);
+            *place = Some(undelivered);
         }
     }
 
     fn close(&mut self, begin: Slot) {
         for place in &mut self.outbox {
-            if place.is_some_and(|sent| sent.begin == begin) {
+            if place.is_some_and(|undelivered| undelivered.begin == begin) {
                 *place = None;
             }
         }
@@ -109,9 +109,9 @@ pub struct Rules {
     pub mistake: Option<Mistake>,
     /// True if every replica step is a separate action. Otherwise steps are combined if no observer could tell them
     /// apart.
-    pub singly: bool,
+    pub single_steps: bool,
     /// True if the source group learns of a commit only after every member of the target group has imported the data.
-    pub waits: bool,
+    pub waits_for_imports: bool,
 }
 
 /// The state derived from the two logs: state machines, commits and expected data.
@@ -119,21 +119,21 @@ pub struct Ledger {
     /// The protocol variant.
     pub rules: Rules,
     groups: [Group; 2],
-    machines: [[Machine; LOG + 1]; 2],
-    due: [[Data; LOG + 1]; 2],
-    commits: [[Option<Commit>; COMMITS]; 2],
+    machines: [[StateMachine; LOG_CAPACITY + 1]; 2],
+    expected_data: [[Data; LOG_CAPACITY + 1]; 2],
+    commits: [[Option<Commit>; MAX_COMMITS]; 2],
 }
 
 impl Ledger {
     /// Replays the logs of both groups.
     pub fn of(groups: &[Group; 2], rules: Rules) -> Ledger {
-        let first = GroupId::BOTH.map(|group| first_machine(groups, group));
+        let first = GroupId::BOTH.map(|group| initial_machine(groups, group));
         let mut ledger = Ledger {
             rules,
             groups: *groups,
-            machines: first.map(|machine| [machine; LOG + 1]),
-            due: [[Data::NONE; LOG + 1]; 2],
-            commits: [[None; COMMITS]; 2],
+            machines: first.map(|machine| [machine; LOG_CAPACITY + 1]),
+            expected_data: [[Data::NONE; LOG_CAPACITY + 1]; 2],
+            commits: [[None; MAX_COMMITS]; 2],
         };
         for group in GroupId::BOTH {
             let mut machine = first[group.index()];
@@ -147,13 +147,13 @@ impl Ledger {
         // commit.
         let commits = ledger.commits.iter().flatten().flatten().count();
         for _ in 0..=commits {
-            GroupId::BOTH.into_iter().for_each(|group| ledger.fill_due(group));
+            GroupId::BOTH.into_iter().for_each(|group| ledger.compute_expected_data(group));
         }
         ledger
     }
 
     /// True if `mistake` is the planted bug.
-    pub fn makes(&self, mistake: Mistake) -> bool {
+    pub fn has_bug(&self, mistake: Mistake) -> bool {
         self.rules.mistake == Some(mistake)
     }
 
@@ -168,18 +168,18 @@ impl Ledger {
     }
 
     /// Returns the group's state machine after applying the slots before `upto`.
-    pub fn machine(&self, group: GroupId, upto: Slot) -> &Machine {
+    pub fn machine(&self, group: GroupId, upto: Slot) -> &StateMachine {
         &self.machines[group.index()][usize::from(upto)]
     }
 
     /// Returns the group's state machine after applying all decided slots.
-    pub fn decided(&self, group: GroupId) -> &Machine {
+    pub fn decided(&self, group: GroupId) -> &StateMachine {
         self.machine(group, self.len(group))
     }
 
     /// Returns the data that a replica must hold after applying the slots before `upto`.
-    pub const fn due(&self, group: GroupId, upto: Slot) -> Data {
-        self.due[group.index()][upto as usize]
+    pub const fn expected_data(&self, group: GroupId, upto: Slot) -> Data {
+        self.expected_data[group.index()][upto as usize]
     }
 
     /// Returns the parameters of `operation`.
@@ -201,7 +201,7 @@ impl Ledger {
     }
 
     /// Returns the commit that merged `group` into the other group, if any.
-    pub fn ended(&self, group: GroupId) -> Option<Commit> {
+    pub fn merged_away(&self, group: GroupId) -> Option<Commit> {
         self.commits(group.other()).find(|commit| commit.begin.kind == Kind::Merge)
     }
 
@@ -210,37 +210,39 @@ impl Ledger {
     pub fn outcome(&self, operation: Operation) -> Option<Outcome> {
         let group = operation.coordinator;
         (operation.begin..self.len(group)).rev().find_map(|slot| {
-            let sent = self.machine(group, slot + 1).sent(operation.begin)?;
-            (sent.decided == slot).then_some(sent.outcome)
+            let undelivered = self.machine(group, slot + 1).undelivered(operation.begin)?;
+            (undelivered.decided == slot).then_some(undelivered.outcome)
         })
     }
 
     /// Returns the slot at which the source group voted yes for `operation`.
     pub fn vote(&self, operation: Operation) -> Option<Slot> {
         let group = operation.coordinator.other();
-        (0..self.len(group))
-            .find(|slot| self.machine(group, slot + 1).lock == Some(Lock::Participates(operation, *slot)))
+        (0..self.len(group)).find(|slot| {
+            self.machine(group, slot + 1).pending == Some(PendingOperation::Participates(operation, *slot))
+        })
     }
 
     /// Returns all operations that `group` has begun.
     pub fn began(&self, group: GroupId) -> impl Iterator<Item = Operation> + '_ {
         (0..self.len(group))
-            .filter(move |slot| self.machine(group, slot + 1).lock == Some(Lock::Coordinates(*slot)))
+            .filter(move |slot| self.machine(group, slot + 1).pending == Some(PendingOperation::Coordinates(*slot)))
             .map(move |begin| Operation { coordinator: group, begin })
     }
 
     /// True if a source group in state `machine` would vote yes for `begin`.
-    pub fn votes_yes(&self, machine: &Machine, begin: &Begin) -> bool {
-        machine.lock.is_none()
+    pub fn votes_yes(&self, machine: &StateMachine, begin: &Begin) -> bool {
+        machine.pending.is_none()
             && machine.version == begin.theirs.version
-            && (machine.configuration == begin.theirs.configuration || self.makes(Mistake::PrepareIgnoresConfiguration))
-            && (machine.count == begin.count || self.makes(Mistake::LatePrepareLocks))
-            && (begin.kind == Kind::Shift || machine.outbox().next().is_none())
+            && (machine.configuration == begin.theirs.configuration
+                || self.has_bug(Mistake::PrepareIgnoresConfiguration))
+            && (machine.count == begin.count || self.has_bug(Mistake::LatePrepareLocks))
+            && (begin.kind == Kind::Repartition || machine.outbox().next().is_none())
     }
 
-    fn note_commit(&mut self, group: GroupId, slot: Slot, before: &Machine) {
+    fn note_commit(&mut self, group: GroupId, slot: Slot, before: &StateMachine) {
         let Entry::Decide { begin, outcome: Outcome::Commit, seal } = self.entry(group, slot) else { return };
-        if before.lock != Some(Lock::Coordinates(begin)) {
+        if before.pending != Some(PendingOperation::Coordinates(begin)) {
             return;
         }
         let operation = Operation { coordinator: group, begin };
@@ -250,19 +252,19 @@ impl Ledger {
         }
     }
 
-    fn apply(&self, group: GroupId, slot: Slot, machine: &mut Machine) {
+    fn apply(&self, group: GroupId, slot: Slot, machine: &mut StateMachine) {
         match self.entry(group, slot) {
             Entry::Empty | Entry::Write(_) => {}
             Entry::Begin(begin) => {
                 let as_seen = machine.version == begin.own.version && machine.configuration == begin.own.configuration;
-                if machine.lock.is_none() && as_seen {
-                    machine.lock = Some(Lock::Coordinates(slot));
+                if machine.pending.is_none() && as_seen {
+                    machine.pending = Some(PendingOperation::Coordinates(slot));
                 }
             }
             Entry::Prepare(operation) => {
                 let begin = self.begin(operation);
                 if self.votes_yes(machine, &begin) {
-                    machine.lock = Some(Lock::Participates(operation, slot));
+                    machine.pending = Some(PendingOperation::Participates(operation, slot));
                     machine.sealed = begin.moves;
                     machine.count += 1;
                 }
@@ -270,8 +272,8 @@ impl Ledger {
             Entry::Decide { begin, outcome, .. } => self.decide(group, (slot, begin, outcome), machine),
             Entry::Resolve { operation, outcome } => {
                 machine.count += 1;
-                if matches!(machine.lock, Some(Lock::Participates(held, _)) if held == operation) {
-                    machine.lock = None;
+                if matches!(machine.pending, Some(PendingOperation::Participates(held, _)) if held == operation) {
+                    machine.pending = None;
                     machine.sealed = Positions::NONE;
                     if outcome == Outcome::Commit {
                         let begin = self.begin(operation);
@@ -289,63 +291,63 @@ impl Ledger {
         }
     }
 
-    fn decide(&self, group: GroupId, decision: (Slot, Slot, Outcome), machine: &mut Machine) {
+    fn decide(&self, group: GroupId, decision: (Slot, Slot, Outcome), machine: &mut StateMachine) {
         let (slot, begin, outcome) = decision;
-        if machine.lock != Some(Lock::Coordinates(begin)) {
-            if self.makes(Mistake::AbortAfterCommit) && machine.sent(begin).is_some() {
+        if machine.pending != Some(PendingOperation::Coordinates(begin)) {
+            if self.has_bug(Mistake::AbortAfterCommit) && machine.undelivered(begin).is_some() {
                 machine.close(begin);
-                machine.send(Sent { begin, outcome, decided: slot });
+                machine.send(Decision { begin, outcome, decided: slot });
             }
             return;
         }
-        machine.lock = None;
+        machine.pending = None;
         if outcome == Outcome::Commit {
             let began = self.begin(Operation { coordinator: group, begin });
             machine.range = machine.range.and(began.moves);
             machine.version = version_after(&began);
             // Drop the earlier decisions for the merged group, which no longer needs them and can never acknowledge
             // them.
-            if began.kind == Kind::Merge && !self.makes(Mistake::OutboxToTheDead) {
-                machine.outbox = [None; OUTBOX];
+            if began.kind == Kind::Merge && !self.has_bug(Mistake::OutboxToTheDead) {
+                machine.outbox = [None; OUTBOX_CAPACITY];
             }
         }
-        machine.send(Sent { begin, outcome, decided: slot });
+        machine.send(Decision { begin, outcome, decided: slot });
     }
 
-    fn fill_due(&mut self, group: GroupId) {
-        let mut data = self.machine(group, 0).range.first_data();
-        self.due[group.index()][0] = data;
+    fn compute_expected_data(&mut self, group: GroupId) {
+        let mut data = self.machine(group, 0).range.initial_data();
+        self.expected_data[group.index()][0] = data;
         for slot in 0..self.len(group) {
             let before = self.machine(group, slot);
             if let Entry::Write(write) = self.entry(group, slot)
-                && before.answers(write.position())
+                && before.serves(write.position())
             {
                 data = data.and(write);
             }
             if let Some(commit) = self.commit_at(group, slot) {
-                data = data.and(self.due(group.other(), commit.seal + 1).at(commit.begin.moves));
+                data = data.and(self.expected_data(group.other(), commit.seal + 1).at(commit.begin.moves));
             }
             data = data.at(self.machine(group, slot + 1).range);
-            self.due[group.index()][usize::from(slot) + 1] = data;
+            self.expected_data[group.index()][usize::from(slot) + 1] = data;
         }
     }
 }
 
 /// Returns the group's state machine for an empty log.
-fn first_machine(groups: &[Group; 2], group: GroupId) -> Machine {
-    Machine {
+fn initial_machine(groups: &[Group; 2], group: GroupId) -> StateMachine {
+    StateMachine {
         range: match group {
             GroupId::G => Positions::FIRST,
             GroupId::S => Positions::BOUNDARY.and(Positions::LAST),
         },
         sealed: Positions::NONE,
         version: 0,
-        members: groups[group.index()].first_members,
+        members: groups[group.index()].initial_members,
         configuration: 0,
         configured: 0,
-        lock: None,
+        pending: None,
         count: 0,
-        outbox: [None; OUTBOX],
+        outbox: [None; OUTBOX_CAPACITY],
     }
 }
 

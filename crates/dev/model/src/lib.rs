@@ -14,7 +14,7 @@
 //! | `State` | both groups' logs and every node's replicas |
 //! | `Ledger` | the state machines, commits and expected data derived from the logs |
 //! | `Action` | a transition: a decided proposal, a replica step or a fault |
-//! | `Fault` | an invariant violation |
+//! | `Violation` | an invariant violation |
 //! | `Witness` | a situation that a scenario must reach |
 //! | `Mistake` | a planted protocol bug |
 //!

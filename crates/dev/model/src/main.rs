@@ -28,7 +28,7 @@ enum Command {
         scenario: Option<Scenario>,
     },
     /// Enable each planted bug in turn and report the invariant that it violates.
-    Planted {
+    BugCase {
         /// Enable only this bug, and print a shortest counterexample.
         #[arg(long)]
         mistake: Option<Mistake>,
@@ -37,15 +37,15 @@ enum Command {
 
 fn named(name: &str) -> Result<Scenario, String> {
     let names = || SCENARIOS.iter().map(|scenario| scenario.name).collect::<Vec<_>>().join(", ");
-    Scenario::named(name).ok_or_else(|| format!("there are: {}", names()))
+    Scenario::named(name).ok_or_else(|| format!("valid scenarios: {}", names()))
 }
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let threads = arguments.threads.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let result = match arguments.command {
-        Some(Command::Planted { mistake: Some(mistake) }) => show(mistake, threads),
-        Some(Command::Planted { mistake: None }) => planted(threads),
+        Some(Command::BugCase { mistake: Some(mistake) }) => show(mistake, threads),
+        Some(Command::BugCase { mistake: None }) => planted(threads),
         Some(Command::Run { scenario: Some(scenario) }) => explore(&[scenario], threads),
         Some(Command::Run { scenario: None }) | None => explore(SCENARIOS, threads),
     };
@@ -72,12 +72,12 @@ fn explore(scenarios: &[Scenario], threads: usize) -> io::Result<bool> {
         all_states += states;
         all_steps += steps;
         for unseen in &report.unseen {
-            writeln!(out, "    {unseen:?} was never seen: the scenario does not show what it is for")?;
+            writeln!(out, "    the expected witness {unseen:?} was never reached")?;
         }
         if let Some(found) = &report.counterexample {
             write_path(&mut out, found)?;
         }
-        good &= report.is_good();
+        good &= report.passed();
     }
     writeln!(out, "{:<28} {all_states:>11} {all_steps:>11} {:>8.1}", "all", began.elapsed().as_secs_f64())?;
     writeln!(out, "model: {}", if good { "every invariant holds in every state" } else { "FAILED" })?;
@@ -93,13 +93,13 @@ fn planted(threads: usize) -> io::Result<bool> {
         let report = planted.search(threads);
         let (states, found) = (report.states, report.counterexample);
         let steps = found.as_ref().map_or(0, |found| found.steps.len());
-        let fault = found.and_then(|found| found.fault);
-        let verdict = match (fault, fault == planted.shows) {
-            (Some(fault), true) => format!("{fault:?} after {steps} steps"),
-            (None, true) => format!("breaks nothing in {states} states, as expected"),
-            (fault, false) => format!("{fault:?}, but {:?} was expected", planted.shows),
+        let violation = found.and_then(|found| found.violation);
+        let verdict = match (violation, violation == planted.expected) {
+            (Some(violation), true) => format!("{violation:?} after {steps} steps"),
+            (None, true) => format!("violates no invariant in {states} states, as expected"),
+            (violation, false) => format!("{violation:?}, but {:?} was expected", planted.expected),
         };
-        good &= fault == planted.shows;
+        good &= violation == planted.expected;
         writeln!(out, "{:<30} {verdict}", format!("{mistake:?}"))?;
     }
     Ok(good)
@@ -112,17 +112,17 @@ fn show(mistake: Mistake, threads: usize) -> io::Result<bool> {
     let mut out = io::stdout().lock();
     match &report.counterexample {
         Some(found) => write_path(&mut out, found)?,
-        None => writeln!(out, "{mistake:?} breaks nothing in {} states", report.states)?,
+        None => writeln!(out, "{mistake:?} violates no invariant in {} states", report.states)?,
     }
-    Ok(report.counterexample.and_then(|found| found.fault) == planted.shows)
+    Ok(report.counterexample.and_then(|found| found.violation) == planted.expected)
 }
 
 fn write_path(out: &mut impl Write, found: &Counterexample) -> io::Result<()> {
     for ((action, state), number) in found.steps.iter().zip(1..) {
         writeln!(out, "{number:>3}. {action:?}\n{state}")?;
     }
-    match found.fault {
-        Some(fault) => writeln!(out, "{fault:?}: {}", fault.meaning()),
-        None => writeln!(out, "the path could not be followed with fixed names of nodes"),
+    match found.violation {
+        Some(violation) => writeln!(out, "{violation:?}: {}", violation.description()),
+        None => writeln!(out, "could not replay the counterexample with stable node names"),
     }
 }

@@ -1,8 +1,8 @@
 //! Planted protocol bugs, each with the smallest scenario that exposes it.
 
 use crate::check::Report;
-use crate::invariants::Fault;
-use crate::scenario::{MERGE, QUIET, SHIFT, Scenario};
+use crate::invariants::Violation;
+use crate::scenario::{BASE, MERGE, REPARTITION, Scenario};
 use crate::state::Budget;
 use clap::ValueEnum;
 
@@ -58,54 +58,54 @@ pub enum Mistake {
 
 /// The test case for a planted bug.
 #[derive(Clone, Copy, Debug)]
-pub struct Planted {
+pub struct BugCase {
     /// The planted bug.
     pub mistake: Mistake,
     /// The smallest scenario that exposes the bug.
     pub scenario: Scenario,
     /// The expected violation. `None` if the broken rule is only an optimization that avoids snapshots or waiting.
-    pub shows: Option<Fault>,
+    pub expected: Option<Violation>,
 }
 
-impl Planted {
+impl BugCase {
     /// Searches for a shortest counterexample, or explores all states if no violation is expected.
     pub fn search(&self, threads: usize) -> Report {
-        let trial = self.scenario.with(Some(self.mistake));
-        if self.shows.is_some() { trial.shortest() } else { trial.find(threads) }
+        let exploration = self.scenario.with(Some(self.mistake));
+        if self.expected.is_some() { exploration.shortest() } else { exploration.find(threads) }
     }
 }
 
 impl Mistake {
     /// Returns the test case for this bug.
-    pub const fn planted(self) -> Planted {
-        let (budget, shows) = self.effect();
+    pub const fn planted(self) -> BugCase {
+        let (budget, expected) = self.effect();
         let nodes = if budget.changes[0] + budget.changes[1] > 0 { 4 } else { 3 };
-        Planted { mistake: self, scenario: Scenario { name: "planted", nodes, budget, ..QUIET }, shows }
+        BugCase { mistake: self, scenario: Scenario { name: "planted", nodes, budget, ..BASE }, expected }
     }
 
-    const fn effect(self) -> (Budget, Option<Fault>) {
+    const fn effect(self) -> (Budget, Option<Violation>) {
         let one_write = Budget { writes: [1, 0], ..MERGE };
-        let change_gainer = Budget { changes: [1, 0], ..MERGE };
-        let change_loser = Budget { changes: [0, 1], ..MERGE };
+        let change_target = Budget { changes: [1, 0], ..MERGE };
+        let change_source = Budget { changes: [0, 1], ..MERGE };
         match self {
-            Mistake::LatePrepareLocks | Mistake::AbortNotCounted => (SHIFT, Some(Fault::SealForEver)),
-            Mistake::LaggingLeaderAborts => (Budget { elections: 1, ..SHIFT }, Some(Fault::TwoOutcomes)),
-            Mistake::BuriedAtDecision | Mistake::BuriedBeforeFlush => (MERGE, Some(Fault::Lost)),
+            Mistake::LatePrepareLocks | Mistake::AbortNotCounted => (REPARTITION, Some(Violation::OrphanedSeal)),
+            Mistake::LaggingLeaderAborts => (Budget { elections: 1, ..REPARTITION }, Some(Violation::TwoOutcomes)),
+            Mistake::BuriedAtDecision | Mistake::BuriedBeforeFlush => (MERGE, Some(Violation::Lost)),
             Mistake::CommitUnseen | Mistake::BuriedWhileOthersLag => (Budget { crashes: 1, ..one_write }, None),
-            Mistake::LeftoversUntold => (change_loser, Some(Fault::Stuck)),
-            Mistake::LeaverUntold => (change_gainer, Some(Fault::Stuck)),
-            Mistake::StandsForEver => (Budget { cuts: 2, ..MERGE }, Some(Fault::Stuck)),
-            Mistake::UnassembledCounts | Mistake::ChangeWhileLocked => (change_gainer, Some(Fault::Lost)),
-            Mistake::ChangeBeforeApplied => (change_loser, Some(Fault::Lost)),
-            Mistake::CommitWithoutTail => (one_write, Some(Fault::Lost)),
-            Mistake::AbortAfterCommit => (SHIFT, Some(Fault::RingNotWhole)),
-            Mistake::PrepareIgnoresConfiguration => (change_loser, Some(Fault::Lost)),
-            Mistake::LoserAnswers => (SHIFT, Some(Fault::TwoAnswer)),
-            Mistake::ForgetsWhatParted => (Budget { changes: [0, 1], ..SHIFT }, Some(Fault::Lost)),
+            Mistake::LeftoversUntold => (change_source, Some(Violation::Stuck)),
+            Mistake::LeaverUntold => (change_target, Some(Violation::Stuck)),
+            Mistake::StandsForEver => (Budget { truncations: 2, ..MERGE }, Some(Violation::Stuck)),
+            Mistake::UnassembledCounts | Mistake::ChangeWhileLocked => (change_target, Some(Violation::Lost)),
+            Mistake::ChangeBeforeApplied => (change_source, Some(Violation::Lost)),
+            Mistake::CommitWithoutTail => (one_write, Some(Violation::Lost)),
+            Mistake::AbortAfterCommit => (REPARTITION, Some(Violation::RingGapOrOverlap)),
+            Mistake::PrepareIgnoresConfiguration => (change_source, Some(Violation::Lost)),
+            Mistake::LoserAnswers => (REPARTITION, Some(Violation::TwoLeadersServe)),
+            Mistake::ForgetsWhatParted => (Budget { changes: [0, 1], ..REPARTITION }, Some(Violation::Lost)),
             Mistake::SnapshotPastSeal | Mistake::SnapshotOfTaken => {
-                (Budget { writes: [0, 1], cuts: 2, ..SHIFT }, Some(Fault::Lost))
+                (Budget { writes: [0, 1], truncations: 2, ..REPARTITION }, Some(Violation::Lost))
             }
-            Mistake::OutboxToTheDead => (Budget { merges: [2, 0], ..MERGE }, Some(Fault::Stuck)),
+            Mistake::OutboxToTheDead => (Budget { merges: [2, 0], ..MERGE }, Some(Violation::Stuck)),
         }
     }
 }

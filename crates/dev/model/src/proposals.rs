@@ -1,35 +1,35 @@
 //! The entries that a leader can propose, and the quorums that can decide them.
 
-use crate::action::{Action, Pace};
-use crate::ledger::{Ledger, Lock, Machine, Sent};
+use crate::action::{Action, ActionSet};
+use crate::ledger::{Decision, Ledger, PendingOperation, StateMachine};
 use crate::mistake::Mistake;
 use crate::sets::{Data, Members, NODES, NodeIndex, Positions};
-use crate::state::{Begin, Entry, GroupId, Kind, Operation, Outcome, Seen, Slot, State};
+use crate::state::{Begin, Entry, GroupId, Kind, Operation, Outcome, Slot, State, Versions};
 
 /// A leader that has applied its barrier and may therefore propose entries.
-struct Acting<'a> {
+struct ActiveLeader<'a> {
     ledger: &'a Ledger,
     state: &'a State,
     group: GroupId,
     node: NodeIndex,
     applied: Slot,
-    machine: &'a Machine,
+    machine: &'a StateMachine,
 }
 
 /// Adds an action for each possible proposal and each quorum that can decide it.
-pub fn proposals(ledger: &Ledger, state: &State, pace: Pace, actions: &mut Vec<Action>) {
+pub fn proposals(ledger: &Ledger, state: &State, action_set: ActionSet, actions: &mut Vec<Action>) {
     for group in GroupId::BOTH {
         // A group that was merged away rejects all prepares, and no message can change its state.
-        if ledger.ended(group).is_some() {
+        if ledger.merged_away(group).is_some() {
             continue;
         }
-        let Some(leader) = acting(ledger, state, group) else { continue };
+        let Some(leader) = active_leader(ledger, state, group) else { continue };
         let mut entries = Vec::new();
         leader.decisions(&mut entries);
-        leader.votes(pace, &mut entries);
-        leader.outcomes(pace, &mut entries);
+        leader.votes(action_set, &mut entries);
+        leader.outcomes(action_set, &mut entries);
         leader.closes(&mut entries);
-        if pace == Pace::Anything {
+        if action_set == ActionSet::All {
             leader.begins(&mut entries);
             leader.writes(&mut entries);
             leader.changes(&mut entries);
@@ -44,42 +44,47 @@ pub fn proposals(ledger: &Ledger, state: &State, pace: Pace, actions: &mut Vec<A
     }
 }
 
-fn acting<'a>(ledger: &'a Ledger, state: &'a State, group: GroupId) -> Option<Acting<'a>> {
+fn active_leader<'a>(ledger: &'a Ledger, state: &'a State, group: GroupId) -> Option<ActiveLeader<'a>> {
     let leader = state.group(group).leader?;
     let node = usize::from(leader.node);
     let own = state.replica(group, node);
     let acts = own.is_live() && own.store.applied >= leader.barrier;
     let applied = own.store.applied;
-    acts.then(|| Acting { ledger, state, group, node, applied, machine: ledger.machine(group, applied) })
+    acts.then(|| ActiveLeader { ledger, state, group, node, applied, machine: ledger.machine(group, applied) })
 }
 
-impl Acting<'_> {
+impl ActiveLeader<'_> {
     /// Proposes decisions. A commit needs a yes vote that the source replica on the leader's node has applied. An abort
     /// is always possible.
     fn decisions(&self, entries: &mut Vec<Entry>) {
-        let unseen = self.ledger.makes(Mistake::CommitWithoutTail) || self.ledger.makes(Mistake::CommitUnseen);
-        let overrides = self.ledger.makes(Mistake::AbortAfterCommit);
-        if let Some(Lock::Coordinates(begin)) = self.machine.lock {
+        let unseen = self.ledger.has_bug(Mistake::CommitWithoutTail) || self.ledger.has_bug(Mistake::CommitUnseen);
+        let overrides = self.ledger.has_bug(Mistake::AbortAfterCommit);
+        if let Some(PendingOperation::Coordinates(begin)) = self.machine.pending {
             let vote = self.ledger.vote(Operation { coordinator: self.group, begin });
-            let beside = self.state.replica(self.group.other(), self.node);
+            let colocated = self.state.replica(self.group.other(), self.node);
             if let Some(seal) = vote
-                && beside.is_live()
-                && (beside.store.applied > seal || unseen)
+                && colocated.is_live()
+                && (colocated.store.applied > seal || unseen)
             {
                 entries.push(Entry::Decide { begin, outcome: Outcome::Commit, seal });
             }
             entries.push(Entry::Decide { begin, outcome: Outcome::Abort, seal: 0 });
         } else if overrides {
-            let commits = self.machine.outbox().filter(|sent| sent.outcome == Outcome::Commit);
-            entries.extend(commits.map(|sent| Entry::Decide { begin: sent.begin, outcome: Outcome::Abort, seal: 0 }));
+            let commits = self.machine.outbox().filter(|undelivered| undelivered.outcome == Outcome::Commit);
+            entries.extend(commits.map(|undelivered| Entry::Decide {
+                begin: undelivered.begin,
+                outcome: Outcome::Abort,
+                seal: 0,
+            }));
         }
     }
 
     /// Proposes a prepare for any operation that the other group has ever begun, because messages can be delayed
     /// indefinitely.
-    fn votes(&self, pace: Pace, entries: &mut Vec<Entry>) {
+    fn votes(&self, action_set: ActionSet, entries: &mut Vec<Entry>) {
         for operation in self.ledger.began(self.group.other()) {
-            let is_sent = pace == Pace::Anything || self.neighbour_holds(Lock::Coordinates(operation.begin));
+            let is_sent =
+                action_set == ActionSet::All || self.neighbour_holds(PendingOperation::Coordinates(operation.begin));
             if is_sent && self.ledger.votes_yes(self.machine, &self.ledger.begin(operation)) {
                 entries.push(Entry::Prepare(operation));
             }
@@ -87,34 +92,35 @@ impl Acting<'_> {
     }
 
     /// Returns the applied state of the other group's active leader.
-    fn neighbour(&self) -> Option<&Machine> {
-        acting(self.ledger, self.state, self.group.other()).map(|leader| {
-            let Acting { group, applied, .. } = leader;
+    fn neighbour(&self) -> Option<&StateMachine> {
+        active_leader(self.ledger, self.state, self.group.other()).map(|leader| {
+            let ActiveLeader { group, applied, .. } = leader;
             self.ledger.machine(group, applied)
         })
     }
 
-    fn neighbour_holds(&self, lock: Lock) -> bool {
-        self.neighbour().is_some_and(|machine| machine.lock == Some(lock))
+    fn neighbour_holds(&self, pending: PendingOperation) -> bool {
+        self.neighbour().is_some_and(|machine| machine.pending == Some(pending))
     }
 
     /// Proposes the outcomes of the other group's operations, including operations that this group never voted on.
-    fn outcomes(&self, pace: Pace, entries: &mut Vec<Entry>) {
+    fn outcomes(&self, action_set: ActionSet, entries: &mut Vec<Entry>) {
         for operation in self.ledger.began(self.group.other()) {
-            let holds = matches!(self.machine.lock, Some(Lock::Participates(held, _)) if held == operation);
-            if holds && self.is_told_of_an_abort(operation) {
+            let holds =
+                matches!(self.machine.pending, Some(PendingOperation::Participates(held, _)) if held == operation);
+            if holds && self.is_falsely_reported_aborted(operation) {
                 entries.push(Entry::Resolve { operation, outcome: Outcome::Abort });
             }
             let Some(outcome) = self.ledger.outcome(operation) else { continue };
             let merged = outcome == Outcome::Commit && self.ledger.begin(operation).kind == Kind::Merge;
-            let is_sent = pace == Pace::Anything
-                || self.neighbour().is_some_and(|machine| machine.sent(operation.begin).is_some());
-            if merged || !is_sent || (outcome == Outcome::Commit && self.waits_for_members(pace, operation)) {
+            let is_sent = action_set == ActionSet::All
+                || self.neighbour().is_some_and(|machine| machine.undelivered(operation.begin).is_some());
+            if merged || !is_sent || (outcome == Outcome::Commit && self.waits_for_members(action_set, operation)) {
                 continue;
             }
-            let heard = self.state.group(self.group).log.from(0);
-            let is_news = !heard.contains(&Entry::Resolve { operation, outcome });
-            if holds || is_news || (pace == Pace::Anything && self.state.budget.repeats > 0) {
+            let logged = self.state.group(self.group).log.from(0);
+            let is_new = !logged.contains(&Entry::Resolve { operation, outcome });
+            if holds || is_new || (action_set == ActionSet::All && self.state.budget.duplicates > 0) {
                 entries.push(Entry::Resolve { operation, outcome });
             }
         }
@@ -122,20 +128,23 @@ impl Acting<'_> {
 
     /// True if the coordinator withholds the commit because one of its members has not imported the data. A commit
     /// message sent before a membership change may still be in flight.
-    fn waits_for_members(&self, pace: Pace, operation: Operation) -> bool {
+    fn waits_for_members(&self, action_set: ActionSet, operation: Operation) -> bool {
         let coordinator = operation.coordinator;
-        let all_told = |members: Members| members.iter().all(|node| self.state.nodes[node].told);
+        let all_imported = |members: Members| members.iter().all(|node| self.state.nodes[node].reported_import);
         let then = self.ledger.commits(coordinator).find(|commit| commit.operation == operation);
-        let then =
-            then.filter(|_| pace == Pace::Anything).map(|commit| self.ledger.machine(coordinator, commit.decided));
+        let then = then
+            .filter(|_| action_set == ActionSet::All)
+            .map(|commit| self.ledger.machine(coordinator, commit.decided));
         let now = self.ledger.decided(coordinator);
-        self.ledger.rules.waits && !all_told(now.members) && !then.is_some_and(|then| all_told(then.members))
+        self.ledger.rules.waits_for_imports
+            && !all_imported(now.members)
+            && !then.is_some_and(|then| all_imported(then.members))
     }
 
     /// Planted bug: true if a current or stale leader of the coordinator has no record of `operation` and reports it as
     /// aborted.
-    fn is_told_of_an_abort(&self, operation: Operation) -> bool {
-        if !self.ledger.makes(Mistake::LaggingLeaderAborts) {
+    fn is_falsely_reported_aborted(&self, operation: Operation) -> bool {
+        if !self.ledger.has_bug(Mistake::LaggingLeaderAborts) {
             return false;
         }
         let other = self.state.group(operation.coordinator);
@@ -145,21 +154,22 @@ impl Acting<'_> {
         (0..NODES).filter(leads).any(|node| {
             let applied = self.state.replica(operation.coordinator, node).store.applied;
             let machine = self.ledger.machine(operation.coordinator, applied);
-            machine.lock != Some(Lock::Coordinates(operation.begin)) && machine.sent(operation.begin).is_none()
+            machine.pending != Some(PendingOperation::Coordinates(operation.begin))
+                && machine.undelivered(operation.begin).is_none()
         })
     }
 
     /// Proposes to remove acknowledged decisions from the outbox.
     fn closes(&self, entries: &mut Vec<Entry>) {
-        for Sent { begin, outcome, .. } in self.machine.outbox() {
+        for Decision { begin, outcome, .. } in self.machine.outbox() {
             let operation = Operation { coordinator: self.group, begin };
             let merged = outcome == Outcome::Commit && self.ledger.begin(operation).kind == Kind::Merge;
             let acknowledged = if merged {
-                self.machine.members.iter().all(|node| self.state.nodes[node].told)
+                self.machine.members.iter().all(|node| self.state.nodes[node].reported_import)
             } else {
-                let heard = self.state.group(self.group.other()).log.from(0);
-                heard.contains(&Entry::Resolve { operation, outcome })
-                    || self.is_acknowledged_unread(operation, outcome)
+                let logged = self.state.group(self.group.other()).log.from(0);
+                logged.contains(&Entry::Resolve { operation, outcome })
+                    || self.is_acknowledged_without_logging(operation, outcome)
             };
             if acknowledged {
                 entries.push(Entry::Close { begin });
@@ -168,10 +178,9 @@ impl Acting<'_> {
     }
 
     /// Planted bug: true if the source group acknowledges the abort of an unknown operation without logging it.
-    fn is_acknowledged_unread(&self, operation: Operation, outcome: Outcome) -> bool {
-        let unknown =
-            |machine: &Machine| !matches!(machine.lock, Some(Lock::Participates(held, _)) if held == operation);
-        self.ledger.makes(Mistake::AbortNotCounted)
+    fn is_acknowledged_without_logging(&self, operation: Operation, outcome: Outcome) -> bool {
+        let unknown = |machine: &StateMachine| !matches!(machine.pending, Some(PendingOperation::Participates(held, _)) if held == operation);
+        self.ledger.has_bug(Mistake::AbortNotCounted)
             && outcome == Outcome::Abort
             && self.neighbour().is_some_and(unknown)
     }
@@ -179,35 +188,37 @@ impl Acting<'_> {
     /// Proposes to begin a merge or repartition. The proposal uses the neighbour's state as reported by a possibly
     /// stale leader.
     fn begins(&self, entries: &mut Vec<Entry>) {
-        let own = Seen { version: self.machine.version, configuration: self.machine.configuration };
-        let under_way =
+        let own = Versions { version: self.machine.version, configuration: self.machine.configuration };
+        let in_flight =
             self.state.group(self.group).log.from(self.applied).iter().any(|e| matches!(e, Entry::Begin(_)));
-        if self.machine.lock.is_some() || under_way {
+        if self.machine.pending.is_some() || in_flight {
             return;
         }
         for theirs in self.inspected() {
-            if theirs.members != self.machine.members || theirs.lock.is_some() || self.machine.range.meets(theirs.range)
+            if theirs.members != self.machine.members
+                || theirs.pending.is_some()
+                || self.machine.range.intersects(theirs.range)
             {
                 continue;
             }
-            let seen = Seen { version: theirs.version, configuration: theirs.configuration };
+            let seen = Versions { version: theirs.version, configuration: theirs.configuration };
             let begin = |kind, moves| Entry::Begin(Begin { kind, moves, own, theirs: seen, count: theirs.count });
             let budget = &self.state.budget;
             if budget.merges[self.group.index()] > 0 && theirs.outbox().next().is_none() {
                 entries.push(begin(Kind::Merge, theirs.range));
             }
             let cuttable = theirs.range.covers(Positions::BOUNDARY) && theirs.range != Positions::BOUNDARY;
-            if budget.shifts[self.group.index()] > 0 && cuttable {
-                entries.push(begin(Kind::Shift, Positions::BOUNDARY));
+            if budget.repartitions[self.group.index()] > 0 && cuttable {
+                entries.push(begin(Kind::Repartition, Positions::BOUNDARY));
             }
         }
         entries.dedup();
     }
 
     /// Returns the applied states of the other group's current and stale leaders.
-    fn inspected(&self) -> impl Iterator<Item = &Machine> {
+    fn inspected(&self) -> impl Iterator<Item = &StateMachine> {
         let other = self.group.other();
-        let leader = acting(self.ledger, self.state, other).map(|leader| leader.node);
+        let leader = active_leader(self.ledger, self.state, other).map(|leader| leader.node);
         let stale = self.state.group(other).stale.iter();
         leader.into_iter().chain(stale).map(move |node| {
             let applied = self.state.replica(other, node).store.applied;
@@ -217,7 +228,7 @@ impl Acting<'_> {
 
     fn writes(&self, entries: &mut Vec<Entry>) {
         for (place, position) in [Positions::BOUNDARY, Positions::LAST].into_iter().enumerate() {
-            if self.state.budget.writes[place] == 0 || !self.machine.answers(position) {
+            if self.state.budget.writes[place] == 0 || !self.machine.serves(position) {
                 continue;
             }
             let number = GroupId::BOTH.iter().flat_map(|group| self.state.group(*group).log.from(0));
@@ -229,9 +240,9 @@ impl Acting<'_> {
 
     /// Proposes membership changes in which a learner is added or replaces a member.
     fn changes(&self, entries: &mut Vec<Entry>) {
-        let locked = self.machine.lock.is_some() && !self.ledger.makes(Mistake::ChangeWhileLocked);
-        let behind = self.applied < self.ledger.len(self.group) && !self.ledger.makes(Mistake::ChangeBeforeApplied);
-        if self.state.budget.changes[self.group.index()] == 0 || locked || behind {
+        let has_pending = self.machine.pending.is_some() && !self.ledger.has_bug(Mistake::ChangeWhileLocked);
+        let behind = self.applied < self.ledger.len(self.group) && !self.ledger.has_bug(Mistake::ChangeBeforeApplied);
+        if self.state.budget.changes[self.group.index()] == 0 || has_pending || behind {
             return;
         }
         let members = self.machine.members;
@@ -244,8 +255,8 @@ impl Acting<'_> {
         // members equal.
         let neighbours = self.ledger.decided(self.group.other()).members;
         let wanted = |next: &Members| members == neighbours || *next == neighbours;
-        for newcomer in (0..NODES).filter(joined) {
-            let grown = members.with(newcomer);
+        for learner in (0..NODES).filter(joined) {
+            let grown = members.with(learner);
             let nexts = members.iter().map(|out| grown.without(out)).chain([grown]);
             entries.extend(nexts.filter(|next| wanted(next) && next.count() <= 3).map(Entry::Configuration));
         }
@@ -273,11 +284,11 @@ impl Acting<'_> {
     fn can_vote(&self, node: NodeIndex, entry: Entry) -> bool {
         let (own, leader) = (self.state.replica(self.group, node), self.state.replica(self.group, self.node));
         let counts = !matches!(entry, Entry::Configuration(_))
-            || self.ledger.makes(Mistake::UnassembledCounts)
-            || self.ledger.has_assembled(&self.state.nodes, self.group, node);
+            || self.ledger.has_bug(Mistake::UnassembledCounts)
+            || self.ledger.has_imported(&self.state.nodes, self.group, node);
         own.is_live()
-            && own.has >= leader.start
+            && own.log_end >= leader.log_start
             && counts
-            && !self.ledger.has_ended(&self.state.nodes, self.group, node)
+            && !self.ledger.is_retired(&self.state.nodes, self.group, node)
     }
 }

@@ -6,9 +6,9 @@ use crate::sets::{Members, NODES, NodeIndex};
 use crate::state::{GroupId, Node, State};
 
 /// Returns a majority of the group's members that could not recover all acknowledged writes, if there is one.
-pub fn useless_majority(ledger: &Ledger, state: &State, group: GroupId) -> Option<Members> {
+pub fn unrecoverable_majority(ledger: &Ledger, state: &State, group: GroupId) -> Option<Members> {
     let members = ledger.decided(group).members;
-    members.least_majorities().find(|majority| !recovers(ledger, state, group, *majority))
+    members.minimal_majorities().find(|majority| !recovers(ledger, state, group, *majority))
 }
 
 /// True if `survivors` can recover the group after they lose their unflushed state and all other nodes are lost.
@@ -26,7 +26,7 @@ fn recovers(ledger: &Ledger, state: &State, group: GroupId, survivors: Members) 
         if survivors.iter().any(|node| is_whole(ledger, &nodes, group, node)) {
             return true;
         }
-        if !read_logs(ledger, &mut nodes, survivors) && !take_a_snapshot(ledger, &mut nodes, survivors) {
+        if !read_logs(ledger, &mut nodes, survivors) && !install_any_snapshot(ledger, &mut nodes, survivors) {
             return false;
         }
     }
@@ -35,15 +35,18 @@ fn recovers(ledger: &Ledger, state: &State, group: GroupId, survivors: Members) 
 fn is_whole(ledger: &Ledger, nodes: &Nodes, group: GroupId, node: NodeIndex) -> bool {
     let own = replicas::replica(nodes, group, node);
     let len = ledger.len(group);
-    let taken = ledger.taken(nodes, group, node).map(|commit| commit.begin.moves).unwrap_or_default();
-    own.is_live() && own.store.applied == len && own.store.data.holds(ledger.due(group, len).outside(taken))
+    let imported_while_sealed =
+        ledger.imported_while_sealed(nodes, group, node).map(|commit| commit.begin.moves).unwrap_or_default();
+    own.is_live()
+        && own.store.applied == len
+        && own.store.data.holds(ledger.expected_data(group, len).outside(imported_while_sealed))
 }
 
 fn read_logs(ledger: &Ledger, nodes: &mut Nodes, survivors: Members) -> bool {
     let mut moved = false;
     for node in survivors.iter() {
         for group in GroupId::BOTH {
-            if ledger.catch_up_to(nodes, group, node) > replicas::replica(nodes, group, node).has {
+            if ledger.catch_up_to(nodes, group, node) > replicas::replica(nodes, group, node).log_end {
                 ledger.catch_up(nodes, group, node);
                 moved = true;
             }
@@ -56,11 +59,11 @@ fn read_logs(ledger: &Ledger, nodes: &mut Nodes, survivors: Members) -> bool {
     moved
 }
 
-fn take_a_snapshot(ledger: &Ledger, nodes: &mut Nodes, survivors: Members) -> bool {
+fn install_any_snapshot(ledger: &Ledger, nodes: &mut Nodes, survivors: Members) -> bool {
     for node in survivors.iter() {
         for group in GroupId::BOTH {
-            if let Some(from) = (0..NODES).find(|from| ledger.can_take_snapshot(nodes, group, node, *from)) {
-                ledger.take_snapshot(nodes, group, node, from);
+            if let Some(from) = (0..NODES).find(|from| ledger.can_install_snapshot(nodes, group, node, *from)) {
+                ledger.install_snapshot(nodes, group, node, from);
                 return true;
             }
         }

@@ -4,7 +4,7 @@
 //! These steps depend only on the ledger and the nodes, so the [durability check](crate::recovery) can run them on a
 //! subset of the nodes.
 
-use crate::ledger::{Commit, Ledger, Lock};
+use crate::ledger::{Commit, Ledger, PendingOperation};
 use crate::mistake::Mistake;
 use crate::sets::{Data, Members, NODES, NodeIndex};
 use crate::state::{Entry, GroupId, Kind, Node, Outcome, Presence, Replica, Slot, Store};
@@ -23,74 +23,75 @@ const fn replica_mut(nodes: &mut Nodes, group: GroupId, node: NodeIndex) -> &mut
 
 impl Ledger {
     /// True if the node's replica has imported the data of every transfer into `group`.
-    pub fn has_assembled(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> bool {
+    pub fn has_imported(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> bool {
         let gained = self.commits(group).next_back();
         gained.is_none_or(|commit| replica(nodes, group, node).store.applied > commit.decided)
     }
 
     /// True if the node has a target replica that has not yet imported the data of `commit`.
-    pub fn awaits(&self, nodes: &Nodes, node: NodeIndex, commit: &Commit) -> bool {
-        let gainer = replica(nodes, commit.operation.coordinator, node);
-        gainer.is_live() && gainer.store.applied <= commit.decided
+    pub fn awaits_import(&self, nodes: &Nodes, node: NodeIndex, commit: &Commit) -> bool {
+        let target = replica(nodes, commit.operation.coordinator, node);
+        target.is_live() && target.store.applied <= commit.decided
     }
 
     /// True if `group` was merged away and the node's target replica has imported the data or was destroyed. The source
     /// replica then stops voting but keeps its log.
-    pub fn has_ended(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> bool {
-        self.ended(group).is_some_and(|commit| {
-            let gainer = replica(nodes, group.other(), node);
-            gainer.presence == Presence::Gone || (gainer.is_live() && gainer.store.applied > commit.decided)
+    pub fn is_retired(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> bool {
+        self.merged_away(group).is_some_and(|commit| {
+            let target = replica(nodes, group.other(), node);
+            target.presence == Presence::Gone || (target.is_live() && target.store.applied > commit.decided)
         })
     }
 
     /// Returns the data of `commit` from the node's source replica. Returns `None` if that replica has not applied the
     /// seal or lacks the data.
-    pub fn part_beside(&self, nodes: &Nodes, node: NodeIndex, commit: &Commit) -> Option<Data> {
-        let loser = commit.operation.coordinator.other();
-        let beside = replica(nodes, loser, node);
+    pub fn importable_data(&self, nodes: &Nodes, node: NodeIndex, commit: &Commit) -> Option<Data> {
+        let source_group = commit.operation.coordinator.other();
+        let colocated = replica(nodes, source_group, node);
         let moves = commit.begin.moves;
-        if !beside.is_live() {
+        if !colocated.is_live() {
             return None;
         }
-        let store = beside.store;
-        if self.makes(Mistake::CommitWithoutTail) {
-            return Some(store.data.and(store.parted).at(moves));
+        let store = colocated.store;
+        if self.has_bug(Mistake::CommitWithoutTail) {
+            return Some(store.data.and(store.retained).at(moves));
         }
-        let lock = self.machine(loser, store.applied).lock;
-        if store.applied > commit.seal && lock == Some(Lock::Participates(commit.operation, commit.seal)) {
+        let pending = self.machine(source_group, store.applied).pending;
+        if store.applied > commit.seal && pending == Some(PendingOperation::Participates(commit.operation, commit.seal))
+        {
             // A snapshot may have omitted the sealed range.
-            return store.data.holds(moves.first_data()).then(|| store.data.at(moves));
+            return store.data.holds(moves.initial_data()).then(|| store.data.at(moves));
         }
-        let parted = store.parted.at(moves);
-        (store.applied > commit.seal && parted.holds(moves.first_data())).then_some(parted)
+        let retained = store.retained.at(moves);
+        (store.applied > commit.seal && retained.holds(moves.initial_data())).then_some(retained)
     }
 
     /// Returns the commit at which the replica is stalled because the local source replica cannot supply the data.
-    pub fn stands_at(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> Option<Commit> {
+    pub fn stalled_at(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> Option<Commit> {
         let own = replica(nodes, group, node);
         let commit = self.commit_at(group, own.store.applied)?;
-        let next = own.is_live() && own.store.applied < own.has;
-        (next && self.part_beside(nodes, node, &commit).is_none()).then_some(commit)
+        let next = own.is_live() && own.store.applied < own.log_end;
+        (next && self.importable_data(nodes, node, &commit).is_none()).then_some(commit)
     }
 
     /// True if the replica can apply its next slot.
     pub fn can_apply(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> bool {
         let own = replica(nodes, group, node);
         own.is_live()
-            && own.store.applied < own.has
-            && self.stands_at(nodes, group, node).is_none()
-            && !self.has_ended(nodes, group, node)
+            && own.store.applied < own.log_end
+            && self.stalled_at(nodes, group, node).is_none()
+            && !self.is_retired(nodes, group, node)
     }
 
     /// Advances a follower past entries that have no observable effect on it.
     pub fn pass_inert(&self, nodes: &mut Nodes, group: GroupId, node: NodeIndex) {
         loop {
             let own = replica(nodes, group, node);
-            let (has, applied) = (own.has, own.store.applied);
+            let (log_end, applied) = (own.log_end, own.store.applied);
             if self.can_apply(nodes, group, node) && self.is_inert(group, applied) {
                 self.apply_next(nodes, group, node);
-            } else if self.is_inert(group, has) && self.catch_up_to(nodes, group, node) > has {
-                replica_mut(nodes, group, node).has = has + 1;
+            } else if self.is_inert(group, log_end) && self.catch_up_to(nodes, group, node) > log_end {
+                replica_mut(nodes, group, node).log_end = log_end + 1;
             } else {
                 return;
             }
@@ -103,7 +104,7 @@ impl Ledger {
         match self.entry(group, slot) {
             Entry::Empty | Entry::Write(_) | Entry::Configuration(_) => false,
             Entry::Begin(_) | Entry::Close { .. } => true,
-            Entry::Prepare(_) => before.lock == after.lock,
+            Entry::Prepare(_) => before.pending == after.pending,
             Entry::Decide { .. } | Entry::Resolve { .. } => before.range == after.range,
         }
     }
@@ -120,7 +121,7 @@ impl Ledger {
     pub fn apply_next(&self, nodes: &mut Nodes, group: GroupId, node: NodeIndex) {
         let slot = replica(nodes, group, node).store.applied;
         let commit = self.commit_at(group, slot);
-        let part = commit.and_then(|commit| self.part_beside(nodes, node, &commit));
+        let part = commit.and_then(|commit| self.importable_data(nodes, node, &commit));
         let before = self.machine(group, slot);
         let lost = match self.entry(group, slot) {
             Entry::Resolve { operation, outcome: Outcome::Commit } => {
@@ -128,12 +129,13 @@ impl Ledger {
             }
             _ => None,
         };
-        let lost = lost.filter(|commit| before.lock == Some(Lock::Participates(commit.operation, commit.seal)));
-        let kept = lost.is_some_and(|commit| self.awaits(nodes, node, &commit));
+        let lost =
+            lost.filter(|commit| before.pending == Some(PendingOperation::Participates(commit.operation, commit.seal)));
+        let kept = lost.is_some_and(|commit| self.awaits_import(nodes, node, &commit));
         let store = &mut replica_mut(nodes, group, node).store;
         store.applied = slot + 1;
         if let Entry::Write(write) = self.entry(group, slot)
-            && before.answers(write.position())
+            && before.serves(write.position())
         {
             store.data = store.data.and(write);
         }
@@ -141,41 +143,45 @@ impl Ledger {
             let moved = store.data.at(lost.begin.moves);
             store.data = store.data.outside(lost.begin.moves);
             if kept {
-                store.parted = store.parted.outside(lost.begin.moves).and(moved);
+                store.retained = store.retained.outside(lost.begin.moves).and(moved);
             }
         }
         if let (Some(commit), Some(part)) = (commit, part) {
             store.data = store.data.and(part);
-            self.take_over(nodes, node, &commit);
+            self.finish_import(nodes, node, &commit);
         }
     }
 
     /// Removes imported data from the node's source replica, atomically with the import.
-    fn take_over(&self, nodes: &mut Nodes, node: NodeIndex, commit: &Commit) {
-        let beside = &mut replica_mut(nodes, commit.operation.coordinator.other(), node).store;
-        beside.parted = beside.parted.outside(commit.begin.moves);
+    fn finish_import(&self, nodes: &mut Nodes, node: NodeIndex, commit: &Commit) {
+        let colocated = &mut replica_mut(nodes, commit.operation.coordinator.other(), node).store;
+        colocated.retained = colocated.retained.outside(commit.begin.moves);
         if commit.begin.kind == Kind::Merge {
-            beside.data = Data::NONE;
+            colocated.data = Data::NONE;
         }
-        if commit.begin.kind == Kind::Merge || self.rules.waits {
-            nodes[node].told = true;
+        if commit.begin.kind == Kind::Merge || self.rules.waits_for_imports {
+            nodes[node].reported_import = true;
         }
     }
 
     /// Returns the slot up to which the replica can fetch entries from its peers' logs.
     pub fn catch_up_to(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> Slot {
         let own = replica(nodes, group, node);
-        if !own.is_live() || self.was_removed(group, node) || self.has_ended(nodes, group, node) {
-            return own.has;
+        if !own.is_live() || self.was_removed(group, node) || self.is_retired(nodes, group, node) {
+            return own.log_end;
         }
         let sources = (0..NODES).map(|source| replica(nodes, group, source));
-        sources.filter(|source| source.is_live() && source.has_slot(own.has)).map(|s| s.has).max().unwrap_or(own.has)
+        sources
+            .filter(|source| source.is_live() && source.has_slot(own.log_end))
+            .map(|s| s.log_end)
+            .max()
+            .unwrap_or(own.log_end)
     }
 
     /// Fetches the replica's missing entries from its peers' logs.
     pub fn catch_up(&self, nodes: &mut Nodes, group: GroupId, node: NodeIndex) {
         let upto = self.catch_up_to(nodes, group, node);
-        replica_mut(nodes, group, node).has = upto;
+        replica_mut(nodes, group, node).log_end = upto;
     }
 
     /// True if the node is a former member of the group.
@@ -185,84 +191,89 @@ impl Ledger {
     }
 
     /// True if the replica on `node` needs a snapshot and may install the snapshot of node `from`.
-    pub fn can_take_snapshot(&self, nodes: &Nodes, group: GroupId, node: NodeIndex, from: NodeIndex) -> bool {
+    pub fn can_install_snapshot(&self, nodes: &Nodes, group: GroupId, node: NodeIndex, from: NodeIndex) -> bool {
         let (own, source) = (replica(nodes, group, node), replica(nodes, group, from));
         if !own.is_live()
             || !source.is_live()
             || source.store.applied <= own.store.applied
             || self.was_removed(group, node)
-            || self.has_ended(nodes, group, from)
-            || self.has_ended(nodes, group, node)
+            || self.is_retired(nodes, group, from)
+            || self.is_retired(nodes, group, node)
         {
             return false;
         }
-        let needed = source.start > own.has || self.cannot_assemble(nodes, group, node, from);
-        needed && !self.lacks_what_is_needed(nodes, group, node, from)
+        let needed = source.log_start > own.log_end || self.cannot_import(nodes, group, node, from);
+        needed && !self.snapshot_discards_import(nodes, group, node, from)
     }
 
     /// Returns the commit whose range this source replica still has sealed although the target has already imported it.
     /// The replica's snapshots omit that range, because the target now writes to the shared tablets.
-    pub fn taken(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> Option<Commit> {
+    pub fn imported_while_sealed(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> Option<Commit> {
         let own = replica(nodes, group, node).store;
-        let Some(Lock::Participates(operation, _)) = self.machine(group, own.applied).lock else { return None };
+        let Some(PendingOperation::Participates(operation, _)) = self.machine(group, own.applied).pending else {
+            return None;
+        };
         let commit = self.commits(group.other()).find(|commit| commit.operation == operation)?;
-        let gainer = replica(nodes, group.other(), node);
-        let has_taken = gainer.is_live() && gainer.store.applied > commit.decided;
-        let came_without = !own.data.holds(commit.begin.moves.first_data());
-        (commit.begin.kind == Kind::Shift && (has_taken || came_without)).then_some(commit)
+        let target = replica(nodes, group.other(), node);
+        let has_taken = target.is_live() && target.store.applied > commit.decided;
+        let came_without = !own.data.holds(commit.begin.moves.initial_data());
+        (commit.begin.kind == Kind::Repartition && (has_taken || came_without)).then_some(commit)
     }
 
     /// True if the replica is stalled at a commit and log entries from node `from` cannot unblock it.
-    fn cannot_assemble(&self, nodes: &Nodes, group: GroupId, node: NodeIndex, from: NodeIndex) -> bool {
-        let Some(commit) = self.stands_at(nodes, group, node) else { return false };
-        let loser = group.other();
-        let (beside, helper) = (replica(nodes, loser, node), replica(nodes, loser, from));
-        let gets_there = beside.is_live() && beside.store.applied <= commit.seal;
+    fn cannot_import(&self, nodes: &Nodes, group: GroupId, node: NodeIndex, from: NodeIndex) -> bool {
+        let Some(commit) = self.stalled_at(nodes, group, node) else { return false };
+        let source_group = group.other();
+        let (colocated, helper) = (replica(nodes, source_group, node), replica(nodes, source_group, from));
+        let gets_there = colocated.is_live() && colocated.store.applied <= commit.seal;
         if !gets_there {
             return true;
         }
-        !self.makes(Mistake::StandsForEver)
-            && beside.has <= commit.seal
-            && (self.was_removed(loser, node) || !helper.is_live() || helper.start > beside.has)
+        !self.has_bug(Mistake::StandsForEver)
+            && colocated.log_end <= commit.seal
+            && (self.was_removed(source_group, node) || !helper.is_live() || helper.log_start > colocated.log_end)
     }
 
     /// True if installing the snapshot of node `from` would discard data that the local target replica has yet to
     /// import. Such a snapshot either was taken after the transfer or omits the sealed range.
-    fn lacks_what_is_needed(&self, nodes: &Nodes, group: GroupId, node: NodeIndex, from: NodeIndex) -> bool {
+    fn snapshot_discards_import(&self, nodes: &Nodes, group: GroupId, node: NodeIndex, from: NodeIndex) -> bool {
         let (applied, upto) = (replica(nodes, group, node).store.applied, replica(nodes, group, from).store.applied);
         let jumps = |commit: &Commit| self.resolved(commit).is_some_and(|slot| applied <= slot && slot < upto);
-        let is_awaited = |commit: Commit| self.awaits(nodes, node, &commit);
+        let is_awaited = |commit: Commit| self.awaits_import(nodes, node, &commit);
         let jumps_past = self.commits(group.other()).filter(jumps).any(is_awaited);
-        let leaves_out = self.taken(nodes, group, from).is_some_and(is_awaited);
-        (jumps_past && !self.makes(Mistake::SnapshotPastSeal)) || (leaves_out && !self.makes(Mistake::SnapshotOfTaken))
+        let leaves_out = self.imported_while_sealed(nodes, group, from).is_some_and(is_awaited);
+        (jumps_past && !self.has_bug(Mistake::SnapshotPastSeal))
+            || (leaves_out && !self.has_bug(Mistake::SnapshotOfTaken))
     }
 
     /// Returns the slot at which the source group logged the outcome of `commit`.
     pub fn resolved(&self, commit: &Commit) -> Option<Slot> {
-        let loser = commit.operation.coordinator.other();
-        let heard = Entry::Resolve { operation: commit.operation, outcome: Outcome::Commit };
-        let held = Some(Lock::Participates(commit.operation, commit.seal));
-        (0..self.len(loser)).find(|slot| self.entry(loser, *slot) == heard && self.machine(loser, *slot).lock == held)
+        let source_group = commit.operation.coordinator.other();
+        let logged = Entry::Resolve { operation: commit.operation, outcome: Outcome::Commit };
+        let held = Some(PendingOperation::Participates(commit.operation, commit.seal));
+        (0..self.len(source_group))
+            .find(|slot| self.entry(source_group, *slot) == logged && self.machine(source_group, *slot).pending == held)
     }
 
     /// Installs the snapshot of node `from` atomically, and flushes the store before any other node can observe the
     /// result.
-    pub fn take_snapshot(&self, nodes: &mut Nodes, group: GroupId, node: NodeIndex, from: NodeIndex) {
+    pub fn install_snapshot(&self, nodes: &mut Nodes, group: GroupId, node: NodeIndex, from: NodeIndex) {
         let source = *replica(nodes, group, from);
         let passed = replica(nodes, group, node).store.applied;
-        let left_out = self.taken(nodes, group, from).map(|commit| commit.begin.moves).unwrap_or_default();
+        let left_out =
+            self.imported_while_sealed(nodes, group, from).map(|commit| commit.begin.moves).unwrap_or_default();
         let own = replica_mut(nodes, group, node);
         own.presence = Presence::Live;
         let data = source.store.data.outside(left_out);
-        own.store = Store { applied: source.store.applied, data, parted: own.store.parted };
-        if own.has < source.store.applied {
+        own.store = Store { applied: source.store.applied, data, retained: own.store.retained };
+        if own.log_end < source.store.applied {
             // The log ends before the snapshot, so restart the log at the snapshot's slot.
-            own.start = source.store.applied;
-            own.has = source.store.applied;
+            own.log_start = source.store.applied;
+            own.log_end = source.store.applied;
         }
         for commit in self.commits(group) {
             if passed <= commit.decided && commit.decided < source.store.applied {
-                self.take_over(nodes, node, &commit);
+                self.finish_import(nodes, node, &commit);
             }
         }
         flush(nodes, node);
@@ -275,47 +286,47 @@ impl Ledger {
     pub fn flush_is_awaited(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> bool {
         let own = replica(nodes, group, node);
         let configured = self.decided(group).configured;
-        let news = own.flushed.applied < configured && configured <= own.store.applied;
-        let merged = self.ended(group.other()).is_some_and(|commit| {
+        let unflushed_configuration = own.flushed.applied < configured && configured <= own.store.applied;
+        let merged = self.merged_away(group.other()).is_some_and(|commit| {
             let known = self.closed(commit).is_some_and(|slot| own.store.applied > slot)
-                || self.makes(Mistake::BuriedWhileOthersLag);
+                || self.has_bug(Mistake::BuriedWhileOthersLag);
             known
                 && own.flushed.applied <= commit.decided
                 && own.store.applied > commit.decided
                 && replica(nodes, group.other(), node).is_live()
         });
-        let beside = replica(nodes, group.other(), node);
-        let needed = beside.is_live()
+        let colocated = replica(nodes, group.other(), node);
+        let needed = colocated.is_live()
             && self.was_removed(group.other(), node)
             && self
                 .commits(group)
                 .any(|commit| own.flushed.applied <= commit.decided && commit.decided < own.store.applied);
-        own.is_live() && (news || merged || needed)
+        own.is_live() && (unflushed_configuration || merged || needed)
     }
 
     /// True if the node may tombstone its replica of a group that was merged away.
-    pub fn can_bury(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> bool {
-        let Some(commit) = self.ended(group) else { return false };
-        let gainer = replica(nodes, group.other(), node);
+    pub fn can_tombstone(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> bool {
+        let Some(commit) = self.merged_away(group) else { return false };
+        let target = replica(nodes, group.other(), node);
         if !replica(nodes, group, node).is_live() {
             return false;
         }
-        if !gainer.is_live() && !self.decided(group).members.contains(node) {
+        if !target.is_live() && !self.decided(group).members.contains(node) {
             // A learner or a removed member learns of the merge from a member's tombstone.
             let tombstone = |member: NodeIndex| replica(nodes, group, member).presence == Presence::Gone;
-            return self.decided(group).members.iter().any(tombstone) && !self.makes(Mistake::LeftoversUntold);
+            return self.decided(group).members.iter().any(tombstone) && !self.has_bug(Mistake::LeftoversUntold);
         }
-        if gainer.presence == Presence::Gone {
+        if target.presence == Presence::Gone {
             // The target replica was removed and destroyed, so a majority of the target group has flushed the merge.
-            return !self.makes(Mistake::LeaverUntold);
+            return !self.has_bug(Mistake::LeaverUntold);
         }
-        if self.makes(Mistake::BuriedAtDecision) {
-            return gainer.is_live() && gainer.has > commit.decided;
+        if self.has_bug(Mistake::BuriedAtDecision) {
+            return target.is_live() && target.log_end > commit.decided;
         }
-        let all_assembled = self.closed(commit).is_some_and(|slot| gainer.store.applied > slot)
-            || self.makes(Mistake::BuriedWhileOthersLag);
-        let on_disk = gainer.flushed.applied > commit.decided || self.makes(Mistake::BuriedBeforeFlush);
-        gainer.is_live() && all_assembled && on_disk
+        let all_imported = self.closed(commit).is_some_and(|slot| target.store.applied > slot)
+            || self.has_bug(Mistake::BuriedWhileOthersLag);
+        let on_disk = target.flushed.applied > commit.decided || self.has_bug(Mistake::BuriedBeforeFlush);
+        target.is_live() && all_imported && on_disk
     }
 
     /// Returns the slot of the `Close` entry, with which the target group records that it no longer needs the source.
@@ -326,7 +337,7 @@ impl Ledger {
     }
 
     /// True if a replica that was removed from its group may be destroyed.
-    pub fn can_forget(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> bool {
+    pub fn can_destroy_removed(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> bool {
         if !replica(nodes, group, node).is_live() || !self.was_removed(group, node) {
             return false;
         }
@@ -335,17 +346,17 @@ impl Ledger {
             let other = replica(nodes, group, *member);
             other.presence == Presence::Gone || other.flushed.applied >= machine.configured
         };
-        let told = machine.members.iter().filter(knows).fold(Members::NONE, Members::with);
-        machine.members.majority_in(told) && !self.is_needed_beside(nodes, group, node)
+        let flushed = machine.members.iter().filter(knows).fold(Members::NONE, Members::with);
+        machine.members.majority_in(flushed) && !self.is_needed_for_import(nodes, group, node)
     }
 
     /// True if the node is a member of the target group and has not flushed its import from this source replica.
-    fn is_needed_beside(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> bool {
-        let gainer = replica(nodes, group.other(), node);
-        let is_member = gainer.is_live() && !self.was_removed(group.other(), node);
-        !self.makes(Mistake::ForgetsWhatParted)
+    fn is_needed_for_import(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> bool {
+        let target = replica(nodes, group.other(), node);
+        let is_member = target.is_live() && !self.was_removed(group.other(), node);
+        !self.has_bug(Mistake::ForgetsWhatParted)
             && is_member
-            && self.commits(group.other()).any(|commit| gainer.flushed.applied <= commit.decided)
+            && self.commits(group.other()).any(|commit| target.flushed.applied <= commit.decided)
     }
 
     /// True if a pending import by the local target replica keeps this replica from installing a snapshot or being
@@ -354,18 +365,20 @@ impl Ledger {
         let own = replica(nodes, group, node);
         let held_from_snapshot = (0..NODES).any(|from| {
             let source = replica(nodes, group, from);
-            source.is_live() && source.start > own.has && self.lacks_what_is_needed(nodes, group, node, from)
+            source.is_live()
+                && source.log_start > own.log_end
+                && self.snapshot_discards_import(nodes, group, node, from)
         });
-        let held_from_forgetting = self.was_removed(group, node) && self.is_needed_beside(nodes, group, node);
-        own.is_live() && (held_from_snapshot || held_from_forgetting)
+        let held_from_destruction = self.was_removed(group, node) && self.is_needed_for_import(nodes, group, node);
+        own.is_live() && (held_from_snapshot || held_from_destruction)
     }
 
     /// Destroys the replica and leaves a tombstone.
     pub fn destroy(&self, nodes: &mut Nodes, group: GroupId, node: NodeIndex) {
         *replica_mut(nodes, group, node) = Replica { presence: Presence::Gone, ..Replica::default() };
-        let beside = replica_mut(nodes, group.other(), node);
-        beside.store.parted = Data::NONE;
-        beside.flushed.parted = Data::NONE;
+        let colocated = replica_mut(nodes, group.other(), node);
+        colocated.store.retained = Data::NONE;
+        colocated.flushed.retained = Data::NONE;
     }
 }
 

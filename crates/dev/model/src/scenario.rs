@@ -22,23 +22,23 @@ pub struct Scenario {
     /// The allowed operations and faults.
     pub budget: Budget,
     /// True if every replica step is a separate action.
-    pub singly: bool,
+    pub single_steps: bool,
     /// True if the source group learns of a commit only after every member of the target group has imported the data.
     /// Valid only for scenarios with a single repartition.
-    pub waits: bool,
+    pub waits_for_imports: bool,
     /// The witnesses that the exploration must reach.
     pub expects: &'static [Witness],
 }
 
 const NOTHING: Budget = Budget {
     merges: [0; 2],
-    shifts: [0; 2],
+    repartitions: [0; 2],
     changes: [0; 2],
     writes: [0; 2],
     crashes: 0,
     elections: 0,
-    cuts: 0,
-    repeats: 0,
+    truncations: 0,
+    duplicates: 0,
 };
 
 const ABC: Members = Members(0b0111);
@@ -47,15 +47,15 @@ const ABD: Members = Members(0b1011);
 const ABCD: Members = Members(0b1111);
 
 /// The base scenario: three nodes that are members of both groups, and an empty budget.
-pub const QUIET: Scenario = Scenario {
+pub const BASE: Scenario = Scenario {
     name: "",
     about: "",
     nodes: 3,
     members: [ABC, ABC],
     hosts: [ABC, ABC],
     budget: NOTHING,
-    singly: false,
-    waits: false,
+    single_steps: false,
+    waits_for_imports: false,
     expects: &[],
 };
 
@@ -63,141 +63,146 @@ pub const QUIET: Scenario = Scenario {
 pub const MERGE: Budget = Budget { merges: [1, 0], ..NOTHING };
 
 /// A budget that lets group G take over the boundary position of group S.
-pub const SHIFT: Budget = Budget { shifts: [1, 0], ..NOTHING };
+pub const REPARTITION: Budget = Budget { repartitions: [1, 0], ..NOTHING };
 
 /// The scenarios that `make model` explores.
 pub const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "merge",
-        about: "G takes over all of S; a leader is deposed, a node crashes, a log is cut",
-        budget: Budget { writes: [1, 0], crashes: 1, elections: 1, cuts: 1, ..MERGE },
+        about: "S merges into G, with a leader change, a crash and a log truncation",
+        budget: Budget { writes: [1, 0], crashes: 1, elections: 1, truncations: 1, ..MERGE },
         expects: &[
             Witness::MergeCommits,
             Witness::AbortsAfterVote,
             Witness::LatePrepare,
-            Witness::Buried,
-            Witness::StandsStill,
+            Witness::Tombstoned,
+            Witness::Stalls,
             Witness::NeedsSnapshot,
         ],
-        ..QUIET
+        ..BASE
     },
     Scenario {
         name: "merge-singly",
-        about: "the same without faults, each step of each replica by itself: holds the other scenarios' short cuts to account",
+        about: "a merge without faults or combined replica steps, to validate the state space reductions",
         budget: MERGE,
-        singly: true,
-        expects: &[Witness::MergeCommits, Witness::AbortsAfterVote, Witness::Buried, Witness::StandsStill],
-        ..QUIET
+        single_steps: true,
+        expects: &[Witness::MergeCommits, Witness::AbortsAfterVote, Witness::Tombstoned, Witness::Stalls],
+        ..BASE
     },
     Scenario {
         name: "shift",
-        about: "G takes over the boundary position of S; a leader is deposed, a node crashes",
-        budget: Budget { writes: [1, 1], crashes: 1, elections: 1, ..SHIFT },
+        about: "G takes over the boundary position of S, with a leader change and a crash",
+        budget: Budget { writes: [1, 1], crashes: 1, elections: 1, ..REPARTITION },
         expects: &[
-            Witness::ShiftCommits,
+            Witness::RepartitionCommits,
             Witness::AbortsAfterVote,
             Witness::LatePrepare,
-            Witness::StandsStill,
-            Witness::Parts,
+            Witness::Stalls,
+            Witness::RetainsData,
         ],
-        ..QUIET
+        ..BASE
     },
     Scenario {
         name: "shift-snapshots",
-        about: "the same while logs are cut, so that replicas of both groups need snapshots",
-        budget: Budget { writes: [0, 1], cuts: 2, ..SHIFT },
+        about: "a repartition with log truncations, so that replicas of both groups need snapshots",
+        budget: Budget { writes: [0, 1], truncations: 2, ..REPARTITION },
         expects: &[
-            Witness::ShiftCommits,
+            Witness::RepartitionCommits,
             Witness::NeedsSnapshot,
-            Witness::Parts,
-            Witness::WaitsForAssembly,
-            Witness::Cuts,
+            Witness::RetainsData,
+            Witness::WaitsForImport,
+            Witness::Truncates,
         ],
-        ..QUIET
+        ..BASE
     },
     Scenario {
         name: "shift-told-late",
-        about: "S hears of the commit only once every member of G has assembled; a leader is deposed, a node crashes, a log is cut",
-        budget: Budget { writes: [0, 1], crashes: 1, elections: 1, cuts: 1, ..SHIFT },
-        waits: true,
-        expects: &[Witness::ShiftCommits, Witness::NeedsSnapshot, Witness::Parts, Witness::WaitsForAssembly],
-        ..QUIET
+        about: "S learns of the commit only after all imports, with a leader change, a crash and a log truncation",
+        budget: Budget { writes: [0, 1], crashes: 1, elections: 1, truncations: 1, ..REPARTITION },
+        waits_for_imports: true,
+        expects: &[Witness::RepartitionCommits, Witness::NeedsSnapshot, Witness::RetainsData, Witness::WaitsForImport],
+        ..BASE
     },
     Scenario {
         name: "shift-and-merge",
-        about: "G takes over a part and then the rest, or aborts and tries again; outcomes are heard twice",
-        budget: Budget { shifts: [1, 0], elections: 1, repeats: 1, ..MERGE },
+        about: "G attempts a repartition and a merge, with aborts and duplicate outcomes",
+        budget: Budget { repartitions: [1, 0], elections: 1, duplicates: 1, ..MERGE },
         expects: &[
             Witness::CommitsTwice,
             Witness::CommitsAfterAbort,
             Witness::LatePrepare,
-            Witness::Buried,
-            Witness::StandsStill,
+            Witness::Tombstoned,
+            Witness::Stalls,
         ],
-        ..QUIET
+        ..BASE
     },
     Scenario {
         name: "there-and-back",
         about: "G takes over the boundary position of S, and S takes it back; a node crashes",
-        budget: Budget { shifts: [1, 1], crashes: 1, ..NOTHING },
-        expects: &[Witness::CommitsTwice, Witness::StandsStill, Witness::Parts],
-        ..QUIET
+        budget: Budget { repartitions: [1, 1], crashes: 1, ..NOTHING },
+        expects: &[Witness::CommitsTwice, Witness::Stalls, Witness::RetainsData],
+        ..BASE
     },
     Scenario {
         name: "opposite-merges",
-        about: "each group wants to merge the other into itself",
+        about: "each group tries to merge the other group into itself",
         budget: Budget { merges: [1, 1], elections: 1, crashes: 1, ..NOTHING },
-        expects: &[Witness::BothBegin, Witness::MergeCommits, Witness::Aborts, Witness::Buried],
-        ..QUIET
+        expects: &[Witness::BothBegin, Witness::MergeCommits, Witness::Aborts, Witness::Tombstoned],
+        ..BASE
     },
     Scenario {
         name: "opposite-kinds",
-        about: "G wants a part of S, and S wants all of G",
-        budget: Budget { shifts: [1, 0], merges: [0, 1], elections: 1, ..NOTHING },
-        expects: &[Witness::BothBegin, Witness::CommitsTwice, Witness::Aborts, Witness::Buried],
-        ..QUIET
+        about: "G begins a repartition while S begins a merge",
+        budget: Budget { repartitions: [1, 0], merges: [0, 1], elections: 1, ..NOTHING },
+        expects: &[Witness::BothBegin, Witness::CommitsTwice, Witness::Aborts, Witness::Tombstoned],
+        ..BASE
     },
     Scenario {
         name: "align-and-merge",
-        about: "S takes in the member it lacks, then G merges it; a node crashes",
+        about: "S adds a member to match G and then merges into G, with a crash",
         members: [ABC, AB],
         budget: Budget { changes: [0, 1], crashes: 1, ..MERGE },
-        expects: &[Witness::CommitsAfterChange, Witness::Buried],
-        ..QUIET
+        expects: &[Witness::CommitsAfterChange, Witness::Tombstoned],
+        ..BASE
     },
     Scenario {
         name: "replace-and-merge",
-        about: "S replaces a member by the one that G has, then G merges it",
+        about: "S replaces a member to match G and then merges into G",
         nodes: 4,
         members: [ABC, ABD],
         hosts: [ABC, ABCD],
         budget: Budget { changes: [0, 1], ..MERGE },
-        expects: &[Witness::CommitsAfterChange, Witness::Buried, Witness::Forgets],
-        ..QUIET
+        expects: &[Witness::CommitsAfterChange, Witness::Tombstoned, Witness::DestroysRemoved],
+        ..BASE
     },
     Scenario {
         name: "merge-and-change",
         about: "members of G change before or after it merges S into itself; a node crashes",
         nodes: 4,
         budget: Budget { changes: [1, 0], crashes: 1, ..MERGE },
-        expects: &[Witness::ChangesAfterCommit, Witness::Buried, Witness::Forgets, Witness::NeedsSnapshot],
-        ..QUIET
+        expects: &[Witness::ChangesAfterCommit, Witness::Tombstoned, Witness::DestroysRemoved, Witness::NeedsSnapshot],
+        ..BASE
     },
     Scenario {
         name: "shift-and-change-loser",
         about: "members of S change before or after it loses its boundary position",
         nodes: 4,
-        budget: Budget { changes: [0, 1], ..SHIFT },
-        expects: &[Witness::ChangesAfterCommit, Witness::Forgets, Witness::Parts, Witness::WaitsForAssembly],
-        ..QUIET
+        budget: Budget { changes: [0, 1], ..REPARTITION },
+        expects: &[
+            Witness::ChangesAfterCommit,
+            Witness::DestroysRemoved,
+            Witness::RetainsData,
+            Witness::WaitsForImport,
+        ],
+        ..BASE
     },
     Scenario {
         name: "shift-and-change-gainer",
         about: "members of G change before or after it gains the boundary position",
         nodes: 4,
-        budget: Budget { changes: [1, 0], ..SHIFT },
-        expects: &[Witness::ChangesAfterCommit, Witness::Forgets, Witness::NeedsSnapshot],
-        ..QUIET
+        budget: Budget { changes: [1, 0], ..REPARTITION },
+        expects: &[Witness::ChangesAfterCommit, Witness::DestroysRemoved, Witness::NeedsSnapshot],
+        ..BASE
     },
 ];
 
@@ -209,24 +214,24 @@ impl Scenario {
 
     /// Returns two initial states: with both leaders on the same node, and on different nodes. Every replica starts
     /// with its group's data flushed.
-    pub fn first_states(&self) -> Vec<State> {
-        let [gainer, loser] = self.members;
-        let leader = gainer.iter().next().unwrap_or_default();
-        loser.iter().take(2).map(|node| self.first_state([leader, node])).collect()
+    pub fn initial_states(&self) -> Vec<State> {
+        let [target, source_group] = self.members;
+        let leader = target.iter().next().unwrap_or_default();
+        source_group.iter().take(2).map(|node| self.initial_state([leader, node])).collect()
     }
 
-    fn first_state(&self, leaders: [NodeIndex; 2]) -> State {
+    fn initial_state(&self, leaders: [NodeIndex; 2]) -> State {
         let mut state = State { budget: self.budget, ..State::default() };
         for group in GroupId::BOTH {
             let own = state.group_mut(group);
-            own.first_members = self.members[group.index()];
+            own.initial_members = self.members[group.index()];
             let node = u8::try_from(leaders[group.index()]).unwrap_or_default();
             own.leader = Some(Leader { node, barrier: 0 });
         }
         let ledger = Ledger::of(&state.groups, Rules::default());
         for group in GroupId::BOTH {
             for node in self.hosts[group.index()].iter() {
-                let store = Store { data: ledger.due(group, 0), ..Store::default() };
+                let store = Store { data: ledger.expected_data(group, 0), ..Store::default() };
                 let replica = Replica { presence: Presence::Live, store, flushed: store, ..Replica::default() };
                 *state.replica_mut(group, node) = replica;
             }
@@ -235,14 +240,17 @@ impl Scenario {
     }
 
     /// Combines the scenario with an optional planted bug.
-    pub const fn with(self, mistake: Option<Mistake>) -> Trial {
-        Trial { scenario: self, rules: Rules { mistake, singly: self.singly, waits: self.waits } }
+    pub const fn with(self, mistake: Option<Mistake>) -> Exploration {
+        Exploration {
+            scenario: self,
+            rules: Rules { mistake, single_steps: self.single_steps, waits_for_imports: self.waits_for_imports },
+        }
     }
 }
 
 /// A scenario together with the protocol variant to check.
 #[derive(Clone, Copy, Debug)]
-pub struct Trial {
+pub struct Exploration {
     /// The scenario.
     pub scenario: Scenario,
     /// The protocol variant.

@@ -16,11 +16,6 @@ impl Members {
     /// The empty set.
     pub const NONE: Members = Members(0);
 
-    /// The nodes before this one.
-    pub const fn first(count: usize) -> Members {
-        Members((1 << count) - 1)
-    }
-
     /// True if the set contains `node`.
     pub const fn contains(self, node: NodeIndex) -> bool {
         self.0 & (1 << node) != 0
@@ -59,7 +54,7 @@ impl Members {
     }
 
     /// Returns all minimal majorities of this set.
-    pub fn least_majorities(self) -> impl Iterator<Item = Members> {
+    pub fn minimal_majorities(self) -> impl Iterator<Item = Members> {
         let needed = self.count() / 2 + 1;
         (1..1 << NODES).map(Members).filter(move |set: &Members| set.within(self) && set.count() == needed)
     }
@@ -116,13 +111,8 @@ impl Positions {
     }
 
     /// True if the two sets intersect.
-    pub const fn meets(self, other: Positions) -> bool {
+    pub const fn intersects(self, other: Positions) -> bool {
         self.0 & other.0 != 0
-    }
-
-    /// Whether there is none.
-    pub const fn is_empty(self) -> bool {
-        self.0 == 0
     }
 
     /// Returns the mask of all data bits that belong to these positions.
@@ -139,9 +129,9 @@ impl Positions {
     }
 
     /// Returns the initial data at these positions.
-    pub const fn first_data(self) -> Data {
+    pub const fn initial_data(self) -> Data {
         let all = self.all_data().0;
-        Data(all & FIRST_DATA)
+        Data(all & INITIAL_DATA)
     }
 }
 
@@ -154,7 +144,7 @@ impl fmt::Debug for Positions {
 
 /// The [`Data`] bits of each position. The lowest bit is the initial value, and every other bit is one write.
 const DATA: [u8; 3] = [0b0000_0001, 0b0001_1110, 0b1110_0000];
-const FIRST_DATA: u8 = 0b0010_0011;
+const INITIAL_DATA: u8 = 0b0010_0011;
 
 /// The contents of a store: one bit for the initial value of each position, and one bit for each write.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -194,7 +184,7 @@ impl Data {
 
     /// Returns the bit for write `number` at `position`, or `None` if the position has too few bits.
     pub fn write(position: Positions, number: u8) -> Option<Data> {
-        let lowest = position.first_data().0;
+        let lowest = position.initial_data().0;
         let bit = Data(lowest.checked_shl(u32::from(number) + 1)?);
         (bit.0 != 0 && position.all_data().holds(bit)).then_some(bit)
     }

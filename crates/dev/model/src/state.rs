@@ -4,8 +4,8 @@ use crate::sets::{Data, Members, NODES, NodeIndex, Positions};
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
-/// The capacity of a log. A scenario that fills a log fails with [`Fault::LogFull`](crate::invariants::Fault).
-pub const LOG: usize = 14;
+/// The capacity of a log. A scenario that fills a log fails with [`Violation::LogFull`](crate::invariants::Fault).
+pub const LOG_CAPACITY: usize = 14;
 
 /// A zero-based log index. A replica with `applied == 3` has applied slots 0, 1 and 2.
 pub type Slot = u8;
@@ -49,7 +49,7 @@ pub enum Kind {
     #[default]
     Merge,
     /// The source group transfers the position next to the boundary.
-    Shift,
+    Repartition,
 }
 
 /// The outcome of an operation.
@@ -73,7 +73,7 @@ pub struct Operation {
 
 /// A group's versions as observed by the coordinator's leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Seen {
+pub struct Versions {
     /// The range version.
     pub version: u8,
     /// The configuration version.
@@ -88,9 +88,9 @@ pub struct Begin {
     /// The positions to transfer.
     pub moves: Positions,
     /// The expected versions of the target group.
-    pub own: Seen,
+    pub own: Versions,
     /// The expected versions of the source group.
-    pub theirs: Seen,
+    pub theirs: Versions,
     /// The source group's expected count of yes votes and outcomes.
     pub count: u8,
 }
@@ -136,7 +136,7 @@ pub enum Entry {
 /// The decided entries of a group's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Log {
-    entries: [Entry; LOG],
+    entries: [Entry; LOG_CAPACITY],
     len: Slot,
 }
 
@@ -160,7 +160,7 @@ impl Log {
 
     /// True if the log has reached its capacity.
     pub const fn is_full(&self) -> bool {
-        self.len as usize == LOG
+        self.len as usize == LOG_CAPACITY
     }
 
     /// Returns the entry at `slot`.
@@ -204,7 +204,7 @@ pub struct Group {
     /// The decided entries.
     pub log: Log,
     /// The initial members.
-    pub first_members: Members,
+    pub initial_members: Members,
     /// The current leader.
     pub leader: Option<Leader>,
     /// Deposed leaders that still consider themselves leader. They cannot decide entries, but still report the group's
@@ -232,7 +232,7 @@ pub struct Store {
     /// The data in the group's range.
     pub data: Data,
     /// Data that has left the group's range and is retained until the local target replica imports it.
-    pub parted: Data,
+    pub retained: Data,
 }
 
 /// One node's replica of a group.
@@ -241,9 +241,9 @@ pub struct Replica {
     /// Whether the replica exists.
     pub presence: Presence,
     /// The first slot in the durable log.
-    pub start: Slot,
+    pub log_start: Slot,
     /// The end of the durable log, exclusive.
-    pub has: Slot,
+    pub log_end: Slot,
     /// The store, including unflushed changes.
     pub store: Store,
     /// The flushed store, which survives a crash.
@@ -253,9 +253,9 @@ pub struct Replica {
 // Pack all fields into one `u64`, which is much faster to hash than separate fields.
 impl Hash for Replica {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        const SLOT: u32 = usize::BITS - LOG.leading_zeros();
-        let slots = [self.start, self.has, self.store.applied, self.flushed.applied];
-        let data = [self.store.data, self.store.parted, self.flushed.data, self.flushed.parted];
+        const SLOT: u32 = usize::BITS - LOG_CAPACITY.leading_zeros();
+        let slots = [self.log_start, self.log_end, self.store.applied, self.flushed.applied];
+        let data = [self.store.data, self.store.retained, self.flushed.data, self.flushed.retained];
         let word = slots.iter().fold(self.presence as u64, |word, slot| word << SLOT | u64::from(*slot));
         state.write_u64(data.iter().fold(word, |word, data| word << 8 | u64::from(data.0)));
     }
@@ -269,7 +269,7 @@ impl Replica {
 
     /// True if the replica's log contains `slot`.
     pub const fn has_slot(&self, slot: Slot) -> bool {
-        self.start <= slot && slot < self.has
+        self.log_start <= slot && slot < self.log_end
     }
 }
 
@@ -280,7 +280,7 @@ pub struct Node {
     pub replicas: [Replica; 2],
     /// True if the node has reported a completed import to the coordinator. The node may have crashed since. For
     /// repartitions, the flag is set only in scenarios where the coordinator waits for imports.
-    pub told: bool,
+    pub reported_import: bool,
 }
 
 /// The remaining number of operations and faults of each kind. The budget keeps the state space finite.
@@ -289,7 +289,7 @@ pub struct Budget {
     /// Merges that each group may begin as the target.
     pub merges: [u8; 2],
     /// Repartitions that each group may begin as the target.
-    pub shifts: [u8; 2],
+    pub repartitions: [u8; 2],
     /// Membership changes of each group.
     pub changes: [u8; 2],
     /// Writes to the boundary position and to the last position.
@@ -299,9 +299,9 @@ pub struct Budget {
     /// Elections that depose a leader.
     pub elections: u8,
     /// Log truncations.
-    pub cuts: u8,
+    pub truncations: u8,
     /// Duplicate outcomes that a source group may log.
-    pub repeats: u8,
+    pub duplicates: u8,
 }
 
 /// The global state of the model.
@@ -344,6 +344,6 @@ impl State {
 
 impl fmt::Debug for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        crate::trace::describe(self, f)
+        write!(f, "{self}")
     }
 }

@@ -14,7 +14,7 @@ impl fmt::Display for State {
             }
             match self.group(group).leader {
                 Some(leader) => writeln!(f, "  led by {}", node_name(usize::from(leader.node)))?,
-                None => writeln!(f, "  led by nobody")?,
+                None => writeln!(f, "  no leader")?,
             }
         }
         let anywhere =
@@ -29,11 +29,6 @@ impl fmt::Display for State {
         }
         Ok(())
     }
-}
-
-/// A state on one line for each group and node.
-pub(crate) fn describe(state: &State, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    write!(f, "{state}")
 }
 
 impl fmt::Display for Entry {
@@ -60,9 +55,9 @@ fn write_replica(replica: &Replica, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         Presence::Live => {}
     }
     let (store, flushed) = (replica.store, replica.flushed);
-    write!(f, "log {}..{} applied {} data {:?}", replica.start, replica.has, store.applied, store.data)?;
-    if store.parted.0 != 0 {
-        write!(f, " parted {:?}", store.parted)?;
+    write!(f, "log {}..{} applied {} data {:?}", replica.log_start, replica.log_end, store.applied, store.data)?;
+    if store.retained.0 != 0 {
+        write!(f, " retained {:?}", store.retained)?;
     }
     if flushed != store {
         write!(f, " (on disk {} {:?})", flushed.applied, flushed.data)?;

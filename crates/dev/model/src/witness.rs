@@ -1,7 +1,7 @@
 //! Coverage checks, which ensure that the invariants do not hold vacuously.
 
-use crate::invariants::is_at_rest;
-use crate::ledger::{Commit, Ledger, Lock};
+use crate::invariants::is_quiescent;
+use crate::ledger::{Commit, Ledger, PendingOperation};
 use crate::sets::{Data, NODES};
 use crate::state::{Entry, GroupId, Kind, Operation, Outcome, Slot, State};
 
@@ -11,19 +11,19 @@ pub enum Witness {
     /// A merge is committed.
     MergeCommits,
     /// A repartition is committed.
-    ShiftCommits,
+    RepartitionCommits,
     /// An operation is aborted.
     Aborts,
     /// An operation is aborted after the source group voted yes.
     AbortsAfterVote,
     /// A merge has completed, and all source replicas are tombstoned.
-    Buried,
+    Tombstoned,
     /// A target replica is stalled at a commit, waiting for the source's data.
-    StandsStill,
+    Stalls,
     /// A stalled target replica needs a snapshot to obtain the transferred data.
     NeedsSnapshot,
     /// A source replica retains transferred data for the local target replica.
-    Parts,
+    RetainsData,
     /// Two operations are committed.
     CommitsTwice,
     /// A group commits an operation after aborting an earlier operation.
@@ -37,35 +37,14 @@ pub enum Witness {
     /// A commit follows a membership change.
     CommitsAfterChange,
     /// A removed replica has been destroyed.
-    Forgets,
+    DestroysRemoved,
     /// A pending import keeps a source replica from installing a snapshot or being destroyed.
-    WaitsForAssembly,
+    WaitsForImport,
     /// A log was truncated.
-    Cuts,
+    Truncates,
 }
 
 impl Witness {
-    /// Every one of them.
-    pub const ALL: [Witness; 17] = [
-        Witness::MergeCommits,
-        Witness::ShiftCommits,
-        Witness::Aborts,
-        Witness::AbortsAfterVote,
-        Witness::Buried,
-        Witness::StandsStill,
-        Witness::NeedsSnapshot,
-        Witness::Parts,
-        Witness::CommitsTwice,
-        Witness::CommitsAfterAbort,
-        Witness::LatePrepare,
-        Witness::BothBegin,
-        Witness::ChangesAfterCommit,
-        Witness::CommitsAfterChange,
-        Witness::Forgets,
-        Witness::WaitsForAssembly,
-        Witness::Cuts,
-    ];
-
     /// Returns this witness's bit in a set of witnesses.
     pub const fn bit(self) -> u32 {
         1 << self as u32
@@ -79,18 +58,18 @@ impl Witness {
         let everywhere = || GroupId::BOTH.into_iter().flat_map(|group| (0..NODES).map(move |node| (group, node)));
         match self {
             Witness::MergeCommits => committed(Kind::Merge),
-            Witness::ShiftCommits => committed(Kind::Shift),
+            Witness::RepartitionCommits => committed(Kind::Repartition),
             Witness::Aborts => aborts.next().is_some(),
             Witness::AbortsAfterVote => aborts.any(|(operation, _)| ledger.vote(operation).is_some()),
-            Witness::Buried => committed(Kind::Merge) && is_at_rest(ledger, state),
-            Witness::StandsStill => {
-                everywhere().any(|(group, node)| ledger.stands_at(&state.nodes, group, node).is_some())
-            }
+            Witness::Tombstoned => committed(Kind::Merge) && is_quiescent(ledger, state),
+            Witness::Stalls => everywhere().any(|(group, node)| ledger.stalled_at(&state.nodes, group, node).is_some()),
             Witness::NeedsSnapshot => everywhere().any(|(group, node)| {
-                ledger.stands_at(&state.nodes, group, node).is_some()
-                    && (0..NODES).any(|from| ledger.can_take_snapshot(&state.nodes, group, node, from))
+                ledger.stalled_at(&state.nodes, group, node).is_some()
+                    && (0..NODES).any(|from| ledger.can_install_snapshot(&state.nodes, group, node, from))
             }),
-            Witness::Parts => everywhere().any(|(group, node)| state.replica(group, node).store.parted != Data::NONE),
+            Witness::RetainsData => {
+                everywhere().any(|(group, node)| state.replica(group, node).store.retained != Data::NONE)
+            }
             Witness::CommitsTwice => commits(ledger).count() > 1,
             Witness::CommitsAfterAbort => commits(ledger).any(|commit| {
                 outcomes().any(|(operation, outcome)| {
@@ -100,27 +79,25 @@ impl Witness {
                 })
             }),
             Witness::LatePrepare => is_late(ledger),
-            Witness::BothBegin => {
-                GroupId::BOTH.into_iter().all(|group| matches!(ledger.decided(group).lock, Some(Lock::Coordinates(_))))
-            }
+            Witness::BothBegin => GroupId::BOTH
+                .into_iter()
+                .all(|group| matches!(ledger.decided(group).pending, Some(PendingOperation::Coordinates(_)))),
             Witness::ChangesAfterCommit => commits(ledger).any(|commit| {
-                let gainer = commit.operation.coordinator;
-                changed_between(ledger, gainer, commit.decided, ledger.len(gainer))
+                let target = commit.operation.coordinator;
+                changed_between(ledger, target, commit.decided, ledger.len(target))
                     || ledger
                         .resolved(&commit)
-                        .is_some_and(|slot| changed_between(ledger, gainer.other(), slot, ledger.len(gainer.other())))
+                        .is_some_and(|slot| changed_between(ledger, target.other(), slot, ledger.len(target.other())))
             }),
             Witness::CommitsAfterChange => commits(ledger).any(|commit| {
-                let gainer = commit.operation.coordinator;
-                changed_between(ledger, gainer, 0, commit.decided)
-                    || changed_between(ledger, gainer.other(), 0, commit.seal)
+                let target = commit.operation.coordinator;
+                changed_between(ledger, target, 0, commit.decided)
+                    || changed_between(ledger, target.other(), 0, commit.seal)
             }),
-            Witness::Forgets => everywhere()
+            Witness::DestroysRemoved => everywhere()
                 .any(|(group, node)| ledger.was_removed(group, node) && !state.replica(group, node).is_live()),
-            Witness::WaitsForAssembly => {
-                everywhere().any(|(group, node)| ledger.is_held_back(&state.nodes, group, node))
-            }
-            Witness::Cuts => everywhere().any(|(group, node)| state.replica(group, node).start > 0),
+            Witness::WaitsForImport => everywhere().any(|(group, node)| ledger.is_held_back(&state.nodes, group, node)),
+            Witness::Truncates => everywhere().any(|(group, node)| state.replica(group, node).log_start > 0),
         }
     }
 }

@@ -20,26 +20,26 @@ pub struct Links {
     /// Lost datagrams per thousand.
     pub lost: u64,
     /// Duplicated datagrams per thousand.
-    pub doubled: u64,
+    pub duplicated: u64,
     /// The minimum latency.
-    pub least: Duration,
+    pub min_latency: Duration,
     /// The maximum latency. Latencies are random, so datagrams can be reordered.
-    pub most: Duration,
+    pub max_latency: Duration,
 }
 
 impl Default for Links {
     fn default() -> Self {
-        Self { lost: 0, doubled: 0, least: Duration::from_millis(1), most: Duration::from_millis(20) }
+        Self { lost: 0, duplicated: 0, min_latency: Duration::from_millis(1), max_latency: Duration::from_millis(20) }
     }
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum What {
+enum SimEvent {
     Tick(usize),
     Deliver { to: usize, from: usize, bytes: Bytes },
 }
 
-pub struct Slot {
+pub struct SimNode {
     pub id: NodeId,
     pub boot: u64,
     pub address: String,
@@ -50,23 +50,23 @@ pub struct Slot {
     stopped_until: u64,
     armed: u64,
     /// The number of `Down` events that this node emitted for running nodes.
-    pub false_deaths: usize,
+    pub false_positives: usize,
 }
 
 pub struct World {
     pub now: u64,
-    pub slots: Vec<Slot>,
+    pub nodes: Vec<SimNode>,
     index_of: BTreeMap<NodeId, usize>,
     pub links: Links,
     pub settings: Settings,
-    queue: BinaryHeap<Reverse<(u64, u64, What)>>,
+    queue: BinaryHeap<Reverse<(u64, u64, SimEvent)>>,
     sequence: u64,
     rng: Rng,
     trace: DefaultHasher,
     /// All datagrams sent, if recording is enabled.
     pub record: Option<Vec<Bytes>>,
     /// True if `Down` events for running nodes are counted.
-    pub count_false_deaths: bool,
+    pub count_false_positives: bool,
 }
 
 pub const MILLIS: u64 = 1_000_000;
@@ -77,7 +77,7 @@ impl World {
     pub fn new(count: usize, settings: Settings, seed: u64) -> Self {
         let mut world = Self {
             now: SECONDS,
-            slots: Vec::new(),
+            nodes: Vec::new(),
             index_of: BTreeMap::new(),
             links: Links::default(),
             settings,
@@ -86,7 +86,7 @@ impl World {
             rng: Rng::new(seed),
             trace: DefaultHasher::new(),
             record: None,
-            count_false_deaths: false,
+            count_false_positives: false,
         };
         for _ in 0..count {
             world.add();
@@ -96,8 +96,8 @@ impl World {
 
     /// Adds and starts a new node. Returns the node's index.
     pub fn add(&mut self) -> usize {
-        let index = self.slots.len();
-        self.slots.push(Slot {
+        let index = self.nodes.len();
+        self.nodes.push(SimNode {
             id: NodeId(self.rng.next()),
             boot: 0,
             address: format!("10.0.{}.{}:7000", index / 256, index % 256),
@@ -105,33 +105,34 @@ impl World {
             side: 0,
             stopped_until: 0,
             armed: u64::MAX,
-            false_deaths: 0,
+            false_positives: 0,
         });
-        self.index_of.insert(self.slots[index].id, index);
+        self.index_of.insert(self.nodes[index].id, index);
         self.start(index);
         index
     }
 
     pub fn crash(&mut self, index: usize) {
-        self.slots[index].gossip = None;
+        self.nodes[index].gossip = None;
     }
 
     /// Starts or restarts a node. The first reachable running node serves as the seed node.
     pub fn start(&mut self, index: usize) {
         let seed = self.rng.next();
-        let slot = &mut self.slots[index];
-        slot.boot += 1;
-        let identity = Identity::new(slot.id, slot.boot, &slot.address);
+        let sim_node = &mut self.nodes[index];
+        sim_node.boot += 1;
+        let identity = Identity::new(sim_node.id, sim_node.boot, &sim_node.address);
         let profile = Profile {
             http_address: format!("10.0.{}.{}:8000", index / 256, index % 256),
             zone: format!("zone-{}", index % 3),
             ..Profile::default()
         };
         let now = Instant(self.now);
-        slot.gossip = Some(Gossip::new(identity, profile, self.settings.clone(), seed, now).unwrap());
-        let side = self.slots[index].side;
-        let lives = |other: &&Slot| other.id != self.slots[index].id && other.gossip.is_some() && other.side == side;
-        let seed = self.slots.iter().find(lives).map(|seed| (seed.id, seed.address.clone()));
+        sim_node.gossip = Some(Gossip::new(identity, profile, self.settings.clone(), seed, now).unwrap());
+        let side = self.nodes[index].side;
+        let is_alive =
+            |other: &&SimNode| other.id != self.nodes[index].id && other.gossip.is_some() && other.side == side;
+        let seed = self.nodes.iter().find(is_alive).map(|seed| (seed.id, seed.address.clone()));
         self.call(index, |gossip, now| {
             gossip.set_load(now, Load { replicas: 1, ..Load::default() });
             if let Some((node, address)) = &seed {
@@ -142,27 +143,28 @@ impl World {
 
     /// Pauses a node for `span`, as SIGSTOP does.
     pub fn stop(&mut self, index: usize, span: Duration) {
-        self.slots[index].stopped_until = Instant(self.now).after(span).0;
+        self.nodes[index].stopped_until = Instant(self.now).after(span).0;
     }
 
     /// Runs `call` on a node's engine, then sends the engine's datagrams and schedules its next tick.
     pub fn call<T>(&mut self, index: usize, call: impl FnOnce(&mut Gossip, Instant) -> T) -> Option<T> {
-        let gossip = self.slots[index].gossip.as_mut()?;
+        let gossip = self.nodes[index].gossip.as_mut()?;
         let result = call(gossip, Instant(self.now));
         let sent: Vec<_> = gossip.outgoing().collect();
         let events: Vec<_> = gossip.events().collect();
         let deadline = gossip.next_deadline().map_or(u64::MAX, |at| at.0.max(self.now));
-        if self.count_false_deaths {
+        if self.count_false_positives {
             let dead = events.iter().filter_map(|event| match event {
                 Event::Down { node } => Some(*node),
                 Event::Up { .. } | Event::Suspect { .. } | Event::Forgotten { .. } | Event::Profile { .. } => None,
             });
-            let wrong = dead.filter(|node| self.slots.iter().any(|slot| slot.id == *node && slot.gossip.is_some()));
-            self.slots[index].false_deaths += wrong.count();
+            let wrong =
+                dead.filter(|node| self.nodes.iter().any(|sim_node| sim_node.id == *node && sim_node.gossip.is_some()));
+            self.nodes[index].false_positives += wrong.count();
         }
-        if deadline < self.slots[index].armed {
-            self.slots[index].armed = deadline;
-            self.push(deadline, What::Tick(index));
+        if deadline < self.nodes[index].armed {
+            self.nodes[index].armed = deadline;
+            self.push(deadline, SimEvent::Tick(index));
         }
         for out in sent {
             assert!(out.bytes.len() <= self.settings.datagram_bytes);
@@ -175,20 +177,20 @@ impl World {
         (self.now, from, to.0, &bytes[..]).hash(&mut self.trace);
         self.record.iter_mut().for_each(|record| record.push(bytes.clone()));
         // Drop the datagram if the destination node is not at this address.
-        let Some(to) = self.index_of.get(&to).copied().filter(|to| self.slots[*to].address == address) else { return };
-        if self.slots[from].side != self.slots[to].side || self.rng.next() % 1000 < self.links.lost {
+        let Some(to) = self.index_of.get(&to).copied().filter(|to| self.nodes[*to].address == address) else { return };
+        if self.nodes[from].side != self.nodes[to].side || self.rng.next() % 1000 < self.links.lost {
             return;
         }
-        let copies = if self.rng.next() % 1000 < self.links.doubled { 2 } else { 1 };
+        let copies = if self.rng.next() % 1000 < self.links.duplicated { 2 } else { 1 };
         for _ in 0..copies {
-            let at = Instant(self.now).after(self.rng.span(self.links.least, self.links.most)).0;
-            self.push(at, What::Deliver { to, from, bytes: bytes.clone() });
+            let at = Instant(self.now).after(self.rng.span(self.links.min_latency, self.links.max_latency)).0;
+            self.push(at, SimEvent::Deliver { to, from, bytes: bytes.clone() });
         }
     }
 
-    fn push(&mut self, at: u64, what: What) {
+    fn push(&mut self, at: u64, event: SimEvent) {
         self.sequence += 1;
-        self.queue.push(Reverse((at, self.sequence, what)));
+        self.queue.push(Reverse((at, self.sequence, event)));
     }
 
     /// Advances the simulation by `span`.
@@ -197,30 +199,30 @@ impl World {
         while let Some(Reverse((at, _, _))) = self.queue.peek()
             && *at <= end
         {
-            let Some(Reverse((at, _, what))) = self.queue.pop() else { break };
+            let Some(Reverse((at, _, event))) = self.queue.pop() else { break };
             self.now = at;
-            let index = match &what {
-                What::Tick(index) => *index,
-                What::Deliver { to, .. } => *to,
+            let index = match &event {
+                SimEvent::Tick(index) => *index,
+                SimEvent::Deliver { to, .. } => *to,
             };
-            if self.slots[index].stopped_until > at {
-                let later = self.slots[index].stopped_until;
-                if matches!(what, What::Tick(_)) {
-                    self.slots[index].armed = later;
+            if self.nodes[index].stopped_until > at {
+                let later = self.nodes[index].stopped_until;
+                if matches!(event, SimEvent::Tick(_)) {
+                    self.nodes[index].armed = later;
                 }
-                self.push(later, what);
+                self.push(later, event);
                 continue;
             }
-            match what {
-                What::Tick(index) if self.slots[index].armed == at => {
-                    self.slots[index].armed = u64::MAX;
+            match event {
+                SimEvent::Tick(index) if self.nodes[index].armed == at => {
+                    self.nodes[index].armed = u64::MAX;
                     self.call(index, |gossip, now| gossip.tick(now));
                 }
                 // A rescheduled tick has replaced this tick.
-                What::Tick(_) => {}
-                What::Deliver { to, from, bytes } => {
-                    let from = self.slots[from].id;
-                    self.call(to, |gossip, now| gossip.handle(now, from, bytes).expect("nodes understand each other"));
+                SimEvent::Tick(_) => {}
+                SimEvent::Deliver { to, from, bytes } => {
+                    let from = self.nodes[from].id;
+                    self.call(to, |gossip, now| gossip.handle(now, from, bytes).expect("the datagram is valid"));
                 }
             }
         }
@@ -228,41 +230,41 @@ impl World {
     }
 
     /// Runs until `done` returns true. Returns the elapsed time, or `None` on timeout.
-    pub fn run_until(&mut self, most: Duration, done: impl Fn(&Self) -> bool) -> Option<Duration> {
+    pub fn run_until(&mut self, timeout: Duration, done: impl Fn(&Self) -> bool) -> Option<Duration> {
         let begin = self.now;
-        while Instant(self.now).since(Instant(begin)) < most {
+        while Instant(self.now).since(Instant(begin)) < timeout {
             if done(self) {
                 return Some(Instant(self.now).since(Instant(begin)));
             }
             self.run(Duration::from_millis(100));
         }
-        done(self).then_some(most)
+        done(self).then_some(timeout)
     }
 
-    pub fn running(&self) -> impl Iterator<Item = (&Slot, &Gossip)> {
-        self.slots.iter().filter_map(|slot| slot.gossip.as_ref().map(|gossip| (slot, gossip)))
+    pub fn running(&self) -> impl Iterator<Item = (&SimNode, &Gossip)> {
+        self.nodes.iter().filter_map(|sim_node| sim_node.gossip.as_ref().map(|gossip| (sim_node, gossip)))
     }
 
     /// True if every running node sees exactly the running nodes as alive, each with its current boot and a profile.
-    pub fn agrees(&self) -> bool {
+    pub fn has_converged(&self) -> bool {
         self.running().all(|(_, gossip)| self.sees_all(gossip))
     }
 
     pub fn sees_all(&self, gossip: &Gossip) -> bool {
         let alive = gossip.nodes().filter(|node| node.state() == State::Alive).count();
-        alive == self.running().count() && self.running().all(|(slot, _)| sees(gossip, slot))
+        alive == self.running().count() && self.running().all(|(sim_node, _)| sees(gossip, sim_node))
     }
 
     /// True if all running nodes see node `index` in `state`.
     pub fn all_see(&self, index: usize, state: State) -> bool {
-        let id = self.slots[index].id;
+        let id = self.nodes[index].id;
         self.running().all(|(_, gossip)| gossip.node(id).is_some_and(|node| node.state() == state))
     }
 
     /// True if every running node sees all nodes across the partition in `state`.
     pub fn all_see_on_other_side(&self, state: State) -> bool {
-        self.running().all(|(slot, gossip)| {
-            let others = self.slots.iter().filter(|other| other.side != slot.side);
+        self.running().all(|(sim_node, gossip)| {
+            let others = self.nodes.iter().filter(|other| other.side != sim_node.side);
             others.into_iter().all(|other| gossip.node(other.id).is_some_and(|node| node.state() == state))
         })
     }
@@ -297,10 +299,15 @@ impl World {
             let share = u128::from(u64::MAX) * index as u128 / count as u128;
             Position(Bytes::copy_from_slice(&(share as u64).to_be_bytes()))
         };
-        let mut members: Vec<Member> = (0..3.min(self.slots.len()))
+        let mut members: Vec<Member> = (0..3.min(self.nodes.len()))
             .map(|offset| {
-                let slot = &self.slots[(index + offset) % self.slots.len()];
-                Member { node: slot.id, incarnation: Incarnation(1), role: Role::Voter, address: slot.address.clone() }
+                let sim_node = &self.nodes[(index + offset) % self.nodes.len()];
+                Member {
+                    node: sim_node.id,
+                    incarnation: Incarnation(1),
+                    role: Role::Voter,
+                    address: sim_node.address.clone(),
+                }
             })
             .collect();
         members.sort_by_key(|member| member.node);
@@ -316,10 +323,10 @@ impl World {
     }
 }
 
-fn sees(gossip: &Gossip, slot: &Slot) -> bool {
-    gossip.node(slot.id).is_some_and(|node| {
+fn sees(gossip: &Gossip, sim_node: &SimNode) -> bool {
+    gossip.node(sim_node.id).is_some_and(|node| {
         node.state() == State::Alive
-            && node.identity().boot == slot.boot
+            && node.identity().boot == sim_node.boot
             && node.profile().is_some_and(|profile| !profile.zone.is_empty())
     })
 }
