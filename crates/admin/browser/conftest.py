@@ -82,7 +82,7 @@ def driver() -> Iterator[webdriver.Chrome]:
     options.binary_location = os.environ.get("CHROMIUM") or shutil.which("chromium")
     for argument in ("--headless=new", "--no-sandbox", "--disable-dev-shm-usage", "--hide-scrollbars"):
         options.add_argument(argument)
-    # The secure cluster has a root of its own.
+    # The secure cluster uses its own root CA.
     options.accept_insecure_certs = True
     options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
     service = Service(os.environ.get("CHROMEDRIVER") or shutil.which("chromedriver"))

@@ -54,7 +54,7 @@ class Handler(BaseHTTPRequestHandler):
         pass
 
     def handle_one_request(self):
-        # Who has gone needs no answer.
+        # Ignore clients that disconnect before the response.
         try:
             super().handle_one_request()
         except (BrokenPipeError, ConnectionResetError):

@@ -30,7 +30,7 @@ class Node:
     zone: str
     state: str = "alive"
     is_full: bool = False
-    # None stands for a release that does not measure load.
+    # None simulates a release that does not measure load.
     load_permille: int | None = 240
     blocked: str | None = None
 

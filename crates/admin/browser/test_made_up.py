@@ -10,7 +10,7 @@ from conftest import PICTURES, eventually
 from front import page as document
 
 MOST_BYTES = 100 * 1024
-# What is measured on a machine with nothing else to do is in docs/internals/performance.md; here others may work beside it.
+# The limits allow for a busy host. docs/internals/performance.md has measurements from an idle host.
 MOST_MS = {"first picture": 3000, "refresh": 250}
 
 REFRESH = """

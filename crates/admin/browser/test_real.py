@@ -8,7 +8,7 @@ from selenium.webdriver.common.keys import Keys
 from conftest import eventually
 from front import page as document
 
-# Headers that are of the connection, the moment or the request.
+# Headers that vary with the connection, the time or the request.
 PASSING = ("connection", "date", "server", "x-request-id")
 
 

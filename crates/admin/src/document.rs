@@ -1,8 +1,8 @@
-//! The program's paths in its OpenAPI document.
+//! The OpenAPI description of the admin API.
 
 use serde_json::{Value, json};
 
-/// Every path beside those that all programs have.
+/// Returns the admin server's OpenAPI paths, except the paths that all Scatter servers share.
 pub(crate) fn paths() -> Value {
     let id = json!({
         "name": "id", "in": "path", "required": true, "description": "The group, in hexadecimal.",

@@ -1,7 +1,6 @@
-//! `GET /v1/events`: what changes on the ring, as server-sent events.
+//! `GET /v1/events`: streams cluster changes as server-sent events.
 //!
-//! Whoever listens has the picture made anew now and then, as the page does; what differs from the picture before becomes
-//! events. They carry rising numbers and the last of them are kept, so that a listener that was away goes on where it was.
+//! Each open stream periodically refreshes the cluster view, which appends any changes to the shared event feed.
 
 use crate::history::{Entry, History};
 use crate::picture::Picture;
@@ -23,27 +22,27 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The most events kept for those who come back.
+/// The number of events retained for clients that reconnect.
 const MOST_EVENTS: usize = 1024;
 
-/// The most listeners at a time.
+/// The maximum number of open event streams.
 pub(crate) const MOST_LISTENERS: usize = 64;
 
-/// When a listener for whom there was no seat may come again.
+/// The retry delay sent to a client when the stream limit is reached.
 const COME_BACK: Duration = Duration::from_secs(5);
 
 const EVENT_STREAM: &str = "text/event-stream";
 
-/// How often the picture is made anew for a listener.
+/// The interval at which an open stream refreshes the cluster view.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// How often the nodes are asked for what their policies decided while somebody listens.
+/// The interval at which an open stream polls the nodes for policy decisions.
 const POLICIES_EVERY: Duration = Duration::from_secs(5);
 
-/// After how long without an event a comment shows that the connection stands.
+/// The idle time after which the server sends a keep-alive comment.
 const HEARTBEAT: Duration = Duration::from_secs(10);
 
-/// One event.
+/// A server-sent event.
 #[derive(Clone, Debug)]
 struct Event {
     id: u64,
@@ -51,20 +50,20 @@ struct Event {
     data: Value,
 }
 
-/// The last picture as far as changes of it are told.
+/// The parts of the cluster view and the history whose changes generate events.
 #[derive(Debug, Default)]
 struct Before {
     groups: BTreeMap<GroupId, Arc<Descriptor>>,
     leaders: BTreeMap<String, String>,
     nodes: BTreeMap<String, &'static str>,
     problems: BTreeSet<(&'static str, Option<String>, Option<String>)>,
-    /// The operations in the history that had ended.
+    /// The IDs of the finished operations in the history.
     ended: BTreeSet<u64>,
-    /// And those that were under way.
+    /// The IDs of the running operations in the history.
     running: BTreeSet<u64>,
 }
 
-/// The last events.
+/// A ring buffer of recent events.
 #[derive(Debug)]
 pub(crate) struct Feed {
     kept: VecDeque<Event>,
@@ -73,7 +72,7 @@ pub(crate) struct Feed {
 }
 
 impl Default for Feed {
-    /// Numbers begin with the time, so that they rise over restarts too.
+    /// Starts the event IDs at the current Unix time in milliseconds, so that IDs keep increasing across restarts.
     fn default() -> Self {
         Self { kept: VecDeque::new(), next: crate::history::now_ms().max(1), before: None }
     }
@@ -89,14 +88,14 @@ impl Feed {
         self.next += 1;
     }
 
-    /// Tells what is new in a picture and in the history. The first picture is where it begins.
+    /// Emits an event for each change since the previous call. The first call only records a baseline.
     pub(crate) fn observe(&mut self, picture: &Picture, history: &History) {
         let after = Before::of(picture, history);
         let Some(before) = self.before.take() else {
             self.before = Some(after);
             return;
         };
-        // Nobody answered: nothing is known to have changed but that.
+        // No groups are visible because no node replied. Keep the previous groups instead of reporting them as deleted.
         let after = if after.groups.is_empty() {
             Before { groups: before.groups.clone(), leaders: before.leaders.clone(), ..after }
         } else {
@@ -178,7 +177,7 @@ impl Feed {
     fn tell_operations(&mut self, before: &Before, history: &History) {
         for entry in history.all().filter(|entry| !before.ended.contains(&entry.id) && !entry.is_old) {
             if !before.running.contains(&entry.id) {
-                // It may be over by now.
+                // The start event always has the state `running`, even if the operation has already finished.
                 let mut data = operation(entry);
                 data["state"] = "running".into();
                 self.tell("operation_started", data);
@@ -189,14 +188,14 @@ impl Feed {
         }
     }
 
-    /// The id after which the last `count` events come, or as many as are kept.
+    /// Returns the ID to resume from in order to receive the last `count` retained events.
     fn before_last(&self, count: u64) -> u64 {
         let oldest = self.kept.front().map_or(self.next, |event| event.id);
         (self.next - 1).saturating_sub(count).max(oldest - 1)
     }
 
-    /// What comes after an id, and where that leads to. An id that is none of those kept and not the last before them is
-    /// answered with a reset: the listener must look at the ring anew.
+    /// Returns the events after ID `last`, and the ID to resume from next. Returns a single `reset` event if `last` is
+    /// too old or unknown; the client must then reload the ring.
     fn after(&self, last: u64) -> (Vec<Event>, u64) {
         let oldest = self.kept.front().map_or(self.next, |event| event.id);
         if last.saturating_add(1) < oldest || last >= self.next {
@@ -234,7 +233,7 @@ impl Before {
     }
 }
 
-/// Serves the events to one listener.
+/// Opens an event stream.
 pub(crate) async fn events(
     State(admin): State<Arc<Admin>>,
     RawQuery(query): RawQuery,
@@ -274,8 +273,8 @@ pub(crate) async fn events(
     Ok(stream(body))
 }
 
-/// What a listener hears for whom there is no seat. A browser never comes back after an error, but does after a stream
-/// that ends.
+/// Builds the response for a client that exceeds the stream limit. A browser gets an empty stream instead of 503,
+/// because `EventSource` reconnects after the end of a stream but not after an error.
 fn no_seat(headers: &HeaderMap) -> Result<Response, Problem> {
     let text = format!("{MOST_LISTENERS} listeners are as many as there may be");
     let accepted = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
@@ -289,33 +288,33 @@ fn stream(body: Body) -> Response {
     let headers = [
         (header::CONTENT_TYPE, EVENT_STREAM),
         (header::CACHE_CONTROL, "no-store"),
-        // nginx would keep events until it has a page full of them.
+        // Without this header, nginx would delay events until its buffer is full.
         (HeaderName::from_static("x-accel-buffering"), "no"),
     ];
     (headers, body).into_response()
 }
 
-/// Somebody who listens.
+/// The state of one open event stream.
 struct Listener {
     admin: Arc<Admin>,
     shutdown: Shutdown,
-    /// The id of what was told last.
+    /// The ID of the last event sent.
     last: u64,
-    /// Since when nothing was told; `None` at the beginning.
+    /// The time of the last write, or `None` before the first write.
     silent_since: Option<Instant>,
     policies_at: Instant,
     seat: Lease,
 }
 
-/// The event that ends a stream and gives the reason.
+/// Encodes the final event of a stream, which gives the reason for closing it.
 fn last_event(name: &str, problem: Problem) -> Bytes {
     [format!("event: {name}\ndata: ").as_bytes(), &problem.document(), b"\n\n"].concat().into()
 }
 
 impl Listener {
-    /// The next bytes to send, or the reason to close the stream.
+    /// Waits for the next bytes to send. An error is the reason to close the stream.
     async fn next(&mut self) -> Result<Bytes, Problem> {
-        // Whoever connects hears at once that the connection stands.
+        // Write immediately, so that the client knows that the stream is open.
         if self.silent_since.is_none() {
             self.silent_since = Some(Instant::now());
             return Ok(Bytes::from_static(b"retry: 2000\n\n"));
@@ -348,7 +347,7 @@ impl Listener {
     }
 }
 
-/// An event as it is sent. JSON has no line breaks.
+/// Encodes an event. One `data` line is enough because compact JSON contains no line breaks.
 fn written(event: &Event) -> String {
     format!("id: {}\nevent: {}\ndata: {}\n\n", event.id, event.kind, event.data)
 }

@@ -1,4 +1,4 @@
-//! `GET /v1/health`: what each node that answers tells of its release, its disk and its clock.
+//! The report of `GET /v1/health`: the version, disk space and clock offset of each reachable node.
 
 use crate::history::now_ms;
 use crate::load::{Load, NodeLoad, ReplicaLoad, or_unknown};
@@ -16,33 +16,33 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The answer.
+/// The response of `GET /v1/health`.
 #[derive(Serialize)]
 pub(crate) struct Health {
-    /// The release of the admin program.
+    /// The version of the admin server.
     version: &'static str,
-    /// The admin program's clock, in milliseconds since 1970.
+    /// The admin server's Unix time, in milliseconds.
     at_ms: u64,
-    /// By id.
+    /// The nodes, sorted by ID.
     nodes: Vec<Node>,
 }
 
-/// One node. What it does not tell, being of an earlier release or silent, is null.
+/// The health of one node. A field is null if the node did not reply or its release does not report the field.
 #[derive(Serialize)]
 struct Node {
     id: String,
-    /// Its release.
+    /// The node's software version.
     version: Option<String>,
     disk: Option<Disk>,
-    /// It refuses writes for lack of space.
+    /// True if the node rejects writes for lack of disk space.
     disk_full: Option<bool>,
-    /// By how much its clock is ahead of the admin program's, and how far that may be from the truth.
+    /// The offset of the node's clock from the admin server's clock, with an error bound.
     clock: Option<Clock>,
-    /// The fewest voters that an order leaves a group.
+    /// The node's `policy.min_size`. Admin operations do not shrink a group below this number of voters.
     min_size: Option<u64>,
-    /// Why it belongs to no cluster yet, finds nobody of it, or has groups that nobody leads.
+    /// The reason why the node has not joined a cluster, cannot reach its peers, or hosts leaderless groups.
     problem: Option<String>,
-    /// The reason why it is not ready.
+    /// The reason why the node is not ready.
     unready: Option<String>,
 }
 
@@ -59,11 +59,11 @@ struct Clock {
     within_ms: u64,
 }
 
-/// What is read of a node's status.
+/// The fields of a node's status document that the admin server uses.
 #[derive(Deserialize, Default)]
 #[serde(default)]
 pub(crate) struct Told {
-    /// Its release. Earlier ones do not tell it.
+    /// The node's software version. Older releases do not report a version.
     pub(crate) version: Option<String>,
     at_ms: Option<u64>,
     pub(crate) up_ms: Option<u64>,
@@ -79,7 +79,7 @@ pub(crate) struct Told {
     pub(crate) security: Vec<scatter_service::guard::SecurityProblem>,
 }
 
-/// What is of interest of a replica.
+/// A replica's entry in a node's status document.
 #[derive(Deserialize)]
 struct ToldReplica {
     group: String,
@@ -97,33 +97,34 @@ impl ToldReplica {
 }
 
 impl Told {
-    /// The load of the node and its replicas, unless its release does not measure load.
+    /// Returns the load of the node and its replicas, or `None` if the node's release does not measure load.
     pub(crate) fn load(&self) -> Option<NodeLoad> {
         let replicas = self.replicas.iter().map(|replica| (replica.group.clone(), replica.load.clone()));
         Some(NodeLoad { node: self.load.clone()?, replicas: replicas.collect() })
     }
 
-    /// What the node takes for the range of a group that it has a replica of.
+    /// Returns the range of `group` according to the node's replica.
     pub(crate) fn range(&self, group: GroupId) -> Option<(KeyRange, RangeVersion)> {
         let name = group.to_string();
         let replica = self.replicas.iter().find(|replica| replica.group == name)?;
         Some((replica.range()?, RangeVersion(replica.range_version?)))
     }
 
-    /// What it takes for the ranges of all groups that it has replicas of.
+    /// Returns the ranges of all the node's replicas.
     pub(crate) fn ranges(&self) -> Vec<KeyRange> {
         self.replicas.iter().filter_map(ToldReplica::range).collect()
     }
 }
 
 impl Admin {
-    /// What a node tells of itself, if it answers in time.
+    /// Fetches a node's status. Returns `None` on an error or timeout.
     pub(crate) async fn told(&self, node: NodeId, limit: Duration) -> Option<Told> {
         let answer = self.client.node_status(node, Some(limit)).await.ok()?;
         serde_json::from_str(&answer).ok()
     }
 
-    /// Whether a node tells its release. Those that do not are earlier than any that does, and end the connection at an order they do not know.
+    /// True if the node reports its version. A node that does not runs an older release, which closes the connection
+    /// when it receives an unknown admin request.
     pub(crate) async fn tells_release(&self, node: NodeId) -> Result<bool, Problem> {
         let told = self.told(node, self.survey).await;
         told.map(|told| told.version.is_some()).ok_or_else(|| conflict_for_now(format!("node {node} does not answer")))
@@ -137,7 +138,7 @@ pub(crate) async fn health(State(admin): State<Arc<Admin>>, RawQuery(query): Raw
         return Ok(document(health));
     }
     let nodes: Vec<NodeId> = admin.picture().await.answering().collect();
-    // In the order of their ids.
+    // `buffered` keeps the nodes in ID order.
     let asked = futures::stream::iter(nodes).map(|node| ask(&admin, node)).buffered(ASKED_AT_ONCE);
     let health = Health { version: env!("CARGO_PKG_VERSION"), at_ms: now_ms(), nodes: asked.collect().await };
     let (_, health) = last.insert((Instant::now(), health));
@@ -152,7 +153,8 @@ async fn ask(admin: &Admin, node: NodeId) -> Node {
     Node { id: node.to_string(), version, disk, disk_full, clock, min_size, problem, unready }
 }
 
-/// A node's clock against the own, read before the question and after the answer: the node read its own somewhere between.
+/// Estimates a node's clock offset. The node's clock read `at` at some point between the local times `before` and
+/// `after`.
 fn clock(before: u64, at: u64, after: u64) -> Clock {
     let within_ms = after.saturating_sub(before).div_ceil(2);
     Clock { ahead_ms: at.checked_signed_diff(before + within_ms).unwrap_or(i64::MAX), within_ms }

@@ -1,6 +1,7 @@
-//! What happened to the ring, as far as this program ordered it, saw it, or was told by the nodes that their policies decided it: the
-//! last operations, each with its outcome. Kept in memory: the groups keep what matters, this is for a person who asks what
-//! was done and why it failed.
+//! The history of recent operations and their outcomes, for `GET /v1/operations`.
+//!
+//! Entries have three sources: admin operations sent through this server, policy decisions reported by nodes, and
+//! pending group operations observed while polling. The history is only informational and is kept in memory.
 
 use crate::picture::Picture;
 use scatter_core::types::{GroupId, NodeId};
@@ -9,52 +10,53 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The most operations remembered that were ordered or seen.
+/// The maximum number of requested or observed operations in the history.
 pub(crate) const MOST_OPERATIONS: usize = 256;
 
-/// The most decisions of policies remembered, beside them: the ring may be busy with itself, and an operator's orders stay.
+/// The maximum number of policy decisions. The limit is separate so that busy policies cannot evict admin operations.
 const MOST_DECISIONS: usize = 256;
 
-/// How far the beginnings of a decision and of the operation seen that it led to may be apart.
+/// A policy decision and an observed operation are matched only if their start times differ by less than this.
 const SAME_MS: u64 = 60_000;
 
-/// How long after the end of an order a loser may still be seen to be held by it.
+/// How long after an operation has finished the source group may still report it as pending.
 const LATE_MS: u64 = 10_000;
 
-/// One operation.
+/// One operation in the history.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub(crate) struct Entry {
-    /// Counts up from 1 since the program started.
+    /// A sequence number that starts at 1 when the server starts.
     pub(crate) id: u64,
-    /// `split`, `merge`, `repartition`, `members`, `transfer-leader`, `drain`, `undrain`, `remove` or `nothing`.
+    /// `split`, `merge`, `repartition`, `members`, `transfer-leader`, `drain`, `undrain`, `remove`, `recover` or
+    /// `nothing`.
     pub(crate) kind: &'static str,
-    /// The group that was ordered to act, or that gains; empty of orders about a node.
+    /// The affected group, or the target group of a range transfer. Empty for node operations.
     pub(crate) group: String,
-    /// `ordered` through this program, `decided` by a node, or `seen`.
+    /// `ordered` (requested through this server), `decided` (by a node's policy) or `seen` (observed while polling).
     pub(crate) origin: &'static str,
-    /// `operator`, `policy`, or nothing if that is not known.
+    /// The initiator, if known: `operator` or `policy`.
     pub(crate) by: Option<&'static str>,
-    /// `running`, `done`, `refused`, `aborted` or `unknown`; `waiting` if a policy finds something due that cannot be done.
+    /// `running`, `done`, `refused`, `aborted`, `unknown`, or `waiting` if a policy's action is blocked.
     pub(crate) state: &'static str,
-    /// What the groups call it, once it has begun; splits and changes of members have no such name.
+    /// The ID of the merge or repartition, once it has begun. Splits and membership changes have no such ID.
     pub(crate) operation: Option<String>,
-    /// Why it did not come about; of a policy's decision first why it was made.
+    /// The failure reason. For a policy decision, the text starts with the policy's motive.
     pub(crate) reason: Option<String>,
-    /// What was ordered or what moves, and what the leader said.
+    /// The operation's parameters and the leader's result.
     pub(crate) detail: Value,
-    /// When it was first heard of, in milliseconds since 1970.
+    /// The Unix time in milliseconds at which the operation started or was first observed.
     pub(crate) began_ms: u64,
-    /// When it was known to have ended.
+    /// The Unix time in milliseconds at which the server learned that the operation had finished.
     pub(crate) ended_ms: Option<u64>,
-    /// Of what was only seen: the group that it was seen to hold, and the version of that group's range then.
+    /// For an observed operation: the group on which it was pending, and that group's range version at the time.
     #[serde(skip)]
     held: Option<(String, u64)>,
-    /// A decision that its node told of when it was first asked: it is news to nobody.
+    /// True for decisions from the first poll of a node. These decisions may be old, so they generate no events.
     #[serde(skip)]
     pub(crate) is_old: bool,
 }
 
-/// A decision of a node's policies, as its status tells it.
+/// A policy decision, as reported in a node's status.
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Decision {
     group: String,
@@ -62,38 +64,39 @@ pub(crate) struct Decision {
     action: String,
     #[serde(default)]
     detail: Value,
-    /// The reason's name.
+    /// The machine-readable reason.
     reason: String,
-    /// The reason in words.
+    /// The human-readable reason.
     text: String,
     outcome: Option<String>,
 }
 
-/// What tells decisions apart. What waits is said again and again, each time with a new time.
+/// Identifies a decision by time, node, group and action. A blocked decision is reported repeatedly with new
+/// timestamps, so its key has time 0 and holds the reason instead of the action.
 type DecisionKey = (u64, NodeId, String, String);
 
-/// The last operations.
+/// The recent operations and policy decisions.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     entries: VecDeque<Entry>,
     decisions: BTreeMap<DecisionKey, Entry>,
-    /// The nodes that have told of decisions.
+    /// The nodes that have been polled for decisions at least once.
     heard: BTreeSet<NodeId>,
     count: u64,
 }
 
 impl History {
-    /// Notes an order. Returns its number.
+    /// Records the start of an admin operation on a group. Returns the entry's ID.
     pub(crate) fn ordered(&mut self, kind: &'static str, group: GroupId, detail: Value) -> u64 {
         self.push(kind, group.to_string(), ("ordered", Some("operator")), detail)
     }
 
-    /// Notes an order about a node, which its detail names. Returns its number.
+    /// Records the start of an admin operation on the node named in `detail`. Returns the entry's ID.
     pub(crate) fn ordered_of_node(&mut self, kind: &'static str, detail: Value) -> u64 {
         self.push(kind, String::new(), ("ordered", Some("operator")), detail)
     }
 
-    /// Notes how an order ended.
+    /// Records the outcome of an admin operation.
     pub(crate) fn ended(&mut self, id: u64, state: &'static str, reason: Option<String>, result: Option<Value>) {
         let Some(entry) = self.entries.iter_mut().find(|entry| entry.id == id) else { return };
         entry.state = state;
@@ -104,7 +107,8 @@ impl History {
         }
     }
 
-    /// Looks for operations that hold groups, and for those that do so no more.
+    /// Records newly pending group operations, and infers the outcome of observed operations that are no longer
+    /// pending.
     pub(crate) fn observe(&mut self, picture: &Picture) {
         let groups = &picture.ring().groups;
         let held: BTreeMap<&str, _> = groups
@@ -117,7 +121,7 @@ impl History {
                 continue;
             }
             let gainer = if operation.gains { group.id.clone() } else { operation.other.clone() };
-            // The loser may hear of it only after whoever ordered it has.
+            // Also match recently finished entries: the source group may learn the outcome later than the requester.
             let ordered = self.entries.iter_mut().rev().chain(self.decisions.values_mut()).find(|entry| {
                 let fresh = entry.ended_ms.is_none_or(|ended| now_ms() < ended + LATE_MS);
                 fresh && entry.operation.is_none() && entry.kind == operation.kind && entry.group == gainer
@@ -148,7 +152,7 @@ impl History {
         }
     }
 
-    /// Takes in what a node tells that its policies decided.
+    /// Records the policy decisions that a node reported.
     pub(crate) fn decided(&mut self, node: NodeId, decisions: Vec<Decision>) {
         let is_old = self.heard.insert(node);
         for decision in decisions {
@@ -189,7 +193,7 @@ impl History {
         if is_full && self.decisions.iter().min_by_key(|(_, entry)| entry.began_ms).is_some_and(is_older) {
             return;
         }
-        // It may have been seen before it was told.
+        // A poll may have observed the operation before the node reported the decision. Merge the two entries.
         let is_it = |entry: &Entry| {
             let near = entry.began_ms.abs_diff(decision.at_ms) < SAME_MS;
             near && entry.origin == "seen" && entry.kind == kind && entry.group == decision.group
@@ -222,12 +226,12 @@ impl History {
         }
     }
 
-    /// All of them.
+    /// Returns all entries, unsorted.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Entry> {
         self.entries.iter().chain(self.decisions.values())
     }
 
-    /// The newest first.
+    /// Returns all entries, newest first.
     #[must_use]
     pub(crate) fn entries(&self) -> Vec<&Entry> {
         let mut entries: Vec<_> = self.all().collect();

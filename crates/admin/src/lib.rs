@@ -1,5 +1,7 @@
-//! The admin program: what the ring looks like, what is wrong with it, and orders to its groups. It keeps nothing:
-//! every answer is put together from what all nodes say about themselves at that moment.
+//! The admin server: a web page and a JSON API for inspecting the cluster and running admin operations.
+//!
+//! The server stores nothing on disk. It polls all nodes and combines their replies into a `Picture`, from which it
+//! serves requests. Admin operations are validated against a fresh view and then sent to the responsible node.
 
 mod document;
 mod events;
@@ -28,7 +30,7 @@ use scatter_service::{Flag, Guard, Process, Program};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Who the program is.
+/// The name, version and command-line flags of `scatter-admin`.
 pub const PROGRAM: Program = Program {
     name: "scatter-admin",
     about: "Shows Scatter's ring and carries out an operator's orders: a web page and JSON",
@@ -40,7 +42,7 @@ pub const PROGRAM: Program = Program {
     ],
 };
 
-/// Runs the program until its shutdown is requested.
+/// Runs the admin server until shutdown is requested.
 pub async fn run(
     settings: AdminProgramSettings,
     process: Process,
@@ -55,7 +57,8 @@ pub async fn run(
     watch::start(Arc::clone(&admin), &registry)?;
     let routes = routes(admin).map_replies(page::secure);
     let document = openapi_of_service(&process.program, &document::paths());
-    // The page that explains an outage must be reachable during it: only a ring never heard of makes it unready.
+    // The admin page must stay reachable during an outage, so the server is unready only until it first learns the
+    // ring.
     let seeds: Vec<String> = settings.cluster.seeds.iter().map(ToString::to_string).collect();
     let unknown = format!(
         "the ring is not known yet: no seed has told of it, and one must that is of the cluster `{}`: {}",

@@ -1,6 +1,6 @@
-//! The load that a node reports in its status, as `GET /v1/nodes` shows it.
+//! The node and replica load that `GET /v1/nodes` returns, taken from each node's status.
 //!
-//! Resources, reasons and kinds are strings, so that values of a later release pass through.
+//! Resources, reasons and kinds are strings, so that values added by a later release pass through unchanged.
 
 use serde::{Deserialize, Deserializer, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
@@ -35,7 +35,7 @@ pub struct ReplicaLoad {
     hot_spot: Option<HotSpot>,
 }
 
-/// A key or partition that takes most operations of a group.
+/// A key or partition that receives most of a group's operations.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct HotSpot {
     kind: String,
@@ -46,16 +46,16 @@ struct HotSpot {
 #[derive(Debug)]
 pub(crate) struct NodeLoad {
     pub(crate) node: Load,
-    /// By group id.
+    /// The load of each replica, by group ID.
     pub(crate) replicas: BTreeMap<String, ReplicaLoad>,
 }
 
-/// Reads a field of an unexpected shape as unknown, so that the rest of the status stays usable.
+/// Deserializes a malformed field as `None`, so that the rest of the status stays usable.
 pub(crate) fn or_unknown<'de, D: Deserializer<'de>, T: DeserializeOwned>(field: D) -> Result<Option<T>, D::Error> {
     Ok(serde_json::from_value(Value::deserialize(field)?).ok())
 }
 
-/// The OpenAPI schema of `GET /v1/nodes`, as far as it concerns load.
+/// Returns the OpenAPI schema of the load fields in `GET /v1/nodes`.
 pub(crate) fn nodes_schema() -> Value {
     let figure = |description: &str| json!({ "type": ["integer", "null"], "minimum": 0, "description": description });
     let text = |description: &str| json!({ "type": "string", "description": description });

@@ -1,4 +1,4 @@
-//! The admin program.
+//! The `scatter-admin` executable.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! Orders about a node: to empty it, to take that back, to take it out of every group.
+//! Admin operations on a node: drain, undrain and remove.
 
 use crate::orders::see_through;
 use crate::picture::Picture;
@@ -24,7 +24,7 @@ pub(crate) struct DrainBody {
     until_restart: bool,
 }
 
-/// Whether a node is to be emptied.
+/// The requested drain mode of a node.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Drain {
     ForGood,
@@ -32,12 +32,12 @@ enum Drain {
     Not,
 }
 
-/// The other orders take nothing.
+/// The body of an operation without parameters.
 #[derive(Deserialize, Default)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Nothing {}
 
-/// Has a node emptied: what it leads goes to others at once, its replicas as the policies find room for them.
+/// Drains a node. Leadership moves immediately, and policies move the replicas when other nodes have capacity.
 pub(crate) async fn drain(
     State(admin): State<Arc<Admin>>,
     Path(id): Path<String>,
@@ -47,7 +47,7 @@ pub(crate) async fn drain(
     set_draining(&admin, &id, dry_run, drain).await
 }
 
-/// Takes a drain back.
+/// Cancels a drain.
 pub(crate) async fn undrain(
     State(admin): State<Arc<Admin>>,
     Path(id): Path<String>,
@@ -95,7 +95,7 @@ async fn set_draining(admin: &Arc<Admin>, id: &str, dry_run: bool, drain: Drain)
     Ok(document(&plan))
 }
 
-/// Refuses what a node of an earlier release could only take for a drain that outlives its restart. Those do not tell their release.
+/// Rejects `until_restart` for a node of an older release, which supports only drains that persist across restarts.
 async fn understands(admin: &Admin, node: NodeId) -> Result<(), Problem> {
     if admin.tells_release(node).await? {
         return Ok(());
@@ -106,7 +106,7 @@ async fn understands(admin: &Admin, node: NodeId) -> Result<(), Problem> {
     Err(conflict(text))
 }
 
-/// Takes a node that is dead, or hosts nothing that others need, out of every group: each gets another member at once.
+/// Removes a dead or drained node from all its groups, and adds a replacement member to each group where possible.
 pub(crate) async fn remove(
     State(admin): State<Arc<Admin>>,
     Path(id): Path<String>,
@@ -127,7 +127,7 @@ pub(crate) async fn remove(
             format!("node {node} does not answer here, but the others have not given it up: wait until it is dead");
         return Err(conflict_for_now(text));
     }
-    // Each group has somebody else in its place; of several that fit, those with the fewest replicas.
+    // For each group, choose the eligible node with the fewest replicas, counting the replacements planned so far.
     let mut changes: Vec<Replacement> = Vec::new();
     for group in &groups {
         let given = |node: &NodeId| {
@@ -152,16 +152,17 @@ pub(crate) async fn remove(
     Ok(document(&plan))
 }
 
-/// How one group lets go of a node.
+/// The membership change that removes the node from one group.
 struct Replacement {
     group: GroupId,
-    /// Of its configuration, as it was seen.
+    /// The expected configuration version.
     version: ConfigurationVersion,
-    /// Who comes in the node's place, if there is anybody.
+    /// The replacement member, if any node is eligible.
     by: Option<NewMember>,
 }
 
-/// Has each group let go of the node, also if another one will not, all within `limit`.
+/// Applies the replacements in sequence, with `limit` for all of them together. A failure in one group does not stop
+/// the others.
 async fn replace_all(
     client: &Client,
     node: NodeId,
@@ -193,7 +194,7 @@ const fn is_refused(error: &AdminError) -> bool {
     matches!(error, AdminError::Refused { .. })
 }
 
-/// Refuses what could never end: as many nodes must be left as a group has voters, or its replica stays where it is.
+/// Rejects a drain that could never finish because a group has more voters than there would be usable nodes.
 fn would_strand(picture: &Picture, node: NodeId, groups: &[&Arc<Descriptor>]) -> Result<(), Problem> {
     let left = picture.node_ids().into_iter().filter(|other| *other != node);
     let left = left.filter(|other| picture.state(*other) == Some(NodeState::Alive)).count();
@@ -206,12 +207,12 @@ fn would_strand(picture: &Picture, node: NodeId, groups: &[&Arc<Descriptor>]) ->
     )))
 }
 
-/// The groups that have a member on the node.
+/// Returns the groups of which `node` is a member.
 fn hosted(picture: &Picture, node: NodeId) -> Vec<&Arc<Descriptor>> {
     picture.descriptors().filter(|group| group.configuration.member(node).is_some()).collect()
 }
 
-/// The nodes that could take the place of a member.
+/// Returns the live nodes that are not members of `group`.
 fn replacements(picture: &Picture, group: &Descriptor) -> Vec<NodeId> {
     let alive = |node: &NodeId| picture.state(*node) == Some(NodeState::Alive);
     let is_new = |node: &NodeId| group.configuration.member(*node).is_none();

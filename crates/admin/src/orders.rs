@@ -1,7 +1,4 @@
-//! Orders to a group: changes of members, transfers of leadership, and what reshapes the ring.
-//!
-//! Each is checked against a picture made for it, then goes to the leader of the group that is to act. An order that was
-//! sent is seen through even if whoever gave it has gone: its outcome is in the history.
+//! Admin operations that change key ranges: split, merge and repartition.
 
 use crate::picture::Picture;
 use crate::request::Order;
@@ -23,29 +20,29 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a question what an order would do may take.
+/// The maximum duration of a dry run.
 const DRY_RUN_LIMIT: Duration = Duration::from_secs(10);
 
-/// How long the groups that were reshaped may take to say that it is over, once who gains has.
+/// How long to wait for both groups to apply a range transfer after the target group has reported success.
 const SETTLE_LIMIT: Duration = Duration::from_secs(5);
 
-/// How long they are left alone before they are asked again: at first, and at most.
+/// The initial delay between two checks of the groups. The delay doubles up to `MOST_SETTLE_PAUSE`.
 const SETTLE_PAUSE: Duration = Duration::from_millis(5);
 const MOST_SETTLE_PAUSE: Duration = Duration::from_millis(200);
 
-/// When an order that cannot be given at the moment may be repeated.
+/// The `Retry-After` delay for an operation that is temporarily unavailable.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// How long a node may take to tell its status.
+/// The timeout for fetching a node's status.
 const STATUS_LIMIT: Duration = Duration::from_secs(2);
 
 /// The body of `POST /v1/groups/{id}/split`.
 #[derive(Deserialize, Default)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct SplitBody {
-    /// Where the new group begins, in hexadecimal; without it and `key` in the middle of what the group holds.
+    /// The first position of the new group, in hexadecimal. Without `at` and `key`, the group's data is split in half.
     at: Option<String>,
-    /// The same by a key.
+    /// The first key of the new group, as an alternative to `at`.
     key: Option<String>,
     range_version: Option<u64>,
 }
@@ -56,7 +53,7 @@ pub(crate) struct SplitBody {
 pub(crate) struct MergeBody {
     side: Option<SideName>,
     range_version: Option<u64>,
-    /// The neighbour that is meant, with the version of its range, as a dry run tells them.
+    /// The expected source group, as returned by a dry run. Checked only together with `loser_version`.
     loser: Option<String>,
     loser_version: Option<u64>,
 }
@@ -71,7 +68,7 @@ pub(crate) struct RepartitionBody {
     range_version: Option<u64>,
 }
 
-/// A side of a group.
+/// The JSON form of [`Side`].
 #[derive(Deserialize, Clone, Copy)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum SideName {
@@ -157,7 +154,7 @@ pub(crate) async fn merge(
     carry_out(&admin, "merge", group, plan, dry_run, order).await
 }
 
-/// Moves a boundary of a group.
+/// Moves the boundary between a group and a neighbour.
 pub(crate) async fn repartition(
     State(admin): State<Arc<Admin>>,
     Path(id): Path<String>,
@@ -191,8 +188,8 @@ pub(crate) async fn repartition(
     carry_out(&admin, "repartition", shift.gainer, plan, dry_run, order).await
 }
 
-/// A fresh picture, in which the group must be, and how the order is to be given: of the range as it is in that picture, so
-/// that of two operators who order the same only one is heard.
+/// Polls the cluster and checks that `group` is available. The returned options make the operation conditional on the
+/// polled range version, so that only one of two concurrent requests succeeds.
 async fn prepare(
     admin: &Admin,
     group: GroupId,
@@ -210,21 +207,21 @@ async fn prepare(
 }
 
 impl Admin {
-    /// How long an order may take, or the question what it would do.
+    /// Returns the timeout for an admin operation or its dry run.
     fn limit(&self, dry_run: bool) -> Duration {
         if dry_run { self.order.min(DRY_RUN_LIMIT) } else { self.order }
     }
 }
 
-/// Groups whose ranges an order changes, with the versions they had before.
+/// The groups whose ranges an operation changes, with their previous range versions.
 struct Reshaped {
     groups: Vec<(GroupId, RangeVersion)>,
-    /// Who hosts them afterwards: the members of the one that gains.
+    /// The members of the target group, which host both groups after the operation.
     hosts: BTreeSet<NodeId>,
 }
 
 impl Reshaped {
-    /// The first of the groups is the one that gains.
+    /// The first element of `groups` must be the target group.
     fn new(picture: &Picture, groups: &[GroupId]) -> Self {
         let known = || groups.iter().filter_map(|group| picture.descriptor(*group));
         let members = known().take(1).flat_map(|known| &known.configuration.members);
@@ -234,8 +231,9 @@ impl Reshaped {
         }
     }
 
-    /// Waits until the leaders of all groups say that it is over. Who loses hears of the end a little later than who ordered it,
-    /// and until then would refuse the next order. It is over all the same if they do not say so in time.
+    /// Waits until the leaders of all affected groups have applied the operation. The source group learns the outcome
+    /// slightly later than the requester, and would reject another operation until then. A timeout is only logged,
+    /// because the operation has already committed.
     async fn settle(&self, client: &Client, dry_run: bool) {
         if dry_run {
             return;
@@ -263,25 +261,25 @@ impl Reshaped {
     }
 }
 
-/// A group that can act.
+/// Returns the group's descriptor. Fails if the group is unknown or unavailable.
 fn acting(picture: &Picture, group: GroupId) -> Result<&Arc<Descriptor>, Problem> {
     let descriptor = picture.descriptor(group).ok_or_else(|| unknown_group(group))?;
     in_action(picture, descriptor).map(|()| descriptor)
 }
 
-/// Refuses what would wait for nobody until its time is over.
+/// Fails immediately if the group has neither a leader nor a reachable majority, because the operation would time out.
 fn in_action(picture: &Picture, descriptor: &Descriptor) -> Result<(), Problem> {
     let Some(why) = picture.out_of_action(descriptor) else { return Ok(()) };
     Err(for_now(why))
 }
 
-/// A refusal because somebody does not answer at the moment.
+/// Builds a retryable 503 error for an operation that was not applied.
 fn for_now(why: String) -> Problem {
     let problem = Problem::new(Kind::Unavailable, why).with_outcome(WriteOutcome::NotApplied);
     problem.with_retry_after(Some(RETRY_AFTER))
 }
 
-/// Sends the order, and notes it and what became of it unless it only asks.
+/// Runs an operation on a group and responds with the plan and the result. Dry runs are not recorded in the history.
 async fn carry_out(
     admin: &Arc<Admin>,
     kind: &'static str,
@@ -300,7 +298,8 @@ async fn carry_out(
     Ok(document(&with_result(plan, said)))
 }
 
-/// Has an order carried out, also if nobody waits for it any more, and notes what became of it.
+/// Runs an operation in its own task, so that it continues if the HTTP client disconnects. Records the outcome in the
+/// history.
 pub(crate) async fn see_through(
     admin: &Arc<Admin>,
     number: u64,
@@ -322,7 +321,7 @@ pub(crate) async fn see_through(
     said.map_err(|error| order_failed(error, false))
 }
 
-/// A position from its hexadecimal digits or as that of a key.
+/// Parses a position that is given either in hexadecimal or as a key.
 fn position(hexadecimal: Option<&str>, key: Option<&str>, name: &str) -> Result<Option<Position>, Problem> {
     match (hexadecimal, key) {
         (Some(_), Some(_)) => Err(malformed(format!("the body has both `{name}` and `key`"))),
@@ -340,7 +339,7 @@ fn position(hexadecimal: Option<&str>, key: Option<&str>, name: &str) -> Result<
     }
 }
 
-/// A position from its hexadecimal digits.
+/// Parses a hexadecimal position.
 pub(crate) fn digits(text: &str) -> Option<Position> {
     let bytes = text.as_bytes().chunks(2).map(|pair| {
         let digits = std::str::from_utf8(pair).ok().filter(|pair| pair.len() == 2);
@@ -377,7 +376,8 @@ pub(crate) async fn members(
     let remove = body.remove.iter().map(|id| node_id(id)).collect::<Result<Vec<_>, _>>()?;
     admin.forget().await;
     let picture = admin.picture().await;
-    // Of two who see the same members only one is heard, whatever either of them knows of the other.
+    // Make the change conditional on the polled configuration version, so that only one of two concurrent requests
+    // succeeds.
     let version = acting(&picture, group)?.configuration.version;
     if let Some(wanted) = body.configuration_version.filter(|wanted| *wanted != version.0) {
         return Err(conflict(format!("the configuration of group {group} has version {version}, not {wanted}")));
@@ -411,7 +411,7 @@ pub(crate) async fn members(
     carry_out(&admin, "members", group, plan, dry_run, order).await
 }
 
-/// The first of these nodes that says its disk is full. Who does not answer says nothing.
+/// Returns the first of `nodes` that reports a full disk. Unreachable nodes are skipped.
 async fn without_room(client: &Client, nodes: &[NodeId]) -> Option<NodeId> {
     for node in nodes {
         let status = client.node_status(*node, Some(STATUS_LIMIT)).await.ok();
@@ -423,8 +423,8 @@ async fn without_room(client: &Client, nodes: &[NodeId]) -> Option<NodeId> {
     None
 }
 
-/// Why a change of members did not come about, with what the newcomer says that has no room. Its leader only knows that it did not
-/// catch up.
+/// Adds a new member's full disk to the error of a failed membership change. The leader only knows that the new member
+/// did not catch up.
 fn explained(error: AdminError, full: Option<NodeId>) -> AdminError {
     let Some(node) = full else { return error };
     let with = |reason: Reason| Reason::Conflict(format!("{reason}; the disk of node {node} is full"));
@@ -434,7 +434,7 @@ fn explained(error: AdminError, full: Option<NodeId>) -> AdminError {
     }
 }
 
-/// Whether anything may be laid upon a node. Who does not answer would have the order wait until its time is over.
+/// Checks that a node can accept a replica or leadership. With an unreachable node, the operation would time out.
 fn able(picture: &Picture, node: NodeId) -> Result<(), Problem> {
     let why = match picture.state(node) {
         Some(NodeState::Alive | NodeState::Joining) => return Ok(()),
@@ -445,7 +445,7 @@ fn able(picture: &Picture, node: NodeId) -> Result<(), Problem> {
     Err(conflict_for_now(format!("node {node} {why}")))
 }
 
-/// Who the members would be, or why the change makes no sense.
+/// Validates a membership change and returns the resulting members.
 fn members_after(picture: &Picture, group: GroupId, add: &[NodeId], remove: &[NodeId]) -> Result<Vec<NodeId>, Problem> {
     let descriptor = acting(picture, group)?;
     if add.is_empty() && remove.is_empty() {
@@ -460,7 +460,7 @@ fn members_after(picture: &Picture, group: GroupId, add: &[NodeId], remove: &[No
         return Err(malformed(format!("node {both} is both to be added and to be removed")));
     }
     let members = &descriptor.configuration;
-    // Who only learns may be left from a change that did not come about, which may be ordered again.
+    // Adding an existing learner is allowed, so that a failed change that left the learner behind can be retried.
     let is_voter = |node: &NodeId| members.member(*node).is_some_and(|member| member.role == Role::Voter);
     if let Some(known) = add.iter().find(|node| is_voter(node)) {
         return Err(conflict(format!("node {known} is a member of group {group} already")));
@@ -478,14 +478,14 @@ fn members_after(picture: &Picture, group: GroupId, add: &[NodeId], remove: &[No
     Ok(after)
 }
 
-/// What is read of a leader's status before its group shrinks.
+/// The size limit in a leader's status document.
 #[derive(Deserialize)]
 struct Sizes {
     min_size: Option<usize>,
 }
 
-/// Refuses what leaves a group with fewer voters than the policies' `min_size` on its leader. A group that is smaller already may
-/// stay as it is, and voters that are dead may always be taken out: they are no help to it.
+/// Rejects a change that shrinks a group below the leader's `policy.min_size`. A group that is already too small may
+/// still swap members. Dead voters may always be removed, because they add no fault tolerance.
 async fn enough_left(
     admin: &Admin,
     picture: &Picture,
@@ -507,17 +507,18 @@ async fn enough_left(
     )))
 }
 
-/// How few voters the policies of a group's leader leave it.
+/// Fetches `policy.min_size` from the group's leader.
 async fn least_size(admin: &Admin, picture: &Picture, group: GroupId) -> Result<Option<usize>, Problem> {
     let unknown = || for_now(format!("the leader of group {group} does not say how small the group may become"));
     let leader = picture.leader_of(group).ok_or_else(unknown)?;
     let status = admin.client.node_status(leader, Some(STATUS_LIMIT)).await.map_err(|_| unknown())?;
     let sizes: Sizes = serde_json::from_str(&status).map_err(|_| unknown())?;
-    // A node of an earlier release has no word on it.
+    // Older releases do not report `min_size`.
     Ok(sizes.min_size)
 }
 
-/// Refuses a takeover that would leave what the loser has with too few members: it gets those of the gainer first.
+/// Rejects a range transfer that would shrink the source group below `policy.min_size`. Before the transfer, the source
+/// group adopts the members of the target group.
 async fn enough_to_take(admin: &Admin, picture: &Picture, gainer: GroupId, loser: GroupId) -> Result<(), Problem> {
     let voters = |group| picture.descriptor(group).map_or(0, |known| known.configuration.voters().count());
     let (left, before) = (voters(gainer), voters(loser));
@@ -538,7 +539,7 @@ pub(crate) struct TransferBody {
     to: Option<String>,
 }
 
-/// Hands a group's leadership over.
+/// Transfers a group's leadership.
 pub(crate) async fn transfer_leader(
     State(admin): State<Arc<Admin>>,
     Path(id): Path<String>,
@@ -563,13 +564,13 @@ pub(crate) async fn transfer_leader(
     carry_out(&admin, "transfer-leader", group, plan, dry_run, order).await
 }
 
-/// The plan with what the leader said of it.
+/// Adds the leader's result to the plan.
 fn with_result(mut plan: Value, said: String) -> Value {
     let said: Value = serde_json::from_str(&said).unwrap_or(Value::String(said));
     if let Some(child) = said.get("child") {
         plan["child"] = child.clone();
     }
-    // Whom the leader chose.
+    // If the request named no transferee, report the node that the leader chose.
     if let Some(to) = said.get("to").filter(|_| plan["to"].is_null()) {
         plan["to"] = to.clone();
     }
@@ -579,7 +580,7 @@ fn with_result(mut plan: Value, said: String) -> Value {
 
 fn order_failed(error: AdminError, dry_run: bool) -> Problem {
     let error = match error {
-        // A question that is not answered has changed nothing.
+        // A dry run changes nothing, so its outcome is known even without a reply.
         AdminError::Unknown { reason } if dry_run => AdminError::Refused { reason },
         error => error,
     };
@@ -618,7 +619,7 @@ fn order_failed(error: AdminError, dry_run: bool) -> Problem {
     }
 }
 
-/// A node that is named more than once.
+/// Returns the first node that occurs more than once.
 fn twice(nodes: &[NodeId]) -> Option<NodeId> {
     let mut seen = BTreeSet::new();
     nodes.iter().copied().find(|node| !seen.insert(*node))

@@ -1,15 +1,15 @@
-//! The web page: one document without outside assets, and the headers that keep it so.
+//! Serves the admin page as one self-contained HTML document, and sets the browser security headers.
 
 use axum::response::{IntoResponse, Response};
 use http::header::{self, HeaderName, HeaderValue};
 use std::sync::LazyLock;
 
-/// Files of the folder `page`, each with the line that stands for it in the document.
+/// Embeds files from the `page` directory, each paired with its placeholder line in `index.html`.
 macro_rules! parts {
     ($($name:literal),+) => { [$((concat!("@", $name, "@\n"), include_str!(concat!("page/", $name)))),+] };
 }
 
-/// The document, put together. `@NONCE@` stands where each reply puts its own number.
+/// The assembled page. Each response replaces `@NONCE@` with a new Content Security Policy nonce.
 static PAGE: LazyLock<String> = LazyLock::new(|| {
     let parts = parts![
         "style.css",
@@ -30,11 +30,11 @@ static PAGE: LazyLock<String> = LazyLock::new(|| {
     ];
     let document = include_str!("page/index.html").to_owned();
     let document = parts.into_iter().fold(document, |document, (line, text)| document.replace(line, text));
-    // Indentation and lines of comment are for people, and need not travel.
+    // Strip indentation and comment lines to reduce the page size.
     document.lines().map(str::trim_start).filter(|line| !line.starts_with("// ")).collect::<Vec<_>>().join("\n")
 });
 
-/// Headers of every reply of the program.
+/// The security headers of every response.
 const ALWAYS: [(HeaderName, HeaderValue); 5] = [
     (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
     (header::X_FRAME_OPTIONS, HeaderValue::from_static("DENY")),
@@ -43,7 +43,7 @@ const ALWAYS: [(HeaderName, HeaderValue); 5] = [
     (HeaderName::from_static("cross-origin-resource-policy"), HeaderValue::from_static("same-origin")),
 ];
 
-/// Adds what keeps a browser from reading a reply as something that it is not.
+/// Adds headers that prevent MIME sniffing, framing and cross-origin use of a response.
 pub(crate) fn secure(mut response: Response) -> Response {
     for (name, value) in ALWAYS {
         response.headers_mut().insert(name, value);
@@ -55,7 +55,7 @@ pub(crate) fn secure(mut response: Response) -> Response {
     response
 }
 
-/// It holds nothing of the cluster, so it is open to all.
+/// Serves the page. The page itself contains no cluster data, so it needs no authentication.
 pub(crate) async fn page() -> Response {
     let nonce = format!("{:032x}", rand::random::<u128>());
     let policy = format!(
@@ -66,7 +66,7 @@ pub(crate) async fn page() -> Response {
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    // Hexadecimal digits in fixed words are always a header's value.
+    // The conversion cannot fail, because the policy contains only printable ASCII.
     if let Ok(policy) = HeaderValue::from_str(&policy) {
         headers.insert(header::CONTENT_SECURITY_POLICY, policy);
     }

@@ -1,4 +1,4 @@
-//! The ring as all nodes together tell it, in the shapes that the API shows, and what is wrong with it.
+//! The cluster view: the state of all groups and nodes, combined from one poll of the nodes.
 
 use crate::load::{Load, NodeLoad, ReplicaLoad};
 use scatter_client::cache::{RingCache, RingView};
@@ -14,16 +14,16 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// How many voters a group should have when there are nodes enough.
+/// A group with fewer voters is reported as under-replicated if more nodes are available.
 const USUAL_VOTERS: usize = 3;
 
-/// How many entries a replica may be behind the others before that is worth a word.
+/// The number of unapplied entries above which a replica is reported as lagging.
 const LAGGING_SLOTS: u64 = 100_000;
 
-/// How long a group operation may hold a group before that is worth a word.
+/// The age above which a pending group operation is reported as stuck.
 const STUCK_MS: u64 = 30_000;
 
-/// Every kind of problem.
+/// All values of a problem's `kind`.
 pub const PROBLEM_KINDS: [&str; 13] = [
     "gap",
     "overlap",
@@ -40,23 +40,23 @@ pub const PROBLEM_KINDS: [&str; 13] = [
     SECURITY_PROBLEM_KINDS[2],
 ];
 
-/// Every state in which a node is shown.
+/// All values of a node's `state`.
 pub const NODE_STATES: [&str; 6] = ["joining", "alive", "draining", "drained", "unreachable", "dead"];
 
-/// `GET /v1/ring`.
+/// The response of `GET /v1/ring`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Ring {
     /// The cluster's configured name.
     pub cluster: String,
-    /// The cluster's id, once a node that has one answered.
+    /// The cluster ID, if any reachable node has joined the cluster.
     pub cluster_id: Option<String>,
-    /// In ring order.
+    /// The groups, in ring order.
     pub groups: Vec<Group>,
-    /// What is wrong.
+    /// The detected problems.
     pub problems: Vec<Problem>,
 }
 
-/// One group.
+/// A group's range, members and statistics.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[allow(missing_docs, reason = "the names are the documentation of the JSON")]
 pub struct Group {
@@ -68,31 +68,31 @@ pub struct Group {
     pub keys: u64,
     pub bytes: u64,
     pub ops_per_second: u64,
-    /// The group operation that holds the group, in words.
+    /// A human-readable description of the pending group operation.
     pub pending: Option<String>,
-    /// The same in its parts.
+    /// The pending group operation in structured form.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub operation: Option<Operation>,
 }
 
-/// The group operation that holds a group.
+/// A pending merge or repartition.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[allow(missing_docs, reason = "the names are the documentation of the JSON")]
 pub struct Operation {
-    /// The same on both sides.
+    /// The operation ID, which both groups share.
     pub id: String,
     /// `merge` or `repartition`.
     pub kind: &'static str,
-    /// Whether the group is the one that gains.
+    /// True if this group is the target of the transfer.
     pub gains: bool,
-    /// The group on the other side.
+    /// The other group in the transfer.
     pub other: String,
     pub moving: Range,
-    /// For how long the replica that leads has known of it.
+    /// The time since the leader learned of the operation, in milliseconds.
     pub age_ms: u64,
 }
 
-/// The versions of a group.
+/// A group's configuration version and range version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[allow(missing_docs, reason = "the names are the documentation of the JSON")]
 pub struct Epoch {
@@ -100,7 +100,7 @@ pub struct Epoch {
     pub range: u64,
 }
 
-/// An arc, its boundaries in hexadecimal; equal boundaries are the whole ring.
+/// A key range with hexadecimal boundaries. Equal boundaries denote the whole ring.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the names are the documentation of the JSON")]
 pub struct Range {
@@ -115,36 +115,36 @@ pub struct Member {
     pub node: String,
     /// `leader`, `follower` or `learner`.
     pub role: &'static str,
-    /// Whether its node answered.
+    /// True if the member's node replied to the poll.
     pub reachable: bool,
     pub address: String,
 }
 
-/// Something that is wrong.
+/// A problem detected in the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Problem {
     /// One of [`PROBLEM_KINDS`].
     pub kind: &'static str,
-    /// A sentence.
+    /// A human-readable description.
     pub text: String,
-    /// The group it is about.
+    /// The affected group.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
-    /// The node it is about.
+    /// The affected node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// When it was first seen, in milliseconds since 1970.
+    /// The Unix time in milliseconds at which the problem was first seen.
     pub since_ms: u64,
 }
 
-/// `GET /v1/nodes`.
+/// The response of `GET /v1/nodes`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Nodes {
-    /// By id.
+    /// The nodes, sorted by ID.
     pub nodes: Vec<Node>,
 }
 
-/// One node.
+/// A node's addresses, state, load and replicas.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[allow(missing_docs, reason = "the names are the documentation of the JSON")]
 pub struct Node {
@@ -152,14 +152,14 @@ pub struct Node {
     pub peer: String,
     pub http: String,
     pub zone: String,
-    /// One of [`NODE_STATES`]: `unreachable` if it did not answer here.
+    /// One of [`NODE_STATES`]. `unreachable` means that the node did not reply to the admin server.
     pub state: &'static str,
-    /// `None` if the node does not answer or does not measure its load.
+    /// The node's load, or `None` if the node is unreachable or does not measure load.
     pub load: Option<Load>,
     pub replicas: Vec<Replica>,
 }
 
-/// One replica.
+/// A replica's role, log progress and load.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[allow(missing_docs, reason = "the names are the documentation of the JSON")]
 pub struct Replica {
@@ -175,7 +175,7 @@ pub struct Replica {
     pub load: ReplicaLoad,
 }
 
-/// `GET /v1/groups/{id}`: the group with its replicas and its problems.
+/// The response of `GET /v1/groups/{id}`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[allow(missing_docs, reason = "the names are the documentation of the JSON")]
 pub struct GroupDetail {
@@ -185,39 +185,39 @@ pub struct GroupDetail {
     pub problems: Vec<Problem>,
 }
 
-/// `GET /v1/lookup`.
+/// The response of `GET /v1/lookup`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[allow(missing_docs, reason = "the names are the documentation of the JSON")]
 pub struct Lookup {
-    /// The key; bytes that are no UTF-8 are percent-encoded.
+    /// The key, percent-encoded if it is not valid UTF-8.
     pub key: String,
-    /// The part of the key that decides where it lies.
+    /// The key prefix whose hash determines the key's place on the ring.
     pub partition: String,
-    /// In hexadecimal.
+    /// The key's ring position, in hexadecimal.
     pub position: String,
-    /// The owner, if one is known.
+    /// The group that owns the key, if known.
     pub group: Option<String>,
     pub leader: Option<String>,
     pub members: Vec<Member>,
-    /// How many nodes are asked until the owner's leader is found by somebody who knows one node and no more; `None`
-    /// without an owner.
+    /// The worst-case number of nodes that a client with an empty cache contacts to reach the owner's leader. `None` if
+    /// the owner is unknown.
     pub hops: Option<u32>,
 }
 
-/// Everything at one moment.
+/// The state of the cluster according to one poll of all nodes.
 #[derive(Clone, Debug)]
 pub struct Picture {
     survey: Survey,
-    /// What is believed once everybody was heard.
+    /// The routing table merged from the descriptors of all nodes.
     view: Arc<RingView>,
-    /// The groups of which something is to be shown.
+    /// The groups to show.
     descriptors: BTreeMap<GroupId, Arc<Descriptor>>,
-    /// The nodes that are members of them.
+    /// The nodes that are members of at least one group in `descriptors`.
     members: BTreeSet<NodeId>,
-    /// Where each group's replicas are found: who told of them, and their place in what it told.
+    /// The replicas of each group, as a node and an index into that node's replica list.
     places: BTreeMap<GroupId, Vec<(NodeId, usize)>>,
     loads: Arc<BTreeMap<NodeId, NodeLoad>>,
-    /// Every position has a known owner, so `members` is complete.
+    /// True if every position has a known owner, which means that `members` is complete.
     is_covered: bool,
     /// The nodes that were draining when they stopped.
     departed: BTreeSet<NodeId>,
@@ -225,10 +225,10 @@ pub struct Picture {
 }
 
 impl Picture {
-    /// Puts together what everybody said.
+    /// Builds the view from the nodes' replies and detects problems.
     #[must_use]
     pub fn new(cluster: &str, survey: Survey) -> Self {
-        // The cache's own rules say whose news is newer.
+        // Use the client's ring cache to select the newest version of each descriptor.
         let cache = RingCache::default();
         for description in survey.descriptions.values() {
             cache.learn(&description.descriptors);
@@ -265,14 +265,14 @@ impl Picture {
         picture
     }
 
-    /// The same with further problems.
+    /// Adds problems that were detected elsewhere.
     #[must_use]
     pub fn with_problems(mut self, problems: Vec<Problem>) -> Self {
         self.ring.problems.extend(problems);
         self
     }
 
-    /// The same with the load of the nodes that report it.
+    /// Adds the load that the nodes reported.
     pub(crate) fn with_loads(self, loads: Arc<BTreeMap<NodeId, NodeLoad>>) -> Self {
         Self { loads, ..self }
     }
@@ -282,7 +282,7 @@ impl Picture {
         Self { departed, ..self }
     }
 
-    /// Says of each problem since when it is known: what was wrong in the picture before as well keeps its time.
+    /// Sets `since_ms` of each problem. A problem that also exists in the previous view keeps its original time.
     #[must_use]
     pub fn dated(mut self, before: Option<&Self>, now_ms: u64) -> Self {
         let name = |problem: &Problem| (problem.kind, problem.group.clone(), problem.node.clone());
@@ -294,32 +294,32 @@ impl Picture {
         self
     }
 
-    /// The ring.
+    /// Returns the response of `GET /v1/ring`.
     #[must_use]
     pub const fn ring(&self) -> &Ring {
         &self.ring
     }
 
-    /// What is believed of the ring.
+    /// Returns the merged routing table.
     #[must_use]
     pub const fn view(&self) -> &Arc<RingView> {
         &self.view
     }
 
-    /// What is known of a group.
+    /// Returns the descriptor of a current group.
     #[must_use]
     pub fn descriptor(&self, group: GroupId) -> Option<&Arc<Descriptor>> {
         self.descriptors.get(&group)
     }
 
-    /// What is known of a group that somebody may still have a replica of, though others claim what it had.
+    /// Returns the descriptor of a current group, or of a superseded group that still has a replica.
     #[must_use]
     pub fn left_of(&self, group: GroupId) -> Option<&Arc<Descriptor>> {
         let left = self.replicas(group).any(|(_, replica)| replica.role != ReplicaRole::Merged);
         self.descriptor(group).or_else(|| self.view.group(group).filter(|_| left))
     }
 
-    /// Where a node is reached by its peers.
+    /// Returns a node's peer address.
     #[must_use]
     pub fn peer_address(&self, node: NodeId) -> Option<String> {
         self.info(node).map(|info| info.peer_address.clone()).filter(|address| !address.is_empty()).or_else(|| {
@@ -328,12 +328,12 @@ impl Picture {
         })
     }
 
-    /// All groups.
+    /// Returns the descriptors of all current groups.
     pub fn descriptors(&self) -> impl Iterator<Item = &Arc<Descriptor>> {
         self.descriptors.values()
     }
 
-    /// The ids of all nodes.
+    /// Returns the IDs of all known nodes.
     #[must_use]
     pub fn node_ids(&self) -> BTreeSet<NodeId> {
         let mut ids: BTreeSet<NodeId> = self.survey.descriptions.keys().copied().collect();
@@ -342,8 +342,8 @@ impl Picture {
         ids
     }
 
-    /// How a node is: as it says itself, else as others say. A node that nobody can tell of and that does not answer is
-    /// suspected.
+    /// Returns the state that a node reported, or its gossip state if it did not reply. An unreachable node is
+    /// `Suspect` if gossip considers it alive or does not know it.
     #[must_use]
     pub fn state(&self, node: NodeId) -> Option<NodeState> {
         let own = self.survey.descriptions.get(&node).map(|description| description.node.state);
@@ -352,37 +352,38 @@ impl Picture {
         own.or_else(|| heard().map(not_alive)).or_else(|| self.survey.unreached.get(&node).map(|_| NodeState::Suspect))
     }
 
-    /// Whether other nodes hear the node, or have not made up their minds yet, although it may not have answered here.
+    /// True if gossip knows the node and has not declared it dead. The node may still be unreachable from the admin
+    /// server.
     #[must_use]
     pub fn is_heard(&self, node: NodeId) -> bool {
         self.survey.hearsay.get(&node).is_some_and(|info| info.state != NodeState::Dead)
     }
 
-    /// Whether anybody has heard of a node since it started itself.
+    /// True if any polled node has a gossip entry for `node`. Gossip entries do not survive restarts.
     #[must_use]
     pub fn has_word_of(&self, node: NodeId) -> bool {
         self.survey.hearsay.contains_key(&node)
     }
 
-    /// Whether the time was over before every node was asked.
+    /// True if the poll timed out before all nodes were contacted.
     #[must_use]
     pub const fn is_incomplete(&self) -> bool {
         self.survey.incomplete
     }
 
-    /// Whether a node did not answer and nobody else hears it either.
+    /// True if the node did not reply, and gossip considers it dead or does not know it.
     #[must_use]
     pub fn is_gone(&self, node: NodeId) -> bool {
         !self.survey.descriptions.contains_key(&node) && !self.is_heard(node)
     }
 
-    /// Who leads a group, if somebody says so.
+    /// Returns the node that reports itself as the group's leader.
     #[must_use]
     pub fn leader_of(&self, group: GroupId) -> Option<NodeId> {
         self.leader(group).map(|(node, _)| node)
     }
 
-    /// Why nobody can carry out an order to a group: nobody says that it leads, and too few answer to make somebody a leader.
+    /// Returns an explanation if the group has no leader and too few reachable voters to elect a leader.
     #[must_use]
     pub fn out_of_action(&self, descriptor: &Descriptor) -> Option<String> {
         let group = descriptor.group;
@@ -391,26 +392,27 @@ impl Picture {
         lost.then(|| format!("only {answering} of {voters} voters of group {group} answer, and nobody leads it"))
     }
 
-    /// How many voters of a group answered, and how many there are.
+    /// Returns the number of reachable voters and the total number of voters.
     fn answering_voters(&self, descriptor: &Descriptor) -> (usize, usize) {
         let answers = |node| self.survey.descriptions.contains_key(&node);
         let voters = || descriptor.configuration.voters();
         (voters().filter(|member| answers(member.node)).count(), voters().count())
     }
 
-    /// The nodes that answered.
+    /// Returns the nodes that replied to the poll.
     pub fn answering(&self) -> impl Iterator<Item = NodeId> {
         self.survey.descriptions.keys().copied()
     }
 
-    /// The last slot of a group that a node knows decided, if it answered and has the group's data.
+    /// Returns the last slot that the node's replica knows to be decided. Returns `None` if the node is unreachable or
+    /// has no data of the group.
     #[must_use]
     pub fn known_decided(&self, node: NodeId, group: GroupId) -> Option<Slot> {
         let mut replicas = self.replicas(group);
         replicas.find(|(host, replica)| *host == node && replica.applied > Slot(0)).map(|(_, replica)| replica.decided)
     }
 
-    /// The replica of a group that knows most decided and has its data, whether it votes or not.
+    /// Returns the replica with the highest decided slot among the voters and learners that have data.
     #[must_use]
     pub fn most_decided(&self, group: GroupId) -> Option<(ReplicaName, Slot)> {
         let holds = self
@@ -420,11 +422,16 @@ impl Picture {
         Some((ReplicaName { group, node, incarnation: replica.incarnation }, replica.decided))
     }
 
-    /// What others know of a range that a replica of a lost group takes for the group's, at some version: the group's own later range, and groups that
-    /// have a part of it, or of what the replicas `beside` it have, which it may yet turn out to have taken over.
+    /// Returns the range claims that the recovery of `group` must take into account.
+    ///
+    /// `range` and `known` are the group's range and range version according to the surviving replica. The claims
+    /// include the group's own newer range, if any, and every other group that overlaps `range` or `beside`. `beside`
+    /// holds the ranges of all replicas on the survivor's node, because `group` may turn out to have taken these ranges
+    /// over.
     ///
     /// # Errors
-    /// A group that owned a part of it later, has no majority without the `lost`, and has data left: it would have to be recovered first.
+    /// Returns the ID of a group that must be recovered first. Such a group owned part of `range` more recently, has no
+    /// majority without the `lost` nodes, and still has data.
     pub fn owned_since(
         &self,
         group: GroupId,
@@ -434,7 +441,7 @@ impl Picture {
     ) -> Result<Vec<Claim>, GroupId> {
         let own = self.view.group(group).filter(|newest| newest.range_version > known);
         let mut claims: Vec<Claim> = own.map(|newest| Claim::of(newest.link(), true)).into_iter().collect();
-        // What it has taken over since is its own.
+        // Skip a group whose range `group` has since taken over completely.
         let was_taken = |other: &Descriptor| {
             own.is_some_and(|own| own.range_version > other.range_version && own.range.encloses(&other.range))
         };
@@ -449,7 +456,8 @@ impl Picture {
             if meets || beside.iter().any(|beside| other.range.overlaps(beside)) {
                 claims.push(Claim::of(other.link(), lives));
             }
-            // What is left of it must have had its range later than this one: else each of two might wait for the other.
+            // Require surviving data with a newer range version. Otherwise two groups could each wait for the other's
+            // recovery.
             let has_data = || {
                 let had_later = |replica: &ReplicaInfo| replica.applied > Slot(0) && replica.range_version > known;
                 self.replicas(other.group)
@@ -462,27 +470,27 @@ impl Picture {
         Ok(claims)
     }
 
-    /// Whether a node has a replica of a group, if it answered.
+    /// Returns whether the node hosts a replica of `group`, or `None` if the node is unreachable.
     #[must_use]
     pub fn hosts(&self, node: NodeId, group: GroupId) -> Option<bool> {
         let replicas = &self.survey.descriptions.get(&node)?.node.replicas;
         Some(replicas.iter().any(|replica| replica.group == group && replica.role != ReplicaRole::Merged))
     }
 
-    /// How many replicas a node hosts, if it answered.
+    /// Returns the number of replicas on a node, or 0 if the node is unreachable.
     #[must_use]
     pub fn replica_count(&self, node: NodeId) -> usize {
         self.survey.descriptions.get(&node).map_or(0, |description| description.node.replicas.len())
     }
 
-    /// All nodes, except those that have left the cluster.
+    /// Returns all nodes that have not left the cluster.
     #[must_use]
     pub fn nodes(&self) -> Nodes {
         let shown = self.node_ids().into_iter().filter(|id| !self.has_left(*id));
         Nodes { nodes: shown.map(|id| self.node(id)).collect() }
     }
 
-    /// Whether a node is not missed, and was drained, has a successor at its address or is unknown to gossip.
+    /// True if the node no longer matters and was drained, was replaced at its address, or is unknown to gossip.
     fn has_left(&self, node: NodeId) -> bool {
         let has_successor = |info: &NodeInfo| {
             self.survey.descriptions.values().any(|other| other.node.peer_address == info.peer_address)
@@ -491,8 +499,10 @@ impl Picture {
             && (self.departed.contains(&node) || self.survey.hearsay.get(&node).is_none_or(has_successor))
     }
 
-    /// Whether a node may be alive or needed. Gossip forgets the dead when all nodes restart, but outdated descriptors
-    /// still name them. Such a node matters only if it may belong to an unknown group.
+    /// True if the node may be alive or may still be needed.
+    ///
+    /// Gossip forgets dead nodes when all nodes restart, but stale descriptors still name them. Such a node matters
+    /// only while the ring has a gap, because the node may belong to the missing group.
     fn is_missed(&self, node: NodeId) -> bool {
         self.is_member(node) || !self.is_gone(node) || !(self.has_word_of(node) || self.is_covered)
     }
@@ -501,7 +511,7 @@ impl Picture {
         self.members.contains(&node)
     }
 
-    /// One group with its replicas.
+    /// Returns a group with its replicas and problems.
     #[must_use]
     pub fn group_detail(&self, group: GroupId) -> Option<GroupDetail> {
         let descriptor = self.descriptor(group)?;
@@ -514,7 +524,7 @@ impl Picture {
         })
     }
 
-    /// Where a key lies.
+    /// Returns the position and owner of a key.
     #[must_use]
     pub fn lookup(&self, key: &Key) -> Lookup {
         let position = key.position();
@@ -531,7 +541,7 @@ impl Picture {
         }
     }
 
-    /// The most nodes asked from any start by somebody who knows that one node and no more.
+    /// Returns the maximum number of nodes that a lookup contacts, over all possible starting nodes.
     fn hops(&self, owner: &Descriptor, position: &Position) -> u32 {
         let leader = self.leader(owner.group).map(|(node, _)| node);
         self.survey.descriptions.keys().map(|start| self.hops_from(*start, leader, position)).max().unwrap_or(0)
@@ -541,7 +551,7 @@ impl Picture {
         let (mut hops, mut node, mut search) = (1, start, Search::new(position.clone()));
         while Some(node) != leader {
             let Some(told) = self.survey.descriptions.get(&node) else { break };
-            // The search does not know that the start was asked.
+            // Skip the starting node, because `search` does not know that it was already contacted.
             let Some(next) = std::iter::from_fn(|| pointed_to(told, &mut search)).find(|next| *next != start) else {
                 break;
             };
@@ -562,7 +572,7 @@ impl Picture {
         places.map(|(node, place)| (*node, &self.survey.descriptions[node].node.replicas[*place]))
     }
 
-    /// The replica that leads; if several believe so, the one with the highest ballot is right.
+    /// Returns the leader's replica. If several replicas claim leadership, the highest ballot wins.
     fn leader(&self, group: GroupId) -> Option<(NodeId, &ReplicaInfo)> {
         let leaders = self.replicas(group).filter(|(_, replica)| replica.role == ReplicaRole::Leader);
         leaders.max_by_key(|(_, replica)| replica.ballot)
@@ -570,7 +580,7 @@ impl Picture {
 
     fn group(&self, descriptor: &Descriptor) -> Group {
         let leader = self.leader(descriptor.group);
-        // Without a leader, whoever applied most knows best.
+        // Without a leader, take the statistics from the replica with the highest applied slot.
         let figures = leader.or_else(|| self.replicas(descriptor.group).max_by_key(|(_, replica)| replica.applied));
         let figures = figures.map(|(_, replica)| replica);
         let leader = leader.map(|(node, _)| node);
@@ -649,7 +659,7 @@ impl Picture {
         }
     }
 
-    /// Gaps between arcs, and arcs that overlap.
+    /// Detects gaps and overlaps between adjacent key ranges.
     fn find_holes(&self, problems: &mut Vec<Problem>) {
         let order = self.in_ring_order();
         for (index, descriptor) in order.iter().enumerate() {
@@ -660,7 +670,8 @@ impl Picture {
                 continue;
             }
             if !alone && range.contains(&next.range.start) {
-                // While positions move both sides may claim them for a moment; one of them is sealed.
+                // During a range transfer both groups may briefly claim the range. This is safe because the source has
+                // sealed it.
                 if self.is_held(descriptor.group) || self.is_held(next.group) {
                     continue;
                 }
@@ -678,7 +689,7 @@ impl Picture {
         }
     }
 
-    /// What holds a group, as its leader sees it, or without one whoever does.
+    /// Returns the group's pending operation as reported by the leader, or else by any other replica.
     fn pending(&self, group: GroupId) -> Option<&PendingInfo> {
         let leader = self.leader(group).map(|(_, replica)| replica);
         let mut replicas = leader.into_iter().chain(self.replicas(group).map(|(_, replica)| replica));
@@ -717,8 +728,8 @@ impl Picture {
     }
 }
 
-/// Groups whose claims stand, and others that somebody leads: either their news has not reached everybody, or two groups
-/// claim the same. A group that was merged away and is still in somebody's memory is neither.
+/// Selects the groups to show: the current range owners, and any other group that has a leader. A superseded group with
+/// a leader indicates a delayed descriptor or a real overlap. Stale descriptors of merged groups are omitted.
 fn shown_groups(view: &RingView, survey: &Survey) -> BTreeMap<GroupId, Arc<Descriptor>> {
     let replicas = survey.descriptions.values().flat_map(|description| &description.node.replicas);
     let led: BTreeSet<GroupId> =
@@ -727,7 +738,7 @@ fn shown_groups(view: &RingView, survey: &Survey) -> BTreeMap<GroupId, Arc<Descr
     view.routes().iter().chain(others).map(|descriptor| (descriptor.group, Arc::clone(descriptor))).collect()
 }
 
-/// The next node of a search that goes by one node's description.
+/// Returns the node that `search` would contact next, given the descriptors of one node.
 fn pointed_to(told: &Description, search: &mut Search) -> Option<NodeId> {
     let mut descriptors: Vec<&Descriptor> = told.descriptors.iter().collect();
     descriptors.sort_by_key(|descriptor| std::cmp::Reverse(hint_rank(search.position(), descriptor)));
@@ -789,7 +800,7 @@ const fn state(state: NodeState) -> &'static str {
     }
 }
 
-/// Bytes as text; what is no UTF-8, and the percent sign where anything is encoded, is percent-encoded.
+/// Returns valid UTF-8 unchanged. Otherwise percent-encodes `%`, control characters and all non-ASCII bytes.
 fn readable(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) => text.to_owned(),

@@ -1,12 +1,10 @@
-//! Unsafe recovery: a group that has lost its majority for good goes on with its survivors, as another group.
+//! Unsafe recovery: replaces a group that has permanently lost its majority with a new group of the surviving voters.
 //!
-//! ```text
-//! picture --> who is left, who is condemned, what may be lost          (a dry run ends here)
-//!         --> every node that answers: listen to the condemned no more (each survivor must confirm)
-//!         --> the survivor that knows most: go on                      --> the new group's id
-//! ```
+//! 1. Plan the recovery: determine the survivors, the nodes to fence and the possible data loss. A dry run stops here.
+//! 2. Instruct all reachable nodes to fence the lost voters. Every survivor must confirm.
+//! 3. Instruct the *base*, the survivor with the highest decided slot, to create the new group.
 //!
-//! What was ordered, and what came of it, is in the history; the group keeps its own record of it in its replicated state.
+//! The recovery is recorded in the admin server's history and in the group's replicated state.
 
 use crate::orders::see_through;
 use crate::picture::{Picture, shown_range};
@@ -26,13 +24,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long nodes that are started together are given to be heard.
+/// The time that nodes get to appear in gossip after a restart of the whole cluster.
 const STARTS_FOR: Duration = Duration::from_secs(60);
 
-/// How long the base is given to fetch what it lacks before it is asked again.
+/// The retry delay while the base is fetching missing log entries.
 const FETCH_PAUSE: Duration = Duration::from_millis(200);
 
-/// How long a node may take to note whom it is not to listen to.
+/// The timeout of a fencing request.
 const CONDEMN_LIMIT: Duration = Duration::from_secs(5);
 
 /// The body of `POST /v1/recover`.
@@ -40,38 +38,38 @@ const CONDEMN_LIMIT: Duration = Duration::from_secs(5);
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct RecoverBody {
     group: Option<String>,
-    /// The nodes that are left; without it all voters that answer.
+    /// The surviving voters. Defaults to all reachable voters.
     survivors: Option<Vec<String>>,
-    /// Says that whoever orders it knows what may be lost.
+    /// True if the operator accepts the possible data loss.
     #[serde(rename = "unsafe")]
     is_unsafe: bool,
 }
 
-/// What a recovery would do.
+/// The plan of a recovery.
 struct Plan {
     group: GroupId,
     survivors: Vec<NodeId>,
     condemned: Vec<NodeId>,
-    /// The survivor that knows most decided.
+    /// The survivor with the highest decided slot.
     base: NodeId,
-    /// Who is told whom not to listen to.
+    /// The reachable nodes, which all receive the fencing request.
     listeners: Vec<NodeId>,
-    /// What others know of the ring around the group.
+    /// The known range claims in and around the group's range.
     claims: Vec<Claim>,
-    /// The newest version of the group's configuration, and who votes in it as far as is known.
+    /// The newest known configuration version, to which `voters` belongs.
     configuration_version: ConfigurationVersion,
     voters: Vec<NodeId>,
-    /// Who knows most decided, whether it votes or not.
+    /// The voter or learner with the highest decided slot.
     ahead: Option<(ReplicaName, Slot)>,
-    /// How long the base has been up, if it says so.
+    /// The uptime of the base, if reported.
     up: Option<Duration>,
-    /// The base understands more than the bare order.
+    /// True if the base's release supports [`RecoveryOrder`]. Older releases accept only a list of survivors.
     is_told_more: bool,
-    /// Those of them that tell the base what it does not know.
+    /// The live claims that overlap the base's range and are at least as recent.
     news: Vec<Claim>,
 }
 
-/// Has a group go on with its survivors.
+/// Handles `POST /v1/recover`.
 pub(crate) async fn recover(
     State(admin): State<Arc<Admin>>,
     Order { dry_run, body }: Order<RecoverBody>,
@@ -105,11 +103,12 @@ pub(crate) async fn recover(
     Ok(document(&answer))
 }
 
-/// What is to be done, if anything is.
+/// Validates the survivors and builds the plan. Fails if recovery is unnecessary or impossible.
 fn plan(picture: &Picture, group: GroupId, named: Option<BTreeSet<NodeId>>) -> Result<Plan, Problem> {
     let descriptor = picture.left_of(group).ok_or_else(|| unknown_group(group))?;
     let all = descriptor.configuration.voters().map(|member| member.node);
-    // Who says that it has no part in the group has left it by a change that nobody else may know of any more.
+    // Exclude reachable nodes without a replica. Such a node was removed by a membership change that the survivors may
+    // have missed.
     let voters: BTreeSet<NodeId> = all.filter(|node| picture.hosts(*node, group) != Some(false)).collect();
     let answering: BTreeSet<NodeId> = picture.answering().collect();
     let left: BTreeSet<NodeId> = voters.intersection(&answering).copied().collect();
@@ -154,14 +153,15 @@ fn plan(picture: &Picture, group: GroupId, named: Option<BTreeSet<NodeId>>) -> R
     })
 }
 
-/// Whoever is condemned gives up its id, and all its other groups with it: not while anybody may hear it.
+/// Rejects the recovery while a node to be fenced may still be alive. A fenced node loses its ID, and with it the
+/// replicas of all its other groups.
 fn refuse_too_early(picture: &Picture, plan: &Plan) -> Result<(), Problem> {
     if let Some(heard) = plan.condemned.iter().find(|node| picture.is_heard(**node)) {
         return Err(conflict_for_now(format!(
             "node {heard} does not answer here, but others have not given it up: make sure that it is gone, and wait until it is dead"
         )));
     }
-    // After a start of all nodes those that are slow have been heard by nobody yet.
+    // After a restart of the whole cluster, a node that starts slowly has no gossip entry yet.
     let unheard = plan.condemned.iter().find(|node| !picture.has_word_of(**node));
     if let Some(unheard) = unheard.filter(|_| plan.up.is_some_and(|up| up < STARTS_FOR)) {
         return Err(conflict_for_now(format!(
@@ -175,13 +175,13 @@ fn refuse_too_early(picture: &Picture, plan: &Plan) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Adds to the plan what others know of the range that the base takes for the group's, and what of that is news to it.
+/// Fetches the base's status, and adds the claims that affect the base's range to the plan.
 async fn ask_base(admin: &Admin, picture: &Picture, plan: &mut Plan) -> Result<(), Problem> {
     let told = admin.told(plan.base, admin.survey).await;
     let told = told.ok_or_else(|| conflict_for_now(format!("node {} does not answer", plan.base)))?;
     plan.is_told_more = told.version.is_some();
     plan.up = told.up_ms.map(Duration::from_millis);
-    // What has no range here has no data, and the base will refuse.
+    // A replica without a range has no data, so the base will reject the recovery.
     let Some((range, version)) = told.range(plan.group) else { return Ok(()) };
     let claims =
         picture.owned_since(plan.group, (&range, version), &told.ranges(), &plan.condemned).map_err(|owner| {
@@ -201,7 +201,7 @@ async fn ask_base(admin: &Admin, picture: &Picture, plan: &mut Plan) -> Result<(
     Ok(())
 }
 
-/// The plan as whoever orders it sees it.
+/// Returns the plan as JSON for the operator.
 fn shown(picture: &Picture, plan: &Plan, dry_run: bool) -> Value {
     let names = |nodes: &[NodeId]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>();
     let decided = picture.known_decided(plan.base, plan.group).unwrap_or(Slot(0));
@@ -222,13 +222,13 @@ fn shown(picture: &Picture, plan: &Plan, dry_run: bool) -> Value {
     })
 }
 
-/// A part of the ring that a group has had since the base last heard.
+/// Returns a claim as an element of the response's `owned_since` list.
 fn owned(claim: &Claim) -> Value {
     json!({ "group": claim.group.to_string(), "range": shown_range(&claim.range) })
 }
 
 impl Plan {
-    /// What the base is told, or asked.
+    /// Builds the request for the base. If `asks_for` is set, the base only checks whether the recovery can proceed.
     fn order(&self, asks_for: Option<Vec<NodeId>>) -> RecoveryOrder {
         RecoveryOrder {
             survivors: self.survivors.clone(),
@@ -243,14 +243,14 @@ impl Plan {
 
 async fn carry_out(client: &Client, plan: Plan, limit: Duration) -> Result<String, AdminError> {
     if plan.is_told_more {
-        // What it refuses is refused before anybody is condemned.
+        // Check with the base first, so that no node is fenced for a recovery that the base would reject.
         let until = Instant::now() + limit / 2;
         let ask = || {
             let order = plan.order(Some(plan.condemned.clone()));
             client.recover_beside(plan.base, plan.group, order, Some(CONDEMN_LIMIT.min(limit)))
         };
         while let Err(refused) = ask().await {
-            // It fetches what it lacks.
+            // `Sealed` means that the base is still fetching missing entries.
             let waits = matches!(&refused, AdminError::Refused { reason: Reason::Sealed { .. } });
             if !waits || Instant::now() >= until {
                 return Err(refused);

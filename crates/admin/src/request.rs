@@ -1,4 +1,4 @@
-//! An order as it comes in: whether it only asks, and its body.
+//! Parsing of query parameters, IDs, positions and JSON bodies.
 
 use crate::routes::{malformed, parameters};
 use axum::body::Bytes;
@@ -7,9 +7,9 @@ use axum::response::{IntoResponse, Response};
 use scatter_service::Problem;
 use serde::de::DeserializeOwned;
 
-/// What every order brings.
+/// An extractor for the `dry_run` parameter and the JSON body of an admin operation.
 pub(crate) struct Order<T> {
-    /// It only asks what would be done.
+    /// True if the operation should only be validated and planned.
     pub(crate) dry_run: bool,
     pub(crate) body: T,
 }
@@ -24,7 +24,7 @@ impl<S: Send + Sync, T: DeserializeOwned + Default> FromRequest<S> for Order<T> 
     }
 }
 
-/// Reads `?dry_run=`.
+/// Parses the `dry_run` query parameter.
 fn parameters_of(query: Option<&str>) -> Result<bool, Problem> {
     match parameters(query, &["dry_run"])?.pop() {
         None => Ok(false),
@@ -36,7 +36,7 @@ fn parameters_of(query: Option<&str>) -> Result<bool, Problem> {
     }
 }
 
-/// Reads a JSON body; an empty one takes the defaults.
+/// Parses a JSON object. An empty body yields the default values.
 fn read<T: DeserializeOwned + Default>(body: &[u8]) -> Result<T, Problem> {
     match body.trim_ascii_start().first() {
         None => return Ok(T::default()),

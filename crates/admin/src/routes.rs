@@ -1,4 +1,4 @@
-//! The JSON routes: questions about the ring. [`crate::orders`] takes the orders.
+//! The route table and the handlers of the read-only JSON routes.
 
 use crate::events::{self, Feed, MOST_LISTENERS};
 use crate::health;
@@ -31,58 +31,59 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-/// How many times as long as a picture the answers of the nodes about their policies are good.
+/// Policy decisions are cached for this multiple of `admin.keep_ms`.
 const POLICIES_KEPT: u32 = 4;
 
-/// How many nodes are asked at once for their status.
+/// The maximum number of concurrent status requests in one poll.
 pub(crate) const ASKED_AT_ONCE: usize = 16;
 
-/// How many pages of keys are read at once.
+/// The maximum number of concurrent key scans.
 const MOST_SCANS: usize = 8;
 
-/// The memory for pages of keys that are being sent.
+/// The memory budget for scan pages that have not been sent yet.
 const UNSENT_PAGE_BYTES: usize = 16 << 20;
 
-/// What the routes work on.
+/// The state shared by all request handlers.
 pub struct Admin {
     cluster: String,
     pub(crate) client: Client,
     scans: Scans<ClientBackend>,
     pub(crate) survey: Duration,
     pub(crate) keep: Duration,
-    /// The nodes' last word on their health, and when it came.
+    /// The cached health report and the time when it was built.
     pub(crate) health: Mutex<Option<(Instant, Health)>>,
     pub(crate) guard: Guard,
     pub(crate) statuses: Mutex<Statuses>,
     pub(crate) order: Duration,
     history: std::sync::Mutex<History>,
     feed: std::sync::Mutex<Feed>,
-    /// A seat for each that listens to events.
+    /// One permit per open event stream.
     pub(crate) listeners: Budget,
     pub(crate) shutdown: Shutdown,
-    /// Held by who looks whether a node can be spared, until it is known to be emptied: two who look at once would each count on
-    /// the other's.
+    /// Serializes drains, from the capacity check until the node is draining. Two concurrent drains could otherwise
+    /// each rely on the other's node.
     pub(crate) sparing: Mutex<()>,
-    /// When the nodes were asked what their policies decided.
+    /// When the nodes were last polled for policy decisions.
     policies_asked: Mutex<Option<Instant>>,
-    /// Who finds it too old takes the next one while the others wait for it.
+    /// The cached poll. The request that finds it expired polls while holding the lock, so concurrent requests share
+    /// one poll.
     last: Mutex<Option<Look>>,
 }
 
-/// A look at the whole ring.
+/// The result of one poll of all nodes.
 #[derive(Clone)]
 pub(crate) struct Look {
     pub(crate) picture: Arc<Picture>,
-    /// When it was taken, in milliseconds since 1970.
+    /// The Unix time of the poll, in milliseconds.
     pub(crate) at_ms: u64,
-    /// How long it took to ask the nodes and to put together what they said.
+    /// The time taken to poll the nodes and build the view.
     pub(crate) took: Duration,
-    /// When it was taken, unless the next question needs a new one.
+    /// When the result was cached, or `None` after invalidation.
     fresh: Option<Instant>,
 }
 
 impl Admin {
-    /// Asks through `client`; whoever listens to events is let go when `shutdown` is requested.
+    /// Creates the server state. `shutdown` closes the open event streams.
     #[must_use]
     pub fn new(client: Client, settings: &AdminProgramSettings, guard: Guard, shutdown: Shutdown) -> Self {
         Self {
@@ -111,17 +112,17 @@ impl Admin {
         }
     }
 
-    /// What happened. A panic of somebody who held it leaves nothing half done.
+    /// Locks the history. Lock poisoning is ignored, because a panic cannot leave the history inconsistent.
     pub(crate) fn history(&self) -> MutexGuard<'_, History> {
         self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The last events.
+    /// Locks the event feed.
     pub(crate) fn feed(&self) -> MutexGuard<'_, Feed> {
         self.feed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks the nodes what their policies decided. Who does not answer has not told.
+    /// Adds the policy decisions of all reachable nodes to the history, unless the nodes were polled recently.
     pub(crate) async fn ask_policies(&self) {
         let mut asked = self.policies_asked.lock().await;
         if asked.is_some_and(|at| at.elapsed() <= self.keep * POLICIES_KEPT) {
@@ -141,7 +142,7 @@ impl Admin {
         self.look().await.picture
     }
 
-    /// The last look, if it is not too old, or a new one.
+    /// Returns the cached poll, or polls all nodes if the cache has expired.
     pub(crate) async fn look(&self) -> Look {
         let mut last = self.last.lock().await;
         if let Some(look) = &*last
@@ -163,7 +164,7 @@ impl Admin {
         look
     }
 
-    /// Has the next question asked anew: an order may have changed the answer.
+    /// Invalidates the cached poll. Admin operations call this before validation and after completion.
     pub(crate) async fn forget(&self) {
         if let Some(look) = &mut *self.last.lock().await {
             look.fresh = None;
@@ -171,13 +172,13 @@ impl Admin {
     }
 }
 
-/// What is read of a node's status.
+/// The policy decisions in a node's status document.
 #[derive(serde::Deserialize)]
 struct Told {
     policy: Vec<Decision>,
 }
 
-/// The routes, each with the right that it takes.
+/// Returns the routes, each with its required permission.
 pub fn routes(admin: Arc<Admin>) -> Routes {
     Routes::default()
         .route("/", Need::Nothing, get(page::page))
@@ -185,7 +186,7 @@ pub fn routes(admin: Arc<Admin>) -> Routes {
         .route("/v1/nodes", Need::Status, get(nodes))
         .route("/v1/health", Need::Status, get(health::health))
         .route("/v1/lookup", Need::Status, get(lookup))
-        // Its keys are judged like those of any scan.
+        // The handler authorizes the requested keys, as for any other scan.
         .route("/v1/keys", Need::Nothing, get(keys))
         .route("/v1/groups/{id}", Need::Status, get(group))
         .route("/v1/operations", Need::Status, get(operations))
@@ -202,7 +203,7 @@ pub fn routes(admin: Arc<Admin>) -> Routes {
         .with_state(admin)
 }
 
-/// A page of keys, as a gateway lists them.
+/// Lists a page of keys, in the same format as a gateway.
 async fn keys(
     State(admin): State<Arc<Admin>>,
     RawQuery(query): RawQuery,
@@ -212,7 +213,7 @@ async fn keys(
     Ok(admin.scans.respond(query.as_deref(), &headers, caller).await?.map(axum::body::Body::new))
 }
 
-/// A JSON document that is true for a moment only.
+/// Builds a JSON response that must not be cached.
 pub(crate) fn document(value: &impl serde::Serialize) -> Response {
     let Ok(bytes) = serde_json::to_vec(value) else {
         return Problem::new(Kind::Internal, "the answer has no JSON form").into_response();
@@ -233,7 +234,7 @@ async fn nodes(State(admin): State<Arc<Admin>>, RawQuery(query): RawQuery) -> Re
 
 async fn operations(State(admin): State<Arc<Admin>>, RawQuery(query): RawQuery) -> Result<Response, Problem> {
     parameters(query.as_deref(), &[])?;
-    // What was decided by itself and what holds a group at this moment is part of the answer.
+    // Update the history with the current policy decisions and pending group operations.
     admin.ask_policies().await;
     admin.picture().await;
     Ok(document(&json!({ "operations": admin.history().entries() })))
@@ -257,7 +258,7 @@ async fn group(
     Ok(document(&detail))
 }
 
-/// The query's parameters, decoded; each at most once, and none that is not allowed.
+/// Decodes the query parameters. Rejects duplicates and names that are not in `allowed`.
 pub(crate) fn parameters<'q>(query: Option<&'q str>, allowed: &[&str]) -> Result<Vec<(&'q str, Vec<u8>)>, Problem> {
     let mut found: Vec<(&str, Vec<u8>)> = Vec::new();
     for pair in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
@@ -274,7 +275,7 @@ pub(crate) fn parameters<'q>(query: Option<&'q str>, allowed: &[&str]) -> Result
     Ok(found)
 }
 
-/// Percent-decodes a parameter's value; `+` is a space, as forms write it.
+/// Percent-decodes a parameter value. `+` is decoded as a space, as in HTML forms.
 fn decoded(value: &str) -> Result<Vec<u8>, Problem> {
     let wrong = || malformed("`%` must be followed by two hexadecimal digits");
     let mut bytes = Vec::with_capacity(value.len());
@@ -301,7 +302,7 @@ pub(crate) fn node_id(text: &str) -> Result<NodeId, Problem> {
     hexadecimal(text).map(NodeId).ok_or_else(|| malformed("a node's id is up to 16 hexadecimal digits"))
 }
 
-/// Stricter than the standard library, which takes a leading plus.
+/// Parses a hexadecimal ID. Unlike `u64::from_str_radix`, this rejects a leading `+`.
 fn hexadecimal(text: &str) -> Option<u64> {
     let digits = (1..=16).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     if digits { u64::from_str_radix(text, 16).ok() } else { None }
@@ -311,12 +312,12 @@ pub(crate) fn malformed(detail: impl Into<std::borrow::Cow<'static, str>>) -> Pr
     Problem::new(Kind::Malformed, detail)
 }
 
-/// An order that what is there does not allow for the moment: it may be given again.
+/// Builds a 409 error for an operation that may succeed later.
 pub(crate) fn conflict_for_now(detail: impl Into<std::borrow::Cow<'static, str>>) -> Problem {
     Problem::new(Kind::Conflict, detail).with_outcome(WriteOutcome::NotApplied)
 }
 
-/// An order that does not fit what is there, and will not if it is given again.
+/// Builds a 409 error for an operation that should not be retried.
 pub(crate) fn conflict(detail: impl Into<std::borrow::Cow<'static, str>>) -> Problem {
     Problem { retryable: false, ..conflict_for_now(detail) }
 }

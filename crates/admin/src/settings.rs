@@ -1,4 +1,4 @@
-//! The program's settings: `scatter-admin.sample.toml` says what each key means.
+//! The admin server's settings and flags. `scatter-admin.sample.toml` documents each setting.
 
 use scatter_auth::AuthSettings;
 use scatter_client::ClientConfig;
@@ -8,7 +8,7 @@ use scatter_tls::TlsSettings;
 use serde::Deserialize;
 use std::time::Duration;
 
-/// All sections.
+/// All settings of the admin server.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[allow(missing_docs, reason = "the sample file explains each key")]
@@ -75,13 +75,13 @@ impl scatter_service::Settings for AdminProgramSettings {
 }
 
 impl AdminProgramSettings {
-    /// The settings of its guard.
+    /// Returns the TLS and authentication settings.
     #[must_use]
     pub fn guarded(&self) -> Guarded<'_> {
         Guarded { tls: &self.tls, auth: &self.auth, cluster: &self.cluster.name, http: &self.http.listen, peer: None }
     }
 
-    /// The client library's settings.
+    /// Returns the configuration of the cluster client.
     #[must_use]
     pub fn client_config(&self) -> ClientConfig {
         ClientConfig {

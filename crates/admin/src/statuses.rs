@@ -1,4 +1,4 @@
-//! One poll of the nodes' statuses, for their load, their security problems and the nodes that have left.
+//! Polls the status of all nodes for load, security problems and departed nodes.
 
 use crate::load::NodeLoad;
 use crate::picture::{Picture, Problem};
@@ -10,10 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// With more than [`ASKED_AT_ONCE`] nodes, a poll is reused for this many times `admin.keep_ms`.
+/// With more than [`ASKED_AT_ONCE`] nodes, node statuses are cached for this multiple of `admin.keep_ms`.
 const KEPT: u32 = 10;
 
-/// The result of the last poll.
+/// The combined result of one status poll.
 #[derive(Default)]
 pub(crate) struct Statuses {
     at: Option<Instant>,
@@ -24,7 +24,7 @@ pub(crate) struct Statuses {
 }
 
 impl Admin {
-    /// Adds load and security problems to a picture. Polls the nodes, unless they are many and the last poll is recent.
+    /// Adds load, security problems and departed nodes to a view. Large clusters reuse a recent status poll.
     pub(crate) async fn with_statuses(&self, picture: Picture) -> Picture {
         let (mut last, nodes) = (self.statuses.lock().await, Vec::from_iter(picture.answering()));
         let is_recent = last.asked == nodes && last.at.is_some_and(|at| at.elapsed() <= self.keep * KEPT);
@@ -51,7 +51,8 @@ impl Admin {
     }
 }
 
-/// Returns `None` for a kind of a later release.
+/// Converts a security problem of `node`, or of the admin server if `node` is `None`. Returns `None` for an unknown
+/// kind, which a later release may report.
 fn shown(problem: SecurityProblem, node: Option<NodeId>) -> Option<Problem> {
     let kind = SECURITY_PROBLEM_KINDS.into_iter().find(|kind| *kind == problem.kind)?;
     let whose = node.map_or_else(|| "the admin program".to_owned(), |node| format!("node {node}"));

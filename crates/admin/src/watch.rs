@@ -1,4 +1,4 @@
-//! What is wrong with the ring, as metrics: a look now and then, also while nobody looks at the page.
+//! Cluster-wide Prometheus metrics. A background task polls the nodes, so the metrics do not depend on API traffic.
 
 use crate::picture::{NODE_STATES, PROBLEM_KINDS};
 use crate::routes::{Admin, Look};
@@ -7,15 +7,15 @@ use scatter_service::metrics::{Reading, Sampled};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// How long the nodes are left alone between two looks. Alerts wait for a minute, and every look asks every node.
+/// The delay between two polls. Every poll contacts every node, and alerts wait a minute before they fire anyway.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
-/// One look.
+/// The metric values from one poll.
 #[derive(Clone, Default, Debug)]
 struct Totals {
-    /// When it was taken, in seconds since 1970.
+    /// The Unix time of the poll, in seconds.
     at: f64,
-    /// How long it took, in seconds.
+    /// The duration of the poll, in seconds.
     took: f64,
     groups: usize,
     problems: [usize; PROBLEM_KINDS.len()],
@@ -35,11 +35,11 @@ impl Totals {
     }
 }
 
-/// Registers the metrics, and looks at the ring until the program ends. Until the first look is over all is zero.
+/// Registers the metrics and starts the background poll. All values are zero until the first poll completes.
 pub(crate) fn start(admin: Arc<Admin>, registry: &Registry) -> prometheus::Result<()> {
     let last = Arc::new(Mutex::new(Totals::default()));
     let shown = Arc::clone(&last);
-    // A panic of somebody who held it leaves nothing half done.
+    // Lock poisoning is harmless, because the totals are replaced in a single assignment.
     Sampled::register(registry, readings(), move || shown.lock().unwrap_or_else(PoisonError::into_inner).clone())?;
     tokio::spawn(async move {
         let look = async {

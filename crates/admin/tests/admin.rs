@@ -1,4 +1,4 @@
-//! The admin program over pretended nodes.
+//! Tests of the admin server's HTTP API against fake nodes.
 
 #[path = "../../client/tests/fake/mod.rs"]
 mod fake;
@@ -52,7 +52,7 @@ impl Admin {
         (response.status(), response.json().await.expect("JSON"))
     }
 
-    /// The changes of members that were ordered, not only asked about.
+    /// Returns the membership changes that the cluster received, excluding dry runs.
     fn changes(&self) -> Vec<AdminRequest> {
         let is_change = |order: &AdminRequest| matches!(order, AdminRequest::ChangeMembers { dry_run: false, .. });
         self.cluster.group.lock().orders.iter().filter(|order| is_change(order)).cloned().collect()
@@ -114,7 +114,7 @@ async fn changes_members_by_hand() {
     let admin = Admin::start().await;
     let address = admin.cluster.run_node(NodeId(4), &format!("{}:0", admin.cluster.host)).await;
     let path = format!("/v1/groups/{GROUP}/members");
-    // Node 4 is not known to anybody yet.
+    // The cluster does not know node 4 yet.
     assert_eq!(admin.post(&path, r#"{"add":["4"]}"#).await.0, StatusCode::NOT_FOUND);
     admin.cluster.introduce(4, &address);
     let (status, plan) = admin.post(&format!("{path}?dry_run=true"), r#"{"add":["4"],"remove":["2"]}"#).await;
@@ -176,7 +176,7 @@ async fn a_group_is_not_made_smaller_than_the_policies_would_make_it() {
         "it is as large as before"
     );
 
-    // Who is dead may always go; who is merely silent, or goes beside the dead, not.
+    // A dead voter may always be removed. A suspect voter may not, nor may a live voter together with a dead voter.
     admin.cluster.kill(3).await;
     admin.cluster.set_state(3, NodeState::Suspect);
     refused(r#"{"remove":["3"]}"#).await;
@@ -184,7 +184,7 @@ async fn a_group_is_not_made_smaller_than_the_policies_would_make_it() {
     refused(r#"{"remove":["2","3"]}"#).await;
     assert_eq!(admin.post(&path, r#"{"remove":["3"]}"#).await.0, StatusCode::OK);
 
-    // A group that is too small already may change one for another, and gets no smaller.
+    // A group that is already too small may swap a member, but may not shrink further.
     admin.cluster.only_learns(NodeId(3));
     refused(r#"{"remove":["2"]}"#).await;
     assert_eq!(admin.post(&path, r#"{"remove":["2"],"add":["4"]}"#).await.0, StatusCode::OK);
@@ -260,14 +260,14 @@ async fn what_stays_wrong_is_not_worth_another_try() {
     };
     let (split, merge) = (format!("/v1/groups/{GROUP}/split"), format!("/v1/groups/{GROUP}/merge"));
     let repartition = format!("/v1/groups/{GROUP}/repartition");
-    // Alone on the ring.
+    // The group owns the whole ring.
     refused(&split, r#"{"at":""}"#).await;
     refused(&merge, "").await;
     refused(&repartition, r#"{"boundary":"80"}"#).await;
     *admin.cluster.neighbour.lock() = Some(Neighbour { held_for: 0, all_vote: false });
     refused(&split, r#"{"at":"f8"}"#).await;
     refused(&repartition, r#"{"boundary":""}"#).await;
-    // What the neighbour has would be on two nodes instead of three.
+    // The transfer would reduce the neighbour's data from three voters to two.
     admin.cluster.only_learns(NodeId(3));
     *admin.cluster.neighbour.lock() = Some(Neighbour { held_for: 0, all_vote: true });
     for (path, body) in [(&merge, "{}"), (&repartition, r#"{"boundary":"f8"}"#)] {
@@ -276,7 +276,7 @@ async fn what_stays_wrong_is_not_worth_another_try() {
         assert!(problem["detail"].as_str().is_some_and(|text| text.contains("min_size")), "{problem}");
     }
     *admin.cluster.neighbour.lock() = Some(Neighbour { held_for: 0, all_vote: false });
-    // Another one was shown.
+    // The request expects a different range version of the neighbour.
     refused(&merge, r#"{"loser":"0000000000000abd","loser_version":77}"#).await;
     assert!(admin.cluster.group.lock().orders.is_empty());
 
@@ -286,7 +286,7 @@ async fn what_stays_wrong_is_not_worth_another_try() {
         refused(&format!("/v1/nodes/{}/{what}", id(3)), "").await;
     }
 
-    // It is merged away while it is ordered to split.
+    // The group is merged away before the split request reaches it.
     admin.cluster.group.lock().heir = Some(scatter_core::types::GroupId(0xdef));
     let (status, problem) = admin.post(&split, r#"{"at":"80"}"#).await;
     assert_eq!((status, &problem["retryable"]), (StatusCode::CONFLICT, &json!(false)), "{problem}");
@@ -385,10 +385,10 @@ async fn a_node_is_drained_only_if_others_can_hold_what_it_holds() {
     assert_eq!(admin.post(&path, "{}").await.0, StatusCode::OK);
     let state = |nodes: &Value| nodes["nodes"][1]["state"].clone();
     assert_eq!(state(&admin.get("/v1/nodes").await.1), "draining");
-    // A second one would leave two nodes for three replicas.
+    // A second drain would leave two nodes for three replicas.
     let (status, problem) = admin.post(&format!("/v1/nodes/{}/drain", id(3)), "").await;
     assert_eq!((status, &problem["type"]), (StatusCode::CONFLICT, &urn("conflict")), "{problem}");
-    // Nothing is laid upon a node that is to be emptied.
+    // A draining node must not become leader.
     let transfer = format!("/v1/groups/{GROUP}/transfer-leader");
     assert_eq!(admin.post(&transfer, r#"{"to":"2"}"#).await.0, StatusCode::CONFLICT);
 
@@ -433,7 +433,7 @@ async fn only_who_is_dead_or_empty_is_removed() {
     assert_eq!(admin.post(&format!("/v1/nodes/{}/remove", id(4)), "").await.0, StatusCode::OK, "it hosts nothing");
 
     admin.cluster.kill(2).await;
-    // It may be this program alone that does not reach it.
+    // Until gossip declares the node dead, the node may be unreachable only from the admin server.
     for state in [NodeState::Alive, NodeState::Suspect] {
         admin.cluster.set_state(2, state);
         let (status, problem) = admin.post(&path, "").await;
@@ -511,7 +511,7 @@ async fn orders_about_nodes_that_make_no_sense_are_refused() {
 async fn orders_from_other_sites_pages_are_refused() {
     let admin = Admin::start().await;
     let own = admin.base.as_str();
-    // Browsers leave the first header out where a page was not fetched safely.
+    // Browsers omit `Sec-Fetch-Site` over plain HTTP, so the server falls back to `Origin`.
     for (headers, is_taken) in [
         (&[("Sec-Fetch-Site", "cross-site")][..], false),
         (&[("Sec-Fetch-Site", "same-site")], false),
@@ -549,7 +549,7 @@ async fn a_body_is_an_object() {
 #[tokio::test]
 async fn orders_to_a_group_without_a_majority_are_refused_at_once() {
     let admin = Admin::start().await;
-    // Nobody leads: the only one that is left does not.
+    // The only remaining node is a follower, so the group has no leader.
     for node in [1, 3] {
         admin.cluster.kill(node).await;
     }
@@ -583,7 +583,7 @@ async fn the_page_is_one_document_under_a_strict_policy() {
         assert_eq!(page.matches(&format!("nonce=\"{nonce}\"")).count(), 2);
         assert!(!page.contains("@NONCE@") && !page.contains(".js@") && !page.contains(".css@"), "a part is missing");
         assert!(page.len() <= 100 * 1024, "the page has {} bytes", page.len());
-        // A name after `#` is one of the page itself.
+        // `url(#id)` refers to an element within the page.
         let reaching = page.replace("url(#", "");
         for outside in ["src=\"http", "href=\"http", "@import", "url("] {
             assert!(!reaching.contains(outside), "the page reaches outside: {outside}");
@@ -654,7 +654,7 @@ async fn problems_are_counted_while_nobody_looks() {
         );
     }
     admin.cluster.kill(3).await;
-    // The next look comes by itself.
+    // Wait for the next background poll.
     while value(r#"scatter_problems{kind="unreachable"}"#).await != 1.0 {
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     }
@@ -671,7 +671,7 @@ async fn nodes_tell_of_their_release_their_disk_and_their_clock() {
     assert_eq!((status, &health["version"]), (StatusCode::OK, &json!(env!("CARGO_PKG_VERSION"))), "{health}");
     let nodes = health["nodes"].as_array().expect("a list");
     assert_eq!(nodes.len(), 3);
-    // One of an earlier release.
+    // Node 1 simulates an older release that omits most fields.
     let silent = json!({
         "id": id(1), "version": null, "disk": null, "disk_full": null, "clock": null, "min_size": 3, "problem": null,
         "unready": null,
@@ -705,7 +705,8 @@ async fn shows_the_load_of_nodes_and_replicas_and_does_not_count_it_as_a_problem
     let hot_spot = json!({ "kind": "key", "share_permille": 950 });
     let replicas = json!([{ "group": GROUP, "load_permille": 410, "hot_spot": hot_spot }]);
     admin.cluster.told.lock().insert(NodeId(1), format!(r#","load":{},"replicas":{replicas}"#, saturated()));
-    // Node 2 runs a release without load. The load of node 3 is unreadable, but the rest of its status counts.
+    // Node 2 runs a release that reports no load. The load of node 3 is malformed, but the rest of its status must be
+    // used.
     admin.cluster.told.lock().insert(NodeId(3), r#","load":{"permille":"high"},"disk_full":true"#.to_owned());
     let (_, nodes) = admin.get("/v1/nodes").await;
     assert_eq!(nodes["nodes"][0]["load"], saturated());
@@ -769,22 +770,22 @@ async fn what_policies_decide_is_in_the_history_with_its_reason() {
         assert_eq!(shown, expected);
         assert_eq!(entry["detail"]["action"]["remove"], json!(["2"]));
     }
-    // What a node tells that is none of this harms nothing.
+    // A malformed decision must not fail the request.
     admin.cluster.decisions.lock().insert(NodeId(2), r#"[{"group":7}]"#.into());
     assert_eq!(admin.get("/v1/operations").await.0, StatusCode::OK);
-    // Orders say whose they are.
+    // Admin operations are attributed to the operator.
     assert_eq!(admin.post(&format!("/v1/groups/{GROUP}/split"), r#"{"key":"a"}"#).await.0, StatusCode::OK);
     assert_eq!(admin.get("/v1/operations").await.1["operations"][0]["by"], "operator");
 }
 
-/// Somebody who listens, and what came and was not looked at yet.
+/// An open event stream with a buffer of unparsed text.
 struct Listening {
     response: reqwest::Response,
     text: String,
 }
 
 impl Listening {
-    /// Reads events until one is of a kind; returns its id and data.
+    /// Reads up to the next event of the given kind. Returns that event's ID and data.
     async fn until(&mut self, kind: &str) -> (u64, Value) {
         loop {
             while let Some(end) = self.text.find("\n\n") {
@@ -841,7 +842,7 @@ async fn events_tell_what_changes_and_are_told_again_to_those_who_come_back() {
     let bad = admin.http.get(format!("{}/v1/events", admin.base)).header("Last-Event-ID", "x").send().await;
     assert_eq!(bad.expect("a reply").status(), StatusCode::BAD_REQUEST);
 
-    // There are so many seats and no more; who leaves frees one.
+    // The number of streams is limited, and closing a stream frees its permit.
     let mut listeners = Vec::new();
     let refused = loop {
         let reply = listen(None).await.expect("a reply");
@@ -853,7 +854,7 @@ async fn events_tell_what_changes_and_are_told_again_to_those_who_come_back() {
     };
     assert_eq!(refused.status(), StatusCode::SERVICE_UNAVAILABLE);
     assert!(refused.headers().contains_key("retry-after"));
-    // A browser gives up for good on anything but a stream.
+    // A browser must get an empty stream, because `EventSource` does not reconnect after an error.
     let browser = admin.http.get(format!("{}/v1/events", admin.base)).header("Accept", "text/event-stream");
     let later = browser.send().await.expect("a reply");
     assert_eq!(

@@ -1,7 +1,7 @@
-// Elements, figures and times. Text only ever enters the page as text.
+// DOM helpers, and formatting of numbers and times. Strings are always inserted as text nodes, never parsed as HTML.
 const by = (id) => document.getElementById(id);
 
-// An element with attributes and content: texts, elements, or lists of both; what is null or false is left out.
+// Creates an element. `content` holds strings, elements or nested arrays. Null and false values are skipped.
 function make(name, attributes, ...content) {
   const made = document.createElement(name);
   for (const [key, value] of Object.entries(attributes || {})) if (value !== null && value !== false) made.setAttribute(key, value);
@@ -19,15 +19,15 @@ function icon(name) {
   return drawn;
 }
 
-// The text that is selected. To ask for it has the browser lay out the page, so it is asked only when it changes.
+// The current text selection. It is cached because reading the selection forces a layout.
 let selected = null;
 document.addEventListener("selectionchange", () => {
   const selection = getSelection();
   selected = selection.isCollapsed || !selection.rangeCount ? null : selection.getRangeAt(0);
 });
 
-// Makes the children of a parent those of a list of { key, sign, build }. A child whose sign is as before stays the very same
-// element; who has the focus keeps it, and while text is selected in the parent nothing moves.
+// Keyed rendering: updates the children of `parent` from a list of { key, signature, build }. A child is rebuilt only
+// if its signature has changed. Focus is preserved, and the update is skipped while text in `parent` is selected.
 const shown = new WeakMap();
 function show(parent, items) {
   if (selected && selected.intersectsNode(parent)) return;
@@ -55,9 +55,9 @@ function show(parent, items) {
     : name && [...parent.querySelectorAll("[href],[name]")].find((one) => name === (one.getAttribute("href") || one.getAttribute("name")));
   if (heir) heir.focus({ preventScroll: true });
 }
-// The same for a parent whose content is one thing.
+// Renders a single child, which is rebuilt only if the signature has changed.
 const showOne = (parent, sign, build) => show(parent, [{ key: "", sign: JSON.stringify(sign), build: () => make("div", null, build()) }]);
-// Words that are read out when they change, and only then.
+// Sets the text only if it differs, so that screen readers do not announce unchanged text.
 function put(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
@@ -83,7 +83,7 @@ function percent(part) {
 }
 const clock = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit", second: "2-digit" });
 const day = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short" });
-// A moment; with its day if that is another one.
+// Formats a time of day, with the date unless the date is today.
 function moment(ms) {
   const then = new Date(ms);
   return (then.toDateString() === new Date().toDateString() ? "" : day.format(then) + ", ") + clock.format(then);

@@ -1,8 +1,8 @@
-// Server-sent events, read by fetch: an EventSource cannot send a token.
+// Reads server-sent events with fetch, because EventSource cannot send an Authorization header.
 let lastEvent = null,
   retryMs = 2000;
 
-// Calls `opened` once the stream stands and `heard` for each event, until it ends.
+// Calls `onOpen` when the stream is connected and `onEvent` for each event. Resolves when the stream ends.
 async function readEvents(path, opened, heard) {
   const headers = withToken({ Accept: "text/event-stream", ...(lastEvent === null ? {} : { "Last-Event-ID": lastEvent }) });
   const reply = await fetch(path, { headers, cache: "no-store" });

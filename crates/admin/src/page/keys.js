@@ -1,9 +1,9 @@
-// The keys of a partition, a page at a time. Values are fetched only when somebody asks for one.
+// The key browser: lists the keys of a partition page by page, and fetches values on demand.
 const KEYS_SHOWN = 50,
   VALUE_SHOWN = 4096,
   MOST_ASKS = 20;
 const inKeys = (css) => by("keys").querySelector(css);
-// Where each page so far begins: its cursor, and how many keys came before.
+// The current listing. Each visited page is stored as its cursor and the number of preceding keys.
 let listing = { prefix: "", pages: [] };
 
 const escaped = (base64, mark, plain) =>
@@ -14,7 +14,7 @@ async function showValue(row, cell) {
   const key = row.key === undefined ? escaped(row.key_base64, "%", /[^]/g) : encodeURIComponent(row.key);
   let shown;
   try {
-    // Of all that begin like a key it is the first.
+    // A key sorts first among all keys that have it as a prefix.
     const [found] = (await ask("/v1/keys?limit=1&prefix=" + key)).keys;
     const value = found && textOf(found, "key") === textOf(row, "key") ? textOf(found, "value") : null;
     if (value) shown = [code(value.slice(0, VALUE_SHOWN)), value.length > VALUE_SHOWN && make("small", null, "… and more")];
@@ -41,14 +41,14 @@ function keyRow(row) {
   );
 }
 
-// Shows the last of these pages.
+// Fetches and shows the last page in `pages`.
 async function listKeys(prefix, pages) {
   const asked = (listing = { prefix, pages }),
     rows = [];
   let { cursor, before } = pages.at(-1),
     said = "";
   try {
-    // An answer ends where its group does.
+    // A response stops at a group boundary, so one page may need several requests.
     for (let asks = 0; cursor !== undefined && rows.length < KEYS_SHOWN && asks < MOST_ASKS; asks += 1) {
       const page = await ask("/v1/keys?" + new URLSearchParams({ prefix, cursor, limit: KEYS_SHOWN - rows.length, keys_only: true }));
       rows.push(...page.keys);

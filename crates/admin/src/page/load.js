@@ -1,20 +1,20 @@
-// The load of each node as a bar, and beside it the ranges of the ring that the node holds.
+// The load card: a utilization bar for each node, and the key ranges that the node hosts.
 const MOST_BARS = 12,
   RESOURCES = { cpu: "CPU", disk_time: "disk time" };
 const permille = (value) => (Number.isFinite(value) ? Math.round(value / 10) + " %" : "unknown");
 const loadOf = (node) => (node.load ? node.load.permille : -1);
 const loadText = ({ load }) => (load ? permille(load.permille) + " " + (RESOURCES[load.resource] || load.resource) : "unknown");
-// Load changes without an event. A large ring is fetched less often.
+// Load changes generate no events, so the page polls. Larger rings are polled less often.
 const loadEveryMs = () => Math.max(2000, known.groups.length * 10);
 
-// A horizontal strip. Each layer is a class and its spans, as [start, width] in fractions of the strip.
+// Draws a horizontal strip. `layers` maps a CSS class to a list of [start, width], in fractions of the strip.
 function strip(name, layers) {
   const drawn = shape("svg", { class: name, viewBox: "0 0 1 1", preserveAspectRatio: "none", "aria-hidden": "true" });
   for (const [kind, spans] of Object.entries(layers))
     drawn.append(shape("path", { class: kind, d: spans.map(([x, w]) => `M${x} 0h${w}v1H${x}z`).join("") }));
   return drawn;
 }
-// A range may wrap around the end of the ring. A gap sets it apart from the next one.
+// Each range is drawn twice because it may wrap around the end of the ring. A small gap separates adjacent ranges.
 const spansOf = (groups) => groups.flatMap(({ from, width }) => [from, from - 1].map((x) => [x, Math.max(width - 0.006, width / 2)]));
 
 function loadRow(node) {
@@ -41,7 +41,7 @@ function showLoad() {
   const measured = known.nodes.filter((node) => node.load),
     busiest = [...known.nodes].sort((a, b) => loadOf(b) - loadOf(a)),
     mean = measured.reduce((sum, node) => sum + loadOf(node), 0) / measured.length;
-  // The order is by name, so that rows stay in place while their load changes.
+  // Sort by name, so that rows stay in place when the load changes.
   const rows = busiest.slice(0, MOST_BARS).sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
   show(
     by("bars"),

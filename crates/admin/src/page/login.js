@@ -1,6 +1,6 @@
-// The caller. Its token stays in this tab, and goes into a header: no cookie, nothing in a URL.
+// Login. The token is kept in the tab's session storage and sent in a header, never in a cookie or URL.
 const TOKEN = "scatter-token";
-// The answer of /v1/auth; null while the caller has no name.
+// The response of /v1/auth, or null if the user is not authenticated.
 let caller = null;
 
 function withToken(headers) {
@@ -10,7 +10,7 @@ function withToken(headers) {
 const mayOrder = (name) => Boolean(caller) && caller.orders.includes(name);
 
 async function askCaller() {
-  // Without a name the ring may be open to all; asking for that tells. Without an answer the caller stays who it was.
+  // A 401 does not force a login here, because the ring may be public. Any other error keeps the previous user.
   caller = await ask("/v1/auth").catch((error) => (error.status === 401 ? null : caller));
   const isNamed = Boolean(caller) && caller.mode !== "off";
   put(by("caller"), isNamed ? caller.name : "");
@@ -19,7 +19,7 @@ async function askCaller() {
   by("log-in").hidden = Boolean(caller) || !by("log-out").hidden;
 }
 
-// Takes the place of all that was shown, which the caller may see no longer.
+// Shows the login form and hides all cluster data, which the user may no longer be allowed to see.
 function showLogin(why) {
   document.body.classList.add("locked");
   for (const dialog of document.querySelectorAll("dialog")) dialog.close();

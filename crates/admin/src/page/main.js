@@ -1,4 +1,4 @@
-// Asking, listening, and showing what changed.
+// The main loop: fetches the cluster state, subscribes to events and renders the page.
 const PAUSE_MS = 1000,
   WITHOUT_EVENTS_MS = 5000,
   HEALTH_MS = 15000,
@@ -14,12 +14,12 @@ let goneSince = null,
 
 async function ask(path, order) {
   const how = { headers: withToken({ Accept: "application/json" }) };
-  // An order takes as long as it takes. Who does not answer a question in time is gone.
+  // Admin operations have no client-side timeout. If a read times out, the server is considered unreachable.
   if (order) Object.assign(how, { method: "POST", body: JSON.stringify(order) });
   else how.signal = AbortSignal.timeout(ANSWER_MS);
   const reply = await fetch(path, how),
     date = Date.parse(reply.headers.get("date"));
-  // The header is cut to seconds: only a difference that this cannot explain counts.
+  // The Date header has a resolution of one second, so small clock offsets are ignored.
   if (date) ahead = Math.abs(date + 500 - Date.now()) > 1500 ? date + 500 - Date.now() : 0;
   const body = await reply.json().catch(() => ({}));
   if (!reply.ok) {
@@ -63,7 +63,7 @@ async function refresh() {
   if (isAsking) return refreshSoon(PAUSE_MS);
   isAsking = true;
   try {
-    // Roles may change while the page is open.
+    // Refetch the user periodically, because roles may change while the page is open.
     const isKnown = caller && (caller.mode === "off" || performance.now() - healthAt <= HEALTH_MS);
     const [ring, nodes] = await Promise.all([ask("/v1/ring"), ask("/v1/nodes"), isKnown || askCaller()]);
     goneSince = null;
@@ -87,19 +87,19 @@ async function refresh() {
     showPulse();
   }
   isAsking = false;
-  // Events say when to ask again; without them the clock does.
+  // Events normally trigger the next refresh. Fall back to polling while the event stream is down.
   if (!isLive || goneSince) refreshSoon(WITHOUT_EVENTS_MS);
   if (!document.hidden && known.nodes.some((node) => node.load)) refreshSoon(loadEveryMs());
   return undefined;
 }
-// Disks, releases and clocks: each node is asked for them, so seldom.
+// Fetches disk space, versions and clock offsets. This runs rarely because the server queries every node.
 async function refreshHealth() {
   healthAt = performance.now();
   const health = await ask("/v1/health").catch(() => null);
-  // That finds out whether the admin program is gone.
+  // On failure, a full refresh detects whether the admin server is unreachable.
   if (!health) return refreshSoon(PAUSE_MS);
   known.health = new Map(health.nodes.map((node) => [node.id, node]));
-  // That this is over is worth knowing soon.
+  // Check again sooner while a node has a problem, so that its resolution shows up quickly.
   if (health.nodes.some((node) => node.problem || node.disk_full)) refreshSoon(HEALTH_MS);
   return showAll();
 }
@@ -133,7 +133,7 @@ async function listen() {
     if (goneSince) refreshSoon(0);
     else showPulse();
   };
-  // What happened lately comes first; who was away hears what it missed. However the stream ends, the next question tells why.
+  // The stream first replays recent or missed events. Errors are ignored here because the next refresh reports them.
   await readEvents("/v1/events?recent=200", stands, hear).catch(() => null);
   isLive = false;
   refreshSoon(PAUSE_MS);
@@ -142,9 +142,9 @@ async function listen() {
 
 setInterval(() => {
   if (!known.ring || document.hidden) return;
-  // How long ago something began.
+  // Update the displayed age of each problem.
   showTroubles(Boolean(goneSince));
-  // No event tells of a disk that fills, and the stream of an admin program that hangs is as quiet as that of a cluster that is well.
+  // Poll even without events: a filling disk generates no event, and a hung server looks like an idle stream.
   if (!goneSince && performance.now() - healthAt > QUIET_MS) refreshHealth();
 }, TICK_MS);
 by("again").addEventListener("click", () => {
@@ -154,7 +154,7 @@ by("again").addEventListener("click", () => {
 document.addEventListener("visibilitychange", () => {
   if (!document.hidden && now() - known.at > PAUSE_MS) refreshSoon(0);
 });
-// What waited for a selection to end is shown then.
+// Rendering is paused while text is selected, so render again when the selection is cleared.
 let wasSelected = false;
 document.addEventListener("selectionchange", () => {
   if (wasSelected && !selected && known.ring)

@@ -1,16 +1,16 @@
-// What is known of the cluster: the answers of the admin program, put in order.
+// The page's model of the cluster: indexed API responses and values derived from them.
 const known = { ring: null, groups: [], group: new Map(), nodes: [], node: new Map(), health: new Map(), problems: [], at: 0 };
-// By how much the admin program's clock is ahead of this one: all times are told by that.
+// The offset of the admin server's clock from the browser's clock. All displayed times use the server's clock.
 let ahead = 0;
 const now = () => Date.now() + ahead;
 
-// The first digits of a position as a share of the circle.
+// Converts a hexadecimal position to a fraction of the ring, using its leading digits.
 const share = (hex) => parseInt((hex + "0000000000000").slice(0, 13), 16) / 16 ** 13;
-// What lies between keys of one partition is narrower than can be told.
+// The width assigned to a range within one partition, whose real width rounds to zero.
 const LEAST = 1e-9;
 const width = (range) => (range.start === range.end ? 1 : (share(range.end) - share(range.start) + 1) % 1 || LEAST);
 
-// What a problem makes of a group, the worst first: how it is drawn, and in a word.
+// The severity class and the label of a group for each problem kind, most severe first.
 const CONDITIONS = {
   no_majority: ["down", "no majority"],
   no_leader: ["down", "no leader"],
@@ -23,7 +23,7 @@ const WORST = ["gap", "down", "weak", "moving", "note", "well"];
 const KINDS = Object.keys(CONDITIONS);
 
 function learn(ring, nodes) {
-  // Nobody answered: what was known of the groups is better than nothing.
+  // If no node replied, keep showing the last known groups.
   const isBlind = ring.groups.length === 0 && known.groups.length > 0;
   const members = isBlind ? known.ring.groups : ring.groups;
   const of = new Map();
@@ -35,7 +35,7 @@ function learn(ring, nodes) {
   known.isBlind = isBlind;
   known.ring = { ...ring, groups: members };
   known.problems = ring.problems;
-  // Where a node lives is told by those that answer: there may be none.
+  // Keep a node's last known addresses and zone if no reachable node reports them.
   for (const node of nodes) {
     const before = known.node.get(node.id);
     if (before && !node.peer) [node.peer, node.http, node.zone] = [before.peer, before.http, before.zone];
@@ -49,13 +49,13 @@ function learn(ring, nodes) {
     node.leads = node.holds = node.bytes = 0;
   }
   for (const node of known.nodes) {
-    // Where several share a host, as on one machine, the port tells them apart.
+    // Include the port in the name if several nodes share a host.
     node.name = (hosts.get(node.host) > 1 ? node.peer : node.host) || node.id;
   }
   known.names = known.nodes.map((node) => node.name + node.zone).join();
   known.groups = members.map((group, index) => {
     group.index = index;
-    // Of whom nobody answers, what was known last is better than nothing.
+    // Keep the last known size of a group whose members are all unreachable.
     const before = known.group.get(group.id);
     if (before && !group.members.some((member) => member.reachable)) [group.keys, group.bytes] = [before.keys, before.bytes];
     group.problems = of.get(group.id) || [];

@@ -1,7 +1,8 @@
-// Orders: what each needs to know, what it would do in sentences, and what is then given, which names all that was shown.
+// Forms and the confirmation dialog for admin operations. Each operation starts with a dry run. The confirmed request
+// repeats the values from the dry run, so that the server executes the plan that the user saw.
 const NOTHING_SEEN = "Nothing: no request fails.";
 const WAITS = "Requests for the keys that move wait for some milliseconds. Nobody hears an error.";
-// Who loses keys first gets the members of who gains them, which copy all that it holds.
+// Describes the copy that precedes a range transfer if the source group must first adopt the target group's members.
 function copied(gainer, loser) {
   const members = gainer ? gainer.members.map((member) => member.node) : [];
   const isElsewhere = loser && loser.members.some((member) => !members.includes(member.node));
@@ -19,9 +20,9 @@ const options = (choices, chosen) => choices.map(([value, ...text]) => make("opt
 const field = (label, input) => make("label", null, make("span", null, label), input);
 const typed = (name, hint) => make("input", { name, placeholder: hint, autocomplete: "off", autocapitalize: "off", spellcheck: "false" });
 const size = (group) => (group ? bytes(group.bytes) + " in " + many(group.keys, "key") : "its data");
-// Where something lies: a key, or a position after `hex:`.
+// Parses a boundary, which is either a key or a position with the prefix `hex:`.
 const place = (text, name) => (text.startsWith("hex:") ? { [name]: text.slice(4).trim() } : text ? { key: text } : {});
-// The nodes that may be given replicas, those with the fewest first.
+// Returns the nodes that can accept replicas, sorted by ascending replica count.
 const able = () => known.nodes.filter((node) => node.state === "alive").sort((a, b) => a.holds - b.holds);
 const onNode = (node) => [node.id, node.name + (node.zone ? ", zone " + node.zone : "") + ", " + many(node.holds, "group")];
 
@@ -294,15 +295,15 @@ function refused(error, isOnlyAsked) {
     ),
   ];
 }
-// Asks what an order would do, shows it, and gives it if that is wanted.
+// Shows the plan from a dry run, and executes the operation if the user confirms it.
 async function give(path, title, kind, target, form) {
   const sentences = (list) => list.filter(Boolean).map((sentence) => make("p", null, sentence));
-  // Who has closed this and asked for something else is not to be disturbed.
+  // Ignore late responses after the dialog has been reopened for another operation.
   const own = (turn += 1),
     say = (content, verb) => own === turn && tell(title, content, verb);
   say(make("p", { class: "faint" }, "Asking what would be done …"));
   if (!dialog.open) dialog.showModal();
-  // Not by `autofocus`, which also acts when the page loads and then races with the login's field.
+  // `autofocus` is not used, because it also acts on page load and would race with the login field.
   by("no").focus();
   let plan;
   try {
@@ -349,7 +350,7 @@ dialog.addEventListener("click", (event) => {
   if (event.target.closest("a")) dialog.close();
 });
 
-// The forms of all orders that make sense for a group or a node.
+// Builds a form for each operation that is permitted and applicable to the group or node.
 function orderForms(orders, path, target) {
   return Object.entries(orders)
     .filter(([name, kind]) => mayOrder(name) && (!kind.isPossible || kind.isPossible(target)))

@@ -1,11 +1,12 @@
-// The group, node or part of the ring that was opened; its address is that of the page, so Back closes it and it can be sent to others.
+// The detail panel for a group, a node or a ring segment. The selection is stored in the URL fragment, so Back closes
+// the panel and the URL can be shared.
 let opened = "",
   opener = null,
   detail = null;
 const fact = (name, ...value) => make("div", null, make("dt", null, name), make("dd", null, ...value));
 const section = (title, ...content) => make("section", null, make("h3", null, title), ...content);
 
-// Has the table of groups show those with a word.
+// Filters the group table by a search term.
 function find(word) {
   const input = by("groups").querySelector("input");
   TABLES.groups.search = input.value = word;
@@ -31,7 +32,7 @@ function route() {
   by("panel-title").focus({ preventScroll: true });
   return askDetail();
 }
-// A group's replicas, which the ring does not tell.
+// Fetches the replicas of the open group, which /v1/ring does not include.
 async function askDetail() {
   const [kind, id] = opened.split("/");
   if (kind !== "group") return;
@@ -45,7 +46,7 @@ async function askDetail() {
   }
 }
 
-// What was typed or chosen in a form outlives that it is made anew.
+// Preserves the user's input while the forms are rebuilt.
 function keepChoices(remake) {
   const fields = () => [...by("panel-orders").querySelectorAll("form [name]")],
     before = new Map(fields().map((one) => [one.form.dataset.order + one.name, one]));
@@ -77,7 +78,7 @@ function showPanel() {
       content.map((part) => part.outerHTML || part),
       () => content,
     );
-    // Forms are made anew only when there is something else to choose from.
+    // Rebuild the forms only when the available choices change.
     const choices = isGroup
       ? [target.members, target.range, target.leader, known.groups.length, able().map((node) => node.id)]
       : [target.state, target.holds === 0];
@@ -101,7 +102,7 @@ function showPanel() {
   show(by("panel-line"), history);
 }
 
-// Who has no majority can carry out nothing.
+// A group without a majority cannot run any operation.
 const isLost = (group) => group.problems.some((problem) => problem.kind === "no_majority");
 const lastResort = (group) => [
   make("p", null, "Too few members answer to carry out anything. Start ", nodeList(missingOf([group.id]), 5), " with their data."),
@@ -126,7 +127,7 @@ function groupFacts(group) {
     const replica = replicas.get(member.node);
     if (!member.reachable) return make("span", { class: "badge weak" }, icon("weak"), "silent");
     if (!replica) return "–";
-    // Between two answers a busy group always moves on a little.
+    // Tolerate a small lag, because a busy group advances between the replies of two nodes.
     return furthest - replica.applied > Math.max(100, group.ops_per_second * 2)
       ? many(furthest - replica.applied, "entry", "entries") + " behind"
       : "up to date";
@@ -223,7 +224,7 @@ function nodeFacts(node) {
       : []),
   ];
 }
-// Groups that are drawn as one arc.
+// Lists the groups that are drawn as one segment of the ring.
 function showArc(name) {
   const [from, until] = name.split("-").map(Number),
     found = arcs().find((arc) => arc.from === from) || { parts: [] };
@@ -260,7 +261,7 @@ function showArc(name) {
     ].filter(Boolean),
   );
 }
-// An empty name after `#` would have the browser go to the top of the page.
+// Closes the panel. The fragment is removed entirely, because an empty `#` would scroll to the top of the page.
 function shut() {
   history.pushState(null, "", location.pathname + location.search);
   route();

@@ -1,4 +1,4 @@
-// The drawing of the ring: at most one arc a degree. Small groups side by side are drawn as one, which is as ill as the worst of them.
+// The ring diagram, with at most one arc per degree. Adjacent small groups share an arc, which shows their worst state.
 const SLOTS = 360,
   OUTER = 150,
   INNER = 122,
@@ -14,7 +14,7 @@ let view = "health",
   looked = null,
   picked = null;
 
-// Parts of the ring that nobody owns, as things to draw.
+// Returns the key ranges without an owner, in a form that can be drawn like groups.
 function gaps() {
   if (!known.problems.some((problem) => problem.kind === "gap")) return [];
   return known.groups.flatMap((group) => {
@@ -28,7 +28,7 @@ function gaps() {
     return isGap ? [{ id: "gap " + group.range.end, state: "gap", from: share(group.range.end), width: missing }] : [];
   });
 }
-// Each arc: where it begins and ends in slots, and what lies there.
+// Returns the arcs to draw, each with its start and end in degrees and the groups or gaps that it represents.
 function arcs() {
   const large = new Array(SLOTS).fill(null),
     small = Array.from({ length: SLOTS }, () => []);
@@ -42,7 +42,7 @@ function arcs() {
       large[slot % SLOTS] = part;
     }
   }
-  // Who has a single slot shares it with the small ones there; who has more leaves it to them.
+  // A group that covers only one degree shares it with the small groups there. A wider group gives that degree up.
   const slots = new Map();
   for (const part of large) if (part) slots.set(part, (slots.get(part) || 0) + 1);
   const found = [];
@@ -91,7 +91,7 @@ function sector(from, until, inner, outer) {
 }
 const worstOf = (parts) => WORST.find((state) => parts.some((part) => part.state === state));
 
-// How an arc looks: its class and how far it reaches, beside what it says to those who do not see it.
+// Returns an arc's CSS class, extra height and accessible label.
 function dress(arc, scale) {
   const worst = worstOf(arc.parts),
     groups = arc.parts.filter((part) => part.state !== "gap");
@@ -118,7 +118,7 @@ function dress(arc, scale) {
   ];
 }
 function scaleOf(all) {
-  // Of arcs that stand for several groups the greatest counts.
+  // An arc that represents several groups uses their maximum value.
   if (view === "load" || view === "bytes") {
     const values = all.map((arc) => Math.max(0, ...arc.parts.filter((part) => part.state !== "gap").map(VIEWS[view].of)));
     return { most: Math.max(0, ...values), average: values.reduce((a, b) => a + b, 0) / Math.max(values.length, 1) };
@@ -127,7 +127,7 @@ function scaleOf(all) {
   const counts = new Map();
   for (const value of values) if (value) counts.set(value, (counts.get(value) || 0) + 1);
   const order = [...counts].sort((a, b) => b[1] - a[1] || (a[0] < b[0] ? -1 : 1));
-  // Of many only the one that is picked has a colour: more could not be told apart.
+  // With more than six values, only the selected value is coloured. More colours would be hard to distinguish.
   if (view !== "health" && order.length > 6 && !counts.has(picked)) picked = order[0][0];
   if (order.length <= 6 && !counts.has(picked)) picked = null;
   return { counts, order: order.map(([value]) => value) };
@@ -147,7 +147,7 @@ function drawRing() {
       const state = worstOf(arc.parts),
         only = arc.parts.length === 1 ? arc.parts[0] : null;
       if (state === "gap" || state === "down") signs.push({ at: (from + until) / 2, state });
-      // Whatever else is the matter there: something is on its way.
+      // Mark a pending operation even if the arc also has a more severe state.
       if (arc.parts.some((part) => part.pending)) signs.push({ at: (from + until) / 2, state: "moving" });
       const ids = arc.parts.map((part) => part.id),
         label = only ? (only.state === "gap" ? "Gap" : "Group " + only.id.slice(0, 8)) : arc.parts.length + " groups";
@@ -167,7 +167,7 @@ function drawRing() {
       };
     }),
   );
-  // Signs beside each other would hide each other: the worse one stands for those near it.
+  // Where markers would overlap, draw only the most severe marker.
   const placed = [];
   for (const sign of signs.sort((a, b) => WORST.indexOf(a.state) - WORST.indexOf(b.state))) {
     if (
@@ -274,7 +274,7 @@ by("views").addEventListener("change", (event) => {
   drawRing();
 });
 
-// One stop for the Tab key; arrow keys go along the ring.
+// The ring is a single tab stop, and the arrow keys move between arcs.
 by("ring").addEventListener("keydown", (event) => {
   const step = { ArrowRight: 1, ArrowDown: 1, ArrowLeft: -1, ArrowUp: -1 }[event.key],
     all = [...by("arcs").children];

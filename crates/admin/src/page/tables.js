@@ -1,10 +1,10 @@
-// Tables of which the first hundred rows are shown, the ailing first. Searching and sorting go over all.
+// The node and group tables. Each table shows up to 100 rows, unhealthy rows first. Search and sort cover all rows.
 const MOST_ROWS = 100;
 const badge = (state, word) => make("span", { class: "badge " + state }, icon(state), word);
 const code8 = (id) => make("code", { title: id }, id.slice(0, 8));
 const silentOf = (group) => group.members.filter((member) => !member.reachable);
 
-// Columns: name, the value to sort by, the cell's content, and whether it is a number.
+// Each column is [title, sort key, cell content, isNumber].
 const TABLES = {
   nodes: {
     all: () => known.nodes,
@@ -111,7 +111,7 @@ function showTable(name) {
         ),
     })),
   );
-  // Figures change all the time: they are written into the cells that there are.
+  // Update numeric cells in place, because their values change on every refresh.
   const figures = table.columns.flatMap(([, , content, isNumber], index) => (isNumber ? [[index, content]] : []));
   for (const [place, item] of rows.entries()) {
     const row = body.children[place];
@@ -140,7 +140,7 @@ for (const [name, table] of Object.entries(TABLES)) {
       table.search = event.target.value;
       showTable(name);
     });
-  // A third click brings the ailing to the top again.
+  // A third click on a column restores the default order, with unhealthy rows first.
   by(name)
     .querySelector("thead")
     .addEventListener("click", (event) => {

@@ -1,30 +1,30 @@
-// What happened, the newest first: events as they come, and operations from before.
+// The timeline of live events and past operations, newest first.
 const MOST_OF_A_KIND = 1024,
   MOST_LINES = 80;
-// How far an operation and the events that it leads to may be apart.
+// The maximum time between an operation and the events that it causes.
 const ECHO_MS = 8000;
-// How far events of one look at the nodes may be apart.
+// The maximum time between two events from the same poll.
 const ONE_LOOK_MS = 200;
 const told = [];
 
 function note(event, data) {
   const entry = { event, at: now(), ...data, ...(data.at_ms && { at: data.at_ms }) };
   entry.text = JSON.stringify(data);
-  // An operation has one line, which says how it stands.
+  // Each operation has a single entry, which is updated with the latest state.
   const before = entry.kind ? told.findIndex((one) => one.kind === entry.kind && one.id === entry.id && one.group === entry.group) : -1;
   if (before >= 0) told[before] = { ...entry, at: told[before].at };
   else told.push(entry);
-  // Many changes of leaders are not to push out what they came from.
+  // The limit applies per event type, so that a burst of leader changes does not evict the event that caused it.
   const alike = told.length > MOST_OF_A_KIND ? told.filter((one) => one.event === event) : [];
   if (alike.length > MOST_OF_A_KIND) told.splice(told.indexOf(alike[0]), 1);
 }
-// What was done before this page began to listen.
+// Adds the operations from the server's history, which may predate the event stream.
 function noteOperations(operations) {
   for (const entry of [...operations].reverse()) note("operation_ended", { ...entry, at_ms: entry.began_ms });
   told.sort((a, b) => a.at - b.at);
 }
 
-// Events that only say again what an operation says.
+// For each event type, the operations whose entry makes the event redundant.
 const ECHOES = {
   group_split: ["split"],
   group_merged: ["merge"],
@@ -39,22 +39,22 @@ function isEcho(entry, operations) {
   );
 }
 
-// Events that may be told together: of one kind, with one outcome.
+// Returns the key by which events of the same type and outcome are combined.
 function likeness({ event, problem, to }) {
   return [event, problem, event === "node_state_changed" ? to : Boolean(to)].join();
 }
 
-// Lines for all, or for what concerns one group or node.
+// Returns the timeline items for the group or node `id`, or for the whole cluster if `id` is omitted.
 function lines(id) {
   const operations = told.filter((entry) => entry.kind),
     bundles = [];
-  // What goes out of sight with the last node is not over.
+  // Problems disappear when the last node becomes unreachable. Do not show these problems as resolved.
   const blind = told.filter((entry) => entry.event === "problem_began" && entry.problem === "no_ring"),
     isUnseen = (entry) => entry.event === "problem_ended" && blind.some((one) => Math.abs(one.at - entry.at) < ONE_LOOK_MS);
   const own = told
     .filter((entry) => (!id || entry.text.includes(id)) && !isEcho(entry, operations) && !isUnseen(entry))
     .sort((a, b) => b.at - a.at);
-  // What one look has found comes mixed, and belongs together all the same.
+  // Combine similar events from the same poll, even if other events arrived between them.
   const latest = new Map();
   for (const entry of own) {
     const like = likeness(entry),

@@ -1,4 +1,5 @@
-// What is wrong, put together by cause: where, since when, what users notice, and what to do. The gravest first.
+// The problem list. Problems with the same cause form one finding, with its location, age, impact and suggested action.
+// Findings are sorted by severity.
 const TROUBLES = {
   silent: {
     grade: "down",
@@ -127,7 +128,7 @@ const other = {
   todo: () => ["See ", code("scatterctl doctor"), "."],
 };
 
-// What kind of trouble a problem is part of; nothing if another one says it already.
+// Returns the kind of finding for a problem, or null if another finding already covers the problem.
 function troubleOf(problem) {
   const group = problem.group && known.group.get(problem.group),
     is = (kind) => group.problems.some((one) => one.kind === kind);
@@ -136,7 +137,7 @@ function troubleOf(problem) {
       return "silent";
     case "no_leader":
       return group && is("no_majority") ? null : "no_leader";
-    // Whose member is missing because a node is away is told with that node.
+    // Under-replication caused by an unreachable node is reported under that node.
     case "under_replicated":
       return group && group.members.some((member) => !member.reachable) ? null : "under_replicated";
     case "unreachable": {
@@ -175,7 +176,7 @@ function troubles() {
       return { kind, problems, groups, nodes, since: times.length ? Math.min(...times) : null, ...(TROUBLES[kind] || other) };
     });
 }
-// The members that keep groups from a majority.
+// Returns the unreachable members of the groups, starting with the node that affects the most groups.
 function missingOf(groups) {
   const missing = new Map();
   for (const id of groups) {
@@ -184,7 +185,7 @@ function missingOf(groups) {
   }
   return [...missing].sort((a, b) => b[1] - a[1]).map(([node]) => node);
 }
-// Where it is.
+// Describes the nodes, groups or ranges that a finding affects.
 function whereOf(trouble) {
   const { kind, groups, nodes, problems } = trouble,
     part = groups.reduce((sum, id) => sum + (known.group.get(id) || { width: 0 }).width, 0);
@@ -208,13 +209,13 @@ function whereOf(trouble) {
   );
 }
 
-// Whether the voters that answer and have room are no majority.
+// True if the reachable voters with free disk space are not a majority.
 function lacksRoom(group, full) {
   const voters = group.members.filter((member) => member.role !== "learner");
   return voters.filter((member) => member.reachable && !full.includes(member.node)).length * 2 <= voters.length;
 }
 
-// How the cluster is, as a sign and in a sentence.
+// Returns the cluster's overall severity and headline.
 function headline(all, isGone) {
   const has = (grade) => all.some((one) => one.grade === grade && one.kind !== "disk_full");
   if (isGone) return ["down", "The admin program does not answer"];
@@ -230,7 +231,7 @@ function headline(all, isGone) {
   return full || has("weak") ? ["weak", "All keys are served, but something needs care"] : ["well", "All is well"];
 }
 
-// What a trouble opens: its group or node, the part of the ring, or of many groups all in the table.
+// Returns a finding's link target: a node, a group, a ring segment or the filtered group table.
 function wayTo({ kind, groups, nodes }) {
   if (nodes.length) return "#node/" + nodes[0];
   if (groups.length > 1) return "#find/" + encodeURIComponent((CONDITIONS[kind] || ["", groups[0]])[1]);

@@ -1,7 +1,7 @@
 const code = (text) => make("code", null, text);
-// Names of things, and what happened or would happen, in sentences: lists of texts and links.
+// Links and descriptions for nodes, groups, operations and events. A description is an array of strings and elements.
 const groupLink = (id) => make("a", { href: "#group/" + id, title: "Group " + id }, make("code", null, id.slice(0, 8)));
-// Host first, then zone; the id is in the title.
+// Links to a node by host name and zone. The tooltip shows the node ID.
 function nodeLink(id, isShort) {
   const node = known.node.get(id);
   if (!node) return make("a", { href: "#node/" + id }, make("code", null, id));
@@ -16,7 +16,7 @@ const nodeText = (id) => {
   const node = known.node.get(id);
   return node ? node.name + (node.zone ? " (zone " + node.zone + ")" : "") : "node " + id;
 };
-// "a, b and c", or "a, b and 7 others" with links to the first.
+// Joins items as "a, b and c", or as "a, b and 7 others" if there are too many.
 function listed(items, most, others) {
   const first = items.length > most + 1 ? items.slice(0, most) : items;
   const more = items.length - first.length;
@@ -31,7 +31,7 @@ const nodeList = (ids, most = 3, isShort = false) =>
   );
 const groupList = (ids, most = 3) => listed(ids.map(groupLink), most);
 
-// A text of the program with its ids made links, nodes by their names.
+// Replaces the node and group IDs in a server message with links.
 function named(text) {
   return String(text || "")
     .split(/\b((?:(?:node|group) )?[0-9a-f]{16})\b/i)
@@ -43,7 +43,7 @@ function named(text) {
     });
 }
 
-// A position: the key that begins there, if a boundary was made at one, else its first digits.
+// Formats a position as the key that it contains, or as its leading digits if it contains no printable key.
 function spot(hex, edge) {
   if (hex === "") return edge || "the start of the ring";
   try {
@@ -57,7 +57,7 @@ function spot(hex, edge) {
 }
 const rangeText = (range) => (range.start === range.end ? "the whole ring" : spot(range.start, "start") + " – " + spot(range.end, "end"));
 
-// Events and operations. Each gives [icon, sentence, reason].
+// The display name of each operation kind.
 const ORDERS = {
   split: "Split",
   merge: "Merge",
@@ -78,7 +78,7 @@ const OUTCOMES = {
   unknown: ["weak", "ended, nobody knows how"],
   waiting: ["note", "and cannot be done yet"],
 };
-// What is done, said as what happened.
+// The description of each operation kind after successful completion.
 const DONE = {
   split: (group, part) => ["Group ", groupLink(group), " was split", part.child && ["; the new one is ", groupLink(part.child)]],
   merge: (group, part) => [
@@ -156,7 +156,7 @@ const EVENTS = {
   problem_ended: (event) => ["well", ["Over: " + (PROBLEMS[event.problem] || event.problem).toLowerCase(), about(event)]],
   reset: () => ["note", ["What came before is not known any more"]],
 };
-// Several of one kind at one moment are one line.
+// Summaries that combine simultaneous events of one type into a single line.
 const TOGETHER = {
   leader_changed: (list) => [
     list[0].to ? "note" : "down",

@@ -1,4 +1,4 @@
-//! Pictures of made-up clusters.
+//! Tests of the cluster view with synthetic poll results.
 
 use super::*;
 use bytes::Bytes;
@@ -34,7 +34,7 @@ fn descriptor(group: u64, start: u8, end: u8, members: &[u64]) -> Descriptor {
     }
 }
 
-/// Node `id` that hosts a replica of each group it is a member of; node 1 leads all of them.
+/// Builds the poll reply of node `id`, which hosts a replica of each of its groups. Node 1 is always the leader.
 fn description(id: u64, descriptors: &[Descriptor]) -> Description {
     let hosted = descriptors.iter().filter(|descriptor| descriptor.configuration.member(NodeId(id)).is_some());
     let replicas = hosted.map(|descriptor| ReplicaInfo {
@@ -126,7 +126,7 @@ fn two_and_three_groups_in_order_are_a_whole_ring() {
     assert_eq!(order, ["", "64", "c8"]);
 }
 
-/// Group 1, which node 3 alone is left of, took the positions from 0 to 200 for its own when its range had version 5.
+/// Returns the live claims for a recovery of group 1. The only survivor, node 3, has range 0..200 at version 5.
 fn owned_since(answering: &[u64], descriptors: &[Descriptor]) -> Result<Vec<(u64, u64)>, GroupId> {
     let range = KeyRange { start: position(0), end: position(200) };
     let picture = picture(answering, descriptors);
@@ -147,17 +147,18 @@ fn a_recovery_hears_who_owns_a_part_of_the_range_by_now() {
     assert_eq!(owned_since(&[3, 4, 5], &[own(6, 100), living]), Ok(vec![(1, 6), (2, 6)]));
     let elsewhere = at(9, descriptor(2, 200, 0, &[4, 5, 6]));
     assert_eq!(owned_since(&[3, 4, 5], &[own(5, 200), elsewhere]), Ok(vec![]));
-    // Nothing is left of it: what the survivor has of its positions is all there is.
+    // Group 2 has no surviving replica, so the survivor of group 1 has the only copy of that range.
     let lost = at(6, descriptor(2, 100, 200, &[1, 2, 7]));
     assert_eq!(owned_since(&[3], &[own(6, 100), lost]), Ok(vec![(1, 6)]));
     let left = at(6, descriptor(2, 100, 200, &[1, 2, 4]));
     assert_eq!(owned_since(&[3, 4], &[own(6, 100), left]), Err(GroupId(2)));
-    // It came back into the group: neither is to wait for the other.
+    // Group 2 was merged back into group 1, so the recovery need not wait for group 2.
     let merged = at(6, descriptor(2, 100, 200, &[1, 2, 3]));
     assert_eq!(owned_since(&[3], &[own(7, 200), merged]), Ok(vec![(1, 7)]));
 }
 
-/// Node 3 knows both as they were; by what node 9 has heard each has had a part of the other since, and both are lost.
+/// Both groups have lost their majority. Node 3 has the old ranges, while node 9 knows that each group later took over
+/// part of the other group's range.
 #[test]
 fn of_two_groups_that_crossed_neither_waits_for_the_recovery_of_the_other() {
     let members = [1, 2, 3];
@@ -252,7 +253,8 @@ fn the_dead_whose_place_others_have_taken_are_left_out() {
         for id in [1, 2, 3] {
             survey.descriptions.insert(NodeId(id), description(id, &descriptors));
         }
-        // 7 to 9 were what node 3 is before it lost its disk; the group still counts on 8. 6 lived elsewhere.
+        // Nodes 7 to 9 are former IDs of node 3, which lost its disk. Node 8 is still a member. Node 6 had a different
+        // address.
         for (id, address) in [(6, 6), (7, 3), (8, 3), (9, 3)] {
             let peer_address = format!("127.0.0.1:{address}");
             let info =
