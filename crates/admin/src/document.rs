@@ -5,11 +5,11 @@ use serde_json::{Value, json};
 /// Returns the admin server's OpenAPI paths, except the paths that all Scatter servers share.
 pub(crate) fn paths() -> Value {
     let id = json!({
-        "name": "id", "in": "path", "required": true, "description": "The group, in hexadecimal.",
+        "name": "id", "in": "path", "required": true, "description": "The group ID, in hexadecimal.",
         "schema": { "type": "string", "pattern": "^[0-9A-Fa-f]{1,16}$" },
     });
     let dry_run = json!({
-        "name": "dry_run", "in": "query", "description": "Only says what would be done.",
+        "name": "dry_run", "in": "query", "description": "Return the plan without executing it.",
         "schema": { "type": "boolean", "default": false },
     });
     let key = json!({
@@ -22,13 +22,13 @@ pub(crate) fn paths() -> Value {
             "parameters": parameters,
             "requestBody": { "content": { "application/json": { "schema": schema } } },
             "responses": {
-                "200": reply("Done, or with `dry_run` what would be done."), "400": problem(), "403": problem(),
+                "200": reply("The result, or the plan if `dry_run` is set."), "400": problem(), "403": problem(),
                 "404": problem(), "409": problem(), "503": problem(), "504": problem(),
             },
         } })
     };
     let node_id = json!({
-        "name": "id", "in": "path", "required": true, "description": "The node, in hexadecimal.",
+        "name": "id", "in": "path", "required": true, "description": "The node ID, in hexadecimal.",
         "schema": { "type": "string", "pattern": "^[0-9A-Fa-f]{1,16}$" },
     });
     let order = |summary: &str, schema: Value| order_with(json!([id, dry_run]), summary, schema);
@@ -45,58 +45,66 @@ pub(crate) fn paths() -> Value {
     };
     let side = json!({
         "type": "string", "enum": ["successor", "predecessor"], "default": "successor",
-        "description": "Which neighbour, and so which boundary.",
+        "description": "Selects the neighbour, and therefore the boundary.",
     });
     let range_version = json!({
-        "type": "integer", "minimum": 1, "description": "The version that the group's range must have.",
+        "type": "integer", "minimum": 1, "description": "The expected range version of the group.",
     });
-    let nodes = json!({ "type": "array", "items": { "type": "string", "description": "A node's id." } });
+    let nodes = json!({ "type": "array", "items": { "type": "string", "description": "A node ID." } });
     let mut all_nodes = question("All known nodes, with their load.", json!([]), &[]);
     all_nodes["get"]["responses"]["200"]["content"]["application/json"]["schema"] = crate::load::nodes_schema();
     json!({
         "/": { "get": {
-            "summary": "The web page.",
+            "summary": "The admin page.",
             "responses": { "200": { "description": "The page.", "content": { "text/html": {} } } },
         } },
-        "/v1/ring": question("All groups in ring order, and what is wrong.", json!([]), &[]),
+        "/v1/ring": question("All groups in ring order, and the detected problems.", json!([]), &[]),
         "/v1/nodes": all_nodes,
-        "/v1/health": question("Release, disk and clock of each node that answers.", json!([]), &[]),
-        "/v1/lookup": question("Where a key lies.", json!([key]), &[]),
+        "/v1/health": question("The version, disk space and clock offset of each reachable node.", json!([]), &[]),
+        "/v1/lookup": question("The position and owner of a key.", json!([key]), &[]),
         "/v1/keys": scatter_api::scan_path(),
         "/v1/groups/{id}": question("One group with its replicas.", json!([id]), &["404"]),
-        "/v1/operations": question("What this program ordered or saw lately, the newest first.", json!([]), &[]),
+        "/v1/operations": question("Recent admin operations and policy decisions, newest first.", json!([]), &[]),
         "/v1/events": { "get": {
-            "summary": "What changes, as server-sent events; with `Last-Event-ID` from there on.",
+            "summary": "Streams cluster changes as server-sent events. Use `Last-Event-ID` to resume.",
             "parameters": [{
-                "name": "recent", "in": "query", "description": "Without `Last-Event-ID`: how many of the last events come first.",
+                "name": "recent", "in": "query", "description": "The number of past events to send first. Ignored if `Last-Event-ID` is set.",
                 "schema": { "type": "integer", "minimum": 0, "default": 0 },
             }],
             "responses": {
                 "200": {
-                    "description": "The events. With too many listeners none, and when to come back; who does not \
-                        ask for `text/event-stream` hears 503.",
+                    "description": "The event stream. If too many streams are open, a client that accepts \
+                                    `text/event-stream` gets an empty stream with a retry delay. Other clients get 503.",
                     "content": { "text/event-stream": {} },
                 },
                 "400": problem(), "503": problem(),
             },
         } },
-        "/v1/groups/{id}/split": order("Gives the upper part of a group's range to a new group.", json!({
+        "/v1/groups/{id}/split": order("Splits a group. A new group gets the upper part of the range.", json!({
             "type": "object", "additionalProperties": false,
             "properties": {
                 "at": {
                     "type": "string", "pattern": "^([0-9A-Fa-f]{2}){0,4104}$",
-                    "description": "The first position of the new group; without it and `key`, the middle of what the group holds.",
+                    "description": "The first position of the new group. Without `at` and `key`, the group's data is \
+                                    split in half.",
                 },
-                "key": { "type": "string", "description": "A key that lies there." },
+                "key": { "type": "string", "description": "The first key of the new group, instead of `at`." },
                 "range_version": range_version,
             },
         })),
-        "/v1/groups/{id}/merge": order("Has a group take over all that a neighbour has; the neighbour ends.", json!({
+        "/v1/groups/{id}/merge": order("Merges a neighbour into the group.", json!({
             "type": "object", "additionalProperties": false,
             "properties": {
                 "side": side, "range_version": range_version,
-                "loser": { "type": "string", "description": "The neighbour that is meant; refused if it is another one by now." },
-                "loser_version": { "type": "integer", "minimum": 1, "description": "The version of its range. Both, or neither counts." },
+                "loser": {
+                    "type": "string",
+                    "description": "The expected ID of the neighbour. A mismatch rejects the merge.",
+                },
+                "loser_version": {
+                    "type": "integer", "minimum": 1,
+                    "description": "The expected range version of the neighbour. `loser` and `loser_version` are \
+                                    checked only if both are given.",
+                },
             },
         })),
         "/v1/groups/{id}/repartition": order("Moves a boundary between a group and a neighbour.", json!({
@@ -104,9 +112,10 @@ pub(crate) fn paths() -> Value {
             "properties": {
                 "boundary": {
                     "type": "string", "pattern": "^([0-9A-Fa-f]{2}){0,4104}$",
-                    "description": "Where the boundary shall lie: beyond the group's range the group gains, inside it the neighbour.",
+                    "description": "The new boundary. A position outside the group's range grows the group, and a \
+                                    position inside the range grows the neighbour.",
                 },
-                "key": { "type": "string", "description": "A key that lies there, in place of `boundary`." },
+                "key": { "type": "string", "description": "The new boundary as a key, instead of `boundary`." },
                 "side": side,
                 "range_version": range_version,
             },
@@ -117,38 +126,41 @@ pub(crate) fn paths() -> Value {
                 "add": nodes,
                 "remove": nodes,
                 "configuration_version": {
-                    "type": "integer", "minimum": 1, "description": "The version that the group's configuration must have.",
+                    "type": "integer", "minimum": 1, "description": "The expected configuration version of the group.",
                 },
             },
         })),
         "/v1/nodes/{id}/drain": order_with(
             json!([node_id, dry_run]),
-            "Has a node emptied: what it leads goes at once, its replicas as there is room.",
+            "Drains a node. Leadership moves immediately, and replicas move when other nodes have capacity.",
             json!({
                 "type": "object", "additionalProperties": false,
                 "properties": { "until_restart": {
-                    "type": "boolean", "default": false, "description": "Only until the node is started again.",
+                    "type": "boolean", "default": false, "description": "End the drain when the node restarts.",
                 } },
             }),
         ),
-        "/v1/nodes/{id}/undrain": node_order("Takes a drain back."),
-        "/v1/nodes/{id}/remove": node_order("Takes a node that is dead or empty out of every group."),
+        "/v1/nodes/{id}/undrain": node_order("Cancels a drain."),
+        "/v1/nodes/{id}/remove": node_order("Removes a dead or drained node from all groups."),
         "/v1/recover": order_with(
             json!([dry_run]),
-            "Has a group that has lost its majority for good go on with its survivors, as another group. Unsafe: what only the \
-             lost members had is lost.",
+            "Replaces a group that has permanently lost its majority with a new group of the survivors. Unsafe: \
+             writes that no survivor has stored are lost.",
             json!({
                 "type": "object", "additionalProperties": false, "required": ["group"],
                 "properties": {
-                    "group": { "type": "string", "description": "The group's id." },
+                    "group": { "type": "string", "description": "The group ID." },
                     "survivors": nodes,
-                    "unsafe": { "type": "boolean", "description": "Must be true, but for a dry run." },
+                    "unsafe": { "type": "boolean", "description": "Must be true, except in a dry run." },
                 },
             }),
         ),
-        "/v1/groups/{id}/transfer-leader": order("Hands leadership over.", json!({
+        "/v1/groups/{id}/transfer-leader": order("Transfers the group's leadership.", json!({
             "type": "object", "additionalProperties": false,
-            "properties": { "to": { "type": ["string", "null"], "description": "A voter's id; none lets the leader choose." } },
+            "properties": { "to": {
+                "type": ["string", "null"],
+                "description": "The node ID of a voter. By default the current leader chooses.",
+            } },
         })),
     })
 }
@@ -159,5 +171,5 @@ fn reply(description: &str) -> Value {
 
 fn problem() -> Value {
     let schema = json!({ "$ref": "#/components/schemas/Problem" });
-    json!({ "description": "What is wrong.", "content": { "application/problem+json": { "schema": schema } } })
+    json!({ "description": "An error.", "content": { "application/problem+json": { "schema": schema } } })
 }

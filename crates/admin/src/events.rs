@@ -50,13 +50,16 @@ struct Event {
     data: Value,
 }
 
+/// Identifies a problem by kind, group and node.
+type ProblemKey = (&'static str, Option<String>, Option<String>);
+
 /// The parts of the cluster view and the history whose changes generate events.
 #[derive(Debug, Default)]
 struct Before {
     groups: BTreeMap<GroupId, Arc<Descriptor>>,
     leaders: BTreeMap<String, String>,
     nodes: BTreeMap<String, &'static str>,
-    problems: BTreeSet<(&'static str, Option<String>, Option<String>)>,
+    problems: BTreeSet<ProblemKey>,
     /// The IDs of the finished operations in the history.
     ended: BTreeSet<u64>,
     /// The IDs of the running operations in the history.
@@ -105,7 +108,7 @@ impl Feed {
         self.tell_leaders(&before, &after);
         self.tell_nodes(&before, &after);
         self.tell_operations(&before, history);
-        let problem = |(kind, group, node): &(&str, Option<String>, Option<String>)| json!({ "problem": kind, "group": group, "node": node });
+        let problem = |(kind, group, node): &ProblemKey| json!({ "problem": kind, "group": group, "node": node });
         for new in after.problems.difference(&before.problems) {
             self.tell("problem_began", problem(new));
         }
@@ -199,7 +202,7 @@ impl Feed {
     fn after(&self, last: u64) -> (Vec<Event>, u64) {
         let oldest = self.kept.front().map_or(self.next, |event| event.id);
         if last.saturating_add(1) < oldest || last >= self.next {
-            let data = json!({ "text": "not everything since the last event is known any more: look at /v1/ring" });
+            let data = json!({ "text": "some events are no longer available; reload /v1/ring" });
             let id = self.next - 1;
             return (vec![Event { id, kind: "reset", data }], id);
         }
@@ -244,14 +247,14 @@ pub(crate) async fn events(
         None => 0,
         Some((_, value)) => {
             let count = std::str::from_utf8(&value).ok().and_then(|text| text.parse().ok());
-            count.ok_or_else(|| crate::routes::malformed("`recent` is a number of events"))?
+            count.ok_or_else(|| crate::routes::malformed("`recent` must be a non-negative integer"))?
         }
     };
     let wanted = match headers.get("last-event-id") {
         None => None,
         Some(value) => {
             let id = value.to_str().ok().and_then(|text| text.parse::<u64>().ok().filter(|_| !text.starts_with('+')));
-            Some(id.ok_or_else(|| crate::routes::malformed("`Last-Event-ID` is the `id` of an event"))?)
+            Some(id.ok_or_else(|| crate::routes::malformed("`Last-Event-ID` must be the `id` of an event"))?)
         }
     };
     let Ok(seat) = admin.listeners.take_now(&caller, 1) else { return no_seat(&headers) };
@@ -276,7 +279,7 @@ pub(crate) async fn events(
 /// Builds the response for a client that exceeds the stream limit. A browser gets an empty stream instead of 503,
 /// because `EventSource` reconnects after the end of a stream but not after an error.
 fn no_seat(headers: &HeaderMap) -> Result<Response, Problem> {
-    let text = format!("{MOST_LISTENERS} listeners are as many as there may be");
+    let text = format!("the limit of {MOST_LISTENERS} event streams is reached");
     let accepted = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
     if accepted.flat_map(|value| value.split(',')).any(|kind| kind.trim().starts_with(EVENT_STREAM)) {
         return Ok(stream(Body::from(format!(": {text}\nretry: {}\n\n", COME_BACK.as_millis()))));
@@ -360,7 +363,7 @@ mod tests {
     fn who_was_away_goes_on_where_it_was_or_hears_that_it_cannot() {
         let mut feed = Feed::default();
         let begin = feed.next;
-        assert_eq!(feed.after(begin - 1).0.len(), 0, "nothing has happened");
+        assert_eq!(feed.after(begin - 1).0.len(), 0, "the feed is empty");
         assert_eq!(feed.before_last(5), begin - 1);
         for _ in 0..MOST_EVENTS + 10 {
             feed.tell("group_came", json!({}));
@@ -370,7 +373,7 @@ mod tests {
         assert_eq!((events.iter().map(|event| event.id).collect::<Vec<_>>(), to), (vec![last - 1, last], last));
         assert_eq!(feed.after(last).0.len(), 0);
         assert_eq!((feed.before_last(0), feed.before_last(3), feed.before_last(u64::MAX)), (last, last - 3, begin + 9));
-        assert_eq!(feed.after(begin + 9).0.len(), MOST_EVENTS, "the last before those kept");
+        assert_eq!(feed.after(begin + 9).0.len(), MOST_EVENTS, "resumes at the oldest retained event");
         for gone in [0, begin + 8, last + 1, u64::MAX] {
             let (events, to) = feed.after(gone);
             assert_eq!((events[0].kind, events[0].id, to), ("reset", last, last), "{gone}");

@@ -127,7 +127,7 @@ impl Admin {
     /// when it receives an unknown admin request.
     pub(crate) async fn tells_release(&self, node: NodeId) -> Result<bool, Problem> {
         let told = self.told(node, self.survey).await;
-        told.map(|told| told.version.is_some()).ok_or_else(|| conflict_for_now(format!("node {node} does not answer")))
+        told.map(|told| told.version.is_some()).ok_or_else(|| conflict_for_now(format!("node {node} is unreachable")))
     }
 }
 

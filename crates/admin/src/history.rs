@@ -177,7 +177,7 @@ impl History {
         };
         let reason = match failed {
             None => decision.text.clone(),
-            Some(why) => format!("{}; given up: {why}", decision.text),
+            Some(why) => format!("{}; failed: {why}", decision.text),
         };
         let at = if kind == "nothing" { 0 } else { decision.at_ms };
         let what = if kind == "nothing" { decision.reason.clone() } else { decision.action.clone() };
@@ -298,7 +298,7 @@ mod tests {
     fn decision(group: u64, at_ms: u64, action: &str, outcome: Option<&str>) -> Decision {
         let decision = serde_json::json!({
             "group": GroupId(group).to_string(), "at_ms": at_ms, "action": action, "reason": "draining",
-            "text": "it is to be emptied", "outcome": outcome, "detail": { "remove": ["7"] },
+            "text": "a member is draining", "outcome": outcome, "detail": { "remove": ["7"] },
         });
         serde_json::from_value(decision).expect("a decision")
     }
@@ -316,10 +316,10 @@ mod tests {
             shown,
             [("split", Some("operator"), "running"), ("nothing", policy, "waiting"), ("members", policy, "done")]
         );
-        assert_eq!(history.entries()[2].reason.as_deref(), Some("it is to be emptied"));
-        history.decided(node, vec![decision(2, 13, "transfer_leader", Some("nobody answered"))]);
+        assert_eq!(history.entries()[2].reason.as_deref(), Some("a member is draining"));
+        history.decided(node, vec![decision(2, 13, "transfer_leader", Some("timed out"))]);
         let reason = history.entries()[1].reason.clone();
-        assert_eq!(reason.as_deref(), Some("it is to be emptied; given up: nobody answered"));
+        assert_eq!(reason.as_deref(), Some("a member is draining; failed: timed out"));
 
         let many: Vec<_> = (0..2 * MOST_DECISIONS as u64).map(|at| decision(at, 20 + at, "split", None)).collect();
         for _ in 0..2 {

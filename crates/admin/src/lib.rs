@@ -33,7 +33,7 @@ use std::time::Duration;
 /// The name, version and command-line flags of `scatter-admin`.
 pub const PROGRAM: Program = Program {
     name: "scatter-admin",
-    about: "Shows Scatter's ring and carries out an operator's orders: a web page and JSON",
+    about: "Serves Scatter's admin page and admin API",
     version: env!("CARGO_PKG_VERSION"),
     flags: &[
         Flag { name: "listen", key: "http.listen", help: "Host and port for HTTP" },
@@ -61,7 +61,7 @@ pub async fn run(
     // ring.
     let seeds: Vec<String> = settings.cluster.seeds.iter().map(ToString::to_string).collect();
     let unknown = format!(
-        "the ring is not known yet: no seed has told of it, and one must that is of the cluster `{}`: {}",
+        "the ring is not known yet: waiting for a reply from a seed of cluster `{}`: {}",
         settings.cluster.name,
         seeds.join(", ")
     );

@@ -61,18 +61,18 @@ pub(crate) fn nodes_schema() -> Value {
     let text = |description: &str| json!({ "type": "string", "description": description });
     let load = json!({
         "type": ["object", "null"],
-        "description": "Null if unknown: the node does not answer, or its release does not measure load.",
+        "description": "Null if the node is unreachable or its release does not measure load.",
         "required": ["permille", "resource", "saturated"],
         "properties": {
             "permille": {
                 "type": "integer", "minimum": 0,
-                "description": "Use of the busiest resource, smoothed over a few seconds. May exceed 1000.",
+                "description": "Utilization of the busiest resource, smoothed over a few seconds. May exceed 1000.",
             },
             "resource": text("The busiest resource: `cpu`, `disk_time` or `operations`."),
-            "cpu_permille": figure("Use of the CPU that the node may use."),
-            "disk_time_permille": figure("Use of the disk's time."),
-            "disk_space_permille": figure("Use of the disk's space."),
-            "cpu_millicores": figure("The CPU that the node may use."),
+            "cpu_permille": figure("Utilization of the CPU capacity available to the node."),
+            "disk_time_permille": figure("The share of time that the disk is busy."),
+            "disk_space_permille": figure("The share of disk space in use."),
+            "cpu_millicores": figure("The CPU capacity available to the node."),
             "saturated": { "type": "boolean", "description": "`permille` has been 850 or more for several seconds." },
             "blocked": {
                 "type": ["object", "null"],
@@ -88,10 +88,10 @@ pub(crate) fn nodes_schema() -> Value {
         "load_permille": figure("The replica's share of the node's load, follower work included. Null if unknown."),
         "hot_spot": {
             "type": ["object", "null"],
-            "description": "At the leader: one key or partition takes most operations of the group.",
+            "description": "Set on the leader if one key or partition receives most of the group's operations.",
             "properties": {
                 "kind": text("`key` or `partition`."),
-                "share_permille": figure("Its share of the group's operations."),
+                "share_permille": figure("The hot spot's share of the group's operations."),
             },
         },
     } });

@@ -82,7 +82,7 @@ async fn set_draining(admin: &Arc<Admin>, id: &str, dry_run: bool, drain: Drain)
         return Ok(document(&plan));
     }
     let kind = if on { "drain" } else { "undrain" };
-    tracing::info!(%node, "{kind} ordered");
+    tracing::info!(%node, "{kind} requested");
     let number = admin.history().ordered_of_node(kind, plan.clone());
     let (client, limit) = (admin.client.clone(), admin.order);
     let order = async move {
@@ -101,7 +101,8 @@ async fn understands(admin: &Admin, node: NodeId) -> Result<(), Problem> {
         return Ok(());
     }
     let text = format!(
-        "node {node} runs an earlier release and would stay drained after a restart: upgrade it first, or drain it for good"
+        "node {node} runs an earlier release and would stay drained after a restart: upgrade it first, or drain it \
+         without `until_restart`"
     );
     Err(conflict(text))
 }
@@ -118,13 +119,11 @@ pub(crate) async fn remove(
     let state = picture.state(node).ok_or_else(|| unknown_node(node))?;
     let groups = hosted(&picture, node);
     if !groups.is_empty() && matches!(state, NodeState::Alive | NodeState::Draining) {
-        let text =
-            format!("node {node} lives and hosts {} replicas: drain it, and remove it when it is empty", groups.len());
+        let text = format!("node {node} is alive and hosts {} replicas: drain it before removing it", groups.len());
         return Err(conflict_for_now(text));
     }
     if !groups.is_empty() && picture.is_heard(node) {
-        let text =
-            format!("node {node} does not answer here, but the others have not given it up: wait until it is dead");
+        let text = format!("node {node} is unreachable, but gossip has not declared it dead yet: retry later");
         return Err(conflict_for_now(text));
     }
     // For each group, choose the eligible node with the fewest replicas, counting the replacements planned so far.
@@ -145,7 +144,7 @@ pub(crate) async fn remove(
     if dry_run {
         return Ok(document(&plan));
     }
-    tracing::info!(%node, "remove ordered");
+    tracing::info!(%node, "remove requested");
     let number = admin.history().ordered_of_node("remove", plan.clone());
     let (client, limit) = (admin.client.clone(), admin.order);
     see_through(&admin, number, async move { replace_all(&client, node, changes, limit).await }).await?;
@@ -186,7 +185,7 @@ async fn replace_all(
     if done == 0 && is_refused {
         return Err(error);
     }
-    let text = format!("{done} of {all} groups have let go of the node, group {group} has not: {error}");
+    let text = format!("removed the node from {done} of {all} groups; the change of group {group} failed: {error}");
     Err(AdminError::Unknown { reason: Reason::Conflict(text) })
 }
 
@@ -201,8 +200,8 @@ fn would_strand(picture: &Picture, node: NodeId, groups: &[&Arc<Descriptor>]) ->
     let Some(stranded) = groups.iter().find(|group| group.configuration.voters().count() > left) else { return Ok(()) };
     let wanted = stranded.configuration.voters().count();
     Err(conflict_for_now(format!(
-        "group {} has {wanted} replicas, and without node {node} only {left} nodes are left that live and are not to be \
-         emptied: its replica would have nowhere to go",
+        "the replica of group {} would have nowhere to go: the group has {wanted} voters, but only {left} nodes \
+         other than node {node} are alive and not draining",
         stranded.group
     )))
 }
@@ -224,5 +223,5 @@ fn names(groups: &[&Arc<Descriptor>]) -> Vec<Value> {
 }
 
 fn unknown_node(node: NodeId) -> Problem {
-    Problem::new(Kind::NotFound, format!("no node {node} is known"))
+    Problem::new(Kind::NotFound, format!("unknown node {node}"))
 }

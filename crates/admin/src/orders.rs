@@ -98,7 +98,7 @@ pub(crate) async fn split(
     if let (Some(at), Some(range)) = (&at, range)
         && (*at == range.start || !range.contains(at))
     {
-        return Err(conflict("the boundary lies outside the group's range or on its end"));
+        return Err(conflict("the split point must be strictly inside the group's range"));
     }
     let plan = json!({
         "group": group.to_string(), "dry_run": dry_run, "range_version": options.range_version.map(|version| version.0),
@@ -131,7 +131,7 @@ pub(crate) async fn merge(
     }
     let shown = body.loser.as_deref().map(group_id).transpose()?.zip(body.loser_version.map(RangeVersion));
     if shown.is_some() && shown != loser {
-        return Err(conflict("the neighbour is another one by now, or has other positions"));
+        return Err(conflict("the neighbour or its range has changed"));
     }
     let reshaped = Reshaped::new(&picture, &[group]);
     let knows = match picture.leader_of(group).filter(|_| !dry_run) {
@@ -162,8 +162,7 @@ pub(crate) async fn repartition(
 ) -> Result<Response, Problem> {
     let group = group_id(&id)?;
     let boundary = position(body.boundary.as_deref(), body.key.as_deref(), "boundary")?;
-    let boundary =
-        boundary.ok_or_else(|| malformed("the body says under `boundary` or `key` where the boundary shall lie"))?;
+    let boundary = boundary.ok_or_else(|| malformed("the body must contain `boundary` or `key`"))?;
     let side = body.side.map_or(Side::Successor, Side::from);
     let (picture, options) = prepare(&admin, group, body.range_version, dry_run).await?;
     let shift = shift(picture.view(), group, &boundary, side).map_err(|reason| match reason {
@@ -246,7 +245,7 @@ impl Reshaped {
             }
         });
         if waited.await.is_err() {
-            tracing::warn!(groups = ?self.groups, "not all of them say that what was ordered of them is over");
+            tracing::warn!(groups = ?self.groups, "timed out waiting for the groups to apply the range transfer");
         }
     }
 
@@ -292,7 +291,7 @@ async fn carry_out(
         let said = order.await.map_err(|error| order_failed(error, true))?;
         return Ok(document(&with_result(plan, said)));
     }
-    tracing::info!(%group, %plan, "{kind} ordered");
+    tracing::info!(%group, %plan, "{kind} requested");
     let number = admin.history().ordered(kind, group, plan.clone());
     let said = see_through(admin, number, order).await?;
     Ok(document(&with_result(plan, said)))
@@ -316,7 +315,8 @@ pub(crate) async fn see_through(
         }
         said
     });
-    let said = work.await.map_err(|_| Problem::new(Kind::Internal, "the order's task ended by itself"))?;
+    let said =
+        work.await.map_err(|_| Problem::new(Kind::Internal, "the operation's task panicked or was cancelled"))?;
     admin.forget().await;
     said.map_err(|error| order_failed(error, false))
 }
@@ -331,8 +331,7 @@ fn position(hexadecimal: Option<&str>, key: Option<&str>, name: &str) -> Result<
             Ok(Some(key.position()))
         }
         (Some(text), None) => {
-            let wrong =
-                || malformed(format!("`{name}` is a position: an even number of hexadecimal digits, not too many"));
+            let wrong = || malformed(format!("`{name}` must be an even number of hexadecimal digits, at most 8208"));
             let boundary = Boundary::new(digits(text).ok_or_else(wrong)?);
             boundary.map(|boundary| Some(boundary.into())).ok_or_else(wrong)
         }
@@ -386,7 +385,7 @@ pub(crate) async fn members(
     enough_left(&admin, &picture, group, &add, &remove).await?;
     let newcomers = add.iter().map(|node| {
         let address = picture.peer_address(*node);
-        let address = address.ok_or_else(|| Problem::new(Kind::NotFound, format!("no node {node} is known")))?;
+        let address = address.ok_or_else(|| Problem::new(Kind::NotFound, format!("unknown node {node}")))?;
         Ok(NewMember { node: *node, address })
     });
     let newcomers = newcomers.collect::<Result<Vec<_>, Problem>>()?;
@@ -438,9 +437,9 @@ fn explained(error: AdminError, full: Option<NodeId>) -> AdminError {
 fn able(picture: &Picture, node: NodeId) -> Result<(), Problem> {
     let why = match picture.state(node) {
         Some(NodeState::Alive | NodeState::Joining) => return Ok(()),
-        Some(NodeState::Draining | NodeState::Drained) => "is to be emptied",
+        Some(NodeState::Draining | NodeState::Drained) => "is draining",
         Some(NodeState::Dead) => return Err(conflict(format!("node {node} is dead"))),
-        Some(NodeState::Suspect) | None => "does not answer",
+        Some(NodeState::Suspect) | None => "is unreachable",
     };
     Err(conflict_for_now(format!("node {node} {why}")))
 }
@@ -449,24 +448,24 @@ fn able(picture: &Picture, node: NodeId) -> Result<(), Problem> {
 fn members_after(picture: &Picture, group: GroupId, add: &[NodeId], remove: &[NodeId]) -> Result<Vec<NodeId>, Problem> {
     let descriptor = acting(picture, group)?;
     if add.is_empty() && remove.is_empty() {
-        return Err(malformed("the body names nobody under `add` or `remove`"));
+        return Err(malformed("`add` or `remove` must contain at least one node"));
     }
     for (nodes, name) in [(add, "add"), (remove, "remove")] {
         if let Some(twice) = twice(nodes) {
-            return Err(malformed(format!("the body names node {twice} twice under `{name}`")));
+            return Err(malformed(format!("node {twice} appears twice in `{name}`")));
         }
     }
     if let Some(both) = add.iter().find(|node| remove.contains(node)) {
-        return Err(malformed(format!("node {both} is both to be added and to be removed")));
+        return Err(malformed(format!("node {both} appears in both `add` and `remove`")));
     }
     let members = &descriptor.configuration;
     // Adding an existing learner is allowed, so that a failed change that left the learner behind can be retried.
     let is_voter = |node: &NodeId| members.member(*node).is_some_and(|member| member.role == Role::Voter);
     if let Some(known) = add.iter().find(|node| is_voter(node)) {
-        return Err(conflict(format!("node {known} is a member of group {group} already")));
+        return Err(conflict(format!("node {known} is already a member of group {group}")));
     }
     if let Some(stranger) = remove.iter().find(|node| members.member(**node).is_none()) {
-        return Err(conflict(format!("node {stranger} is no member of group {group}")));
+        return Err(conflict(format!("node {stranger} is not a member of group {group}")));
     }
     let kept = members.members.iter().map(|member| member.node).filter(|node| !remove.contains(node));
     let mut after: Vec<_> = kept.chain(add.iter().copied()).collect();
@@ -502,14 +501,14 @@ async fn enough_left(
     }
     let Some(least) = least_size(admin, picture, group).await?.filter(|least| left < *least) else { return Ok(()) };
     Err(conflict(format!(
-        "group {group} would have {left} voters left, fewer than `policy.min_size`, which is {least}: add another node in the \
-         same order"
+        "group {group} would have {left} voters, fewer than `policy.min_size` ({least}): add another node in the same \
+         request"
     )))
 }
 
 /// Fetches `policy.min_size` from the group's leader.
 async fn least_size(admin: &Admin, picture: &Picture, group: GroupId) -> Result<Option<usize>, Problem> {
-    let unknown = || for_now(format!("the leader of group {group} does not say how small the group may become"));
+    let unknown = || for_now(format!("cannot get `policy.min_size` from the leader of group {group}"));
     let leader = picture.leader_of(group).ok_or_else(unknown)?;
     let status = admin.client.node_status(leader, Some(STATUS_LIMIT)).await.map_err(|_| unknown())?;
     let sizes: Sizes = serde_json::from_str(&status).map_err(|_| unknown())?;
@@ -527,8 +526,8 @@ async fn enough_to_take(admin: &Admin, picture: &Picture, gainer: GroupId, loser
     }
     let Some(least) = least_size(admin, picture, loser).await?.filter(|least| left < *least) else { return Ok(()) };
     Err(conflict_for_now(format!(
-        "group {loser} would have the {left} voters of group {gainer} instead of its {before}, fewer than `policy.min_size`, which is {least}: wait \
-         until that group has grown"
+        "group {loser} would shrink from {before} to {left} voters to match group {gainer}, fewer than \
+         `policy.min_size` ({least}): wait until group {gainer} has more voters"
     )))
 }
 
@@ -553,7 +552,7 @@ pub(crate) async fn transfer_leader(
     if let Some(node) = to
         && !descriptor.configuration.voters().any(|voter| voter.node == node)
     {
-        return Err(conflict(format!("node {node} is no voting member of group {group}")));
+        return Err(conflict(format!("node {node} is not a voter of group {group}")));
     }
     if let Some(node) = to {
         able(&picture, node)?;
@@ -586,15 +585,15 @@ fn order_failed(error: AdminError, dry_run: bool) -> Problem {
     };
     let mut text = error.to_string();
     if dry_run {
-        text.push_str("; it was only asked, nothing was changed");
+        text.push_str("; this was a dry run, so nothing was changed");
     }
     match error {
         AdminError::Unknown { .. } => {
-            let text = format!("{text}; /v1/ring shows what came of it");
+            let text = format!("{text}; check /v1/ring for the outcome");
             Problem::new(Kind::OutcomeUnknown, text).with_outcome(WriteOutcome::Unknown)
         }
         AdminError::Refused { reason: Reason::NoOwner } => {
-            conflict("the group is gone, or nobody who was asked has it; /v1/ring shows what there is")
+            conflict("the group no longer exists, or no contacted node hosts it; check /v1/ring")
         }
         AdminError::Refused { reason: Reason::Gone { .. } } => conflict(text),
         AdminError::Refused { reason } => {

@@ -58,7 +58,7 @@ pub struct Ring {
 
 /// A group's range, members and statistics.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-#[allow(missing_docs, reason = "the names are the documentation of the JSON")]
+#[allow(missing_docs, reason = "the fields are documented as part of the admin API")]
 pub struct Group {
     pub id: String,
     pub epoch: Epoch,
@@ -77,7 +77,7 @@ pub struct Group {
 
 /// A pending merge or repartition.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-#[allow(missing_docs, reason = "the names are the documentation of the JSON")]
+#[allow(missing_docs, reason = "the fields are documented as part of the admin API")]
 pub struct Operation {
     /// The operation ID, which both groups share.
     pub id: String,
@@ -94,7 +94,7 @@ pub struct Operation {
 
 /// A group's configuration version and range version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
-#[allow(missing_docs, reason = "the names are the documentation of the JSON")]
+#[allow(missing_docs, reason = "the fields are documented as part of the admin API")]
 pub struct Epoch {
     pub configuration: u64,
     pub range: u64,
@@ -102,7 +102,7 @@ pub struct Epoch {
 
 /// A key range with hexadecimal boundaries. Equal boundaries denote the whole ring.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "the names are the documentation of the JSON")]
+#[allow(missing_docs, reason = "the fields are documented as part of the admin API")]
 pub struct Range {
     pub start: String,
     pub end: String,
@@ -110,7 +110,7 @@ pub struct Range {
 
 /// A member of a group.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-#[allow(missing_docs, reason = "the names are the documentation of the JSON")]
+#[allow(missing_docs, reason = "the fields are documented as part of the admin API")]
 pub struct Member {
     pub node: String,
     /// `leader`, `follower` or `learner`.
@@ -146,7 +146,7 @@ pub struct Nodes {
 
 /// A node's addresses, state, load and replicas.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-#[allow(missing_docs, reason = "the names are the documentation of the JSON")]
+#[allow(missing_docs, reason = "the fields are documented as part of the admin API")]
 pub struct Node {
     pub id: String,
     pub peer: String,
@@ -161,7 +161,7 @@ pub struct Node {
 
 /// A replica's role, log progress and load.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-#[allow(missing_docs, reason = "the names are the documentation of the JSON")]
+#[allow(missing_docs, reason = "the fields are documented as part of the admin API")]
 pub struct Replica {
     pub group: String,
     pub node: String,
@@ -177,7 +177,7 @@ pub struct Replica {
 
 /// The response of `GET /v1/groups/{id}`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-#[allow(missing_docs, reason = "the names are the documentation of the JSON")]
+#[allow(missing_docs, reason = "the fields are documented as part of the admin API")]
 pub struct GroupDetail {
     #[serde(flatten)]
     pub group: Group,
@@ -187,7 +187,7 @@ pub struct GroupDetail {
 
 /// The response of `GET /v1/lookup`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-#[allow(missing_docs, reason = "the names are the documentation of the JSON")]
+#[allow(missing_docs, reason = "the fields are documented as part of the admin API")]
 pub struct Lookup {
     /// The key, percent-encoded if it is not valid UTF-8.
     pub key: String,
@@ -389,7 +389,9 @@ impl Picture {
         let group = descriptor.group;
         let (answering, voters) = self.answering_voters(descriptor);
         let lost = answering < descriptor.configuration.majority() && self.leader(group).is_none();
-        lost.then(|| format!("only {answering} of {voters} voters of group {group} answer, and nobody leads it"))
+        lost.then(|| {
+            format!("only {answering} of {voters} voters of group {group} are reachable, and it has no leader")
+        })
     }
 
     /// Returns the number of reachable voters and the total number of voters.
@@ -636,7 +638,7 @@ impl Picture {
     fn ring_problems(&self) -> Vec<Problem> {
         let mut problems = Vec::new();
         if self.descriptors.is_empty() {
-            problems.push(problem("no_ring", "no node that answered knows of any group".into()));
+            problems.push(problem("no_ring", "no reachable node knows any group".into()));
         }
         self.find_holes(&mut problems);
         for descriptor in self.in_ring_order() {
@@ -647,15 +649,15 @@ impl Picture {
 
     fn find_unreached(&self, problems: &mut Vec<Problem>) {
         for (node, why) in self.survey.unreached.iter().filter(|(node, _)| self.is_missed(**node)) {
-            let text = format!("node {node} does not answer: {why}");
+            let text = format!("node {node} is unreachable: {why}");
             problems.push(Problem { node: Some(node.to_string()), ..problem("unreachable", text) });
         }
         for (seed, why) in &self.survey.silent_seeds {
             let why = why.strip_prefix(&format!("{seed}: ")).unwrap_or(why);
-            problems.push(problem("unreachable", format!("nobody answers at the seed {seed}: {why}")));
+            problems.push(problem("unreachable", format!("seed {seed} is unreachable: {why}")));
         }
         if self.survey.incomplete {
-            problems.push(problem("incomplete", "the time was over before every node was asked".into()));
+            problems.push(problem("incomplete", "the poll timed out before all nodes were contacted".into()));
         }
     }
 
@@ -684,7 +686,7 @@ impl Picture {
                 problems.push(Problem { group: Some(descriptor.group.to_string()), ..problem("overlap", text) });
             } else {
                 let (from, to) = (boundary(&range.end), boundary(&next.range.start));
-                problems.push(problem("gap", format!("no group that is known owns the positions from {from} to {to}")));
+                problems.push(problem("gap", format!("no known group owns the positions from {from} to {to}")));
             }
         }
     }
@@ -705,18 +707,21 @@ impl Picture {
         let mut add = |kind, text| problems.push(Problem { group: Some(group.to_string()), ..problem(kind, text) });
         let (answering, voters) = self.answering_voters(descriptor);
         if answering < descriptor.configuration.majority() {
-            let text = format!("only {answering} of {} voters of group {group} answer: it cannot serve", voters);
+            let text = format!("group {group} is unavailable: only {answering} of {voters} voters are reachable");
             add("no_majority", text);
         } else if answering < voters {
-            add("under_replicated", format!("{answering} of {} voters of group {group} answer", voters));
+            add("under_replicated", format!("{answering} of {voters} voters of group {group} are reachable"));
         } else if voters < USUAL_VOTERS && self.survey.descriptions.len() > voters {
-            add("under_replicated", format!("group {group} has {} voters and there are nodes for more", voters));
+            add("under_replicated", format!("group {group} has only {voters} voters, but more nodes are available"));
         }
         if self.leader(group).is_none() {
-            add("no_leader", format!("no node says that it leads group {group}"));
+            add("no_leader", format!("group {group} has no leader"));
         }
         if let Some(pending) = self.pending(group).filter(|pending| pending.age_ms > STUCK_MS) {
-            add("stuck", format!("group {group} has been held for {} s: {pending}", pending.age_ms / 1000));
+            add(
+                "stuck",
+                format!("group {group} has had a pending operation for {} s: {pending}", pending.age_ms / 1000),
+            );
         }
         let furthest = self.replicas(group).map(|(_, replica)| replica.decided.0).max().unwrap_or(0);
         for (node, replica) in self.replicas(group) {
@@ -757,12 +762,12 @@ fn shown_operation(pending: &PendingInfo) -> Operation {
 }
 
 fn problem(kind: &'static str, text: String) -> Problem {
-    debug_assert!(PROBLEM_KINDS.contains(&kind), "{kind} is missing in the list, and so in the metrics");
+    debug_assert!(PROBLEM_KINDS.contains(&kind), "{kind} must be in PROBLEM_KINDS to appear in the metrics");
     Problem { kind, text, group: None, node: None, since_ms: 0 }
 }
 
 fn boundary(position: &Position) -> String {
-    if *position == Position::first() { "the first one".into() } else { position.to_string() }
+    if *position == Position::first() { "the start of the ring".into() } else { position.to_string() }
 }
 
 pub(crate) fn shown_range(range: &KeyRange) -> Range {

@@ -74,14 +74,13 @@ pub(crate) async fn recover(
     State(admin): State<Arc<Admin>>,
     Order { dry_run, body }: Order<RecoverBody>,
 ) -> Result<Response, Problem> {
-    let group =
-        body.group.as_deref().ok_or_else(|| malformed("the body names under `group` what is to be recovered"))?;
+    let group = body.group.as_deref().ok_or_else(|| malformed("the body must contain `group`"))?;
     let group = group_id(group)?;
     let named = body.survivors.as_ref().map(|names| names.iter().map(|id| node_id(id)).collect::<Result<_, _>>());
     let named: Option<BTreeSet<NodeId>> = named.transpose()?;
     if !dry_run && !body.is_unsafe {
         return Err(malformed(
-            "a recovery may lose acknowledged writes: the body says so by `\"unsafe\": true`; `?dry_run=true` tells what",
+            "recovery may lose acknowledged writes: preview it with `?dry_run=true`, and confirm with `\"unsafe\": true`",
         ));
     }
     admin.forget().await;
@@ -93,7 +92,7 @@ pub(crate) async fn recover(
         return Ok(document(&shown));
     }
     refuse_too_early(&picture, &plan)?;
-    tracing::warn!(%group, plan = %shown, "unsafe recovery ordered");
+    tracing::warn!(%group, plan = %shown, "unsafe recovery requested");
     let number = admin.history().ordered("recover", group, shown.clone());
     let (client, limit) = (admin.client.clone(), admin.order);
     let said = see_through(&admin, number, async move { carry_out(&client, plan, limit).await }).await?;
@@ -114,23 +113,25 @@ fn plan(picture: &Picture, group: GroupId, named: Option<BTreeSet<NodeId>>) -> R
     let left: BTreeSet<NodeId> = voters.intersection(&answering).copied().collect();
     let survivors = named.unwrap_or_else(|| left.clone());
     if let Some(stranger) = survivors.difference(&voters).next() {
-        return Err(conflict(format!("node {stranger} does not vote in group {group}")));
+        return Err(conflict(format!("node {stranger} is not a voter of group {group}")));
     }
     if let Some(silent) = survivors.difference(&left).next() {
-        return Err(conflict_for_now(format!("node {silent} does not answer: it cannot be one of the survivors")));
+        return Err(conflict_for_now(format!("node {silent} is unreachable, so it cannot be a survivor")));
     }
     if let Some(forgotten) = left.difference(&survivors).next() {
-        return Err(conflict(format!("node {forgotten} votes in the group and answers: name it among the survivors")));
+        return Err(conflict(format!("node {forgotten} is a reachable voter: add it to `survivors`")));
     }
     if left.len() >= descriptor.configuration.majority() {
-        return Err(conflict(format!("{} of {} voters answer: the group needs no recovery", left.len(), voters.len())));
+        return Err(conflict(format!(
+            "{} of {} voters are reachable: the group needs no recovery",
+            left.len(),
+            voters.len()
+        )));
     }
     let known = |node: &NodeId| picture.known_decided(*node, group);
     let base = survivors.iter().copied().filter(|node| known(node).is_some()).max_by_key(known);
     let Some(base) = base else {
-        return Err(conflict_for_now(format!(
-            "no voter of group {group} that has its data answers: nothing is left of it"
-        )));
+        return Err(conflict_for_now(format!("no reachable voter has data of group {group}")));
     };
     let condemned = voters.difference(&survivors).copied().collect();
     let (survivors, listeners) = (survivors.into_iter().collect(), answering.into_iter().collect());
@@ -158,19 +159,20 @@ fn plan(picture: &Picture, group: GroupId, named: Option<BTreeSet<NodeId>>) -> R
 fn refuse_too_early(picture: &Picture, plan: &Plan) -> Result<(), Problem> {
     if let Some(heard) = plan.condemned.iter().find(|node| picture.is_heard(**node)) {
         return Err(conflict_for_now(format!(
-            "node {heard} does not answer here, but others have not given it up: make sure that it is gone, and wait until it is dead"
+            "node {heard} is unreachable, but gossip has not declared it dead yet: make sure that it is stopped, and \
+             retry later"
         )));
     }
     // After a restart of the whole cluster, a node that starts slowly has no gossip entry yet.
     let unheard = plan.condemned.iter().find(|node| !picture.has_word_of(**node));
     if let Some(unheard) = unheard.filter(|_| plan.up.is_some_and(|up| up < STARTS_FOR)) {
         return Err(conflict_for_now(format!(
-            "nobody has heard of node {unheard} since node {} started, less than a minute ago: it may be starting too",
+            "node {unheard} may still be starting: gossip has not seen it, and node {} started less than a minute ago",
             plan.base
         )));
     }
     if picture.is_incomplete() {
-        return Err(conflict_for_now("the time was over before every node was asked: who is lost is not known"));
+        return Err(conflict_for_now("the poll of the nodes timed out, so the lost voters cannot be determined"));
     }
     Ok(())
 }
@@ -178,7 +180,7 @@ fn refuse_too_early(picture: &Picture, plan: &Plan) -> Result<(), Problem> {
 /// Fetches the base's status, and adds the claims that affect the base's range to the plan.
 async fn ask_base(admin: &Admin, picture: &Picture, plan: &mut Plan) -> Result<(), Problem> {
     let told = admin.told(plan.base, admin.survey).await;
-    let told = told.ok_or_else(|| conflict_for_now(format!("node {} does not answer", plan.base)))?;
+    let told = told.ok_or_else(|| conflict_for_now(format!("node {} is unreachable", plan.base)))?;
     plan.is_told_more = told.version.is_some();
     plan.up = told.up_ms.map(Duration::from_millis);
     // A replica without a range has no data, so the base will reject the recovery.
@@ -186,14 +188,15 @@ async fn ask_base(admin: &Admin, picture: &Picture, plan: &mut Plan) -> Result<(
     let claims =
         picture.owned_since(plan.group, (&range, version), &told.ranges(), &plan.condemned).map_err(|owner| {
             conflict(format!(
-                "group {owner} has had a part of the range since, and has lost its majority too: recover it first"
+                "group {owner} is a later owner of part of the range and has also lost its majority: recover it first"
             ))
         })?;
     let is_news = |claim: &&Claim| claim.lives && claim.range_version >= version && claim.range.overlaps(&range);
     plan.news = claims.iter().filter(is_news).cloned().collect();
     if !plan.is_told_more && !plan.news.is_empty() {
         return Err(conflict(format!(
-            "node {} has not heard what other groups own by now, and runs an earlier release that would take it from them: upgrade it first",
+            "node {} has an outdated range and runs an earlier release, which would claim keys that other groups now \
+             own: upgrade the node first",
             plan.base
         )));
     }
@@ -206,8 +209,8 @@ fn shown(picture: &Picture, plan: &Plan, dry_run: bool) -> Value {
     let names = |nodes: &[NodeId]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>();
     let decided = picture.known_decided(plan.base, plan.group).unwrap_or(Slot(0));
     let text = format!(
-        "every write that the group acknowledged after slot {decided}, the last that node {} knows decided, unless a survivor has \
-         it on disk; the group's data altogether, should a condemned node still serve it elsewhere",
+        "all writes acknowledged after slot {decided} (the last decided slot on node {}) that no survivor has on \
+         disk; all of the group's data if a fenced node still serves the group elsewhere",
         plan.base
     );
     json!({
@@ -269,14 +272,13 @@ async fn carry_out(client: &Client, plan: Plan, limit: Duration) -> Result<Strin
     let mut untold = Vec::new();
     while let Some((node, told)) = telling.next().await {
         if let Err(error) = told {
-            tracing::warn!(%node, %error, "a node was not told whom not to listen to");
+            tracing::warn!(%node, %error, "fencing request failed");
             untold.push(node);
         }
     }
     drop(telling);
     if let Some(deaf) = untold.iter().find(|node| plan.survivors.contains(node)) {
-        let text =
-            format!("node {deaf} did not confirm that it will not listen to the condemned: nothing is recovered yet");
+        let text = format!("node {deaf} did not confirm fencing the lost voters, so the recovery has not started");
         return Err(AdminError::Refused { reason: Reason::Unavailable(text) });
     }
     let (base, group, limit) = (plan.base, plan.group, Some(limit));

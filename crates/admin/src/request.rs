@@ -31,7 +31,7 @@ fn parameters_of(query: Option<&str>) -> Result<bool, Problem> {
         Some((_, value)) => match value.as_slice() {
             b"true" => Ok(true),
             b"false" => Ok(false),
-            _ => Err(malformed("`dry_run` is `true` or `false`")),
+            _ => Err(malformed("`dry_run` must be `true` or `false`")),
         },
     }
 }
@@ -41,7 +41,7 @@ fn read<T: DeserializeOwned + Default>(body: &[u8]) -> Result<T, Problem> {
     match body.trim_ascii_start().first() {
         None => return Ok(T::default()),
         Some(b'{') => {}
-        Some(_) => return Err(malformed("the body is not what this path takes: a JSON object, or nothing")),
+        Some(_) => return Err(malformed("the body must be a JSON object or empty")),
     }
-    serde_json::from_slice(body).map_err(|error| malformed(format!("the body is not what this path takes: {error}")))
+    serde_json::from_slice(body).map_err(|error| malformed(format!("invalid request body: {error}")))
 }

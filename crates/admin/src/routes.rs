@@ -101,7 +101,7 @@ impl Admin {
             order: Duration::from_millis(settings.admin.order_ms),
             history: std::sync::Mutex::default(),
             feed: std::sync::Mutex::default(),
-            listeners: Budget::new(MOST_LISTENERS, "too many clients listen to events"),
+            listeners: Budget::new(MOST_LISTENERS, "too many event streams are open"),
             shutdown,
             sparing: Mutex::default(),
             health: Mutex::default(),
@@ -216,7 +216,7 @@ async fn keys(
 /// Builds a JSON response that must not be cached.
 pub(crate) fn document(value: &impl serde::Serialize) -> Response {
     let Ok(bytes) = serde_json::to_vec(value) else {
-        return Problem::new(Kind::Internal, "the answer has no JSON form").into_response();
+        return Problem::new(Kind::Internal, "cannot serialize the response as JSON").into_response();
     };
     let headers = [(header::CONTENT_TYPE, "application/json"), (header::CACHE_CONTROL, "no-store")];
     (headers, bytes).into_response()
@@ -265,7 +265,7 @@ pub(crate) fn parameters<'q>(query: Option<&'q str>, allowed: &[&str]) -> Result
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         if !allowed.contains(&name) {
             let known = if allowed.is_empty() { "none".into() } else { allowed.join(", ") };
-            return Err(malformed(format!("unknown parameter `{name}`; this path takes {known}")));
+            return Err(malformed(format!("unknown parameter `{name}`; allowed parameters: {known}")));
         }
         if found.iter().any(|(known, _)| *known == name) {
             return Err(malformed(format!("the parameter `{name}` is given twice")));
@@ -295,11 +295,11 @@ fn decoded(value: &str) -> Result<Vec<u8>, Problem> {
 }
 
 pub(crate) fn group_id(text: &str) -> Result<GroupId, Problem> {
-    hexadecimal(text).map(GroupId).ok_or_else(|| malformed("a group's id is up to 16 hexadecimal digits"))
+    hexadecimal(text).map(GroupId).ok_or_else(|| malformed("a group ID must have 1 to 16 hexadecimal digits"))
 }
 
 pub(crate) fn node_id(text: &str) -> Result<NodeId, Problem> {
-    hexadecimal(text).map(NodeId).ok_or_else(|| malformed("a node's id is up to 16 hexadecimal digits"))
+    hexadecimal(text).map(NodeId).ok_or_else(|| malformed("a node ID must have 1 to 16 hexadecimal digits"))
 }
 
 /// Parses a hexadecimal ID. Unlike `u64::from_str_radix`, this rejects a leading `+`.
@@ -323,5 +323,5 @@ pub(crate) fn conflict(detail: impl Into<std::borrow::Cow<'static, str>>) -> Pro
 }
 
 pub(crate) fn unknown_group(group: GroupId) -> Problem {
-    Problem::new(Kind::NotFound, format!("no group {group} is known"))
+    Problem::new(Kind::NotFound, format!("unknown group {group}"))
 }

@@ -55,7 +55,7 @@ impl Admin {
 /// kind, which a later release may report.
 fn shown(problem: SecurityProblem, node: Option<NodeId>) -> Option<Problem> {
     let kind = SECURITY_PROBLEM_KINDS.into_iter().find(|kind| *kind == problem.kind)?;
-    let whose = node.map_or_else(|| "the admin program".to_owned(), |node| format!("node {node}"));
+    let whose = node.map_or_else(|| "the admin server".to_owned(), |node| format!("node {node}"));
     let text = format!("{whose}: {}", problem.text);
     Some(Problem { kind, text, group: None, node: node.map(|node| node.to_string()), since_ms: 0 })
 }

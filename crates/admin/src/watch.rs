@@ -62,22 +62,19 @@ fn readings() -> Vec<Reading<Totals>> {
         names.iter().zip(counts).map(|(name, count)| ((*name).to_owned(), *count as f64)).collect()
     }
     vec![
-        Reading::gauges(
-            "scatter_problems",
-            "What is wrong with the ring, by kind of problem.",
-            "kind",
-            |look: &Totals| labelled(&PROBLEM_KINDS, &look.problems),
-        ),
+        Reading::gauges("scatter_problems", "Problems detected in the cluster, by kind.", "kind", |look: &Totals| {
+            labelled(&PROBLEM_KINDS, &look.problems)
+        }),
         Reading::gauge("scatter_ring_groups", "Groups on the ring.", |look: &Totals| look.groups as f64),
-        Reading::gauges("scatter_ring_nodes", "Nodes that are known, by state.", "state", |look: &Totals| {
+        Reading::gauges("scatter_ring_nodes", "Known nodes, by state.", "state", |look: &Totals| {
             labelled(&NODE_STATES, &look.nodes)
         }),
-        Reading::gauge("scatter_ring_look_seconds", "How long the last look at all nodes took.", |look: &Totals| {
+        Reading::gauge("scatter_ring_look_seconds", "Duration of the last poll of all nodes.", |look: &Totals| {
             look.took
         }),
         Reading::gauge(
             "scatter_ring_look_timestamp_seconds",
-            "When all nodes were looked at last, in seconds since 1970; 0 before the first look.",
+            "Unix time of the last poll of all nodes, or 0 before the first poll.",
             |look: &Totals| look.at,
         ),
     ]

@@ -34,10 +34,10 @@ impl Admin {
         let seed = cluster.address(1);
         let arguments = ["scatter-admin", "--listen", &listen, "--seeds", &seed, "--cluster", "fake", "--set", setting];
         let loaded = load::<AdminProgramSettings>(&PROGRAM, arguments.map(OsString::from), []);
-        let Ok(Loaded::Run(settings)) = loaded else { panic!("good arguments") };
+        let Ok(Loaded::Run(settings)) = loaded else { panic!("invalid arguments") };
         let process = Process { program: PROGRAM, shutdown: Shutdown::new() };
         let shutdown = process.shutdown.clone();
-        tokio::spawn(async move { scatter_admin::run(*settings, process).await.expect("it runs") });
+        tokio::spawn(async move { scatter_admin::run(*settings, process).await.expect("the server runs") });
         let tls = scatter_tls::client::without_roots();
         let http = Client::builder().use_preconfigured_tls(tls).no_proxy().build().expect("a client");
         let admin = Self { cluster, http, base: format!("http://{listen}"), shutdown };
@@ -104,7 +104,7 @@ async fn tells_what_is_wrong() {
         assert!(kinds.contains(&&json!(kind)), "{kind} is missing in {ring}");
     }
     let unreachable = kinds.iter().filter(|kind| **kind == &json!("unreachable")).count();
-    assert_eq!(unreachable, 1, "the node that does not answer is the seed: {ring}");
+    assert_eq!(unreachable, 1, "the node that is unreachable is also the seed: {ring}");
     assert_eq!(ring["groups"][0]["leader"], Value::Null);
     assert!(ring["problems"][0]["since_ms"].as_u64().is_some_and(|since| since > 0), "{ring}");
 }
@@ -120,17 +120,17 @@ async fn changes_members_by_hand() {
     let (status, plan) = admin.post(&format!("{path}?dry_run=true"), r#"{"add":["4"],"remove":["2"]}"#).await;
     assert_eq!(status, StatusCode::OK, "{plan}");
     assert_eq!(plan["members"], json!([id(1), id(3), id(4)]));
-    assert!(admin.changes().is_empty(), "a dry run orders nothing");
+    assert!(admin.changes().is_empty(), "a dry run changes nothing");
     let (status, done) = admin.post(&path, r#"{"add":["4"],"remove":["2"]}"#).await;
     assert_eq!((status, &done["result"]), (StatusCode::OK, &json!({ "done": true })));
     let ordered = admin.changes();
     let [AdminRequest::ChangeMembers { add, remove, version, dry_run: false, .. }] = &ordered[..] else {
-        panic!("one order, not {ordered:?}")
+        panic!("expected one request, got {ordered:?}")
     };
     assert_eq!(add, &[NewMember { node: NodeId(4), address }]);
     assert_eq!(remove, &[NodeId(2)]);
     let shown = admin.get("/v1/ring").await.1["groups"][0]["epoch"]["configuration"].as_u64().unwrap();
-    assert_eq!(version.map(|version| version.0), Some(shown), "of two such orders at one moment the leader hears one");
+    assert_eq!(version.map(|version| version.0), Some(shown), "the change is conditional on the polled version");
     let body = json!({ "remove": ["1"], "configuration_version": shown + 1 }).to_string();
     let (status, problem) = admin.post(&path, body).await;
     assert_eq!(status, StatusCode::CONFLICT, "{problem}");
@@ -147,7 +147,7 @@ async fn a_learner_left_over_is_removed_or_made_a_member_by_hand() {
     assert_eq!(admin.post(&path, r#"{"remove":["3"]}"#).await.0, StatusCode::OK);
     let ordered = admin.changes();
     let [AdminRequest::ChangeMembers { add, remove, dry_run: false, .. }] = &ordered[..] else {
-        panic!("one order, not {ordered:?}")
+        panic!("expected one request, got {ordered:?}")
     };
     assert_eq!((add.len(), &remove[..]), (0, &[NodeId(3)][..]));
     let (status, plan) = admin.post(&format!("{path}?dry_run=true"), r#"{"add":["3"]}"#).await;
@@ -173,7 +173,7 @@ async fn a_group_is_not_made_smaller_than_the_policies_would_make_it() {
     assert_eq!(
         admin.post(&path, r#"{"remove":["2"],"add":["4"]}"#).await.0,
         StatusCode::OK,
-        "it is as large as before"
+        "a swap keeps the group's size"
     );
 
     // A dead voter may always be removed. A suspect voter may not, nor may a live voter together with a dead voter.
@@ -195,7 +195,7 @@ async fn transfers_leadership() {
     let admin = Admin::start().await;
     let path = format!("/v1/groups/{GROUP}/transfer-leader");
     let (status, plan) = admin.post(&format!("{path}?dry_run=true"), "").await;
-    assert_eq!((status, &plan["to"]), (StatusCode::OK, &json!(id(2))), "it says whom the leader would choose: {plan}");
+    assert_eq!((status, &plan["to"]), (StatusCode::OK, &json!(id(2))), "the plan names the transferee: {plan}");
     assert_eq!(admin.post(&path, r#"{"to":"3"}"#).await.0, StatusCode::OK);
     assert_eq!(admin.post(&path, "").await.0, StatusCode::OK);
     let ordered = admin.cluster.group.lock().orders.clone();
@@ -216,7 +216,7 @@ async fn reshapes_the_ring_and_keeps_what_was_done() {
     let split = format!("/v1/groups/{GROUP}/split");
     let (status, plan) = admin.post(&format!("{split}?dry_run=true"), "").await;
     assert_eq!((status, &plan["dry_run"]), (StatusCode::OK, &json!(true)), "{plan}");
-    assert_eq!(admin.get("/v1/operations").await.1, json!({ "operations": [] }), "a dry run is no operation");
+    assert_eq!(admin.get("/v1/operations").await.1, json!({ "operations": [] }), "dry runs are not recorded");
     assert_eq!(admin.post(&split, r#"{"key":"users/42"}"#).await.0, StatusCode::OK);
     assert_eq!(admin.post(&format!("/v1/groups/{GROUP}/merge"), "{}").await.0, StatusCode::OK);
     let ordered = admin.cluster.group.lock().orders.clone();
@@ -227,7 +227,7 @@ async fn reshapes_the_ring_and_keeps_what_was_done() {
         AdminRequest::Split { group, at: Some(at), range_version, dry_run: false },
         AdminRequest::TakeOver { group, from: Side::Successor, boundary: None, range_version, dry_run: false },
     ];
-    assert_eq!(ordered, expected, "what is ordered is ordered of the range as it was seen");
+    assert_eq!(ordered, expected, "each request carries the polled range version");
     let (_, done) = admin.get("/v1/operations").await;
     let list = done["operations"].as_array().expect("a list");
     let kinds: Vec<_> = list.iter().map(|entry| (&entry["kind"], &entry["state"])).collect();
@@ -299,7 +299,7 @@ async fn a_dry_run_that_is_not_answered_has_changed_nothing() {
     admin.cluster.group.lock().refusals.extend([Refusal::Unknown, Refusal::Unknown]);
     let path = format!("/v1/groups/{GROUP}/split?dry_run=true");
     let (status, plan) = admin.post(&path, "").await;
-    assert_eq!(status, StatusCode::OK, "it is asked again: {plan}");
+    assert_eq!(status, StatusCode::OK, "the dry run is retried: {plan}");
     admin.cluster.group.lock().refusals.push_back(Refusal::Conflict { text: "no".into() });
     let (_, problem) = admin.post(&path, "").await;
     assert!(problem["detail"].as_str().is_some_and(|text| text.contains("nothing was changed")), "{problem}");
@@ -374,13 +374,13 @@ async fn a_node_is_drained_only_if_others_can_hold_what_it_holds() {
     for path in [path.clone(), format!("{path}?dry_run=true")] {
         let (status, problem) = admin.post(&path, "").await;
         assert_eq!((status, &problem["type"]), (StatusCode::CONFLICT, &urn("conflict")), "{problem}");
-        assert!(problem["detail"].as_str().is_some_and(|text| text.contains(GROUP)), "it names the group: {problem}");
+        assert!(problem["detail"].as_str().is_some_and(|text| text.contains(GROUP)), "group ID missing: {problem}");
     }
     let address = admin.cluster.run_node(NodeId(4), &format!("{}:0", admin.cluster.host)).await;
     admin.cluster.introduce(4, &address);
     let (status, plan) = admin.post(&format!("{path}?dry_run=true"), "").await;
     assert_eq!((status, &plan["groups"]), (StatusCode::OK, &json!([GROUP])), "{plan}");
-    assert!(admin.cluster.group.lock().orders.is_empty(), "a dry run orders nothing");
+    assert!(admin.cluster.group.lock().orders.is_empty(), "a dry run changes nothing");
 
     assert_eq!(admin.post(&path, "{}").await.0, StatusCode::OK);
     let state = |nodes: &Value| nodes["nodes"][1]["state"].clone();
@@ -430,7 +430,7 @@ async fn only_who_is_dead_or_empty_is_removed() {
     let path = format!("/v1/nodes/{}/remove", id(2));
     let (status, problem) = admin.post(&path, "").await;
     assert_eq!((status, &problem["type"]), (StatusCode::CONFLICT, &urn("conflict")), "{problem}");
-    assert_eq!(admin.post(&format!("/v1/nodes/{}/remove", id(4)), "").await.0, StatusCode::OK, "it hosts nothing");
+    assert_eq!(admin.post(&format!("/v1/nodes/{}/remove", id(4)), "").await.0, StatusCode::OK, "an empty node");
 
     admin.cluster.kill(2).await;
     // Until gossip declares the node dead, the node may be unreachable only from the admin server.
@@ -443,7 +443,7 @@ async fn only_who_is_dead_or_empty_is_removed() {
     let change = json!([{ "group": GROUP, "replaced_by": id(4) }]);
     let (status, plan) = admin.post(&format!("{path}?dry_run=true"), "").await;
     assert_eq!((status, &plan["changes"]), (StatusCode::OK, &change), "{plan}");
-    assert!(admin.cluster.group.lock().orders.is_empty(), "a dry run orders nothing");
+    assert!(admin.cluster.group.lock().orders.is_empty(), "a dry run changes nothing");
     for (path, body) in [
         (format!("/v1/nodes/{}/drain", id(2)), ""),
         (format!("/v1/nodes/{}/undrain", id(2)), ""),
@@ -456,7 +456,7 @@ async fn only_who_is_dead_or_empty_is_removed() {
     assert_eq!(admin.post(&path, "").await.0, StatusCode::OK);
     let ordered = admin.changes();
     let [AdminRequest::ChangeMembers { add, remove, dry_run: false, .. }] = &ordered[..] else {
-        panic!("one order, not {ordered:?}")
+        panic!("expected one request, got {ordered:?}")
     };
     assert_eq!((add, remove), (&vec![NewMember { node: NodeId(4), address }], &vec![NodeId(2)]));
 }
@@ -558,7 +558,7 @@ async fn orders_to_a_group_without_a_majority_are_refused_at_once() {
     {
         let (status, problem) = admin.post(&format!("/v1/groups/{GROUP}/{what}"), body).await;
         assert_eq!((status, &problem["type"]), (StatusCode::SERVICE_UNAVAILABLE, &urn("unavailable")), "{problem}");
-        assert_eq!(problem["title"], "The request cannot be served at the moment", "it is about no key");
+        assert_eq!(problem["title"], "The request cannot be served at the moment", "the title must not mention a key");
         assert_eq!(problem["outcome"], "not_applied", "{problem}");
         assert!(problem["detail"].as_str().is_some_and(|text| text.contains("1 of 3 voters")), "{problem}");
     }
@@ -586,7 +586,7 @@ async fn the_page_is_one_document_under_a_strict_policy() {
         // `url(#id)` refers to an element within the page.
         let reaching = page.replace("url(#", "");
         for outside in ["src=\"http", "href=\"http", "@import", "url("] {
-            assert!(!reaching.contains(outside), "the page reaches outside: {outside}");
+            assert!(!reaching.contains(outside), "the page loads an external resource: {outside}");
         }
         nonces.push(nonce);
     }
@@ -650,7 +650,7 @@ async fn problems_are_counted_while_nobody_looks() {
         assert_eq!(
             value(&format!(r#"scatter_problems{{kind="{kind}"}}"#)).await,
             0.0,
-            "every kind is there from the start"
+            "every kind is exported from the start"
         );
     }
     admin.cluster.kill(3).await;
@@ -659,7 +659,7 @@ async fn problems_are_counted_while_nobody_looks() {
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     }
     assert_eq!(value(r#"scatter_problems{kind="under_replicated"}"#).await, 1.0);
-    assert!(value("scatter_ring_look_timestamp_seconds").await > looked, "a later look has a later time");
+    assert!(value("scatter_ring_look_timestamp_seconds").await > looked, "the poll timestamp advances");
 }
 
 #[tokio::test]
@@ -728,7 +728,7 @@ async fn shows_the_load_of_nodes_and_replicas_and_does_not_count_it_as_a_problem
     assert_eq!(names(described), names(&saturated()));
 
     admin.cluster.kill(1).await;
-    assert_eq!(admin.get("/v1/nodes").await.1["nodes"][0]["load"], Value::Null, "a silent node has no stale load");
+    assert_eq!(admin.get("/v1/nodes").await.1["nodes"][0]["load"], Value::Null, "a stale load must not be shown");
 }
 
 #[tokio::test]
@@ -738,9 +738,9 @@ async fn a_mended_problem_of_security_is_gone_from_the_next_picture() {
     let is_shown_after_an_order = async |to: u64| {
         let order = admin.post(&format!("/v1/groups/{GROUP}/transfer-leader"), format!(r#"{{"to":"{to}"}}"#)).await;
         assert!(order.0.is_success(), "{order:?}");
-        admin.get("/v1/ring").await.1["problems"].to_string().contains("stands open")
+        admin.get("/v1/ring").await.1["problems"].to_string().contains("is exposed")
     };
-    tell(r#"{"kind":"unprotected","text":"a port stands open"}"#);
+    tell(r#"{"kind":"unprotected","text":"a port is exposed"}"#);
     assert!(is_shown_after_an_order(2).await);
     tell("");
     assert!(!is_shown_after_an_order(3).await);
@@ -752,18 +752,18 @@ async fn what_policies_decide_is_in_the_history_with_its_reason() {
     let decision = |outcome: &str| {
         format!(
             r#"[{{"group":"{GROUP}","at_ms":5,"action":"change_members","detail":{{"add":["4"],"remove":["2"]}},
-                "reason":"draining","text":"node 2 is to be emptied","outcome":{outcome}}}]"#
+                "reason":"draining","text":"node 2 is draining","outcome":{outcome}}}]"#
         )
     };
     for (outcome, state, reason) in [
-        ("null", "running", "node 2 is to be emptied"),
-        (r#""done""#, "done", "node 2 is to be emptied"),
-        (r#""it takes in enough""#, "refused", "node 2 is to be emptied; given up: it takes in enough"),
+        ("null", "running", "node 2 is draining"),
+        (r#""done""#, "done", "node 2 is draining"),
+        (r#""too many transfers""#, "refused", "node 2 is draining; failed: too many transfers"),
     ] {
         admin.cluster.decisions.lock().insert(NodeId(1), decision(outcome));
         let (_, operations) = admin.get("/v1/operations").await;
         let list = operations["operations"].as_array().expect("a list");
-        assert_eq!(list.len(), 1, "told again it is the same: {operations}");
+        assert_eq!(list.len(), 1, "a repeated report updates the existing entry: {operations}");
         let entry = &list[0];
         let shown = (&entry["kind"], &entry["by"], &entry["state"], &entry["group"], &entry["reason"]);
         let expected = (&json!("members"), &json!("policy"), &json!(state), &json!(GROUP), &json!(reason));
@@ -796,7 +796,7 @@ impl Listening {
                     return (id, serde_json::from_str(field("data:").expect("data")).expect("JSON"));
                 }
             }
-            let chunk = self.response.chunk().await.expect("it goes on").expect("it does not end");
+            let chunk = self.response.chunk().await.expect("a chunk").expect("the stream stays open");
             self.text.push_str(std::str::from_utf8(&chunk).expect("text"));
         }
     }
@@ -850,7 +850,7 @@ async fn events_tell_what_changes_and_are_told_again_to_those_who_come_back() {
             break reply;
         }
         listeners.push(reply);
-        assert!(listeners.len() <= 64, "there is no limit");
+        assert!(listeners.len() <= 64, "the stream limit is not enforced");
     };
     assert_eq!(refused.status(), StatusCode::SERVICE_UNAVAILABLE);
     assert!(refused.headers().contains_key("retry-after"));
@@ -861,13 +861,13 @@ async fn events_tell_what_changes_and_are_told_again_to_those_who_come_back() {
         (later.status(), &later.headers()["content-type"]),
         (StatusCode::OK, &"text/event-stream".parse().expect("a value"))
     );
-    assert!(later.text().await.expect("its end").contains("\nretry: 5000\n\n"));
+    assert!(later.text().await.expect("the stream ends").contains("\nretry: 5000\n\n"));
     drop(listeners);
     while listen(None).await.expect("a reply").status() != StatusCode::OK {
         tokio::task::yield_now().await;
     }
 
     admin.shutdown.request();
-    let rest = strange.response.text().await.expect("its end");
+    let rest = strange.response.text().await.expect("the stream ends");
     assert!(rest.contains("event: closed\ndata: {\"type\":\"urn:scatter:problem:not-ready\""), "{rest}");
 }

@@ -170,7 +170,7 @@ fn of_two_groups_that_crossed_neither_waits_for_the_recovery_of_the_other() {
     let picture = Picture::new("test", survey);
     for group in before {
         let claims = picture.owned_since(group.group, (&group.range, RangeVersion(5)), &[], &[NodeId(1), NodeId(2)]);
-        let claims = claims.expect("it may be recovered at once");
+        let claims = claims.expect("the group can be recovered immediately");
         assert_eq!(claims.iter().filter(|claim| !claim.lives && claim.range_version == RangeVersion(7)).count(), 1);
     }
 }
@@ -195,7 +195,7 @@ fn silent_members_and_leaders_are_told() {
     assert_eq!(kinds(&picture(&[2, 3], &whole)), ["under_replicated", "no_leader", "unreachable"]);
     assert_eq!(kinds(&picture(&[1], &whole)), ["no_majority", "unreachable", "unreachable"]);
     assert_eq!(kinds(&picture(&[1, 2, 3], &[descriptor(1, 0, 0, &[1])])), ["under_replicated"]);
-    assert_eq!(kinds(&picture(&[1], &[descriptor(1, 0, 0, &[1])])), Vec::<&str>::new(), "one node is all there is");
+    assert_eq!(kinds(&picture(&[1], &[descriptor(1, 0, 0, &[1])])), Vec::<&str>::new(), "single-node cluster");
     assert_eq!(kinds(&picture(&[], &[])), ["no_ring"]);
     let silent = picture(&[1, 2], &whole);
     assert_eq!(silent.nodes().nodes[2].state, "unreachable");
@@ -223,7 +223,7 @@ fn keys_are_looked_up_by_position() {
 #[test]
 fn a_group_is_shown_with_its_replicas_and_problems() {
     let picture = picture(&[1, 2], &[descriptor(9, 0, 0, &[1, 2, 3])]);
-    let detail = serde_json::to_value(picture.group_detail(GroupId(9)).expect("it is known")).expect("JSON");
+    let detail = serde_json::to_value(picture.group_detail(GroupId(9)).expect("a known group")).expect("JSON");
     assert_eq!(detail["id"], "0000000000000009");
     assert_eq!(detail["replicas"].as_array().map(Vec::len), Some(2));
     assert_eq!(detail["replicas"][0]["decided"], 7);
