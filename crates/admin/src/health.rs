@@ -1,20 +1,12 @@
 //! The report of `GET /v1/health`: the version, disk space and clock offset of each reachable node.
 
 use crate::history::now_ms;
-use crate::load::{Load, NodeLoad, ReplicaLoad, or_unknown};
-use crate::orders::digits;
-use crate::picture::Range;
-use crate::routes::{ASKED_AT_ONCE, Admin, conflict_for_now, document, parameters};
-use axum::extract::{RawQuery, State};
-use axum::response::Response;
+use crate::node_status::{Disk, NodeStatus, POLL_CONCURRENCY};
 use futures::StreamExt as _;
-use scatter_core::ring::KeyRange;
-use scatter_core::types::{GroupId, NodeId, RangeVersion};
-use scatter_service::Problem;
-use serde::{Deserialize, Serialize};
-use std::sync::Arc;
+use scatter_client::Client;
+use scatter_core::types::NodeId;
+use serde::Serialize;
 use std::time::Duration;
-use tokio::time::Instant;
 
 /// The response of `GET /v1/health`.
 #[derive(Serialize)]
@@ -46,110 +38,27 @@ struct Node {
     unready: Option<String>,
 }
 
-/// The disk that holds a node's data.
-#[derive(Serialize, Deserialize)]
-struct Disk {
-    bytes: u64,
-    available_bytes: u64,
-}
-
 #[derive(Serialize)]
 struct Clock {
     ahead_ms: i64,
     within_ms: u64,
 }
 
-/// The fields of a node's status document that the admin server uses.
-#[derive(Deserialize, Default)]
-#[serde(default)]
-pub(crate) struct Told {
-    /// The node's software version. Older releases do not report a version.
-    pub(crate) version: Option<String>,
-    at_ms: Option<u64>,
-    pub(crate) up_ms: Option<u64>,
-    disk: Option<Disk>,
-    disk_full: Option<bool>,
-    min_size: Option<u64>,
-    problem: Option<String>,
-    unready: Option<String>,
-    pub(crate) departed: Vec<String>,
-    #[serde(deserialize_with = "or_unknown")]
-    load: Option<Load>,
-    replicas: Vec<ToldReplica>,
-    pub(crate) security: Vec<scatter_service::guard::SecurityProblem>,
-}
-
-/// A replica's entry in a node's status document.
-#[derive(Deserialize)]
-struct ToldReplica {
-    group: String,
-    range: Option<Range>,
-    range_version: Option<u64>,
-    #[serde(flatten)]
-    load: ReplicaLoad,
-}
-
-impl ToldReplica {
-    fn range(&self) -> Option<KeyRange> {
-        let Range { start, end } = self.range.as_ref()?;
-        Some(KeyRange { start: digits(start)?, end: digits(end)? })
+impl Health {
+    /// Builds the report from the current status of `nodes`.
+    pub(crate) async fn poll(client: &Client, nodes: Vec<NodeId>, timeout: Duration) -> Self {
+        // `buffered` keeps the nodes in ID order.
+        let replies =
+            futures::stream::iter(nodes).map(|node| node_health(client, node, timeout)).buffered(POLL_CONCURRENCY);
+        Self { version: env!("CARGO_PKG_VERSION"), at_ms: now_ms(), nodes: replies.collect().await }
     }
 }
 
-impl Told {
-    /// Returns the load of the node and its replicas, or `None` if the node's release does not measure load.
-    pub(crate) fn load(&self) -> Option<NodeLoad> {
-        let replicas = self.replicas.iter().map(|replica| (replica.group.clone(), replica.load.clone()));
-        Some(NodeLoad { node: self.load.clone()?, replicas: replicas.collect() })
-    }
-
-    /// Returns the range of `group` according to the node's replica.
-    pub(crate) fn range(&self, group: GroupId) -> Option<(KeyRange, RangeVersion)> {
-        let name = group.to_string();
-        let replica = self.replicas.iter().find(|replica| replica.group == name)?;
-        Some((replica.range()?, RangeVersion(replica.range_version?)))
-    }
-
-    /// Returns the ranges of all the node's replicas.
-    pub(crate) fn ranges(&self) -> Vec<KeyRange> {
-        self.replicas.iter().filter_map(ToldReplica::range).collect()
-    }
-}
-
-impl Admin {
-    /// Fetches a node's status. Returns `None` on an error or timeout.
-    pub(crate) async fn told(&self, node: NodeId, limit: Duration) -> Option<Told> {
-        let answer = self.client.node_status(node, Some(limit)).await.ok()?;
-        serde_json::from_str(&answer).ok()
-    }
-
-    /// True if the node reports its version. A node that does not runs an older release, which closes the connection
-    /// when it receives an unknown admin request.
-    pub(crate) async fn tells_release(&self, node: NodeId) -> Result<bool, Problem> {
-        let told = self.told(node, self.survey).await;
-        told.map(|told| told.version.is_some()).ok_or_else(|| conflict_for_now(format!("node {node} is unreachable")))
-    }
-}
-
-pub(crate) async fn health(State(admin): State<Arc<Admin>>, RawQuery(query): RawQuery) -> Result<Response, Problem> {
-    parameters(query.as_deref(), &[])?;
-    let mut last = admin.health.lock().await;
-    if let Some((_, health)) = last.as_ref().filter(|(at, _)| at.elapsed() < admin.keep) {
-        return Ok(document(health));
-    }
-    let nodes: Vec<NodeId> = admin.picture().await.answering().collect();
-    // `buffered` keeps the nodes in ID order.
-    let asked = futures::stream::iter(nodes).map(|node| ask(&admin, node)).buffered(ASKED_AT_ONCE);
-    let health = Health { version: env!("CARGO_PKG_VERSION"), at_ms: now_ms(), nodes: asked.collect().await };
-    let (_, health) = last.insert((Instant::now(), health));
-    Ok(document(health))
-}
-
-async fn ask(admin: &Admin, node: NodeId) -> Node {
+async fn node_health(client: &Client, node: NodeId, timeout: Duration) -> Node {
     let before = now_ms();
-    let told = admin.told(node, admin.survey).await.unwrap_or_default();
-    let clock = told.at_ms.map(|at| clock(before, at, now_ms()));
-    let Told { version, disk, disk_full, min_size, problem, unready, .. } = told;
+    let status = NodeStatus::fetch(client, node, timeout).await.unwrap_or_default();
+    let clock = status.at_ms.map(|at| clock(before, at, now_ms()));
+    let NodeStatus { version, disk, disk_full, min_size, problem, unready, .. } = status;
     Node { id: node.to_string(), version, disk, disk_full, clock, min_size, problem, unready }
 }
 
@@ -165,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_is_read_in_the_middle_of_the_exchange() {
+    fn clock_offset_uses_round_trip_midpoint() {
         for (before, at, after, expected) in
             [(1000, 1005, 1010, (0, 5)), (1000, 4005, 1010, (3000, 5)), (9000, 5, 9001, (-8996, 1)), (7, 7, 5, (0, 0))]
         {

@@ -3,7 +3,7 @@
 //! Entries have three sources: admin operations sent through this server, policy decisions reported by nodes, and
 //! pending group operations observed while polling. The history is only informational and is kept in memory.
 
-use crate::picture::Picture;
+use crate::cluster_view::ClusterView;
 use scatter_core::types::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -11,16 +11,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The maximum number of requested or observed operations in the history.
-pub(crate) const MOST_OPERATIONS: usize = 256;
+pub(crate) const MAX_OPERATIONS: usize = 256;
 
 /// The maximum number of policy decisions. The limit is separate so that busy policies cannot evict admin operations.
-const MOST_DECISIONS: usize = 256;
+const MAX_DECISIONS: usize = 256;
 
 /// A policy decision and an observed operation are matched only if their start times differ by less than this.
-const SAME_MS: u64 = 60_000;
+const MATCH_WINDOW_MS: u64 = 60_000;
 
 /// How long after an operation has finished the source group may still report it as pending.
-const LATE_MS: u64 = 10_000;
+const SOURCE_LAG_MS: u64 = 10_000;
 
 /// One operation in the history.
 #[derive(Clone, PartialEq, Debug, Serialize)]
@@ -50,7 +50,7 @@ pub(crate) struct Entry {
     pub(crate) ended_ms: Option<u64>,
     /// For an observed operation: the group on which it was pending, and that group's range version at the time.
     #[serde(skip)]
-    held: Option<(String, u64)>,
+    pending: Option<(String, u64)>,
     /// True for decisions from the first poll of a node. These decisions may be old, so they generate no events.
     #[serde(skip)]
     pub(crate) is_old: bool,
@@ -81,23 +81,29 @@ pub(crate) struct History {
     entries: VecDeque<Entry>,
     decisions: BTreeMap<DecisionKey, Entry>,
     /// The nodes that have been polled for decisions at least once.
-    heard: BTreeSet<NodeId>,
+    polled_nodes: BTreeSet<NodeId>,
     count: u64,
 }
 
 impl History {
     /// Records the start of an admin operation on a group. Returns the entry's ID.
-    pub(crate) fn ordered(&mut self, kind: &'static str, group: GroupId, detail: Value) -> u64 {
+    pub(crate) fn record_group_operation(&mut self, kind: &'static str, group: GroupId, detail: Value) -> u64 {
         self.push(kind, group.to_string(), ("ordered", Some("operator")), detail)
     }
 
     /// Records the start of an admin operation on the node named in `detail`. Returns the entry's ID.
-    pub(crate) fn ordered_of_node(&mut self, kind: &'static str, detail: Value) -> u64 {
+    pub(crate) fn record_node_operation(&mut self, kind: &'static str, detail: Value) -> u64 {
         self.push(kind, String::new(), ("ordered", Some("operator")), detail)
     }
 
     /// Records the outcome of an admin operation.
-    pub(crate) fn ended(&mut self, id: u64, state: &'static str, reason: Option<String>, result: Option<Value>) {
+    pub(crate) fn record_outcome(
+        &mut self,
+        id: u64,
+        state: &'static str,
+        reason: Option<String>,
+        result: Option<Value>,
+    ) {
         let Some(entry) = self.entries.iter_mut().find(|entry| entry.id == id) else { return };
         entry.state = state;
         entry.reason = reason;
@@ -109,40 +115,40 @@ impl History {
 
     /// Records newly pending group operations, and infers the outcome of observed operations that are no longer
     /// pending.
-    pub(crate) fn observe(&mut self, picture: &Picture) {
-        let groups = &picture.ring().groups;
-        let held: BTreeMap<&str, _> = groups
+    pub(crate) fn observe(&mut self, view: &ClusterView) {
+        let groups = &view.ring().groups;
+        let pending: BTreeMap<&str, _> = groups
             .iter()
             .filter_map(|group| Some((group, group.operation.as_ref()?)))
             .map(|(group, operation)| (operation.id.as_str(), (group, operation)))
             .collect();
-        for (id, (group, operation)) in &held {
+        for (id, (group, operation)) in &pending {
             if self.all().any(|entry| entry.operation.as_deref() == Some(id)) {
                 continue;
             }
-            let gainer = if operation.gains { group.id.clone() } else { operation.other.clone() };
+            let target = if operation.gains { group.id.clone() } else { operation.other.clone() };
             // Also match recently finished entries: the source group may learn the outcome later than the requester.
-            let ordered = self.entries.iter_mut().rev().chain(self.decisions.values_mut()).find(|entry| {
-                let fresh = entry.ended_ms.is_none_or(|ended| now_ms() < ended + LATE_MS);
-                fresh && entry.operation.is_none() && entry.kind == operation.kind && entry.group == gainer
+            let existing = self.entries.iter_mut().rev().chain(self.decisions.values_mut()).find(|entry| {
+                let fresh = entry.ended_ms.is_none_or(|ended| now_ms() < ended + SOURCE_LAG_MS);
+                fresh && entry.operation.is_none() && entry.kind == operation.kind && entry.group == target
             });
-            if let Some(entry) = ordered {
+            if let Some(entry) = existing {
                 entry.operation = Some((*id).to_owned());
                 continue;
             }
             let number =
-                self.push(operation.kind, gainer, ("seen", None), serde_json::json!({ "moving": operation.moving }));
+                self.push(operation.kind, target, ("seen", None), serde_json::json!({ "moving": operation.moving }));
             if let Some(entry) = self.entries.iter_mut().find(|entry| entry.id == number) {
                 entry.operation = Some((*id).to_owned());
-                entry.held = Some((group.id.clone(), group.epoch.range));
+                entry.pending = Some((group.id.clone(), group.epoch.range));
             }
         }
         for entry in self.entries.iter_mut().filter(|entry| entry.state == "running") {
-            let Some((holder, before)) = &entry.held else { continue };
-            if entry.operation.as_deref().is_some_and(|id| held.contains_key(id)) {
+            let Some((group_id, before)) = &entry.pending else { continue };
+            if entry.operation.as_deref().is_some_and(|id| pending.contains_key(id)) {
                 continue;
             }
-            entry.state = match groups.iter().find(|group| group.id == *holder) {
+            entry.state = match groups.iter().find(|group| group.id == *group_id) {
                 Some(group) if group.epoch.range > *before => "done",
                 Some(_) => "aborted",
                 None if entry.kind == "merge" => "done",
@@ -153,14 +159,14 @@ impl History {
     }
 
     /// Records the policy decisions that a node reported.
-    pub(crate) fn decided(&mut self, node: NodeId, decisions: Vec<Decision>) {
-        let is_old = self.heard.insert(node);
+    pub(crate) fn record_decisions(&mut self, node: NodeId, decisions: Vec<Decision>) {
+        let is_old = self.polled_nodes.insert(node);
         for decision in decisions {
-            self.take(node, decision, is_old);
+            self.record_decision(node, decision, is_old);
         }
     }
 
-    fn take(&mut self, node: NodeId, decision: Decision, is_old: bool) {
+    fn record_decision(&mut self, node: NodeId, decision: Decision, is_old: bool) {
         let kind = match decision.action.as_str() {
             "change_members" => "members",
             "transfer_leader" => "transfer-leader",
@@ -188,17 +194,17 @@ impl History {
             (known.state, known.reason) = (state, Some(reason));
             return;
         }
-        let is_full = self.decisions.len() >= MOST_DECISIONS;
+        let is_full = self.decisions.len() >= MAX_DECISIONS;
         let is_older = |oldest: (&DecisionKey, &Entry)| decision.at_ms < oldest.1.began_ms;
         if is_full && self.decisions.iter().min_by_key(|(_, entry)| entry.began_ms).is_some_and(is_older) {
             return;
         }
         // A poll may have observed the operation before the node reported the decision. Merge the two entries.
-        let is_it = |entry: &Entry| {
-            let near = entry.began_ms.abs_diff(decision.at_ms) < SAME_MS;
+        let is_match = |entry: &Entry| {
+            let near = entry.began_ms.abs_diff(decision.at_ms) < MATCH_WINDOW_MS;
             near && entry.origin == "seen" && entry.kind == kind && entry.group == decision.group
         };
-        let seen = self.entries.iter().position(is_it).and_then(|index| self.entries.remove(index));
+        let seen = self.entries.iter().position(is_match).and_then(|index| self.entries.remove(index));
         self.count += u64::from(seen.is_none());
         let detail = serde_json::json!({
             "node": node.to_string(), "reason": decision.reason, "action": decision.detail,
@@ -215,11 +221,11 @@ impl History {
             detail,
             began_ms: decision.at_ms,
             ended_ms,
-            held: None,
+            pending: None,
             is_old,
         };
         self.decisions.insert(key, entry);
-        while self.decisions.len() > MOST_DECISIONS {
+        while self.decisions.len() > MAX_DECISIONS {
             let oldest = self.decisions.iter().min_by_key(|(_, entry)| entry.began_ms).map(|(key, _)| key.clone());
             let Some(oldest) = oldest else { break };
             self.decisions.remove(&oldest);
@@ -247,7 +253,7 @@ impl History {
         detail: Value,
     ) -> u64 {
         self.count += 1;
-        if self.entries.len() == MOST_OPERATIONS {
+        if self.entries.len() == MAX_OPERATIONS {
             self.entries.pop_front();
         }
         self.entries.push_back(Entry {
@@ -262,7 +268,7 @@ impl History {
             detail,
             began_ms: now_ms(),
             ended_ms: None,
-            held: None,
+            pending: None,
             is_old: false,
         });
         self.count
@@ -279,20 +285,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_last_operations_are_kept_and_the_newest_comes_first() {
+    fn keeps_recent_operations_newest_first() {
         let mut history = History::default();
-        for group in 0..MOST_OPERATIONS as u64 + 10 {
-            history.ordered("split", GroupId(group), serde_json::json!({}));
+        for group in 0..MAX_OPERATIONS as u64 + 10 {
+            history.record_group_operation("split", GroupId(group), serde_json::json!({}));
         }
-        history.ended(11, "refused", Some("why".to_owned()), None);
-        history.ended(12, "done", None, Some(serde_json::json!({ "child": "7" })));
-        history.ended(1, "done", None, None);
+        history.record_outcome(11, "refused", Some("why".to_owned()), None);
+        history.record_outcome(12, "done", None, Some(serde_json::json!({ "child": "7" })));
+        history.record_outcome(1, "done", None, None);
         let entries = history.entries();
-        assert_eq!(entries.len(), MOST_OPERATIONS);
-        assert_eq!(entries[0].group, GroupId(MOST_OPERATIONS as u64 + 9).to_string());
-        let last = entries[MOST_OPERATIONS - 1];
+        assert_eq!(entries.len(), MAX_OPERATIONS);
+        assert_eq!(entries[0].group, GroupId(MAX_OPERATIONS as u64 + 9).to_string());
+        let last = entries[MAX_OPERATIONS - 1];
         assert_eq!((last.id, last.state, last.reason.as_deref()), (11, "refused", Some("why")));
-        assert_eq!(entries[MOST_OPERATIONS - 2].detail["result"]["child"], "7");
+        assert_eq!(entries[MAX_OPERATIONS - 2].detail["result"]["child"], "7");
     }
 
     fn decision(group: u64, at_ms: u64, action: &str, outcome: Option<&str>) -> Decision {
@@ -304,12 +310,15 @@ mod tests {
     }
 
     #[test]
-    fn decisions_of_policies_are_told_once_each_and_crowd_out_no_order() {
+    fn policy_decisions_are_deduplicated_and_evict_no_admin_operation() {
         let mut history = History::default();
-        history.ordered("split", GroupId(1), serde_json::json!({}));
+        history.record_group_operation("split", GroupId(1), serde_json::json!({}));
         let node = NodeId(3);
-        history.decided(node, vec![decision(1, 10, "change_members", None), decision(1, 11, "nothing", None)]);
-        history.decided(node, vec![decision(1, 10, "change_members", Some("done")), decision(1, 12, "nothing", None)]);
+        history.record_decisions(node, vec![decision(1, 10, "change_members", None), decision(1, 11, "nothing", None)]);
+        history.record_decisions(
+            node,
+            vec![decision(1, 10, "change_members", Some("done")), decision(1, 12, "nothing", None)],
+        );
         let shown: Vec<_> = history.entries().iter().map(|entry| (entry.kind, entry.by, entry.state)).collect();
         let policy = Some("policy");
         assert_eq!(
@@ -317,25 +326,25 @@ mod tests {
             [("split", Some("operator"), "running"), ("nothing", policy, "waiting"), ("members", policy, "done")]
         );
         assert_eq!(history.entries()[2].reason.as_deref(), Some("a member is draining"));
-        history.decided(node, vec![decision(2, 13, "transfer_leader", Some("timed out"))]);
+        history.record_decisions(node, vec![decision(2, 13, "transfer_leader", Some("timed out"))]);
         let reason = history.entries()[1].reason.clone();
         assert_eq!(reason.as_deref(), Some("a member is draining; failed: timed out"));
 
-        let many: Vec<_> = (0..2 * MOST_DECISIONS as u64).map(|at| decision(at, 20 + at, "split", None)).collect();
+        let many: Vec<_> = (0..2 * MAX_DECISIONS as u64).map(|at| decision(at, 20 + at, "split", None)).collect();
         for _ in 0..2 {
-            history.decided(node, many.clone());
-            assert_eq!(history.entries().len(), MOST_DECISIONS + 1);
+            history.record_decisions(node, many.clone());
+            assert_eq!(history.entries().len(), MAX_DECISIONS + 1);
             assert!(history.entries().iter().any(|entry| entry.by == Some("operator")));
         }
         let ids: std::collections::BTreeSet<_> = history.entries().iter().map(|entry| entry.id).collect();
-        assert_eq!(ids.len(), MOST_DECISIONS + 1);
+        assert_eq!(ids.len(), MAX_DECISIONS + 1);
     }
 
     #[test]
-    fn what_was_seen_before_it_was_told_is_one_operation() {
+    fn observed_operation_is_merged_with_its_decision() {
         let mut history = History::default();
         let seen = history.push("merge", GroupId(1).to_string(), ("seen", None), serde_json::json!({}));
-        history.decided(NodeId(3), vec![decision(1, now_ms(), "merge", None)]);
+        history.record_decisions(NodeId(3), vec![decision(1, now_ms(), "merge", None)]);
         let entries = history.entries();
         assert_eq!((entries.len(), entries[0].id, entries[0].by), (1, seen, Some("policy")));
     }

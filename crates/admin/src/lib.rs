@@ -1,46 +1,38 @@
 //! The admin server: a web page and a JSON API for inspecting the cluster and running admin operations.
 //!
-//! The server stores nothing on disk. It polls all nodes and combines their replies into a `Picture`, from which it
+//! The server stores nothing on disk. It polls all nodes and combines their replies into a [`ClusterView`], from which it
 //! serves requests. Admin operations are validated against a fresh view and then sent to the responsible node.
 
-mod document;
+mod cluster_view;
+mod event_feed;
 mod events;
 mod health;
 mod history;
 mod load;
-mod node_orders;
-mod orders;
+mod metrics;
+mod node_status;
+mod openapi;
+mod operations;
 mod page;
-mod picture;
-mod recover;
 mod request;
+mod response;
 mod routes;
 mod settings;
-mod statuses;
-mod watch;
+mod state;
+mod status_poll;
 
-pub use picture::{NODE_STATES, PROBLEM_KINDS, Picture};
-pub use routes::{Admin, routes};
-pub use settings::{AdminProgramSettings, AdminSettings, ClusterSettings};
+pub use cluster_view::ClusterView;
+pub use cluster_view::json::{NODE_STATES, PROBLEM_KINDS};
+pub use routes::routes;
+pub use settings::{AdminProgramSettings, AdminSettings, ClusterSettings, PROGRAM};
+pub use state::Admin;
 
 use scatter_api::openapi_of_service;
 use scatter_client::Client;
 use scatter_service::http::{ServerMetrics, Site, bind, serve};
-use scatter_service::{Flag, Guard, Process, Program};
+use scatter_service::{Guard, Process};
 use std::sync::Arc;
 use std::time::Duration;
-
-/// The name, version and command-line flags of `scatter-admin`.
-pub const PROGRAM: Program = Program {
-    name: "scatter-admin",
-    about: "Serves Scatter's admin page and admin API",
-    version: env!("CARGO_PKG_VERSION"),
-    flags: &[
-        Flag { name: "listen", key: "http.listen", help: "Host and port for HTTP" },
-        Flag { name: "seeds", key: "cluster.seeds", help: "Peer addresses of some nodes, separated by commas" },
-        Flag { name: "cluster", key: "cluster.name", help: "Name of the cluster" },
-    ],
-};
 
 /// Runs the admin server until shutdown is requested.
 pub async fn run(
@@ -54,9 +46,9 @@ pub async fn run(
     guard.register(&registry)?;
     let server_metrics = ServerMetrics::register(&registry)?;
     let admin = Arc::new(Admin::new(client.clone(), &settings, guard.clone(), process.shutdown.clone()));
-    watch::start(Arc::clone(&admin), &registry)?;
-    let routes = routes(admin).map_replies(page::secure);
-    let document = openapi_of_service(&process.program, &document::paths());
+    metrics::start(Arc::clone(&admin), &registry)?;
+    let routes = routes(admin).map_replies(page::add_security_headers);
+    let openapi = openapi_of_service(&process.program, &openapi::paths());
     // The admin page must stay reachable during an outage, so the server is unready only until it first learns the
     // ring.
     let seeds: Vec<String> = settings.cluster.seeds.iter().map(ToString::to_string).collect();
@@ -69,7 +61,7 @@ pub async fn run(
         let known = !client.ring().routes().is_empty();
         if known { Ok(()) } else { Err(unknown.clone()) }
     });
-    let site = Site::new(&process.program, registry, guard.readiness(readiness), document, process.shutdown.clone())
+    let site = Site::new(&process.program, registry, guard.readiness(readiness), openapi, process.shutdown.clone())
         .with_routes(routes)
         .with_body_idle(Duration::from_millis(settings.http.body_idle_ms));
     scatter_service::notify::ready();

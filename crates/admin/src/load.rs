@@ -57,7 +57,7 @@ pub(crate) fn or_unknown<'de, D: Deserializer<'de>, T: DeserializeOwned>(field: 
 
 /// Returns the OpenAPI schema of the load fields in `GET /v1/nodes`.
 pub(crate) fn nodes_schema() -> Value {
-    let figure = |description: &str| json!({ "type": ["integer", "null"], "minimum": 0, "description": description });
+    let number = |description: &str| json!({ "type": ["integer", "null"], "minimum": 0, "description": description });
     let text = |description: &str| json!({ "type": "string", "description": description });
     let load = json!({
         "type": ["object", "null"],
@@ -69,10 +69,10 @@ pub(crate) fn nodes_schema() -> Value {
                 "description": "Utilization of the busiest resource, smoothed over a few seconds. May exceed 1000.",
             },
             "resource": text("The busiest resource: `cpu`, `disk_time` or `operations`."),
-            "cpu_permille": figure("Utilization of the CPU capacity available to the node."),
-            "disk_time_permille": figure("The share of time that the disk is busy."),
-            "disk_space_permille": figure("The share of disk space in use."),
-            "cpu_millicores": figure("The CPU capacity available to the node."),
+            "cpu_permille": number("Utilization of the CPU capacity available to the node."),
+            "disk_time_permille": number("The share of time that the disk is busy."),
+            "disk_space_permille": number("The share of disk space in use."),
+            "cpu_millicores": number("The CPU capacity available to the node."),
             "saturated": { "type": "boolean", "description": "`permille` has been 850 or more for several seconds." },
             "blocked": {
                 "type": ["object", "null"],
@@ -85,13 +85,13 @@ pub(crate) fn nodes_schema() -> Value {
         },
     });
     let replica = json!({ "type": "object", "properties": {
-        "load_permille": figure("The replica's share of the node's load, follower work included. Null if unknown."),
+        "load_permille": number("The replica's share of the node's load, follower work included. Null if unknown."),
         "hot_spot": {
             "type": ["object", "null"],
             "description": "Set on the leader if one key or partition receives most of the group's operations.",
             "properties": {
                 "kind": text("`key` or `partition`."),
-                "share_permille": figure("The hot spot's share of the group's operations."),
+                "share_permille": number("The hot spot's share of the group's operations."),
             },
         },
     } });

@@ -35,7 +35,7 @@ static PAGE: LazyLock<String> = LazyLock::new(|| {
 });
 
 /// The security headers of every response.
-const ALWAYS: [(HeaderName, HeaderValue); 5] = [
+const SECURITY_HEADERS: [(HeaderName, HeaderValue); 5] = [
     (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
     (header::X_FRAME_OPTIONS, HeaderValue::from_static("DENY")),
     (header::REFERRER_POLICY, HeaderValue::from_static("no-referrer")),
@@ -44,8 +44,8 @@ const ALWAYS: [(HeaderName, HeaderValue); 5] = [
 ];
 
 /// Adds headers that prevent MIME sniffing, framing and cross-origin use of a response.
-pub(crate) fn secure(mut response: Response) -> Response {
-    for (name, value) in ALWAYS {
+pub(crate) fn add_security_headers(mut response: Response) -> Response {
+    for (name, value) in SECURITY_HEADERS {
         response.headers_mut().insert(name, value);
     }
     response

@@ -3,10 +3,22 @@
 use scatter_auth::AuthSettings;
 use scatter_client::ClientConfig;
 use scatter_service::http::HttpSettings;
-use scatter_service::{Address, Guarded, LogSettings, TraceSettings, Unacceptable};
+use scatter_service::{Address, Flag, Guarded, LogSettings, Program, TraceSettings, Unacceptable};
 use scatter_tls::TlsSettings;
 use serde::Deserialize;
 use std::time::Duration;
+
+/// The name, version and command-line flags of `scatter-admin`.
+pub const PROGRAM: Program = Program {
+    name: "scatter-admin",
+    about: "Serves Scatter's admin page and admin API",
+    version: env!("CARGO_PKG_VERSION"),
+    flags: &[
+        Flag { name: "listen", key: "http.listen", help: "Host and port for HTTP" },
+        Flag { name: "seeds", key: "cluster.seeds", help: "Peer addresses of some nodes, separated by commas" },
+        Flag { name: "cluster", key: "cluster.name", help: "Name of the cluster" },
+    ],
+};
 
 /// All settings of the admin server.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
@@ -101,7 +113,7 @@ mod tests {
 
     fn load_with(arguments: &[&str]) -> Result<Loaded<AdminProgramSettings>, String> {
         let arguments = std::iter::once("scatter-admin").chain(arguments.iter().copied()).map(OsString::from);
-        load(&crate::PROGRAM, arguments, []).map_err(|error| error.to_string())
+        load(&PROGRAM, arguments, []).map_err(|error| error.to_string())
     }
 
     #[test]

@@ -16,7 +16,7 @@ pub(crate) fn paths() -> Value {
         "name": "key", "in": "query", "required": true, "description": "The key, percent-encoded.",
         "schema": { "type": "string" },
     });
-    let order_with = |parameters: Value, summary: &str, schema: Value| {
+    let operation_with = |parameters: Value, summary: &str, schema: Value| {
         json!({ "post": {
             "summary": summary,
             "parameters": parameters,
@@ -31,12 +31,12 @@ pub(crate) fn paths() -> Value {
         "name": "id", "in": "path", "required": true, "description": "The node ID, in hexadecimal.",
         "schema": { "type": "string", "pattern": "^[0-9A-Fa-f]{1,16}$" },
     });
-    let order = |summary: &str, schema: Value| order_with(json!([id, dry_run]), summary, schema);
-    let node_order = |summary: &str| {
+    let operation = |summary: &str, schema: Value| operation_with(json!([id, dry_run]), summary, schema);
+    let node_operation = |summary: &str| {
         let nothing = json!({ "type": "object", "additionalProperties": false });
-        order_with(json!([node_id, dry_run]), summary, nothing)
+        operation_with(json!([node_id, dry_run]), summary, nothing)
     };
-    let question = |summary: &str, parameters: Value, more: &[&str]| {
+    let query = |summary: &str, parameters: Value, more: &[&str]| {
         let mut responses = json!({ "200": reply(summary), "400": problem() });
         for status in more {
             responses[status] = problem();
@@ -51,20 +51,20 @@ pub(crate) fn paths() -> Value {
         "type": "integer", "minimum": 1, "description": "The expected range version of the group.",
     });
     let nodes = json!({ "type": "array", "items": { "type": "string", "description": "A node ID." } });
-    let mut all_nodes = question("All known nodes, with their load.", json!([]), &[]);
+    let mut all_nodes = query("All known nodes, with their load.", json!([]), &[]);
     all_nodes["get"]["responses"]["200"]["content"]["application/json"]["schema"] = crate::load::nodes_schema();
     json!({
         "/": { "get": {
             "summary": "The admin page.",
             "responses": { "200": { "description": "The page.", "content": { "text/html": {} } } },
         } },
-        "/v1/ring": question("All groups in ring order, and the detected problems.", json!([]), &[]),
+        "/v1/ring": query("All groups in ring order, and the detected problems.", json!([]), &[]),
         "/v1/nodes": all_nodes,
-        "/v1/health": question("The version, disk space and clock offset of each reachable node.", json!([]), &[]),
-        "/v1/lookup": question("The position and owner of a key.", json!([key]), &[]),
+        "/v1/health": query("The version, disk space and clock offset of each reachable node.", json!([]), &[]),
+        "/v1/lookup": query("The position and owner of a key.", json!([key]), &[]),
         "/v1/keys": scatter_api::scan_path(),
-        "/v1/groups/{id}": question("One group with its replicas.", json!([id]), &["404"]),
-        "/v1/operations": question("Recent admin operations and policy decisions, newest first.", json!([]), &[]),
+        "/v1/groups/{id}": query("One group with its replicas.", json!([id]), &["404"]),
+        "/v1/operations": query("Recent admin operations and policy decisions, newest first.", json!([]), &[]),
         "/v1/events": { "get": {
             "summary": "Streams cluster changes as server-sent events. Use `Last-Event-ID` to resume.",
             "parameters": [{
@@ -80,7 +80,7 @@ pub(crate) fn paths() -> Value {
                 "400": problem(), "503": problem(),
             },
         } },
-        "/v1/groups/{id}/split": order("Splits a group. A new group gets the upper part of the range.", json!({
+        "/v1/groups/{id}/split": operation("Splits a group. A new group gets the upper part of the range.", json!({
             "type": "object", "additionalProperties": false,
             "properties": {
                 "at": {
@@ -92,7 +92,7 @@ pub(crate) fn paths() -> Value {
                 "range_version": range_version,
             },
         })),
-        "/v1/groups/{id}/merge": order("Merges a neighbour into the group.", json!({
+        "/v1/groups/{id}/merge": operation("Merges a neighbour into the group.", json!({
             "type": "object", "additionalProperties": false,
             "properties": {
                 "side": side, "range_version": range_version,
@@ -107,7 +107,7 @@ pub(crate) fn paths() -> Value {
                 },
             },
         })),
-        "/v1/groups/{id}/repartition": order("Moves a boundary between a group and a neighbour.", json!({
+        "/v1/groups/{id}/repartition": operation("Moves a boundary between a group and a neighbour.", json!({
             "type": "object", "additionalProperties": false,
             "properties": {
                 "boundary": {
@@ -120,7 +120,7 @@ pub(crate) fn paths() -> Value {
                 "range_version": range_version,
             },
         })),
-        "/v1/groups/{id}/members": order("Adds and removes members.", json!({
+        "/v1/groups/{id}/members": operation("Adds and removes members.", json!({
             "type": "object", "additionalProperties": false,
             "properties": {
                 "add": nodes,
@@ -130,7 +130,7 @@ pub(crate) fn paths() -> Value {
                 },
             },
         })),
-        "/v1/nodes/{id}/drain": order_with(
+        "/v1/nodes/{id}/drain": operation_with(
             json!([node_id, dry_run]),
             "Drains a node. Leadership moves immediately, and replicas move when other nodes have capacity.",
             json!({
@@ -140,9 +140,9 @@ pub(crate) fn paths() -> Value {
                 } },
             }),
         ),
-        "/v1/nodes/{id}/undrain": node_order("Cancels a drain."),
-        "/v1/nodes/{id}/remove": node_order("Removes a dead or drained node from all groups."),
-        "/v1/recover": order_with(
+        "/v1/nodes/{id}/undrain": node_operation("Cancels a drain."),
+        "/v1/nodes/{id}/remove": node_operation("Removes a dead or drained node from all groups."),
+        "/v1/recover": operation_with(
             json!([dry_run]),
             "Replaces a group that has permanently lost its majority with a new group of the survivors. Unsafe: \
              writes that no survivor has stored are lost.",
@@ -155,7 +155,7 @@ pub(crate) fn paths() -> Value {
                 },
             }),
         ),
-        "/v1/groups/{id}/transfer-leader": order("Transfers the group's leadership.", json!({
+        "/v1/groups/{id}/transfer-leader": operation("Transfers the group's leadership.", json!({
             "type": "object", "additionalProperties": false,
             "properties": { "to": {
                 "type": ["string", "null"],

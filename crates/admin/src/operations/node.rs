@@ -1,16 +1,16 @@
 //! Admin operations on a node: drain, undrain and remove.
 
-use crate::orders::see_through;
-use crate::picture::Picture;
-use crate::request::Order;
-use crate::routes::{Admin, conflict, conflict_for_now, document, node_id};
+use crate::cluster_view::ClusterView;
+use crate::operations::execution::run_to_completion;
+use crate::request::{OperationRequest, node_id};
+use crate::response::{conflict, json_response, retryable_conflict, unknown_node};
+use crate::state::Admin;
 use axum::extract::{Path, State};
 use axum::response::Response;
 use scatter_client::{AdminError, Client, MembersOptions, NewMember, Reason};
 use scatter_core::group::Descriptor;
 use scatter_core::types::{ConfigurationVersion, GroupId, NodeId};
 use scatter_service::Problem;
-use scatter_service::problem::Kind;
 use scatter_wire::NodeState;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -27,23 +27,23 @@ pub(crate) struct DrainBody {
 /// The requested drain mode of a node.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Drain {
-    ForGood,
+    Persistent,
     UntilRestart,
-    Not,
+    Off,
 }
 
 /// The body of an operation without parameters.
 #[derive(Deserialize, Default)]
 #[serde(deny_unknown_fields, default)]
-pub(crate) struct Nothing {}
+pub(crate) struct EmptyBody {}
 
 /// Drains a node. Leadership moves immediately, and policies move the replicas when other nodes have capacity.
 pub(crate) async fn drain(
     State(admin): State<Arc<Admin>>,
     Path(id): Path<String>,
-    Order { dry_run, body }: Order<DrainBody>,
+    OperationRequest { dry_run, body }: OperationRequest<DrainBody>,
 ) -> Result<Response, Problem> {
-    let drain = if body.until_restart { Drain::UntilRestart } else { Drain::ForGood };
+    let drain = if body.until_restart { Drain::UntilRestart } else { Drain::Persistent };
     set_draining(&admin, &id, dry_run, drain).await
 }
 
@@ -51,53 +51,53 @@ pub(crate) async fn drain(
 pub(crate) async fn undrain(
     State(admin): State<Arc<Admin>>,
     Path(id): Path<String>,
-    Order { dry_run, .. }: Order<Nothing>,
+    OperationRequest { dry_run, .. }: OperationRequest<EmptyBody>,
 ) -> Result<Response, Problem> {
-    set_draining(&admin, &id, dry_run, Drain::Not).await
+    set_draining(&admin, &id, dry_run, Drain::Off).await
 }
 
 async fn set_draining(admin: &Arc<Admin>, id: &str, dry_run: bool, drain: Drain) -> Result<Response, Problem> {
-    let (node, on) = (node_id(id)?, drain != Drain::Not);
-    let _alone = admin.sparing.lock().await;
-    admin.forget().await;
-    let picture = admin.picture().await;
-    match picture.state(node) {
+    let (node, on) = (node_id(id)?, drain != Drain::Off);
+    let _guard = admin.drain_lock.lock().await;
+    admin.invalidate_view().await;
+    let view = admin.view().await;
+    match view.state(node) {
         None => return Err(unknown_node(node)),
         Some(NodeState::Dead) if on => return Err(conflict(format!("node {node} is dead: remove it instead"))),
         Some(NodeState::Dead) => return Err(conflict(format!("node {node} is dead"))),
         Some(_) => {}
     }
-    let groups = hosted(&picture, node);
+    let groups = groups_on(&view, node);
     if on {
-        would_strand(&picture, node, &groups)?;
+        check_drain_can_finish(&view, node, &groups)?;
     }
     if drain == Drain::UntilRestart {
-        understands(admin, node).await?;
+        check_supports_until_restart(admin, node).await?;
     }
     let mut plan = json!({ "node": node.to_string(), "dry_run": dry_run, "draining": on, "groups": names(&groups) });
     if drain == Drain::UntilRestart {
         plan["until_restart"] = true.into();
     }
     if dry_run {
-        return Ok(document(&plan));
+        return Ok(json_response(&plan));
     }
     let kind = if on { "drain" } else { "undrain" };
     tracing::info!(%node, "{kind} requested");
-    let number = admin.history().ordered_of_node(kind, plan.clone());
-    let (client, limit) = (admin.client.clone(), admin.order);
-    let order = async move {
+    let entry_id = admin.history().record_node_operation(kind, plan.clone());
+    let (client, timeout) = (admin.client.clone(), admin.operation_timeout);
+    let request = async move {
         match drain {
-            Drain::UntilRestart => client.drain_until_restart(node, Some(limit)).await,
-            Drain::ForGood | Drain::Not => client.drain(node, on, Some(limit)).await,
+            Drain::UntilRestart => client.drain_until_restart(node, Some(timeout)).await,
+            Drain::Persistent | Drain::Off => client.drain(node, on, Some(timeout)).await,
         }
     };
-    see_through(admin, number, order).await?;
-    Ok(document(&plan))
+    run_to_completion(admin, entry_id, request).await?;
+    Ok(json_response(&plan))
 }
 
 /// Rejects `until_restart` for a node of an older release, which supports only drains that persist across restarts.
-async fn understands(admin: &Admin, node: NodeId) -> Result<(), Problem> {
-    if admin.tells_release(node).await? {
+async fn check_supports_until_restart(admin: &Admin, node: NodeId) -> Result<(), Problem> {
+    if admin.reports_version(node).await? {
         return Ok(());
     }
     let text = format!(
@@ -111,44 +111,46 @@ async fn understands(admin: &Admin, node: NodeId) -> Result<(), Problem> {
 pub(crate) async fn remove(
     State(admin): State<Arc<Admin>>,
     Path(id): Path<String>,
-    Order { dry_run, .. }: Order<Nothing>,
+    OperationRequest { dry_run, .. }: OperationRequest<EmptyBody>,
 ) -> Result<Response, Problem> {
     let node = node_id(&id)?;
-    admin.forget().await;
-    let picture = admin.picture().await;
-    let state = picture.state(node).ok_or_else(|| unknown_node(node))?;
-    let groups = hosted(&picture, node);
+    admin.invalidate_view().await;
+    let view = admin.view().await;
+    let state = view.state(node).ok_or_else(|| unknown_node(node))?;
+    let groups = groups_on(&view, node);
     if !groups.is_empty() && matches!(state, NodeState::Alive | NodeState::Draining) {
         let text = format!("node {node} is alive and hosts {} replicas: drain it before removing it", groups.len());
-        return Err(conflict_for_now(text));
+        return Err(retryable_conflict(text));
     }
-    if !groups.is_empty() && picture.is_heard(node) {
+    if !groups.is_empty() && view.is_alive_in_gossip(node) {
         let text = format!("node {node} is unreachable, but gossip has not declared it dead yet: retry later");
-        return Err(conflict_for_now(text));
+        return Err(retryable_conflict(text));
     }
     // For each group, choose the eligible node with the fewest replicas, counting the replacements planned so far.
     let mut changes: Vec<Replacement> = Vec::new();
     for group in &groups {
         let given = |node: &NodeId| {
-            let given = changes.iter().filter(|change| change.by.as_ref().is_some_and(|by| by.node == *node));
-            picture.replica_count(*node) + given.count()
+            let given = changes
+                .iter()
+                .filter(|change| change.new_member.as_ref().is_some_and(|new_member| new_member.node == *node));
+            view.replica_count(*node) + given.count()
         };
-        let to = replacements(&picture, group).into_iter().min_by_key(given);
-        let by = to.and_then(|node| Some(NewMember { node, address: picture.peer_address(node)? }));
-        changes.push(Replacement { group: group.group, version: group.configuration.version, by });
+        let to = replacements(&view, group).into_iter().min_by_key(given);
+        let new_member = to.and_then(|node| Some(NewMember { node, address: view.peer_address(node)? }));
+        changes.push(Replacement { group: group.group, version: group.configuration.version, new_member });
     }
     let shown = changes.iter().map(|change| {
-        json!({ "group": change.group.to_string(), "replaced_by": change.by.as_ref().map(|by| by.node.to_string()) })
+        json!({ "group": change.group.to_string(), "replaced_by": change.new_member.as_ref().map(|new_member| new_member.node.to_string()) })
     });
     let plan = json!({ "node": node.to_string(), "dry_run": dry_run, "changes": shown.collect::<Vec<_>>() });
     if dry_run {
-        return Ok(document(&plan));
+        return Ok(json_response(&plan));
     }
     tracing::info!(%node, "remove requested");
-    let number = admin.history().ordered_of_node("remove", plan.clone());
-    let (client, limit) = (admin.client.clone(), admin.order);
-    see_through(&admin, number, async move { replace_all(&client, node, changes, limit).await }).await?;
-    Ok(document(&plan))
+    let entry_id = admin.history().record_node_operation("remove", plan.clone());
+    let (client, timeout) = (admin.client.clone(), admin.operation_timeout);
+    run_to_completion(&admin, entry_id, async move { replace_all(&client, node, changes, timeout).await }).await?;
+    Ok(json_response(&plan))
 }
 
 /// The membership change that removes the node from one group.
@@ -157,22 +159,22 @@ struct Replacement {
     /// The expected configuration version.
     version: ConfigurationVersion,
     /// The replacement member, if any node is eligible.
-    by: Option<NewMember>,
+    new_member: Option<NewMember>,
 }
 
-/// Applies the replacements in sequence, with `limit` for all of them together. A failure in one group does not stop
+/// Applies the replacements in sequence, with `timeout` for all of them together. A failure in one group does not stop
 /// the others.
 async fn replace_all(
     client: &Client,
     node: NodeId,
     changes: Vec<Replacement>,
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<String, AdminError> {
-    let (deadline, all) = (Instant::now() + limit, changes.len());
+    let (deadline, all) = (Instant::now() + timeout, changes.len());
     let mut failed: Vec<(GroupId, AdminError)> = Vec::new();
-    for Replacement { group, version, by } in changes {
+    for Replacement { group, version, new_member } in changes {
         let left = deadline.saturating_duration_since(Instant::now());
-        let add = by.into_iter().collect();
+        let add = new_member.into_iter().collect();
         let options = MembersOptions { version: Some(version), dry_run: false, timeout: Some(left) };
         if let Err(error) = client.change_members(group, add, vec![node], options).await {
             failed.push((group, error));
@@ -194,12 +196,12 @@ const fn is_refused(error: &AdminError) -> bool {
 }
 
 /// Rejects a drain that could never finish because a group has more voters than there would be usable nodes.
-fn would_strand(picture: &Picture, node: NodeId, groups: &[&Arc<Descriptor>]) -> Result<(), Problem> {
-    let left = picture.node_ids().into_iter().filter(|other| *other != node);
-    let left = left.filter(|other| picture.state(*other) == Some(NodeState::Alive)).count();
+fn check_drain_can_finish(view: &ClusterView, node: NodeId, groups: &[&Arc<Descriptor>]) -> Result<(), Problem> {
+    let left = view.node_ids().into_iter().filter(|other| *other != node);
+    let left = left.filter(|other| view.state(*other) == Some(NodeState::Alive)).count();
     let Some(stranded) = groups.iter().find(|group| group.configuration.voters().count() > left) else { return Ok(()) };
     let wanted = stranded.configuration.voters().count();
-    Err(conflict_for_now(format!(
+    Err(retryable_conflict(format!(
         "the replica of group {} would have nowhere to go: the group has {wanted} voters, but only {left} nodes \
          other than node {node} are alive and not draining",
         stranded.group
@@ -207,21 +209,17 @@ fn would_strand(picture: &Picture, node: NodeId, groups: &[&Arc<Descriptor>]) ->
 }
 
 /// Returns the groups of which `node` is a member.
-fn hosted(picture: &Picture, node: NodeId) -> Vec<&Arc<Descriptor>> {
-    picture.descriptors().filter(|group| group.configuration.member(node).is_some()).collect()
+fn groups_on(view: &ClusterView, node: NodeId) -> Vec<&Arc<Descriptor>> {
+    view.descriptors().filter(|group| group.configuration.member(node).is_some()).collect()
 }
 
 /// Returns the live nodes that are not members of `group`.
-fn replacements(picture: &Picture, group: &Descriptor) -> Vec<NodeId> {
-    let alive = |node: &NodeId| picture.state(*node) == Some(NodeState::Alive);
+fn replacements(view: &ClusterView, group: &Descriptor) -> Vec<NodeId> {
+    let alive = |node: &NodeId| view.state(*node) == Some(NodeState::Alive);
     let is_new = |node: &NodeId| group.configuration.member(*node).is_none();
-    picture.node_ids().into_iter().filter(|node| alive(node) && is_new(node)).collect()
+    view.node_ids().into_iter().filter(|node| alive(node) && is_new(node)).collect()
 }
 
 fn names(groups: &[&Arc<Descriptor>]) -> Vec<Value> {
     groups.iter().map(|group| group.group.to_string().into()).collect()
-}
-
-fn unknown_node(node: NodeId) -> Problem {
-    Problem::new(Kind::NotFound, format!("unknown node {node}"))
 }

@@ -2,7 +2,9 @@
 
 use super::*;
 use bytes::Bytes;
+use scatter_client::Key;
 use scatter_core::group::Configuration;
+use scatter_core::ring::{KeyRange, Position};
 use scatter_core::types::{Ballot, ConfigurationVersion, Incarnation, RangeVersion, Slot};
 use scatter_wire::Description;
 
@@ -66,9 +68,9 @@ fn description(id: u64, descriptors: &[Descriptor]) -> Description {
     }
 }
 
-fn picture(answering: &[u64], descriptors: &[Descriptor]) -> Picture {
+fn view(reachable: &[u64], descriptors: &[Descriptor]) -> ClusterView {
     let mut survey = Survey::default();
-    for id in answering {
+    for id in reachable {
         survey.descriptions.insert(NodeId(*id), description(*id, descriptors));
     }
     for node in descriptors.iter().flat_map(|descriptor| &descriptor.configuration.members) {
@@ -76,17 +78,17 @@ fn picture(answering: &[u64], descriptors: &[Descriptor]) -> Picture {
             survey.unreached.insert(node.node, "no answer".into());
         }
     }
-    Picture::new("test", survey)
+    ClusterView::new("test", survey)
 }
 
-fn kinds(picture: &Picture) -> Vec<&'static str> {
-    picture.ring().problems.iter().map(|problem| problem.kind).collect()
+fn kinds(view: &ClusterView) -> Vec<&'static str> {
+    view.ring().problems.iter().map(|problem| problem.kind).collect()
 }
 
 #[test]
 fn a_healthy_ring_has_the_documented_shape_and_no_problem() {
-    let picture = picture(&[1, 2, 3], &[descriptor(0xa, 0, 0, &[1, 2, 3])]);
-    let ring = serde_json::to_value(picture.ring()).expect("JSON");
+    let view = view(&[1, 2, 3], &[descriptor(0xa, 0, 0, &[1, 2, 3])]);
+    let ring = serde_json::to_value(view.ring()).expect("JSON");
     let member = |node: u64, role: &str| {
         serde_json::json!({
             "node": format!("{node:016x}"), "role": role, "reachable": true, "address": format!("127.0.0.1:{node}"),
@@ -106,7 +108,7 @@ fn a_healthy_ring_has_the_documented_shape_and_no_problem() {
         "problems": [],
     });
     assert_eq!(ring, expected);
-    let nodes = serde_json::to_value(picture.nodes()).expect("JSON");
+    let nodes = serde_json::to_value(view.nodes()).expect("JSON");
     assert_eq!(nodes["nodes"][1]["id"], "0000000000000002");
     assert_eq!(nodes["nodes"][1]["peer"], "127.0.0.1:2");
     assert_eq!(nodes["nodes"][1]["http"], "127.0.0.1:102");
@@ -115,22 +117,22 @@ fn a_healthy_ring_has_the_documented_shape_and_no_problem() {
 }
 
 #[test]
-fn two_and_three_groups_in_order_are_a_whole_ring() {
+fn adjacent_groups_cover_the_ring() {
     let nodes = [1, 2, 3];
     let two = [descriptor(1, 200, 100, &nodes), descriptor(2, 100, 200, &nodes)];
-    assert!(kinds(&picture(&nodes, &two)).is_empty());
+    assert!(kinds(&view(&nodes, &two)).is_empty());
     let three = [descriptor(1, 0, 100, &nodes), descriptor(2, 100, 200, &nodes), descriptor(3, 200, 0, &nodes)];
-    let picture = picture(&nodes, &three);
-    assert!(kinds(&picture).is_empty());
-    let order: Vec<_> = picture.ring().groups.iter().map(|group| group.range.start.clone()).collect();
+    let view = view(&nodes, &three);
+    assert!(kinds(&view).is_empty());
+    let order: Vec<_> = view.ring().groups.iter().map(|group| group.range.start.clone()).collect();
     assert_eq!(order, ["", "64", "c8"]);
 }
 
 /// Returns the live claims for a recovery of group 1. The only survivor, node 3, has range 0..200 at version 5.
-fn owned_since(answering: &[u64], descriptors: &[Descriptor]) -> Result<Vec<(u64, u64)>, GroupId> {
+fn recovery_claims(reachable: &[u64], descriptors: &[Descriptor]) -> Result<Vec<(u64, u64)>, GroupId> {
     let range = KeyRange { start: position(0), end: position(200) };
-    let picture = picture(answering, descriptors);
-    let claims = picture.owned_since(GroupId(1), (&range, RangeVersion(5)), &[], &[NodeId(1), NodeId(2)])?;
+    let view = view(reachable, descriptors);
+    let claims = view.recovery_claims(GroupId(1), (&range, RangeVersion(5)), &[], &[NodeId(1), NodeId(2)])?;
     let living = claims.iter().filter(|claim| claim.lives);
     Ok(living.map(|claim| (claim.group.0, claim.range_version.0)).collect())
 }
@@ -140,64 +142,64 @@ fn at(version: u64, group: Descriptor) -> Descriptor {
 }
 
 #[test]
-fn a_recovery_hears_who_owns_a_part_of_the_range_by_now() {
+fn recovery_claims_include_later_owners() {
     let own = |version, end| at(version, descriptor(1, 0, end, &[1, 2, 3]));
-    assert_eq!(owned_since(&[3], &[own(5, 200)]), Ok(vec![]));
+    assert_eq!(recovery_claims(&[3], &[own(5, 200)]), Ok(vec![]));
     let living = at(6, descriptor(2, 100, 200, &[4, 5, 6]));
-    assert_eq!(owned_since(&[3, 4, 5], &[own(6, 100), living]), Ok(vec![(1, 6), (2, 6)]));
+    assert_eq!(recovery_claims(&[3, 4, 5], &[own(6, 100), living]), Ok(vec![(1, 6), (2, 6)]));
     let elsewhere = at(9, descriptor(2, 200, 0, &[4, 5, 6]));
-    assert_eq!(owned_since(&[3, 4, 5], &[own(5, 200), elsewhere]), Ok(vec![]));
+    assert_eq!(recovery_claims(&[3, 4, 5], &[own(5, 200), elsewhere]), Ok(vec![]));
     // Group 2 has no surviving replica, so the survivor of group 1 has the only copy of that range.
     let lost = at(6, descriptor(2, 100, 200, &[1, 2, 7]));
-    assert_eq!(owned_since(&[3], &[own(6, 100), lost]), Ok(vec![(1, 6)]));
+    assert_eq!(recovery_claims(&[3], &[own(6, 100), lost]), Ok(vec![(1, 6)]));
     let left = at(6, descriptor(2, 100, 200, &[1, 2, 4]));
-    assert_eq!(owned_since(&[3, 4], &[own(6, 100), left]), Err(GroupId(2)));
+    assert_eq!(recovery_claims(&[3, 4], &[own(6, 100), left]), Err(GroupId(2)));
     // Group 2 was merged back into group 1, so the recovery need not wait for group 2.
     let merged = at(6, descriptor(2, 100, 200, &[1, 2, 3]));
-    assert_eq!(owned_since(&[3], &[own(7, 200), merged]), Ok(vec![(1, 7)]));
+    assert_eq!(recovery_claims(&[3], &[own(7, 200), merged]), Ok(vec![(1, 7)]));
 }
 
 /// Both groups have lost their majority. Node 3 has the old ranges, while node 9 knows that each group later took over
 /// part of the other group's range.
 #[test]
-fn of_two_groups_that_crossed_neither_waits_for_the_recovery_of_the_other() {
+fn groups_that_swapped_ranges_do_not_block_each_others_recovery() {
     let members = [1, 2, 3];
     let before = [at(5, descriptor(1, 0, 128, &members)), at(5, descriptor(2, 128, 0, &members))];
     let after = [at(7, descriptor(1, 192, 64, &members)), at(7, descriptor(2, 64, 192, &members))];
     let mut survey = Survey::default();
     survey.descriptions.insert(NodeId(3), description(3, &before));
     survey.descriptions.insert(NodeId(9), description(9, &after));
-    let picture = Picture::new("test", survey);
+    let view = ClusterView::new("test", survey);
     for group in before {
-        let claims = picture.owned_since(group.group, (&group.range, RangeVersion(5)), &[], &[NodeId(1), NodeId(2)]);
+        let claims = view.recovery_claims(group.group, (&group.range, RangeVersion(5)), &[], &[NodeId(1), NodeId(2)]);
         let claims = claims.expect("the group can be recovered immediately");
         assert_eq!(claims.iter().filter(|claim| !claim.lives && claim.range_version == RangeVersion(7)).count(), 1);
     }
 }
 
 #[test]
-fn gaps_and_overlaps_are_told() {
+fn reports_gaps_and_overlaps() {
     let nodes = [1, 2, 3];
     let gap = [descriptor(1, 0, 100, &nodes), descriptor(2, 150, 0, &nodes)];
-    assert_eq!(kinds(&picture(&nodes, &gap)), ["gap"]);
+    assert_eq!(kinds(&view(&nodes, &gap)), ["gap"]);
     let overlap = [descriptor(1, 0, 150, &nodes), descriptor(2, 100, 0, &nodes)];
-    assert_eq!(kinds(&picture(&nodes, &overlap)), ["overlap"]);
+    assert_eq!(kinds(&view(&nodes, &overlap)), ["overlap"]);
     let lonely = [descriptor(1, 0, 100, &nodes)];
-    assert_eq!(kinds(&picture(&nodes, &lonely)), ["gap"]);
+    assert_eq!(kinds(&view(&nodes, &lonely)), ["gap"]);
     let doubled = [descriptor(1, 0, 0, &nodes), descriptor(2, 100, 150, &nodes)];
-    assert!(kinds(&picture(&nodes, &doubled)).contains(&"overlap"));
+    assert!(kinds(&view(&nodes, &doubled)).contains(&"overlap"));
 }
 
 #[test]
-fn silent_members_and_leaders_are_told() {
+fn reports_unreachable_members_and_missing_leaders() {
     let whole = [descriptor(1, 0, 0, &[1, 2, 3])];
-    assert_eq!(kinds(&picture(&[1, 2], &whole)), ["under_replicated", "unreachable"]);
-    assert_eq!(kinds(&picture(&[2, 3], &whole)), ["under_replicated", "no_leader", "unreachable"]);
-    assert_eq!(kinds(&picture(&[1], &whole)), ["no_majority", "unreachable", "unreachable"]);
-    assert_eq!(kinds(&picture(&[1, 2, 3], &[descriptor(1, 0, 0, &[1])])), ["under_replicated"]);
-    assert_eq!(kinds(&picture(&[1], &[descriptor(1, 0, 0, &[1])])), Vec::<&str>::new(), "single-node cluster");
-    assert_eq!(kinds(&picture(&[], &[])), ["no_ring"]);
-    let silent = picture(&[1, 2], &whole);
+    assert_eq!(kinds(&view(&[1, 2], &whole)), ["under_replicated", "unreachable"]);
+    assert_eq!(kinds(&view(&[2, 3], &whole)), ["under_replicated", "no_leader", "unreachable"]);
+    assert_eq!(kinds(&view(&[1], &whole)), ["no_majority", "unreachable", "unreachable"]);
+    assert_eq!(kinds(&view(&[1, 2, 3], &[descriptor(1, 0, 0, &[1])])), ["under_replicated"]);
+    assert_eq!(kinds(&view(&[1], &[descriptor(1, 0, 0, &[1])])), Vec::<&str>::new(), "single-node cluster");
+    assert_eq!(kinds(&view(&[], &[])), ["no_ring"]);
+    let silent = view(&[1, 2], &whole);
     assert_eq!(silent.nodes().nodes[2].state, "unreachable");
     assert!(!silent.ring().groups[0].members[2].reachable);
 }
@@ -205,10 +207,10 @@ fn silent_members_and_leaders_are_told() {
 #[test]
 fn keys_are_looked_up_by_position() {
     let nodes = [1, 2, 3];
-    let picture = picture(&nodes, &[descriptor(1, 200, 100, &nodes), descriptor(2, 100, 200, &nodes)]);
+    let view = view(&nodes, &[descriptor(1, 200, 100, &nodes), descriptor(2, 100, 200, &nodes)]);
     for text in ["a", "users/42", "users/43", "z"] {
         let key = Key::new(text).expect("a key");
-        let lookup = picture.lookup(&key);
+        let lookup = view.lookup(&key);
         let first = key.position().0[0];
         let owner = if (100..200).contains(&first) { 2 } else { 1 };
         assert_eq!(lookup.group, Some(format!("{owner:016x}")));
@@ -216,37 +218,37 @@ fn keys_are_looked_up_by_position() {
         assert_eq!(lookup.partition, text.split('/').next().expect("a part"));
         assert_eq!(lookup.hops, Some(2));
     }
-    let odd = picture.lookup(&Key::new(vec![0xff, b'%', b'/', b'a']).expect("a key"));
+    let odd = view.lookup(&Key::new(vec![0xff, b'%', b'/', b'a']).expect("a key"));
     assert_eq!((odd.key.as_str(), odd.partition.as_str()), ("%FF%25/a", "%FF%25"));
 }
 
 #[test]
 fn a_group_is_shown_with_its_replicas_and_problems() {
-    let picture = picture(&[1, 2], &[descriptor(9, 0, 0, &[1, 2, 3])]);
-    let detail = serde_json::to_value(picture.group_detail(GroupId(9)).expect("a known group")).expect("JSON");
+    let view = view(&[1, 2], &[descriptor(9, 0, 0, &[1, 2, 3])]);
+    let detail = serde_json::to_value(view.group_detail(GroupId(9)).expect("a known group")).expect("JSON");
     assert_eq!(detail["id"], "0000000000000009");
     assert_eq!(detail["replicas"].as_array().map(Vec::len), Some(2));
     assert_eq!(detail["replicas"][0]["decided"], 7);
     assert_eq!(detail["problems"][0]["kind"], "under_replicated");
-    assert!(picture.group_detail(GroupId(8)).is_none());
+    assert!(view.group_detail(GroupId(8)).is_none());
 }
 
 #[test]
 fn a_problem_keeps_the_time_when_it_was_first_seen() {
-    let look = |answering: &[u64]| picture(answering, &[descriptor(9, 0, 0, &[1, 2, 3])]);
-    let times = |picture: &Picture| -> Vec<_> {
-        picture.ring().problems.iter().map(|problem| (problem.kind, problem.since_ms)).collect()
+    let poll = |reachable: &[u64]| view(reachable, &[descriptor(9, 0, 0, &[1, 2, 3])]);
+    let times = |view: &ClusterView| -> Vec<_> {
+        view.ring().problems.iter().map(|problem| (problem.kind, problem.since_ms)).collect()
     };
-    let first = look(&[1, 2]).dated(None, 5);
+    let first = poll(&[1, 2]).with_problem_times(None, 5);
     assert_eq!(times(&first), [("under_replicated", 5), ("unreachable", 5)]);
-    let second = look(&[1, 2]).dated(Some(&first), 8);
+    let second = poll(&[1, 2]).with_problem_times(Some(&first), 8);
     assert_eq!(times(&second), times(&first));
-    let third = look(&[1]).dated(Some(&second), 9);
+    let third = poll(&[1]).with_problem_times(Some(&second), 9);
     assert_eq!(times(&third), [("no_majority", 9), ("unreachable", 9), ("unreachable", 5)]);
 }
 
 #[test]
-fn the_dead_whose_place_others_have_taken_are_left_out() {
+fn hides_dead_nodes_that_were_replaced() {
     let descriptors = [descriptor(0xa, 0, 0, &[1, 2, 8])];
     let survey = |state| {
         let mut survey = Survey::default();
@@ -265,21 +267,21 @@ fn the_dead_whose_place_others_have_taken_are_left_out() {
         survey
     };
     let shown = |state| {
-        let nodes = Picture::new("test", survey(state)).nodes().nodes;
+        let nodes = ClusterView::new("test", survey(state)).nodes().nodes;
         nodes.iter().map(|node| u64::from_str_radix(&node.id, 16).expect("an id")).collect::<Vec<_>>()
     };
     assert_eq!(shown(NodeState::Dead), [1, 2, 3, 6, 8]);
     assert_eq!(shown(NodeState::Suspect), [1, 2, 3, 6, 7, 8, 9]);
-    let drained = Picture::new("test", survey(NodeState::Dead)).with_departed([3, 6, 8].map(NodeId).into());
+    let drained = ClusterView::new("test", survey(NodeState::Dead)).with_departed([3, 6, 8].map(NodeId).into());
     assert_eq!([3, 6, 8].map(|id| drained.has_left(NodeId(id))), [false, true, false]);
 }
 
 #[test]
 fn a_former_member_that_gossip_has_forgotten_matters_only_while_the_ring_has_a_gap() {
     for (end, problems, nodes) in [(0, &[][..], 3), (100, &["gap", "unreachable"], 4)] {
-        let mut survey = picture(&[1, 2, 3], &[descriptor(1, 0, end, &[1, 2, 3])]).survey;
+        let mut survey = view(&[1, 2, 3], &[descriptor(1, 0, end, &[1, 2, 3])]).survey;
         survey.unreached.insert(NodeId(9), "no answer".into());
-        let picture = Picture::new("test", survey);
-        assert_eq!((&kinds(&picture)[..], picture.nodes().nodes.len()), (problems, nodes));
+        let view = ClusterView::new("test", survey);
+        assert_eq!((&kinds(&view)[..], view.nodes().nodes.len()), (problems, nodes));
     }
 }

@@ -1,14 +1,14 @@
 //! Cluster-wide Prometheus metrics. A background task polls the nodes, so the metrics do not depend on API traffic.
 
-use crate::picture::{NODE_STATES, PROBLEM_KINDS};
-use crate::routes::{Admin, Look};
+use crate::cluster_view::json::{NODE_STATES, PROBLEM_KINDS};
+use crate::state::{Admin, Poll};
 use prometheus::Registry;
 use scatter_service::metrics::{Reading, Sampled};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// The delay between two polls. Every poll contacts every node, and alerts wait a minute before they fire anyway.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The metric values from one poll.
 #[derive(Clone, Default, Debug)]
@@ -16,18 +16,18 @@ struct Totals {
     /// The Unix time of the poll, in seconds.
     at: f64,
     /// The duration of the poll, in seconds.
-    took: f64,
+    duration: f64,
     groups: usize,
     problems: [usize; PROBLEM_KINDS.len()],
     nodes: [usize; NODE_STATES.len()],
 }
 
 impl Totals {
-    fn of(look: &Look) -> Self {
-        let (ring, nodes) = (look.picture.ring(), look.picture.nodes().nodes);
+    fn of(poll: &Poll) -> Self {
+        let (ring, nodes) = (poll.view.ring(), poll.view.nodes().nodes);
         Self {
-            at: look.at_ms as f64 / 1000.0,
-            took: look.took.as_secs_f64(),
+            at: poll.at_ms as f64 / 1000.0,
+            duration: poll.duration.as_secs_f64(),
             groups: ring.groups.len(),
             problems: PROBLEM_KINDS.map(|kind| ring.problems.iter().filter(|problem| problem.kind == kind).count()),
             nodes: NODE_STATES.map(|state| nodes.iter().filter(|node| node.state == state).count()),
@@ -42,15 +42,15 @@ pub(crate) fn start(admin: Arc<Admin>, registry: &Registry) -> prometheus::Resul
     // Lock poisoning is harmless, because the totals are replaced in a single assignment.
     Sampled::register(registry, readings(), move || shown.lock().unwrap_or_else(PoisonError::into_inner).clone())?;
     tokio::spawn(async move {
-        let look = async {
+        let poll = async {
             loop {
-                let totals = Totals::of(&admin.look().await);
+                let totals = Totals::of(&admin.poll().await);
                 *last.lock().unwrap_or_else(PoisonError::into_inner) = totals;
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         tokio::select! {
-            () = look => {}
+            () = poll => {}
             () = admin.shutdown.requested() => {}
         }
     });
@@ -62,20 +62,20 @@ fn readings() -> Vec<Reading<Totals>> {
         names.iter().zip(counts).map(|(name, count)| ((*name).to_owned(), *count as f64)).collect()
     }
     vec![
-        Reading::gauges("scatter_problems", "Problems detected in the cluster, by kind.", "kind", |look: &Totals| {
-            labelled(&PROBLEM_KINDS, &look.problems)
+        Reading::gauges("scatter_problems", "Problems detected in the cluster, by kind.", "kind", |poll: &Totals| {
+            labelled(&PROBLEM_KINDS, &poll.problems)
         }),
-        Reading::gauge("scatter_ring_groups", "Groups on the ring.", |look: &Totals| look.groups as f64),
-        Reading::gauges("scatter_ring_nodes", "Known nodes, by state.", "state", |look: &Totals| {
-            labelled(&NODE_STATES, &look.nodes)
+        Reading::gauge("scatter_ring_groups", "Groups on the ring.", |poll: &Totals| poll.groups as f64),
+        Reading::gauges("scatter_ring_nodes", "Known nodes, by state.", "state", |poll: &Totals| {
+            labelled(&NODE_STATES, &poll.nodes)
         }),
-        Reading::gauge("scatter_ring_look_seconds", "Duration of the last poll of all nodes.", |look: &Totals| {
-            look.took
+        Reading::gauge("scatter_ring_look_seconds", "Duration of the last poll of all nodes.", |poll: &Totals| {
+            poll.duration
         }),
         Reading::gauge(
             "scatter_ring_look_timestamp_seconds",
             "Unix time of the last poll of all nodes, or 0 before the first poll.",
-            |look: &Totals| look.at,
+            |poll: &Totals| poll.at,
         ),
     ]
 }

@@ -1,0 +1,71 @@
+//! Key lookup: finds the owner of a key and counts the routing hops to its leader.
+
+use crate::cluster_view::ClusterView;
+use crate::cluster_view::json::Lookup;
+use scatter_client::Key;
+use scatter_core::group::Descriptor;
+use scatter_core::ring::Position;
+use scatter_core::ring::routing::{Search, hint_rank};
+use scatter_core::types::NodeId;
+use scatter_wire::Description;
+
+impl ClusterView {
+    /// Returns the position and owner of a key.
+    #[must_use]
+    pub fn lookup(&self, key: &Key) -> Lookup {
+        let position = key.position();
+        let owner = self.routing.owner(&position);
+        let group = owner.map(|descriptor| self.group(descriptor));
+        Lookup {
+            key: readable(key.bytes()),
+            partition: readable(key.partition()),
+            position: position.to_string(),
+            hops: owner.map(|descriptor| self.hops(descriptor, &position)),
+            leader: group.as_ref().and_then(|group| group.leader.clone()),
+            members: group.as_ref().map(|group| group.members.clone()).unwrap_or_default(),
+            group: group.map(|group| group.id),
+        }
+    }
+
+    /// Returns the maximum number of nodes that a lookup contacts, over all possible starting nodes.
+    fn hops(&self, owner: &Descriptor, position: &Position) -> u32 {
+        let leader = self.leader(owner.group).map(|(node, _)| node);
+        self.survey.descriptions.keys().map(|start| self.hops_from(*start, leader, position)).max().unwrap_or(0)
+    }
+
+    fn hops_from(&self, start: NodeId, leader: Option<NodeId>, position: &Position) -> u32 {
+        let (mut hops, mut node, mut search) = (1, start, Search::new(position.clone()));
+        while Some(node) != leader {
+            let Some(description) = self.survey.descriptions.get(&node) else { break };
+            // Skip the starting node, because `search` does not know that it was already contacted.
+            let Some(next) = std::iter::from_fn(|| next_hop(description, &mut search)).find(|next| *next != start)
+            else {
+                break;
+            };
+            node = next;
+            hops += 1;
+        }
+        hops
+    }
+}
+
+/// Returns the node that `search` would contact next, given the descriptors of one node.
+fn next_hop(description: &Description, search: &mut Search) -> Option<NodeId> {
+    let mut descriptors: Vec<&Descriptor> = description.descriptors.iter().collect();
+    descriptors.sort_by_key(|descriptor| std::cmp::Reverse(hint_rank(search.position(), descriptor)));
+    search.ask(descriptors)
+}
+
+/// Returns valid UTF-8 unchanged. Otherwise percent-encodes `%`, control characters and all non-ASCII bytes.
+fn readable(bytes: &[u8]) -> String {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => text.to_owned(),
+        Err(_) => bytes
+            .iter()
+            .map(|byte| match byte {
+                b'%' | 0..=0x1f | 0x7f.. => format!("%{byte:02X}"),
+                _ => char::from(*byte).to_string(),
+            })
+            .collect(),
+    }
+}

@@ -1,0 +1,91 @@
+//! Queries for planning an unsafe recovery: surviving replicas and competing range claims.
+
+use crate::cluster_view::ClusterView;
+use scatter_core::group::Descriptor;
+use scatter_core::ops::claims::Claim;
+use scatter_core::ring::KeyRange;
+use scatter_core::types::{GroupId, NodeId, RangeVersion, ReplicaName, Slot};
+use scatter_wire::{ReplicaInfo, ReplicaRole};
+use std::sync::Arc;
+
+impl ClusterView {
+    /// Returns the descriptor of a current group, or of a superseded group that still has a replica.
+    #[must_use]
+    pub fn recoverable_descriptor(&self, group: GroupId) -> Option<&Arc<Descriptor>> {
+        let left = self.replicas(group).any(|(_, replica)| replica.role != ReplicaRole::Merged);
+        self.descriptor(group).or_else(|| self.routing.group(group).filter(|_| left))
+    }
+
+    /// Returns the last slot that the node's replica knows to be decided. Returns `None` if the node is unreachable or
+    /// has no data of the group.
+    #[must_use]
+    pub fn known_decided(&self, node: NodeId, group: GroupId) -> Option<Slot> {
+        let mut replicas = self.replicas(group);
+        replicas.find(|(host, replica)| *host == node && replica.applied > Slot(0)).map(|(_, replica)| replica.decided)
+    }
+
+    /// Returns the replica with the highest decided slot among the voters and learners that have data.
+    #[must_use]
+    pub fn most_decided(&self, group: GroupId) -> Option<(ReplicaName, Slot)> {
+        let holds = self
+            .replicas(group)
+            .filter(|(_, replica)| replica.applied > Slot(0) && replica.role != ReplicaRole::Merged);
+        let (node, replica) = holds.max_by_key(|(_, replica)| replica.decided)?;
+        Some((ReplicaName { group, node, incarnation: replica.incarnation }, replica.decided))
+    }
+
+    /// Returns the range claims that the recovery of `group` must take into account.
+    ///
+    /// `range` and `known` are the group's range and range version according to the surviving replica. The claims
+    /// include the group's own newer range, if any, and every other group that overlaps `range` or `local_ranges`. `local_ranges`
+    /// holds the ranges of all replicas on the survivor's node, because `group` may turn out to have taken these ranges
+    /// over.
+    ///
+    /// # Errors
+    /// Returns the ID of a group that must be recovered first. Such a group owned part of `range` more recently, has no
+    /// majority without the `lost` nodes, and still has data.
+    pub fn recovery_claims(
+        &self,
+        group: GroupId,
+        (range, known): (&KeyRange, RangeVersion),
+        local_ranges: &[KeyRange],
+        lost: &[NodeId],
+    ) -> Result<Vec<Claim>, GroupId> {
+        let own = self.routing.group(group).filter(|newest| newest.range_version > known);
+        let mut claims: Vec<Claim> = own.map(|newest| Claim::of(newest.link(), true)).into_iter().collect();
+        // Skip a group whose range `group` has since taken over completely.
+        let was_taken = |other: &Descriptor| {
+            own.is_some_and(|own| own.range_version > other.range_version && own.range.encloses(&other.range))
+        };
+        for other in self.routing.groups().filter(|other| other.group != group && !was_taken(other)) {
+            let counts = |node: &NodeId| {
+                let hosts = || self.hosts(*node, other.group);
+                !lost.contains(node) && !self.is_gone(*node) && hosts().unwrap_or(true)
+            };
+            let voters = || other.configuration.voters().map(|member| member.node);
+            let lives = voters().filter(counts).count() >= other.configuration.majority();
+            let overlaps = other.range.overlaps(range);
+            if overlaps || local_ranges.iter().any(|local_ranges| other.range.overlaps(local_ranges)) {
+                claims.push(Claim::of(other.link(), lives));
+            }
+            // Require surviving data with a newer range version. Otherwise two groups could each wait for the other's
+            // recovery.
+            let has_data = || {
+                let had_later = |replica: &ReplicaInfo| replica.applied > Slot(0) && replica.range_version > known;
+                self.replicas(other.group)
+                    .any(|(host, replica)| had_later(replica) && voters().any(|node| node == host))
+            };
+            if !lives && overlaps && other.range_version >= known && has_data() {
+                return Err(other.group);
+            }
+        }
+        Ok(claims)
+    }
+
+    /// Returns whether the node hosts a replica of `group`, or `None` if the node is unreachable.
+    #[must_use]
+    pub fn hosts(&self, node: NodeId, group: GroupId) -> Option<bool> {
+        let replicas = &self.survey.descriptions.get(&node)?.node.replicas;
+        Some(replicas.iter().any(|replica| replica.group == group && replica.role != ReplicaRole::Merged))
+    }
+}

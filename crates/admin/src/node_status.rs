@@ -1,0 +1,83 @@
+//! Fetches and parses a node's JSON status document.
+
+use crate::cluster_view::json::Range;
+use crate::load::{Load, NodeLoad, ReplicaLoad};
+use crate::request::parse_position;
+use scatter_client::Client;
+use scatter_core::ring::KeyRange;
+use scatter_core::types::{GroupId, NodeId, RangeVersion};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// The maximum number of concurrent status requests in one poll.
+pub(crate) const POLL_CONCURRENCY: usize = 16;
+
+/// The fields of a node's status document that the admin server uses.
+#[derive(Deserialize, Default)]
+#[serde(default)]
+pub(crate) struct NodeStatus {
+    /// The node's software version. Older releases do not report a version.
+    pub(crate) version: Option<String>,
+    pub(crate) at_ms: Option<u64>,
+    pub(crate) up_ms: Option<u64>,
+    pub(crate) disk: Option<Disk>,
+    pub(crate) disk_full: Option<bool>,
+    pub(crate) min_size: Option<u64>,
+    pub(crate) problem: Option<String>,
+    pub(crate) unready: Option<String>,
+    pub(crate) departed: Vec<String>,
+    #[serde(deserialize_with = "crate::load::or_unknown")]
+    load: Option<Load>,
+    replicas: Vec<ReplicaStatus>,
+    pub(crate) security: Vec<scatter_service::guard::SecurityProblem>,
+}
+
+impl NodeStatus {
+    /// Fetches a node's status. Returns `None` on an error or timeout.
+    pub(crate) async fn fetch(client: &Client, node: NodeId, timeout: Duration) -> Option<Self> {
+        let answer = client.node_status(node, Some(timeout)).await.ok()?;
+        serde_json::from_str(&answer).ok()
+    }
+
+    /// Returns the load of the node and its replicas, or `None` if the node's release does not measure load.
+    pub(crate) fn load(&self) -> Option<NodeLoad> {
+        let replicas = self.replicas.iter().map(|replica| (replica.group.clone(), replica.load.clone()));
+        Some(NodeLoad { node: self.load.clone()?, replicas: replicas.collect() })
+    }
+
+    /// Returns the range of `group` according to the node's replica.
+    pub(crate) fn range(&self, group: GroupId) -> Option<(KeyRange, RangeVersion)> {
+        let name = group.to_string();
+        let replica = self.replicas.iter().find(|replica| replica.group == name)?;
+        Some((replica.range()?, RangeVersion(replica.range_version?)))
+    }
+
+    /// Returns the ranges of all the node's replicas.
+    pub(crate) fn ranges(&self) -> Vec<KeyRange> {
+        self.replicas.iter().filter_map(ReplicaStatus::range).collect()
+    }
+}
+
+/// The disk that holds a node's data.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Disk {
+    bytes: u64,
+    available_bytes: u64,
+}
+
+/// A replica's entry in a node's status document.
+#[derive(Deserialize)]
+struct ReplicaStatus {
+    group: String,
+    range: Option<Range>,
+    range_version: Option<u64>,
+    #[serde(flatten)]
+    load: ReplicaLoad,
+}
+
+impl ReplicaStatus {
+    fn range(&self) -> Option<KeyRange> {
+        let Range { start, end } = self.range.as_ref()?;
+        Some(KeyRange { start: parse_position(start)?, end: parse_position(end)? })
+    }
+}

@@ -1,0 +1,46 @@
+//! Precondition checks that several admin operations share.
+
+use crate::cluster_view::ClusterView;
+use crate::response::{unavailable, unknown_group};
+use crate::state::Admin;
+use scatter_core::group::Descriptor;
+use scatter_core::types::GroupId;
+use scatter_service::Problem;
+use serde::Deserialize;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The timeout for fetching a node's status.
+pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns the group's descriptor. Fails if the group is unknown or unavailable.
+pub(super) fn available_group(view: &ClusterView, group: GroupId) -> Result<&Arc<Descriptor>, Problem> {
+    let descriptor = view.descriptor(group).ok_or_else(|| unknown_group(group))?;
+    check_available(view, descriptor).map(|()| descriptor)
+}
+
+/// Fails immediately if the group has neither a leader nor a reachable majority, because the operation would time out.
+pub(super) fn check_available(view: &ClusterView, descriptor: &Descriptor) -> Result<(), Problem> {
+    let Some(why) = view.unavailability_reason(descriptor) else { return Ok(()) };
+    Err(unavailable(why))
+}
+
+/// The size limit in a leader's status document.
+#[derive(Deserialize)]
+struct SizeLimit {
+    min_size: Option<usize>,
+}
+
+/// Fetches `policy.min_size` from the group's leader.
+pub(super) async fn fetch_min_size(
+    admin: &Admin,
+    view: &ClusterView,
+    group: GroupId,
+) -> Result<Option<usize>, Problem> {
+    let unknown = || unavailable(format!("cannot get `policy.min_size` from the leader of group {group}"));
+    let leader = view.leader_of(group).ok_or_else(unknown)?;
+    let status = admin.client.node_status(leader, Some(STATUS_TIMEOUT)).await.map_err(|_| unknown())?;
+    let sizes: SizeLimit = serde_json::from_str(&status).map_err(|_| unknown())?;
+    // Older releases do not report `min_size`.
+    Ok(sizes.min_size)
+}

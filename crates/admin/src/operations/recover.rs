@@ -1,0 +1,297 @@
+//! Unsafe recovery: replaces a group that has permanently lost its majority with a new group of the surviving voters.
+//!
+//! 1. Plan the recovery: determine the survivors, the nodes to fence and the possible data loss. A dry run stops here.
+//! 2. Instruct all reachable nodes to fence the lost voters. Every survivor must confirm.
+//! 3. Instruct the *base*, the survivor with the highest decided slot, to create the new group.
+//!
+//! The recovery is recorded in the admin server's history and in the group's replicated state.
+
+use crate::cluster_view::ClusterView;
+use crate::cluster_view::json::range_json;
+use crate::node_status::NodeStatus;
+use crate::operations::execution::run_to_completion;
+use crate::request::{OperationRequest, group_id, node_id};
+use crate::response::{conflict, json_response, malformed, retryable_conflict, unknown_group};
+use crate::state::Admin;
+use axum::extract::State;
+use axum::response::Response;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use scatter_client::{AdminError, Client, Reason};
+use scatter_core::ops::claims::{Claim, RecoveryOrder};
+use scatter_core::types::{ConfigurationVersion, GroupId, NodeId, ReplicaName, Slot};
+use scatter_service::Problem;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The time that nodes get to appear in gossip after a restart of the whole cluster.
+const STARTUP_GRACE: Duration = Duration::from_secs(60);
+
+/// The retry delay while the base is fetching missing log entries.
+const FETCH_RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// The timeout of a fencing request.
+const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The body of `POST /v1/recover`.
+#[derive(Deserialize, Default)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct RecoverBody {
+    group: Option<String>,
+    /// The surviving voters. Defaults to all reachable voters.
+    survivors: Option<Vec<String>>,
+    /// True if the operator accepts the possible data loss.
+    #[serde(rename = "unsafe")]
+    is_unsafe: bool,
+}
+
+/// The plan of a recovery.
+struct Plan {
+    group: GroupId,
+    survivors: Vec<NodeId>,
+    fenced: Vec<NodeId>,
+    /// The survivor with the highest decided slot.
+    base: NodeId,
+    /// The reachable nodes, which all receive the fencing request.
+    reachable_nodes: Vec<NodeId>,
+    /// The known range claims in and around the group's range.
+    claims: Vec<Claim>,
+    /// The newest known configuration version, to which `voters` belongs.
+    configuration_version: ConfigurationVersion,
+    voters: Vec<NodeId>,
+    /// The voter or learner with the highest decided slot.
+    ahead: Option<(ReplicaName, Slot)>,
+    /// The uptime of the base, if reported.
+    base_uptime: Option<Duration>,
+    /// True if the base's release supports [`RecoveryOrder`]. Older releases accept only a list of survivors.
+    supports_claims: bool,
+    /// The live claims that overlap the base's range and are at least as recent.
+    newer_claims: Vec<Claim>,
+}
+
+/// Handles `POST /v1/recover`.
+pub(crate) async fn recover(
+    State(admin): State<Arc<Admin>>,
+    OperationRequest { dry_run, body }: OperationRequest<RecoverBody>,
+) -> Result<Response, Problem> {
+    let group = body.group.as_deref().ok_or_else(|| malformed("the body must contain `group`"))?;
+    let group = group_id(group)?;
+    let named = body.survivors.as_ref().map(|names| names.iter().map(|id| node_id(id)).collect::<Result<_, _>>());
+    let named: Option<BTreeSet<NodeId>> = named.transpose()?;
+    if !dry_run && !body.is_unsafe {
+        return Err(malformed(
+            "recovery may lose acknowledged writes: preview it with `?dry_run=true`, and confirm with `\"unsafe\": true`",
+        ));
+    }
+    admin.invalidate_view().await;
+    let view = admin.view().await;
+    let mut plan = plan(&view, group, named)?;
+    query_base(&admin, &view, &mut plan).await?;
+    let summary = plan_json(&view, &plan, dry_run);
+    if dry_run {
+        return Ok(json_response(&summary));
+    }
+    check_safe_to_fence(&view, &plan)?;
+    tracing::warn!(%group, plan = %summary, "unsafe recovery requested");
+    let entry_id = admin.history().record_group_operation("recover", group, summary.clone());
+    let (client, timeout) = (admin.client.clone(), admin.operation_timeout);
+    let reply =
+        run_to_completion(&admin, entry_id, async move { fence_and_recover(&client, plan, timeout).await }).await?;
+    let mut answer = summary;
+    answer["result"] = serde_json::from_str(&reply).unwrap_or(Value::String(reply));
+    answer["child"] = answer["result"]["child"].clone();
+    Ok(json_response(&answer))
+}
+
+/// Validates the survivors and builds the plan. Fails if recovery is unnecessary or impossible.
+fn plan(view: &ClusterView, group: GroupId, named: Option<BTreeSet<NodeId>>) -> Result<Plan, Problem> {
+    let descriptor = view.recoverable_descriptor(group).ok_or_else(|| unknown_group(group))?;
+    let all = descriptor.configuration.voters().map(|member| member.node);
+    // Exclude reachable nodes without a replica. Such a node was removed by a membership change that the survivors may
+    // have missed.
+    let voters: BTreeSet<NodeId> = all.filter(|node| view.hosts(*node, group) != Some(false)).collect();
+    let reachable: BTreeSet<NodeId> = view.reachable().collect();
+    let reachable_voters: BTreeSet<NodeId> = voters.intersection(&reachable).copied().collect();
+    let survivors = named.unwrap_or_else(|| reachable_voters.clone());
+    if let Some(outsider) = survivors.difference(&voters).next() {
+        return Err(conflict(format!("node {outsider} is not a voter of group {group}")));
+    }
+    if let Some(unreachable) = survivors.difference(&reachable_voters).next() {
+        return Err(retryable_conflict(format!("node {unreachable} is unreachable, so it cannot be a survivor")));
+    }
+    if let Some(omitted) = reachable_voters.difference(&survivors).next() {
+        return Err(conflict(format!("node {omitted} is a reachable voter: add it to `survivors`")));
+    }
+    if reachable_voters.len() >= descriptor.configuration.majority() {
+        return Err(conflict(format!(
+            "{} of {} voters are reachable: the group needs no recovery",
+            reachable_voters.len(),
+            voters.len()
+        )));
+    }
+    let known = |node: &NodeId| view.known_decided(*node, group);
+    let base = survivors.iter().copied().filter(|node| known(node).is_some()).max_by_key(known);
+    let Some(base) = base else {
+        return Err(retryable_conflict(format!("no reachable voter has data of group {group}")));
+    };
+    let fenced = voters.difference(&survivors).copied().collect();
+    let (survivors, reachable_nodes) = (survivors.into_iter().collect(), reachable.into_iter().collect());
+    let (configuration_version, voters) = (descriptor.configuration.version, voters.into_iter().collect());
+    let ahead = view.most_decided(group);
+    let (claims, newer_claims, supports_claims) = (Vec::new(), Vec::new(), false);
+    Ok(Plan {
+        group,
+        survivors,
+        fenced,
+        base,
+        reachable_nodes,
+        claims,
+        newer_claims,
+        configuration_version,
+        voters,
+        ahead,
+        base_uptime: None,
+        supports_claims,
+    })
+}
+
+/// Rejects the recovery while a node to be fenced may still be alive. A fenced node loses its ID, and with it the
+/// replicas of all its other groups.
+fn check_safe_to_fence(view: &ClusterView, plan: &Plan) -> Result<(), Problem> {
+    if let Some(node) = plan.fenced.iter().find(|node| view.is_alive_in_gossip(**node)) {
+        return Err(retryable_conflict(format!(
+            "node {node} is unreachable, but gossip has not declared it dead yet: make sure that it is stopped, and \
+             retry later"
+        )));
+    }
+    // After a restart of the whole cluster, a node that starts slowly has no gossip entry yet.
+    let unseen = plan.fenced.iter().find(|node| !view.is_known_to_gossip(**node));
+    if let Some(unseen) = unseen.filter(|_| plan.base_uptime.is_some_and(|base_uptime| base_uptime < STARTUP_GRACE)) {
+        return Err(retryable_conflict(format!(
+            "node {unseen} may still be starting: gossip has not seen it, and node {} started less than a minute ago",
+            plan.base
+        )));
+    }
+    if view.is_incomplete() {
+        return Err(retryable_conflict("the poll of the nodes timed out, so the lost voters cannot be determined"));
+    }
+    Ok(())
+}
+
+/// Fetches the base's status, and adds the claims that affect the base's range to the plan.
+async fn query_base(admin: &Admin, view: &ClusterView, plan: &mut Plan) -> Result<(), Problem> {
+    let status = NodeStatus::fetch(&admin.client, plan.base, admin.poll_timeout).await;
+    let status = status.ok_or_else(|| retryable_conflict(format!("node {} is unreachable", plan.base)))?;
+    plan.supports_claims = status.version.is_some();
+    plan.base_uptime = status.up_ms.map(Duration::from_millis);
+    // A replica without a range has no data, so the base will reject the recovery.
+    let Some((range, version)) = status.range(plan.group) else { return Ok(()) };
+    let claims =
+        view.recovery_claims(plan.group, (&range, version), &status.ranges(), &plan.fenced).map_err(|owner| {
+            conflict(format!(
+                "group {owner} is a later owner of part of the range and has also lost its majority: recover it first"
+            ))
+        })?;
+    let is_newer = |claim: &&Claim| claim.lives && claim.range_version >= version && claim.range.overlaps(&range);
+    plan.newer_claims = claims.iter().filter(is_newer).cloned().collect();
+    if !plan.supports_claims && !plan.newer_claims.is_empty() {
+        return Err(conflict(format!(
+            "node {} has an outdated range and runs an earlier release, which would claim keys that other groups now \
+             own: upgrade the node first",
+            plan.base
+        )));
+    }
+    plan.claims = claims;
+    Ok(())
+}
+
+/// Returns the plan as JSON for the operator.
+fn plan_json(view: &ClusterView, plan: &Plan, dry_run: bool) -> Value {
+    let names = |nodes: &[NodeId]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>();
+    let decided = view.known_decided(plan.base, plan.group).unwrap_or(Slot(0));
+    let text = format!(
+        "all writes acknowledged after slot {decided} (the last decided slot on node {}) that no survivor has on \
+         disk; all of the group's data if a fenced node still serves the group elsewhere",
+        plan.base
+    );
+    json!({
+        "group": plan.group.to_string(),
+        "dry_run": dry_run,
+        "survivors": names(&plan.survivors),
+        "condemned": names(&plan.fenced),
+        "base": plan.base.to_string(),
+        "decided": decided.0,
+        "may_be_lost": text,
+        "owned_since": plan.newer_claims.iter().map(claim_json).collect::<Vec<_>>(),
+    })
+}
+
+/// Returns a claim as an element of the response's `owned_since` list.
+fn claim_json(claim: &Claim) -> Value {
+    json!({ "group": claim.group.to_string(), "range": range_json(&claim.range) })
+}
+
+impl Plan {
+    /// Builds the request for the base. If `asks_for` is set, the base only checks whether the recovery can proceed.
+    fn request(&self, asks_for: Option<Vec<NodeId>>) -> RecoveryOrder {
+        RecoveryOrder {
+            survivors: self.survivors.clone(),
+            claims: self.claims.clone(),
+            configuration_version: self.configuration_version,
+            voters: self.voters.clone(),
+            ahead: self.ahead,
+            asks_for,
+        }
+    }
+}
+
+async fn fence_and_recover(client: &Client, plan: Plan, timeout: Duration) -> Result<String, AdminError> {
+    if plan.supports_claims {
+        // Check with the base first, so that no node is fenced for a recovery that the base would reject.
+        let until = Instant::now() + timeout / 2;
+        let ask = || {
+            let request = plan.request(Some(plan.fenced.clone()));
+            client.recover_beside(plan.base, plan.group, request, Some(FENCE_TIMEOUT.min(timeout)))
+        };
+        while let Err(refused) = ask().await {
+            // `Sealed` means that the base is still fetching missing entries.
+            let waits = matches!(&refused, AdminError::Refused { reason: Reason::Sealed { .. } });
+            if !waits || Instant::now() >= until {
+                return Err(refused);
+            }
+            tokio::time::sleep(FETCH_RETRY_DELAY).await;
+        }
+    }
+    let mut fencing: FuturesUnordered<_> = plan
+        .reachable_nodes
+        .iter()
+        .map(|node| {
+            let fenced = plan.fenced.clone();
+            async move { (*node, client.condemn(*node, fenced, Some(FENCE_TIMEOUT.min(timeout))).await) }
+        })
+        .collect();
+    let mut unconfirmed = Vec::new();
+    while let Some((node, result)) = fencing.next().await {
+        if let Err(error) = result {
+            tracing::warn!(%node, %error, "fencing request failed");
+            unconfirmed.push(node);
+        }
+    }
+    drop(fencing);
+    if let Some(survivor) = unconfirmed.iter().find(|node| plan.survivors.contains(node)) {
+        let text = format!("node {survivor} did not confirm fencing the lost voters, so the recovery has not started");
+        return Err(AdminError::Refused { reason: Reason::Unavailable(text) });
+    }
+    let (base, group, timeout) = (plan.base, plan.group, Some(timeout));
+    let reply = if plan.supports_claims {
+        client.recover_beside(base, group, plan.request(None), timeout).await?
+    } else {
+        client.recover(base, group, plan.survivors, timeout).await?
+    };
+    let mut reply: Value = serde_json::from_str(&reply).unwrap_or_default();
+    reply["untold"] = unconfirmed.iter().map(ToString::to_string).collect();
+    Ok(reply.to_string())
+}

@@ -1,0 +1,202 @@
+//! The shared server state, and the cached poll of the cluster.
+
+use crate::cluster_view::ClusterView;
+use crate::event_feed::Feed;
+use crate::health::Health;
+use crate::history::{Decision, History, now_ms};
+use crate::node_status::{NodeStatus, POLL_CONCURRENCY};
+use crate::response::retryable_conflict;
+use crate::settings::AdminProgramSettings;
+use crate::status_poll::{Statuses, to_cluster_problem};
+use futures::StreamExt as _;
+use scatter_api::{ApiSettings, Scans};
+use scatter_client::Client;
+use scatter_core::types::NodeId;
+use scatter_gateway::ClientBackend;
+use scatter_service::http::Budget;
+use scatter_service::{Guard, Problem, Shutdown};
+use std::sync::{Arc, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+/// Policy decisions are cached for this multiple of `admin.keep_ms`.
+const POLICY_TTL_FACTOR: u32 = 4;
+
+/// With more than [`POLL_CONCURRENCY`] nodes, node statuses are cached for this multiple of `admin.keep_ms`.
+const STATUS_TTL_FACTOR: u32 = 10;
+
+/// The maximum number of concurrent key scans.
+const MAX_SCANS: usize = 8;
+
+/// The memory budget for scan pages that have not been sent yet.
+const UNSENT_PAGE_BYTES: usize = 16 << 20;
+
+/// The maximum number of open event streams.
+pub(crate) const MAX_LISTENERS: usize = 64;
+
+/// The maximum duration of a dry run.
+const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The state shared by all request handlers.
+pub struct Admin {
+    cluster: String,
+    pub(crate) client: Client,
+    pub(crate) scans: Scans<ClientBackend>,
+    pub(crate) poll_timeout: Duration,
+    pub(crate) cache_ttl: Duration,
+    /// The cached health report and the time when it was built.
+    pub(crate) health: Mutex<Option<(Instant, Health)>>,
+    guard: Guard,
+    statuses: Mutex<Statuses>,
+    pub(crate) operation_timeout: Duration,
+    history: std::sync::Mutex<History>,
+    feed: std::sync::Mutex<Feed>,
+    /// One permit per open event stream.
+    pub(crate) listeners: Budget,
+    pub(crate) shutdown: Shutdown,
+    /// Serializes drains, from the capacity check until the node is draining. Two concurrent drains could otherwise
+    /// each rely on the other's node.
+    pub(crate) drain_lock: Mutex<()>,
+    /// When the nodes were last polled for policy decisions.
+    policies_polled_at: Mutex<Option<Instant>>,
+    /// The cached poll. The request that finds it expired polls while holding the lock, so concurrent requests share
+    /// one poll.
+    last: Mutex<Option<Poll>>,
+}
+
+/// The result of one poll of all nodes.
+#[derive(Clone)]
+pub(crate) struct Poll {
+    pub(crate) view: Arc<ClusterView>,
+    /// The Unix time of the poll, in milliseconds.
+    pub(crate) at_ms: u64,
+    /// The time taken to poll the nodes and build the view.
+    pub(crate) duration: Duration,
+    /// When the result was cached, or `None` after invalidation.
+    fresh: Option<Instant>,
+}
+
+impl Admin {
+    /// Creates the server state. `shutdown` closes the open event streams.
+    #[must_use]
+    pub fn new(client: Client, settings: &AdminProgramSettings, guard: Guard, shutdown: Shutdown) -> Self {
+        Self {
+            cluster: settings.cluster.name.clone(),
+            scans: Scans::new(
+                ClientBackend::new(client.clone()),
+                &ApiSettings { maximum_scans: MAX_SCANS, ..ApiSettings::default() },
+                &settings.http,
+                Budget::new(UNSENT_PAGE_BYTES, "too many bytes of unsent pages are in memory"),
+                shutdown.clone(),
+            ),
+            client,
+            poll_timeout: Duration::from_millis(settings.admin.survey_ms),
+            cache_ttl: Duration::from_millis(settings.admin.keep_ms),
+            operation_timeout: Duration::from_millis(settings.admin.order_ms),
+            history: std::sync::Mutex::default(),
+            feed: std::sync::Mutex::default(),
+            listeners: Budget::new(MAX_LISTENERS, "too many event streams are open"),
+            shutdown,
+            drain_lock: Mutex::default(),
+            health: Mutex::default(),
+            guard,
+            statuses: Mutex::default(),
+            policies_polled_at: Mutex::default(),
+            last: Mutex::default(),
+        }
+    }
+
+    /// Locks the history. Lock poisoning is ignored, because a panic cannot leave the history inconsistent.
+    pub(crate) fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Locks the event feed.
+    pub(crate) fn feed(&self) -> MutexGuard<'_, Feed> {
+        self.feed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds the policy decisions of all reachable nodes to the history, unless the nodes were polled recently.
+    pub(crate) async fn poll_policies(&self) {
+        let mut polled_at = self.policies_polled_at.lock().await;
+        if polled_at.is_some_and(|at| at.elapsed() <= self.cache_ttl * POLICY_TTL_FACTOR) {
+            return;
+        }
+        let nodes: Vec<NodeId> = self.view().await.reachable().collect();
+        let fetch = |node| async move { (node, self.client.node_status(node, Some(self.poll_timeout)).await) };
+        let mut answers = futures::stream::iter(nodes).map(fetch).buffer_unordered(POLL_CONCURRENCY);
+        while let Some((node, answer)) = answers.next().await {
+            let status = answer.ok().and_then(|json| serde_json::from_str::<PolicyStatus>(&json).ok());
+            self.history().record_decisions(node, status.map(|status| status.policy).unwrap_or_default());
+        }
+        *polled_at = Some(Instant::now());
+    }
+
+    pub(crate) async fn view(&self) -> Arc<ClusterView> {
+        self.poll().await.view
+    }
+
+    /// Returns the cached poll, or polls all nodes if the cache has expired.
+    pub(crate) async fn poll(&self) -> Poll {
+        let mut last = self.last.lock().await;
+        if let Some(poll) = &*last
+            && poll.fresh.is_some_and(|taken| taken.elapsed() <= self.cache_ttl)
+        {
+            return poll.clone();
+        }
+        let began = Instant::now();
+        let view = ClusterView::new(&self.cluster, self.client.survey(self.poll_timeout).await);
+        let (view, at_ms) = (self.with_statuses(view).await, now_ms());
+        let view = Arc::new(view.with_problem_times(last.as_ref().map(|before| &*before.view), at_ms));
+        {
+            let mut history = self.history();
+            history.observe(&view);
+            self.feed().observe(&view, &history);
+        }
+        let poll = Poll { view, at_ms, duration: began.elapsed(), fresh: Some(Instant::now()) };
+        *last = Some(poll.clone());
+        poll
+    }
+
+    /// Invalidates the cached poll. Admin operations call this before validation and after completion.
+    pub(crate) async fn invalidate_view(&self) {
+        if let Some(poll) = &mut *self.last.lock().await {
+            poll.fresh = None;
+        }
+    }
+
+    /// Adds load, security problems and departed nodes to a view. Large clusters reuse a recent status poll.
+    async fn with_statuses(&self, view: ClusterView) -> ClusterView {
+        let (mut last, nodes) = (self.statuses.lock().await, Vec::from_iter(view.reachable()));
+        let is_recent =
+            last.nodes == nodes && last.at.is_some_and(|at| at.elapsed() <= self.cache_ttl * STATUS_TTL_FACTOR);
+        if nodes.len() <= POLL_CONCURRENCY || !is_recent {
+            *last = Statuses::poll(&self.client, nodes, self.poll_timeout).await;
+        }
+        let own = self.guard.problems().into_iter().filter_map(|problem| to_cluster_problem(problem, None));
+        view.with_problems(last.problems.iter().cloned().chain(own).collect())
+            .with_loads(Arc::clone(&last.loads))
+            .with_departed(last.departed.clone())
+    }
+
+    /// True if the node reports its version. A node that does not runs an older release, which closes the connection
+    /// when it receives an unknown admin request.
+    pub(crate) async fn reports_version(&self, node: NodeId) -> Result<bool, Problem> {
+        let status = NodeStatus::fetch(&self.client, node, self.poll_timeout).await;
+        status
+            .map(|status| status.version.is_some())
+            .ok_or_else(|| retryable_conflict(format!("node {node} is unreachable")))
+    }
+
+    /// Returns the timeout for an admin operation or its dry run.
+    pub(crate) fn timeout(&self, dry_run: bool) -> Duration {
+        if dry_run { self.operation_timeout.min(DRY_RUN_TIMEOUT) } else { self.operation_timeout }
+    }
+}
+
+/// The policy decisions in a node's status document.
+#[derive(serde::Deserialize)]
+struct PolicyStatus {
+    policy: Vec<Decision>,
+}

@@ -1,0 +1,46 @@
+//! Polls the status of all nodes for load, security problems and departed nodes.
+
+use crate::cluster_view::json::Problem;
+use crate::load::NodeLoad;
+use crate::node_status::{NodeStatus, POLL_CONCURRENCY};
+use futures::StreamExt as _;
+use scatter_client::Client;
+use scatter_core::types::NodeId;
+use scatter_service::guard::{SECURITY_PROBLEM_KINDS, SecurityProblem};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The combined result of one status poll.
+#[derive(Default)]
+pub(crate) struct Statuses {
+    pub(crate) at: Option<Instant>,
+    pub(crate) nodes: Vec<NodeId>,
+    pub(crate) problems: Vec<Problem>,
+    pub(crate) loads: Arc<BTreeMap<NodeId, NodeLoad>>,
+    pub(crate) departed: BTreeSet<NodeId>,
+}
+
+impl Statuses {
+    pub(crate) async fn poll(client: &Client, nodes: Vec<NodeId>, timeout: Duration) -> Self {
+        let fetch = |node| async move { (node, NodeStatus::fetch(client, node, timeout).await.unwrap_or_default()) };
+        let mut answers = futures::stream::iter(nodes.clone()).map(fetch).buffered(POLL_CONCURRENCY);
+        let (mut problems, mut loads, mut departed) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
+        while let Some((node, status)) = answers.next().await {
+            loads.extend(status.load().map(|load| (node, load)));
+            departed.extend(status.departed.iter().filter_map(|id| id.parse::<NodeId>().ok()));
+            problems.extend(status.security.into_iter().filter_map(|problem| to_cluster_problem(problem, Some(node))));
+        }
+        Self { at: Some(Instant::now()), nodes, problems, loads: Arc::new(loads), departed }
+    }
+}
+
+/// Converts a security problem of `node`, or of the admin server if `node` is `None`. Returns `None` for an unknown
+/// kind, which a later release may report.
+pub(crate) fn to_cluster_problem(problem: SecurityProblem, node: Option<NodeId>) -> Option<Problem> {
+    let kind = SECURITY_PROBLEM_KINDS.into_iter().find(|kind| *kind == problem.kind)?;
+    let subject = node.map_or_else(|| "the admin server".to_owned(), |node| format!("node {node}"));
+    let text = format!("{subject}: {}", problem.text);
+    Some(Problem { kind, text, group: None, node: node.map(|node| node.to_string()), since_ms: 0 })
+}

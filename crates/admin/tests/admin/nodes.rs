@@ -1,0 +1,101 @@
+//! Tests of draining and removing nodes.
+
+use crate::harness::{Admin, GROUP, id, urn};
+use reqwest::StatusCode;
+use scatter_core::types::NodeId;
+use scatter_wire::{AdminRequest, NewMember, NodeState};
+use serde_json::{Value, json};
+
+#[tokio::test]
+async fn drain_requires_enough_remaining_nodes() {
+    let admin = Admin::start().await;
+    let path = format!("/v1/nodes/{}/drain", id(2));
+    for path in [path.clone(), format!("{path}?dry_run=true")] {
+        let (status, problem) = admin.post(&path, "").await;
+        assert_eq!((status, &problem["type"]), (StatusCode::CONFLICT, &urn("conflict")), "{problem}");
+        assert!(problem["detail"].as_str().is_some_and(|text| text.contains(GROUP)), "group ID missing: {problem}");
+    }
+    let address = admin.cluster.run_node(NodeId(4), &format!("{}:0", admin.cluster.host)).await;
+    admin.cluster.introduce(4, &address);
+    let (status, plan) = admin.post(&format!("{path}?dry_run=true"), "").await;
+    assert_eq!((status, &plan["groups"]), (StatusCode::OK, &json!([GROUP])), "{plan}");
+    assert!(admin.cluster.group.lock().orders.is_empty(), "a dry run changes nothing");
+
+    assert_eq!(admin.post(&path, "{}").await.0, StatusCode::OK);
+    let state = |nodes: &Value| nodes["nodes"][1]["state"].clone();
+    assert_eq!(state(&admin.get("/v1/nodes").await.1), "draining");
+    // A second drain would leave two nodes for three replicas.
+    let (status, problem) = admin.post(&format!("/v1/nodes/{}/drain", id(3)), "").await;
+    assert_eq!((status, &problem["type"]), (StatusCode::CONFLICT, &urn("conflict")), "{problem}");
+    // A draining node must not become leader.
+    let transfer = format!("/v1/groups/{GROUP}/transfer-leader");
+    assert_eq!(admin.post(&transfer, r#"{"to":"2"}"#).await.0, StatusCode::CONFLICT);
+
+    assert_eq!(admin.post(&path.replace("drain", "undrain"), "").await.0, StatusCode::OK);
+    assert_eq!(state(&admin.get("/v1/nodes").await.1), "alive");
+    assert_eq!(
+        admin.cluster.group.lock().orders,
+        [AdminRequest::Drain { on: true }, AdminRequest::Drain { on: false }]
+    );
+    let (_, done) = admin.get("/v1/operations").await;
+    let list = done["operations"].as_array().expect("a list");
+    let shown: Vec<_> = list.iter().map(|entry| (&entry["kind"], &entry["state"])).collect();
+    assert_eq!(shown, [(&json!("undrain"), &json!("done")), (&json!("drain"), &json!("done"))]);
+}
+
+#[tokio::test]
+async fn drain_until_restart_rejects_older_release() {
+    let admin = Admin::start().await;
+    let address = admin.cluster.run_node(NodeId(4), &format!("{}:0", admin.cluster.host)).await;
+    admin.cluster.introduce(4, &address);
+    let (path, body) = (format!("/v1/nodes/{}/drain", id(2)), r#"{"until_restart":true}"#);
+    for path in [format!("{path}?dry_run=true"), path.clone()] {
+        let (status, problem) = admin.post(&path, body).await;
+        assert_eq!((status, &problem["retryable"]), (StatusCode::CONFLICT, &json!(false)), "{problem}");
+        assert!(problem["detail"].as_str().is_some_and(|text| text.contains("earlier release")), "{problem}");
+    }
+    assert!(admin.cluster.group.lock().orders.is_empty());
+    admin.cluster.told.lock().insert(NodeId(2), r#","version":"9.1.0""#.to_owned());
+    let (status, done) = admin.post(&path, body).await;
+    assert_eq!((status, &done["until_restart"]), (StatusCode::OK, &json!(true)), "{done}");
+    assert_eq!(admin.cluster.group.lock().orders, [AdminRequest::DrainUntilRestart]);
+}
+
+#[tokio::test]
+async fn removes_only_dead_or_empty_nodes() {
+    let admin = Admin::start().await;
+    let address = admin.cluster.run_node(NodeId(4), &format!("{}:0", admin.cluster.host)).await;
+    admin.cluster.introduce(4, &address);
+    let path = format!("/v1/nodes/{}/remove", id(2));
+    let (status, problem) = admin.post(&path, "").await;
+    assert_eq!((status, &problem["type"]), (StatusCode::CONFLICT, &urn("conflict")), "{problem}");
+    assert_eq!(admin.post(&format!("/v1/nodes/{}/remove", id(4)), "").await.0, StatusCode::OK, "an empty node");
+
+    admin.cluster.kill(2).await;
+    // Until gossip declares the node dead, the node may be unreachable only from the admin server.
+    for state in [NodeState::Alive, NodeState::Suspect] {
+        admin.cluster.set_state(2, state);
+        let (status, problem) = admin.post(&path, "").await;
+        assert_eq!((status, &problem["retryable"]), (StatusCode::CONFLICT, &json!(true)), "{problem}");
+    }
+    admin.cluster.set_state(2, NodeState::Dead);
+    let change = json!([{ "group": GROUP, "replaced_by": id(4) }]);
+    let (status, plan) = admin.post(&format!("{path}?dry_run=true"), "").await;
+    assert_eq!((status, &plan["changes"]), (StatusCode::OK, &change), "{plan}");
+    assert!(admin.cluster.group.lock().orders.is_empty(), "a dry run changes nothing");
+    for (path, body) in [
+        (format!("/v1/nodes/{}/drain", id(2)), ""),
+        (format!("/v1/nodes/{}/undrain", id(2)), ""),
+        (format!("/v1/groups/{GROUP}/transfer-leader"), r#"{"to":"2"}"#),
+    ] {
+        let (status, problem) = admin.post(&path, body).await;
+        assert_eq!((status, &problem["type"]), (StatusCode::CONFLICT, &urn("conflict")), "{path}: {problem}");
+        assert!(problem["detail"].as_str().is_some_and(|text| text.contains("dead")), "{problem}");
+    }
+    assert_eq!(admin.post(&path, "").await.0, StatusCode::OK);
+    let requests = admin.changes();
+    let [AdminRequest::ChangeMembers { add, remove, dry_run: false, .. }] = &requests[..] else {
+        panic!("expected one request, got {requests:?}")
+    };
+    assert_eq!((add, remove), (&vec![NewMember { node: NodeId(4), address }], &vec![NodeId(2)]));
+}

@@ -1,0 +1,162 @@
+//! Tests of the routes and metrics that report the state of the cluster.
+
+use crate::harness::{Admin, GROUP, id};
+use reqwest::StatusCode;
+use scatter_core::types::NodeId;
+use serde_json::{Value, json};
+
+#[tokio::test]
+async fn serves_ring_group_nodes_and_lookup() {
+    let admin = Admin::start().await;
+    let (status, ring) = admin.get("/v1/ring").await;
+    assert_eq!(status, StatusCode::OK);
+    assert_eq!(ring["cluster"], "fake");
+    assert_eq!(ring["problems"], json!([]));
+    let group = &ring["groups"][0];
+    assert_eq!((&group["id"], &group["leader"]), (&json!(GROUP), &json!(id(1))));
+    assert_eq!(group["epoch"], json!({ "configuration": 1, "range": 1 }));
+    assert_eq!(group["range"], json!({ "start": "", "end": "" }));
+    assert_eq!((&group["keys"], &group["bytes"]), (&json!(3), &json!(33)));
+    assert_eq!(group["members"][1]["role"], "follower");
+
+    let (_, detail) = admin.get("/v1/groups/abc").await;
+    assert_eq!(detail["id"], GROUP);
+    assert_eq!(detail["replicas"].as_array().map(Vec::len), Some(3));
+    let (_, nodes) = admin.get("/v1/nodes").await;
+    assert_eq!(nodes["nodes"].as_array().map(Vec::len), Some(3));
+    assert_eq!(nodes["nodes"][0]["state"], "alive");
+    let (_, found) = admin.get("/v1/lookup?key=users%2F42").await;
+    assert_eq!((&found["partition"], &found["group"]), (&json!("users"), &json!(GROUP)));
+}
+
+#[tokio::test]
+async fn reports_problems() {
+    let admin = Admin::start().await;
+    admin.cluster.kill(1).await;
+    admin.cluster.depose();
+    let (_, ring) = admin.get("/v1/ring").await;
+    let kinds: Vec<_> = ring["problems"].as_array().expect("a list").iter().map(|problem| &problem["kind"]).collect();
+    for kind in ["under_replicated", "no_leader", "unreachable"] {
+        assert!(kinds.contains(&&json!(kind)), "{kind} is missing in {ring}");
+    }
+    let unreachable = kinds.iter().filter(|kind| **kind == &json!("unreachable")).count();
+    assert_eq!(unreachable, 1, "the node that is unreachable is also the seed: {ring}");
+    assert_eq!(ring["groups"][0]["leader"], Value::Null);
+    assert!(ring["problems"][0]["since_ms"].as_u64().is_some_and(|since| since > 0), "{ring}");
+}
+
+#[tokio::test]
+async fn metrics_update_without_api_requests() {
+    let admin = Admin::start().await;
+    let value = async |series: &str| {
+        let shown = admin.http.get(format!("{}/metrics", admin.base)).send().await.expect("a reply");
+        let shown = shown.text().await.expect("text");
+        let found = shown.lines().find_map(|line| line.strip_prefix(series)?.trim().parse::<f64>().ok());
+        found.unwrap_or_else(|| panic!("{series} is missing in:\n{shown}"))
+    };
+    while value("scatter_ring_groups").await == 0.0 {
+        tokio::task::yield_now().await;
+    }
+    let polled_at = value("scatter_ring_look_timestamp_seconds").await;
+    assert!(polled_at > 1_700_000_000.0, "{polled_at}");
+    assert_eq!(value(r#"scatter_ring_nodes{state="alive"}"#).await, 3.0);
+    assert_eq!(value(r#"scatter_ring_nodes{state="dead"}"#).await, 0.0);
+    for kind in scatter_admin::PROBLEM_KINDS {
+        assert_eq!(
+            value(&format!(r#"scatter_problems{{kind="{kind}"}}"#)).await,
+            0.0,
+            "every kind is exported from the start"
+        );
+    }
+    admin.cluster.kill(3).await;
+    // Wait for the next background poll.
+    while value(r#"scatter_problems{kind="unreachable"}"#).await != 1.0 {
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    }
+    assert_eq!(value(r#"scatter_problems{kind="under_replicated"}"#).await, 1.0);
+    assert!(value("scatter_ring_look_timestamp_seconds").await > polled_at, "the poll timestamp advances");
+}
+
+#[tokio::test]
+async fn health_reports_version_disk_and_clock() {
+    let admin = Admin::start().await;
+    let fields = r#","version":"9.1.0","at_ms":5,"disk":{"bytes":100,"available_bytes":7},"disk_full":true"#;
+    admin.cluster.told.lock().insert(NodeId(2), fields.to_owned());
+    let (status, health) = admin.get("/v1/health").await;
+    assert_eq!((status, &health["version"]), (StatusCode::OK, &json!(env!("CARGO_PKG_VERSION"))), "{health}");
+    let nodes = health["nodes"].as_array().expect("a list");
+    assert_eq!(nodes.len(), 3);
+    // Node 1 simulates an older release that omits most fields.
+    let silent = json!({
+        "id": id(1), "version": null, "disk": null, "disk_full": null, "clock": null, "min_size": 3, "problem": null,
+        "unready": null,
+    });
+    assert_eq!(nodes[0], silent);
+    let node = &nodes[1];
+    assert_eq!((&node["id"], &node["version"], &node["disk_full"]), (&json!(id(2)), &json!("9.1.0"), &json!(true)));
+    assert_eq!(node["disk"], json!({ "bytes": 100, "available_bytes": 7 }));
+    assert!(node["clock"]["ahead_ms"].as_i64().is_some_and(|ahead| ahead < -1_000_000_000), "{node}");
+}
+
+#[tokio::test]
+async fn health_report_is_cached() {
+    let admin = Admin::start_with("admin.keep_ms=60000").await;
+    let first = admin.get("/v1/health").await;
+    admin.cluster.told.lock().insert(NodeId(1), r#","disk_full":true"#.to_owned());
+    assert_eq!(admin.get("/v1/health").await, first);
+}
+
+fn saturated() -> Value {
+    json!({
+        "permille": 1130, "resource": "cpu", "cpu_permille": 1130, "disk_time_permille": 120,
+        "disk_space_permille": 300, "cpu_millicores": 100, "saturated": true,
+        "blocked": { "reason": "of_a_later_release", "text": "one key takes most operations" },
+    })
+}
+
+#[tokio::test]
+async fn shows_the_load_of_nodes_and_replicas_and_does_not_count_it_as_a_problem() {
+    let admin = Admin::start().await;
+    let hot_spot = json!({ "kind": "key", "share_permille": 950 });
+    let replicas = json!([{ "group": GROUP, "load_permille": 410, "hot_spot": hot_spot }]);
+    admin.cluster.told.lock().insert(NodeId(1), format!(r#","load":{},"replicas":{replicas}"#, saturated()));
+    // Node 2 runs a release that reports no load. The load of node 3 is malformed, but the rest of its status must be
+    // used.
+    admin.cluster.told.lock().insert(NodeId(3), r#","load":{"permille":"high"},"disk_full":true"#.to_owned());
+    let (_, nodes) = admin.get("/v1/nodes").await;
+    assert_eq!(nodes["nodes"][0]["load"], saturated());
+    let replica = &nodes["nodes"][0]["replicas"][0];
+    assert_eq!((&replica["load_permille"], &replica["hot_spot"]), (&json!(410), &hot_spot));
+    for unknown in [&nodes["nodes"][1], &nodes["nodes"][2]] {
+        assert_eq!(unknown.get("load"), Some(&Value::Null));
+        assert_eq!(unknown["replicas"][0].get("load_permille"), Some(&Value::Null));
+    }
+    assert_eq!(admin.get("/v1/health").await.1["nodes"][2]["disk_full"], true);
+    assert_eq!(admin.get("/v1/ring").await.1["problems"], json!([]));
+
+    let (_, document) = admin.get("/openapi.json").await;
+    let schema = &document["paths"]["/v1/nodes"]["get"]["responses"]["200"]["content"]["application/json"]["schema"];
+    let described = &schema["properties"]["nodes"]["items"]["properties"]["load"]["properties"];
+    let names = |object: &Value| {
+        object.as_object().expect("an object").keys().cloned().collect::<std::collections::BTreeSet<_>>()
+    };
+    assert_eq!(names(described), names(&saturated()));
+
+    admin.cluster.kill(1).await;
+    assert_eq!(admin.get("/v1/nodes").await.1["nodes"][0]["load"], Value::Null, "a stale load must not be shown");
+}
+
+#[tokio::test]
+async fn fixed_security_problem_disappears_on_next_poll() {
+    let admin = Admin::start_with("admin.keep_ms=60000").await;
+    let report = |problems: &str| admin.cluster.told.lock().insert(NodeId(1), format!(r#","security":[{problems}]"#));
+    let is_shown_after_transfer = async |to: u64| {
+        let request = admin.post(&format!("/v1/groups/{GROUP}/transfer-leader"), format!(r#"{{"to":"{to}"}}"#)).await;
+        assert!(request.0.is_success(), "{request:?}");
+        admin.get("/v1/ring").await.1["problems"].to_string().contains("is exposed")
+    };
+    report(r#"{"kind":"unprotected","text":"a port is exposed"}"#);
+    assert!(is_shown_after_transfer(2).await);
+    report("");
+    assert!(!is_shown_after_transfer(3).await);
+}
