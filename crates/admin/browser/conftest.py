@@ -1,4 +1,4 @@
-"""A browser, and clusters for it to look at."""
+"""Fixtures: a headless browser, fake clusters and real clusters."""
 
 import base64
 import os
@@ -16,42 +16,42 @@ from selenium.webdriver.chrome.service import Service
 from selenium.webdriver.common.by import By
 from selenium.webdriver.remote.webelement import WebElement
 
-from front import Front
-from made_up import Cluster
+from fake_cluster import Cluster
+from page_server import PageServer
 
 TOP = Path(__file__).parents[3]
-PICTURES = TOP / os.environ.get("CARGO_TARGET_DIR", "target") / "browser"
-PATIENCE = 30
+SCREENSHOTS = TOP / os.environ.get("CARGO_TARGET_DIR", "target") / "browser"
+TIMEOUT = 30
 
 
-def eventually(what: Callable, why: str | Callable, patience: float = PATIENCE):
-    """Waits until it is true, and returns what it is then; `why` is what is missing if that does not come about."""
-    end = time.monotonic() + patience
+def eventually(condition: Callable, message: str | Callable, timeout: float = TIMEOUT):
+    """Polls `condition` and returns its first truthy result. Fails with `message` on timeout."""
+    end = time.monotonic() + timeout
     while True:
         try:
-            if found := what():
+            if found := condition():
                 return found
         except StaleElementReferenceException:
             pass
-        assert time.monotonic() < end, why() if callable(why) else why
+        assert time.monotonic() < end, message() if callable(message) else message
         time.sleep(0.05)
 
 
 class Page:
-    """The page in a browser window."""
+    """The admin page in a browser window."""
 
     def __init__(self, driver: webdriver.Chrome):
         self.driver = driver
 
-    def look(self, address: str, width: int = 1440, height: int = 1000, scheme: str = "light"):
-        """Opens the page as somebody with such a window sees it, and waits for the first answer."""
+    def open(self, address: str, width: int = 1440, height: int = 1000, scheme: str = "light"):
+        """Opens the page with the given viewport and colour scheme, and waits for the first API response."""
         size = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 600}
         self.driver.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", size)
         media = [{"name": "prefers-color-scheme", "value": scheme}]
         self.driver.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": media})
         self.driver.get("about:blank")
         self.driver.get(address)
-        eventually(lambda: "Asking" not in self.text("#state"), "an answer")
+        eventually(lambda: "Loading" not in self.text("#state"), "the page did not load")
 
     def find(self, css: str) -> WebElement:
         return eventually(lambda: self.all(css), css)[0]
@@ -62,18 +62,18 @@ class Page:
     def text(self, css: str) -> str:
         return self.find(css).text
 
-    def see(self, css: str, *texts: str):
-        """Waits until all of this is to be read there."""
+    def expect(self, css: str, *texts: str):
+        """Waits until the element contains all of `texts`."""
         eventually(lambda: all(text in self.text(css) for text in texts), lambda: f"{texts} in {self.text(css)}")
 
     def run(self, script: str, *arguments):
         return self.driver.execute_script(script, *arguments)
 
-    def picture(self, name: str, whole: bool = False):
-        """Keeps what is to be seen."""
-        PICTURES.mkdir(parents=True, exist_ok=True)
+    def screenshot(self, name: str, whole: bool = False):
+        """Saves a screenshot."""
+        SCREENSHOTS.mkdir(parents=True, exist_ok=True)
         shot = self.driver.execute_cdp_cmd("Page.captureScreenshot", {"captureBeyondViewport": whole})
-        (PICTURES / f"{name}.png").write_bytes(base64.b64decode(shot["data"]))
+        (SCREENSHOTS / f"{name}.png").write_bytes(base64.b64decode(shot["data"]))
 
 
 @pytest.fixture(scope="session")
@@ -93,70 +93,70 @@ def driver() -> Iterator[webdriver.Chrome]:
 
 @pytest.fixture
 def page(driver: webdriver.Chrome) -> Iterator[Page]:
-    """A page whose scripts make no mistake, and that its own policy allows all it does."""
+    """Yields a page, and fails the test on any script error or Content Security Policy violation."""
     driver.get_log("browser")
     yield Page(driver)
-    said = [entry["message"] for entry in driver.get_log("browser") if entry["source"] != "network"]
+    errors = [entry["message"] for entry in driver.get_log("browser") if entry["source"] != "network"]
     driver.get("about:blank")
-    assert not said
+    assert not errors
 
 
 @pytest.fixture
-def made_up() -> Iterator[Callable[[int], Front]]:
-    """Serves the page with as many groups as are asked for."""
-    fronts = []
+def fake() -> Iterator[Callable[[int], PageServer]]:
+    """Yields a function that serves the page for a fake cluster with the given number of groups."""
+    servers = []
 
-    def serve(groups: int) -> Front:
-        fronts.append(Front(cluster=Cluster(groups)))
-        return fronts[-1]
+    def serve(groups: int) -> PageServer:
+        servers.append(PageServer(cluster=Cluster(groups)))
+        return servers[-1]
 
     yield serve
-    for front in fronts:
-        front.stop()
+    for server in servers:
+        server.stop()
 
 
-class Real:
-    """Some nodes, a gateway and the admin program, and the page of this source tree in front of it."""
+class RealCluster:
+    """A `scatterctl dev` cluster, with a proxy that serves the admin page from the source tree."""
 
-    def __init__(self, programs: Path, folder: Path, *flags: str):
-        self.folder, self.scatterctl = folder, programs / "scatterctl"
+    def __init__(self, programs: Path, directory: Path, *flags: str):
+        self.directory, self.scatterctl = directory, programs / "scatterctl"
         offset = int(subprocess.check_output([TOP / "scripts/free-offset.py"]))
-        command = [self.scatterctl, "dev", "--data", folder, "--ports", str(offset), *flags]
-        log = folder.parent / "dev.log"
+        command = [self.scatterctl, "dev", "--data", directory, "--ports", str(offset), *flags]
+        log = directory.parent / "dev.log"
         with log.open("w") as out:
             self.process = subprocess.Popen(command, stdout=out, stderr=out, start_new_session=True)
         self.admin, self.gateway = f"127.0.0.1:{8081 + offset}", f"http://127.0.0.1:{8080 + offset}"
         eventually(lambda: self.process.poll() is not None or "Scatter is ready" in log.read_text(), log.read_text, 150)
         assert self.process.poll() is None, log.read_text()
-        self.front = Front(admin=self.admin)
+        self.server = PageServer(admin=self.admin)
 
     def kill(self, name: str):
-        os.kill(int((self.folder / f"{name}.pid").read_text()), signal.SIGKILL)
+        os.kill(int((self.directory / f"{name}.pid").read_text()), signal.SIGKILL)
 
     def stop(self):
-        self.front.stop()
+        self.server.stop()
         self.process.send_signal(signal.SIGINT)
-        self.process.wait(PATIENCE)
+        self.process.wait(TIMEOUT)
 
 
-def running(tmp_path_factory: pytest.TempPathFactory, *flags: str) -> Iterator[Real]:
+def running(tmp_path_factory: pytest.TempPathFactory, *flags: str) -> Iterator[RealCluster]:
     programs = Path(os.environ.get("SCATTER_PROGRAMS", TOP / "target" / "debug"))
-    assert (programs / "scatterctl").exists(), f"there are no programs in {programs}: `make browser` builds them"
-    cluster = Real(programs, tmp_path_factory.mktemp("cluster") / "data", *flags)
+    assert (programs / "scatterctl").exists(), f"no executables in {programs}: `make browser` builds them"
+    cluster = RealCluster(programs, tmp_path_factory.mktemp("cluster") / "data", *flags)
     yield cluster
     cluster.stop()
 
 
 @pytest.fixture(scope="module")
-def real(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Real]:
+def real(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealCluster]:
     yield from running(tmp_path_factory, "--nodes", "5")
 
 
 @pytest.fixture(scope="module")
-def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Real]:
+def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealCluster]:
     yield from running(tmp_path_factory, "--nodes", "5", "--secure")
 
 
 @pytest.fixture
-def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Real]:
+def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealCluster]:
     yield from running(tmp_path_factory, "--nodes", "3")

@@ -1,4 +1,4 @@
-"""The page as an operator uses it with a real cluster. The tests build on each other, the most harmful last."""
+"""Tests of the page against a real cluster. The tests share the cluster and run in order, most destructive last."""
 
 import re
 import urllib.request
@@ -6,10 +6,10 @@ import urllib.request
 from selenium.webdriver.common.keys import Keys
 
 from conftest import eventually
-from front import page as document
+from page_server import page as document
 
 # Headers that vary with the connection, the time or the request.
-PASSING = ("connection", "date", "server", "x-request-id")
+VOLATILE_HEADERS = ("connection", "date", "server", "x-request-id")
 
 
 def put(real, key: str):
@@ -17,140 +17,142 @@ def put(real, key: str):
     urllib.request.urlopen(request, timeout=10).close()
 
 
-def order(page, name: str):
-    """Asks for an order, and waits for its plan."""
-    page.run("arguments[0].scrollIntoView()", page.find(f"form[data-order={name}]"))
-    page.find(f"form[data-order={name}] button").click()
-    page.see("#plan", "Users notice")
+def plan(page, name: str):
+    """Submits an operation's form and waits for the plan from the dry run."""
+    page.run("arguments[0].scrollIntoView()", page.find(f"form[data-action={name}]"))
+    page.find(f"form[data-action={name}] button").click()
+    page.expect("#plan", "Impact")
 
 
-def test_the_program_serves_this_page(real):
+def test_page_server_matches_admin_server(real):
     def plain(reply) -> tuple[str, dict]:
         text, headers = reply.read().decode(), {name.lower(): value for name, value in reply.headers.items()}
         nonce = re.search(r"nonce-([0-9a-f]{32})", headers["content-security-policy"])[1]
-        kept = {name: value.replace(nonce, "") for name, value in headers.items() if name not in PASSING}
+        kept = {name: value.replace(nonce, "") for name, value in headers.items() if name not in VOLATILE_HEADERS}
         return text.replace(nonce, ""), kept
 
-    own, fronts = (plain(urllib.request.urlopen(address)) for address in (f"http://{real.admin}/", real.front.address))
-    assert own == fronts
+    own, proxied = (
+        plain(urllib.request.urlopen(address)) for address in (f"http://{real.admin}/", real.server.address)
+    )
+    assert own == proxied
     assert own[0] == document("")
 
 
-def test_a_split_is_seen_as_it_happens(page, real):
+def test_split_appears_live(page, real):
     for number in range(40):
         put(real, f"users/{number}")
-    page.look(real.front.address)
-    page.see("#state", "All is well")
+    page.open(real.server.address)
+    page.expect("#state", "The cluster is healthy")
     page.find("#arcs > a").send_keys(Keys.ENTER)
-    page.see("#panel", "the whole ring", "Members", "leader", "up to date")
-    order(page, "split")
-    page.see("#plan", "is split at users/", "no request fails")
-    assert page.driver.switch_to.active_element == page.find("#no"), "Enter does no harm"
-    page.picture("split")
+    page.expect("#panel", "the whole ring", "Members", "leader", "up to date")
+    plan(page, "split")
+    page.expect("#plan", "will be split at users/", "no request fails")
+    assert page.driver.switch_to.active_element == page.find("#no"), "Cancel has the focus"
+    page.screenshot("split")
     page.find("#yes").click()
-    page.see("#plan", "Done: the new group is")
+    page.expect("#plan", "Done: the new group is")
     page.find("#no").click()
     eventually(lambda: page.text("#count") == "2", "two groups are drawn")
-    page.see("#line", "was split; the new one is", "ordered")
-    page.picture("after-split")
+    page.expect("#line", "was split; the new group is", "manual")
+    page.screenshot("after-split")
 
 
 def test_a_key_is_found(page, real):
-    page.look(real.front.address)
+    page.open(real.server.address)
     page.find("#key").send_keys("users/7", Keys.ENTER)
-    page.see("#found", "users/7 lies in group", "led by 127.0.0.1:", "zone")
+    page.expect("#found", "users/7 belongs to group", "leader: 127.0.0.1:", "zone")
     assert page.all("#spot > *")
 
 
 def test_the_keys_of_a_partition_are_browsed(page, real):
     for key in [*(f"users/{number}" for number in range(40, 60)), "users/%3Cb%3E%FF", "users/a+b%20c", "usersx"]:
         put(real, key)
-    page.look(real.front.address)
+    page.open(real.server.address)
     page.find("#keys input").send_keys("users", Keys.ENTER)
-    page.see("#keys .rest", "Keys 1 to 50 of users/")
+    page.expect("#keys .rest", "Keys 1 to 50 of users/")
     assert page.text("#keys tbody td") == "users/0"
     page.find("#keys [name=on]").click()
-    page.see("#keys .rest", "Keys 51 to 62 of users/, the last")
-    page.see("#keys tbody", r"users/<b>\xff", "users/a+b c")
+    page.expect("#keys .rest", "Keys 51 to 62 of users/ (last page)")
+    page.expect("#keys tbody", r"users/<b>\xff", "users/a+b c")
     for row in (11, 12):
         page.find(f"#keys tbody tr:nth-child({row}) button").click()
-        eventually(lambda row=row: page.text(f"#keys tbody tr:nth-child({row}) td:last-child") == "x", "its value")
-    page.picture("keys")
+        eventually(lambda row=row: page.text(f"#keys tbody tr:nth-child({row}) td:last-child") == "x", "the value")
+    page.screenshot("keys")
     page.find("#keys [name=back]").click()
-    page.see("#keys .rest", "Keys 1 to 50")
+    page.expect("#keys .rest", "Keys 1 to 50")
     page.find("#keys input").send_keys("/none", Keys.ENTER)
-    page.see("#keys .rest", "No key begins with users/none")
+    page.expect("#keys .rest", "No key begins with users/none")
 
 
-def test_what_does_not_go_is_refused_in_words(page, real):
-    page.look(real.front.address)
+def test_failed_dry_run_shows_reason(page, real):
+    page.open(real.server.address)
     page.find("#groups tbody a").click()
-    page.find("form[data-order=split] input").send_keys("hex:00ff00")
-    page.find("form[data-order=split] input").clear()
-    page.find("form[data-order=split] input").send_keys("hex:xyz")
-    page.find("form[data-order=split] button").click()
-    page.see("#confirm", "This is not possible", "hexadecimal", "Nothing was changed.")
-    page.picture("refused")
+    page.find("form[data-action=split] input").send_keys("hex:00ff00")
+    page.find("form[data-action=split] input").clear()
+    page.find("form[data-action=split] input").send_keys("hex:xyz")
+    page.find("form[data-action=split] button").click()
+    page.expect("#confirm", "The dry run failed", "hexadecimal", "Nothing was changed.")
+    page.screenshot("refused")
     page.find("#no").click()
 
 
-def test_another_operator_was_faster(page, real):
-    page.look(real.front.address)
+def test_stale_plan_is_rejected(page, real):
+    page.open(real.server.address)
     page.find("#groups tbody a").click()
-    order(page, "split")
+    plan(page, "split")
     group = page.run("return location.hash").split("/")[1]
     path = f"http://{real.admin}/v1/groups/{group}/split"
     urllib.request.urlopen(urllib.request.Request(path, b"{}", method="POST"), timeout=60).close()
     page.find("#yes").click()
-    page.see("#confirm", "This was not carried out", "version", "Nothing was changed.")
+    page.expect("#confirm", "The operation failed", "version", "Nothing was changed.")
     page.find("#no").click()
-    eventually(lambda: page.text("#count") == "3", "what the other one did is seen")
+    eventually(lambda: page.text("#count") == "3", "the concurrent split is shown")
 
 
-def test_a_node_is_drained_once_that_is_confirmed(page, real):
-    page.look(real.front.address)
+def test_drain_requires_confirmation(page, real):
+    page.open(real.server.address)
     leader = "#groups tbody td:nth-child(3) a"
     page.find(leader).click()
-    order(page, "drain")
-    page.see("#plan", "other nodes", "shown as drained")
-    page.picture("drain")
+    plan(page, "drain")
+    page.expect("#plan", "will move to nodes", "shown as drained")
+    page.screenshot("drain")
     page.find("#no").click()
-    page.see("#panel-top", "alive")
-    order(page, "drain")
+    page.expect("#panel-top", "alive")
+    plan(page, "drain")
     page.find("#yes").click()
-    page.see("#plan", "is being emptied")
+    page.expect("#plan", "is draining")
     page.find("#no").click()
-    page.see("#panel-top", "drained")
-    page.see("#line", "is to be emptied")
-    page.picture("drained")
-    order(page, "undrain")
+    page.expect("#panel-top", "drained")
+    page.expect("#line", "started draining")
+    page.screenshot("drained")
+    plan(page, "undrain")
     page.find("#yes").click()
-    page.see("#plan", "Done")
+    page.expect("#plan", "Done")
     page.find("#no").click()
-    page.see("#panel-top", "alive")
+    page.expect("#panel-top", "alive")
 
 
-def test_a_lost_majority_is_told(page, real):
-    page.look(real.front.address)
+def test_reports_lost_quorum(page, real):
+    page.open(real.server.address)
     for number in (1, 2, 3, 4):
         real.kill(f"node-{number}")
-    page.see("#state", "No key can be served")
-    page.see("#troubles", "lost the majority", "do not answer", "neither read nor written", "Since")
-    page.picture("majority-lost", whole=True)
+    page.expect("#state", "All keys are unavailable")
+    page.expect("#problems", "lost quorum", "nodes are unreachable", "keys are unavailable", "Since")
+    page.screenshot("majority-lost", whole=True)
 
 
-def test_what_was_known_last_stays_when_all_nodes_and_then_the_admin_program_are_gone(page, real):
-    page.look(real.front.address)
+def test_keeps_last_state_when_nodes_and_admin_server_fail(page, real):
+    page.open(real.server.address)
     groups = page.text("#count")
     real.kill("node-5")
-    page.see("#state", "No node answers any more")
-    page.see("#troubles", "These addresses were asked", "Connection refused")
-    assert "where a majority of each group is left" not in page.text("#troubles")
-    page.see("#nodes tbody", "127.0.0.1:")
-    assert not re.search(r"Over.*no majority", page.text("#line"))
-    page.picture("all-gone")
+    page.expect("#state", "Lost contact with all nodes")
+    page.expect("#problems", "These addresses are unreachable", "Connection refused")
+    assert "groups that still have a majority" not in page.text("#problems")
+    page.expect("#nodes tbody", "127.0.0.1:")
+    assert not re.search(r"Resolved.*no majority", page.text("#line"))
+    page.screenshot("all-gone")
     real.kill("admin")
-    page.see("#state", "The admin program does not answer")
-    page.see("#pulse", "No answer since", "shown is what was known at")
+    page.expect("#state", "The admin server is unreachable")
+    page.expect("#pulse", "Unreachable since", "showing data from")
     assert page.text("#count") == groups
-    page.picture("admin-gone")
+    page.screenshot("admin-gone")

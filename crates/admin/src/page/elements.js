@@ -4,10 +4,13 @@ const by = (id) => document.getElementById(id);
 // Creates an element. `content` holds strings, elements or nested arrays. Null and false values are skipped.
 function make(name, attributes, ...content) {
   const made = document.createElement(name);
-  for (const [key, value] of Object.entries(attributes || {})) if (value !== null && value !== false) made.setAttribute(key, value);
+  for (const [key, value] of Object.entries(attributes || {}))
+    if (value !== null && value !== false) made.setAttribute(key, value);
   made.append(...content.flat(Infinity).filter((part) => part !== null && part !== undefined && part !== false));
   return made;
 }
+const code = (text) => make("code", null, text);
+const fact = (name, ...value) => make("div", null, make("dt", null, name), make("dd", null, ...value));
 function shape(name, attributes) {
   const made = document.createElementNS("http://www.w3.org/2000/svg", name);
   for (const [key, value] of Object.entries(attributes)) made.setAttribute(key, value);
@@ -36,9 +39,9 @@ function show(parent, items) {
   const focused = parent.contains(document.activeElement) ? document.activeElement : null;
   const name = focused && (focused.getAttribute("href") || focused.getAttribute("name"));
   let next = parent.firstChild;
-  for (const { key, sign, build } of items) {
-    const known = before.get(key);
-    const kept = known && known.sign === sign ? known : { sign, element: build() };
+  for (const { key, signature, build } of items) {
+    const cached = before.get(key);
+    const kept = cached && cached.signature === signature ? cached : { signature, element: build() };
     after.set(key, kept);
     if (kept.element === next) next = next.nextSibling;
     else parent.insertBefore(kept.element, next);
@@ -50,13 +53,17 @@ function show(parent, items) {
   }
   shown.set(parent, after);
   if (!focused || document.activeElement === focused) return;
-  const heir = focused.isConnected
+  const refocus = focused.isConnected
     ? focused
-    : name && [...parent.querySelectorAll("[href],[name]")].find((one) => name === (one.getAttribute("href") || one.getAttribute("name")));
-  if (heir) heir.focus({ preventScroll: true });
+    : name &&
+      [...parent.querySelectorAll("[href],[name]")].find(
+        (one) => name === (one.getAttribute("href") || one.getAttribute("name")),
+      );
+  if (refocus) refocus.focus({ preventScroll: true });
 }
 // Renders a single child, which is rebuilt only if the signature has changed.
-const showOne = (parent, sign, build) => show(parent, [{ key: "", sign: JSON.stringify(sign), build: () => make("div", null, build()) }]);
+const showOne = (parent, signature, build) =>
+  show(parent, [{ key: "", signature: JSON.stringify(signature), build: () => make("div", null, build()) }]);
 // Sets the text only if it differs, so that screen readers do not announce unchanged text.
 function put(element, text) {
   if (element.textContent !== text) element.textContent = text;
@@ -64,7 +71,7 @@ function put(element, text) {
 
 const capital = (text) => text.replace(/^./, (first) => first.toUpperCase());
 const count = new Intl.NumberFormat("en").format;
-const many = (number, one, more) => count(number) + " " + (number === 1 ? one : more || one + "s");
+const plural = (number, one, more) => count(number) + " " + (number === 1 ? one : more || one + "s");
 function bytes(value) {
   const units = ["B", "KiB", "MiB", "GiB", "TiB"];
   let unit = 0;
@@ -77,14 +84,19 @@ function bytes(value) {
 function percent(part) {
   const value = part * 100;
   return (
-    (value >= 10 || value === 0 ? Math.round(value) : value >= 1 ? value.toFixed(1) : value >= 0.01 ? value.toFixed(2) : "under 0.01") +
-    " %"
+    (value >= 10 || value === 0
+      ? Math.round(value)
+      : value >= 1
+        ? value.toFixed(1)
+        : value >= 0.01
+          ? value.toFixed(2)
+          : "under 0.01") + " %"
   );
 }
 const clock = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit", second: "2-digit" });
 const day = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short" });
 // Formats a time of day, with the date unless the date is today.
-function moment(ms) {
+function timeText(ms) {
   const then = new Date(ms);
   return (then.toDateString() === new Date().toDateString() ? "" : day.format(then) + ", ") + clock.format(then);
 }

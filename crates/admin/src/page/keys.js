@@ -1,7 +1,7 @@
 // The key browser: lists the keys of a partition page by page, and fetches values on demand.
 const KEYS_SHOWN = 50,
   VALUE_SHOWN = 4096,
-  MOST_ASKS = 20;
+  MAX_REQUESTS = 20;
 const inKeys = (css) => by("keys").querySelector(css);
 // The current listing. Each visited page is stored as its cursor and the number of preceding keys.
 let listing = { prefix: "", pages: [] };
@@ -15,12 +15,13 @@ async function showValue(row, cell) {
   let shown;
   try {
     // A key sorts first among all keys that have it as a prefix.
-    const [found] = (await ask("/v1/keys?limit=1&prefix=" + key)).keys;
+    const [found] = (await api("/v1/keys?limit=1&prefix=" + key)).keys;
     const value = found && textOf(found, "key") === textOf(row, "key") ? textOf(found, "value") : null;
-    if (value) shown = [code(value.slice(0, VALUE_SHOWN)), value.length > VALUE_SHOWN && make("small", null, "… and more")];
-    else shown = make("small", null, value === null ? "The key is gone" : "Empty");
+    if (value)
+      shown = [code(value.slice(0, VALUE_SHOWN)), value.length > VALUE_SHOWN && make("small", null, "… truncated")];
+    else shown = make("small", null, value === null ? "Key not found" : "Empty");
   } catch (error) {
-    shown = named(error.message);
+    shown = linkify(error.message);
   }
   cell.replaceChildren(make("div", { tabindex: "-1" }, shown));
   cell.firstChild.focus({ preventScroll: true });
@@ -35,7 +36,7 @@ function keyRow(row) {
     null,
     make("td", null, code(key)),
     make("td", { class: "number" }, bytes(row.bytes)),
-    make("td", { title: "Version " + row.version }, moment(Date.parse(row.modified))),
+    make("td", { title: "Version " + row.version }, timeText(Date.parse(row.modified))),
     make("td", null, row.ttl_ms === null ? "–" : span(row.ttl_ms)),
     cell,
   );
@@ -43,26 +44,29 @@ function keyRow(row) {
 
 // Fetches and shows the last page in `pages`.
 async function listKeys(prefix, pages) {
-  const asked = (listing = { prefix, pages }),
+  const current = (listing = { prefix, pages }),
     rows = [];
   let { cursor, before } = pages.at(-1),
-    said = "";
+    summary = "";
   try {
     // A response stops at a group boundary, so one page may need several requests.
-    for (let asks = 0; cursor !== undefined && rows.length < KEYS_SHOWN && asks < MOST_ASKS; asks += 1) {
-      const page = await ask("/v1/keys?" + new URLSearchParams({ prefix, cursor, limit: KEYS_SHOWN - rows.length, keys_only: true }));
+    for (let requests = 0; cursor !== undefined && rows.length < KEYS_SHOWN && requests < MAX_REQUESTS; requests += 1) {
+      const page = await api(
+        "/v1/keys?" + new URLSearchParams({ prefix, cursor, limit: KEYS_SHOWN - rows.length, keys_only: true }),
+      );
       rows.push(...page.keys);
       cursor = page.cursor;
     }
   } catch (error) {
-    said = "The listing breaks off: " + error.message + ". ";
+    summary = "Listing failed: " + error.message + ". ";
   }
-  if (listing !== asked) return;
+  if (listing !== current) return;
   listing.next = { cursor, before: before + rows.length };
   const isLast = cursor === undefined;
-  if (rows.length) said += `Keys ${count(before + 1)} to ${count(before + rows.length)} of ${prefix}${isLast ? ", the last" : ""}`;
-  else if (isLast) said = `No ${before ? "further " : ""}key begins with ${prefix}`;
-  put(inKeys(".rest"), said);
+  const suffix = isLast ? " (last page)" : "";
+  if (rows.length) summary += `Keys ${count(before + 1)} to ${count(before + rows.length)} of ${prefix}${suffix}`;
+  else if (isLast) summary = `No ${before ? "further " : ""}key begins with ${prefix}`;
+  put(inKeys(".rest"), summary);
   inKeys("tbody").replaceChildren(...rows.map(keyRow));
   inKeys(".scroll").hidden = !rows.length;
   inKeys(".scroll").scrollTop = 0;
@@ -76,5 +80,11 @@ inKeys("form").addEventListener("submit", (event) => {
   const typed = inKeys("input").value;
   listKeys(typed.includes("/") ? typed : typed + "/", [{ cursor: "", before: 0 }]);
 });
-inKeys("[name=on]").addEventListener("click", () => listing.next && listKeys(listing.prefix, [...listing.pages, listing.next]));
-inKeys("[name=back]").addEventListener("click", () => listing.pages.length > 1 && listKeys(listing.prefix, listing.pages.slice(0, -1)));
+inKeys("[name=on]").addEventListener(
+  "click",
+  () => listing.next && listKeys(listing.prefix, [...listing.pages, listing.next]),
+);
+inKeys("[name=back]").addEventListener(
+  "click",
+  () => listing.pages.length > 1 && listKeys(listing.prefix, listing.pages.slice(0, -1)),
+);

@@ -1,11 +1,12 @@
 // The load card: a utilization bar for each node, and the key ranges that the node hosts.
-const MOST_BARS = 12,
+const MAX_BARS = 12,
   RESOURCES = { cpu: "CPU", disk_time: "disk time" };
 const permille = (value) => (Number.isFinite(value) ? Math.round(value / 10) + " %" : "unknown");
 const loadOf = (node) => (node.load ? node.load.permille : -1);
-const loadText = ({ load }) => (load ? permille(load.permille) + " " + (RESOURCES[load.resource] || load.resource) : "unknown");
+const loadText = ({ load }) =>
+  load ? permille(load.permille) + " " + (RESOURCES[load.resource] || load.resource) : "unknown";
 // Load changes generate no events, so the page polls. Larger rings are polled less often.
-const loadEveryMs = () => Math.max(2000, known.groups.length * 10);
+const loadIntervalMs = () => Math.max(2000, model.groups.length * 10);
 
 // Draws a horizontal strip. `layers` maps a CSS class to a list of [start, width], in fractions of the strip.
 function strip(name, layers) {
@@ -15,16 +16,19 @@ function strip(name, layers) {
   return drawn;
 }
 // Each range is drawn twice because it may wrap around the end of the ring. A small gap separates adjacent ranges.
-const spansOf = (groups) => groups.flatMap(({ from, width }) => [from, from - 1].map((x) => [x, Math.max(width - 0.006, width / 2)]));
+const spansOf = (groups) =>
+  groups.flatMap(({ from, width }) => [from, from - 1].map((x) => [x, Math.max(width - 0.006, width / 2)]));
 
 function loadRow(node) {
   const { load } = node,
-    held = known.groups.filter((group) => group.members.some((member) => member.node === node.id)),
+    held = model.groups.filter((group) => group.members.some((member) => member.node === node.id)),
     level = load && load.saturated ? "saturated" : loadOf(node) > 700 ? "busy" : "calm",
     hot = node.replicas.find((replica) => replica.hot_spot),
     why = level === "saturated" && [
       "Saturated. ",
-      load.blocked ? named(capital(load.blocked.text)) : hot && ["Group ", groupLink(hot.group), " has a hot " + hot.hot_spot.kind + "."],
+      load.blocked
+        ? linkify(capital(load.blocked.text))
+        : hot && ["Group ", groupLink(hot.group), " has a hot " + hot.hot_spot.kind + "."],
     ];
   return make(
     "li",
@@ -33,23 +37,29 @@ function loadRow(node) {
     strip("bar", load ? { [level]: [[0, load.permille / 1000]] } : {}),
     make("span", null, loadText(node)),
     strip("held", { follows: spansOf(held), leads: spansOf(held.filter((group) => group.leader === node.id)) }),
-    make("small", null, many(held.length, "group")),
+    make("small", null, plural(held.length, "group")),
     why && make("p", null, why),
   );
 }
 function showLoad() {
-  const measured = known.nodes.filter((node) => node.load),
-    busiest = [...known.nodes].sort((a, b) => loadOf(b) - loadOf(a)),
+  const measured = model.nodes.filter((node) => node.load),
+    busiest = [...model.nodes].sort((a, b) => loadOf(b) - loadOf(a)),
     mean = measured.reduce((sum, node) => sum + loadOf(node), 0) / measured.length;
   // Sort by name, so that rows stay in place when the load changes.
-  const rows = busiest.slice(0, MOST_BARS).sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
+  const rows = busiest.slice(0, MAX_BARS).sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
   show(
     by("bars"),
     rows.map((node) => {
       const row = loadRow(node);
-      return { key: node.id, sign: row.outerHTML, build: () => row };
+      return { key: node.id, signature: row.outerHTML, build: () => row };
     }),
   );
-  const some = busiest.length > MOST_BARS ? "The " + MOST_BARS + " busiest of " + count(busiest.length) + " nodes · " : "";
-  put(by("load-sum"), measured.length ? some + "highest " + permille(loadOf(busiest[0])) + ", mean " + permille(mean) : "No node reports its load.");
+  const some =
+    busiest.length > MAX_BARS ? "The " + MAX_BARS + " busiest of " + count(busiest.length) + " nodes · " : "";
+  put(
+    by("load-sum"),
+    measured.length
+      ? some + "highest " + permille(loadOf(busiest[0])) + ", mean " + permille(mean)
+      : "No node reports its load.",
+  );
 }

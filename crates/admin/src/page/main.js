@@ -2,57 +2,57 @@
 const PAUSE_MS = 1000,
   WITHOUT_EVENTS_MS = 5000,
   HEALTH_MS = 15000,
-  QUIET_MS = 30000,
-  ANSWER_MS = 15000,
+  IDLE_MS = 30000,
+  TIMEOUT_MS = 15000,
   TICK_MS = 10000;
-let goneSince = null,
+let downSince = null,
   isLive = false,
   timer = 0,
   timerAt = Infinity,
   healthAt = -Infinity,
-  isAsking = false;
+  isFetching = false;
 
-async function ask(path, order) {
-  const how = { headers: withToken({ Accept: "application/json" }) };
+async function api(path, payload) {
+  const init = { headers: withToken({ Accept: "application/json" }) };
   // Admin operations have no client-side timeout. If a read times out, the server is considered unreachable.
-  if (order) Object.assign(how, { method: "POST", body: JSON.stringify(order) });
-  else how.signal = AbortSignal.timeout(ANSWER_MS);
-  const reply = await fetch(path, how),
+  if (payload) Object.assign(init, { method: "POST", body: JSON.stringify(payload) });
+  else init.signal = AbortSignal.timeout(TIMEOUT_MS);
+  const reply = await fetch(path, init),
     date = Date.parse(reply.headers.get("date"));
   // The Date header has a resolution of one second, so small clock offsets are ignored.
-  if (date) ahead = Math.abs(date + 500 - Date.now()) > 1500 ? date + 500 - Date.now() : 0;
+  if (date) clockOffset = Math.abs(date + 500 - Date.now()) > 1500 ? date + 500 - Date.now() : 0;
   const body = await reply.json().catch(() => ({}));
   if (!reply.ok) {
-    const error = new Error(body.detail || "The answer was " + reply.status + " " + reply.statusText);
+    const error = new Error(body.detail || "HTTP " + reply.status + " " + reply.statusText);
     throw Object.assign(error, { problem: body, status: reply.status });
   }
   return body;
 }
 
-function showPulse() {
-  const at = known.at ? moment(known.at) : "";
+function showStatus() {
+  const at = model.at ? timeText(model.at) : "";
   put(
     by("pulse"),
-    goneSince
-      ? "No answer since " + moment(goneSince) + (at ? "; shown is what was known at " + at : "")
+    downSince
+      ? "Unreachable since " + timeText(downSince) + (at ? "; showing data from " + at : "")
       : at
-        ? (isLive ? "Live · figures of " : "As of ") + at
+        ? (isLive ? "Live · updated " : "As of ") + at
         : "",
   );
-  by("pulse").className = goneSince ? "down" : isLive ? "live" : "";
-  document.body.classList.toggle("stale", Boolean(goneSince) || Boolean(known.isBlind));
+  by("pulse").className = downSince ? "down" : isLive ? "live" : "";
+  document.body.classList.toggle("stale", Boolean(downSince) || Boolean(model.noContact));
 }
 function showAll() {
   performance.mark("show");
-  showTroubles(Boolean(goneSince));
+  showProblems(Boolean(downSince));
   drawRing();
   showLoad();
-  showLine();
+  showTimeline();
   showTable("nodes");
   showTable("groups");
   showPanel();
-  showPulse();
-  put(by("cluster"), "cluster " + known.ring.cluster);
+  showStatus();
+  put(by("cluster"), "cluster " + model.ring.cluster);
   performance.measure("shown", "show");
 }
 
@@ -60,45 +60,46 @@ async function refresh() {
   clearTimeout(timer);
   timerAt = Infinity;
   if (isLocked()) return undefined;
-  if (isAsking) return refreshSoon(PAUSE_MS);
-  isAsking = true;
+  if (isFetching) return refreshSoon(PAUSE_MS);
+  isFetching = true;
   try {
     // Refetch the user periodically, because roles may change while the page is open.
-    const isKnown = caller && (caller.mode === "off" || performance.now() - healthAt <= HEALTH_MS);
-    const [ring, nodes] = await Promise.all([ask("/v1/ring"), ask("/v1/nodes"), isKnown || askCaller()]);
-    goneSince = null;
-    known.at = now();
-    learn(ring, nodes.nodes);
+    const isKnown = user && (user.mode === "off" || performance.now() - healthAt <= HEALTH_MS);
+    const [ring, nodes] = await Promise.all([api("/v1/ring"), api("/v1/nodes"), isKnown || fetchUser()]);
+    downSince = null;
+    model.at = now();
+    updateModel(ring, nodes.nodes);
     showAll();
     if (performance.now() - healthAt > HEALTH_MS) await refreshHealth();
-    if (opened) await askDetail();
+    if (opened) await fetchDetail();
     if (!isLive) {
-      noteOperations((await ask("/v1/operations")).operations);
-      showLine();
+      noteOperations((await api("/v1/operations")).operations);
+      showTimeline();
     }
   } catch (error) {
-    if (error.status === 401 || error.status === 403) showLogin(error.status === 403 || sessionStorage.getItem(TOKEN) ? error.message : "");
-    goneSince = goneSince || now();
-    if (known.ring) showAll();
+    if (error.status === 401 || error.status === 403)
+      showLogin(error.status === 403 || sessionStorage.getItem(TOKEN) ? error.message : "");
+    downSince = downSince || now();
+    if (model.ring) showAll();
     else {
-      put(by("state"), "The admin program does not answer: " + error.message);
-      by("verdict").className = "card down";
+      put(by("state"), "The admin server is unreachable: " + error.message);
+      by("summary").className = "card down";
     }
-    showPulse();
+    showStatus();
   }
-  isAsking = false;
+  isFetching = false;
   // Events normally trigger the next refresh. Fall back to polling while the event stream is down.
-  if (!isLive || goneSince) refreshSoon(WITHOUT_EVENTS_MS);
-  if (!document.hidden && known.nodes.some((node) => node.load)) refreshSoon(loadEveryMs());
+  if (!isLive || downSince) refreshSoon(WITHOUT_EVENTS_MS);
+  if (!document.hidden && model.nodes.some((node) => node.load)) refreshSoon(loadIntervalMs());
   return undefined;
 }
 // Fetches disk space, versions and clock offsets. This runs rarely because the server queries every node.
 async function refreshHealth() {
   healthAt = performance.now();
-  const health = await ask("/v1/health").catch(() => null);
+  const health = await api("/v1/health").catch(() => null);
   // On failure, a full refresh detects whether the admin server is unreachable.
   if (!health) return refreshSoon(PAUSE_MS);
-  known.health = new Map(health.nodes.map((node) => [node.id, node]));
+  model.health = new Map(health.nodes.map((node) => [node.id, node]));
   // Check again sooner while a node has a problem, so that its resolution shows up quickly.
   if (health.nodes.some((node) => node.problem || node.disk_full)) refreshSoon(HEALTH_MS);
   return showAll();
@@ -112,52 +113,52 @@ function refreshSoon(wait) {
 }
 
 let frame = 0;
-function hear(kind, data) {
+function handleEvent(kind, data) {
   if (!Object.hasOwn(EVENTS, kind)) return;
   note(kind, data);
-  if (!data.at_ms || data.at_ms > known.at - PAUSE_MS) refreshSoon(document.hidden ? WITHOUT_EVENTS_MS : PAUSE_MS / 4);
+  if (!data.at_ms || data.at_ms > model.at - PAUSE_MS) refreshSoon(document.hidden ? WITHOUT_EVENTS_MS : PAUSE_MS / 4);
   frame =
     frame ||
     requestAnimationFrame(() => {
       frame = 0;
-      if (known.ring) {
-        showLine();
+      if (model.ring) {
+        showTimeline();
         showPanel();
       }
     });
 }
 async function listen() {
   if (isLocked()) return;
-  const stands = () => {
+  const onOpen = () => {
     isLive = true;
-    if (goneSince) refreshSoon(0);
-    else showPulse();
+    if (downSince) refreshSoon(0);
+    else showStatus();
   };
   // The stream first replays recent or missed events. Errors are ignored here because the next refresh reports them.
-  await readEvents("/v1/events?recent=200", stands, hear).catch(() => null);
+  await readEvents("/v1/events?recent=200", onOpen, handleEvent).catch(() => null);
   isLive = false;
   refreshSoon(PAUSE_MS);
   setTimeout(listen, retryMs);
 }
 
 setInterval(() => {
-  if (!known.ring || document.hidden) return;
+  if (!model.ring || document.hidden) return;
   // Update the displayed age of each problem.
-  showTroubles(Boolean(goneSince));
+  showProblems(Boolean(downSince));
   // Poll even without events: a filling disk generates no event, and a hung server looks like an idle stream.
-  if (!goneSince && performance.now() - healthAt > QUIET_MS) refreshHealth();
+  if (!downSince && performance.now() - healthAt > IDLE_MS) refreshHealth();
 }, TICK_MS);
-by("again").addEventListener("click", () => {
+by("refresh").addEventListener("click", () => {
   healthAt = -Infinity;
   refresh();
 });
 document.addEventListener("visibilitychange", () => {
-  if (!document.hidden && now() - known.at > PAUSE_MS) refreshSoon(0);
+  if (!document.hidden && now() - model.at > PAUSE_MS) refreshSoon(0);
 });
 // Rendering is paused while text is selected, so render again when the selection is cleared.
 let wasSelected = false;
 document.addEventListener("selectionchange", () => {
-  if (wasSelected && !selected && known.ring)
+  if (wasSelected && !selected && model.ring)
     setTimeout(() => {
       if (!selected) showAll();
     }, PAUSE_MS);
@@ -168,8 +169,8 @@ by("lookup").addEventListener("submit", async (event) => {
   event.preventDefault();
   const key = by("key").value;
   try {
-    const answer = await ask("/v1/lookup?key=" + encodeURIComponent(key));
-    looked = answer;
+    const answer = await api("/v1/lookup?key=" + encodeURIComponent(key));
+    lookup = answer;
     by("found").replaceChildren(
       make(
         "p",
@@ -177,23 +178,23 @@ by("lookup").addEventListener("submit", async (event) => {
         answer.group
           ? [
               code(answer.key),
-              " lies in group ",
+              " belongs to group ",
               groupLink(answer.group),
-              ", led by ",
-              answer.leader ? nodeLink(answer.leader) : "nobody",
-              "; members are ",
+              "; leader: ",
+              answer.leader ? nodeLink(answer.leader) : "none",
+              "; members: ",
               nodeList(
                 answer.members.map((member) => member.node),
                 5,
               ),
               ".",
             ]
-          : [code(answer.key), " lies where no group is known: it can be neither read nor written."],
+          : [code(answer.key), " has no known owner and is unavailable."],
       ),
     );
   } catch (error) {
-    looked = null;
-    by("found").replaceChildren(make("p", { class: "outcome weak" }, icon("weak"), named(error.message)));
+    lookup = null;
+    by("found").replaceChildren(make("p", { class: "outcome warn" }, icon("warn"), linkify(error.message)));
   }
   drawRing();
 });

@@ -3,7 +3,6 @@
 let opened = "",
   opener = null,
   detail = null;
-const fact = (name, ...value) => make("div", null, make("dt", null, name), make("dd", null, ...value));
 const section = (title, ...content) => make("section", null, make("h3", null, title), ...content);
 
 // Filters the group table by a search term.
@@ -24,53 +23,58 @@ function route() {
   detail = null;
   by("panel").hidden = !opened;
   document.body.classList.toggle("beside", Boolean(opened));
-  by("panel-body").replaceChildren(...["top", "orders", "history"].map((part) => make("div", { id: "panel-" + part })));
+  by("panel-body").replaceChildren(
+    ...["top", "actions", "history"].map((part) => make("div", { id: "panel-" + part })),
+  );
   if (kind === "find") return find(id);
   if (!opened) return opener && opener.isConnected && opener.focus({ preventScroll: true });
   showPanel();
   by("panel").scrollTop = 0;
   by("panel-title").focus({ preventScroll: true });
-  return askDetail();
+  return fetchDetail();
 }
 // Fetches the replicas of the open group, which /v1/ring does not include.
-async function askDetail() {
+async function fetchDetail() {
   const [kind, id] = opened.split("/");
   if (kind !== "group") return;
   try {
-    const answer = await ask("/v1/groups/" + id);
+    const answer = await api("/v1/groups/" + id);
     if (opened !== kind + "/" + id) return;
     detail = answer;
     showPanel();
   } catch {
-    /* the ring tells that it is gone, or that nobody answers */
+    // The next refresh shows whether the group is deleted or unreachable.
   }
 }
 
 // Preserves the user's input while the forms are rebuilt.
 function keepChoices(remake) {
-  const fields = () => [...by("panel-orders").querySelectorAll("form [name]")],
-    before = new Map(fields().map((one) => [one.form.dataset.order + one.name, one]));
+  const fields = () => [...by("panel-actions").querySelectorAll("form [name]")],
+    before = new Map(fields().map((one) => [one.form.dataset.action + one.name, one]));
   remake();
   for (const one of fields()) {
-    const old = before.get(one.form.dataset.order + one.name);
+    const old = before.get(one.form.dataset.action + one.name);
     if (!old || old === one) continue;
-    if (!one.options || [...one.options].some((option) => option.value === old.value && !old.selectedOptions[0].defaultSelected))
+    if (
+      !one.options ||
+      [...one.options].some((option) => option.value === old.value && !old.selectedOptions[0].defaultSelected)
+    )
       one.value = old.value;
     one.checked = old.checked;
   }
 }
 
 function showPanel() {
-  if (!opened || !known.ring) return;
+  if (!opened || !model.ring) return;
   const [kind, id] = opened.split("/");
   if (kind === "arc") return showArc(id);
-  const target = kind === "group" ? known.group.get(id) : known.node.get(id);
+  const target = kind === "group" ? model.group.get(id) : model.node.get(id);
   put(by("panel-title"), kind === "group" ? "Group " + id.slice(0, 8) : target ? target.name : "Node " + id);
   const history = lines(id),
     isGroup = kind === "group";
   if (!target) {
-    showOne(by("panel-top"), "gone", () => make("p", null, "It is not there any more, or nobody who answers knows it."));
-    show(by("panel-orders"), []);
+    showOne(by("panel-top"), "gone", () => make("p", null, "Not found on any reachable node."));
+    show(by("panel-actions"), []);
   } else {
     const content = isGroup ? groupFacts(target) : nodeFacts(target);
     showOne(
@@ -80,71 +84,88 @@ function showPanel() {
     );
     // Rebuild the forms only when the available choices change.
     const choices = isGroup
-      ? [target.members, target.range, target.leader, known.groups.length, able().map((node) => node.id)]
+      ? [target.members, target.range, target.leader, model.groups.length, usableNodes().map((node) => node.id)]
       : [target.state, target.holds === 0];
-    const orders = isGroup ? GROUP_ORDERS : NODE_ORDERS,
+    const orders = isGroup ? GROUP_ACTIONS : NODE_ACTIONS,
       path = isGroup ? "/v1/groups/" : "/v1/nodes/",
-      hint = Object.keys(orders).some(mayOrder) ? "Each is explained before it is given." : "Your roles allow none here.";
-    if (!by("panel-orders").querySelector(":focus"))
+      hint = Object.keys(orders).some(mayRun)
+        ? "You can review each plan before it runs."
+        : "Your roles permit no operations here.";
+    if (!by("panel-actions").querySelector(":focus"))
       keepChoices(() =>
-        showOne(by("panel-orders"), [choices, caller && caller.orders], () =>
+        showOne(by("panel-actions"), [choices, user && user.orders], () =>
           section(
-            "Orders",
+            "Operations",
             isGroup && isLost(target)
-              ? lastResort(target)
-              : [make("p", { class: "faint" }, hint), orderForms(orders, path + id + "/", target)],
+              ? recoveryHint(target)
+              : [make("p", { class: "faint" }, hint), actionForms(orders, path + id + "/", target)],
           ),
         ),
       );
   }
-  if (!by("panel-line")) by("panel-history").append(section("History", make("ol", { id: "panel-line", class: "line-of-time" })));
+  if (!by("panel-line"))
+    by("panel-history").append(section("History", make("ol", { id: "panel-line", class: "timeline" })));
   by("panel-history").hidden = history.length === 0;
   show(by("panel-line"), history);
 }
 
 // A group without a majority cannot run any operation.
 const isLost = (group) => group.problems.some((problem) => problem.kind === "no_majority");
-const lastResort = (group) => [
-  make("p", null, "Too few members answer to carry out anything. Start ", nodeList(missingOf([group.id]), 5), " with their data."),
+const recoveryHint = (group) => [
   make(
     "p",
     null,
-    "Only if they are gone for good, see what going on without them would lose: ",
+    "Operations need a reachable majority. Start ",
+    nodeList(missingOf([group.id]), 5),
+    " with their data.",
+  ),
+  make(
+    "p",
+    null,
+    "If the nodes are permanently lost, preview an unsafe recovery: ",
     code("scatterctl recover " + group.id + " --dry-run"),
   ),
 ];
 
 function problemsOf(problems) {
-  const told = problems.map((problem) =>
-    make("li", null, named(capital(problem.text)), problem.since_ms ? make("small", null, " since " + moment(problem.since_ms)) : ""),
+  const items = problems.map((problem) =>
+    make(
+      "li",
+      null,
+      linkify(capital(problem.text)),
+      problem.since_ms ? make("small", null, " since " + timeText(problem.since_ms)) : "",
+    ),
   );
-  return told.length ? [make("ul", { class: "said" }, told)] : [];
+  return items.length ? [make("ul", { class: "alerts" }, items)] : [];
 }
 function groupFacts(group) {
   const replicas = new Map(((detail && detail.replicas) || []).map((replica) => [replica.node, replica]));
   const furthest = Math.max(0, ...[...replicas.values()].map((replica) => replica.decided));
   const lag = (member) => {
     const replica = replicas.get(member.node);
-    if (!member.reachable) return make("span", { class: "badge weak" }, icon("weak"), "silent");
+    if (!member.reachable) return make("span", { class: "badge warn" }, icon("warn"), "unreachable");
     if (!replica) return "–";
     // Tolerate a small lag, because a busy group advances between the replies of two nodes.
     return furthest - replica.applied > Math.max(100, group.ops_per_second * 2)
-      ? many(furthest - replica.applied, "entry", "entries") + " behind"
+      ? plural(furthest - replica.applied, "entry", "entries") + " behind"
       : "up to date";
   };
   return [
     make("p", null, badge(group.state, group.word), " · ", code(group.id)),
     ...problemsOf(group.problems),
-    ...(group.pending ? [make("p", null, named(group.pending))] : []),
+    ...(group.pending ? [make("p", null, linkify(group.pending))] : []),
     make(
       "dl",
       { class: "facts" },
       fact("Range", rangeText(group.range)),
       fact("Share", percent(group.width) + " of the ring"),
-      fact("Holds", size(group)),
+      fact("Data", size(group)),
       fact("Load", count(group.ops_per_second) + " operations/s"),
-      fact("Before, after", group.width < 1 ? [groupLink(neighbour(group, -1).id), ", ", groupLink(neighbour(group, 1).id)] : "–"),
-      fact("Versions", "members " + group.epoch.configuration + ", range " + group.epoch.range),
+      fact(
+        "Neighbours",
+        group.width < 1 ? [groupLink(neighbour(group, -1).id), ", ", groupLink(neighbour(group, 1).id)] : "–",
+      ),
+      fact("Versions", "configuration " + group.epoch.configuration + ", range " + group.epoch.range),
     ),
     section(
       "Members",
@@ -164,7 +185,13 @@ function groupFacts(group) {
           "tbody",
           null,
           group.members.map((member) =>
-            make("tr", null, make("td", null, nodeLink(member.node)), make("td", null, member.role), make("td", null, lag(member))),
+            make(
+              "tr",
+              null,
+              make("td", null, nodeLink(member.node)),
+              make("td", null, member.role),
+              make("td", null, lag(member)),
+            ),
           ),
         ),
       ),
@@ -172,49 +199,52 @@ function groupFacts(group) {
   ];
 }
 function nodeFacts(node) {
-  const health = known.health.get(node.id) || {},
-    groups = known.groups.filter((group) => group.members.some((member) => member.node === node.id));
-  const ailing = groups.filter((group) => group.state === "down").length,
-    first = [...groups].sort((a, b) => WORST.indexOf(a.state) - WORST.indexOf(b.state)).slice(0, 24);
+  const health = model.health.get(node.id) || {},
+    groups = model.groups.filter((group) => group.members.some((member) => member.node === node.id));
+  const down = groups.filter((group) => group.state === "down").length,
+    first = [...groups].sort((a, b) => SEVERITY.indexOf(a.state) - SEVERITY.indexOf(b.state)).slice(0, 24);
   return [
     make("p", null, badge(...nodeState(node)), (node.zone ? " · zone " + node.zone : "") + " · ", code(node.id)),
-    ...problemsOf(known.problems.filter((problem) => problem.node === node.id)),
+    ...problemsOf(model.problems.filter((problem) => problem.node === node.id)),
     make(
       "dl",
       { class: "facts" },
-      fact("Peers at", code(node.peer || "–")),
-      fact("HTTP at", code(node.http || "–")),
+      fact("Peer address", code(node.peer || "–")),
+      fact("HTTP address", code(node.http || "–")),
       fact(
         "Disk",
         health.disk
-          ? bytes(health.disk.available_bytes) + " free of " + bytes(health.disk.bytes) + (health.disk_full ? ", full" : "")
+          ? bytes(health.disk.available_bytes) +
+              " free of " +
+              bytes(health.disk.bytes) +
+              (health.disk_full ? ", full" : "")
           : "–",
       ),
       fact("Load", loadText(node)),
       node.load && fact("CPU", permille(node.load.cpu_permille) + " of " + node.load.cpu_millicores / 1000 + " cores"),
       node.load && fact("Disk time", permille(node.load.disk_time_permille)),
-      fact("Release", health.version || "–"),
+      fact("Version", health.version || "–"),
       fact(
         "Clock",
         health.clock
           ? Math.abs(health.clock.ahead_ms) <= health.clock.within_ms + 100
-            ? "right"
+            ? "in sync"
             : span(Math.abs(health.clock.ahead_ms)) + (health.clock.ahead_ms > 0 ? " ahead" : " behind")
           : "–",
       ),
-      fact("Holds", many(groups.length, "group") + ", " + bytes(node.bytes) + "; leads " + count(node.leads)),
+      fact("Hosts", plural(groups.length, "group") + ", " + bytes(node.bytes) + "; leads " + count(node.leads)),
     ),
     ...(groups.length
       ? [
           section(
             "Groups",
-            ailing ? make("p", null, many(ailing, "of them cannot", "of them cannot") + " be served.") : "",
+            down ? make("p", null, plural(down, "group is", "groups are") + " unavailable.") : "",
             make(
               "p",
               { class: "chips" },
               first.map((group) => {
                 const link = groupLink(group.id);
-                if (group.state !== "well") link.prepend(icon(group.state));
+                if (group.state !== "ok") link.prepend(icon(group.state));
                 return [link, " "];
               }),
               groups.length > first.length && make("a", { href: "#find/" + node.id }, "all " + count(groups.length)),
@@ -229,25 +259,35 @@ function showArc(name) {
   const [from, until] = name.split("-").map(Number),
     found = arcs().find((arc) => arc.from === from) || { parts: [] };
   const parts = found.parts,
-    torn = parts.filter((part) => part.state === "gap");
-  put(by("panel-title"), torn.length && parts.length === 1 ? "A gap" : many(parts.length - torn.length, "group") + " side by side");
+    holes = parts.filter((part) => part.state === "gap");
+  put(
+    by("panel-title"),
+    holes.length && parts.length === 1 ? "Gap" : plural(parts.length - holes.length, "adjacent group"),
+  );
   showOne(by("panel-top"), [parts.map((part) => [part.id, part.state, part.leader]), until], () =>
     [
       parts.length > 1 &&
-        make("p", { class: "faint" }, "Too small to be drawn each by itself: " + percent((until - from) / SLOTS) + " of the ring."),
-      torn.length > 0 &&
+        make(
+          "p",
+          { class: "faint" },
+          "Too small to draw separately: " + percent((until - from) / SLOTS) + " of the ring.",
+        ),
+      holes.length > 0 &&
         make(
           "p",
           null,
-          badge("gap", "Nobody owns " + percent(torn.reduce((sum, part) => sum + part.width, 0)) + " of the ring here."),
-          " These keys can be neither read nor written. A group whose nodes are all away may own them: start the nodes that do not answer.",
+          badge(
+            "gap",
+            "No group owns " + percent(holes.reduce((sum, part) => sum + part.width, 0)) + " of the ring here.",
+          ),
+          " These keys are unavailable. Start the unreachable nodes, which may host the owner.",
         ),
       make(
         "ul",
         { class: "rows" },
         parts
           .filter((part) => part.state !== "gap")
-          .sort((a, b) => WORST.indexOf(a.state) - WORST.indexOf(b.state))
+          .sort((a, b) => SEVERITY.indexOf(a.state) - SEVERITY.indexOf(b.state))
           .map((group) =>
             make(
               "li",
@@ -262,16 +302,16 @@ function showArc(name) {
   );
 }
 // Closes the panel. The fragment is removed entirely, because an empty `#` would scroll to the top of the page.
-function shut() {
+function closePanel() {
   history.pushState(null, "", location.pathname + location.search);
   route();
 }
 addEventListener("hashchange", route);
 addEventListener("popstate", route);
 addEventListener("keydown", (event) => {
-  if (event.key === "Escape" && opened && !dialog.open) shut();
+  if (event.key === "Escape" && opened && !dialog.open) closePanel();
 });
 by("close").addEventListener("click", (event) => {
   event.preventDefault();
-  shut();
+  closePanel();
 });

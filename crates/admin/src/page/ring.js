@@ -8,21 +8,25 @@ const VIEWS = {
   load: { name: "Operations/s", of: (group) => group.ops_per_second, text: (value) => count(value) + " operations/s" },
   bytes: { name: "Bytes", of: (group) => group.bytes, text: bytes },
   leader: { name: "Leader", of: (group) => group.leader, text: nodeText },
-  zone: { name: "Zone of the leader", of: (group) => (known.node.get(group.leader) || {}).zone || null, text: (zone) => "Zone " + zone },
+  zone: {
+    name: "Zone of the leader",
+    of: (group) => (model.node.get(group.leader) || {}).zone || null,
+    text: (zone) => "Zone " + zone,
+  },
 };
 let view = "health",
-  looked = null,
+  lookup = null,
   picked = null;
 
 // Returns the key ranges without an owner, in a form that can be drawn like groups.
 function gaps() {
-  if (!known.problems.some((problem) => problem.kind === "gap")) return [];
-  return known.groups.flatMap((group) => {
+  if (!model.problems.some((problem) => problem.kind === "gap")) return [];
+  return model.groups.flatMap((group) => {
     const next = neighbour(group, 1),
       missing = (next.from - share(group.range.end) + 1) % 1;
     const isGap =
       group.range.end !== next.range.start &&
-      !(known.groups.length === 1 && group.width === 1) &&
+      !(model.groups.length === 1 && group.width === 1) &&
       missing > 0 &&
       missing < 0.5 + (1 - group.width) / 2;
     return isGap ? [{ id: "gap " + group.range.end, state: "gap", from: share(group.range.end), width: missing }] : [];
@@ -32,7 +36,7 @@ function gaps() {
 function arcs() {
   const large = new Array(SLOTS).fill(null),
     small = Array.from({ length: SLOTS }, () => []);
-  for (const part of [...known.groups, ...gaps()]) {
+  for (const part of [...model.groups, ...gaps()]) {
     const from = Math.round(part.from * SLOTS),
       until = Math.round((part.from + part.width) * SLOTS);
     if (from === until) small[Math.floor(part.from * SLOTS) % SLOTS].push(part);
@@ -66,48 +70,33 @@ function sector(from, until, inner, outer) {
   const end = until - from >= 1 ? from + 0.9999 : until,
     isLong = end - from > 0.5 ? 1 : 0;
   return (
-    "M" +
-    point(from, outer) +
-    "A" +
-    outer +
-    " " +
-    outer +
-    " 0 " +
-    isLong +
-    " 1 " +
-    point(end, outer) +
-    "L" +
-    point(end, inner) +
-    "A" +
-    inner +
-    " " +
-    inner +
-    " 0 " +
-    isLong +
-    " 0 " +
-    point(from, inner) +
-    "Z"
+    `M${point(from, outer)}A${outer} ${outer} 0 ${isLong} 1 ${point(end, outer)}` +
+    `L${point(end, inner)}A${inner} ${inner} 0 ${isLong} 0 ${point(from, inner)}Z`
   );
 }
-const worstOf = (parts) => WORST.find((state) => parts.some((part) => part.state === state));
+const worstOf = (parts) => SEVERITY.find((state) => parts.some((part) => part.state === state));
 
 // Returns an arc's CSS class, extra height and accessible label.
-function dress(arc, scale) {
+function arcStyle(arc, scale) {
   const worst = worstOf(arc.parts),
     groups = arc.parts.filter((part) => part.state !== "gap");
-  if (worst === "gap") return ["gap", 0, "owned by nobody"];
-  const word = worst === "well" ? "well" : groups.find((group) => group.state === worst).word;
-  if (view === "health") return [worst, { down: 12, weak: 5, moving: 5 }[worst] || 0, word];
+  if (worst === "gap") return ["gap", 0, "no owner"];
+  const word = worst === "ok" ? "healthy" : groups.find((group) => group.state === worst).word;
+  if (view === "health") return [worst, { down: 12, warn: 5, moving: 5 }[worst] || 0, word];
   const { of, text } = VIEWS[view];
-  if (scale.most !== undefined) {
+  if (scale.max !== undefined) {
     const value = Math.max(...groups.map(of)),
       high = value / Math.max(scale.average, 1);
-    return [high > 4 ? "high" : high > 2 ? "raised" : "well", Math.round((value / Math.max(scale.most, 1)) * 24) - 12, text(value)];
+    return [
+      high > 4 ? "high" : high > 2 ? "raised" : "ok",
+      Math.round((value / Math.max(scale.max, 1)) * 24) - 12,
+      text(value),
+    ];
   }
   const names = groups.map(of).filter((name) => (picked ? name === picked : scale.order.includes(name)));
   const name = names.sort((a, b) => scale.order.indexOf(a) - scale.order.indexOf(b))[0];
   return [
-    name ? "kind" + (scale.order.indexOf(name) % 6) : "well",
+    name ? "kind" + (scale.order.indexOf(name) % 6) : "ok",
     0,
     groups
       .map(of)
@@ -120,10 +109,12 @@ function dress(arc, scale) {
 function scaleOf(all) {
   // An arc that represents several groups uses their maximum value.
   if (view === "load" || view === "bytes") {
-    const values = all.map((arc) => Math.max(0, ...arc.parts.filter((part) => part.state !== "gap").map(VIEWS[view].of)));
-    return { most: Math.max(0, ...values), average: values.reduce((a, b) => a + b, 0) / Math.max(values.length, 1) };
+    const values = all.map((arc) =>
+      Math.max(0, ...arc.parts.filter((part) => part.state !== "gap").map(VIEWS[view].of)),
+    );
+    return { max: Math.max(0, ...values), average: values.reduce((a, b) => a + b, 0) / Math.max(values.length, 1) };
   }
-  const values = view === "health" ? [] : known.groups.map(VIEWS[view].of);
+  const values = view === "health" ? [] : model.groups.map(VIEWS[view].of);
   const counts = new Map();
   for (const value of values) if (value) counts.set(value, (counts.get(value) || 0) + 1);
   const order = [...counts].sort((a, b) => b[1] - a[1] || (a[0] < b[0] ? -1 : 1));
@@ -143,7 +134,7 @@ function drawRing() {
     all.map((arc, index) => {
       const from = arc.from / SLOTS,
         until = arc.until / SLOTS,
-        [look, reach, says] = dress(arc, scale);
+        [css, height, caption] = arcStyle(arc, scale);
       const state = worstOf(arc.parts),
         only = arc.parts.length === 1 ? arc.parts[0] : null;
       if (state === "gap" || state === "down") signs.push({ at: (from + until) / 2, state });
@@ -153,13 +144,18 @@ function drawRing() {
         label = only ? (only.state === "gap" ? "Gap" : "Group " + only.id.slice(0, 8)) : arc.parts.length + " groups";
       return {
         key: arc.from + "-" + arc.until,
-        sign: [ids, look, reach, says, isDense, index === 0].join(),
+        signature: [ids, css, height, caption, isDense, index === 0].join(),
         build: () => {
           const href = only && only.state !== "gap" ? "#group/" + only.id : "#arc/" + arc.from + "-" + arc.until;
-          const link = shape("a", { href, class: look, tabindex: index === 0 ? 0 : -1, "aria-label": label + ", " + says });
+          const link = shape("a", {
+            href,
+            class: css,
+            tabindex: index === 0 ? 0 : -1,
+            "aria-label": label + ", " + caption,
+          });
           const title = shape("title", {}),
-            band = shape("path", { d: sector(from, until, INNER, OUTER + Math.max(reach, -12)) });
-          title.textContent = label + ": " + says;
+            band = shape("path", { d: sector(from, until, INNER, OUTER + Math.max(height, -12)) });
+          title.textContent = label + ": " + caption;
           if (!isDense && all.length > 1) band.setAttribute("class", "apart");
           link.append(title, band);
           return link;
@@ -169,10 +165,12 @@ function drawRing() {
   );
   // Where markers would overlap, draw only the most severe marker.
   const placed = [];
-  for (const sign of signs.sort((a, b) => WORST.indexOf(a.state) - WORST.indexOf(b.state))) {
+  for (const sign of signs.sort((a, b) => SEVERITY.indexOf(a.state) - SEVERITY.indexOf(b.state))) {
     if (
       placed.every(
-        (other) => (other.state === "moving") !== (sign.state === "moving") || Math.abs(((sign.at - other.at + 1.5) % 1) - 0.5) > 0.024,
+        (other) =>
+          (other.state === "moving") !== (sign.state === "moving") ||
+          Math.abs(((sign.at - other.at + 1.5) % 1) - 0.5) > 0.024,
       )
     )
       placed.push(sign);
@@ -181,75 +179,84 @@ function drawRing() {
     by("signs"),
     placed.map(({ at, state }) => ({
       key: state + at,
-      sign: "",
+      signature: "",
       build: () => {
         const [x, y] = point(at, SIGNS_AT[state]).split(" ");
-        return shape("use", { href: "#icon-" + state, class: "icon " + state, x: x - 10, y: y - 10, width: 20, height: 20 });
+        return shape("use", {
+          href: "#icon-" + state,
+          class: "icon " + state,
+          x: x - 10,
+          y: y - 10,
+          width: 20,
+          height: 20,
+        });
       },
     })),
   );
   show(
     by("spot"),
-    looked
+    lookup
       ? [
           {
-            key: looked.position,
-            sign: "",
+            key: lookup.position,
+            signature: "",
             build: () =>
               shape("path", {
                 d:
                   "M" +
-                  point(share(looked.position), INNER - 4) +
+                  point(share(lookup.position), INNER - 4) +
                   "L" +
-                  point(share(looked.position) + 0.012, INNER - 20) +
+                  point(share(lookup.position) + 0.012, INNER - 20) +
                   "L" +
-                  point(share(looked.position) - 0.012, INNER - 20) +
+                  point(share(lookup.position) - 0.012, INNER - 20) +
                   "Z",
               }),
           },
         ]
       : [],
   );
-  put(by("count"), count(known.groups.length));
-  put(by("count-more"), known.groups.length === 1 ? "group" : "groups");
+  put(by("count"), count(model.groups.length));
+  put(by("count-more"), model.groups.length === 1 ? "group" : "groups");
   showLegend(scale);
 }
 
 function showLegend(scale) {
-  const tally = (state) => known.groups.filter((group) => group.state === state).length;
-  const entry = (key, sign, ...content) => ({ key, sign: key + sign, build: () => make("li", null, ...content) });
-  const swatch = (look) => make("span", { class: "swatch " + look });
+  const tally = (state) => model.groups.filter((group) => group.state === state).length;
+  const entry = (key, data, ...content) => ({ key, signature: key + data, build: () => make("li", null, ...content) });
+  const swatch = (css) => make("span", { class: "swatch " + css });
   if (view === "health") {
-    const words = { down: "cannot be served", weak: "served, needs care", moving: "moving", note: "not known", well: "well" };
-    const torn = gaps().length;
+    const words = { down: "unavailable", warn: "degraded", moving: "moving", note: "unknown", ok: "healthy" };
+    const holes = gaps().length;
     return show(by("legend"), [
-      ...(torn ? [entry("gap", torn, icon("gap"), many(torn, "gap"))] : []),
+      ...(holes ? [entry("gap", holes, icon("gap"), plural(holes, "gap"))] : []),
       ...Object.entries(words)
         .filter(([state]) => tally(state))
         .map(([state, word]) =>
-          entry(state, tally(state), state === "well" ? swatch("well") : icon(state), count(tally(state)) + " " + word),
+          entry(state, tally(state), state === "ok" ? swatch("ok") : icon(state), count(tally(state)) + " " + word),
         ),
     ]);
   }
-  if (scale.most !== undefined) {
+  if (scale.max !== undefined) {
     const { text } = VIEWS[view];
     return show(by("legend"), [
-      entry("reach", text(scale.most), "Height: up to " + text(scale.most)),
+      entry("reach", text(scale.max), "Height: up to " + text(scale.max)),
       entry("raised", view, swatch("raised"), "over twice the average"),
       entry("high", view, swatch("high"), "over four times"),
     ]);
   }
   const { text } = VIEWS[view],
-    label = (value) => text(value) + ": " + many(scale.counts.get(value), "group");
+    label = (value) => text(value) + ": " + plural(scale.counts.get(value), "group");
   if (scale.order.length <= 6)
     return show(
       by("legend"),
-      scale.order.map((value, index) => entry(view + value, label(value) + index, swatch("kind" + index), label(value))),
+      scale.order.map((value, index) =>
+        entry(view + value, label(value) + index, swatch("kind" + index), label(value)),
+      ),
     );
   return show(by("legend"), [
     {
       key: view,
-      sign: scale.order.map(label).join() + picked,
+      signature: scale.order.map(label).join() + picked,
       build: () =>
         make(
           "li",

@@ -1,9 +1,9 @@
-"""Serves the admin page out of the source tree, with the headers of the admin program.
+"""Serves the admin page from the source tree, with the same headers as the admin server.
 
-What the page asks for comes from a running admin program, or from a made-up cluster:
+API requests are forwarded to a running admin server, or answered by a fake cluster:
 
-    python crates/admin/browser/front.py --admin http://127.0.0.1:8081
-    python crates/admin/browser/front.py --groups 2000 --down 2
+    python crates/admin/browser/page_server.py --admin http://127.0.0.1:8081
+    python crates/admin/browser/page_server.py --groups 2000 --down 2
 """
 
 import argparse
@@ -17,14 +17,14 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from made_up import Cluster
+from fake_cluster import Cluster
 
 SOURCES = Path(__file__).parent.parent / "src" / "page"
 POLICY = (
     "default-src 'none'; style-src 'nonce-{0}'; script-src 'nonce-{0}'; connect-src 'self'; img-src data:; "
     "base-uri 'none'; form-action 'self'; frame-ancestors 'none'"
 )
-ALWAYS = {
+SECURITY_HEADERS = {
     "X-Content-Type-Options": "nosniff",
     "X-Frame-Options": "DENY",
     "Referrer-Policy": "no-referrer",
@@ -35,20 +35,20 @@ ALWAYS = {
 
 
 def page(nonce: str) -> str:
-    """The document, put together as page.rs does it."""
+    """Assembles the page in the same way as page.rs."""
     text = (SOURCES / "index.html").read_text()
     text = re.sub(r"@([a-z]+\.(?:css|js))@\n", lambda part: (SOURCES / part[1]).read_text(), text)
     lines = (line.lstrip() for line in text.rstrip("\n").split("\n"))
     return "\n".join(line for line in lines if not line.startswith("// ")).replace("@NONCE@", nonce)
 
 
-ORDERS = ["split", "merge", "repartition", "members", "transfer-leader", "drain", "undrain", "remove", "recover"]
-EVERYBODY = {"mode": "off", "name": "anyone", "roles": ["everything"], "orders": ORDERS}
+OPERATIONS = ["split", "merge", "repartition", "members", "transfer-leader", "drain", "undrain", "remove", "recover"]
+ANONYMOUS_USER = {"mode": "off", "name": "anyone", "roles": ["everything"], "orders": OPERATIONS}
 
 
 class Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
-    server: "Front"
+    server: "PageServer"
 
     def log_message(self, *_):
         pass
@@ -62,7 +62,12 @@ class Handler(BaseHTTPRequestHandler):
 
     def answer(self, status: int, kind: str, body: bytes, **headers: str):
         self.send_response(status)
-        for name, value in {**ALWAYS, "Content-Type": kind, "Content-Length": str(len(body)), **headers}.items():
+        for name, value in {
+            **SECURITY_HEADERS,
+            "Content-Type": kind,
+            "Content-Length": str(len(body)),
+            **headers,
+        }.items():
             self.send_header(name.replace("_", "-"), value)
         self.end_headers()
         self.wfile.write(body)
@@ -73,26 +78,26 @@ class Handler(BaseHTTPRequestHandler):
             policy = POLICY.format(nonce)
             body = page(nonce).encode()
             return self.answer(200, "text/html; charset=utf-8", body, Content_Security_Policy=policy)
-        return self.ask()
+        return self.handle_api()
 
     def do_POST(self):  # noqa: N802
-        return self.ask()
+        return self.handle_api()
 
-    def ask(self):
+    def handle_api(self):
         length = int(self.headers.get("Content-Length") or 0)
         body = self.rfile.read(length)
         if self.server.admin:
-            return self.pass_on(body)
+            return self.proxy(body)
         parts = urlsplit(self.path)
         if parts.path == "/v1/events":
             return self.events(parts.query)
         if parts.path == "/v1/auth":
-            return self.answer(200, "application/json", json.dumps(EVERYBODY).encode())
+            return self.answer(200, "application/json", json.dumps(ANONYMOUS_USER).encode())
         found = self.server.cluster.answer(parts.path, parts.query)
         if found is None:
             problem = {
-                "title": "Nothing is there",
-                "detail": "the made-up cluster does not do that",
+                "title": "Not found",
+                "detail": "the fake cluster does not support this request",
                 "retryable": False,
             }
             return self.answer(404, "application/problem+json", json.dumps(problem).encode())
@@ -111,15 +116,15 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(b"retry: 500\n\n")
         last = self.headers.get("Last-Event-ID")
         recent = int(dict(part.split("=") for part in query.split("&") if part).get("recent", 0))
-        heard = int(last) if last else max(0, len(cluster.events) - recent)
-        while not self.server.is_over:
-            for index, (kind, data) in enumerate(cluster.events[heard:], heard + 1):
+        last_sent = int(last) if last else max(0, len(cluster.events) - recent)
+        while not self.server.is_stopped:
+            for index, (kind, data) in enumerate(cluster.events[last_sent:], last_sent + 1):
                 self.wfile.write(f"id: {index}\nevent: {kind}\ndata: {json.dumps(data)}\n\n".encode())
-                heard = index
+                last_sent = index
             time.sleep(0.05)
 
-    def pass_on(self, body: bytes):
-        """Asks the admin program, and hands its answer on as it comes."""
+    def proxy(self, body: bytes):
+        """Forwards the request to the admin server and relays the response."""
         connection = http.client.HTTPConnection(self.server.admin, timeout=120)
         try:
             connection.request(self.command, self.path, body, dict(self.headers.items()))
@@ -135,15 +140,15 @@ class Handler(BaseHTTPRequestHandler):
         return self.answer(reply.status, reply.headers.get("Content-Type", ""), reply.read())
 
 
-class Front(ThreadingHTTPServer):
-    """Serves until `stop`; `admin` is the host and port of an admin program, or there is a made-up cluster."""
+class PageServer(ThreadingHTTPServer):
+    """Serves the page until `stop`. The API comes from `admin` (host:port) if set, and otherwise from `cluster`."""
 
     daemon_threads = True
     allow_reuse_address = True
 
     def __init__(self, admin: str | None = None, cluster: Cluster | None = None, port: int = 0):
         super().__init__(("127.0.0.1", port), Handler)
-        self.admin, self.cluster, self.is_over = admin, cluster, False
+        self.admin, self.cluster, self.is_stopped = admin, cluster, False
         self.address = f"http://127.0.0.1:{self.server_port}/"
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
@@ -151,7 +156,7 @@ class Front(ThreadingHTTPServer):
         pass
 
     def stop(self):
-        self.is_over = True
+        self.is_stopped = True
         self.shutdown()
         self.server_close()
 
@@ -159,16 +164,16 @@ class Front(ThreadingHTTPServer):
 def main():
     arguments = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     arguments.add_argument("--port", type=int, default=0)
-    arguments.add_argument("--admin", help="a running admin program")
+    arguments.add_argument("--admin", help="URL of a running admin server")
     arguments.add_argument("--groups", type=int, default=200)
-    arguments.add_argument("--down", type=int, default=0, help="how many nodes do not answer")
+    arguments.add_argument("--down", type=int, default=0, help="number of unreachable nodes in the fake cluster")
     given = arguments.parse_args()
     cluster = None
     if not given.admin:
         cluster = Cluster(given.groups)
-        cluster.lose(*list(cluster.nodes)[: given.down])
-    front = Front(given.admin and urlsplit(given.admin).netloc, cluster, given.port)
-    print(front.address, flush=True)
+        cluster.fail_nodes(*list(cluster.nodes)[: given.down])
+    server = PageServer(given.admin and urlsplit(given.admin).netloc, cluster, given.port)
+    print(server.address, flush=True)
     threading.Event().wait()
 
 

@@ -1,4 +1,4 @@
-"""A cluster that is not there: the answers that the admin program would give of many groups."""
+"""A fake cluster that generates admin API responses for any number of groups."""
 
 import random
 import time
@@ -37,49 +37,47 @@ class Node:
 
 @dataclass
 class Cluster:
-    """`size` groups of three members, each in a zone of its own; the same for the same size."""
+    """A cluster of `size` groups, each with three members in different zones. `size` is also the random seed."""
 
     size: int
     events: list[tuple[str, dict]] = field(default_factory=list)
     seeds: list[tuple[str, str]] = field(default_factory=list)
 
     def __post_init__(self):
-        self.chance = random.Random(self.size)
+        self.rng = random.Random(self.size)
         many = 3 if self.size < 10 else 12 if self.size < 1000 else 45
         nodes = [Node(self.name(), f"node-{index + 1:02}", "abc"[index % 3]) for index in range(many)]
         self.nodes = {node.id: node for node in nodes}
         self.since: dict[tuple, int] = {}
-        starts = sorted({0, *(self.chance.getrandbits(64) for _ in range(self.size - 1))})
+        starts = sorted({0, *(self.rng.getrandbits(64) for _ in range(self.size - 1))})
         self.groups = [self.make_group(start) for start in starts]
         for group, following in zip(self.groups, [*self.groups[1:], self.groups[0]], strict=True):
             group.end = following.start
 
     def name(self) -> str:
-        return f"{self.chance.getrandbits(64):016x}"
+        return f"{self.rng.getrandbits(64):016x}"
 
     def make_group(self, start: int) -> Group:
-        members = [self.chance.choice([node.id for node in self.nodes.values() if node.zone == zone]) for zone in "abc"]
-        keys = int(self.chance.lognormvariate(8, 1))
-        return Group(
-            self.name(), start, members, self.chance.choice(members), keys, int(self.chance.lognormvariate(3, 1.2))
-        )
+        members = [self.rng.choice([node.id for node in self.nodes.values() if node.zone == zone]) for zone in "abc"]
+        keys = int(self.rng.lognormvariate(8, 1))
+        return Group(self.name(), start, members, self.rng.choice(members), keys, int(self.rng.lognormvariate(3, 1.2)))
 
-    def tell(self, event: str, **data):
+    def emit(self, event: str, **data):
         self.events.append((event, {"at_ms": now_ms(), **data}))
 
-    def lose(self, *ids: str, state: str = "unreachable"):
-        """These nodes do not answer any more; other members lead where a majority is left."""
+    def fail_nodes(self, *ids: str, state: str = "unreachable"):
+        """Makes the nodes unreachable, and elects new leaders in the groups that still have a majority."""
         for id in ids:
-            self.tell("node_state_changed", node=id, **{"from": self.nodes[id].state, "to": state})
+            self.emit("node_state_changed", node=id, **{"from": self.nodes[id].state, "to": state})
             self.nodes[id].state = state
         for group in self.groups:
-            before, left = group.leader, [member for member in group.members if self.answers(member)]
+            before, left = group.leader, [member for member in group.members if self.is_reachable(member)]
             if before in ids or len(left) < 2:
                 group.leader = left[0] if len(left) > 1 else None
             if group.leader != before:
-                self.tell("leader_changed", group=group.id, **{"from": before, "to": group.leader})
+                self.emit("leader_changed", group=group.id, **{"from": before, "to": group.leader})
 
-    def answers(self, node: str) -> bool:
+    def is_reachable(self, node: str) -> bool:
         return self.nodes[node].state not in ("unreachable", "dead")
 
     def split(self, index: int):
@@ -88,17 +86,17 @@ class Cluster:
         new = Group(self.name(), middle, old.members, old.leader, old.keys // 2, old.operations // 2, old.end)
         old.keys, old.end, old.version = old.keys // 2, middle, old.version + 1
         self.groups.insert(index + 1, new)
-        self.tell("group_split", group=old.id, child=new.id, range=self.range(new))
+        self.emit("group_split", group=old.id, child=new.id, range=self.range(new))
 
     def move(self, index: int):
-        """An operation between a group and its successor that is under way."""
-        gainer, loser = self.groups[index], self.groups[index + 1]
-        for group, other in ((gainer, loser), (loser, gainer)):
-            moving, id = self.range(loser), f"{index:016x}"
+        """Starts a pending merge between a group and its successor."""
+        target, source = self.groups[index], self.groups[index + 1]
+        for group, other in ((target, source), (source, target)):
+            moving, id = self.range(source), f"{index:016x}"
             group.pending = {
                 "id": id,
                 "kind": "merge",
-                "gains": group is gainer,
+                "gains": group is target,
                 "other": other.id,
                 "moving": moving,
                 "age_ms": 40,
@@ -128,7 +126,12 @@ class Cluster:
     def group(self, group: Group) -> dict:
         def member(id: str) -> dict:
             role = "leader" if id == group.leader else "follower"
-            return {"node": id, "role": role, "reachable": self.answers(id), "address": self.nodes[id].host + ":7000"}
+            return {
+                "node": id,
+                "role": role,
+                "reachable": self.is_reachable(id),
+                "address": self.nodes[id].host + ":7000",
+            }
 
         pending = group.pending
         return {
@@ -152,12 +155,12 @@ class Cluster:
             "applied": 90_000,
             "range_version": 1,
         }
-        members = [member for member in group.members if self.answers(member) and only in (None, member)]
+        members = [member for member in group.members if self.is_reachable(member) and only in (None, member)]
         return [{**replica, "node": id, "role": "leader" if id == group.leader else "follower"} for id in members]
 
     def ring(self) -> dict:
         return {
-            "cluster": "made-up",
+            "cluster": "fake",
             "cluster_id": "5",
             "groups": [self.group(group) for group in self.groups],
             "problems": self.problems(),
@@ -168,32 +171,30 @@ class Cluster:
         for group, following in zip(self.groups, [*self.groups[1:], *self.groups[:1]], strict=True):
             if group.end != following.start:
                 ends = f"{self.position(group.end)} to {self.position(following.start)}"
-                found.append({"kind": "gap", "text": f"no group that is known owns the positions from {ends}"})
-            answering = sum(map(self.answers, group.members))
-            if answering < 2:
-                text = f"only {answering} of 3 voters of group {group.id} answer: it cannot serve"
+                found.append({"kind": "gap", "text": f"no known group owns the positions from {ends}"})
+            reachable = sum(map(self.is_reachable, group.members))
+            if reachable < 2:
+                text = f"group {group.id} is unavailable: only {reachable} of 3 voters are reachable"
                 found.append({"kind": "no_majority", "text": text, "group": group.id})
-            elif answering < 3:
-                text = f"{answering} of 3 voters of group {group.id} answer"
+            elif reachable < 3:
+                text = f"{reachable} of 3 voters of group {group.id} are reachable"
                 found.append({"kind": "under_replicated", "text": text, "group": group.id})
             if not group.leader:
-                text = f"no node says that it leads group {group.id}"
+                text = f"group {group.id} has no leader"
                 found.append({"kind": "no_leader", "text": text, "group": group.id})
         for id in self.nodes:
-            if not self.answers(id):
-                found.append({"kind": "unreachable", "text": f"node {id} does not answer: timed out", "node": id})
+            if not self.is_reachable(id):
+                found.append({"kind": "unreachable", "text": f"node {id} is unreachable: timed out", "node": id})
         if not self.groups:
-            found.append({"kind": "no_ring", "text": "no node that answered knows of any group"})
-        found += [
-            {"kind": "unreachable", "text": f"nobody answers at the seed {seed}: {why}"} for seed, why in self.seeds
-        ]
+            found.append({"kind": "no_ring", "text": "no reachable node knows any group"})
+        found += [{"kind": "unreachable", "text": f"seed {seed} is unreachable: {why}"} for seed, why in self.seeds]
         for problem in found:
             key = (problem["kind"], problem.get("group"), problem.get("node"))
             problem["since_ms"] = self.since.setdefault(key, now_ms())
         return found
 
     def load(self, node: Node) -> dict | None:
-        if node.load_permille is None or not self.answers(node.id):
+        if node.load_permille is None or not self.is_reachable(node.id):
             return None
         return {
             "permille": node.load_permille,
@@ -228,21 +229,21 @@ class Cluster:
 
     def health(self) -> dict:
         disk = {"bytes": 2 * 10**12, "available_bytes": 13 * 10**11}
-        told = {
+        fields = {
             "version": "0.1.0",
             "disk": disk,
             "clock": {"ahead_ms": 1, "within_ms": 2},
             "problem": None,
         }
-        nodes = [{"id": id, "disk_full": node.is_full, **told} for id, node in self.nodes.items() if self.answers(id)]
+        nodes = [
+            {"id": id, "disk_full": node.is_full, **fields} for id, node in self.nodes.items() if self.is_reachable(id)
+        ]
         return {"version": "0.1.0", "nodes": nodes}
 
     def operations(self) -> dict:
         began, operations = now_ms(), []
         for index, group in enumerate(self.groups[:6]):
-            kind, text = [("members", "its disk is fuller than others"), ("split", "it holds more than 64 MiB")][
-                index % 2
-            ]
+            kind, text = [("members", "disk usage is unbalanced"), ("split", "the group exceeds 64 MiB")][index % 2]
             detail = {
                 "reason": kind,
                 "action": {"add": group.members[:1], "remove": group.members[1:2]} if kind == "members" else {},
@@ -264,5 +265,5 @@ class Cluster:
     def lookup(self, key: str) -> dict:
         position = random.Random(key).getrandbits(64)
         group = [group for group in self.groups if group.start <= position][-1]
-        told, found = self.group(group), {"key": key, "partition": key.split("/")[0], "position": f"{position:016x}"}
-        return {**found, "group": group.id, "leader": group.leader, "members": told["members"], "hops": 2}
+        fields, found = self.group(group), {"key": key, "partition": key.split("/")[0], "position": f"{position:016x}"}
+        return {**found, "group": group.id, "leader": group.leader, "members": fields["members"], "hops": 2}
