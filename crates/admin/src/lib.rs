@@ -1,7 +1,7 @@
 //! The admin server: a web page and a JSON API for inspecting the cluster and running admin operations.
 //!
-//! The server stores nothing on disk. It polls all nodes and combines their replies into a [`ClusterView`], from which it
-//! serves requests. Admin operations are validated against a fresh view and then sent to the responsible node.
+//! The server stores nothing on disk. It polls all nodes and combines their replies into a [`ClusterView`], from which
+//! it serves requests. Admin operations are validated against a fresh view and then sent to the responsible node.
 
 mod cluster_view;
 mod event_feed;

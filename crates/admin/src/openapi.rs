@@ -68,13 +68,15 @@ pub(crate) fn paths() -> Value {
         "/v1/events": { "get": {
             "summary": "Streams cluster changes as server-sent events. Use `Last-Event-ID` to resume.",
             "parameters": [{
-                "name": "recent", "in": "query", "description": "The number of past events to send first. Ignored if `Last-Event-ID` is set.",
+                "name": "recent", "in": "query",
+                "description": "The number of past events to send first. Ignored if `Last-Event-ID` is set.",
                 "schema": { "type": "integer", "minimum": 0, "default": 0 },
             }],
             "responses": {
                 "200": {
                     "description": "The event stream. If too many streams are open, a client that accepts \
-                                    `text/event-stream` gets an empty stream with a retry delay. Other clients get 503.",
+                                    `text/event-stream` gets an empty stream with a retry delay. Other clients \
+                                    get 503.",
                     "content": { "text/event-stream": {} },
                 },
                 "400": problem(), "503": problem(),

@@ -19,7 +19,7 @@ impl Flags {
     pub const DRAINING: Self = Self(1);
     /// The node has too little disk space to accept client writes.
     pub const FULL: Self = Self(1 << 1);
-    /// The node understands usage reports. Release 53e02bc rejects a datagram that holds one.
+    /// The node understands usage reports. Release 53e02bc rejects a datagram that contains a usage report.
     pub const USAGE: Self = Self(1 << 2);
 
     /// The bits from this position upwards hold the node's feature level, as an offset from the first level.

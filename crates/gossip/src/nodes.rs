@@ -338,8 +338,8 @@ impl NodeTable {
         own.chain(drawn.into_iter().map(|(_, report)| report)).take(count).collect()
     }
 
-    /// Returns the elements of `span` for an exchange. Omits nodes that have been down for longer than `down_gossip_window`.
-    /// Otherwise peers would keep re-adding expired nodes to each other's tables.
+    /// Returns the elements of `span` for an exchange. Omits nodes that have been down for longer than
+    /// `down_gossip_window`. Otherwise peers would keep re-adding expired nodes to each other's tables.
     pub(crate) fn elements(&self, span: Span, down_gossip_window: Duration, now: Instant) -> Vec<Element> {
         let from = self.nodes.partition_point(|node| node.identity.node.0 < span.from);
         let inside = self.nodes[from..].iter().take_while(|node| node.identity.node.0 <= span.to);

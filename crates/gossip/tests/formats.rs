@@ -110,7 +110,10 @@ proptest! {
 
     #[test]
     fn recovers_from_corrupt_datagrams(
-        corruptions in prop::collection::vec((any::<prop::sample::Index>(), any::<prop::sample::Index>(), any::<u8>()), 1..40),
+        corruptions in prop::collection::vec(
+            (any::<prop::sample::Index>(), any::<prop::sample::Index>(), any::<u8>()),
+            1..40,
+        ),
     ) {
         let (mut world, received) = real_datagrams();
         for (which, at, byte) in corruptions {

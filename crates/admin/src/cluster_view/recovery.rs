@@ -37,9 +37,9 @@ impl ClusterView {
     /// Returns the range claims that the recovery of `group` must take into account.
     ///
     /// `range` and `known` are the group's range and range version according to the surviving replica. The claims
-    /// include the group's own newer range, if any, and every other group that overlaps `range` or `local_ranges`. `local_ranges`
-    /// holds the ranges of all replicas on the survivor's node, because `group` may turn out to have taken these ranges
-    /// over.
+    /// include the group's own newer range, if any, and every other group that overlaps `range` or `local_ranges`.
+    /// `local_ranges` holds the ranges of all replicas on the survivor's node, because `group` may turn out to have
+    /// taken these ranges over.
     ///
     /// # Errors
     /// Returns the ID of a group that must be recovered first. Such a group owned part of `range` more recently, has no

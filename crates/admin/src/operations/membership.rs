@@ -163,8 +163,8 @@ async fn check_size_after_change(
         return Ok(());
     };
     Err(conflict(format!(
-        "group {group} would have {left} voters, fewer than `policy.min_size` ({min_size}): add another node in the same \
-         request"
+        "group {group} would have {left} voters, fewer than `policy.min_size` ({min_size}): add another node in \
+         the same request"
     )))
 }
 

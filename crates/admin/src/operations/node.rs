@@ -140,7 +140,8 @@ pub(crate) async fn remove(
         changes.push(Replacement { group: group.group, version: group.configuration.version, new_member });
     }
     let shown = changes.iter().map(|change| {
-        json!({ "group": change.group.to_string(), "replaced_by": change.new_member.as_ref().map(|new_member| new_member.node.to_string()) })
+        let replaced_by = change.new_member.as_ref().map(|member| member.node.to_string());
+        json!({ "group": change.group.to_string(), "replaced_by": replaced_by })
     });
     let plan = json!({ "node": node.to_string(), "dry_run": dry_run, "changes": shown.collect::<Vec<_>>() });
     if dry_run {

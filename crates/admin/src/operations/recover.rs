@@ -83,7 +83,7 @@ pub(crate) async fn recover(
     let named: Option<BTreeSet<NodeId>> = named.transpose()?;
     if !dry_run && !body.is_unsafe {
         return Err(malformed(
-            "recovery may lose acknowledged writes: preview it with `?dry_run=true`, and confirm with `\"unsafe\": true`",
+            "recovery may lose acknowledged writes: preview with `?dry_run=true`, confirm with `\"unsafe\": true`",
         ));
     }
     admin.invalidate_view().await;

@@ -129,7 +129,8 @@ pub(crate) async fn merge(
         None => false,
     };
     let plan = json!({
-        "group": group.to_string(), "dry_run": dry_run, "range_version": options.range_version.map(|version| version.0), "side": side_name(side),
+        "group": group.to_string(), "dry_run": dry_run, "range_version": options.range_version.map(|version| version.0),
+        "side": side_name(side),
         "loser": source.map(|(group, _)| group.to_string()), "loser_version": source.map(|(_, version)| version.0),
     });
     let client = admin.client.clone();
@@ -165,7 +166,8 @@ pub(crate) async fn repartition(
     check_size_after_transfer(&admin, &view, shift.gainer, shift.loser).await?;
     let plan = json!({
         "group": group.to_string(), "dry_run": dry_run, "range_version": options.range_version.map(|version| version.0),
-        "boundary": boundary.to_string(), "side": side_name(side), "gainer": shift.gainer.to_string(), "loser": shift.loser.to_string(),
+        "boundary": boundary.to_string(), "side": side_name(side),
+        "gainer": shift.gainer.to_string(), "loser": shift.loser.to_string(),
     });
     let affected = AffectedGroups::new(&view, &[shift.gainer, shift.loser]);
     let client = admin.client.clone();

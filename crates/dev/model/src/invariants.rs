@@ -121,9 +121,7 @@ fn outcomes_agree(ledger: &Ledger, state: &State) -> bool {
             Entry::Resolve { operation, outcome } => Some((*operation, *outcome, slot)),
             _ => None,
         })
-        .filter(|(operation, _, slot)| {
-            matches!(ledger.machine(group, *slot).pending, Some(PendingOperation::Participates(held, _)) if held == *operation)
-        })
+        .filter(|(operation, _, slot)| ledger.machine(group, *slot).participates_in(*operation))
         .all(|(operation, outcome, _)| ledger.outcome(operation) == Some(outcome))
     })
 }

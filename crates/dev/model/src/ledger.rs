@@ -72,6 +72,11 @@ pub struct StateMachine {
 }
 
 impl StateMachine {
+    /// True if the group has voted yes for `operation` and is waiting for the outcome.
+    pub fn participates_in(&self, operation: Operation) -> bool {
+        matches!(self.pending, Some(PendingOperation::Participates(voted, _)) if voted == operation)
+    }
+
     /// Returns the undelivered decision of the operation that began at slot `begin`.
     pub fn undelivered(&self, begin: Slot) -> Option<Decision> {
         self.outbox.iter().flatten().find(|undelivered| undelivered.begin == begin).copied()
@@ -272,7 +277,7 @@ impl Ledger {
             Entry::Decide { begin, outcome, .. } => self.decide(group, (slot, begin, outcome), machine),
             Entry::Resolve { operation, outcome } => {
                 machine.count += 1;
-                if matches!(machine.pending, Some(PendingOperation::Participates(held, _)) if held == operation) {
+                if machine.participates_in(operation) {
                     machine.pending = None;
                     machine.sealed = Positions::NONE;
                     if outcome == Outcome::Commit {

@@ -27,6 +27,7 @@
 //! `docs/internals/model.md` explains what the model omits and why.
 
 pub mod action;
+pub mod bug_cases;
 pub mod canonical;
 pub mod check;
 pub mod invariants;

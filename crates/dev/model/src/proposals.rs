@@ -106,8 +106,7 @@ impl ActiveLeader<'_> {
     /// Proposes the outcomes of the other group's operations, including operations that this group never voted on.
     fn outcomes(&self, action_set: ActionSet, entries: &mut Vec<Entry>) {
         for operation in self.ledger.began(self.group.other()) {
-            let holds =
-                matches!(self.machine.pending, Some(PendingOperation::Participates(held, _)) if held == operation);
+            let holds = self.machine.participates_in(operation);
             if holds && self.is_falsely_reported_aborted(operation) {
                 entries.push(Entry::Resolve { operation, outcome: Outcome::Abort });
             }
@@ -179,7 +178,7 @@ impl ActiveLeader<'_> {
 
     /// Planted bug: true if the source group acknowledges the abort of an unknown operation without logging it.
     fn is_acknowledged_without_logging(&self, operation: Operation, outcome: Outcome) -> bool {
-        let unknown = |machine: &StateMachine| !matches!(machine.pending, Some(PendingOperation::Participates(held, _)) if held == operation);
+        let unknown = |machine: &StateMachine| !machine.participates_in(operation);
         self.ledger.has_bug(Mistake::AbortNotCounted)
             && outcome == Outcome::Abort
             && self.neighbour().is_some_and(unknown)
