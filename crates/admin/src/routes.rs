@@ -1,208 +1,50 @@
-//! The JSON routes: questions about the ring. [`crate::orders`] takes the orders.
+//! The route table and the handlers of the read-only JSON routes.
 
-use crate::events::{self, Feed, MOST_LISTENERS};
-use crate::health;
 use crate::health::Health;
-use crate::history::{Decision, History, now_ms};
-use crate::node_orders;
-use crate::orders;
-use crate::page;
-use crate::picture::Picture;
-use crate::recover;
-use crate::settings::AdminProgramSettings;
-use crate::statuses::Statuses;
+use crate::operations::{membership, node, recover, reshape};
+use crate::request::{group_id, parameters};
+use crate::response::{json_response, malformed, unknown_group};
+use crate::state::Admin;
+use crate::{events, page};
 use axum::Extension;
 use axum::extract::{Path, RawQuery, State};
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use axum::routing::{get, post};
-use futures::StreamExt as _;
-use http::header;
-use scatter_api::{ApiSettings, Scans};
 use scatter_auth::{Caller, Need, Order};
-use scatter_client::{Client, Key};
-use scatter_core::types::{GroupId, NodeId};
-use scatter_gateway::ClientBackend;
-use scatter_service::http::{Budget, Routes};
-use scatter_service::problem::Kind;
-use scatter_service::{Guard, Problem, Shutdown, WriteOutcome};
+use scatter_client::Key;
+use scatter_core::types::NodeId;
+use scatter_service::Problem;
+use scatter_service::http::Routes;
 use serde_json::json;
-use std::sync::{Arc, MutexGuard, PoisonError};
-use std::time::Duration;
-use tokio::sync::Mutex;
+use std::sync::Arc;
 use tokio::time::Instant;
 
-/// How many times as long as a picture the answers of the nodes about their policies are good.
-const POLICIES_KEPT: u32 = 4;
-
-/// How many nodes are asked at once for their status.
-pub(crate) const ASKED_AT_ONCE: usize = 16;
-
-/// How many pages of keys are read at once.
-const MOST_SCANS: usize = 8;
-
-/// The memory for pages of keys that are being sent.
-const UNSENT_PAGE_BYTES: usize = 16 << 20;
-
-/// What the routes work on.
-pub struct Admin {
-    cluster: String,
-    pub(crate) client: Client,
-    scans: Scans<ClientBackend>,
-    pub(crate) survey: Duration,
-    pub(crate) keep: Duration,
-    /// The nodes' last word on their health, and when it came.
-    pub(crate) health: Mutex<Option<(Instant, Health)>>,
-    pub(crate) guard: Guard,
-    pub(crate) statuses: Mutex<Statuses>,
-    pub(crate) order: Duration,
-    history: std::sync::Mutex<History>,
-    feed: std::sync::Mutex<Feed>,
-    /// A seat for each that listens to events.
-    pub(crate) listeners: Budget,
-    pub(crate) shutdown: Shutdown,
-    /// Held by who looks whether a node can be spared, until it is known to be emptied: two who look at once would each count on
-    /// the other's.
-    pub(crate) sparing: Mutex<()>,
-    /// When the nodes were asked what their policies decided.
-    policies_asked: Mutex<Option<Instant>>,
-    /// Who finds it too old takes the next one while the others wait for it.
-    last: Mutex<Option<Look>>,
-}
-
-/// A look at the whole ring.
-#[derive(Clone)]
-pub(crate) struct Look {
-    pub(crate) picture: Arc<Picture>,
-    /// When it was taken, in milliseconds since 1970.
-    pub(crate) at_ms: u64,
-    /// How long it took to ask the nodes and to put together what they said.
-    pub(crate) took: Duration,
-    /// When it was taken, unless the next question needs a new one.
-    fresh: Option<Instant>,
-}
-
-impl Admin {
-    /// Asks through `client`; whoever listens to events is let go when `shutdown` is requested.
-    #[must_use]
-    pub fn new(client: Client, settings: &AdminProgramSettings, guard: Guard, shutdown: Shutdown) -> Self {
-        Self {
-            cluster: settings.cluster.name.clone(),
-            scans: Scans::new(
-                ClientBackend::new(client.clone()),
-                &ApiSettings { maximum_scans: MOST_SCANS, ..ApiSettings::default() },
-                &settings.http,
-                Budget::new(UNSENT_PAGE_BYTES, "too many bytes of unsent pages are in memory"),
-                shutdown.clone(),
-            ),
-            client,
-            survey: Duration::from_millis(settings.admin.survey_ms),
-            keep: Duration::from_millis(settings.admin.keep_ms),
-            order: Duration::from_millis(settings.admin.order_ms),
-            history: std::sync::Mutex::default(),
-            feed: std::sync::Mutex::default(),
-            listeners: Budget::new(MOST_LISTENERS, "too many clients listen to events"),
-            shutdown,
-            sparing: Mutex::default(),
-            health: Mutex::default(),
-            guard,
-            statuses: Mutex::default(),
-            policies_asked: Mutex::default(),
-            last: Mutex::default(),
-        }
-    }
-
-    /// What happened. A panic of somebody who held it leaves nothing half done.
-    pub(crate) fn history(&self) -> MutexGuard<'_, History> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The last events.
-    pub(crate) fn feed(&self) -> MutexGuard<'_, Feed> {
-        self.feed.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Asks the nodes what their policies decided. Who does not answer has not told.
-    pub(crate) async fn ask_policies(&self) {
-        let mut asked = self.policies_asked.lock().await;
-        if asked.is_some_and(|at| at.elapsed() <= self.keep * POLICIES_KEPT) {
-            return;
-        }
-        let nodes: Vec<NodeId> = self.picture().await.answering().collect();
-        let ask = |node| async move { (node, self.client.node_status(node, Some(self.survey)).await) };
-        let mut answers = futures::stream::iter(nodes).map(ask).buffer_unordered(ASKED_AT_ONCE);
-        while let Some((node, answer)) = answers.next().await {
-            let told = answer.ok().and_then(|json| serde_json::from_str::<Told>(&json).ok());
-            self.history().decided(node, told.map(|told| told.policy).unwrap_or_default());
-        }
-        *asked = Some(Instant::now());
-    }
-
-    pub(crate) async fn picture(&self) -> Arc<Picture> {
-        self.look().await.picture
-    }
-
-    /// The last look, if it is not too old, or a new one.
-    pub(crate) async fn look(&self) -> Look {
-        let mut last = self.last.lock().await;
-        if let Some(look) = &*last
-            && look.fresh.is_some_and(|taken| taken.elapsed() <= self.keep)
-        {
-            return look.clone();
-        }
-        let began = Instant::now();
-        let picture = Picture::new(&self.cluster, self.client.survey(self.survey).await);
-        let (picture, at_ms) = (self.with_statuses(picture).await, now_ms());
-        let picture = Arc::new(picture.dated(last.as_ref().map(|before| &*before.picture), at_ms));
-        {
-            let mut history = self.history();
-            history.observe(&picture);
-            self.feed().observe(&picture, &history);
-        }
-        let look = Look { picture, at_ms, took: began.elapsed(), fresh: Some(Instant::now()) };
-        *last = Some(look.clone());
-        look
-    }
-
-    /// Has the next question asked anew: an order may have changed the answer.
-    pub(crate) async fn forget(&self) {
-        if let Some(look) = &mut *self.last.lock().await {
-            look.fresh = None;
-        }
-    }
-}
-
-/// What is read of a node's status.
-#[derive(serde::Deserialize)]
-struct Told {
-    policy: Vec<Decision>,
-}
-
-/// The routes, each with the right that it takes.
+/// Returns the routes, each with its required permission.
 pub fn routes(admin: Arc<Admin>) -> Routes {
     Routes::default()
         .route("/", Need::Nothing, get(page::page))
         .route("/v1/ring", Need::Status, get(ring))
         .route("/v1/nodes", Need::Status, get(nodes))
-        .route("/v1/health", Need::Status, get(health::health))
+        .route("/v1/health", Need::Status, get(health))
         .route("/v1/lookup", Need::Status, get(lookup))
-        // Its keys are judged like those of any scan.
+        // The handler authorizes the requested keys, as for any other scan.
         .route("/v1/keys", Need::Nothing, get(keys))
         .route("/v1/groups/{id}", Need::Status, get(group))
         .route("/v1/operations", Need::Status, get(operations))
         .route("/v1/events", Need::Status, get(events::events))
-        .route("/v1/groups/{id}/split", Need::Order(Order::Split), post(orders::split))
-        .route("/v1/groups/{id}/merge", Need::Order(Order::Merge), post(orders::merge))
-        .route("/v1/groups/{id}/repartition", Need::Order(Order::Repartition), post(orders::repartition))
-        .route("/v1/groups/{id}/members", Need::Order(Order::Members), post(orders::members))
-        .route("/v1/groups/{id}/transfer-leader", Need::Order(Order::TransferLeader), post(orders::transfer_leader))
-        .route("/v1/nodes/{id}/drain", Need::Order(Order::Drain), post(node_orders::drain))
-        .route("/v1/nodes/{id}/undrain", Need::Order(Order::Undrain), post(node_orders::undrain))
-        .route("/v1/nodes/{id}/remove", Need::Order(Order::Remove), post(node_orders::remove))
+        .route("/v1/groups/{id}/split", Need::Order(Order::Split), post(reshape::split))
+        .route("/v1/groups/{id}/merge", Need::Order(Order::Merge), post(reshape::merge))
+        .route("/v1/groups/{id}/repartition", Need::Order(Order::Repartition), post(reshape::repartition))
+        .route("/v1/groups/{id}/members", Need::Order(Order::Members), post(membership::members))
+        .route("/v1/groups/{id}/transfer-leader", Need::Order(Order::TransferLeader), post(membership::transfer_leader))
+        .route("/v1/nodes/{id}/drain", Need::Order(Order::Drain), post(node::drain))
+        .route("/v1/nodes/{id}/undrain", Need::Order(Order::Undrain), post(node::undrain))
+        .route("/v1/nodes/{id}/remove", Need::Order(Order::Remove), post(node::remove))
         .route("/v1/recover", Need::Order(Order::Recover), post(recover::recover))
         .with_state(admin)
 }
 
-/// A page of keys, as a gateway lists them.
+/// Lists a page of keys, in the same format as a gateway.
 async fn keys(
     State(admin): State<Arc<Admin>>,
     RawQuery(query): RawQuery,
@@ -212,38 +54,29 @@ async fn keys(
     Ok(admin.scans.respond(query.as_deref(), &headers, caller).await?.map(axum::body::Body::new))
 }
 
-/// A JSON document that is true for a moment only.
-pub(crate) fn document(value: &impl serde::Serialize) -> Response {
-    let Ok(bytes) = serde_json::to_vec(value) else {
-        return Problem::new(Kind::Internal, "the answer has no JSON form").into_response();
-    };
-    let headers = [(header::CONTENT_TYPE, "application/json"), (header::CACHE_CONTROL, "no-store")];
-    (headers, bytes).into_response()
-}
-
 async fn ring(State(admin): State<Arc<Admin>>, RawQuery(query): RawQuery) -> Result<Response, Problem> {
     parameters(query.as_deref(), &[])?;
-    Ok(document(admin.picture().await.ring()))
+    Ok(json_response(admin.view().await.ring()))
 }
 
 async fn nodes(State(admin): State<Arc<Admin>>, RawQuery(query): RawQuery) -> Result<Response, Problem> {
     parameters(query.as_deref(), &[])?;
-    Ok(document(&admin.picture().await.nodes()))
+    Ok(json_response(&admin.view().await.nodes()))
 }
 
 async fn operations(State(admin): State<Arc<Admin>>, RawQuery(query): RawQuery) -> Result<Response, Problem> {
     parameters(query.as_deref(), &[])?;
-    // What was decided by itself and what holds a group at this moment is part of the answer.
-    admin.ask_policies().await;
-    admin.picture().await;
-    Ok(document(&json!({ "operations": admin.history().entries() })))
+    // Update the history with the current policy decisions and pending group operations.
+    admin.poll_policies().await;
+    admin.view().await;
+    Ok(json_response(&json!({ "operations": admin.history().entries() })))
 }
 
 async fn lookup(State(admin): State<Arc<Admin>>, RawQuery(query): RawQuery) -> Result<Response, Problem> {
     let mut parameters = parameters(query.as_deref(), &["key"])?;
     let (_, key) = parameters.pop().ok_or_else(|| malformed("the parameter `key` is missing"))?;
     let key = Key::new(key).map_err(|error| malformed(error.to_string()))?;
-    Ok(document(&admin.picture().await.lookup(&key)))
+    Ok(json_response(&admin.view().await.lookup(&key)))
 }
 
 async fn group(
@@ -253,74 +86,18 @@ async fn group(
 ) -> Result<Response, Problem> {
     parameters(query.as_deref(), &[])?;
     let group = group_id(&id)?;
-    let detail = admin.picture().await.group_detail(group).ok_or_else(|| unknown_group(group))?;
-    Ok(document(&detail))
+    let detail = admin.view().await.group_detail(group).ok_or_else(|| unknown_group(group))?;
+    Ok(json_response(&detail))
 }
 
-/// The query's parameters, decoded; each at most once, and none that is not allowed.
-pub(crate) fn parameters<'q>(query: Option<&'q str>, allowed: &[&str]) -> Result<Vec<(&'q str, Vec<u8>)>, Problem> {
-    let mut found: Vec<(&str, Vec<u8>)> = Vec::new();
-    for pair in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
-        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        if !allowed.contains(&name) {
-            let known = if allowed.is_empty() { "none".into() } else { allowed.join(", ") };
-            return Err(malformed(format!("unknown parameter `{name}`; this path takes {known}")));
-        }
-        if found.iter().any(|(known, _)| *known == name) {
-            return Err(malformed(format!("the parameter `{name}` is given twice")));
-        }
-        found.push((name, decoded(value)?));
+async fn health(State(admin): State<Arc<Admin>>, RawQuery(query): RawQuery) -> Result<Response, Problem> {
+    parameters(query.as_deref(), &[])?;
+    let mut last = admin.health.lock().await;
+    if let Some((_, health)) = last.as_ref().filter(|(at, _)| at.elapsed() < admin.cache_ttl) {
+        return Ok(json_response(health));
     }
-    Ok(found)
-}
-
-/// Percent-decodes a parameter's value; `+` is a space, as forms write it.
-fn decoded(value: &str) -> Result<Vec<u8>, Problem> {
-    let wrong = || malformed("`%` must be followed by two hexadecimal digits");
-    let mut bytes = Vec::with_capacity(value.len());
-    let mut rest = value.bytes();
-    while let Some(byte) = rest.next() {
-        bytes.push(match byte {
-            b'+' => b' ',
-            b'%' => {
-                let mut digit = || rest.next().and_then(|digit| char::from(digit).to_digit(16)).ok_or_else(wrong);
-                let value = digit()? * 16 + digit()?;
-                u8::try_from(value).map_err(|_| wrong())?
-            }
-            byte => byte,
-        });
-    }
-    Ok(bytes)
-}
-
-pub(crate) fn group_id(text: &str) -> Result<GroupId, Problem> {
-    hexadecimal(text).map(GroupId).ok_or_else(|| malformed("a group's id is up to 16 hexadecimal digits"))
-}
-
-pub(crate) fn node_id(text: &str) -> Result<NodeId, Problem> {
-    hexadecimal(text).map(NodeId).ok_or_else(|| malformed("a node's id is up to 16 hexadecimal digits"))
-}
-
-/// Stricter than the standard library, which takes a leading plus.
-fn hexadecimal(text: &str) -> Option<u64> {
-    let digits = (1..=16).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    if digits { u64::from_str_radix(text, 16).ok() } else { None }
-}
-
-pub(crate) fn malformed(detail: impl Into<std::borrow::Cow<'static, str>>) -> Problem {
-    Problem::new(Kind::Malformed, detail)
-}
-
-/// An order that what is there does not allow for the moment: it may be given again.
-pub(crate) fn conflict_for_now(detail: impl Into<std::borrow::Cow<'static, str>>) -> Problem {
-    Problem::new(Kind::Conflict, detail).with_outcome(WriteOutcome::NotApplied)
-}
-
-/// An order that does not fit what is there, and will not if it is given again.
-pub(crate) fn conflict(detail: impl Into<std::borrow::Cow<'static, str>>) -> Problem {
-    Problem { retryable: false, ..conflict_for_now(detail) }
-}
-
-pub(crate) fn unknown_group(group: GroupId) -> Problem {
-    Problem::new(Kind::NotFound, format!("no group {group} is known"))
+    let nodes: Vec<NodeId> = admin.view().await.reachable().collect();
+    let health = Health::poll(&admin.client, nodes, admin.poll_timeout).await;
+    let (_, health) = last.insert((Instant::now(), health));
+    Ok(json_response(health))
 }

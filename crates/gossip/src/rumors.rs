@@ -1,18 +1,18 @@
-//! News to pass on: only *what* changed is noted, and what is sent is what is known when it is sent.
+//! The rumour queue. The queue holds only the keys of changed entries; the current value is read at send time.
 
 use crate::exchange::Kind;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The most rumours at a time. What is beyond that is left to exchanges.
+/// The maximum number of queued rumours. Exchanges deliver the changes that are dropped from the queue.
 pub(crate) const MAX_RUMORS: usize = 1024;
 
-/// What changed.
+/// The table and key of a changed entry.
 pub(crate) type Topic = (Kind, u64);
 
-/// News to pass on, each a few times, what was passed on least first.
+/// The changes to gossip. Each change is sent a limited number of times, and the least transmitted change goes first.
 #[derive(Default)]
 pub(crate) struct Rumors {
-    /// How often each was passed on, and in which order they came.
+    /// The transmission count and the insertion sequence number of each topic.
     topics: BTreeMap<Topic, (u8, u64)>,
     order: BTreeSet<(u8, u64, Topic)>,
     next: u64,
@@ -23,34 +23,33 @@ impl Rumors {
         self.topics.is_empty()
     }
 
-    /// Something changed.
+    /// Queues `topic` with a transmission count of zero. Evicts the most transmitted topic if the queue is full.
     pub(crate) fn add(&mut self, topic: Topic) {
         self.drop_topic(topic);
         if self.topics.len() >= MAX_RUMORS
-            && let Some((_, _, most_told)) = self.order.last().copied()
+            && let Some((_, _, most_sent)) = self.order.last().copied()
         {
-            self.drop_topic(most_told);
+            self.drop_topic(most_sent);
         }
         self.place(topic, 0);
     }
 
-    /// Somebody was told, or told this node what it knew already.
-    pub(crate) fn told(&mut self, topic: Topic, most: u8) {
+    /// Counts one transmission of `topic`, and removes the topic when the count reaches `max_transmissions`.
+    pub(crate) fn count_transmission(&mut self, topic: Topic, max_transmissions: u8) {
         let Some((times, _)) = self.topics.get(&topic).copied() else { return };
         self.drop_topic(topic);
-        if times + 1 < most {
+        if times + 1 < max_transmissions {
             self.place(topic, times + 1);
         }
     }
 
-    /// There is nothing more to tell about that.
     pub(crate) fn drop_topic(&mut self, topic: Topic) {
         if let Some((times, order)) = self.topics.remove(&topic) {
             self.order.remove(&(times, order, topic));
         }
     }
 
-    /// What is to be told next, at most so many.
+    /// Returns up to `count` topics to send next.
     pub(crate) fn next(&self, count: usize) -> Vec<Topic> {
         self.order.iter().take(count).map(|(_, _, topic)| *topic).collect()
     }
@@ -67,28 +66,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_is_told_a_few_times_and_the_least_told_first() {
+    fn sends_least_transmitted_first_up_to_limit() {
         let mut rumors = Rumors::default();
         let (one, other) = ((Kind::Node, 1), (Kind::Group, 1));
         rumors.add(one);
         rumors.add(other);
         assert_eq!(rumors.next(9), [one, other]);
-        rumors.told(one, 2);
+        rumors.count_transmission(one, 2);
         assert_eq!(rumors.next(9), [other, one]);
-        rumors.told(one, 2);
+        rumors.count_transmission(one, 2);
         assert_eq!(rumors.next(9), [other]);
-        rumors.told(one, 2);
-        rumors.told(other, 1);
+        rumors.count_transmission(one, 2);
+        rumors.count_transmission(other, 1);
         assert!(rumors.is_empty());
     }
 
     #[test]
-    fn there_are_only_so_many_and_the_most_told_makes_room() {
+    fn full_queue_evicts_most_transmitted() {
         let mut rumors = Rumors::default();
         for key in 0..MAX_RUMORS as u64 {
             rumors.add((Kind::Group, key));
         }
-        rumors.told((Kind::Group, 5), 9);
+        rumors.count_transmission((Kind::Group, 5), 9);
         rumors.add((Kind::Group, u64::MAX));
         assert_eq!(rumors.topics.len(), MAX_RUMORS);
         assert_eq!(rumors.order.len(), MAX_RUMORS);

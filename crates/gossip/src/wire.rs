@@ -1,50 +1,51 @@
-//! Datagrams: a version byte, then parts until the bytes end.
+//! The datagram format: a version byte followed by a sequence of tagged parts.
 
 use crate::exchange::{Compare, Kind};
-use crate::hint::{LoadReport, NodeNews, UsageReport};
+use crate::hint::{LoadReport, NodeUpdate, UsageReport};
 use crate::identity::Identity;
 use bytes::{BufMut, Bytes, BytesMut};
 use scatter_core::codec::{Decode, DecodeError, Encode};
 use scatter_core::group::Descriptor;
 
-/// The version of the format.
+/// The version of the datagram format.
 pub const FORMAT_VERSION: u8 = 1;
 
-/// The most bytes of a datagram that is taken in.
+/// The maximum size of an incoming datagram.
 pub const MAX_DATAGRAM_BYTES: usize = 16 << 10;
 
-/// The most bytes of a membership packet, in either direction: it fits the smallest datagram that may be set.
+/// The maximum size of an incoming or outgoing SWIM packet. Such a packet fits in the smallest configurable datagram.
 pub(crate) const MAX_SWIM_BYTES: usize = 1100;
 
-/// What a datagram needs around its only item: version, round, tag, last word.
+/// The framing overhead of a datagram with one item: the version, the round count, the item's tag and the `MORE`
+/// marker.
 pub(crate) const FRAME_BYTES: usize = 8;
 
-/// What a datagram is made of.
+/// One part of a datagram.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Part {
-    /// A packet of the membership protocol.
+    /// A SWIM packet.
     Swim(Bytes),
-    /// About a node.
-    Node(NodeNews),
-    /// About a group.
+    /// A node's membership state and profile.
+    Node(NodeUpdate),
+    /// A group's descriptor.
     Group(Descriptor),
     /// A node's load.
     Load(LoadReport),
-    /// The datagram is part of an exchange, of which so many rounds are left.
+    /// Marks the datagram as part of an exchange, and gives the number of remaining rounds.
     Exchange(u8),
-    /// What the sender has in a span, in short or in full.
+    /// A digest or list of the sender's elements in a span.
     Compare(Compare),
-    /// What the sender lacks.
+    /// The keys of the items that the sender requests.
     Want(Kind, Vec<u64>),
-    /// The sender had more to say than fits: ask again.
+    /// The reply was truncated, so the receiver should start another exchange.
     More,
-    /// The sender suspects this member, by that count of denials.
+    /// The sender suspects the member with this identity and SWIM incarnation.
     Suspicion(Identity, u16),
-    /// A node's measurements. Sent only to nodes with [`crate::Flags::USAGE`].
+    /// A node's resource usage. Sent only to nodes with [`crate::Flags::USAGE`].
     Usage(UsageReport),
 }
 
-/// Tags of parts: part of the format, never reused.
+/// The wire tags of datagram parts. Never reuse a tag.
 pub(crate) mod tag {
     pub(crate) const SWIM: u8 = 1;
     pub(crate) const NODE: u8 = 2;
@@ -82,27 +83,27 @@ impl Decode for Part {
     }
 }
 
-/// Why a datagram was not taken.
+/// The reason why a datagram was rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Rejected {
-    /// It is longer than [`MAX_DATAGRAM_BYTES`].
+    /// The datagram is longer than [`MAX_DATAGRAM_BYTES`].
     #[error("a datagram of {0} bytes is too long")]
     TooLong(usize),
-    /// It is of another version of the format.
-    #[error("format version {0} is not known")]
+    /// The format version is unknown.
+    #[error("unknown format version {0}")]
     Version(u8),
-    /// It does not decode.
+    /// The datagram is malformed.
     #[error(transparent)]
     Decode(#[from] DecodeError),
-    /// It speaks in the name of somebody else than who sent it.
-    #[error("the datagram speaks in another node's name")]
+    /// The SWIM header names a different sender than the transport does.
+    #[error("the sender in the SWIM header is not the connected peer")]
     OtherSender,
-    /// The membership protocol makes nothing of it.
+    /// The SWIM library rejected the packet.
     #[error("membership: {0}")]
     Membership(String),
 }
 
-/// Takes a datagram apart.
+/// Decodes a datagram into its parts.
 pub(crate) fn parts(mut datagram: Bytes) -> Result<Vec<Part>, Rejected> {
     if datagram.len() > MAX_DATAGRAM_BYTES {
         return Err(Rejected::TooLong(datagram.len()));
@@ -118,7 +119,7 @@ pub(crate) fn parts(mut datagram: Bytes) -> Result<Vec<Part>, Rejected> {
     Ok(parts)
 }
 
-/// A datagram in the making, never longer than its limit.
+/// A builder for a datagram with a size limit.
 pub(crate) struct Datagram {
     bytes: BytesMut,
     limit: usize,
@@ -131,7 +132,7 @@ impl Datagram {
         Self { bytes, limit }
     }
 
-    /// Appends a part, or nothing at all if it does not fit.
+    /// Appends a part. Returns false and leaves the datagram unchanged if the part does not fit.
     pub(crate) fn push(&mut self, tag: u8, value: &impl Encode) -> bool {
         let before = self.bytes.len();
         self.bytes.put_u8(tag);
@@ -143,12 +144,11 @@ impl Datagram {
         fits
     }
 
-    /// How many bytes it has.
     pub(crate) fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Whether it says nothing.
+    /// True if the datagram has no parts.
     pub(crate) fn is_empty(&self) -> bool {
         self.bytes.len() <= 1
     }
@@ -158,22 +158,22 @@ impl Datagram {
     }
 }
 
-/// Several datagrams of one exchange, at most so many. What does not fit the last is left out, and it says so.
+/// A builder for an exchange reply with a limited number of datagrams. A truncated reply ends with [`Part::More`].
 pub(crate) struct Reply {
     rounds: u8,
     limit: usize,
-    most: usize,
+    max_datagrams: usize,
     done: Vec<Bytes>,
     current: Option<Datagram>,
-    cut: bool,
+    truncated: bool,
 }
 
 impl Reply {
-    pub(crate) fn new(rounds: u8, limit: usize, most: usize) -> Self {
-        Self { rounds, limit, most, done: Vec::new(), current: None, cut: false }
+    pub(crate) fn new(rounds: u8, limit: usize, max_datagrams: usize) -> Self {
+        Self { rounds, limit, max_datagrams, done: Vec::new(), current: None, truncated: false }
     }
 
-    /// Appends a part, if there is room in any datagram. Returns whether there was.
+    /// Appends a part, starting a new datagram if necessary. Returns false if the part does not fit.
     pub(crate) fn push(&mut self, tag: u8, value: &impl Encode) -> bool {
         if self.current.as_mut().is_some_and(|current| current.push(tag, value)) {
             return true;
@@ -181,11 +181,11 @@ impl Reply {
         if let Some(full) = self.current.take() {
             self.done.push(full.freeze());
         }
-        if self.done.len() >= self.most {
-            self.cut = true;
+        if self.done.len() >= self.max_datagrams {
+            self.truncated = true;
             return false;
         }
-        // One byte stays free for the last word.
+        // Reserve one byte for the `MORE` marker.
         let mut fresh = Datagram::new(self.limit - 1);
         fresh.push(tag::EXCHANGE, &self.rounds);
         let fits = fresh.push(tag, value);
@@ -193,16 +193,16 @@ impl Reply {
         fits
     }
 
-    /// Whether something was left out for want of room.
-    pub(crate) fn is_cut(&self) -> bool {
-        self.cut
+    /// True if a part was omitted because the reply has reached its datagram limit.
+    pub(crate) fn is_truncated(&self) -> bool {
+        self.truncated
     }
 
     pub(crate) fn finish(mut self) -> Vec<Bytes> {
         if let Some(last) = self.current.take() {
             self.done.push(last.freeze());
         }
-        if self.cut
+        if self.truncated
             && let Some(last) = self.done.pop()
         {
             let mut last = BytesMut::from(last);
@@ -217,7 +217,7 @@ impl Reply {
 mod tests {
     use super::*;
     use crate::exchange::{Digest, Element, Span};
-    use crate::hint::{Flags, Load, Profile, Told, ZoneTrip};
+    use crate::hint::{Flags, Load, Profile, VersionedProfile, ZoneTrip};
     use proptest::prelude::*;
     use scatter_core::types::NodeId;
 
@@ -227,7 +227,7 @@ mod tests {
         })
     }
 
-    fn news() -> impl Strategy<Value = NodeNews> {
+    fn update() -> impl Strategy<Value = NodeUpdate> {
         let trip = ("[a-z0-9-]{0,20}", any::<u32>()).prop_map(|(zone, micros)| ZoneTrip { zone, micros });
         let trips = prop::collection::vec(trip, 0..3);
         let profile = ("[a-z.:0-9]{0,40}", "[a-z0-9-]{0,20}", any::<u32>(), trips);
@@ -237,10 +237,11 @@ mod tests {
             flags: Flags(flags),
             trips,
         });
-        let told = (any::<u64>(), any::<u32>(), profile);
-        let told = told.prop_map(|(boot, revision, profile)| Told { boot, revision, profile });
-        (identity(), any::<u16>(), any::<Option<u64>>(), prop::option::of(told))
-            .prop_map(|(identity, incarnation, down_ms, told)| NodeNews { identity, incarnation, down_ms, told })
+        let published = (any::<u64>(), any::<u32>(), profile);
+        let published = published.prop_map(|(boot, revision, profile)| VersionedProfile { boot, revision, profile });
+        (identity(), any::<u16>(), any::<Option<u64>>(), prop::option::of(published)).prop_map(
+            |(identity, incarnation, down_ms, published)| NodeUpdate { identity, incarnation, down_ms, published },
+        )
     }
 
     fn span() -> impl Strategy<Value = Span> {
@@ -277,8 +278,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_reads_back(
-            news in news(),
+        fn encoding_round_trips(
+            update in update(),
             load in load(),
             compare in compare(),
             keys in prop::collection::vec(any::<u64>(), 0..9),
@@ -290,7 +291,7 @@ mod tests {
             prop_assert!(datagram.is_empty());
             prop_assert!(datagram.push(tag::EXCHANGE, &rounds));
             prop_assert!(datagram.push(tag::SWIM, &packet));
-            prop_assert!(datagram.push(tag::NODE, &news));
+            prop_assert!(datagram.push(tag::NODE, &update));
             prop_assert!(datagram.push(tag::LOAD, &load));
             prop_assert!(datagram.push(tag::COMPARE, &compare));
             prop_assert!(datagram.push(tag::WANT, &(Kind::Group, keys.clone())));
@@ -299,7 +300,7 @@ mod tests {
             prop_assert_eq!(read, Ok(vec![
                 Part::Exchange(rounds),
                 Part::Swim(packet),
-                Part::Node(news),
+                Part::Node(update),
                 Part::Load(load),
                 Part::Compare(compare),
                 Part::Want(Kind::Group, keys),
@@ -309,17 +310,20 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_that_is_cut_says_so_within_its_limits() {
+    fn truncated_reply_ends_with_more_marker() {
         let mut reply = Reply::new(3, 100, 2);
         let text = "x".repeat(60);
         assert!(reply.push(tag::SWIM, &text) && reply.push(tag::SWIM, &text));
-        assert!(!reply.push(tag::SWIM, &text) && reply.is_cut());
+        assert!(!reply.push(tag::SWIM, &text) && reply.is_truncated());
         let datagrams = reply.finish();
         assert_eq!(datagrams.len(), 2);
         assert!(datagrams.iter().all(|datagram| datagram.len() <= 100));
-        let last = parts(datagrams[1].clone()).expect("it reads back");
+        let last = parts(datagrams[1].clone()).expect("the datagram decodes");
         assert_eq!((last.first(), last.last()), (Some(&Part::Exchange(3)), Some(&Part::More)));
         let mut reply = Reply::new(3, 100, 2);
-        assert!(!reply.push(tag::SWIM, &"x".repeat(100)) && !reply.is_cut(), "what fits no datagram is no cut");
+        assert!(
+            !reply.push(tag::SWIM, &"x".repeat(100)) && !reply.is_truncated(),
+            "an oversized part does not truncate the reply"
+        );
     }
 }

@@ -1,22 +1,22 @@
-//! Names of nodes mean nothing: states that differ in names alone are one.
+//! Symmetry reduction: states that differ only by a permutation of the nodes are treated as one state.
 
 use crate::sets::{Members, NODES, NodeIndex};
 use crate::state::{Entry, Group, Node, State};
 
-/// What a node is, with everything that the groups say of it. Nodes that are equal here may change places.
-type Portrait = (Node, u64);
+/// A node's state and its roles in both groups. Nodes with equal signatures are interchangeable.
+type Signature = (Node, u64);
 
 impl State {
-    /// The same state, with the nodes in the one order that depends on what they are alone.
+    /// Returns the state with the nodes sorted into an order that does not depend on their names.
     #[must_use]
     pub fn canonical(&self) -> State {
-        let portraits: [Portrait; NODES] = std::array::from_fn(|node| (self.nodes[node], said_of(self, node)));
+        let signatures: [Signature; NODES] = std::array::from_fn(|node| (self.nodes[node], role_bits(self, node)));
         let mut order: [NodeIndex; NODES] = std::array::from_fn(|place| place);
-        order.sort_by(|a, b| portraits[*b].cmp(&portraits[*a]));
+        order.sort_by(|a, b| signatures[*b].cmp(&signatures[*a]));
         if order.is_sorted() { *self } else { self.renamed(order) }
     }
 
-    /// The same state with the node `order[0]` in the first place, and so on.
+    /// Returns the state with node `order[i]` moved to index `i`.
     #[must_use]
     pub fn renamed(&self, order: [NodeIndex; NODES]) -> State {
         let mut places = [0; NODES];
@@ -27,7 +27,7 @@ impl State {
         let mut next = *self;
         next.nodes = order.map(|node| self.nodes[node]);
         for group in &mut next.groups {
-            group.first_members = set(group.first_members);
+            group.initial_members = set(group.initial_members);
             group.stale = set(group.stale);
             if let Some(leader) = &mut group.leader {
                 leader.node = u8::try_from(places[usize::from(leader.node)]).unwrap_or(u8::MAX);
@@ -42,11 +42,11 @@ impl State {
     }
 }
 
-/// One bit for each thing that a group says of the node.
-fn said_of(state: &State, node: NodeIndex) -> u64 {
+/// Encodes the node's roles in both groups as bits: leader, stale leader, and member of each configuration.
+fn role_bits(state: &State, node: NodeIndex) -> u64 {
     let of_group = |bits: u64, group: &Group| {
         let leads = group.leader.is_some_and(|leader| usize::from(leader.node) == node);
-        let first = [leads, group.stale.contains(node), group.first_members.contains(node)];
+        let first = [leads, group.stale.contains(node), group.initial_members.contains(node)];
         let changes = group.log.from(0).iter().filter_map(|entry| match entry {
             Entry::Configuration(members) => Some(members.contains(node)),
             _ => None,

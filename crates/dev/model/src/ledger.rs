@@ -1,57 +1,58 @@
-//! The replicated state of a group: what applying a part of its log makes of it.
+//! Derives each group's replicated state from its log.
 //!
-//! A state of the model holds the logs alone. What follows from them is computed anew for each state, once, as its
-//! [`Ledger`]. Data is not in a machine: that lies in the nodes' stores, and may be missing there.
+//! A model state stores the logs but not the state machines. The [`Ledger`] replays both logs to compute the state
+//! machine at every slot. User data is modelled separately in each node's store, so that the model can detect data
+//! loss.
 
 use crate::mistake::Mistake;
 use crate::sets::{Data, Members, Positions};
-use crate::state::{Begin, Entry, Group, GroupId, Kind, LOG, Operation, Outcome, Slot};
+use crate::state::{Begin, Entry, Group, GroupId, Kind, LOG_CAPACITY, Operation, Outcome, Slot};
 
-/// How many decisions an outbox has room for; one that is over it is lost, which the invariants would show.
-const OUTBOX: usize = 4;
+/// The capacity of an outbox. A decision that does not fit is dropped, which the invariants would detect.
+const OUTBOX_CAPACITY: usize = 4;
 
-/// How many commits of one group a run may have.
-const COMMITS: usize = 3;
+/// The maximum number of commits per group in one execution.
+const MAX_COMMITS: usize = 3;
 
-/// Why a group is locked.
+/// A group's role in its pending operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lock {
-    /// It coordinates the operation that began at this slot.
+pub enum PendingOperation {
+    /// The group coordinates the operation that began at this slot.
     Coordinates(Slot),
-    /// It voted yes, at this slot.
+    /// The group voted yes for the operation at this slot.
     Participates(Operation, Slot),
 }
 
-/// A decision that the other side has not acknowledged.
+/// A decision that the source group has not acknowledged yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sent {
-    /// Where the operation began.
+pub struct Decision {
+    /// The slot of the operation's `Begin` entry.
     pub begin: Slot,
-    /// How it ended.
+    /// The outcome of the operation.
     pub outcome: Outcome,
-    /// Where that was decided.
+    /// The slot of the operation's `Decide` entry.
     pub decided: Slot,
 }
 
-/// A commit that takes effect.
+/// A committed range transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Commit {
-    /// Of which operation.
+    /// The operation's ID.
     pub operation: Operation,
-    /// What it began with.
+    /// The operation's parameters.
     pub begin: Begin,
-    /// The slot of the loser's yes-vote.
+    /// The slot of the yes vote in the source group's log.
     pub seal: Slot,
-    /// Where it is decided, in the gainer's log.
+    /// The slot of the commit in the target group's log.
     pub decided: Slot,
 }
 
 /// A group's replicated state.
 #[derive(Clone, Copy, Debug)]
-pub struct Machine {
-    /// What it owns, sealed or not.
+pub struct StateMachine {
+    /// The positions that the group owns, including sealed positions.
     pub range: Positions,
-    /// What of it is sealed.
+    /// The positions that are sealed for a transfer and therefore not served.
     pub sealed: Positions,
     /// The range version.
     pub version: u8,
@@ -59,78 +60,85 @@ pub struct Machine {
     pub members: Members,
     /// The configuration's version.
     pub configuration: u8,
-    /// After which slot the configuration is in force.
+    /// The first slot that uses the current configuration.
     pub configured: Slot,
-    /// Why it is locked, if it is.
-    pub lock: Option<Lock>,
-    /// Yes-votes and outcomes heard.
+    /// The pending operation, if any.
+    pub pending: Option<PendingOperation>,
+    /// The number of yes votes and outcomes applied. A prepare must match this count, which invalidates delayed
+    /// prepares.
     pub count: u8,
-    /// Decisions under way.
-    pub outbox: [Option<Sent>; OUTBOX],
+    /// The undelivered decisions.
+    pub outbox: [Option<Decision>; OUTBOX_CAPACITY],
 }
 
-impl Machine {
-    /// The decision of that operation, if it is under way.
-    pub fn sent(&self, begin: Slot) -> Option<Sent> {
-        self.outbox.iter().flatten().find(|sent| sent.begin == begin).copied()
+impl StateMachine {
+    /// True if the group has voted yes for `operation` and is waiting for the outcome.
+    pub fn participates_in(&self, operation: Operation) -> bool {
+        matches!(self.pending, Some(PendingOperation::Participates(voted, _)) if voted == operation)
     }
 
-    /// All decisions under way.
-    pub fn outbox(&self) -> impl Iterator<Item = Sent> + '_ {
+    /// Returns the undelivered decision of the operation that began at slot `begin`.
+    pub fn undelivered(&self, begin: Slot) -> Option<Decision> {
+        self.outbox.iter().flatten().find(|undelivered| undelivered.begin == begin).copied()
+    }
+
+    /// Returns all undelivered decisions.
+    pub fn outbox(&self) -> impl Iterator<Item = Decision> + '_ {
         self.outbox.iter().flatten().copied()
     }
 
-    /// Whether it answers for these positions.
-    pub const fn answers(&self, positions: Positions) -> bool {
+    /// True if the group owns all of `positions` and has sealed none of them.
+    pub const fn serves(&self, positions: Positions) -> bool {
         self.range.minus(self.sealed).covers(positions)
     }
 
-    fn send(&mut self, sent: Sent) {
+    fn send(&mut self, undelivered: Decision) {
         if let Some(place) = self.outbox.iter_mut().find(|place| place.is_none()) {
-            *place = Some(sent);
+            *place = Some(undelivered);
         }
     }
 
     fn close(&mut self, begin: Slot) {
         for place in &mut self.outbox {
-            if place.is_some_and(|sent| sent.begin == begin) {
+            if place.is_some_and(|undelivered| undelivered.begin == begin) {
                 *place = None;
             }
         }
     }
 }
 
-/// By which rules the groups play.
+/// The protocol variant to check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rules {
-    /// The mistake that is planted, if one is.
+    /// The planted bug, if any.
     pub mistake: Option<Mistake>,
-    /// Whether replicas take every step singly. Otherwise steps that nothing can tell apart are taken together.
-    pub singly: bool,
-    /// Whether the loser hears of a commit only once every member of the gainer has assembled.
-    pub waits: bool,
+    /// True if every replica step is a separate action. Otherwise steps are combined if no observer could tell them
+    /// apart.
+    pub single_steps: bool,
+    /// True if the source group learns of a commit only after every member of the target group has imported the data.
+    pub waits_for_imports: bool,
 }
 
-/// What follows from the two logs.
+/// The state derived from the two logs: state machines, commits and expected data.
 pub struct Ledger {
-    /// By which rules.
+    /// The protocol variant.
     pub rules: Rules,
     groups: [Group; 2],
-    machines: [[Machine; LOG + 1]; 2],
-    due: [[Data; LOG + 1]; 2],
-    commits: [[Option<Commit>; COMMITS]; 2],
+    machines: [[StateMachine; LOG_CAPACITY + 1]; 2],
+    expected_data: [[Data; LOG_CAPACITY + 1]; 2],
+    commits: [[Option<Commit>; MAX_COMMITS]; 2],
 }
 
 impl Ledger {
-    /// What follows from these logs.
+    /// Replays the logs of both groups.
     pub fn of(groups: &[Group; 2], rules: Rules) -> Ledger {
-        let first = GroupId::BOTH.map(|group| first_machine(groups, group));
+        let first = GroupId::BOTH.map(|group| initial_machine(groups, group));
         let mut ledger = Ledger {
             rules,
             groups: *groups,
-            machines: first.map(|machine| [machine; LOG + 1]),
-            due: [[Data::NONE; LOG + 1]; 2],
-            commits: [[None; COMMITS]; 2],
+            machines: first.map(|machine| [machine; LOG_CAPACITY + 1]),
+            expected_data: [[Data::NONE; LOG_CAPACITY + 1]; 2],
+            commits: [[None; MAX_COMMITS]; 2],
         };
         for group in GroupId::BOTH {
             let mut machine = first[group.index()];
@@ -140,45 +148,46 @@ impl Ledger {
                 ledger.machines[group.index()][usize::from(slot) + 1] = machine;
             }
         }
-        // What a gainer is due depends on what its loser was due before, and each commit is one such step.
+        // The target's expected data depends on the source's expected data at the seal. Each pass resolves one more
+        // commit.
         let commits = ledger.commits.iter().flatten().flatten().count();
         for _ in 0..=commits {
-            GroupId::BOTH.into_iter().for_each(|group| ledger.fill_due(group));
+            GroupId::BOTH.into_iter().for_each(|group| ledger.compute_expected_data(group));
         }
         ledger
     }
 
-    /// Whether that mistake is planted.
-    pub fn makes(&self, mistake: Mistake) -> bool {
+    /// True if `mistake` is the planted bug.
+    pub fn has_bug(&self, mistake: Mistake) -> bool {
         self.rules.mistake == Some(mistake)
     }
 
-    /// How many slots of the group are decided.
+    /// Returns the number of decided slots in the group's log.
     pub const fn len(&self, group: GroupId) -> Slot {
         self.groups[group.index()].log.len()
     }
 
-    /// What is decided for the group's slot.
+    /// Returns the entry at `slot` in the group's log.
     pub fn entry(&self, group: GroupId, slot: Slot) -> Entry {
         self.groups[group.index()].log.at(slot)
     }
 
-    /// What the group is after the slots before `upto`.
-    pub fn machine(&self, group: GroupId, upto: Slot) -> &Machine {
+    /// Returns the group's state machine after applying the slots before `upto`.
+    pub fn machine(&self, group: GroupId, upto: Slot) -> &StateMachine {
         &self.machines[group.index()][usize::from(upto)]
     }
 
-    /// What the group is after all that is decided.
-    pub fn decided(&self, group: GroupId) -> &Machine {
+    /// Returns the group's state machine after applying all decided slots.
+    pub fn decided(&self, group: GroupId) -> &StateMachine {
         self.machine(group, self.len(group))
     }
 
-    /// What a replica holds that has applied the slots before `upto`, if nothing is lost.
-    pub const fn due(&self, group: GroupId, upto: Slot) -> Data {
-        self.due[group.index()][upto as usize]
+    /// Returns the data that a replica must hold after applying the slots before `upto`.
+    pub const fn expected_data(&self, group: GroupId, upto: Slot) -> Data {
+        self.expected_data[group.index()][upto as usize]
     }
 
-    /// What the operation began with.
+    /// Returns the parameters of `operation`.
     pub fn begin(&self, operation: Operation) -> Begin {
         match self.entry(operation.coordinator, operation.begin) {
             Entry::Begin(begin) => begin,
@@ -186,56 +195,59 @@ impl Ledger {
         }
     }
 
-    /// The commits that the group has gained by, in order.
+    /// Returns the commits whose target is `group`, in log order.
     pub fn commits(&self, group: GroupId) -> impl DoubleEndedIterator<Item = Commit> + '_ {
         self.commits[group.index()].iter().flatten().copied()
     }
 
-    /// The commit of the group that is decided at the slot.
+    /// Returns the commit at `slot` in the group's log, if any.
     pub fn commit_at(&self, group: GroupId, slot: Slot) -> Option<Commit> {
         self.commits(group).find(|commit| commit.decided == slot)
     }
 
-    /// The commit by which the other group has taken over all that this one had.
-    pub fn ended(&self, group: GroupId) -> Option<Commit> {
+    /// Returns the commit that merged `group` into the other group, if any.
+    pub fn merged_away(&self, group: GroupId) -> Option<Commit> {
         self.commits(group.other()).find(|commit| commit.begin.kind == Kind::Merge)
     }
 
-    /// How the operation ended, if that is decided: the last word, should there be two.
+    /// Returns the outcome of `operation`, if decided. If a planted bug caused two decisions, returns the later
+    /// outcome.
     pub fn outcome(&self, operation: Operation) -> Option<Outcome> {
         let group = operation.coordinator;
         (operation.begin..self.len(group)).rev().find_map(|slot| {
-            let sent = self.machine(group, slot + 1).sent(operation.begin)?;
-            (sent.decided == slot).then_some(sent.outcome)
+            let undelivered = self.machine(group, slot + 1).undelivered(operation.begin)?;
+            (undelivered.decided == slot).then_some(undelivered.outcome)
         })
     }
 
-    /// The slot of the loser's yes-vote for the operation.
+    /// Returns the slot at which the source group voted yes for `operation`.
     pub fn vote(&self, operation: Operation) -> Option<Slot> {
         let group = operation.coordinator.other();
-        (0..self.len(group))
-            .find(|slot| self.machine(group, slot + 1).lock == Some(Lock::Participates(operation, *slot)))
+        (0..self.len(group)).find(|slot| {
+            self.machine(group, slot + 1).pending == Some(PendingOperation::Participates(operation, *slot))
+        })
     }
 
-    /// Every operation that the group began.
+    /// Returns all operations that `group` has begun.
     pub fn began(&self, group: GroupId) -> impl Iterator<Item = Operation> + '_ {
         (0..self.len(group))
-            .filter(move |slot| self.machine(group, slot + 1).lock == Some(Lock::Coordinates(*slot)))
+            .filter(move |slot| self.machine(group, slot + 1).pending == Some(PendingOperation::Coordinates(*slot)))
             .map(move |begin| Operation { coordinator: group, begin })
     }
 
-    /// Whether the loser votes yes.
-    pub fn votes_yes(&self, machine: &Machine, begin: &Begin) -> bool {
-        machine.lock.is_none()
+    /// True if a source group in state `machine` would vote yes for `begin`.
+    pub fn votes_yes(&self, machine: &StateMachine, begin: &Begin) -> bool {
+        machine.pending.is_none()
             && machine.version == begin.theirs.version
-            && (machine.configuration == begin.theirs.configuration || self.makes(Mistake::PrepareIgnoresConfiguration))
-            && (machine.count == begin.count || self.makes(Mistake::LatePrepareLocks))
-            && (begin.kind == Kind::Shift || machine.outbox().next().is_none())
+            && (machine.configuration == begin.theirs.configuration
+                || self.has_bug(Mistake::PrepareIgnoresConfiguration))
+            && (machine.count == begin.count || self.has_bug(Mistake::LatePrepareLocks))
+            && (begin.kind == Kind::Repartition || machine.outbox().next().is_none())
     }
 
-    fn note_commit(&mut self, group: GroupId, slot: Slot, before: &Machine) {
+    fn note_commit(&mut self, group: GroupId, slot: Slot, before: &StateMachine) {
         let Entry::Decide { begin, outcome: Outcome::Commit, seal } = self.entry(group, slot) else { return };
-        if before.lock != Some(Lock::Coordinates(begin)) {
+        if before.pending != Some(PendingOperation::Coordinates(begin)) {
             return;
         }
         let operation = Operation { coordinator: group, begin };
@@ -245,19 +257,19 @@ impl Ledger {
         }
     }
 
-    fn apply(&self, group: GroupId, slot: Slot, machine: &mut Machine) {
+    fn apply(&self, group: GroupId, slot: Slot, machine: &mut StateMachine) {
         match self.entry(group, slot) {
             Entry::Empty | Entry::Write(_) => {}
             Entry::Begin(begin) => {
                 let as_seen = machine.version == begin.own.version && machine.configuration == begin.own.configuration;
-                if machine.lock.is_none() && as_seen {
-                    machine.lock = Some(Lock::Coordinates(slot));
+                if machine.pending.is_none() && as_seen {
+                    machine.pending = Some(PendingOperation::Coordinates(slot));
                 }
             }
             Entry::Prepare(operation) => {
                 let begin = self.begin(operation);
                 if self.votes_yes(machine, &begin) {
-                    machine.lock = Some(Lock::Participates(operation, slot));
+                    machine.pending = Some(PendingOperation::Participates(operation, slot));
                     machine.sealed = begin.moves;
                     machine.count += 1;
                 }
@@ -265,8 +277,8 @@ impl Ledger {
             Entry::Decide { begin, outcome, .. } => self.decide(group, (slot, begin, outcome), machine),
             Entry::Resolve { operation, outcome } => {
                 machine.count += 1;
-                if matches!(machine.lock, Some(Lock::Participates(held, _)) if held == operation) {
-                    machine.lock = None;
+                if machine.participates_in(operation) {
+                    machine.pending = None;
                     machine.sealed = Positions::NONE;
                     if outcome == Outcome::Commit {
                         let begin = self.begin(operation);
@@ -284,66 +296,67 @@ impl Ledger {
         }
     }
 
-    fn decide(&self, group: GroupId, decision: (Slot, Slot, Outcome), machine: &mut Machine) {
+    fn decide(&self, group: GroupId, decision: (Slot, Slot, Outcome), machine: &mut StateMachine) {
         let (slot, begin, outcome) = decision;
-        if machine.lock != Some(Lock::Coordinates(begin)) {
-            if self.makes(Mistake::AbortAfterCommit) && machine.sent(begin).is_some() {
+        if machine.pending != Some(PendingOperation::Coordinates(begin)) {
+            if self.has_bug(Mistake::AbortAfterCommit) && machine.undelivered(begin).is_some() {
                 machine.close(begin);
-                machine.send(Sent { begin, outcome, decided: slot });
+                machine.send(Decision { begin, outcome, decided: slot });
             }
             return;
         }
-        machine.lock = None;
+        machine.pending = None;
         if outcome == Outcome::Commit {
             let began = self.begin(Operation { coordinator: group, begin });
             machine.range = machine.range.and(began.moves);
             machine.version = version_after(&began);
-            // Who ends has no lock that an earlier decision could lift, and nobody is left to acknowledge one.
-            if began.kind == Kind::Merge && !self.makes(Mistake::OutboxToTheDead) {
-                machine.outbox = [None; OUTBOX];
+            // Drop the earlier decisions for the merged group, which no longer needs them and can never acknowledge
+            // them.
+            if began.kind == Kind::Merge && !self.has_bug(Mistake::OutboxToTheDead) {
+                machine.outbox = [None; OUTBOX_CAPACITY];
             }
         }
-        machine.send(Sent { begin, outcome, decided: slot });
+        machine.send(Decision { begin, outcome, decided: slot });
     }
 
-    fn fill_due(&mut self, group: GroupId) {
-        let mut data = self.machine(group, 0).range.first_data();
-        self.due[group.index()][0] = data;
+    fn compute_expected_data(&mut self, group: GroupId) {
+        let mut data = self.machine(group, 0).range.initial_data();
+        self.expected_data[group.index()][0] = data;
         for slot in 0..self.len(group) {
             let before = self.machine(group, slot);
             if let Entry::Write(write) = self.entry(group, slot)
-                && before.answers(write.position())
+                && before.serves(write.position())
             {
                 data = data.and(write);
             }
             if let Some(commit) = self.commit_at(group, slot) {
-                data = data.and(self.due(group.other(), commit.seal + 1).at(commit.begin.moves));
+                data = data.and(self.expected_data(group.other(), commit.seal + 1).at(commit.begin.moves));
             }
             data = data.at(self.machine(group, slot + 1).range);
-            self.due[group.index()][usize::from(slot) + 1] = data;
+            self.expected_data[group.index()][usize::from(slot) + 1] = data;
         }
     }
 }
 
-/// What a group is before anything is decided.
-fn first_machine(groups: &[Group; 2], group: GroupId) -> Machine {
-    Machine {
+/// Returns the group's state machine for an empty log.
+fn initial_machine(groups: &[Group; 2], group: GroupId) -> StateMachine {
+    StateMachine {
         range: match group {
             GroupId::G => Positions::FIRST,
             GroupId::S => Positions::BOUNDARY.and(Positions::LAST),
         },
         sealed: Positions::NONE,
         version: 0,
-        members: groups[group.index()].first_members,
+        members: groups[group.index()].initial_members,
         configuration: 0,
         configured: 0,
-        lock: None,
+        pending: None,
         count: 0,
-        outbox: [None; OUTBOX],
+        outbox: [None; OUTBOX_CAPACITY],
     }
 }
 
-/// The range version of both sides after a commit: above that of everybody the positions came from.
+/// Returns the range version of both groups after a commit. The version is higher than that of any previous owner.
 fn version_after(begin: &Begin) -> u8 {
     begin.own.version.max(begin.theirs.version) + 1
 }

@@ -1,77 +1,56 @@
-//! What must be seen somewhere, lest the invariants hold because nothing happens.
+//! Coverage checks, which ensure that the invariants do not hold vacuously.
 
-use crate::invariants::is_at_rest;
-use crate::ledger::{Commit, Ledger, Lock};
+use crate::invariants::is_quiescent;
+use crate::ledger::{Commit, Ledger, PendingOperation};
 use crate::sets::{Data, NODES};
 use crate::state::{Entry, GroupId, Kind, Operation, Outcome, Slot, State};
 
-/// Things that must be seen at least once, or the invariants held because nothing happened.
+/// A situation that a scenario must reach in at least one state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Witness {
     /// A merge is committed.
     MergeCommits,
-    /// A shift is committed.
-    ShiftCommits,
+    /// A repartition is committed.
+    RepartitionCommits,
     /// An operation is aborted.
     Aborts,
-    /// An operation is aborted that the loser had voted yes for.
+    /// An operation is aborted after the source group voted yes.
     AbortsAfterVote,
-    /// Everything has come to rest after a merge: the loser is buried everywhere.
-    Buried,
-    /// A replica stands still at a commit that the leader's replica has applied.
-    StandsStill,
-    /// A replica can assemble by nothing but the gainer's snapshot.
+    /// A merge has completed, and all source replicas are tombstoned.
+    Tombstoned,
+    /// A target replica is stalled at a commit, waiting for the source's data.
+    Stalls,
+    /// A stalled target replica needs a snapshot to obtain the transferred data.
     NeedsSnapshot,
-    /// A replica of the loser holds what moved for the gainer's replica beside it.
-    Parts,
+    /// A source replica retains transferred data for the local target replica.
+    RetainsData,
     /// Two operations are committed.
     CommitsTwice,
-    /// An operation is committed after one was aborted.
+    /// A group commits an operation after aborting an earlier operation.
     CommitsAfterAbort,
-    /// A prepare that does nothing is in a log.
+    /// A log contains a prepare that had no effect when applied.
     LatePrepare,
-    /// Both groups coordinate at the same time.
+    /// Both groups coordinate an operation at the same time.
     BothBegin,
-    /// Members have changed after a commit.
+    /// A membership change follows a commit.
     ChangesAfterCommit,
-    /// Members have changed, and an operation was committed after that.
+    /// A commit follows a membership change.
     CommitsAfterChange,
-    /// A removed replica has forgotten.
-    Forgets,
-    /// A replica may not take a snapshot or forget, because of the gainer's replica beside it.
-    WaitsForAssembly,
-    /// A log was cut.
-    Cuts,
+    /// A removed replica has been destroyed.
+    DestroysRemoved,
+    /// A pending import keeps a source replica from installing a snapshot or being destroyed.
+    WaitsForImport,
+    /// A log was truncated.
+    Truncates,
 }
 
 impl Witness {
-    /// Every one of them.
-    pub const ALL: [Witness; 17] = [
-        Witness::MergeCommits,
-        Witness::ShiftCommits,
-        Witness::Aborts,
-        Witness::AbortsAfterVote,
-        Witness::Buried,
-        Witness::StandsStill,
-        Witness::NeedsSnapshot,
-        Witness::Parts,
-        Witness::CommitsTwice,
-        Witness::CommitsAfterAbort,
-        Witness::LatePrepare,
-        Witness::BothBegin,
-        Witness::ChangesAfterCommit,
-        Witness::CommitsAfterChange,
-        Witness::Forgets,
-        Witness::WaitsForAssembly,
-        Witness::Cuts,
-    ];
-
-    /// Its bit.
+    /// Returns this witness's bit in a set of witnesses.
     pub const fn bit(self) -> u32 {
         1 << self as u32
     }
 
-    /// Whether the state shows it.
+    /// True if this situation occurs in `state`.
     pub fn is_seen(self, ledger: &Ledger, state: &State) -> bool {
         let committed = |kind| commits(ledger).any(|commit| commit.begin.kind == kind);
         let outcomes = || operations(ledger).filter_map(|operation| Some((operation, ledger.outcome(operation)?)));
@@ -79,18 +58,18 @@ impl Witness {
         let everywhere = || GroupId::BOTH.into_iter().flat_map(|group| (0..NODES).map(move |node| (group, node)));
         match self {
             Witness::MergeCommits => committed(Kind::Merge),
-            Witness::ShiftCommits => committed(Kind::Shift),
+            Witness::RepartitionCommits => committed(Kind::Repartition),
             Witness::Aborts => aborts.next().is_some(),
             Witness::AbortsAfterVote => aborts.any(|(operation, _)| ledger.vote(operation).is_some()),
-            Witness::Buried => committed(Kind::Merge) && is_at_rest(ledger, state),
-            Witness::StandsStill => {
-                everywhere().any(|(group, node)| ledger.stands_at(&state.nodes, group, node).is_some())
-            }
+            Witness::Tombstoned => committed(Kind::Merge) && is_quiescent(ledger, state),
+            Witness::Stalls => everywhere().any(|(group, node)| ledger.stalled_at(&state.nodes, group, node).is_some()),
             Witness::NeedsSnapshot => everywhere().any(|(group, node)| {
-                ledger.stands_at(&state.nodes, group, node).is_some()
-                    && (0..NODES).any(|from| ledger.can_take_snapshot(&state.nodes, group, node, from))
+                ledger.stalled_at(&state.nodes, group, node).is_some()
+                    && (0..NODES).any(|from| ledger.can_install_snapshot(&state.nodes, group, node, from))
             }),
-            Witness::Parts => everywhere().any(|(group, node)| state.replica(group, node).store.parted != Data::NONE),
+            Witness::RetainsData => {
+                everywhere().any(|(group, node)| state.replica(group, node).store.retained != Data::NONE)
+            }
             Witness::CommitsTwice => commits(ledger).count() > 1,
             Witness::CommitsAfterAbort => commits(ledger).any(|commit| {
                 outcomes().any(|(operation, outcome)| {
@@ -100,27 +79,25 @@ impl Witness {
                 })
             }),
             Witness::LatePrepare => is_late(ledger),
-            Witness::BothBegin => {
-                GroupId::BOTH.into_iter().all(|group| matches!(ledger.decided(group).lock, Some(Lock::Coordinates(_))))
-            }
+            Witness::BothBegin => GroupId::BOTH
+                .into_iter()
+                .all(|group| matches!(ledger.decided(group).pending, Some(PendingOperation::Coordinates(_)))),
             Witness::ChangesAfterCommit => commits(ledger).any(|commit| {
-                let gainer = commit.operation.coordinator;
-                changed_between(ledger, gainer, commit.decided, ledger.len(gainer))
+                let target = commit.operation.coordinator;
+                changed_between(ledger, target, commit.decided, ledger.len(target))
                     || ledger
                         .resolved(&commit)
-                        .is_some_and(|slot| changed_between(ledger, gainer.other(), slot, ledger.len(gainer.other())))
+                        .is_some_and(|slot| changed_between(ledger, target.other(), slot, ledger.len(target.other())))
             }),
             Witness::CommitsAfterChange => commits(ledger).any(|commit| {
-                let gainer = commit.operation.coordinator;
-                changed_between(ledger, gainer, 0, commit.decided)
-                    || changed_between(ledger, gainer.other(), 0, commit.seal)
+                let target = commit.operation.coordinator;
+                changed_between(ledger, target, 0, commit.decided)
+                    || changed_between(ledger, target.other(), 0, commit.seal)
             }),
-            Witness::Forgets => everywhere()
+            Witness::DestroysRemoved => everywhere()
                 .any(|(group, node)| ledger.was_removed(group, node) && !state.replica(group, node).is_live()),
-            Witness::WaitsForAssembly => {
-                everywhere().any(|(group, node)| ledger.is_held_back(&state.nodes, group, node))
-            }
-            Witness::Cuts => everywhere().any(|(group, node)| state.replica(group, node).start > 0),
+            Witness::WaitsForImport => everywhere().any(|(group, node)| ledger.is_held_back(&state.nodes, group, node)),
+            Witness::Truncates => everywhere().any(|(group, node)| state.replica(group, node).log_start > 0),
         }
     }
 }
