@@ -22,7 +22,7 @@ WAIT_SECONDS = 90
 # These policies would change the group or move its leader during a measurement.
 DISABLED_POLICIES = ("split", "migrate", "leaders", "latency")
 
-# The designated leader has the shorter election timeout, and so stands first.
+# The designated leader has the shorter election timeout, so it campaigns first.
 LEADER_ELECTION_MS = (1500, 2000)
 FOLLOWER_ELECTION_MS = (4000, 5000)
 

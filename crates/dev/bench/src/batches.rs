@@ -1,4 +1,4 @@
-//! Writes many keys through the client library, in batches: one by one 10 million would take long.
+//! Bulk loading through the client library. Batches are needed to write millions of keys in reasonable time.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use scatter_client::{Client, ClientConfig, Key, Write, WriteOptions};
 use crate::scans::Failure;
 use crate::{cluster, interrupt, probe};
 
-/// Keys that are written by one command.
+/// Keys per batch.
 pub const BATCH: u64 = 125;
 
-/// Writes the key and value that `pair` makes of each number below `keys`, to the cluster of this node.
+/// Writes `pair(n)` for each `n` in `0..keys` to the cluster that `node` belongs to.
 pub fn fill(node: SocketAddr, keys: u64, pair: impl Fn(u64) -> (String, Bytes)) -> Result<(), Failure> {
     let status: serde_json::Value = serde_json::from_slice(&probe::get(node, "/v1/status", Duration::from_secs(5))?.1)?;
     let seeds = vec![status["node"]["peer"].as_str().ok_or("a node does not tell its address")?.to_owned()];
@@ -25,7 +25,7 @@ pub fn fill(node: SocketAddr, keys: u64, pair: impl Fn(u64) -> (String, Bytes)) 
             let put = |(key, value): (String, Bytes)| Ok(Write::Put { key: Key::new(key)?, value, ttl_ms: None });
             let writes = (first..keys.min(first + BATCH)).map(&pair).map(put).collect::<Result<Vec<_>, Failure>>()?;
             if client.batch(Vec::new(), writes.clone(), WriteOptions::default()).await.is_err() {
-                // A split has parted its keys.
+                // After a split, the batch can span several groups. Write its keys one by one.
                 for write in writes {
                     client.batch(Vec::new(), vec![write], WriteOptions::default()).await?;
                 }

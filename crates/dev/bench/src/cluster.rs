@@ -1,4 +1,4 @@
-//! The systems under measure: how each is configured, started, asked for its leader, and started again.
+//! Starts and restarts the systems under test, and finds their leaders.
 
 use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -14,20 +14,20 @@ use crate::process::Server;
 use crate::quota::Quota;
 use crate::{etcd, probe};
 
-/// The name of every cluster that is measured.
+/// Cluster name used by all benchmarks.
 pub const NAME: &str = "bench";
 
-/// See [`Extras::everywhere`].
+/// Placeholder for the program name in [`Extras::common_settings`].
 pub const PROGRAM: &str = "{program}";
 
-/// How many nodes a replicated system has.
+/// Initial number of nodes in a replicated system.
 pub const NODES: usize = 3;
-/// How long a system may take to become ready, or to have a leader again.
+/// Time limit for a system to become ready or to elect a leader.
 const READY_LIMIT: Duration = Duration::from_secs(60);
 const ASK_LIMIT: Duration = Duration::from_millis(500);
 const ASK_AGAIN: Duration = Duration::from_millis(50);
 
-/// What is measured.
+/// A system under test.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum System {
@@ -36,7 +36,7 @@ pub enum System {
     /// Three Scatter nodes and a gateway.
     #[value(alias = "scatter-quorum")]
     Scatter,
-    /// The same with reads under a lease, which trust clocks.
+    /// Scatter with lease reads, which depend on bounded clock drift.
     ScatterLease,
     /// The bare HTTP server.
     Floor,
@@ -53,42 +53,41 @@ impl std::fmt::Display for System {
     }
 }
 
-/// What lets leaders of a Scatter cluster answer reads by their clocks.
 const LEASE_READS: &str = "consensus.read_mode=lease";
 
-/// Why a system does not run as it should.
+/// A failure to start or run a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    /// The operating system refused a file, a port or a process.
+    /// A file, socket or process operation failed.
     #[error("{what}: {error}")]
     Io {
-        /// What was attempted.
+        /// The operation that failed.
         what: String,
-        /// What the system said.
+        /// The underlying error.
         error: std::io::Error,
     },
-    /// A configuration cannot be written down.
+    /// A configuration file could not be serialised.
     #[error("configuration: {0}")]
     Configuration(#[from] toml::ser::Error),
-    /// A server ended by itself.
+    /// A server exited unexpectedly.
     #[error("{name} ended by itself; its last words:\n{words}")]
     Ended {
-        /// Which.
+        /// Server name.
         name: String,
-        /// The end of its log.
+        /// Last lines of the server's log.
         words: String,
     },
     /// A server did not become ready, or a system has no leader.
     #[error("{name} is not ready after {} s: {why}; its last words:\n{words}", READY_LIMIT.as_secs())]
     NotReady {
-        /// Which.
+        /// Server name.
         name: String,
-        /// What is missing.
+        /// The unmet condition.
         why: &'static str,
-        /// The end of its log.
+        /// Last lines of the server's log.
         words: String,
     },
-    /// The user asked the program to end.
+    /// SIGINT or SIGTERM was received.
     #[error(transparent)]
     Interrupted(#[from] Interrupted),
 }
@@ -98,7 +97,7 @@ fn io_error(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> ClusterEr
     move |error| ClusterError::Io { what, error }
 }
 
-/// How to start one server, as often as needed.
+/// The command that starts or restarts a server.
 #[derive(Clone, Debug)]
 struct Launch {
     name: String,
@@ -119,13 +118,13 @@ impl Launch {
     }
 }
 
-/// One server and where it listens to clients.
+/// A running server.
 pub struct Member {
     /// The process.
     pub server: Server,
     /// Dropped after the process, because only an empty cgroup can be removed.
     launch: Launch,
-    /// Where it serves clients.
+    /// Address for client requests.
     pub endpoint: SocketAddr,
 }
 
@@ -134,14 +133,14 @@ impl Member {
         Ok(Self { server: launch.start()?, launch, endpoint })
     }
 
-    /// Starts the server again with the same arguments, after its process has ended.
+    /// Kills the server if it is still running, then starts it with the same arguments.
     pub fn restart(&mut self) -> Result<(), ClusterError> {
         self.server.kill().map_err(io_error("ending a server"))?;
         self.server = self.launch.start()?;
         Ok(())
     }
 
-    /// Its CPU quota, if it has one.
+    /// Returns the server's CPU quota, if any.
     pub fn quota(&self) -> Option<&Quota> {
         self.launch.quota.as_deref()
     }
@@ -151,19 +150,19 @@ impl Member {
     }
 }
 
-/// A node that does not run yet.
+/// A node that is configured but not started.
 pub struct Spare {
     launch: Launch,
     endpoint: SocketAddr,
 }
 
 impl Spare {
-    /// Its CPU quota, if it has one.
+    /// Returns the node's CPU quota, if any.
     pub fn quota(&self) -> Option<&Quota> {
         self.launch.quota.as_deref()
     }
 
-    /// Starts it; it joins by itself.
+    /// Starts the node, which joins the cluster through its seeds.
     pub fn start(self) -> Result<Member, ClusterError> {
         Member::start(self.launch, self.endpoint)
     }
@@ -171,43 +170,43 @@ impl Spare {
 
 /// A running system.
 pub struct Cluster {
-    /// Which.
+    /// The kind of system.
     pub system: System,
-    /// Its nodes.
+    /// The storage nodes.
     pub nodes: Vec<Member>,
-    /// Its gateway, if it has one.
+    /// The gateway, if any.
     pub gateway: Option<Member>,
-    /// Its admin program, if it has one.
+    /// The admin server, if any.
     pub admin: Option<Member>,
-    /// The peer addresses of its first nodes, if it is Scatter.
+    /// Peer addresses of the initial nodes. Empty for systems other than Scatter.
     pub seeds: Vec<SocketAddr>,
 }
 
-/// What a Scatter cluster has beside its defaults.
+/// Deviations of a Scatter cluster from the default setup.
 #[derive(Clone, Debug, Default)]
 pub struct Extras {
     /// Settings of the nodes, each as `key=value`.
     pub settings: Vec<String>,
     /// Settings of all programs, in which [`PROGRAM`] stands for `node`, `gateway` or `admin`.
     pub everywhere: Vec<String>,
-    /// Whether there is an admin program.
+    /// True if an admin server is started too.
     pub admin: bool,
-    /// How many more nodes are prepared, to be started later and to join then.
+    /// Number of additional nodes to configure for a later start.
     pub spare: usize,
     /// The CPU quota of each node, in percent of a core.
     pub quota: Option<u32>,
-    /// A folder with programs of another release, which supplies the first node and the gateway.
+    /// Directory with the binaries of another release, used for the first node and the gateway.
     pub older: Option<PathBuf>,
 }
 
-/// Where the programs are.
+/// Paths of the binaries.
 #[derive(Clone, Debug)]
 pub struct Programs {
-    /// etcd's server.
+    /// Path of the etcd binary.
     pub etcd: PathBuf,
-    /// The folder with Scatter's binaries.
+    /// Directory with Scatter's binaries.
     pub scatter: PathBuf,
-    /// This program, which is also the floor.
+    /// Path of `scatter-bench`, which also provides the bare HTTP server.
     pub bench: PathBuf,
 }
 
@@ -228,7 +227,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts Scatter with more than its defaults; gives the nodes to be started later, too.
+    /// Starts Scatter with `extras`. Returns the cluster and its spare nodes.
     pub fn start_with(extras: &Extras, programs: &Programs, folder: &Path) -> Result<(Self, Vec<Spare>), ClusterError> {
         std::fs::create_dir_all(folder).map_err(io_error(format!("creating {}", folder.display())))?;
         let (mut cluster, spare) = Self::start_scatter(programs, folder, extras)?;
@@ -236,7 +235,8 @@ impl Cluster {
         Ok((cluster, spare))
     }
 
-    /// Starts an etcd that takes more than its 2 GiB, and keeps as few entries in memory as its later releases do.
+    /// Starts etcd with a storage quota above the default 2 GiB, and with the snapshot count of etcd 3.6 to save
+    /// memory.
     pub fn start_large_etcd(programs: &Programs, folder: &Path) -> Result<Self, ClusterError> {
         std::fs::create_dir_all(folder).map_err(io_error(format!("creating {}", folder.display())))?;
         let more = ["--quota-backend-bytes=68719476736", "--snapshot-count=10000"];
@@ -347,7 +347,7 @@ impl Cluster {
         self.leader().map(|_| ())
     }
 
-    /// The index of the node that leads; waits for one to be elected. The floor's only server leads itself.
+    /// Waits for a leader and returns its index. Returns 0 for the bare HTTP server.
     pub fn leader(&self) -> Result<usize, ClusterError> {
         if self.system == System::Floor {
             return Ok(0);
@@ -364,12 +364,12 @@ impl Cluster {
         }
     }
 
-    /// Where its nodes listen.
+    /// Returns the client addresses of the nodes.
     pub fn endpoints(&self) -> Vec<SocketAddr> {
         self.nodes.iter().map(|node| node.endpoint).collect()
     }
 
-    /// The processes that serve a request: the nodes, and the gateway if it passes through that.
+    /// Returns the process IDs of the nodes, and optionally that of the gateway.
     pub fn pids(&self, with_gateway: bool) -> Vec<u32> {
         let gateway = self.gateway.iter().filter(|_| with_gateway);
         self.nodes.iter().chain(gateway).map(|member| member.server.pid()).collect()
@@ -418,7 +418,7 @@ fn leads(system: System, endpoint: SocketAddr) -> bool {
     }
 }
 
-/// What is read of a node's own status.
+/// The fields of `/v1/status` that identify a leader.
 #[derive(Deserialize)]
 struct NodeStatus {
     replicas: Vec<ReplicaStatus>,
@@ -434,7 +434,7 @@ fn says_leader(body: &[u8]) -> bool {
         .is_ok_and(|status| status.replicas.iter().any(|replica| replica.role == "leader"))
 }
 
-/// Ports that nobody listens on, held together so that they differ, then let go.
+/// Returns unused loopback ports. All are bound at the same time, so they are distinct.
 fn free_ports(count: usize) -> Result<Vec<SocketAddr>, ClusterError> {
     let bind = || TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).map_err(io_error("looking for a free port"));
     let listeners = (0..count).map(|_| bind()).collect::<Result<Vec<_>, _>>()?;
@@ -510,7 +510,7 @@ impl NodeFile {
     }
 }
 
-/// The configuration of a gateway or of an admin program.
+/// The configuration of a gateway or an admin server.
 #[derive(Serialize)]
 struct GatewayFile {
     http: Listener,

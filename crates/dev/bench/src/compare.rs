@@ -1,7 +1,7 @@
-//! The comparison: all systems up at once, each measured in turn, round after round.
+//! `scatter-bench compare`: measures all systems in interleaved rounds.
 //!
-//! Only one system has load at a time; the others run but are idle. So drift of the machine falls on all alike, and the
-//! ratios within a round are fair even when the figures are not steady.
+//! All systems run throughout, but only one is under load at a time. Changes in the host's speed thus affect all
+//! systems alike, and ratios within a round stay fair even when absolute rates vary.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,37 +15,37 @@ use crate::process;
 use crate::report::{Case, MemoryFigure, Route, Run};
 use crate::workload::{Op, Workload};
 
-/// How long servers are left alone before their idle memory is read, and after being filled.
+/// Idle time before the first memory reading, and after the keys are written.
 const SETTLE: Duration = Duration::from_secs(3);
-/// How many connections write every key once.
+/// Connections used to write the initial keys.
 const FILL_CONNECTIONS: usize = 32;
 
-/// What is compared, and how long.
+/// Parameters of a comparison.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Which systems.
+    /// Systems to measure.
     pub systems: Vec<System>,
-    /// Which operations.
+    /// Operations to measure.
     pub operations: Vec<Op>,
-    /// How often everything is measured.
+    /// Number of times that each case is measured.
     pub rounds: usize,
-    /// The numbers of connections.
+    /// Connection counts to measure.
     pub connections: Vec<usize>,
-    /// Not measured, before each run.
+    /// Duration of the unmeasured load before each run.
     pub warm_up: Duration,
-    /// Measured, in each run.
+    /// Measured duration of each run.
     pub duration: Duration,
-    /// How many keys.
+    /// Number of keys.
     pub keys: u64,
-    /// How large each value is.
+    /// Size of each value, in bytes.
     pub value_bytes: usize,
-    /// How long a worker waits for an answer.
+    /// Request timeout.
     pub deadline: Duration,
-    /// How many threads generate load.
+    /// Number of load generator threads.
     pub threads: usize,
-    /// How many HTTP/2 connections to each etcd node.
+    /// HTTP/2 connections per etcd node.
     pub channels: usize,
-    /// How often each way of losing the leader is tried; zero for not at all.
+    /// Number of failovers for each kind of leader failure. Zero skips them.
     pub gap_trials: usize,
 }
 
@@ -86,18 +86,18 @@ pub enum CompareError {
     Interrupted(#[from] Interrupted),
 }
 
-/// Everything measured.
+/// Results of a comparison.
 #[derive(Default)]
 pub struct Findings {
-    /// Each run.
+    /// All load runs.
     pub runs: Vec<Run>,
     /// Memory of each process.
     pub memory: Vec<MemoryFigure>,
-    /// Losses of the leader.
+    /// Failover measurements.
     pub gaps: Vec<GapTrial>,
 }
 
-/// Starts the systems, measures them, and ends them.
+/// Starts, measures and stops the systems.
 pub fn compare(settings: &Settings, programs: &Programs, folder: &Path) -> Result<Findings, CompareError> {
     let mut clusters = Vec::new();
     for &system in &settings.systems {
@@ -114,7 +114,7 @@ pub fn compare(settings: &Settings, programs: &Programs, folder: &Path) -> Resul
     let runs = rounds(settings, &clusters)?;
     note_peaks(&mut memory, &clusters)?;
     let mut gaps = Vec::new();
-    // How reads are confirmed says nothing about how a leader is missed.
+    // The read mode does not affect failover, so the lease variant is skipped.
     for cluster in clusters.iter_mut().filter(|cluster| matches!(cluster.system, System::Etcd | System::Scatter)) {
         for loss in [Loss::Kill, Loss::Stop] {
             gaps.extend(gap::trials(cluster, loss, settings.gap_trials)?);
@@ -123,20 +123,20 @@ pub fn compare(settings: &Settings, programs: &Programs, folder: &Path) -> Resul
     Ok(Findings { runs, memory, gaps })
 }
 
-/// Every case of one round: systems alternate within an operation and a number of connections.
+/// Returns the cases of one round. Cases that differ only in system or route are adjacent.
 pub fn cases(systems: &[System], operations: &[Op], connections: &[usize], round: usize) -> Vec<Case> {
     let mut cases = Vec::new();
     for &connections in connections {
         for &op in operations {
             let mut block = Vec::new();
-            // Its writes are those of the other Scatter.
+            // The read mode does not affect writes.
             let measured = |system: &&System| op == Op::Get || **system != System::ScatterLease;
             for &system in systems.iter().filter(measured) {
                 for &route in routes(system, connections) {
                     block.push(Case { system, route, op, connections });
                 }
             }
-            // Nobody always goes first.
+            // Each round starts with a different case, to avoid ordering bias.
             let by = round % block.len().max(1);
             block.rotate_left(by);
             cases.extend(block);
@@ -148,7 +148,7 @@ pub fn cases(systems: &[System], operations: &[Op], connections: &[usize], round
 fn routes(system: System, connections: usize) -> &'static [Route] {
     match (system, connections) {
         (System::Floor, _) => &[Route::Leader],
-        // One connection reaches one node: the leader, or it would measure a hop.
+        // A single connection goes to the leader, because a follower would add a forwarding hop.
         (System::Etcd, 1) => &[Route::Leader],
         (System::Scatter | System::ScatterLease, 1) => &[Route::Leader, Route::Gateway],
         (System::Etcd, _) => &[Route::Leader, Route::All],
@@ -213,7 +213,7 @@ fn fill(settings: &Settings, cluster: &Cluster) -> Result<(), CompareError> {
     Ok(())
 }
 
-/// One run: load for the warm-up and the duration, processor time read at both ends of the duration.
+/// Runs one case, and samples CPU time at the start and the end of the measured window.
 fn measure(settings: &Settings, cluster: &Cluster, case: Case, round: usize) -> Result<Run, CompareError> {
     let target = target(settings, cluster, case.route)?;
     let put_percent = if case.op == Op::Put { 100 } else { 0 };

@@ -1,4 +1,4 @@
-//! The etcd load: native gRPC, with the few messages it takes written by hand.
+//! Load generator for etcd's gRPC API. The message types declare only the fields that the benchmarks use.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -23,10 +23,9 @@ use crate::measure::{Failure, Tally};
 use crate::workload::{Chooser, Op, key_text};
 use crate::{interrupt, scans};
 
-/// How long a connection may take to come up.
 const CONNECT_LIMIT: Duration = Duration::from_secs(1);
 
-/// How often a batch is sent that meets an election.
+/// Maximum attempts for a batch, which can fail during an election.
 const FILL_ATTEMPTS: u32 = 10;
 
 /// `etcdserverpb.PutRequest`, without lease and flags.
@@ -54,11 +53,11 @@ struct RequestOp {
     request_put: Option<PutRequest>,
 }
 
-/// `etcdserverpb.TxnResponse`, of which nothing is looked at.
+/// `etcdserverpb.TxnResponse`, with all fields ignored.
 #[derive(Clone, PartialEq, prost::Message)]
 struct TxnResponse {}
 
-/// `etcdserverpb.ResponseHeader`, as far as it is looked at.
+/// A subset of `etcdserverpb.ResponseHeader`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ResponseHeader {
     /// The member that answered.
@@ -69,7 +68,7 @@ pub struct ResponseHeader {
 /// `etcdserverpb.PutResponse`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PutResponse {
-    /// Who answered.
+    /// Header with the ID of the responding member.
     #[prost(message, optional, tag = "1")]
     pub header: Option<ResponseHeader>,
 }
@@ -80,12 +79,12 @@ pub struct RangeRequest {
     /// The key.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
-    /// The first key behind the range; empty for one key.
+    /// Exclusive end of the range. Empty to read a single key.
     #[prost(bytes = "bytes", tag = "2")]
     pub range_end: Bytes,
 }
 
-/// `mvccpb.KeyValue`, as far as it is looked at.
+/// A subset of `mvccpb.KeyValue`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct KeyValue {
     /// The value.
@@ -93,10 +92,10 @@ pub struct KeyValue {
     pub value: Bytes,
 }
 
-/// `etcdserverpb.RangeResponse`, as far as it is looked at.
+/// A subset of `etcdserverpb.RangeResponse`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RangeResponse {
-    /// What was found.
+    /// The matching key-value pairs.
     #[prost(message, repeated, tag = "2")]
     pub kvs: Vec<KeyValue>,
 }
@@ -105,28 +104,28 @@ pub struct RangeResponse {
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct StatusRequest {}
 
-/// `etcdserverpb.StatusResponse`, as far as it is looked at.
+/// A subset of `etcdserverpb.StatusResponse`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct StatusResponse {
-    /// Who answered.
+    /// Header with the ID of the responding member.
     #[prost(message, optional, tag = "1")]
     pub header: Option<ResponseHeader>,
     /// The version of the server.
     #[prost(string, tag = "2")]
     pub version: String,
-    /// The member that leads, zero if none is known.
+    /// Member ID of the leader, or zero if unknown.
     #[prost(uint64, tag = "4")]
     pub leader: u64,
 }
 
-/// One channel to one node.
+/// A gRPC channel to one node.
 #[derive(Clone)]
 struct Client {
     grpc: Grpc<Channel>,
 }
 
 impl Client {
-    /// A client that connects when first used; must be made inside a runtime.
+    /// Creates a client that connects on first use. Must be called inside a Tokio runtime.
     fn new(endpoint: SocketAddr) -> Result<Self, LoadError> {
         let endpoint = Endpoint::from_shared(format!("http://{endpoint}"))
             .map_err(|_| LoadError::Plan("an endpoint that is no address"))?;
@@ -162,7 +161,7 @@ impl Client {
     }
 }
 
-/// Asks one node for its status, within `limit`; for use outside any runtime.
+/// Fetches a node's status within `limit`. Must not be called inside a Tokio runtime.
 pub fn status(endpoint: SocketAddr, limit: Duration) -> Result<StatusResponse, LoadError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -175,7 +174,7 @@ pub fn status(endpoint: SocketAddr, limit: Duration) -> Result<StatusResponse, L
     })
 }
 
-/// Writes these keys in batches; for use outside any runtime.
+/// Writes `pairs` in batches. Must not be called inside a Tokio runtime.
 pub fn fill(endpoint: SocketAddr, pairs: impl Iterator<Item = (String, Bytes)>) -> Result<(), scans::Failure> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let client = Client::new(endpoint)?;
@@ -199,20 +198,20 @@ pub fn fill(endpoint: SocketAddr, pairs: impl Iterator<Item = (String, Bytes)>) 
     })
 }
 
-/// Reads ranges over a connection of its own; for use outside any runtime.
+/// A blocking client for range reads, with its own connection and runtime.
 pub struct Ranges {
     client: Client,
     runtime: tokio::runtime::Runtime,
 }
 
 impl Ranges {
-    /// It connects when first used.
+    /// Creates a reader that connects on first use.
     pub fn new(endpoint: SocketAddr) -> Result<Self, LoadError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         Ok(Self { client: runtime.block_on(async { Client::new(endpoint) })?, runtime })
     }
 
-    /// The length of each value from `start` on and below `end`.
+    /// Returns the length of each value in the key range `start..end`.
     pub fn read(&mut self, start: &str, end: &str) -> Result<Vec<usize>, scans::Failure> {
         let request = RangeRequest { key: start.to_owned().into(), range_end: end.to_owned().into() };
         let answer: RangeResponse = self.runtime.block_on(self.client.call("/etcdserverpb.KV/Range", request))?;
@@ -220,7 +219,7 @@ impl Ranges {
     }
 }
 
-/// Runs the workers numbered `workers` until the window of `shared` ends and their last answers are in.
+/// Runs the given workers until the measured window ends and all their requests have completed.
 pub fn run(
     shared: &Arc<Shared>,
     endpoints: &[SocketAddr],

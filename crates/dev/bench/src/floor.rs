@@ -1,4 +1,5 @@
-//! The floor: the least an HTTP key-value server of this kind can cost. One process, a map in memory, no promise.
+//! The `floor` system: an in-memory map behind HTTP, without replication or persistence. It shows the cost of HTTP
+//! alone.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -16,7 +17,7 @@ use tokio::net::TcpListener;
 
 const SHARDS: usize = 64;
 
-/// A map in as many parts as keep threads out of each other's way.
+/// A map that is sharded to reduce lock contention.
 struct Shards([RwLock<HashMap<String, Bytes>>; SHARDS]);
 
 impl Shards {
@@ -37,7 +38,7 @@ async fn read(State(shards): State<Arc<Shards>>, Path(key): Path<String>) -> Res
     shards.of(&key).read().get(&key).cloned().ok_or(StatusCode::NOT_FOUND)
 }
 
-/// Serves on `listen` until the process is ended.
+/// Serves on `listen` until the process exits.
 pub fn serve(listen: SocketAddr) -> std::io::Result<()> {
     let shards = Arc::new(Shards(std::array::from_fn(|_| RwLock::default())));
     let app = Router::new()
@@ -46,7 +47,7 @@ pub fn serve(listen: SocketAddr) -> std::io::Result<()> {
         .with_state(shards);
     tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(async {
         let listener = TcpListener::bind(listen).await?.tap_io(|stream| {
-            // Refused only by a connection that is gone already.
+            // This fails only if the connection is already closed.
             let _ = stream.set_nodelay(true);
         });
         axum::serve(listener, app).await

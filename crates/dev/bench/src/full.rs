@@ -1,7 +1,7 @@
-//! Stores with more data than their caches hold: Scatter beside etcd with the same keys, and beside a fresh store of
-//! its own.
+//! `scatter-bench full`: compares Scatter and etcd with data sets larger than their caches.
 //!
-//! All but the one under load are stopped (SIGSTOP): none catches up with its compactions in another's time.
+//! A nearly empty ("fresh") Scatter cluster serves as the baseline. Clusters without load are suspended with SIGSTOP,
+//! so that none can compact while another is measured.
 
 mod contender;
 mod tables;
@@ -18,37 +18,37 @@ use crate::scans::Failure;
 use crate::workload::Op;
 use contender::{Contender, Run};
 
-/// Keys of the fresh store.
+/// Number of keys in the baseline cluster.
 const FRESH_KEYS: u64 = 10_000;
-/// Reads that fill the caches before anything is measured.
+/// Duration of the reads that warm the caches.
 const WARMING: Duration = Duration::from_secs(20);
-/// How many keys are drawn by Zipf's law for a run to choose among: more than it asks for.
+/// Number of Zipf-distributed keys drawn in advance. This exceeds the number of requests in a run.
 const DRAWN: usize = 4_000_000;
 
-/// How keys are chosen.
+/// Distribution of the requested keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Choice {
     Even,
     Zipf,
 }
 
-/// Reads come first, while what was written is still in the system's page cache as far as it fits.
+/// Reads come first, while the written data is still in the page cache.
 const CASES: [(Op, Choice); 4] =
     [(Op::Get, Choice::Even), (Op::Get, Choice::Zipf), (Op::Put, Choice::Zipf), (Op::Put, Choice::Even)];
 
-/// The runs of one case: Scatter's and etcd's, round by round.
+/// The runs of one case: Scatter's at index 0 and etcd's at index 1, each ordered by round.
 struct Compared {
     op: Op,
     choice: Choice,
     runs: [Vec<Run>; 2],
 }
 
-/// The name of its part of the document.
+/// Returns the name of the generated section in the benchmarks page.
 pub fn part(options: &FullOptions) -> String {
     format!("full-{}", options.value_bytes)
 }
 
-/// Fills the stores and measures them in turn. Returns tables.
+/// Fills and measures the clusters. Returns Markdown tables.
 pub fn measure(options: &FullOptions, programs: &Programs, folder: &Path) -> Result<String, Failure> {
     let servers = if options.apart { NODES } else { 2 * NODES } as u64;
     let memory = options.memory_mib.map_or_else(|| crate::machine::memory_bytes() / servers, |mib| mib << 20);
@@ -83,7 +83,7 @@ pub fn measure(options: &FullOptions, programs: &Programs, folder: &Path) -> Res
     Ok(text + tables::COSTS + &tables::costs(&full)? + &peer_costs + &tables::filling(&full.filled))
 }
 
-/// Adds the runs of these contenders to each case. Returns those of the fresh store.
+/// Measures each case on `contenders` and appends the runs to `compared`. Returns the runs of the baseline cluster.
 fn take_turns(
     options: &FullOptions,
     contenders: &mut [&mut Contender],
@@ -111,10 +111,11 @@ fn take_turns(
     Ok(fresh_runs)
 }
 
-/// Numbers below `keys`, of which the k-th comes about as often as 1/k.
+/// Draws `count` key numbers below `keys`. The frequency of the k-th most popular key is roughly proportional to 1/k.
 pub(crate) fn zipf(keys: u64, count: usize) -> Arc<[u64]> {
     let draw = |_| ((keys + 1) as f64).powf(rand::rng().random()) as u64;
-    // Popular keys are no neighbours, which would share blocks in etcd. The factor is a prime above the most keys.
+    // Spread the popular keys, because adjacent keys would share pages in etcd. The factor is a prime above the maximum
+    // key count.
     (0..count).map(draw).map(|rank| rank * 2_147_483_647 % keys).collect()
 }
 

@@ -1,4 +1,4 @@
-//! The failover gap: how long nobody can write after the leader is lost.
+//! Measures the failover gap: the time without a successful write after the leader fails.
 
 use std::time::{Duration, Instant};
 
@@ -12,40 +12,40 @@ use crate::measure::longest_gap;
 use crate::process::Signal;
 use crate::workload::Workload;
 
-/// How many workers write.
+/// Number of concurrent writers.
 pub const WRITERS: usize = 16;
-/// How long a writer waits before it turns to another node.
+/// Request timeout, after which a writer switches to the next node.
 pub const WRITER_DEADLINE: Duration = Duration::from_millis(100);
 const BEFORE: Duration = Duration::from_secs(2);
 const AFTER: Duration = Duration::from_secs(6);
-/// How long a system is left alone once whole again, so that a trial does not meet the end of the one before.
+/// Pause before each failover, so that the cluster has recovered from the previous one.
 const RECOVER: Duration = Duration::from_secs(3);
 
-/// How the leader was lost.
+/// A kind of leader failure.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "UPPERCASE")]
 #[value(rename_all = "UPPER")]
 pub enum Loss {
-    /// Its process was killed: its connections break at once.
+    /// SIGKILL: the leader's connections close immediately.
     Kill,
-    /// Its process was stopped: it is silent, as a lost host is.
+    /// SIGSTOP: the leader stops responding, like a failed host.
     Stop,
 }
 
-/// One loss of a leader.
+/// Result of one failover.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub struct GapTrial {
-    /// Whose leader.
+    /// The measured system.
     pub system: System,
-    /// How it was lost.
+    /// The kind of failure.
     pub loss: Loss,
     /// The longest time without a successful write, in seconds.
     pub seconds: f64,
-    /// Whether writes had resumed when the trial ended.
+    /// True if writes had resumed by the end of the measurement.
     pub resumed: bool,
 }
 
-/// Loses the leader `count` times, making the system whole again after each.
+/// Measures `count` failovers, and restores the failed node after each.
 pub fn trials(cluster: &mut Cluster, loss: Loss, count: usize) -> Result<Vec<GapTrial>, CompareError> {
     let mut trials = Vec::new();
     for number in 1..=count {

@@ -1,7 +1,7 @@
-//! The HTTP/1.1 load: one thread, one poll, many keep-alive connections, each a closed loop.
+//! HTTP/1.1 load generator. One thread polls many keep-alive connections, and each connection runs a closed loop.
 //!
-//! A request costs one write, one read and its share of a poll. Requests are built once per connection; only the
-//! digits of the key and a few bytes of the value change.
+//! A request costs one write, one read and a share of one poll. Each connection builds its requests once, and then
+//! overwrites only the key digits and the value.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::SocketAddr;
@@ -19,10 +19,10 @@ use crate::response::{Head, ResponseReader};
 use crate::socket::{Proof, Socket};
 use crate::workload::{Chooser, KEY_DIGITS, KEY_PREFIX, Op, write_digits};
 
-/// How often deadlines and pauses are looked at.
+/// Interval at which timeouts and pauses are checked.
 const TICK: Duration = Duration::from_millis(5);
 
-/// Runs the workers numbered `workers` until the window of `shared` ends and their last answers are in.
+/// Runs the given workers until the measured window ends and all their requests have completed.
 pub fn run(
     shared: &Shared,
     endpoints: &[SocketAddr],
@@ -59,7 +59,7 @@ pub fn run(
     }
 }
 
-/// A request, ready but for its key and the start of its value.
+/// A serialised request whose key and value are overwritten for each use.
 struct Template {
     bytes: Vec<u8>,
     digits_at: usize,
@@ -89,13 +89,12 @@ impl Template {
     }
 }
 
-/// What a worker is doing.
 enum State {
-    /// Nothing until then.
+    /// Paused until the given time.
     Resting(Instant),
-    /// A request is under way: asked at the moment, `written` bytes of it sent.
+    /// A request is in flight, and `written` bytes of it have been sent.
     Asking { op: Op, asked: Instant, written: usize },
-    /// No more to do.
+    /// The worker has finished.
     Through,
 }
 
@@ -111,7 +110,7 @@ struct Worker<'a> {
     put: Template,
     get: Template,
     state: State,
-    /// An operation that failed and must be done all the same.
+    /// A failed operation that must be retried.
     owed: Option<(Op, u64)>,
     current: (Op, u64),
 }
@@ -149,7 +148,7 @@ impl<'a> Worker<'a> {
         matches!(self.state, State::Through)
     }
 
-    /// Ends rests and overdue requests.
+    /// Resumes a paused worker, or fails a request that has timed out.
     fn tick(&mut self, registry: &Registry, tally: &mut Tally, now: Instant) {
         match self.state {
             State::Resting(until) if now >= until => self.begin(registry, tally, now),
@@ -186,7 +185,7 @@ impl<'a> Worker<'a> {
             return Ok(());
         }
         let mut stream = TcpStream::connect(self.endpoints[self.endpoint]).map_err(|_| Failure::Connect)?;
-        // Without it a request in two segments would wait for an acknowledgement; a refusal only costs time.
+        // Nagle's algorithm would delay the second segment of a request. A failure here only costs time.
         let _ = stream.set_nodelay(true);
         registry
             .register(&mut stream, Token(self.slot), Interest::READABLE | Interest::WRITABLE)
@@ -196,7 +195,7 @@ impl<'a> Worker<'a> {
         Ok(())
     }
 
-    /// Writes what is left of the request, as far as the socket takes it.
+    /// Writes the rest of the request until the socket would block.
     fn send(&mut self) -> Result<(), Failure> {
         let (State::Asking { op, written, .. }, Some(stream)) = (&mut self.state, &mut self.stream) else {
             return Ok(());
@@ -216,7 +215,7 @@ impl<'a> Worker<'a> {
         Ok(())
     }
 
-    /// Reads what has arrived; gives the response if that completes it.
+    /// Reads the available bytes. Returns the response head once the whole response has arrived.
     fn receive(&mut self) -> Result<Option<Head>, Failure> {
         let Some(stream) = &mut self.stream else { return Ok(None) };
         loop {
@@ -228,7 +227,7 @@ impl<'a> Worker<'a> {
                     if let Some(head) = self.reader.advance(count)? {
                         return Ok(Some(head));
                     }
-                    // A short read has emptied the socket: what comes later raises a new event.
+                    // A short read has drained the socket, so further data raises a new event.
                     if count < room {
                         return Ok(None);
                     }
@@ -243,10 +242,10 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Goes on after an event on the connection.
+    /// Handles a readiness event of the connection.
     fn progress(&mut self, event: &Event, registry: &Registry, tally: &mut Tally) {
         let State::Asking { op, asked, written } = self.state else {
-            // Nothing was asked: the server has closed the connection, or sends what nobody wants.
+            // No request is in flight, so the server has closed the connection or sent unsolicited data.
             if event.is_readable() || event.is_read_closed() {
                 self.stream = None;
             }
@@ -283,7 +282,7 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Counts a failure and rests; a failed connection is given up, and the next is made to the next endpoint.
+    /// Records a failure and pauses. After a connection error or a timeout, the worker switches to the next endpoint.
     fn fail(&mut self, why: Failure, tally: &mut Tally, now: Instant) {
         tally.failure(why, now);
         self.shared.failed.fetch_add(1, Ordering::Relaxed);
@@ -322,7 +321,7 @@ mod tests {
             connections: 2,
             threads: 1,
             workload: Workload { keys: 10, value_bytes: 5, put_percent },
-            // Far longer than any test: each ends its run when it has seen enough.
+            // The tests cancel their runs long before this duration.
             length: Length::Timed { warm_up: Duration::ZERO, duration: Duration::from_secs(600) },
             deadline: Duration::from_millis(100),
             moments: false,
@@ -330,7 +329,7 @@ mod tests {
         }
     }
 
-    /// Runs until `enough` of (successes, failures); gives the successes and the kinds of failure.
+    /// Runs until `enough(successes, failures)` is true. Returns the number of successes and the kinds of failure.
     fn run_until(plan: Plan, enough: impl Fn(u64, u64) -> bool) -> (u64, Vec<String>) {
         let running = load::start(plan).unwrap();
         while !enough(running.progress(), running.failed()) {
@@ -341,7 +340,7 @@ mod tests {
         (tally.operations(), tally.summary(Duration::from_secs(1)).errors.into_keys().collect())
     }
 
-    /// A server that answers every read on a connection with `answer` and closes after `answers` of them.
+    /// Starts a server that replies to each request with `answer`, and closes a connection after `answers` replies.
     fn serve(answer: &'static [u8], answers: usize) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();

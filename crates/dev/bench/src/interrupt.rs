@@ -1,4 +1,4 @@
-//! Ctrl-C and SIGTERM: one flag that every loop looks at, so that servers are ended in order.
+//! Turns SIGINT and SIGTERM into a flag that every loop checks, so that the servers are shut down cleanly.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 static REQUESTED: AtomicBool = AtomicBool::new(false);
 const SLICE: Duration = Duration::from_millis(50);
 
-/// The user asked the program to end.
+/// SIGINT or SIGTERM was received.
 #[derive(Debug, thiserror::Error)]
 #[error("interrupted")]
 pub struct Interrupted;
 
-/// Turns the two signals into the flag. The thread that listens ends with the process.
+/// Starts a background thread that sets the flag on SIGINT or SIGTERM.
 pub fn listen() -> std::io::Result<()> {
     use tokio::signal::unix::{SignalKind, signal};
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -28,17 +28,17 @@ pub fn listen() -> std::io::Result<()> {
     Ok(())
 }
 
-/// Whether the user asked the program to end.
+/// Returns true if SIGINT or SIGTERM was received.
 pub fn requested() -> bool {
     REQUESTED.load(Ordering::Relaxed)
 }
 
-/// Fails if the user asked the program to end.
+/// Returns an error if SIGINT or SIGTERM was received.
 pub fn check() -> Result<(), Interrupted> {
     if requested() { Err(Interrupted) } else { Ok(()) }
 }
 
-/// Sleeps until `moment`, or fails as soon as the user asks the program to end.
+/// Sleeps until `moment`. Returns an error early if the program is interrupted.
 pub fn sleep_until(moment: Instant) -> Result<(), Interrupted> {
     loop {
         check()?;
@@ -50,7 +50,7 @@ pub fn sleep_until(moment: Instant) -> Result<(), Interrupted> {
     }
 }
 
-/// Sleeps for `span`, or fails as soon as the user asks the program to end.
+/// Sleeps for `span`. Returns an error early if the program is interrupted.
 pub fn sleep(span: Duration) -> Result<(), Interrupted> {
     sleep_until(Instant::now() + span)
 }

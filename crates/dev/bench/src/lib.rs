@@ -1,10 +1,10 @@
-//! The parts of `scatter-bench`.
+//! Load generators and benchmarks for Scatter, etcd and a bare HTTP server.
 //!
-//! A load is described by a [`load::Plan`] and carried out by [`http_load`] (Scatter, the floor) or [`etcd`]; both draw
-//! operations from a [`workload::Chooser`] and count into a [`measure::Tally`]. [`compare`] starts the systems through
-//! [`cluster`] and [`process`], measures them in interleaved rounds, and [`report`] tells what came out. [`groups`] does the
-//! same for what groups cost and how they move, which it orders through an [`operator`], [`scans`] for listing keys, and [`full`] for large stores.
-//! [`scale`] measures how throughput grows with nodes that each run under a CPU [`quota`].
+//! - A [`load::Plan`] describes a load, which [`http_load`], [`client_load`] or [`etcd`] generates. The generators draw
+//!   operations from a [`workload::Chooser`] and record results in a [`measure::Tally`].
+//! - [`cluster`] and [`process`] run the servers, optionally under a CPU [`quota`].
+//! - [`compare`], [`gap`], [`groups`], [`scans`], [`full`], [`security`], [`neighbours`] and [`scale`] implement the
+//!   subcommands of the same names.
 
 pub mod batches;
 pub mod client_load;

@@ -1,4 +1,4 @@
-//! One run of load: what is asked of whom, by how many, for how long.
+//! Describes, starts and finishes a load run, independently of the protocol.
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -13,114 +13,114 @@ use crate::socket::Proof;
 use crate::workload::{Order, Workload};
 use crate::{client_load, etcd, http_load};
 
-/// How long a worker rests after a failure, so that a refusing server is not flooded.
+/// Pause after a failed request, so that a failing server is not flooded.
 pub const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(5);
-/// How long writing every key once may take.
+/// Time limit for writing every key once.
 const FILL_LIMIT: Duration = Duration::from_secs(600);
 
-/// Who is asked, and in which protocol. Workers are dealt to the endpoints in turn.
+/// The servers to load, and their protocol. Workers are assigned to endpoints round-robin.
 #[derive(Clone, Debug)]
 pub enum Target {
     /// Scatter's REST interface, one keep-alive connection per worker.
     Http(Vec<SocketAddr>),
-    /// The same by TLS, with a token, or both.
+    /// Scatter's REST interface with TLS, a token, or both.
     Proven(Vec<SocketAddr>, Proof),
     /// Scatter's peer ports, through the client library.
     Client {
         /// Peer addresses of some nodes.
         seeds: Vec<SocketAddr>,
-        /// How many clients share the workers of each thread.
+        /// Number of clients that the workers of each thread share.
         clients: usize,
     },
     /// etcd's native gRPC interface.
     Etcd {
-        /// The nodes.
+        /// Client addresses of the nodes.
         endpoints: Vec<SocketAddr>,
-        /// How many HTTP/2 connections to each, shared by the workers.
+        /// HTTP/2 connections per node, shared by the workers.
         channels: usize,
     },
 }
 
-/// How long a run takes.
+/// The length of a run.
 #[derive(Clone, Copy, Debug)]
 pub enum Length {
-    /// Until every key has been written once.
+    /// The run ends when every key has been written once.
     EachOnce,
-    /// For a time.
+    /// The run has a fixed duration.
     Timed {
-        /// Not measured.
+        /// Duration of the unmeasured load at the start.
         warm_up: Duration,
-        /// Measured.
+        /// Measured duration.
         duration: Duration,
     },
 }
 
-/// A run, fully described.
+/// Parameters of a load run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Who is asked.
+    /// The servers to load.
     pub target: Target,
-    /// How many workers, each with one request under way at a time.
+    /// Number of workers. Each has one request in flight at a time.
     pub connections: usize,
-    /// How many threads generate load.
+    /// Number of load generator threads.
     pub threads: usize,
-    /// What is asked.
+    /// Keys, value size and operation mix.
     pub workload: Workload,
-    /// For how long.
+    /// The length of the run.
     pub length: Length,
-    /// How long a worker waits for an answer.
+    /// Request timeout.
     pub deadline: Duration,
-    /// Whether the moment of every success is kept.
+    /// True if the start and end time of every successful request is recorded.
     pub moments: bool,
-    /// The keys to choose among, if not all are.
+    /// Key numbers to choose from. `None` means all keys.
     pub among: Option<Arc<[u64]>>,
 }
 
-/// What the threads of a run share.
+/// State shared by the threads of a run.
 pub struct Shared {
-    /// The run.
+    /// Parameters of the run.
     pub plan: Plan,
-    /// Where operations come from.
+    /// The rule for choosing the next key.
     pub order: Order,
-    /// When operations count.
+    /// The measured window.
     pub window: Window,
-    /// Successes so far, the warm-up included.
+    /// Successful requests so far, including the warm-up.
     pub progress: AtomicU64,
-    /// Failed attempts so far, the warm-up included.
+    /// Failed requests so far, including the warm-up.
     pub failed: AtomicU64,
     cancelled: AtomicBool,
 }
 
 impl Shared {
-    /// Whether workers may still begin operations.
+    /// Returns true if workers may still start operations.
     pub fn open(&self, now: Instant) -> bool {
         now < self.window.until && !self.cancelled.load(Ordering::Relaxed) && !interrupt::requested()
     }
 
-    /// Whether a failed operation must be tried again, because every key counts.
+    /// Returns true if failed operations must be retried, because the run must write every key.
     pub fn insists(&self) -> bool {
         matches!(self.order, Order::EachOnce(_))
     }
 }
 
-/// Why a run could not be made. Failing operations are counted, not errors.
+/// A failure of the load generator itself. Failed requests are counted instead.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// The operating system refused something the generator needs.
+    /// A system call failed.
     #[error("load generator: {0}")]
     Io(#[from] std::io::Error),
-    /// The plan cannot be carried out.
+    /// The plan is invalid or cannot be run.
     #[error("load generator: {0}")]
     Plan(&'static str),
     /// The client library did not reach the cluster.
     #[error("load generator: {0}")]
     Client(#[from] scatter_client::StartError),
-    /// A thread of the generator ended in a panic.
+    /// A generator thread panicked.
     #[error("load generator: a thread panicked")]
     Panicked,
 }
 
-/// A run under way.
+/// Handle of a run in progress.
 pub struct Running {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<Result<Tally, LoadError>>>,
@@ -176,32 +176,32 @@ fn deal(count: usize, parts: usize) -> Vec<Range<usize>> {
 }
 
 impl Running {
-    /// When operations count.
+    /// Returns the measured window.
     pub fn window(&self) -> Window {
         self.shared.window
     }
 
-    /// Successes so far, the warm-up included.
+    /// Returns the number of successful requests so far, including the warm-up.
     pub fn progress(&self) -> u64 {
         self.shared.progress.load(Ordering::Relaxed)
     }
 
-    /// Failed attempts so far, the warm-up included.
+    /// Returns the number of failed requests so far, including the warm-up.
     pub fn failed(&self) -> u64 {
         self.shared.failed.load(Ordering::Relaxed)
     }
 
-    /// Ends the run early; what is under way is still waited for.
+    /// Ends the run early. Requests in flight still complete.
     pub fn cancel(&self) {
         self.shared.cancelled.store(true, Ordering::Relaxed);
     }
 
-    /// Whether every thread is through.
+    /// Returns true if all threads have finished.
     pub fn is_finished(&self) -> bool {
         self.threads.iter().all(JoinHandle::is_finished)
     }
 
-    /// Waits for the end and gathers the figures.
+    /// Waits for all threads and merges their results.
     pub fn finish(self) -> Result<Tally, LoadError> {
         let mut tally = Tally::new(self.shared.window, self.shared.plan.moments);
         for thread in self.threads {

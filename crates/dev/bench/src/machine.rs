@@ -1,4 +1,4 @@
-//! Where and when figures were taken, and the file they are told in.
+//! Records the provenance of a measurement: command, commit, date and hardware.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -20,38 +20,38 @@ pub const WATCHING: &str = "watching";
 const APPENDS: usize = 400;
 const APPEND_BYTES: usize = 512;
 
-/// What a reader needs to judge the figures.
+/// The conditions under which a benchmark ran.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Facts {
-    /// The command that made the figures.
+    /// The command line.
     pub command: String,
-    /// The day, UTC.
+    /// Date and time, in UTC.
     pub date: String,
-    /// The commit, with a mark if the tree had changes.
+    /// The commit, with the suffix `-dirty` if the work tree had changes.
     pub commit: String,
-    /// Processor, cores, memory, kernel.
+    /// CPU model, core count, memory and kernel version.
     pub machine: String,
-    /// The file system under the data.
+    /// File system of the data directory.
     pub file_system: String,
-    /// What a synced append to a growing file takes, in milliseconds (median and 99th percentile).
+    /// Median and p99 latency of an append with fsync, in milliseconds.
     pub synced_append_ms: (f64, f64),
     /// etcd's version, if it is measured.
     pub etcd: Option<String>,
-    /// The machine's load average over the minute before: what else went on.
+    /// The host's one-minute load average before the start.
     pub load_average: String,
-    /// The shape of the load.
+    /// Description of the load.
     pub load: String,
 }
 
 impl Facts {
-    /// Looks around; what cannot be found is "unknown". `folder` is where the data lies.
+    /// Inspects the host and the data directory `folder`. Values that cannot be determined are "unknown".
     pub fn gather(command: String, load: String, etcd: Option<&Path>, folder: &Path) -> io::Result<Self> {
         Ok(Self {
             command,
             date: output_of("date", &["-u", "+%Y-%m-%d %H:%M UTC"]),
             commit: output_of("git", &["describe", "--always", "--dirty"]),
             machine: machine(),
-            // As it was mounted: by its magic number ext4 cannot be told from ext2.
+            // `df` reports the mount type. The magic number from `statfs` does not distinguish ext4 from ext2.
             file_system: last_line(output_of("df", &["--output=fstype", &folder.to_string_lossy()])),
             synced_append_ms: synced_append(folder)?,
             etcd: etcd.map(|etcd| {
@@ -62,7 +62,7 @@ impl Facts {
         })
     }
 
-    /// As a Markdown list.
+    /// Renders the conditions as a Markdown list.
     pub fn markdown(&self) -> String {
         let (median, tail) = self.synced_append_ms;
         let peer = self.etcd.iter().map(|etcd| format!("- Peer: {etcd}, three nodes on the same machine.\n"));
@@ -81,7 +81,7 @@ impl Facts {
     }
 }
 
-/// The load average over a minute.
+/// Returns the one-minute load average.
 pub fn load_average() -> String {
     let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     text.split_ascii_whitespace().next().unwrap_or("unknown").to_owned()
@@ -104,7 +104,7 @@ fn field(file: &str, name: &str) -> String {
     line.map_or_else(|| "unknown".to_owned(), |(_, value)| value.trim().to_owned())
 }
 
-/// The machine's memory; zero if it does not say.
+/// Returns the host's total memory in bytes, or zero if it is unknown.
 pub fn memory_bytes() -> u64 {
     field("/proc/meminfo", "MemTotal").trim_end_matches(" kB").parse().unwrap_or(0) << 10
 }
@@ -119,7 +119,7 @@ fn machine() -> String {
     )
 }
 
-/// Appends and syncs a small record over and over; the median and the 99th percentile, in milliseconds.
+/// Returns the median and p99 latency of a small append with fsync, in milliseconds.
 fn synced_append(folder: &Path) -> io::Result<(f64, f64)> {
     let path = folder.join("append");
     let mut file = File::create(&path)?;

@@ -1,4 +1,4 @@
-//! `scatter-bench`: loads Scatter, etcd and a bare HTTP server alike, and tells how they compare.
+//! Entry point of `scatter-bench`: runs a subcommand and publishes its results.
 
 use std::error::Error;
 use std::fs::File;
@@ -73,7 +73,7 @@ fn run_load(options: &LoadOptions) -> Result<(), Box<dyn Error>> {
     if summary.operations() == 0 { Err("no operation succeeded".into()) } else { Ok(()) }
 }
 
-/// Tells the progress on stderr once a second until `through` or the run has ended.
+/// Prints progress to stderr every second, until `is_done` returns true or the run ends.
 fn follow(running: &Running, through: impl Fn(Instant) -> bool) -> Result<(), interrupt::Interrupted> {
     let (mut told, mut at) = (running.progress(), Instant::now());
     while !through(Instant::now()) && !running.is_finished() {
@@ -130,7 +130,8 @@ fn programs(etcd: &Path, scatter: Option<&Path>) -> Result<Programs, Box<dyn Err
     Ok(Programs { etcd: etcd.to_owned(), scatter: scatter.map_or(beside, Path::to_owned), bench })
 }
 
-/// A folder for data and logs beside the binaries: all systems on one file system, and a real one.
+/// Creates a temporary directory for data and logs. It defaults to the binaries' file system, because `/tmp` may be in
+/// memory.
 fn work_folder(programs: &Programs, wanted: Option<&Path>) -> Result<tempfile::TempDir, Box<dyn Error>> {
     let beside = programs.bench.parent().ok_or("this program lies in no folder")?;
     let parent = wanted.unwrap_or(beside);

@@ -1,4 +1,4 @@
-//! What a run found: latencies per operation, errors by kind, moments of success.
+//! Statistics of a load run: latency histograms, errors by kind and request timings.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,29 +9,29 @@ use serde::{Deserialize, Serialize};
 use crate::response::Malformed;
 use crate::workload::Op;
 
-/// The longest latency told apart from longer ones.
+/// Upper bound of the histograms. Longer latencies are clamped.
 const LONGEST_NS: u64 = 120_000_000_000;
-/// How many moments of success one run keeps at most (some minutes at any rate this program reaches).
+/// Maximum number of recorded request timings. This covers several minutes at the highest rates.
 const MOMENTS_LIMIT: usize = 20_000_000;
 
-/// Why an attempt is not an operation.
+/// The reason why a request failed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Failure {
-    /// An HTTP status that does not mean success.
+    /// An HTTP error status.
     Status(u16),
-    /// A gRPC status that does not mean success.
+    /// A gRPC error status.
     Grpc(i32),
     /// An error from the client library.
     Client,
-    /// The connection was not made.
+    /// The connection could not be established.
     Connect,
-    /// The connection ended before the answer.
+    /// The connection closed before the response.
     Closed,
-    /// No answer within the deadline.
+    /// The request timed out.
     Deadline,
-    /// An answer that cannot be read.
+    /// The response could not be parsed.
     Malformed,
-    /// A read that gave a value of another size.
+    /// A read returned no value, or a value of the wrong size.
     WrongValue,
 }
 
@@ -56,16 +56,16 @@ impl std::fmt::Display for Failure {
     }
 }
 
-/// One success.
+/// Start and end time of a successful request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Moment {
-    /// When the answer was in.
+    /// Time at which the response was complete.
     pub done: Instant,
-    /// When it was asked for.
+    /// Time at which the request was sent.
     pub asked: Instant,
 }
 
-/// When operations count: those that end inside it.
+/// The measured period. An operation counts if it completes within this period.
 #[derive(Clone, Copy, Debug)]
 pub struct Window {
     /// The end of the warm-up.
@@ -74,7 +74,7 @@ pub struct Window {
     pub until: Instant,
 }
 
-/// Everything one run, or one thread of it, has counted.
+/// Accumulated results of a run, or of one of its threads.
 pub struct Tally {
     window: Window,
     puts: Histogram<u64>,
@@ -84,7 +84,7 @@ pub struct Tally {
 }
 
 fn histogram() -> Histogram<u64> {
-    // Three digits from a microsecond to two minutes: constants the library accepts.
+    // Three significant digits from 1 µs to 2 minutes. These constant bounds are always valid.
     match Histogram::new_with_bounds(1_000, LONGEST_NS, 3) {
         Ok(histogram) => histogram,
         Err(error) => unreachable!("constant bounds: {error}"),
@@ -92,12 +92,12 @@ fn histogram() -> Histogram<u64> {
 }
 
 impl Tally {
-    /// An empty tally; with `moments`, the time of each success is kept too.
+    /// Creates an empty tally. If `keep_timings` is true, it also records the timing of each successful request.
     pub fn new(window: Window, moments: bool) -> Self {
         Self { window, puts: histogram(), gets: histogram(), errors: BTreeMap::new(), moments: moments.then(Vec::new) }
     }
 
-    /// Counts a success that was asked for at `asked` and arrived at `done`.
+    /// Records a successful request that was sent at `sent_at` and completed at `done`.
     pub fn success(&mut self, op: Op, asked: Instant, done: Instant) {
         if done < self.window.from || done >= self.window.until {
             return;
@@ -123,7 +123,7 @@ impl Tally {
 
     /// Adds another thread's tally of the same run.
     pub fn merge(&mut self, other: Self) {
-        // Both have the same bounds, so nothing can fall outside.
+        // The histograms have equal bounds, so adding them cannot fail.
         let added = self.puts.add(&other.puts).and_then(|()| self.gets.add(&other.gets));
         debug_assert!(added.is_ok());
         for (why, count) in other.errors {
@@ -135,22 +135,22 @@ impl Tally {
         }
     }
 
-    /// How many operations succeeded.
+    /// Returns the number of successful operations.
     pub fn operations(&self) -> u64 {
         self.puts.len() + self.gets.len()
     }
 
-    /// How many attempts failed.
+    /// Returns the number of failed requests.
     pub fn failures(&self) -> u64 {
         self.errors.values().sum()
     }
 
-    /// Each success in the order of their ends, if that was asked for.
+    /// Returns the recorded request timings, ordered by completion time.
     pub fn moments(&self) -> &[Moment] {
         self.moments.as_deref().unwrap_or_default()
     }
 
-    /// The figures, for `elapsed` of measuring.
+    /// Computes the statistics for a measured duration of `elapsed`.
     pub fn summary(&self, elapsed: Duration) -> Summary {
         Summary {
             seconds: elapsed.as_secs_f64(),
@@ -161,12 +161,12 @@ impl Tally {
     }
 }
 
-/// One kind of operation's figures. Latencies are in microseconds.
+/// Statistics of one kind of operation. Latencies are in microseconds.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Latency {
-    /// How many.
+    /// Number of successful operations.
     pub operations: u64,
-    /// How many a second.
+    /// Throughput.
     pub operations_per_second: f64,
     /// The median.
     pub p50_us: f64,
@@ -176,7 +176,7 @@ pub struct Latency {
     pub p99_us: f64,
     /// The 99.9th percentile.
     pub p999_us: f64,
-    /// The longest.
+    /// The maximum.
     pub max_us: f64,
 }
 
@@ -195,21 +195,21 @@ impl Latency {
     }
 }
 
-/// The figures of one run.
+/// Statistics of one run.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Summary {
-    /// How long was measured, the warm-up left out.
+    /// Measured duration, excluding the warm-up.
     pub seconds: f64,
     /// Writes, if any succeeded.
     pub put: Option<Latency>,
     /// Reads, if any succeeded.
     pub get: Option<Latency>,
-    /// Failed attempts by kind; they are no operations.
+    /// Failed requests by kind. They do not count as operations.
     pub errors: BTreeMap<String, u64>,
 }
 
 impl Summary {
-    /// The figures of one kind of operation.
+    /// Returns the statistics of one kind of operation.
     pub fn of(&self, op: Op) -> Option<&Latency> {
         match op {
             Op::Put => self.put.as_ref(),
@@ -217,20 +217,21 @@ impl Summary {
         }
     }
 
-    /// All operations together.
+    /// Returns the number of successful operations.
     pub fn operations(&self) -> u64 {
         self.put.iter().chain(&self.get).map(|latency| latency.operations).sum()
     }
 
-    /// All failed attempts together.
+    /// Returns the number of failed requests.
     pub fn failures(&self) -> u64 {
         self.errors.values().sum()
     }
 }
 
-/// The longest stretch without a success that ends after `event`; the end of the run ends the last one.
+/// Returns the longest interval without a successful request, among the intervals that end after `event`.
 ///
-/// `moments` are in order. The stretch in which the event falls begins at the last success before it.
+/// The first interval starts at the last success before `event`, and the last interval ends at `end`. `timings` must be
+/// sorted.
 pub fn longest_gap(moments: &[Moment], event: Instant, end: Instant) -> Duration {
     let before = moments.partition_point(|moment| moment.done <= event);
     let mut last = if before > 0 { moments[before - 1].done } else { event };
@@ -242,7 +243,7 @@ pub fn longest_gap(moments: &[Moment], event: Instant, end: Instant) -> Duration
     longest
 }
 
-/// A quantile of the latencies of what was answered from `from` to `until`; zero if nothing was.
+/// Returns a latency quantile of the requests that completed in `from..until`, or zero if there are none.
 pub fn quantile(moments: &[Moment], from: Instant, until: Instant, quantile: f64) -> Duration {
     let answered = moments.iter().filter(|moment| moment.done >= from && moment.done < until);
     let mut latencies: Vec<Duration> = answered.map(|moment| moment.done.duration_since(moment.asked)).collect();
@@ -251,7 +252,7 @@ pub fn quantile(moments: &[Moment], from: Instant, until: Instant, quantile: f64
     latencies.get(rank.saturating_sub(1)).copied().unwrap_or_default()
 }
 
-/// The longest that anybody waited for an answer which was awaited at some time from `from` to `until`.
+/// Returns the maximum latency of the requests that were in flight at any time in `from..=until`.
 pub fn longest_wait(moments: &[Moment], from: Instant, until: Instant) -> Duration {
     let awaited = moments.iter().filter(|moment| moment.done >= from && moment.asked <= until);
     awaited.map(|moment| moment.done.duration_since(moment.asked)).max().unwrap_or_default()

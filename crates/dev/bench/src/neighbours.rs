@@ -1,7 +1,7 @@
-//! `scatter-bench neighbours`: the latency of a small steady client beside a client that asks for too much.
+//! `scatter-bench neighbours`: measures the latency of a small steady client beside a noisy neighbour.
 //!
-//! Each case gets a new cluster with default settings. Both clients use its one gateway, without authentication, so
-//! the gateway cannot tell them apart.
+//! Each case gets a new cluster with default settings. Both clients use the same gateway without authentication, so the
+//! gateway cannot distinguish them.
 
 mod connection;
 mod loads;
@@ -21,7 +21,7 @@ use crate::{interrupt, probe, process};
 use connection::Connection;
 use loads::Neighbour;
 
-/// The name of its part of the document.
+/// Name of the generated section in the benchmarks page.
 pub const PART: &str = "neighbours";
 
 /// The steady client's pause after each reply.
@@ -36,10 +36,10 @@ pub struct NeighbourOptions {
     /// How long the steady client runs alone, and then beside the neighbour.
     #[arg(long, default_value = "10s", value_parser = parse_duration)]
     pub duration: Duration,
-    /// The folder with Scatter's binaries [default: that of this program].
+    /// Directory with Scatter's binaries [default: the directory of this program].
     #[arg(long)]
     pub binaries: Option<PathBuf>,
-    /// Where the table goes.
+    /// Output options.
     #[command(flatten)]
     pub tables: TableOptions,
 }
@@ -65,7 +65,7 @@ fn row(cluster: &Cluster, neighbour: Neighbour, duration: Duration) -> Result<St
     let gateway = cluster.gateway.as_ref().ok_or("there is no gateway")?;
     let own = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     own.block_on(neighbour.prepare(gateway.endpoint))?;
-    // This run lets flushes and compactions of the prepared values end.
+    // This unmeasured run gives flushes and compactions of the prepared values time to finish.
     own.block_on(steady(gateway.endpoint, duration / 2))?;
     let (alone, failed_alone) = own.block_on(steady(gateway.endpoint, duration))?;
     let ballots = || highest(cluster, "scatter_ballots_total")?.ok_or(Failure::from("no node counts ballots"));
@@ -107,7 +107,7 @@ async fn steady(gateway: SocketAddr, duration: Duration) -> Result<(f64, usize),
     Ok((p99.as_secs_f64() * 1e3, failed))
 }
 
-/// The highest value of a metric among the nodes, or `None` if their release lacks it.
+/// Returns the highest value of a metric among the nodes, or `None` if no node exports the metric.
 fn highest(cluster: &Cluster, name: &str) -> Result<Option<f64>, Failure> {
     let mut values = Vec::new();
     for node in cluster.endpoints() {

@@ -1,4 +1,4 @@
-//! An operator at the admin program: sees the ring, gives orders to groups.
+//! A client of the admin API that reads the ring and runs admin operations on groups.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -8,62 +8,62 @@ use serde_json::{Value, json};
 use crate::interrupt::{self, Interrupted};
 use crate::probe;
 
-/// How long an order may take: longer than the admin program waits for it.
+/// Request timeout. It exceeds the admin server's own timeout for an operation.
 const ORDER_LIMIT: Duration = Duration::from_secs(90);
-/// How long the ring may take to be as it shall be.
+/// Time limit for the ring to become stable.
 const SETTLE_LIMIT: Duration = Duration::from_secs(120);
-/// How long an order that found its group busy is repeated.
+/// Time limit for retrying an operation on a busy group.
 const REPEAT_LIMIT: Duration = Duration::from_secs(30);
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
-/// So many beginnings of positions there are, eight bytes each.
+/// Number of distinct 8-byte position prefixes.
 const AROUND: u128 = 1 << 64;
 
-/// Why something could not be ordered.
+/// A failure of an admin request.
 #[derive(Debug, thiserror::Error)]
 pub enum OrderError {
-    /// The admin program was not reached.
+    /// The admin server is unreachable.
     #[error("the admin program: {0}")]
     Io(#[from] std::io::Error),
-    /// The order was not carried out.
+    /// The admin server returned an error.
     #[error("{what}: status {status}: {text}")]
     Refused {
-        /// The order.
+        /// Description of the request.
         what: String,
         /// The HTTP status.
         status: u16,
-        /// What was said.
+        /// Start of the response body.
         text: String,
     },
-    /// The ring does not become what it should.
+    /// The ring did not become stable in time.
     #[error("the ring has not come to rest with {wanted} groups in time: {found}")]
     Unsettled {
-        /// How many groups there should be.
+        /// Expected number of groups.
         wanted: usize,
-        /// What there is.
+        /// Description of the last observed state.
         found: String,
     },
-    /// The user asked the program to end.
+    /// SIGINT or SIGTERM was received.
     #[error(transparent)]
     Interrupted(#[from] Interrupted),
 }
 
-/// One group as the ring shows it.
+/// A group as reported by `/v1/ring`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Group {
-    /// Its id.
+    /// Group ID.
     pub id: String,
-    /// Where its range begins, and where it ends; past the last position it goes on from the first.
+    /// Start and end of the key range, as 8-byte prefixes. If the range wraps around, 2^64 is added to the end.
     pub span: (u128, u128),
-    /// The id of the node that leads it; empty if nobody does.
+    /// Node ID of the leader. Empty if the group has no leader.
     pub leader: String,
-    /// The ids of its members.
+    /// Node IDs of the members.
     pub members: Vec<String>,
 }
 
-/// An operator at one admin program.
+/// A client of one admin server.
 #[derive(Clone, Copy, Debug)]
 pub struct Operator {
-    /// Where the admin program serves.
+    /// HTTP address of the admin server.
     pub admin: SocketAddr,
 }
 
@@ -73,7 +73,8 @@ impl Operator {
         judged("the ring", status, &body)
     }
 
-    /// Waits until the ring is whole and at rest with `count` groups; gives them in ring order.
+    /// Waits until the ring has `count` groups with leaders, no pending operation and no problems. Returns the groups
+    /// in ring order.
     pub fn settled(&self, count: usize) -> Result<Vec<Group>, OrderError> {
         let patience = Instant::now() + SETTLE_LIMIT;
         loop {
@@ -93,19 +94,19 @@ impl Operator {
         }
     }
 
-    /// Gives an order and waits until it is carried out.
+    /// Runs an admin operation on `group` and waits for it to complete.
     pub fn order(&self, group: &Group, what: &str, body: &Value) -> Result<Value, OrderError> {
         let path = format!("/v1/groups/{}/{what}", group.id);
         let (status, answer) = probe::post(self.admin, &path, &body.to_string(), ORDER_LIMIT)?;
         judged(&format!("{what} of {} with {body}", group.id), status, &answer)
     }
 
-    /// The same, again and again while it is refused for now.
+    /// Runs an admin operation, and retries after temporary errors.
     fn insist(&self, group: &Group, what: &str, body: &Value) -> Result<Value, OrderError> {
         let patience = Instant::now() + REPEAT_LIMIT;
         loop {
             match self.order(group, what, body) {
-                // Not found: the node that knows it was too slow to be in the picture.
+                // A 404 is temporary if the group's node replied too late for the admin server's cluster view.
                 Err(OrderError::Refused { status: 404 | 409 | 503, .. }) if Instant::now() < patience => {
                     interrupt::sleep(LOOK_AGAIN)?;
                 }
@@ -114,13 +115,14 @@ impl Operator {
         }
     }
 
-    /// Makes one group into `count` of the same size, led by `nodes` in turn (the first of them by the first node, and so on,
-    /// in so many runs of neighbours as there are nodes).
+    /// Splits a single group into `count` groups of equal size. Each of `nodes` leads an equal share of adjacent
+    /// groups.
     pub fn split_evenly(&self, count: usize, nodes: &[String]) -> Result<(), OrderError> {
         let runs = nodes.len().min(count);
         let boundary = |part: usize, parts: usize| AROUND * part as u128 / parts as u128;
         let starts: Vec<u128> = (0..count).map(|part| boundary(part, count)).collect();
-        // First as many as there are leaders: whoever splits off is led where it came from.
+        // First create one group per node and place the leaders. A child of a later split is led by the same node as
+        // its parent.
         let firsts: Vec<u128> = (0..runs).map(|run| starts[run * count / runs]).collect();
         self.split_at(&firsts)?;
         for (group, node) in self.settled(runs)?.iter().zip(nodes) {
@@ -131,7 +133,7 @@ impl Operator {
         self.split_at(&starts)
     }
 
-    /// Splits until groups begin at all of `starts`, in halves.
+    /// Bisects groups until a group begins at each of `starts`.
     fn split_at(&self, starts: &[u128]) -> Result<(), OrderError> {
         let mut told = Instant::now();
         let mut groups = self.settled(self.count()?)?;
@@ -185,7 +187,7 @@ impl Group {
     }
 }
 
-/// The position that begins with these eight bytes, without zeroes at its end: such are no boundaries.
+/// Formats an 8-byte prefix as a position. Trailing zero bytes are removed, because a boundary must not end in one.
 fn position(number: u128) -> String {
     let digits = format!("{:016x}", number % AROUND);
     let mut digits = digits.as_str();

@@ -1,4 +1,4 @@
-//! The command line.
+//! Command-line options of the subcommands, and their validation.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
@@ -13,125 +13,125 @@ use crate::groups::{self, Part};
 use crate::load::{Length, Plan, Target};
 use crate::workload::{KEYS_LIMIT, Op, Workload};
 
-/// Loads Scatter, etcd and a bare HTTP server alike, and tells how they compare.
+/// Benchmarks Scatter against etcd and a bare HTTP server.
 #[derive(Parser, Debug)]
 #[command(name = "scatter-bench", version)]
 pub struct Options {
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// What the program can do.
+/// The subcommands.
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Load servers that run already, once.
+    /// Run one load against servers that are already running.
     Load(LoadOptions),
-    /// Start the systems, measure them in interleaved rounds, write the tables, end them.
+    /// Start the systems and compare them in interleaved rounds.
     Compare(CompareOptions),
-    /// Start a system, lose its leader under writes, tell how long nobody could write.
+    /// Measure how long writes are unavailable after the leader fails.
     Gap(GapOptions),
-    /// Start Scatter and measure what groups cost and how they split, merge and replace their dead.
+    /// Measure the cost of groups, splits, merges and the replacement of a dead member.
     Groups(GroupsOptions),
-    /// Start etcd and Scatter and measure pages of keys; then one long scan beside single keys.
+    /// Compare scan pages with etcd, and measure the effect of one long scan on other requests.
     Scans(ScansOptions),
-    /// Fill etcd and Scatter with more than their caches hold, and measure them in turn.
+    /// Compare Scatter and etcd with data sets larger than their caches.
     Full(FullOptions),
-    /// Start Scatter with each part of its security, and measure what that costs.
+    /// Measure the cost of TLS and authentication.
     Security(SecurityOptions),
     /// Add nodes under a CPU quota to a saturated cluster, and measure how its throughput grows. Needs root.
     Scale(crate::scale::ScaleOptions),
-    /// Measure a small steady client beside clients that ask for too much.
+    /// Measure the latency of a small steady client beside noisy neighbours.
     Neighbours(crate::neighbours::NeighbourOptions),
-    /// Serve keys from memory over bare HTTP, as the floor that nothing can be under.
+    /// Serve an in-memory map over HTTP, as a baseline for the cost of HTTP alone.
     Floor {
-        /// Where to listen.
+        /// Address to listen on.
         #[arg(long, default_value = "127.0.0.1:7200")]
         listen: SocketAddr,
     },
 }
 
-/// Where tables go beside the standard output.
+/// Output options for the result tables.
 #[derive(Args, Debug)]
 pub struct TableOptions {
-    /// Put the tables into their part of this Markdown file.
+    /// Also write the tables to their section of this Markdown file.
     #[arg(long)]
     write: Option<PathBuf>,
-    /// The command that the tables name as their maker [default: this one].
+    /// Command to record with the tables [default: this command line].
     #[arg(long)]
     made_by: Option<String>,
 }
 
 impl TableOptions {
-    /// The command that they name.
+    /// Returns the command to record with the tables.
     pub fn maker(&self) -> String {
         self.made_by.clone().unwrap_or_else(command_line)
     }
 
-    /// The Markdown file that takes them, if any.
+    /// Returns the path given by `--write`.
     pub fn document(&self) -> Option<&std::path::Path> {
         self.write.as_deref()
     }
 
-    /// Prints them, and puts them into this part of the file.
+    /// Prints `text`. With `--write`, also replaces the section `part` of the document.
     pub fn publish(&self, part: &str, text: &str) -> Result<(), Box<dyn std::error::Error>> {
         std::io::Write::write_all(&mut std::io::stdout().lock(), text.as_bytes())?;
         Ok(self.write.iter().try_for_each(|path| crate::machine::rewrite(path, part, text))?)
     }
 }
 
-/// Scans.
+/// The options of `scans`.
 #[derive(Args, Debug)]
 pub struct ScansOptions {
-    /// How often the pages of both systems are measured in turn; 0 leaves them out.
+    /// Number of rounds of the page benchmark; 0 skips it.
     #[arg(long, default_value_t = 5)]
     pub rounds: usize,
-    /// How long each run is measured.
+    /// Measured duration of each run.
     #[arg(long, default_value = "2s", value_parser = parse_duration)]
     pub duration: Duration,
-    /// How many connections ask for pages.
+    /// Number of connections that request pages.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub connections: u16,
-    /// How many keys the long scan lists; 0 leaves it out.
+    /// Number of keys in the long scan; 0 skips it.
     #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(0..=KEYS_LIMIT))]
     pub keys: u64,
-    /// etcd's server.
+    /// Path of the etcd binary.
     #[arg(long, default_value = "etcd")]
     pub etcd: PathBuf,
-    /// Where the tables go.
+    /// Output options.
     #[command(flatten)]
     pub tables: TableOptions,
 }
 
-/// Full stores.
+/// The options of `full`.
 #[derive(Args, Debug)]
 #[command(args_override_self = true)]
 pub struct FullOptions {
-    /// How many keys.
+    /// Number of keys.
     #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(1..=KEYS_LIMIT))]
     pub keys: u64,
-    /// How large each value is.
+    /// Size of each value, in bytes.
     #[arg(long, default_value_t = 256)]
     pub value_bytes: usize,
-    /// How often each case is measured.
+    /// Number of times that each case is measured.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
     pub rounds: u64,
-    /// How long each run is measured.
+    /// Measured duration of each run.
     #[arg(long, default_value = "10s", value_parser = parse_duration)]
     pub duration: Duration,
-    /// How long Scatter is overwritten in the end.
+    /// Duration of the final sustained write load on Scatter.
     #[arg(long, default_value = "5m", value_parser = parse_duration)]
     pub steady: Duration,
-    /// Measure one system after the other, where the machine's memory does not hold both.
+    /// Run only one system at a time, for hosts without enough memory for both.
     #[arg(long)]
     pub apart: bool,
-    /// The memory of each of Scatter's nodes [default: an equal share of the machine's for each server].
+    /// Memory budget of each Scatter node [default: the host's memory divided by the number of servers].
     #[arg(long, value_parser = clap::value_parser!(u64).range(256..=1 << 24))]
     pub memory_mib: Option<u64>,
-    /// etcd's server.
+    /// Path of the etcd binary.
     #[arg(long, default_value = "etcd")]
     pub etcd: PathBuf,
-    /// Where the tables go.
+    /// Output options.
     #[command(flatten)]
     pub tables: TableOptions,
 }
@@ -139,60 +139,60 @@ pub struct FullOptions {
 /// The options of `security`.
 #[derive(Args, Debug)]
 pub struct SecurityOptions {
-    /// How often the cases are measured in turn.
+    /// Number of times that each case is measured.
     #[arg(long, default_value_t = 7)]
     pub rounds: usize,
-    /// How long each run is measured.
+    /// Measured duration of each run.
     #[arg(long, default_value = "1s", value_parser = parse_duration)]
     pub duration: Duration,
     /// A folder with the programs of an earlier commit, and named after it, which are measured beside these; may be repeated.
     #[arg(long)]
     pub before: Vec<PathBuf>,
-    /// Where the tables go.
+    /// Output options.
     #[command(flatten)]
     pub tables: TableOptions,
 }
 
-/// A single run.
+/// The options of `load`.
 #[derive(Args, Debug)]
 pub struct LoadOptions {
-    /// Whom to load: `http://host:port` or `etcd://host:port`, several with commas, all of one kind.
+    /// Comma-separated servers, either all `http://host:port` or all `etcd://host:port`.
     #[arg(long, value_delimiter = ',', required = true)]
     pub url: Vec<String>,
-    /// How many connections, each with one request under way at a time.
+    /// Number of connections. Each has one request in flight at a time.
     #[arg(long, short = 'c', default_value_t = 64)]
     pub connections: usize,
-    /// How many threads generate load.
+    /// Number of load generator threads.
     #[arg(long, default_value_t = 1)]
     pub threads: usize,
-    /// How many HTTP/2 connections to each etcd node.
+    /// HTTP/2 connections per etcd node.
     #[arg(long, default_value_t = 1)]
     pub channels: usize,
-    /// How long is measured.
+    /// Measured duration.
     #[arg(long, default_value = "10s", value_parser = parse_duration)]
     pub duration: Duration,
-    /// How long load runs before it is measured.
+    /// Duration of the unmeasured load before each run.
     #[arg(long, default_value = "1s", value_parser = parse_duration)]
     pub warm_up: Duration,
-    /// How many different keys.
+    /// Number of keys.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=KEYS_LIMIT))]
     pub keys: u64,
-    /// How large each value is.
+    /// Size of each value, in bytes.
     #[arg(long, default_value_t = 256)]
     pub value_bytes: usize,
-    /// How many of a hundred operations are writes.
+    /// Percentage of operations that are writes.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u8).range(0..=100))]
     pub put_percent: u8,
-    /// Write every key once instead, as a preparation for reads.
+    /// Write every key once instead of running a timed load. Use this before measuring reads.
     #[arg(long)]
     pub fill: bool,
-    /// Write them in batches before the run, through the peer port of a Scatter cluster that is named `bench`.
+    /// Write all keys in batches before the run. Needs the peer port of a Scatter cluster named `bench`.
     #[arg(long)]
     pub fill_first: bool,
-    /// How long to wait for an answer.
+    /// Request timeout.
     #[arg(long, default_value = "5s", value_parser = parse_duration)]
     pub deadline: Duration,
-    /// A server process whose processor time is counted; may be repeated.
+    /// ID of a server process whose CPU time is measured; may be repeated.
     #[arg(long)]
     pub pid: Vec<u32>,
     /// Print JSON.
@@ -200,150 +200,150 @@ pub struct LoadOptions {
     pub json: bool,
 }
 
-/// A comparison.
+/// The options of `compare`.
 #[derive(Args, Debug)]
 #[command(args_override_self = true)]
 pub struct CompareOptions {
-    /// Which systems.
+    /// Systems to measure.
     #[arg(long, value_delimiter = ',', default_values = ["etcd", "scatter", "scatter-lease", "floor"])]
     pub systems: Vec<System>,
-    /// Which operations.
+    /// Operations to measure.
     #[arg(long, value_delimiter = ',', default_values = ["put", "get"])]
     pub operations: Vec<Op>,
-    /// How often everything is measured.
+    /// Number of times that each case is measured.
     #[arg(long, default_value_t = 3)]
     pub rounds: usize,
-    /// The numbers of connections; 256 is another useful one.
+    /// Connection counts to measure.
     #[arg(long, short = 'c', value_delimiter = ',', default_values = ["64", "1"])]
     pub connections: Vec<usize>,
-    /// How long each run is measured.
+    /// Measured duration of each run.
     #[arg(long, default_value = "5s", value_parser = parse_duration)]
     pub duration: Duration,
-    /// How long load runs before it is measured.
+    /// Duration of the unmeasured load before each run.
     #[arg(long, default_value = "1s", value_parser = parse_duration)]
     pub warm_up: Duration,
-    /// How many different keys.
+    /// Number of keys.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=KEYS_LIMIT))]
     pub keys: u64,
-    /// How large each value is.
+    /// Size of each value, in bytes.
     #[arg(long, default_value_t = 256)]
     pub value_bytes: usize,
-    /// How long to wait for an answer.
+    /// Request timeout.
     #[arg(long, default_value = "5s", value_parser = parse_duration)]
     pub deadline: Duration,
-    /// How many threads generate load.
+    /// Number of load generator threads.
     #[arg(long, default_value_t = 1)]
     pub threads: usize,
-    /// How many HTTP/2 connections to each etcd node.
+    /// HTTP/2 connections per etcd node.
     #[arg(long, default_value_t = 1)]
     pub channels: usize,
-    /// How often each way of losing the leader is tried at the end; zero for not at all.
+    /// Number of failovers for each kind of leader failure; 0 skips them.
     #[arg(long, default_value_t = 0)]
     pub gap_trials: usize,
-    /// Write everything as JSON to this file.
+    /// Write the full results to this JSON file.
     #[arg(long)]
     pub json: Option<PathBuf>,
-    /// Where the tables go.
+    /// Output options.
     #[command(flatten)]
     pub tables: TableOptions,
-    /// etcd's server.
+    /// Path of the etcd binary.
     #[arg(long, default_value = "etcd")]
     pub etcd: PathBuf,
-    /// The folder with Scatter's binaries [default: that of this program].
+    /// Directory with Scatter's binaries [default: the directory of this program].
     #[arg(long)]
     pub binaries: Option<PathBuf>,
-    /// Where data and logs go, in a folder of their own [default: beside this program].
+    /// Parent directory for temporary data and logs [default: the directory of this program].
     #[arg(long)]
     pub work: Option<PathBuf>,
 }
 
-/// What groups cost, and how they move.
+/// The options of `groups`.
 #[derive(Args, Debug)]
 #[command(args_override_self = true)]
 pub struct GroupsOptions {
-    /// What is measured.
+    /// Parts to run.
     #[arg(long, value_delimiter = ',', default_values = ["idle", "many", "moves", "replace", "watch"])]
     pub parts: Vec<Part>,
-    /// How many idle groups.
+    /// Number of groups in the `idle` part.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(2..=10_000))]
     pub idle_groups: u64,
-    /// How many groups are measured against one.
+    /// Number of groups in the `many` part.
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u64).range(2..=10_000))]
     pub many_groups: u64,
-    /// By how many connections many and one are loaded.
+    /// Connection counts in the `many` part.
     #[arg(long, value_delimiter = ',', default_values_t = [64, 1_024])]
     pub connections: Vec<usize>,
-    /// A setting of the nodes beside their defaults, as key=value; may be repeated.
+    /// An additional node setting; may be repeated.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub set: Vec<String>,
-    /// How often many and one are measured in turn.
+    /// Number of rounds in the `many` part.
     #[arg(long, default_value_t = 3)]
     pub rounds: usize,
-    /// How long each run is measured.
+    /// Measured duration of each run.
     #[arg(long, default_value = "5s", value_parser = parse_duration)]
     pub duration: Duration,
-    /// How often a group is split and merged.
+    /// Number of split and merge cycles.
     #[arg(long, default_value_t = 100)]
     pub trials: usize,
-    /// How many MiB a group holds that is split, merged or copied.
+    /// Size of the group that is split, merged or copied, in MiB.
     #[arg(long, default_value_t = 1_024, value_parser = clap::value_parser!(u64).range(1..=65_536))]
     pub data_mib: u64,
-    /// How long a member is dead before it is replaced.
+    /// Time after which a dead member is replaced.
     #[arg(long, default_value = "10s", value_parser = parse_duration)]
     pub replace_after: Duration,
-    /// Write everything as JSON to this file.
+    /// Write the full results to this JSON file.
     #[arg(long)]
     pub json: Option<PathBuf>,
-    /// Where the tables go.
+    /// Output options.
     #[command(flatten)]
     pub tables: TableOptions,
-    /// The folder with Scatter's binaries [default: that of this program].
+    /// Directory with Scatter's binaries [default: the directory of this program].
     #[arg(long)]
     pub binaries: Option<PathBuf>,
-    /// Where data and logs go, in a folder of their own [default: beside this program].
+    /// Parent directory for temporary data and logs [default: the directory of this program].
     #[arg(long)]
     pub work: Option<PathBuf>,
 }
 
-/// Losses of the leader.
+/// The options of `gap`.
 #[derive(Args, Debug)]
 pub struct GapOptions {
-    /// Which systems.
+    /// Systems to measure.
     #[arg(long, value_delimiter = ',', default_values = ["etcd", "scatter"])]
     pub systems: Vec<System>,
-    /// How the leader is lost.
+    /// Signals to send to the leader.
     #[arg(long, value_delimiter = ',', ignore_case = true, default_values = ["KILL", "STOP"])]
     pub signal: Vec<Loss>,
-    /// How often each.
+    /// Number of failovers for each system and signal.
     #[arg(long, default_value_t = 5)]
     pub trials: usize,
     /// Print JSON.
     #[arg(long)]
     pub json: bool,
-    /// etcd's server.
+    /// Path of the etcd binary.
     #[arg(long, default_value = "etcd")]
     pub etcd: PathBuf,
-    /// The folder with Scatter's binaries [default: that of this program].
+    /// Directory with Scatter's binaries [default: the directory of this program].
     #[arg(long)]
     pub binaries: Option<PathBuf>,
-    /// Where data and logs go, in a folder of their own [default: beside this program].
+    /// Parent directory for temporary data and logs [default: the directory of this program].
     #[arg(long)]
     pub work: Option<PathBuf>,
 }
 
-/// Why options do not make sense.
+/// An invalid option.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OptionError {
-    /// A URL of another kind.
+    /// A URL is malformed, or its scheme differs from that of the other URLs.
     #[error("--url {0}: write http://host:port or etcd://host:port, all of one kind")]
     Url(String),
-    /// A number that must not be zero.
+    /// The named option must not be zero.
     #[error("--{0} must be at least 1")]
     Zero(&'static str),
 }
 
 impl LoadOptions {
-    /// The run that is asked for.
+    /// Converts the options to a load plan.
     pub fn plan(&self) -> Result<Plan, OptionError> {
         Ok(Plan {
             target: target(&self.url, self.channels)?,
@@ -363,7 +363,7 @@ impl LoadOptions {
 }
 
 impl CompareOptions {
-    /// The comparison that is asked for.
+    /// Validates the options and converts them to settings.
     pub fn settings(&self) -> Result<Settings, OptionError> {
         if self.rounds == 0 {
             return Err(OptionError::Zero("rounds"));
@@ -389,7 +389,7 @@ impl CompareOptions {
 }
 
 impl GroupsOptions {
-    /// What is asked for.
+    /// Validates the options and converts them to settings.
     pub fn settings(&self) -> Result<groups::Settings, OptionError> {
         if self.rounds == 0 {
             return Err(OptionError::Zero("rounds"));
@@ -415,13 +415,13 @@ impl GroupsOptions {
     }
 }
 
-/// The same without repeats.
+/// Removes duplicates and keeps the order.
 fn each_once<T: Copy + PartialEq>(named: &[T]) -> Vec<T> {
     let first = |(index, item): &(usize, &T)| !named[..*index].contains(item);
     named.iter().enumerate().filter(first).map(|(_, item)| *item).collect()
 }
 
-/// The load of a comparison in one sentence.
+/// Describes the load of a comparison in one sentence.
 pub fn describe(settings: &Settings) -> String {
     format!(
         "closed loop, {}-byte values, {} keys chosen evenly, {} rounds of {} s each after {} s of warm-up.",
@@ -433,7 +433,7 @@ pub fn describe(settings: &Settings) -> String {
     )
 }
 
-/// The command line as it was typed, but for the folder of the program.
+/// Returns the command line without the program's directory.
 fn command_line() -> String {
     let arguments = std::env::args().skip(1);
     std::iter::once("scatter-bench".to_owned()).chain(arguments).collect::<Vec<_>>().join(" ")

@@ -1,4 +1,4 @@
-//! Single questions over HTTP, for readiness and status; not for load.
+//! Blocking one-off HTTP requests, for readiness checks, status and metrics.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -6,20 +6,20 @@ use std::time::Duration;
 
 use crate::response::parse_head;
 
-/// The largest answer read, in bytes: the ring of some thousand groups.
+/// Maximum response size, in bytes. This is enough for `/v1/ring` with several thousand groups.
 const ANSWER_LIMIT: u64 = 64 << 20;
 
-/// Asks for `path` once, on a connection of its own; gives the status and the body.
+/// Sends a GET on a new connection. Returns the status and the body.
 pub fn get(endpoint: SocketAddr, path: &str, limit: Duration) -> io::Result<(u16, Vec<u8>)> {
     ask(endpoint, "GET", path, "", limit)
 }
 
-/// Sends `body` to `path` once, likewise.
+/// Sends a POST on a new connection. Returns the status and the body.
 pub fn post(endpoint: SocketAddr, path: &str, body: &str, limit: Duration) -> io::Result<(u16, Vec<u8>)> {
     ask(endpoint, "POST", path, body, limit)
 }
 
-/// Puts `body` at `path` once, likewise.
+/// Sends a PUT on a new connection. Returns the status and the body.
 pub fn put(endpoint: SocketAddr, path: &str, body: &str, limit: Duration) -> io::Result<(u16, Vec<u8>)> {
     ask(endpoint, "PUT", path, body, limit)
 }

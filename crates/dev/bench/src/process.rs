@@ -1,4 +1,4 @@
-//! Server processes that this program starts, measures and ends; never any other.
+//! Starts and stops server processes, and reads their resource usage. Only child processes are ever signalled.
 
 use std::fs::File;
 use std::io;
@@ -7,24 +7,24 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-/// How long a server may take to end when asked.
+/// Time between SIGTERM and SIGKILL.
 const END_LIMIT: Duration = Duration::from_secs(5);
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
 
-/// A signal this program sends.
+/// A signal for a server process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Signal {
-    /// Ends the process at once.
+    /// SIGKILL.
     Kill,
-    /// Stops it where it stands, as a lost host seems to its peers.
+    /// SIGSTOP. To its peers, a stopped process looks like a failed host.
     Stop,
-    /// Lets a stopped process go on.
+    /// SIGCONT.
     Continue,
-    /// Asks it to end.
+    /// SIGTERM.
     Terminate,
 }
 
-/// A server process; ended when dropped.
+/// A server process that is terminated on drop.
 pub struct Server {
     name: String,
     child: Child,
@@ -32,13 +32,14 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts `command` with its output in `log` (appended). The process ends with this one, however this one ends.
+    /// Starts `command` and appends its output to `log`.
     ///
-    /// Must be called on the main thread: the kernel ties the child to the thread that started it.
+    /// The kernel kills the child when the calling thread exits, even after a crash. That thread must therefore outlive
+    /// the server.
     pub fn start(name: &str, mut command: Command, log: &Path) -> io::Result<Self> {
         let output = File::options().create(true).append(true).open(log)?;
         command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
-        // A group of its own, so that Ctrl-C at the terminal reaches only this program, which then ends it in order.
+        // With a separate process group, Ctrl-C reaches only this program, which then shuts the server down cleanly.
         command.process_group(0);
         let me = std::process::id();
         // SAFETY: between fork and exec only two async-signal-safe calls are made, and no memory is allocated.
@@ -47,7 +48,7 @@ impl Server {
                 if libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) != 0 {
                     return Err(io::Error::last_os_error());
                 }
-                // The parent may have ended before the call above took effect.
+                // The parent may have exited before `prctl` took effect.
                 if libc::getppid() as u32 != me {
                     return Err(io::ErrorKind::NotConnected.into());
                 }
@@ -57,22 +58,22 @@ impl Server {
         Ok(Self { name: name.to_owned(), child: command.spawn()?, log: log.to_owned() })
     }
 
-    /// What it is called in reports.
+    /// Returns the server's name in reports.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Its process id.
+    /// Returns the process ID.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// How it ended, if it has.
+    /// Returns the exit status, or `None` if the process is still running.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().ok().flatten()
     }
 
-    /// The end of what it has written, for error messages.
+    /// Returns the last lines of the server's log, for error messages.
     pub fn last_words(&self) -> String {
         let text = std::fs::read(&self.log).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
@@ -89,11 +90,11 @@ impl Server {
             Signal::Terminate => libc::SIGTERM,
         };
         let pid = libc::pid_t::try_from(self.pid()).map_err(io::Error::other)?;
-        // SAFETY: kill takes two numbers. The pid is that of a child not yet waited for, so it cannot be another's.
+        // SAFETY: `kill` takes no pointers. The child has not been reaped, so its pid cannot have been reused.
         if unsafe { libc::kill(pid, number) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
     }
 
-    /// Kills it at once and waits for its end.
+    /// Kills the process and waits for it to exit.
     pub fn kill(&mut self) -> io::Result<()> {
         if self.ended().is_none() {
             self.signal(Signal::Kill)?;
@@ -127,11 +128,12 @@ impl Drop for Server {
     }
 }
 
-/// User and system time a process has used since it began, its finished threads included.
+/// Returns the user and system CPU time of a process, including threads that have exited.
 pub fn cpu_time(pid: u32) -> io::Result<Duration> {
     let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
     let pid = libc::pid_t::try_from(pid).map_err(io::Error::other)?;
-    // SAFETY: both calls fill in what they are pointed to. The clock counts nanoseconds, where /proc has hundredths of a second.
+    // SAFETY: both calls write only to the given variables. This clock has nanosecond resolution, whereas /proc has 10
+    // ms.
     let failed = unsafe {
         libc::clock_getcpuclockid(pid, &raw mut clock) != 0 || libc::clock_gettime(clock, &raw mut time) != 0
     };
@@ -141,12 +143,12 @@ pub fn cpu_time(pid: u32) -> io::Result<Duration> {
     Ok(Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0)))
 }
 
-/// User and system time of several processes together.
+/// Returns the total CPU time of several processes.
 pub fn cpu_time_of(pids: &[u32]) -> io::Result<Duration> {
     pids.iter().map(|&pid| cpu_time(pid)).sum()
 }
 
-/// Processor time of a process's living threads, chosen by their names.
+/// Returns the CPU time of the live threads whose names satisfy `counts`.
 pub fn thread_time(pid: u32, counts: impl Fn(&str) -> bool) -> io::Result<Duration> {
     let time = |thread: PathBuf| {
         let read = |file| std::fs::read_to_string(thread.join(file)).ok();
@@ -156,7 +158,7 @@ pub fn thread_time(pid: u32, counts: impl Fn(&str) -> bool) -> io::Result<Durati
     Ok(std::fs::read_dir(format!("/proc/{pid}/task"))?.flatten().filter_map(|thread| time(thread.path())).sum())
 }
 
-/// Bytes that a process has had written to disks.
+/// Returns the bytes that a process has written to disk.
 pub fn written_bytes(pid: u32) -> io::Result<u64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/io"))?;
     let bytes = text.lines().find_map(|line| line.strip_prefix("write_bytes:")?.trim().parse().ok());
@@ -166,13 +168,13 @@ pub fn written_bytes(pid: u32) -> io::Result<u64> {
 /// Memory of a process, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Memory {
-    /// Resident at this moment.
+    /// Current resident set size.
     pub resident: u64,
-    /// The most that was ever resident.
+    /// Peak resident set size.
     pub peak: u64,
 }
 
-/// Looks at the memory of a process.
+/// Reads the memory usage of a process.
 pub fn memory(pid: u32) -> io::Result<Memory> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     memory_of(&status).ok_or_else(|| io::ErrorKind::InvalidData.into())

@@ -1,15 +1,15 @@
-//! The processors that a thread may run on. Threads and programs that it starts inherit them.
+//! CPU affinity of threads. New threads and child processes inherit the affinity.
 
 use std::io;
 
-/// Some of the machine's processors, by number.
+/// A set of CPU numbers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Processors(Vec<usize>);
 
 impl Processors {
-    /// Those of the calling thread.
+    /// Returns the CPUs on which the calling thread may run.
     pub fn own() -> io::Result<Self> {
-        // SAFETY: the set is an array of integers, for which zero is a value; the call writes no more than its size.
+        // SAFETY: the set is an array of integers, so all zeroes are valid. The call writes at most the given size.
         let (result, set) = unsafe {
             let mut set: libc::cpu_set_t = std::mem::zeroed();
             (libc::sched_getaffinity(0, size_of_val(&set), &raw mut set), set)
@@ -30,14 +30,14 @@ impl Processors {
         (!first.is_empty()).then(|| (Self(first.to_vec()), Self(second.to_vec())))
     }
 
-    /// Each by itself.
+    /// Returns one set for each single CPU.
     pub fn each(&self) -> impl Iterator<Item = Self> + '_ {
         self.0.iter().map(|number| Self(vec![*number]))
     }
 
-    /// Confines the calling thread to these.
+    /// Pins the calling thread to these CPUs.
     pub fn enter(&self) -> io::Result<()> {
-        // SAFETY: as in `own`, from whose set the numbers are.
+        // SAFETY: a zeroed set is valid. The numbers come from a `cpu_set_t`, so they are in range.
         let result = unsafe {
             let mut set: libc::cpu_set_t = std::mem::zeroed();
             self.0.iter().for_each(|number| libc::CPU_SET(*number, &mut set));

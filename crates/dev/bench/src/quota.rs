@@ -1,4 +1,4 @@
-//! CPU quotas through cgroups, version 1 or 2. They let one machine stand in for many small ones.
+//! CPU quotas through cgroups v1 or v2. They let one host emulate many small hosts.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -40,7 +40,7 @@ impl Quota {
         Ok(quota)
     }
 
-    /// Changes the quota, also while the server runs.
+    /// Changes the quota. The server may be running.
     pub fn set(&self, percent: u32) -> io::Result<()> {
         let (quota, period) = bandwidth(percent);
         let write =
@@ -63,7 +63,8 @@ impl Quota {
     /// Makes the process of `command` join the cgroup before its program starts.
     pub fn confine(&self, command: &mut Command) -> io::Result<()> {
         let mut members = File::options().write(true).open(self.folder.join("cgroup.procs"))?;
-        // SAFETY: between fork and exec the closure only calls write, and allocates nothing. "0" names the writer.
+        // SAFETY: between fork and exec the closure only calls write, and allocates nothing. "0" means the calling
+        // process.
         unsafe { command.pre_exec(move || members.write_all(b"0")) };
         Ok(())
     }
@@ -77,7 +78,7 @@ impl Drop for Quota {
     }
 }
 
-/// The quota and the period for a share of a core, in microseconds.
+/// Returns the cgroup quota and period for `percent` of a core, in microseconds.
 fn bandwidth(percent: u32) -> (u32, u32) {
     let quota = PERIOD_US * percent / 100;
     if quota >= MINIMUM_QUOTA_US {

@@ -1,4 +1,4 @@
-//! What a comparison found, and how it is told: medians over the rounds, ratios within a round, verdicts against bars.
+//! Results of `scatter-bench compare`, and their Markdown tables.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
@@ -11,15 +11,15 @@ use crate::machine::Facts;
 use crate::measure::Latency;
 use crate::workload::Op;
 
-/// The way a request takes into a system.
+/// The entry point of requests into a system.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Route {
-    /// Straight to the node that leads.
+    /// All connections go to the leader.
     Leader,
-    /// Straight to the nodes, workers dealt evenly.
+    /// Connections are spread evenly over all nodes.
     All,
-    /// Through the gateway.
+    /// All connections go to the gateway.
     Gateway,
 }
 
@@ -33,16 +33,16 @@ impl fmt::Display for Route {
     }
 }
 
-/// What one run measures.
+/// The parameters that identify a measurement.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Case {
-    /// How many connections, each a closed loop.
+    /// Number of connections, each running a closed loop.
     pub connections: usize,
-    /// Which operation.
+    /// The measured operation.
     pub op: Op,
-    /// Which system.
+    /// The measured system.
     pub system: System,
-    /// By which way.
+    /// The entry point of the requests.
     pub route: Route,
 }
 
@@ -61,18 +61,18 @@ impl fmt::Display for Case {
     }
 }
 
-/// One run's figures.
+/// Results of one run.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Run {
-    /// Which round, from zero.
+    /// Round number, starting at zero.
     pub round: usize,
-    /// What was measured.
+    /// The measured case.
     pub case: Case,
     /// Latencies and rate.
     pub latency: Latency,
     /// User and system time of all servers the requests passed through, in microseconds per operation.
     pub server_cpu_us: f64,
-    /// The generator's own, likewise.
+    /// CPU time of the load generator, in microseconds per operation.
     pub generator_cpu_us: f64,
     /// Failed attempts by kind.
     pub errors: BTreeMap<String, u64>,
@@ -100,43 +100,43 @@ impl fmt::Display for Run {
 /// Memory of one process, in bytes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MemoryFigure {
-    /// Whose.
+    /// The system that the process belongs to.
     pub system: System,
-    /// Which process.
+    /// Process name.
     pub process: String,
-    /// Resident before any load.
+    /// Resident set size before any load.
     pub idle_bytes: u64,
-    /// The most that was resident, under all the load.
+    /// Peak resident set size over all runs.
     pub peak_bytes: u64,
 }
 
-/// Everything that is told.
+/// The complete results of a comparison.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Report {
-    /// Where and when.
+    /// Command, commit and hardware.
     pub facts: Facts,
-    /// Each run.
+    /// All load runs.
     pub runs: Vec<Run>,
     /// Memory of each process.
     pub memory: Vec<MemoryFigure>,
-    /// Losses of the leader.
+    /// Failover measurements.
     pub gaps: Vec<GapTrial>,
 }
 
-/// Median and extremes of one figure over the rounds.
+/// Median and extremes of repeated measurements.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Spread {
     /// The median.
     pub median: f64,
-    /// The least.
+    /// The minimum.
     pub min: f64,
-    /// The greatest.
+    /// The maximum.
     pub max: f64,
     /// The 99th percentile.
     pub p99: f64,
 }
 
-/// The spread of `figures`; `None` if there are none.
+/// Summarises `figures`. Returns `None` if the input is empty.
 pub fn spread(figures: impl IntoIterator<Item = f64>) -> Option<Spread> {
     let mut figures: Vec<f64> = figures.into_iter().collect();
     figures.sort_by(f64::total_cmp);
@@ -144,7 +144,7 @@ pub fn spread(figures: impl IntoIterator<Item = f64>) -> Option<Spread> {
     let middle = figures.len() / 2;
     let median =
         if figures.len() % 2 == 1 { figures[middle] } else { f64::midpoint(figures[middle - 1], figures[middle]) };
-    // The lowest that 99 of 100 do not exceed.
+    // Nearest-rank percentile.
     let p99 = figures[(figures.len() * 99).div_ceil(100) - 1];
     Some(Spread { median, min, p99, max })
 }
@@ -409,7 +409,7 @@ fn case_table(runs: &[Run]) -> String {
     table.text()
 }
 
-/// The losses of the leader as a Markdown table.
+/// Renders the failover gaps as a Markdown table.
 pub fn gap_table(trials: &[GapTrial]) -> String {
     let mut groups: BTreeMap<(System, Loss), Vec<&GapTrial>> = BTreeMap::new();
     for trial in trials {
@@ -453,7 +453,7 @@ fn memory_table(figures: &[MemoryFigure]) -> String {
     table.text()
 }
 
-/// A Markdown table in the making.
+/// Builder of a Markdown table.
 pub(crate) struct Table {
     text: String,
 }
@@ -474,7 +474,7 @@ impl Table {
     }
 }
 
-/// A whole number with its thousands apart.
+/// Rounds a non-negative number and formats it with thousands separators.
 pub(crate) fn grouped(figure: f64) -> String {
     let digits = format!("{:.0}", figure.max(0.0));
     let mut text = String::new();
@@ -525,7 +525,7 @@ mod tests {
     #[test]
     fn ratios_are_taken_within_a_round_and_of_the_better_case() {
         let mut runs = Vec::new();
-        // The machine halves its speed each round; the ratio stays five.
+        // The host's speed halves in each round, but the ratio stays at five.
         for (round, speed) in [(0, 1.0), (1, 0.5), (2, 0.25)] {
             runs.push(run(round, System::Etcd, Route::Leader, Op::Put, 64, 10_000.0 * speed));
             runs.push(run(round, System::Etcd, Route::All, Op::Put, 64, 7_000.0 * speed));

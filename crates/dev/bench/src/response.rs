@@ -1,48 +1,48 @@
-//! Reads HTTP/1.1 responses: the least that a load generator must understand, and nothing it may trust.
+//! A minimal, strict parser of HTTP/1.1 responses.
 //!
-//! The body is counted and thrown away. Only responses with a `Content-Length` (or without a body by definition) are
-//! understood; anything else is refused, so that no answer is ever counted by mistake.
+//! Body bytes are counted and discarded. A response must have a `Content-Length`, or a status that forbids a body. Any
+//! other response is rejected, so that it cannot be miscounted as a success.
 
 /// The largest response head accepted, in bytes.
 pub const HEAD_LIMIT: usize = 16 * 1024;
 
-/// Why a response cannot be used.
+/// The reason why a response was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Malformed {
-    /// The first line is not that of HTTP/1.1 with a three-digit status.
+    /// The first line is not an HTTP/1.1 status line with a three-digit status.
     #[error("bad status line")]
     StatusLine,
     /// A header line without a colon, or with a bare carriage return.
     #[error("bad header line")]
     Header,
-    /// More than [`HEAD_LIMIT`] bytes without the end of the head.
+    /// The head exceeds [`HEAD_LIMIT`] bytes.
     #[error("head too long")]
     HeadTooLong,
-    /// No `Content-Length`, two that differ, or one that is not a plain number.
+    /// `Content-Length` is missing, has conflicting values, or is not a plain number.
     #[error("no usable content-length")]
     Length,
-    /// A transfer coding, which this client does not read.
+    /// The response has a `Transfer-Encoding`, which is not supported.
     #[error("transfer coding")]
     TransferCoding,
-    /// Bytes after the end of a response that nobody asked for.
+    /// Unexpected bytes follow the response.
     #[error("bytes after the response")]
     Surplus,
 }
 
-/// What the head of a response says.
+/// A parsed response head.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Head {
     /// The status code.
     pub status: u16,
-    /// How many bytes the head takes, its blank line included.
+    /// Length of the head, including the blank line.
     pub head_bytes: usize,
-    /// How many bytes of body follow.
+    /// Length of the body.
     pub body_bytes: u64,
-    /// Whether the server closes the connection after this response.
+    /// True if the server closes the connection after this response.
     pub close: bool,
 }
 
-/// Reads the head at the start of `bytes`; `None` if its end has not arrived.
+/// Parses the head at the start of `bytes`. Returns `None` if the head is incomplete.
 pub fn parse_head(bytes: &[u8]) -> Result<Option<Head>, Malformed> {
     let mut lines = Lines { bytes, at: 0 };
     let Some(first) = lines.next_line() else { return incomplete(bytes) };
@@ -67,7 +67,7 @@ fn incomplete(bytes: &[u8]) -> Result<Option<Head>, Malformed> {
     if bytes.len() >= HEAD_LIMIT { Err(Malformed::HeadTooLong) } else { Ok(None) }
 }
 
-/// Complete lines, without their line ends.
+/// A cursor over complete lines, which strips the line endings.
 struct Lines<'a> {
     bytes: &'a [u8],
     at: usize,
@@ -90,7 +90,7 @@ fn status_of(line: &[u8]) -> Result<u16, Malformed> {
         return Err(Malformed::StatusLine);
     }
     let status = digits.iter().fold(0, |sum, digit| sum * 10 + u16::from(digit - b'0'));
-    // An interim response would need a second one to be read; nothing asks for one.
+    // The generator never requests interim (1xx) responses, so they are not supported.
     if status < 200 { Err(Malformed::StatusLine) } else { Ok(status) }
 }
 
@@ -124,7 +124,7 @@ fn plain_number(digits: &[u8]) -> Option<u64> {
     })
 }
 
-/// One connection's incoming side: bytes go in as they arrive, whole responses come out.
+/// Incremental reader of the responses on one connection.
 pub struct ResponseReader {
     buffer: Box<[u8]>,
     filled: usize,
@@ -138,17 +138,18 @@ impl Default for ResponseReader {
 }
 
 impl ResponseReader {
-    /// An empty reader; its buffer is all it ever holds, however long a body is.
+    /// Creates a reader. Its buffer has a fixed size, regardless of body length.
     pub fn new() -> Self {
         Self { buffer: vec![0; HEAD_LIMIT].into_boxed_slice(), filled: 0, body: None }
     }
 
-    /// Where the next bytes belong; never empty.
+    /// Returns the unfilled part of the buffer, which is never empty.
     pub fn space(&mut self) -> &mut [u8] {
         &mut self.buffer[self.filled..]
     }
 
-    /// Takes note of `count` bytes put into [`Self::space`]; gives the response when that completes it.
+    /// Consumes `count` bytes that were read into [`Self::space`]. Returns the head once the whole response has
+    /// arrived.
     pub fn advance(&mut self, count: usize) -> Result<Option<Head>, Malformed> {
         self.filled = (self.filled + count).min(self.buffer.len());
         let (head, left, arrived) = match self.body {
@@ -170,13 +171,13 @@ impl ResponseReader {
         Ok(Some(head))
     }
 
-    /// Forgets what arrived, for a new connection.
+    /// Discards any partial response, so that the reader can serve a new connection.
     pub fn reset(&mut self) {
         self.filled = 0;
         self.body = None;
     }
 
-    /// Whether a response has begun and not ended.
+    /// Returns true if a response has been partly received.
     pub fn midway(&self) -> bool {
         self.filled > 0 || self.body.is_some()
     }

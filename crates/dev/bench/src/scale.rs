@@ -1,8 +1,7 @@
 //! `scatter-bench scale`: measures how throughput grows when nodes join a saturated cluster.
 //!
 //! Every node runs under a CPU quota. `parts` starts the clusters, [`recorder`] samples them once a second, and
-//! [`results`] keeps the samples of all invocations in one file. Tables, plots and target checks are computed from
-//! that file alone.
+//! [`results`] keeps the samples of all invocations in one file. Tables and plots are computed from that file alone.
 
 pub mod analysis;
 mod fleet;
@@ -23,7 +22,7 @@ use crate::scans::Failure;
 pub use options::ScaleOptions;
 use results::Results;
 
-/// The name of its part of the document.
+/// Name of the generated section in the benchmarks page.
 const PART: &str = "growth";
 
 /// Measures the requested parts with their data in `folder`, then renders all results of the JSON file.

@@ -1,4 +1,4 @@
-//! Scans: pages beside etcd's ranges, and what one long scan does to memory and to single keys.
+//! `scatter-bench scans`: compares scan pages with etcd's range reads, and measures the side effects of one long scan.
 
 pub mod long;
 pub mod pages;
@@ -12,13 +12,13 @@ use rand::{Rng, RngCore};
 
 use crate::batches;
 
-/// The name of its part of the document.
+/// Name of the generated section in the benchmarks page.
 pub const PART: &str = "scans";
 
 /// Why a measurement ended early.
 pub type Failure = Box<dyn Error + Send + Sync>;
 
-/// The kinds of value: JSON has the one as it is, the other in base64. Each has a partition of its name.
+/// The content of generated values. JSON responses carry text verbatim and binary values as base64.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Values {
     /// Random letters and digits.
@@ -39,7 +39,7 @@ impl Values {
         format!("{}/{number:08}", self.name())
     }
 
-    /// A new value.
+    /// Generates a random value of the given size.
     pub fn value(self, bytes: usize) -> Bytes {
         let mut value = vec![0; bytes];
         match self {

@@ -1,4 +1,4 @@
-//! The cost of security: of each part for a request, of connections, and of callers and strangers that take all they can.
+//! `scatter-bench security`: measures the cost of TLS and authentication, and the effect of abusive clients.
 
 mod crowds;
 mod files;
@@ -16,20 +16,21 @@ use crate::workload::Workload;
 use files::Files;
 use requests::Case;
 
-/// The name of its part of the document.
+/// Name of the generated section in the benchmarks page.
 pub const PART: &str = "security";
 
 const KEYS: u64 = 10_000;
 
-/// The settings that the parts add. `allow` costs the same as `require`, and lets the generator ask for the leader.
+/// Settings that enable each feature. For HTTP, `allow` costs the same as `require`, and lets plain HTTP probes find
+/// the leader.
 const CALLERS: &str = "auth.mode=on";
 const PEER_TLS: &str = "tls.peers=require";
 const HTTP_TLS: &str = "tls.http=allow";
 
-/// Of two clusters that are compared, a flush by the clock would come to one in the measured time, and to the other after it.
+/// Postpones periodic flushes, which could hit only one of two compared clusters within the measured window.
 const NO_FLUSH: &str = "storage.flush_interval_ms=600000";
 
-/// Measures all of it. Each of `before` has the programs of an earlier commit, whose name it bears.
+/// Runs all security benchmarks. Returns Markdown tables.
 pub fn measure(
     programs: &Programs,
     before: &[PathBuf],

@@ -1,4 +1,4 @@
-//! The connection of a load worker, and the way in which it proves itself.
+//! Sockets of load workers, with optional TLS and bearer tokens.
 
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
@@ -6,29 +6,29 @@ use std::sync::Arc;
 
 use rustls::{ClientConfig, ClientConnection};
 
-/// The way in which requests are sent. The default is plain, without a token.
+/// TLS configuration and token of a client. The default is plain HTTP without a token.
 #[derive(Clone, Default, Debug)]
 pub struct Proof {
-    /// For HTTPS.
+    /// TLS configuration, for HTTPS.
     pub tls: Option<Arc<ClientConfig>>,
     /// A token or JWT.
     pub token: Option<String>,
 }
 
 impl Proof {
-    /// Its line of a request's head, if it has one.
+    /// Returns the `Authorization` header line, or an empty string if there is no token.
     pub fn header(&self) -> String {
         self.token.iter().map(|token| format!("authorization: Bearer {token}\r\n")).collect()
     }
 
-    /// Puts TLS over a socket, if it asks for that.
+    /// Wraps `socket` in TLS if TLS is configured.
     pub fn over<S>(&self, socket: S, to: SocketAddr) -> io::Result<Socket<S>> {
         let tls = self.tls.clone().map(|config| ClientConnection::new(config, to.ip().into()).map(Box::new));
         Ok(Socket { socket, tls: tls.transpose().map_err(io::Error::other)? })
     }
 }
 
-/// A socket, plain or not.
+/// A plain or TLS socket.
 pub struct Socket<S> {
     socket: S,
     tls: Option<Box<ClientConnection>>,
@@ -51,7 +51,7 @@ impl<S: Read + Write> Write for Socket<S> {
         }
     }
 
-    /// A read sends what is left.
+    /// Does nothing, because the next read sends any buffered TLS data.
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! What a run asks for: which keys, which operations, what values.
+//! Generates the keys, values and operations of a load.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use rand::rngs::SmallRng;
 use rand::{Rng, RngCore, SeedableRng};
 
-/// How many digits a key number is written with, so that every request of a kind has the same length.
+/// Digits in a key number. The fixed width gives all requests of one kind the same length.
 pub const KEY_DIGITS: usize = 8;
-/// What stands before the digits.
+/// Prefix of every key.
 pub const KEY_PREFIX: &str = "bench-";
-/// The largest number of keys that [`KEY_DIGITS`] can tell apart.
+/// Maximum number of keys that [`KEY_DIGITS`] digits can represent.
 pub const KEYS_LIMIT: u64 = 100_000_000;
 
 /// The two operations measured.
@@ -34,25 +34,25 @@ impl std::fmt::Display for Op {
     }
 }
 
-/// The shape of a load.
+/// Key count, value size and operation mix of a load.
 #[derive(Clone, Copy, Debug)]
 pub struct Workload {
-    /// How many different keys, chosen evenly.
+    /// Number of distinct keys, which are chosen uniformly.
     pub keys: u64,
     /// The size of every value, in bytes.
     pub value_bytes: usize,
-    /// How many of a hundred operations are writes.
+    /// Percentage of operations that are writes.
     pub put_percent: u8,
 }
 
-/// How a run chooses its next operation and when it has no more.
+/// The rule for choosing the next key.
 #[derive(Debug)]
 pub enum Order {
-    /// Random keys and operations, until the time is up.
+    /// Chooses uniformly from all keys.
     Random,
-    /// The same among these keys.
+    /// Chooses uniformly from the listed keys.
     Among(Arc<[u64]>),
-    /// Writes every key once; the number is that of the next key nobody has taken.
+    /// Writes every key once. The counter holds the next unclaimed key.
     EachOnce(AtomicU64),
 }
 
@@ -63,12 +63,12 @@ pub struct Chooser {
 }
 
 impl Chooser {
-    /// A source of its own: no run finds the keys of the one before in a cache.
+    /// Creates a randomly seeded source, so that a run does not repeat the cached keys of the previous run.
     pub fn new(workload: Workload) -> Self {
         Self { rng: SmallRng::from_rng(&mut rand::rng()), workload }
     }
 
-    /// The next operation and key; `None` when an [`Order::EachOnce`] is through.
+    /// Returns the next operation and key, or `None` when [`Order::EachOnce`] has no keys left.
     pub fn next(&mut self, order: &Order) -> Option<(Op, u64)> {
         match order {
             Order::Random => Some((self.op(), self.rng.random_range(0..self.workload.keys))),
@@ -84,20 +84,20 @@ impl Chooser {
         if self.rng.random_range(0..100) < self.workload.put_percent { Op::Put } else { Op::Get }
     }
 
-    /// A value that does not compress.
+    /// Returns an incompressible value.
     pub fn value(&mut self) -> Vec<u8> {
         let mut value = vec![0; self.workload.value_bytes];
         self.rng.fill_bytes(&mut value);
         value
     }
 
-    /// Makes `value` another, so that values do not compress together either.
+    /// Refills `value` with random bytes, so that successive values do not compress together.
     pub fn vary(&mut self, value: &mut [u8]) {
         self.rng.fill_bytes(value);
     }
 }
 
-/// Writes key number `key` as exactly [`KEY_DIGITS`] digits over `digits`.
+/// Writes `key` into `digits` as a zero-padded decimal number.
 pub fn write_digits(digits: &mut [u8], mut key: u64) {
     for digit in digits.iter_mut().rev() {
         *digit = b'0' + (key % 10) as u8;
@@ -105,7 +105,7 @@ pub fn write_digits(digits: &mut [u8], mut key: u64) {
     }
 }
 
-/// The text of key number `key`.
+/// Returns the key for a key number.
 pub fn key_text(key: u64) -> String {
     format!("{KEY_PREFIX}{key:0KEY_DIGITS$}")
 }

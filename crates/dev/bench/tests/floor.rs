@@ -1,4 +1,4 @@
-//! The generator against a real server: the floor.
+//! Tests the load generator against the bare HTTP server.
 
 use std::net::TcpListener;
 use std::time::Duration;

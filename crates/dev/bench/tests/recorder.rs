@@ -1,4 +1,4 @@
-//! The recorder of `scatter-bench scale` against a real process: the floor, which needs neither root nor nodes.
+//! Tests the recorder of `scatter-bench scale` against the bare HTTP server, which does not need root.
 
 use std::time::Duration;
 

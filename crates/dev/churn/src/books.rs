@@ -1,9 +1,10 @@
-//! What the clients asked and heard, kept by key and judged piece by piece, so that a run of any length fits into memory.
+//! Records client histories per key and checks them incrementally for linearizability, so that memory stays bounded.
 //!
-//! A key is in use for a number of turns. When they are used up and nobody is asking any more, somebody reads it until there is an
-//! answer, the key's whole history is judged, and another key takes its place. Of the history remains what can still be
-//! seen: the last value, and writes that nobody knows the outcome of. Together with one more read, much later, that is judged
-//! again, so that a loss shows though nobody uses the key.
+//! A key stays active for a fixed number of turns. A turn is one client operation, or a read followed by a conditional
+//! write. After the last turn, a client reads the key, its history is checked, and a new key replaces it.
+//!
+//! A retired key keeps only its last value and its writes of unknown outcome. A later read is checked against this
+//! remainder, which detects data loss on keys that are no longer used.
 
 use scatter_sim::history::{Change, End, KeyIndex, Operation, Request, Response, Time, ValueId, VersionNumber};
 use scatter_sim::linearizability;
@@ -12,10 +13,10 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-/// How many violations are told in full.
+/// Maximum number of violations that are reported with their history.
 const MOST_VIOLATIONS: usize = 20;
 
-/// All that was asked and heard and can still matter.
+/// The histories of all active and retired keys.
 #[derive(Debug)]
 pub(crate) struct Books {
     began: Instant,
@@ -28,57 +29,57 @@ pub(crate) struct Books {
     judged: Mutex<Judged>,
 }
 
-/// A key in use.
+/// An active key and its history.
 #[derive(Debug)]
 struct Slot {
     key: KeyIndex,
     operations: Vec<Operation>,
-    /// Turns not begun yet.
+    /// Turns that have not started yet.
     left: u32,
-    /// Turns begun and not ended.
+    /// Turns in progress.
     under_way: u32,
-    /// Somebody reads it for the last time.
+    /// True while a client performs the read that retires the key.
     closing: bool,
-    /// The highest version that anybody saw.
+    /// Highest version that any client has observed.
     latest: Option<VersionNumber>,
 }
 
-/// A key out of use.
+/// A key that clients no longer write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Kept {
     pub key: KeyIndex,
-    /// What remains of its history.
+    /// The part of the key's history that later reads can still observe.
     pub operations: Vec<Operation>,
 }
 
-/// What somebody may do with a slot.
+/// The action that a client must take on an active key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Turn {
-    /// Use the key, whose highest version seen is this.
+    /// Operate on the key. The second field is the highest observed version.
     Use(KeyIndex, Option<VersionNumber>),
-    /// Read it until there is an answer, and close it.
+    /// Read the key until a read succeeds, then retire the key.
     Close(KeyIndex),
-    /// Nothing: others are at it.
+    /// Skip the key, because other clients are finishing its last turns or retiring it.
     Wait,
 }
 
-/// What came of all judgements.
+/// Accumulated results of the linearizability checks.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Judged {
-    /// Keys whose history was judged, each time counted.
+    /// Number of checked histories. A key that is checked twice counts twice.
     pub keys: u64,
-    /// Operations in these histories.
+    /// Number of operations in the checked histories.
     pub operations: u64,
-    /// Of these, writes whose outcome their client does not know.
+    /// Number of checked writes with an unknown outcome.
     pub unknown: u64,
-    /// Histories that no single store could have given.
+    /// Number of histories that are not linearizable.
     pub violated: u64,
-    /// The first of them, in full.
+    /// The first violations, each with its full history.
     pub violations: Vec<String>,
 }
 
 impl Books {
-    /// Books for so many keys at a time, each in use for so many turns, and at most so many kept.
+    /// Creates `keys` active keys with `turns` turns each. At most `max_retired` retired keys are kept.
     pub(crate) fn new(keys: usize, turns: u32, most_kept: usize) -> Self {
         let books = Self {
             began: Instant::now(),
@@ -99,17 +100,17 @@ impl Books {
         Slot { key, operations: Vec::new(), left: self.turns, under_way: 0, closing: false, latest: None }
     }
 
-    /// Nanoseconds since the books were opened.
+    /// Returns the nanoseconds since recording started.
     pub(crate) fn now(&self) -> Time {
         u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(Time::MAX)
     }
 
-    /// A value that nobody has written.
+    /// Returns a unique value for a write.
     pub(crate) fn value(&self) -> ValueId {
         self.next_value.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// How many slots there are.
+    /// Returns the number of active keys.
     pub(crate) fn slots(&self) -> usize {
         self.slots.len()
     }
@@ -118,7 +119,7 @@ impl Books {
         locked(&self.slots[slot])
     }
 
-    /// Takes a turn.
+    /// Starts a turn on the active key at index `slot`, if that key has turns left.
     pub(crate) fn begin(&self, slot: usize) -> Turn {
         let mut slot = self.slot(slot);
         if slot.left > 0 {
@@ -133,9 +134,9 @@ impl Books {
         Turn::Close(slot.key)
     }
 
-    /// Notes an operation of a turn that was begun.
+    /// Records an operation of a turn in progress.
     pub(crate) fn note(&self, slot: usize, operation: Operation) {
-        // A read without an answer says nothing.
+        // A failed read does not constrain the history.
         if operation.request.is_read() && operation.response().is_none() {
             return;
         }
@@ -144,17 +145,17 @@ impl Books {
         slot.operations.push(operation);
     }
 
-    /// Ends a turn that was begun.
+    /// Ends a turn.
     pub(crate) fn end(&self, slot: usize) {
         self.slot(slot).under_way -= 1;
     }
 
-    /// Lets somebody else close a slot: there was no answer.
+    /// Lets another client retire the key, after this client's read failed.
     pub(crate) fn give_up(&self, slot: usize) {
         self.slot(slot).closing = false;
     }
 
-    /// Judges the key of a slot, `read` being its last operation, and puts another one into its place.
+    /// Checks the history of an active key with `read` as its last operation, and replaces the key with a new key.
     pub(crate) fn close(&self, slot: usize, read: Operation) {
         let Slot { key, mut operations, .. } = std::mem::replace(&mut *self.slot(slot), self.fresh());
         let rest = remaining(&operations, &read);
@@ -163,18 +164,18 @@ impl Books {
         locked(&self.kept).push_back(Kept { key, operations: rest });
     }
 
-    /// A key that must make room, if too many are kept.
+    /// Removes and returns the oldest retired key, if there are too many.
     pub(crate) fn overdue(&self) -> Option<Kept> {
         let mut kept = locked(&self.kept);
         if kept.len() > self.most_kept { kept.pop_front() } else { None }
     }
 
-    /// Takes back a key whose last read had no answer.
+    /// Requeues a retired key whose final read failed.
     pub(crate) fn put_back(&self, kept: Kept) {
         locked(&self.kept).push_front(kept);
     }
 
-    /// All keys that are left, in use or kept, to be read a last time. Nobody may be asking any more.
+    /// Removes and returns all active and retired keys for a final read. All clients must have stopped.
     pub(crate) fn drain(&self) -> Vec<Kept> {
         let mut all: Vec<Kept> = locked(&self.kept).drain(..).collect();
         for slot in &self.slots {
@@ -184,7 +185,7 @@ impl Books {
         all
     }
 
-    /// Judges the history of one key.
+    /// Checks the history of one key for linearizability.
     pub(crate) fn judge(&self, key: KeyIndex, history: &[Operation]) {
         let verdict = linearizability::check(history);
         let unknown = history.iter().filter(|operation| operation.end == End::Unknown).count();
@@ -201,13 +202,13 @@ impl Books {
         }
     }
 
-    /// What came of all judgements so far.
+    /// Returns the results of all checks so far.
     pub(crate) fn judged(&self) -> Judged {
         locked(&self.judged).clone()
     }
 }
 
-/// What of a history can still be seen after `read`, its last operation.
+/// Returns the part of a history that is still observable after its last operation, `read`.
 fn remaining(operations: &[Operation], read: &Operation) -> Vec<Operation> {
     let mut seen: BTreeSet<ValueId> = operations.iter().filter_map(value_seen).collect();
     seen.extend(value_seen(read));
@@ -220,7 +221,7 @@ fn remaining(operations: &[Operation], read: &Operation) -> Vec<Operation> {
     };
     let mut rest = Vec::new();
     if let (End::Answered(at, Response::Value { version, value }), Request::Read(key)) = (&read.end, &read.request) {
-        // As if it had been written at this moment, onto nothing: what came before is judged.
+        // The earlier history has been checked, so replace it with one write that creates the value that was read.
         rest.push(Operation {
             client: read.client,
             invoked: read.invoked,
@@ -236,7 +237,7 @@ fn remaining(operations: &[Operation], read: &Operation) -> Vec<Operation> {
     rest
 }
 
-/// The value that an answer shows to have been written.
+/// Returns the value that the operation's response proves to have been written.
 fn value_seen(operation: &Operation) -> Option<ValueId> {
     match (operation.response()?, &operation.request) {
         (Response::Value { value, .. }, _) => Some(*value),

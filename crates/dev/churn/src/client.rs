@@ -1,4 +1,4 @@
-//! One client: it asks one thing after the other through the gateway, within a time limit of its own.
+//! A test client that sends one request at a time through a gateway, and records each outcome.
 
 use crate::books::{Books, Turn};
 use crate::timeline::{Heard, Kind, Timeline};
@@ -13,34 +13,34 @@ use std::sync::PoisonError;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// The shortest and longest time limits of clients, in milliseconds. The shortest is below the time in which a dead leader is
-/// missed, so that some writes end with an unknown outcome.
+/// Range of the clients' timeouts, in milliseconds. The minimum is shorter than a failover, so that some writes have an
+/// unknown outcome.
 pub(crate) const TIMEOUT_MS: (u64, u64) = (100, 3_000);
-/// One of so many keys is hot; half of all turns go to these.
+/// One key in `HOT` is hot. Half of all turns choose only among the hot keys.
 const HOT: usize = 8;
-/// How much longer than its time limit a client waits for the word that it was over.
+/// Extra time for which a client waits for the gateway's timeout response.
 const GRACE: Duration = Duration::from_secs(2);
-/// The pause after something that was not answered.
+/// Pause after a failed request.
 const PAUSE: Duration = Duration::from_millis(50);
-/// How many odd replies are told in full.
+/// Maximum number of unexpected replies that are reported.
 const MOST_ODD: usize = 20;
 
-/// What all clients share.
+/// State shared by all clients.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub books: Books,
     pub timeline: Timeline,
-    /// Set when the clients are to end.
+    /// Set to stop the clients.
     pub stop: AtomicBool,
-    /// Where clients ask, in turns: each one keeps to its own.
+    /// Gateway addresses. Clients are assigned round-robin and never switch.
     pub gateways: Vec<SocketAddr>,
-    /// What the names of all keys begin with.
+    /// Prefix of all keys.
     pub prefix: String,
-    /// The time limit of all requests; without it each client draws its own.
+    /// Timeout of all requests. If `None`, each client draws its own timeout.
     pub timeout: Option<Duration>,
     pub value_bytes: usize,
     pub pace: Duration,
-    /// Replies that make no sense.
+    /// Descriptions of unexpected replies.
     pub odd: Mutex<Vec<String>>,
 }
 
@@ -57,19 +57,18 @@ impl Shared {
     }
 }
 
-/// The client.
 pub(crate) struct Client<'a> {
     number: u32,
     shared: &'a Shared,
     connection: Connection,
     timeout: Duration,
-    /// Whether what it asks counts for the figures.
+    /// True if this client's reads are included in the statistics.
     counts: bool,
     random: Random,
 }
 
 impl<'a> Client<'a> {
-    /// One of many.
+    /// Creates a client for the main load.
     pub(crate) fn new(number: u32, shared: &'a Shared, mut random: Random) -> Self {
         let drawn = Duration::from_millis(random.spread(TIMEOUT_MS.0, TIMEOUT_MS.1));
         let timeout = shared.timeout.unwrap_or(drawn);
@@ -77,13 +76,13 @@ impl<'a> Client<'a> {
         Self { number, shared, connection, timeout, counts: true, random }
     }
 
-    /// The one who reads everything when all others have ended.
+    /// Creates the client that reads all keys after the load has stopped.
     pub(crate) fn last(shared: &'a Shared) -> Self {
         let random = Random::new(0);
         Self { timeout: Duration::from_secs(1), counts: false, ..Self::new(u32::MAX, shared, random) }
     }
 
-    /// Asks until it is told to stop.
+    /// Sends requests until `Shared::stop` is set.
     pub(crate) fn run(&mut self) {
         while !self.shared.stopped() {
             let all = self.shared.books.slots();
@@ -102,7 +101,7 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// One turn: mostly one operation.
+    /// Performs one random operation, or a read followed by a conditional write.
     fn take_turn(&mut self, slot: usize, key: KeyIndex, latest: Option<VersionNumber>) {
         let known = latest.map_or(Guard::Absent, Guard::VersionIs);
         let put = Change::Put { value: self.shared.books.value(), expires: false };
@@ -114,7 +113,7 @@ impl<'a> Client<'a> {
             77..80 => self.write(slot, key, Guard::Exists, put),
             80..87 => self.write(slot, key, Guard::Always, Change::Delete),
             87..90 => self.write(slot, key, latest.map_or(Guard::Exists, Guard::VersionIs), Change::Delete),
-            // As a counter is raised: read, and write if nothing has changed since.
+            // Read-modify-write with compare-and-swap, as for a counter.
             _ => match self.read(slot, key) {
                 Some(Response::Value { version, .. }) => self.write(slot, key, Guard::VersionIs(version), put),
                 Some(_) => self.write(slot, key, Guard::Absent, put),
@@ -123,7 +122,7 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// Reads a key for the last time, and then perhaps another that was kept for long enough.
+    /// Reads and retires an active key. If there are too many retired keys, also checks and deletes the oldest.
     fn close(&mut self, slot: usize, key: KeyIndex) {
         let books = &self.shared.books;
         match self.read_until_answered(key, |client| client.shared.stopped()) {
@@ -136,7 +135,7 @@ impl<'a> Client<'a> {
                     let mut history = kept.operations;
                     history.push(read);
                     books.judge(kept.key, &history);
-                    // Nobody will look there again, whatever comes of it.
+                    // The key is never read again, so the outcome does not matter.
                     self.ask("DELETE", kept.key, &[], &[]).ok();
                 }
                 None => books.put_back(kept),
@@ -144,7 +143,7 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// Reads a key until there is an answer; nothing if `enough` is true before.
+    /// Retries a read until it succeeds. Returns `None` if `enough` is true after a failure.
     pub(crate) fn read_until_answered(&mut self, key: KeyIndex, enough: impl Fn(&Self) -> bool) -> Option<Operation> {
         loop {
             let read = self.try_read(key);
@@ -226,14 +225,14 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// How a write ended, by the reply.
+    /// Derives the outcome of a write from its reply.
     fn outcome(&self, key: KeyIndex, change: Change, reply: &Reply) -> End {
         let answered = |response| End::Answered(self.shared.books.now(), response);
         match (reply.status, change, reply.version()) {
             (200 | 201, Change::Put { .. }, Some(version)) => {
                 answered(Response::Written { version, created: reply.status == 201 })
             }
-            // The reply does not tell the delete's version.
+            // The reply to a delete has no version.
             (204, Change::Delete, _) => answered(Response::Deleted { version: 0 }),
             (404, Change::Delete, _) => answered(Response::Absent),
             (412, _, current) => answered(Response::ConditionFailed { index: 0, current }),
@@ -264,12 +263,12 @@ impl<'a> Client<'a> {
     }
 }
 
-/// Reads every key that is left once more when all clients have ended, and judges. Returns how many were not answered for.
+/// Reads and checks every remaining key after the clients have stopped. Returns the number of unreadable keys.
 pub(crate) fn read_everything(shared: &Shared, patience: Duration, mut meanwhile: impl FnMut()) -> u64 {
     let began = Instant::now();
     let mut client = Client::last(shared);
     let mut left = shared.books.drain();
-    // Those without an answer wait for the others: a group that cannot serve must not hide that the rest can.
+    // Retry failed keys only after trying all others, so that one unavailable group cannot use up the time limit.
     while !left.is_empty() && began.elapsed() < patience {
         left.retain(|kept| {
             if began.elapsed() >= patience {
@@ -296,7 +295,7 @@ fn condition(guard: Guard) -> Option<String> {
     }
 }
 
-/// The value's number, and that again until it is long enough: a piece of another value would show.
+/// Repeats the value's number up to `bytes` bytes, so that a torn value is detectable.
 fn body_of(value: ValueId, bytes: usize) -> Vec<u8> {
     let word = format!("{value} ");
     let length = bytes.max(word.len());

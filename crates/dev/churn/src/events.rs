@@ -1,4 +1,4 @@
-//! Who lives, and the list of all that was done to the cluster, one line an event.
+//! The event log of a run, and the set of live nodes.
 
 use crate::ring::Nodes;
 use std::fs::File;
@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-/// What the threads of a run share about the cluster.
+/// Cluster state shared by the threads of a run.
 #[derive(Debug)]
 pub(crate) struct Events {
     began: Instant,
@@ -16,35 +16,35 @@ pub(crate) struct Events {
 }
 
 impl Events {
-    /// A new list.
+    /// Creates an empty event log at `path`.
     pub(crate) fn create(path: &Path) -> io::Result<Self> {
         Ok(Self { began: Instant::now(), file: Mutex::new(File::create(path)?), alive: Mutex::default() })
     }
 
-    /// Writes down what happens. A list that cannot be written is no reason to end the run.
+    /// Appends an event to the log. Write errors are ignored, because they should not end the run.
     pub(crate) fn tell(&self, what: &str) {
         let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
         let _ = writeln!(file, "{:10.3} {what}", self.began.elapsed().as_secs_f64());
     }
 
-    /// Writes down what happens, and shows it to whoever watches.
+    /// Logs an event and also prints it to stderr.
     pub(crate) fn show(&self, what: &str) {
         self.tell(what);
-        // Nobody may be watching.
+        // Ignore a closed stderr.
         let _ = writeln!(io::stderr(), "churn: {what}");
     }
 
-    /// The ids of the nodes that run and have told theirs.
+    /// Returns the IDs of the running nodes, as far as they are known.
     pub(crate) fn alive(&self) -> Nodes {
         self.alive.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// A node lives from now on.
+    /// Marks a node as live.
     pub(crate) fn is_born(&self, id: &str) {
         self.alive.lock().unwrap_or_else(PoisonError::into_inner).insert(id.to_owned());
     }
 
-    /// A node is dead from now on.
+    /// Marks a node as dead.
     pub(crate) fn has_died(&self, id: &str) {
         self.alive.lock().unwrap_or_else(PoisonError::into_inner).remove(id);
     }

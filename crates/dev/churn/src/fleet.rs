@@ -1,6 +1,7 @@
-//! The nodes: they are killed when their time is over, and others with empty disks come in their place.
+//! Kills nodes at the end of their lifetimes, and starts replacements with empty disks.
 //!
-//! All of this happens on one thread, the one that began the run: the kernel ends every process with it.
+//! All processes are started from the main thread, because the kernel kills a child when the thread that started it
+//! exits.
 
 use crate::events::Events;
 use crate::lifetime;
@@ -17,80 +18,80 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// How long a node that was spared is left alone before its turn comes again.
+/// Delay before a postponed kill is tried again.
 const SPARED: Duration = Duration::from_millis(500);
-/// How long somebody may take to say something about itself.
+/// Timeout of a status or readiness request.
 const WORD: Duration = Duration::from_millis(300);
-/// How long the admin program may take to show the ring.
+/// Timeout of a `/v1/ring` request.
 const RING: Duration = Duration::from_secs(5);
-/// The logs of so many dead nodes are kept, and so long nobody gets their ports.
+/// Number of dead nodes whose logs are kept and whose ports stay reserved.
 const MOST_DEAD: usize = 200;
-/// How much of the log of a node that ended by itself is told.
+/// Number of log bytes reported for a process that exited unexpectedly.
 const LAST_BYTES: usize = 3_000;
 
-/// The fleet.
+/// The running cluster and its schedule of kills and starts.
 pub(crate) struct Fleet<'a> {
     pub cluster: Cluster,
     options: &'a Options,
     events: &'a Events,
-    /// One for each node of the cluster, in its order.
+    /// State of each node, in the order of `cluster.nodes`.
     lives: Vec<Life>,
-    /// When the next nodes come.
+    /// Scheduled start times of replacement nodes.
     arrivals: Vec<Instant>,
     dead: VecDeque<Member>,
     random: Random,
     pub counts: Counts,
 }
 
-/// One node's life.
+/// Identity and lifetime of one node.
 #[derive(Clone, Debug)]
 struct Life {
-    /// Its id, once it has told it.
+    /// Node ID, once the node has reported it.
     id: Option<String>,
-    /// Whether it has said that it can serve.
+    /// True once `/readyz` has succeeded.
     ready: bool,
     began: Instant,
     ends: Option<Instant>,
-    /// Since when it lives on by mercy.
+    /// Time at which `--mercy` first postponed the kill.
     spared: Option<Instant>,
 }
 
-/// What was done to nodes.
+/// Statistics of node kills and starts.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Counts {
     pub kills: u64,
-    /// Of these, nodes that led a group.
+    /// Killed nodes that led a group.
     pub leaders: u64,
-    /// Nodes that had not become ready.
+    /// Killed nodes that were not ready yet.
     pub unready_kills: u64,
-    /// Nodes that came later.
+    /// Replacement nodes started.
     pub arrivals: u64,
-    /// Kills that had to wait.
+    /// Kills that `--mercy` postponed.
     pub postponed: u64,
-    /// How long they waited, together.
+    /// Total delay of the postponed kills.
     pub waited: Duration,
-    /// Seconds that the killed had lived, rising only when sorted.
+    /// Lifetimes of the killed nodes in seconds, unsorted.
     pub lived: Vec<f64>,
-    /// Processes that ended by themselves, with their last words.
+    /// Reports of unexpected process exits, each with the end of the log.
     pub ended: Vec<String>,
-    /// Voters that are dead.
+    /// Dead voters and their replacement times.
     pub missing: Missing,
-    /// How often the ring was looked at.
+    /// Number of ring polls.
     pub looks: u64,
-    /// Of these, looks that showed a group without a living majority.
+    /// Number of ring polls that showed a group without a live majority.
     pub broken_looks: u64,
 }
 
 impl<'a> Fleet<'a> {
-    /// Starts nodes, gateway and admin program, and waits until all are ready.
+    /// Starts the nodes, the gateway and the admin server, and waits until all are ready.
     ///
     /// # Panics
-    /// If they are not ready in time.
+    /// If a process is not ready in time.
     pub(crate) fn start(options: &'a Options, events: &'a Events, random: Random) -> Self {
         let settings = settings(options);
         let settings: Vec<(&str, &str)> = settings.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
         let mut cluster = Cluster::prepare(options.group_size, &settings);
-        // Until it is known that all went well.
+        // Keep data and logs until the run is known to have passed.
         cluster.keep_folder(true);
         for _ in options.group_size..options.nodes {
             cluster.push_node(&settings);
@@ -108,7 +109,7 @@ impl<'a> Fleet<'a> {
         }
         gateway.start();
         gateway.wait_ready();
-        // An order that cannot be carried out soon is of no use: the members may be dead by then.
+        // Use a short timeout for admin operations, because their target nodes may soon be dead.
         cluster.start_admin_with(&[("admin.order_ms", "10000"), ("admin.survey_ms", "1000")]);
         let began = Instant::now();
         let life = |id: String| Life { id: Some(id), ready: true, began, ends: None, spared: None };
@@ -121,29 +122,22 @@ impl<'a> Fleet<'a> {
         Self { cluster, options, events, lives, arrivals, dead, random, counts }
     }
 
-    /// Where the gateway serves.
-    ///
-    /// # Panics
-    /// Never: it was started.
+    /// Returns the gateway's HTTP address.
     pub(crate) fn gateway(&self) -> SocketAddr {
         self.cluster.gateway.as_ref().expect("it was started").http
     }
 
-    /// Somebody at the admin program.
-    ///
-    /// # Panics
-    /// Never: it was started.
+    /// Returns a client of the admin server.
     pub(crate) fn operator(&self) -> Operator {
         Operator { admin: self.cluster.admin.as_ref().expect("it was started").http }
     }
 
-    /// The ring, if it is shown.
+    /// Fetches the ring from the admin server. Returns `None` on failure.
     pub(crate) fn ring(&self) -> Option<Ring> {
         self.operator().try_ring(RING).map(|document| Ring::parse(&document))
     }
 
-    /// The ring, if it is shown; to be called once a second. Notes whether one of its groups cannot decide anything, as too many of its
-    /// voters are dead, and which of the dead are voters no more.
+    /// Fetches the ring, and records replaced voters and groups without a live majority. Call this once a second.
     pub(crate) fn look(&mut self) -> Option<Ring> {
         let ring = self.ring()?;
         self.counts.missing.look(&ring);
@@ -156,7 +150,7 @@ impl<'a> Fleet<'a> {
         Some(ring)
     }
 
-    /// Draws when each of the nodes dies.
+    /// Draws a lifetime for each node, starting now.
     pub(crate) fn let_die(&mut self) {
         let now = Instant::now();
         for life in &mut self.lives {
@@ -165,23 +159,23 @@ impl<'a> Fleet<'a> {
         }
     }
 
-    /// Kills nobody any more; who was to come still does.
+    /// Cancels the scheduled kills, and makes all pending node starts due immediately.
     pub(crate) fn let_live(&mut self) {
         self.lives.iter_mut().for_each(|life| life.ends = None);
         self.arrivals.iter_mut().for_each(|arrival| *arrival = Instant::now());
     }
 
-    /// How many nodes run.
+    /// Returns the number of running nodes.
     pub(crate) fn len(&self) -> usize {
         self.lives.len()
     }
 
-    /// Whether all nodes are there and ready.
+    /// Returns true if all nodes have started and are ready.
     pub(crate) fn is_complete(&self) -> bool {
         self.arrivals.is_empty() && self.lives.iter().all(|life| life.ready)
     }
 
-    /// Does what is due.
+    /// Polls the processes, and performs the starts and kills that are due.
     pub(crate) fn tick(&mut self, timeline: &Timeline) {
         self.notice_ends();
         self.learn();
@@ -189,7 +183,7 @@ impl<'a> Fleet<'a> {
         self.kill_due(timeline);
     }
 
-    /// Processes that ended by themselves: each is a finding. A node is replaced like one that was killed.
+    /// Records unexpected process exits, which fail the run. Nodes are replaced, and other servers are restarted.
     pub(crate) fn notice_ends(&mut self) {
         for index in (0..self.lives.len()).rev() {
             let Some(last_words) = last_words(&mut self.cluster.nodes[index]) else { continue };
@@ -211,7 +205,7 @@ impl<'a> Fleet<'a> {
         self.counts.ended.push(last_words);
     }
 
-    /// Asks those that are new for their ids, and whether they are ready.
+    /// Polls new nodes for their IDs and readiness.
     fn learn(&mut self) {
         for (node, life) in self.cluster.nodes.iter().zip(&mut self.lives).filter(|(_, life)| !life.ready) {
             let ask = |path| Request { limit: WORD, ..Request::new("GET", path) }.ask(node.http).ok();
@@ -252,12 +246,12 @@ impl<'a> Fleet<'a> {
         }
     }
 
-    /// Kills at most one: what its death does to the ring must be known before the next one's is judged.
+    /// Kills at most one node, because each kill changes whether the next kill is safe.
     fn kill_due(&mut self, timeline: &Timeline) {
         let now = Instant::now();
         let Some(index) = self.lives.iter().position(|life| life.ends.is_some_and(|ends| ends <= now)) else { return };
         let ring = self.ring();
-        // Also the last node of all is needed, to tell the next one where the cluster is.
+        // The last node must survive too, as the seed for the next node.
         let spared = self.options.mercy && (self.lives.len() < 2 || !self.can_be_spared(index, ring.as_ref()));
         let life = &mut self.lives[index];
         if spared {
@@ -285,12 +279,12 @@ impl<'a> Fleet<'a> {
     }
 
     fn can_be_spared(&self, index: usize, ring: Option<&Ring>) -> bool {
-        // Who has not told its id is a member of nothing.
+        // A node that has not reported its ID is not a member of any group.
         let Some(id) = &self.lives[index].id else { return true };
         ring.is_some_and(|ring| ring.can_spare(id, &self.events.alive()))
     }
 
-    /// Kills a node if it still runs, removes its data, and has another one come later.
+    /// Kills a node if it is still running, deletes its data, and schedules a replacement.
     fn bury(&mut self, index: usize) {
         let life = self.lives.remove(index);
         let dead = self.cluster.remove_node(index);
@@ -303,13 +297,13 @@ impl<'a> Fleet<'a> {
         if self.dead.len() > MOST_DEAD
             && let Some(oldest) = self.dead.pop_front()
         {
-            // A log that stays does no harm.
+            // A leftover log is harmless.
             let _ = std::fs::remove_file(self.cluster.folder().join(format!("{}.log", oldest.name)));
         }
     }
 }
 
-/// That a process ended by itself, how, and what it said at last; nothing if it runs.
+/// Returns the exit status and the end of the log, or `None` if the process is still running.
 fn last_words(member: &mut Member) -> Option<String> {
     let status = member.process().ended()?;
     let said = member.said();
@@ -317,7 +311,7 @@ fn last_words(member: &mut Member) -> Option<String> {
     Some(format!("{} ended by itself: {status}; its last words:\n{last}", member.name))
 }
 
-/// What each node is told beside its addresses.
+/// Returns the node settings other than addresses.
 fn settings(options: &Options) -> Vec<(String, String)> {
     let size = options.group_size;
     let sizes = [("target", size), ("min", size.min(3)), ("max", size.max(7))];

@@ -1,30 +1,30 @@
-//! Ctrl-C and SIGTERM end the churn early, in order: processes are ended and what was found is told. Who cannot wait for that
-//! sends a second one, and the program ends at once; its processes end with it, by the kernel's hand.
+//! Handles SIGINT and SIGTERM. The first signal ends the churn early, and the run is still checked and reported. A
+//! second signal exits immediately, and the kernel then kills the child processes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The exit code of a program that ended by Ctrl-C, as shells have it.
+/// The conventional exit code after SIGINT.
 const INTERRUPTED: libc::c_int = 130;
 
 static REQUESTED: AtomicBool = AtomicBool::new(false);
 
 extern "C" fn request(_signal: libc::c_int) {
     if REQUESTED.swap(true, Ordering::Relaxed) {
-        // SAFETY: it ends the process without anything of it being run, and may be called in a signal handler.
+        // SAFETY: `_exit` is async-signal-safe and runs no clean-up code.
         unsafe { libc::_exit(INTERRUPTED) };
     }
 }
 
-/// Turns the first of the two signals into a flag.
+/// Installs the signal handler.
 pub(crate) fn listen() {
     let handler = request as extern "C" fn(libc::c_int);
     for signal in [libc::SIGINT, libc::SIGTERM] {
-        // SAFETY: the handler does nothing but what a signal handler may: an atomic exchange, and the call above.
+        // SAFETY: the handler only swaps an atomic and calls `_exit`, which are both async-signal-safe.
         unsafe { libc::signal(signal, handler as libc::sighandler_t) };
     }
 }
 
-/// Whether the user asked the program to end.
+/// Returns true if SIGINT or SIGTERM was received.
 pub(crate) fn requested() -> bool {
     REQUESTED.load(Ordering::Relaxed)
 }

@@ -1,4 +1,4 @@
-//! Clients and checker alone, for a cluster that somebody else runs and does harm to: containers under a script, say.
+//! `scatter-churn judge`: runs the clients and the checker against an external cluster, while a script injects faults.
 
 use crate::books::Books;
 use crate::client::{Client, Shared, read_everything};
@@ -15,12 +15,12 @@ const KEYS: usize = 24;
 const TURNS_PER_KEY: u32 = 150;
 const MOST_KEPT_KEYS: usize = 2_000;
 const VALUE_BYTES: usize = 100;
-/// How often it is looked whether enough was answered.
+/// Interval for checking whether enough requests have succeeded.
 const LOOK: Duration = Duration::from_millis(20);
-/// Figures by second are of no use here: this only bounds how many there are.
+/// Assumed length of the run. It only limits the number of timeline buckets, which this mode does not report.
 const LONGEST: Duration = Duration::from_secs(24 * 3600);
 
-/// Asks until the input ends, and judges. Returns whether all was well.
+/// Runs the clients until stdin closes, then checks the histories. Returns true if the run passed.
 pub(crate) fn run(options: &JudgeOptions) -> bool {
     let shared = Shared {
         books: Books::new(KEYS, TURNS_PER_KEY, MOST_KEPT_KEYS),
@@ -47,13 +47,14 @@ pub(crate) fn run(options: &JudgeOptions) -> bool {
     report(&shared, stalled, unread)
 }
 
-/// A cluster may remember the keys of an earlier run, whose history nobody has any more.
+/// Returns a unique key prefix, because the cluster may hold keys of an earlier run whose history is unknown.
 fn prefix() -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     format!("judge-{}", now.as_millis())
 }
 
-/// Answers line after line, until there is none or too little is answered. Returns why it ended early.
+/// Waits for the number of reads and writes given by each input line, then prints the counts. Returns an error message
+/// if it stops early.
 fn follow(options: &JudgeOptions, timeline: &Timeline, lines: impl BufRead) -> Option<String> {
     let mut before = Ends::default();
     for line in lines.lines() {
@@ -83,7 +84,7 @@ fn follow(options: &JudgeOptions, timeline: &Timeline, lines: impl BufRead) -> O
     None
 }
 
-/// Tells what was found. Returns whether all was well.
+/// Prints the results. Returns true if the run passed.
 fn report(shared: &Shared, stalled: Option<String>, unread: u64) -> bool {
     let (figures, judged) = (shared.timeline.finish(), shared.books.judged());
     let odd = shared.odd.lock().unwrap_or_else(PoisonError::into_inner);
@@ -106,7 +107,7 @@ fn report(shared: &Shared, stalled: Option<String>, unread: u64) -> bool {
     for what in &wrong {
         text.push_str(&format!("FAILED: {what}\n"));
     }
-    // Nobody may be reading.
+    // Ignore a closed stdout.
     let _ = write!(io::stdout(), "{text}");
     wrong.is_empty()
 }

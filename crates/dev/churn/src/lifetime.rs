@@ -1,30 +1,30 @@
-//! How long nodes live.
+//! Random distributions of node lifetimes and delays.
 
 use scatter_sim::random::Random;
 use std::time::Duration;
 
-/// The Weibull distribution's shape. Below 1 a node's chance to die falls with its age, as with machines that strangers lend:
-/// at 0.6 a tenth live less than a twentieth of the median, a tenth more than seven times as long.
+/// Shape of the Weibull distribution. Below 1, the failure rate falls with age, as in peer-to-peer systems. At 0.6, a
+/// tenth of the lifetimes are below 1/20 of the median, and a tenth exceed 7 times the median.
 const SHAPE: f64 = 0.6;
 
-/// A lifetime, drawn so that half of all are shorter than `median`.
+/// Draws a Weibull-distributed lifetime with the given median.
 pub(crate) fn draw(median: Duration, random: &mut Random) -> Duration {
     median.mul_f64(quantile(even(random)))
 }
 
-/// A time with this mean of which nobody knows how much has passed: exponential, but never over ten times the mean.
+/// Draws an exponentially distributed delay, capped at ten times the mean.
 pub(crate) fn wait(mean: Duration, random: &mut Random) -> Duration {
     mean.mul_f64((-even(random).ln()).min(10.0))
 }
 
-/// The lifetime that a part `surviving` of all nodes reaches, in medians.
+/// Returns the lifetime that the fraction `surviving` of all nodes reaches, as a multiple of the median.
 fn quantile(surviving: f64) -> f64 {
     (-surviving.ln() / std::f64::consts::LN_2).powf(1.0 / SHAPE)
 }
 
-/// Over 0, up to 1.
+/// Draws a uniform number in (0, 1].
 fn even(random: &mut Random) -> f64 {
-    // 53 bits are what the number can tell apart.
+    // An `f64` has 53 bits of precision.
     ((random.next() >> 11) + 1) as f64 / (1_u64 << 53) as f64
 }
 
@@ -40,7 +40,7 @@ mod tests {
         let at = |part: f64| drawn[(part * 20_000.0) as usize];
         assert!((at(0.5) - 1.0).abs() < 0.05, "{}", at(0.5));
         assert!((0.03..0.06).contains(&at(0.1)), "many die young: {}", at(0.1));
-        // An exponential distribution of the same median has 3.3 there.
+        // For an exponential distribution, the 90th percentile would be only 3.3 times the median.
         assert!((6.5..8.5).contains(&at(0.9)), "the old live on: {}", at(0.9));
     }
 

@@ -1,20 +1,20 @@
-//! `scatter-churn`: churn, for real.
+//! `scatter-churn`: tests a cluster of real processes for linearizability and availability under churn.
 //!
-//! A cluster of real processes serves clients through its gateway while nodes are killed (`kill -9`) at the ends of lives drawn
-//! from a heavy-tailed distribution, others with empty disks come in their place, and groups split, merge, shift their
-//! boundaries, swap members and hand over on order. What the clients were told is judged all the while by the simulator's
-//! own checker. At the end the churn stops, the ring comes to rest, and every key is read once more.
+//! Clients use the gateway while nodes are killed with SIGKILL and replaced by nodes with empty disks. Random admin
+//! operations split and merge groups, move boundaries, swap members and transfer leadership. The simulator's checker
+//! verifies the client histories continuously. After the churn, the ring must become stable, and every key is read once
+//! more.
 //!
 //! ```text
-//! fleet      nodes are killed and come; mercy for groups that could not spare one
-//! member_reads  zones for nodes and gateway, so that followers serve reads
-//! missing    how long the dead stay voters
-//! orders     reshaping at random; members that are dead are replaced, if the nodes' policies are not to
-//! client     one of many: reads, puts, deletes and conditional writes, each within a time limit
-//! books      what was asked and heard, by key; judged and forgotten piece by piece
-//! timeline   availability, latencies, nodes and groups by second
-//! report     table, JSON, documentation and verdict; plot draws the figure
-//! judge      the same clients and the same checker, for a cluster that somebody else runs and does harm to
+//! fleet         kills and starts nodes
+//! member_reads  assigns zones, so that followers serve reads
+//! dead_voters   measures the time until dead voters are replaced
+//! admin_ops     runs admin operations
+//! client        sends reads, writes, deletes and conditional writes
+//! histories     records and checks the history of each key
+//! timeline      records availability, latency and cluster size over time
+//! report, plot  decide whether the run passed, and render the results
+//! external      runs only the clients and the checker, against an external cluster
 //! ```
 
 mod books;
@@ -54,10 +54,10 @@ use timeline::Timeline;
 const PROGRAMS: [&str; 3] = ["scatter-node", "scatter-gateway", "scatter-admin"];
 const TICK: Duration = Duration::from_millis(50);
 const SAMPLE: Duration = Duration::from_secs(1);
-/// How many samples lie between two lines for whoever watches.
+/// Number of samples between two progress lines.
 const SHOWN: u64 = 10;
 
-/// Why a run did not begin or its report is not there.
+/// A failure to start the run or to write its report.
 #[derive(Debug, thiserror::Error)]
 enum Error {
     #[error("{0}")]
@@ -83,14 +83,14 @@ fn main() -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            // Nobody may be reading.
+            // Ignore a closed stderr.
             let _ = writeln!(io::stderr(), "churn: {error}");
             ExitCode::from(2)
         }
     }
 }
 
-/// Runs, reports, and returns whether all was well.
+/// Runs the churn and writes the reports. Returns true if the run passed.
 fn run(options: &Options) -> Result<bool, Error> {
     if let Some(problem) = options.problem() {
         return Err(Error::Options(problem));
@@ -136,16 +136,16 @@ fn run(options: &Options) -> Result<bool, Error> {
     if !failures.is_empty() {
         text.push_str(&format!("data and logs of the processes: {}\n", fleet.cluster.folder().display()));
     }
-    // The files have it too.
+    // Ignore a closed stdout, because the results are also in the output files.
     let _ = write!(io::stdout(), "{text}");
-    // A run that was cut short is not the one that the command stands for.
+    // An interrupted run does not match the command that the documentation would show.
     if options.write && failures.is_empty() && !interrupt::requested() {
         report::SECTION.write(&options.docs, &report::section(options, &findings), &figure)?;
     }
     Ok(failures.is_empty())
 }
 
-/// The folder of the programs to start.
+/// Returns the directory with Scatter's binaries.
 fn programs(options: &Options) -> Result<PathBuf, Error> {
     let own = || std::env::current_exe().ok()?.parent().map(Path::to_owned);
     let folder = options.programs.clone().or_else(own).unwrap_or_default();
@@ -155,7 +155,7 @@ fn programs(options: &Options) -> Result<PathBuf, Error> {
     }
 }
 
-/// Prepares the ring, lets clients, death and orders loose on it, and sees what is left.
+/// Prepares the ring, runs the clients, kills and admin operations, and collects the results.
 fn churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, random: &mut Random) -> Findings {
     let orders = Orders::new(fleet.operator(), options, events);
     orders.prepare();
@@ -170,10 +170,10 @@ fn churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, random: &mut
         pace: options.pace,
         odd: Mutex::default(),
     };
-    // Replacing goes on for longer than disturbing.
+    // Repairs use a separate instance, because they continue after the random operations stop.
     let repairs = Orders::new(fleet.operator(), options, events);
     let (seconds, rest) = std::thread::scope(|scope| {
-        // What the others wait for must come even if this thread panics.
+        // Stop the scoped threads even if this thread panics. Otherwise the scope would never end.
         let _stop = Stop { shared: &shared, orders: [&orders, &repairs] };
         for number in 0..options.clients {
             let (shared, random) = (&shared, random.fork());
@@ -211,7 +211,7 @@ fn churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, random: &mut
     }
 }
 
-/// Stops everybody when dropped.
+/// A guard that stops the clients and the admin operations on drop.
 struct Stop<'a> {
     shared: &'a Shared,
     orders: [&'a Orders<'a>; 2],
@@ -224,7 +224,7 @@ impl Drop for Stop<'_> {
     }
 }
 
-/// The churn itself. Returns how many seconds it took.
+/// Kills and starts nodes for the configured duration. Returns the elapsed seconds.
 fn come_and_go(options: &Options, events: &Events, fleet: &mut Fleet<'_>, shared: &Shared) -> f64 {
     let began = Instant::now();
     let (mut next, mut samples) = (began, 0_u64);
@@ -257,7 +257,7 @@ fn progress(fleet: &Fleet<'_>, shared: &Shared) -> String {
     )
 }
 
-/// Waits until the ring is at rest. Returns after how many seconds, or what it still had to do.
+/// Waits until the ring is stable. Returns the elapsed seconds, or the remaining problem after a timeout.
 fn come_to_rest(options: &Options, events: &Events, fleet: &mut Fleet<'_>, timeline: &Timeline) -> Result<f64, String> {
     let began = Instant::now();
     fleet.let_live();

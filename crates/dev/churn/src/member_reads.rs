@@ -1,4 +1,4 @@
-//! Makes followers serve reads: nodes take turns in a few zones, and the gateway prefers the first zone.
+//! Makes followers serve reads: nodes are assigned to zones round-robin, and the gateway prefers the first zone.
 
 use crate::options::Options;
 use scatter_e2e::cluster::{Cluster, Member};
@@ -34,7 +34,7 @@ pub(crate) fn wait_until_served(cluster: &Cluster) {
     });
 }
 
-/// How many of a gateway's reads followers have served since it started.
+/// Returns the number of the gateway's reads that followers have served.
 pub(crate) fn served(gateway: SocketAddr) -> u64 {
     http::metric(gateway, "scatter_client_member_reads_total").unwrap_or(0)
 }

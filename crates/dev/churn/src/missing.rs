@@ -1,25 +1,25 @@
-//! How long groups have the dead among their voters.
+//! Measures how long dead nodes remain voters of their groups.
 
 use crate::ring::Ring;
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-/// How many of the last deaths are remembered.
+/// Maximum number of remembered node deaths.
 const MOST_DEATHS: usize = 1_000;
 
-/// Voters that are dead, until their groups have replaced them.
+/// Tracks dead voters until their groups replace them.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Missing {
-    /// When nodes died, the last ones.
+    /// Times of the most recent deaths, by node ID.
     deaths: BTreeMap<String, Instant>,
-    /// Group and node, with the time of death.
+    /// Time of death of each unreplaced voter, by group ID and node ID.
     open: BTreeMap<(String, String), Instant>,
-    /// Seconds from a death until the group had another voter instead, or was no more.
+    /// Seconds from each voter's death until it was replaced or its group ceased to exist.
     pub replaced: Vec<f64>,
 }
 
 impl Missing {
-    /// A node has died.
+    /// Records the death of a node.
     pub(crate) fn has_died(&mut self, node: &str) {
         if self.deaths.len() >= MOST_DEATHS
             && let Some(oldest) = self.deaths.iter().min_by_key(|(_, at)| **at).map(|(node, _)| node.clone())
@@ -29,9 +29,9 @@ impl Missing {
         self.deaths.insert(node.to_owned(), Instant::now());
     }
 
-    /// Looks who is a voter; to be called about once a second, for that is how exact it is.
+    /// Updates the dead voters from `ring`. Call this about once a second, because the interval limits the precision.
     pub(crate) fn look(&mut self, ring: &Ring) {
-        // A group that is not shown may still be there.
+        // A group that is missing from an incomplete view may still exist.
         if !ring.is_whole() {
             return;
         }
@@ -47,7 +47,7 @@ impl Missing {
         self.replaced.extend(gone.map(|(_, at)| at.elapsed().as_secs_f64()));
     }
 
-    /// Seconds for which those have been dead that are voters still.
+    /// Returns the seconds since the death of each unreplaced voter.
     pub(crate) fn open(&self) -> impl Iterator<Item = f64> {
         self.open.values().map(|at| at.elapsed().as_secs_f64())
     }

@@ -1,14 +1,14 @@
-//! What a run is told.
+//! Command-line options.
 
 use clap::{ArgAction, Args, Parser, Subcommand, ValueEnum};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The longest mean pause of a client: in a pause it does not hear that the run is over.
+/// Maximum of `--pace`. A sleeping client does not notice that the run has ended.
 const LONGEST_PACE: Duration = Duration::from_secs(1);
 
-/// Kills and replaces the nodes of a real cluster while clients use it, and judges what the clients were told.
+/// Kills and replaces the nodes of a real cluster under load, and checks the client histories for linearizability.
 #[derive(Debug, Parser)]
 #[command(version, args_conflicts_with_subcommands = true)]
 pub(crate) struct Command {
@@ -18,130 +18,131 @@ pub(crate) struct Command {
     pub options: Options,
 }
 
-/// What else the program does.
+/// The subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Mode {
-    /// Only asks, and judges what it was told: somebody else runs the cluster and does harm to it.
+    /// Run only the clients and the checker, against an external cluster.
     ///
-    /// Each line of standard input is a number. As soon as so many more reads and as many more writes are answered, a line of JSON
-    /// tells how many requests were answered, refused and left without an answer since the line before. The end of the input ends the
-    /// clients; then every key is read once more.
+    /// Each line of standard input is a number N. After N more reads and N more writes have succeeded, the program
+    /// prints a line of JSON. That line counts the requests since the previous line: `answered` (succeeded), `refused`
+    /// (not applied) and `unheard` (unknown outcome). At the end of the input, the clients stop and every key is read
+    /// once more.
     Judge(JudgeOptions),
 }
 
-/// What clients are told that ask a cluster of somebody else's.
+/// The options of `judge`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct JudgeOptions {
-    /// Addresses of gateways or nodes; the clients share them out among themselves.
+    /// Addresses of gateways or nodes. Clients are assigned round-robin.
     #[arg(required = true)]
     pub gateways: Vec<SocketAddr>,
-    /// How many clients ask, each one thing at a time.
+    /// Number of clients. Each has one request in flight at a time.
     #[arg(long, default_value_t = 8)]
     pub clients: u32,
-    /// A client's pause after each turn, on average.
+    /// Mean pause between a client's operations.
     #[arg(long, default_value = "5ms", value_parser = parse_duration)]
     pub pace: Duration,
-    /// The time limit of every request; without it each client has another one, the shortest too short for an election.
+    /// Timeout of every request [default: a random value per client, from 100ms to 3s].
     #[arg(long, value_parser = parse_duration)]
     pub timeout: Option<Duration>,
-    /// How long the answers to a line may take, and the last reads.
+    /// Time limit for the requests of each input line, and for the final reads.
     #[arg(long, default_value = "2m", value_parser = parse_duration)]
     pub patience: Duration,
 }
 
-/// What a run of churn is told.
+/// The options of a churn run.
 #[derive(Clone, Debug, Parser)]
 pub(crate) struct Options {
-    /// How long nodes come and go.
+    /// Duration of the churn.
     #[arg(long, default_value = "2m", value_parser = parse_duration)]
     pub duration: Duration,
-    /// How long half of the nodes live at most. Lifetimes are Weibull with shape 0.6: many die young, a few live very long.
+    /// Median lifetime of a node. Lifetimes follow a heavy-tailed Weibull distribution with shape 0.6.
     #[arg(long, default_value = "60s", value_parser = parse_duration)]
     pub median_lifetime: Duration,
-    /// How long it takes, on average, until a new node with an empty disk comes in a dead one's place.
+    /// Mean delay until a new node with an empty disk replaces a killed node.
     #[arg(long, default_value = "3s", value_parser = parse_duration)]
     pub absence: Duration,
-    /// How many nodes there are while nobody is missing.
+    /// Number of nodes in the full cluster.
     #[arg(long, default_value_t = 8)]
     pub nodes: usize,
-    /// How many members a group has.
+    /// Members per group.
     #[arg(long, default_value_t = 3)]
     pub group_size: usize,
-    /// How many groups there are at the beginning; orders keep their number between half and twice as many.
+    /// Initial number of groups. Random splits and merges stay between half and twice this number.
     #[arg(long, default_value_t = 4)]
     pub groups: usize,
-    /// How many clients ask, each one thing at a time and with a time limit of its own.
+    /// Number of clients. Each has its own timeout and one request in flight at a time.
     #[arg(long, default_value_t = 12)]
     pub clients: u32,
-    /// A client's pause after each turn, on average.
+    /// Mean pause between a client's operations.
     #[arg(long, default_value = "5ms", value_parser = parse_duration)]
     pub pace: Duration,
-    /// How many keys are in use at a time.
+    /// Number of keys in use at a time.
     #[arg(long, default_value_t = 48)]
     pub keys: usize,
-    /// After how many turns a key is judged and another one takes its place.
+    /// Number of operations after which a key is checked and retired. A read-modify-write counts once.
     #[arg(long, default_value_t = 250)]
     pub turns_per_key: u32,
-    /// How many of the keys that are out of use stay in the store and are read once more, later or at the end.
+    /// Number of retired keys that stay in the store for a later check.
     #[arg(long, default_value_t = 2_000)]
     pub kept_keys: usize,
-    /// Bytes of a value.
+    /// Size of each value, in bytes.
     #[arg(long, default_value_t = 100)]
     pub value_bytes: usize,
-    /// What chance comes from. Processes and clocks have a will of their own, so no run is quite like another.
+    /// Random seed. Runs are not exactly reproducible, because the timing of real processes varies.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// The mean time between two orders to split, merge, repartition, swap a member or hand over; 0 for none.
+    /// Mean interval between random admin operations, such as splits and leadership transfers; 0 disables them.
     #[arg(long, default_value = "4s", value_parser = parse_duration)]
     pub order_every: Duration,
-    /// Who replaces members that are dead: the nodes' own policies, or this program as an operator would.
+    /// The mechanism that replaces dead members.
     #[arg(long, value_enum, default_value_t = Replace::ByPolicy)]
     pub replace: Replace,
-    /// How long a member must be dead before it is replaced.
+    /// Time after which a dead member is replaced.
     #[arg(long, default_value = "3s", value_parser = parse_duration)]
     pub replace_dead_after: Duration,
-    /// Whether a node is spared as long as a group could not do without it. Without mercy groups may lose their majority, and
-    /// then their data is lost, as in the paper's system.
+    /// Postpone a kill that would leave a group without a majority. If false, groups can lose their data, as in the
+    /// Scatter paper.
     #[arg(long, default_value_t = true, action = ArgAction::Set, value_name = "BOOL")]
     pub mercy: bool,
-    /// Whether followers serve reads too. Nodes and gateway then have zones, and the churn starts once the cluster's
-    /// feature level allows such reads, about 30 s after the nodes.
+    /// Let followers serve reads, by assigning zones to the nodes and the gateway. The churn then waits about 30 s for
+    /// the required feature level.
     #[arg(long, default_value_t = true, action = ArgAction::Set, value_name = "BOOL")]
     pub member_reads: bool,
-    /// A further setting of every node, as `key=value`.
+    /// An additional node setting, as `key=value`; may be repeated.
     #[arg(long, value_parser = parse_setting)]
     pub node_set: Vec<(String, String)>,
-    /// How long the ring may take to come to rest when the churn is over, and the last reads to be answered.
+    /// Time limit for the ring to become stable after the churn, and for the final reads.
     #[arg(long, default_value = "3m", value_parser = parse_duration)]
     pub patience: Duration,
-    /// The folder of scatter-node, scatter-gateway and scatter-admin; without it that of this program.
+    /// Directory with Scatter's binaries [default: the directory of this program].
     #[arg(long)]
     pub programs: Option<PathBuf>,
-    /// Where report, figure and the list of events go.
+    /// Output directory for the report, the plot and the event log.
     #[arg(long, default_value = "target/churn")]
     pub out: PathBuf,
-    /// Write figures and plot into the documentation, if the run did not fail and was not cut short.
+    /// Write the results and the plot into the documentation, unless the run failed or was interrupted.
     #[arg(long)]
     pub write: bool,
-    /// Where the documentation is.
+    /// Directory of the documentation.
     #[arg(long, default_value = "docs")]
     pub docs: PathBuf,
-    /// Keep data and logs of the processes though nothing went wrong.
+    /// Keep the data and logs of the processes even if the run passes.
     #[arg(long)]
     pub keep: bool,
 }
 
-/// Who replaces dead members.
+/// The mechanism that replaces dead members.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum Replace {
-    /// The leaders of the groups.
+    /// The groups' own policies replace dead members.
     ByPolicy,
-    /// This program, through the admin program.
+    /// This program replaces dead members through the admin API.
     ByHand,
 }
 
 impl Options {
-    /// Why these options make no sense.
+    /// Returns the reason why the options are invalid, if any.
     pub(crate) fn problem(&self) -> Option<&'static str> {
         let cases = [
             (self.nodes < self.group_size || self.group_size == 0, "a group needs that many nodes"),
@@ -154,7 +155,7 @@ impl Options {
     }
 }
 
-/// A number of seconds, or with a unit: `250ms`, `90s`, `2m`, `1h`.
+/// Parses a duration such as `250ms`, `90s`, `2m` or `1h`. A bare number means seconds.
 fn parse_duration(text: &str) -> Result<Duration, String> {
     let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
     let unit = match &text[digits.len()..] {

@@ -1,5 +1,5 @@
-//! Orders to groups, given as an operator would: to reshape the ring and move its members at random, to spread the members
-//! over the nodes at the beginning, and to replace the dead where policies do not.
+//! Runs admin operations: the initial splits and placement, random changes during the churn, and manual replacement of
+//! dead members.
 
 use crate::events::Events;
 use crate::interrupt;
@@ -16,19 +16,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long the admin program may take to show the ring.
+/// Timeout of a `/v1/ring` request.
 const RING: Duration = Duration::from_secs(5);
-/// How often it is looked who is dead.
+/// Interval for checking for dead members and for the stop flag.
 const LOOK: Duration = Duration::from_millis(500);
-/// How long a learner may be one before it counts as left over from a change that failed.
+/// Age at which a learner counts as left over from a failed membership change.
 const LEARNING: Duration = Duration::from_secs(15);
-/// How long it may take until the ring is as it shall be at the beginning.
+/// Time limit for setting up the initial ring.
 const PREPARING: Duration = Duration::from_secs(60);
 
-/// Orders by kind, and by what came of them.
+/// Counts of admin operations, by kind and outcome.
 pub(crate) type Tally = BTreeMap<(&'static str, &'static str), u64>;
 
-/// Somebody who gives orders.
+/// Sends admin operations and counts their outcomes.
 #[derive(Debug)]
 pub(crate) struct Orders<'a> {
     operator: Operator,
@@ -38,25 +38,25 @@ pub(crate) struct Orders<'a> {
     stop: AtomicBool,
 }
 
-/// Members of groups, and since when something is true of them.
+/// The time since which a condition has held, for each pair of group ID and node ID.
 #[derive(Default)]
 struct Seen(BTreeMap<(String, String), Instant>);
 
 impl Seen {
-    /// It is true of these, and of nobody else any more.
+    /// Records that the condition now holds for exactly `members`.
     fn look(&mut self, members: impl Iterator<Item = (String, String)>) {
         let before = std::mem::take(&mut self.0);
         let since = |member| (before.get(&member).copied().unwrap_or_else(Instant::now), member);
         self.0 = members.map(since).map(|(since, member)| (member, since)).collect();
     }
 
-    /// Whether it has been true of a member for so long.
+    /// Returns true if the condition has held for the member for at least `time`.
     fn is_for(&self, group: &Group, node: &str, time: Duration) -> bool {
         self.0.get(&(group.id.clone(), node.to_owned())).is_some_and(|since| since.elapsed() >= time)
     }
 }
 
-/// What came of an order, by the answer.
+/// Classifies the reply to an admin operation.
 fn outcome(reply: &Reply) -> &'static str {
     match reply.status {
         200 => "done",
@@ -72,12 +72,12 @@ impl<'a> Orders<'a> {
         Self { operator, options, events, tally: Mutex::new(Tally::new()), stop: AtomicBool::new(false) }
     }
 
-    /// What came of all orders.
+    /// Returns the counts of all operations so far.
     pub(crate) fn tally(&self) -> Tally {
         self.tally.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Gives no more orders.
+    /// Stops sending operations.
     pub(crate) fn stop(&self) {
         self.stop.store(true, Ordering::Relaxed);
     }
@@ -90,7 +90,7 @@ impl<'a> Orders<'a> {
         self.operator.try_ring(RING).map(|document| Ring::parse(&document))
     }
 
-    /// Gives an order. Returns whether it was carried out.
+    /// Runs one admin operation. Returns true if it succeeded.
     fn give(&self, kind: &'static str, path: &str, group: &Group, body: &str) -> bool {
         let began = Instant::now();
         let (outcome, detail) = match self.operator.send_order(&group.id, path, body) {
@@ -104,10 +104,10 @@ impl<'a> Orders<'a> {
         outcome == "done"
     }
 
-    /// Has the first group split until there are as many as wanted, and spreads their members over all nodes.
+    /// Splits the ring into `--groups` groups, and spreads their members over all nodes.
     ///
     /// # Panics
-    /// If that does not succeed in time.
+    /// If the setup does not finish in time.
     pub(crate) fn prepare(&self) {
         let began = Instant::now();
         let wanted = self.options.groups;
@@ -132,8 +132,8 @@ impl<'a> Orders<'a> {
         }
     }
 
-    /// Orders the next that is needed for a group to be on nodes of its own, as far as there are that many, and to be led by one
-    /// that leads no other. Returns whether nothing is.
+    /// Takes one step towards an even placement of the members and the leader of group `number`. Returns true if the
+    /// group is already in place.
     fn spread(&self, ring: &Ring, number: usize) -> bool {
         let Some(group) = ring.groups.get(number) else { return false };
         let nodes: Vec<String> = self.events.alive().into_iter().collect();
@@ -153,7 +153,7 @@ impl<'a> Orders<'a> {
         false
     }
 
-    /// Replaces who is dead for long enough and removes learners that are left over, until told to stop.
+    /// Replaces dead members and removes leftover learners, until stopped.
     pub(crate) fn replace_the_dead(&self) {
         let mut missed = Seen::default();
         let mut learning = Seen::default();
@@ -167,7 +167,7 @@ impl<'a> Orders<'a> {
                 |group: &Group| group.learners.iter().map(|node| (group.id.clone(), node.clone())).collect::<Vec<_>>();
             missed.look(ring.groups.iter().flat_map(members).filter(|(_, node)| !alive.contains(node)));
             learning.look(ring.groups.iter().flat_map(learners));
-            // A group that is held by an operation refuses; others must not wait for its turn.
+            // Repair the groups in parallel, so that a group with a pending operation does not delay the others.
             std::thread::scope(|scope| {
                 for group in &ring.groups {
                     let is_due = |node: &&String| {
@@ -188,7 +188,7 @@ impl<'a> Orders<'a> {
         }
     }
 
-    /// Gives orders at random times, until told to stop.
+    /// Runs random admin operations at random intervals, until stopped.
     pub(crate) fn disturb(&self, mut random: Random, timeline: &Timeline) {
         while !self.stopped() {
             let next = Instant::now() + lifetime::wait(self.options.order_every, &mut random);
@@ -206,7 +206,7 @@ impl<'a> Orders<'a> {
         }
     }
 
-    /// Gives one order. Returns whether it was carried out.
+    /// Runs one random admin operation. Returns true if it succeeded.
     fn disturb_once(&self, ring: &Ring, random: &mut Random) -> bool {
         let groups = &ring.groups;
         let group = random.pick(groups);
@@ -216,7 +216,7 @@ impl<'a> Orders<'a> {
         match random.below(6) {
             0 | 1 if count < most && (count <= least || random.permille(500)) => {
                 let middle = from + (to - from) / 2;
-                // Half of the times where the group thinks best.
+                // In half of the cases, the group chooses the split point.
                 let body = if random.permille(500) { json!({}) } else { json!({ "at": position(middle) }) };
                 self.give("split", "split", group, &body.to_string())
             }

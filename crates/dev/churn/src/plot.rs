@@ -1,4 +1,4 @@
-//! The figure: availability, latencies, rate, nodes and groups over time, with a mark for each kill and each operation of groups.
+//! Plots availability, latency, throughput and cluster size over time, with marks for kills and admin operations.
 
 use crate::timeline::{Bucket, Figures, Mark};
 use scatter_figure::{COLOURS, Figure, Panel};
@@ -7,14 +7,14 @@ const WIDTH: f64 = 960.0;
 const LEFT: f64 = 70.0;
 const PANEL_WIDTH: f64 = 860.0;
 const PANEL_HEIGHT: f64 = 150.0;
-/// From one panel's top to the next one's.
+/// Vertical distance between the tops of adjacent panels.
 const STEP: f64 = 215.0;
 const TOP: f64 = 60.0;
 const KILL: &str = "#d1495b66";
 const ORDER: &str = "#2e8b57";
-/// The decimal logarithm of the shortest latency told apart from shorter ones, in milliseconds.
+/// Lower end of the latency axis, as log10 of milliseconds.
 const SHORTEST: f64 = -1.0;
-/// The curve has at most so many points, each the worst of its neighbours.
+/// Maximum number of points per curve. A point that covers several buckets shows their worst value.
 const MOST_POINTS: usize = 600;
 
 /// One of several curves of a panel.
@@ -34,9 +34,9 @@ const COUNTS: [Curve; 2] = [
     Curve { label: "groups", colour: COLOURS[2], of: |bucket| bucket.groups.map(|count| count as f64) },
 ];
 
-/// The figure as SVG.
+/// Renders all panels as one SVG image.
 pub(crate) fn draw(figures: &Figures) -> String {
-    // The last stretch is not a whole one.
+    // Drop the last bucket, which is incomplete.
     let whole = figures.buckets.len().saturating_sub(1).max(1).min(figures.buckets.len());
     let figures = &Figures { buckets: figures.buckets[..whole].to_vec(), ..figures.clone() };
     let mut figure = Figure::new(WIDTH, TOP + 4.0 * STEP);
@@ -49,19 +49,19 @@ pub(crate) fn draw(figures: &Figures) -> String {
 
 fn availability(figure: &mut Figure, figures: &Figures) {
     let least = figures.worst();
-    // What is near to all is to be told apart.
+    // Zoom in if availability stays near 100 %.
     let from = [99.0, 90.0].into_iter().find(|from| *from < least).unwrap_or(0.0);
     let panel = panel(figures, 0, "Operations answered in time (%)", (from, 100.0));
     ticks(figure, &panel, panel.y);
     frame(figure, &panel, figures);
     curve(figure, &panel, figures, Bucket::percent, f64::min, COLOURS[0]);
-    // Where the curve is not when all is well.
+    // Place the legend low in the panel, away from a healthy curve.
     panel.legend(figure, 4, KILL, "a node is killed");
     panel.legend(figure, 5, ORDER, "an order to a group is carried out");
 }
 
 fn latencies(figure: &mut Figure, figures: &Figures) {
-    // A power more, as room for the legend.
+    // Add one decade as space for the legend.
     let most = most(figures, LATENCIES[0].of).ceil().max(1.0) + 1.0;
     let panel = panel(figures, 1, "Latency of answers (ms)", (SHORTEST, most));
     let mut power = panel.y.0;
@@ -84,19 +84,19 @@ fn rate(figure: &mut Figure, figures: &Figures) {
 
 fn counts(figure: &mut Figure, figures: &Figures) {
     let most = COUNTS.iter().map(|curve| most(figures, curve.of)).fold(0.0, f64::max);
-    // Half more, as room for the legend.
+    // Add 50 % as space for the legend.
     let panel = panel(figures, 3, "Nodes alive, and groups", (0.0, round_up(most * 1.5)));
     ticks(figure, &panel, panel.y);
     frame(figure, &panel, figures);
     curves(figure, &panel, figures, &COUNTS, f64::min);
 }
 
-/// The greatest of what `of` makes of the buckets; 0 if there is nothing.
+/// Returns the maximum of `of` over the buckets, or 0 if there is no value.
 fn most(figures: &Figures, of: impl Fn(&Bucket) -> Option<f64>) -> f64 {
     figures.buckets.iter().filter_map(of).fold(0.0, f64::max)
 }
 
-/// The decimal logarithm of a latency in milliseconds; what is below a tenth of one is shown as that. None for no latency.
+/// Converts microseconds to log10 of milliseconds, clamped at 0.1 ms. Returns `None` for 0, which means no data.
 fn log_ms(us: u64) -> Option<f64> {
     (us > 0).then(|| (us as f64 / 1e3).log10().max(SHORTEST))
 }
@@ -107,7 +107,7 @@ fn panel<'a>(figures: &Figures, row: usize, title: &'a str, y: (f64, f64)) -> Pa
     Panel { left, top, width: PANEL_WIDTH, height: PANEL_HEIGHT, title, across, x: (0.0, until), y }
 }
 
-/// Axes, times and marks.
+/// Draws the axes, the time ticks and the event marks.
 fn frame(figure: &mut Figure, panel: &Panel<'_>, figures: &Figures) {
     for (at, mark) in figures.marks.iter().filter(|(at, _)| *at <= panel.x.1) {
         match mark {
@@ -132,7 +132,7 @@ fn ticks(figure: &mut Figure, panel: &Panel<'_>, (from, to): (f64, f64)) {
     }
 }
 
-/// Curves, and what they are.
+/// Draws several curves with their legend.
 fn curves(figure: &mut Figure, panel: &Panel<'_>, figures: &Figures, all: &[Curve], worse: fn(f64, f64) -> f64) {
     for (row, Curve { label, colour, of }) in all.iter().enumerate() {
         curve(figure, panel, figures, of, worse, colour);
@@ -140,7 +140,7 @@ fn curves(figure: &mut Figure, panel: &Panel<'_>, figures: &Figures, all: &[Curv
     }
 }
 
-/// A curve through what `of` makes of the buckets; `worse` chooses between neighbours that share a point.
+/// Draws the values of `of` over time. `worse` selects among buckets that share a point.
 fn curve(
     figure: &mut Figure,
     panel: &Panel<'_>,
@@ -162,7 +162,7 @@ fn curve(
     panel.curve(figure, &points, colour);
 }
 
-/// A round number from which quarters are round too.
+/// Rounds up to an axis limit whose quarters are round numbers too.
 fn round_up(most: f64) -> f64 {
     let power = 10_f64.powf(most.max(1.0).log10().floor());
     let fits = [1.0, 2.0, 4.0, 8.0, 10.0].into_iter().map(|step| step * power).find(|up| *up >= most);
@@ -186,7 +186,7 @@ mod tests {
         for title in ["Operations answered in time", "Latency of answers", "answered a second", "Nodes alive"] {
             assert!(figure.contains(title), "{title}");
         }
-        // One in each panel, and the legend's.
+        // Each of the four panels has one mark, and the legend has another.
         assert_eq!(figure.matches(KILL).count(), 5);
         assert!(!figure.contains("NaN") && !figure.contains("inf"), "{figure}");
     }

@@ -1,4 +1,4 @@
-//! What was found: a verdict, a table for people, JSON for programs.
+//! Decides whether a run passed, and renders its results as text, Markdown and JSON.
 
 use crate::books::Judged;
 use crate::client::TIMEOUT_MS;
@@ -11,35 +11,34 @@ use serde_json::{Value, json};
 use std::fmt::Write;
 use std::time::Duration;
 
-/// Where the figures go.
 pub(crate) const SECTION: Section = Section { name: "churn" };
 
-/// Answers a second, on the whole, below which a run says nothing.
+/// Minimum successful operations per second for a conclusive run.
 const LEAST_RATE: f64 = 10.0;
-/// The share of operations answered, in percent, below which a run says nothing.
+/// Minimum percentage of successful operations for a conclusive run.
 const LEAST_PERCENT: f64 = 50.0;
 
-/// All that was found.
+/// All results of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Findings {
     pub figures: Figures,
-    /// How long nodes came and went.
+    /// Duration of the churn.
     pub seconds: f64,
     pub nodes: Counts,
     pub orders: Tally,
     pub judged: Judged,
-    /// Replies that make no sense.
+    /// Descriptions of unexpected replies.
     pub odd: Vec<String>,
-    /// How long the ring took to come to rest, or what it still had to do.
+    /// Seconds until the ring was stable after the churn, or the problem that remained.
     pub rest: Result<f64, String>,
-    /// Keys that nobody answered for at the end.
+    /// Number of keys that could not be read at the end.
     pub unread: u64,
     /// The gateway's reads that a follower served.
     pub member_reads: u64,
 }
 
 impl Findings {
-    /// Why the run failed; nothing if it did not.
+    /// Returns the reasons why the run failed. The list is empty if the run passed.
     pub(crate) fn failures(&self) -> Vec<String> {
         let mut failures = Vec::new();
         let mut fail = |failed: bool, why: String| failures.extend(failed.then_some(why));
@@ -58,18 +57,18 @@ impl Findings {
         failures
     }
 
-    /// What went wrong, in full.
+    /// Returns the full reports of violations, process exits and unexpected replies.
     pub(crate) fn details(&self) -> impl Iterator<Item = &String> {
         self.judged.violations.iter().chain(&self.nodes.ended).chain(&self.odd)
     }
 }
 
-/// The worst one; 0 if there is none.
+/// Returns the maximum, or 0 if `values` is empty.
 fn longest(values: &[f64]) -> f64 {
     values.iter().copied().fold(0.0, f64::max)
 }
 
-/// How long the dead stayed voters.
+/// Describes how long the replacement of dead voters took.
 fn replaced(nodes: &Counts) -> String {
     let replaced = &nodes.missing.replaced;
     format!(
@@ -85,7 +84,7 @@ fn milliseconds(us: u64) -> String {
     format!("{:.1} ms", us as f64 / 1e3)
 }
 
-/// The middle one; 0 if there is none.
+/// Returns the median, or 0 if `values` is empty.
 fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -99,7 +98,7 @@ const fn replaced_by(replace: Replace) -> &'static str {
     }
 }
 
-/// The table. Writing to a string cannot fail.
+/// Renders the results as a plain-text table.
 pub(crate) fn table(options: &Options, findings: &Findings) -> String {
     let mut out = String::new();
     for (name, text) in rows(options, findings) {
@@ -108,7 +107,7 @@ pub(crate) fn table(options: &Options, findings: &Findings) -> String {
     out
 }
 
-/// What was found, by name.
+/// Returns the results as pairs of label and text.
 fn rows(options: &Options, findings: &Findings) -> Vec<(String, String)> {
     let Findings { figures, nodes, judged, .. } = findings;
     let mut rows = Vec::new();
@@ -207,7 +206,7 @@ fn rows(options: &Options, findings: &Findings) -> Vec<(String, String)> {
     rows
 }
 
-/// The command that does the same again, as far as chance allows.
+/// Returns the command that repeats this run.
 fn command(options: &Options) -> String {
     let seconds = |name: &str, time: Duration| format!("--{name} {}ms", time.as_millis());
     let mut words = vec![
@@ -233,7 +232,7 @@ fn command(options: &Options) -> String {
     format!("make churn ARGS=\"{}\"", words.join(" ").replace("000ms", "s"))
 }
 
-/// The generated part of the documentation, without its markers. Writing to a string cannot fail.
+/// Returns the generated section of the benchmarks page, without its markers.
 pub(crate) fn section(options: &Options, findings: &Findings) -> String {
     let mut out = String::new();
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
@@ -251,7 +250,7 @@ pub(crate) fn section(options: &Options, findings: &Findings) -> String {
     out
 }
 
-/// Everything, for programs.
+/// Returns the full results as JSON.
 pub(crate) fn json(options: &Options, findings: &Findings) -> Value {
     let Findings { figures, nodes, judged, .. } = findings;
     let tally = |tally: &timeline::Tally| {

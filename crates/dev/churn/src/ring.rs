@@ -1,39 +1,38 @@
-//! The ring as the admin program shows it, and what the death of a node would mean to it.
+//! The admin server's view of the ring, and checks of whether a node can be killed safely.
 
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// So many beginnings of positions there are, eight bytes each.
+/// Number of distinct 8-byte position prefixes.
 pub(crate) const AROUND: u128 = 1 << 64;
 
-/// Ids of nodes, as the admin program writes them.
+/// A set of node IDs, in the admin API's format.
 pub(crate) type Nodes = BTreeSet<String>;
 
-/// The ring.
+/// A parsed response of `/v1/ring`.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Ring {
-    /// In ring order.
+    /// The groups, in ring order.
     pub groups: Vec<Group>,
-    /// Kinds of what is wrong, but for nodes that do not answer.
+    /// The kinds of reported problems, except `unreachable`.
     pub problems: Vec<String>,
 }
 
-/// A group.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Group {
     pub id: String,
-    /// Where its range begins and ends, in hexadecimal.
+    /// Start of the key range, in hexadecimal.
     pub start: String,
     pub end: String,
     pub leader: Option<String>,
     pub voters: Vec<String>,
     pub learners: Vec<String>,
-    /// Whether an operation holds it.
+    /// True if the group has a pending operation.
     pub pending: bool,
 }
 
 impl Ring {
-    /// Reads the document of `/v1/ring`.
+    /// Parses the response of `/v1/ring`.
     pub(crate) fn parse(document: &Value) -> Self {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
@@ -54,18 +53,18 @@ impl Ring {
         let problems = list(&document["problems"]).iter().map(|problem| text(&problem["kind"])).collect::<Vec<_>>();
         Self {
             groups: list(&document["groups"]).iter().map(group).collect(),
-            // Dead nodes are remembered for long.
+            // Killed nodes are reported as unreachable for a long time.
             problems: problems.into_iter().filter(|kind| kind != "unreachable").collect(),
         }
     }
 
-    /// Whether every position has one owner, and so every group is seen.
+    /// Returns true if every position has exactly one owner, so that no group is missing from the view.
     pub(crate) fn is_whole(&self) -> bool {
         let holes = ["gap", "overlap", "no_ring", "incomplete"];
         !self.groups.is_empty() && !self.problems.iter().any(|kind| holes.contains(&kind.as_str()))
     }
 
-    /// Whether every group keeps a majority of living voters without `node`.
+    /// Returns true if every group keeps a majority of live voters without `node`.
     pub(crate) fn can_spare(&self, node: &str, alive: &Nodes) -> bool {
         self.is_whole()
             && self.groups.iter().all(|group| {
@@ -74,7 +73,7 @@ impl Ring {
             })
     }
 
-    /// Ids of the groups of which no majority of the voters lives.
+    /// Returns the IDs of the groups without a majority of live voters.
     pub(crate) fn without_majority(&self, alive: &Nodes) -> Vec<String> {
         let is_broken = |group: &&Group| {
             let living = group.voters.iter().filter(|voter| alive.contains(*voter)).count();
@@ -83,7 +82,7 @@ impl Ring {
         self.groups.iter().filter(is_broken).map(|group| group.id.clone()).collect()
     }
 
-    /// What is still to be done; nothing if the ring is at rest.
+    /// Returns a reason why the ring is not stable yet, if any.
     pub(crate) fn unrest(&self, alive: &Nodes, size: usize) -> Option<String> {
         if !self.is_whole() || !self.problems.is_empty() {
             return Some(format!("problems: {:?}", self.problems));
@@ -101,7 +100,7 @@ impl Ring {
         })
     }
 
-    /// The living nodes that are no members of `group`, those with the fewest replicas first.
+    /// Returns the live nodes outside `group`, ordered by ascending replica count.
     pub(crate) fn candidates(&self, group: &Group, alive: &Nodes) -> Vec<String> {
         let mut replicas: BTreeMap<&str, usize> = BTreeMap::new();
         for member in self.groups.iter().flat_map(Group::members) {
@@ -114,31 +113,32 @@ impl Ring {
 }
 
 impl Group {
-    /// Voters and learners.
+    /// Returns the voters and the learners.
     pub(crate) fn members(&self) -> impl Iterator<Item = &String> {
         self.voters.iter().chain(&self.learners)
     }
 
-    /// Whether a node is a member.
+    /// Returns true if `node` is a member.
     pub(crate) fn has(&self, node: &str) -> bool {
         self.members().any(|member| member == node)
     }
 
-    /// The ends of its range as numbers: the first eight bytes of each. A range may go past the last position and on from
-    /// the first one; its end is then once around.
+    /// Returns the start and end of the key range, as 8-byte prefixes. If the range wraps around, 2^64 is added to the
+    /// end.
     pub(crate) fn span(&self) -> (u128, u128) {
         let (start, end) = (number(&self.start), number(&self.end));
         (start, if end > start { end } else { end + AROUND })
     }
 }
 
-/// The first eight bytes of a position.
+/// Parses the first eight bytes of a hexadecimal position.
 fn number(position: &str) -> u128 {
     let digits = format!("{position:0<16}");
     u128::from_str_radix(&digits[..16], 16).unwrap_or(0)
 }
 
-/// The position that begins with these eight bytes, once around or not, without zeroes at its end: such are no boundaries.
+/// Formats an 8-byte prefix, modulo 2^64, as a position. Trailing zero bytes are removed, because a boundary must not
+/// end in one.
 pub(crate) fn position(number: u128) -> String {
     let digits = format!("{:016x}", number % AROUND);
     let mut digits = digits.as_str();

@@ -1,65 +1,65 @@
-//! What happened when: figures by second, or by longer buckets in long runs, and marks for kills and orders.
+//! Records request statistics in time buckets, with marks for kills and admin operations.
 
 use hdrhistogram::Histogram;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The most buckets of a run; they grow longer so that there are no more.
+/// Maximum number of buckets. Buckets last one second, or longer if the run would exceed this number.
 const MOST_BUCKETS: u64 = 1200;
-/// The most marks that are kept.
+/// Maximum number of recorded marks.
 const MOST_MARKS: usize = 20_000;
-/// The longest latency told apart from longer ones.
+/// Upper bound of the histograms. Longer latencies are clamped.
 const LONGEST_US: u64 = 120_000_000;
-/// How long a bucket takes latencies after its end, so that what began in it can end.
+/// Time for which a bucket stays open after its end, so that the requests that started in it can complete.
 const LATE: Duration = Duration::from_secs(10);
 
-/// What kind of operation.
+/// The kind of an operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
     Read,
     Write,
 }
 
-/// How an operation ended for its client.
+/// The outcome of an operation, as seen by its client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Heard {
-    /// An answer within the client's time limit; also that a condition does not hold, or that there is no such key.
+    /// A definite result arrived in time. This includes a failed condition and a missing key.
     Answer,
-    /// That nothing was done.
+    /// The write was definitely not applied.
     Refusal,
-    /// Nothing, or nothing certain.
+    /// No reply arrived, or the reply leaves the outcome open.
     Nothing,
 }
 
-/// Something at a moment.
+/// An event on the timeline.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Mark {
     /// A node was killed.
     Kill,
-    /// A new node came.
+    /// A new node was started.
     Start,
-    /// An operation of groups was carried out on order.
+    /// An admin operation succeeded.
     Order,
 }
 
-/// The figures of a stretch of time.
+/// Statistics of one time interval.
 #[derive(Clone, PartialEq, Default, Debug)]
 pub(crate) struct Bucket {
-    /// Operations that began in it.
+    /// Operations that started in the interval.
     pub asked: u64,
-    /// Of these, answered in time.
+    /// Operations that started in the interval and succeeded.
     pub answered: u64,
-    /// The median of the answers' latencies.
+    /// Median latency of the successful operations.
     pub p50_us: u64,
-    /// The 99th percentile of the same.
+    /// p99 latency of the successful operations.
     pub p99_us: u64,
-    /// The longest.
+    /// Maximum latency of the successful operations.
     pub most_us: u64,
-    /// Nodes alive, as last seen in it.
+    /// Number of live nodes at the last sample in the interval.
     pub nodes: Option<usize>,
-    /// Groups on the ring, as last seen in it.
+    /// Number of groups at the last sample in the interval.
     pub groups: Option<usize>,
-    /// Latencies, until the bucket is closed.
+    /// Raw latencies, kept until the bucket is closed.
     pub open_us: Vec<u32>,
 }
 
@@ -74,37 +74,37 @@ impl Bucket {
         (self.p50_us, self.p99_us, self.most_us) = (at(500), at(990), at(1000));
     }
 
-    /// The share of operations that were answered in time, in percent; none without operations.
+    /// Returns the percentage of successful operations, or `None` if the bucket is empty.
     pub(crate) fn percent(&self) -> Option<f64> {
         (self.asked > 0).then(|| self.answered as f64 * 100.0 / self.asked as f64)
     }
 }
 
-/// All figures of a run.
+/// All statistics of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Figures {
-    /// How long a bucket is.
+    /// Length of each bucket.
     pub bucket: Duration,
     pub buckets: Vec<Bucket>,
-    /// With the seconds since the beginning.
+    /// Events, each with its time in seconds since the start.
     pub marks: Vec<(f64, Mark)>,
     pub reads: Tally,
     pub writes: Tally,
 }
 
-/// One kind of operation.
+/// Totals for one kind of operation.
 #[derive(Clone, Debug)]
 pub(crate) struct Tally {
     pub answered: u64,
     pub refused: u64,
     pub unheard: u64,
-    /// Of answers, in microseconds.
+    /// Latencies of the successful operations, in microseconds.
     pub latency_us: Histogram<u64>,
 }
 
 impl Tally {
     fn new() -> Self {
-        // Three digits from a microsecond to two minutes: constants the library accepts.
+        // Three significant digits from 1 µs to 2 minutes. These constant bounds are always valid.
         let latency_us = Histogram::new_with_bounds(1, LONGEST_US, 3);
         let latency_us = latency_us.unwrap_or_else(|error| unreachable!("constant bounds: {error}"));
         Self { answered: 0, refused: 0, unheard: 0, latency_us }
@@ -124,39 +124,39 @@ impl Figures {
         self.reads.answered + self.writes.answered
     }
 
-    /// The share of all operations that were answered in time, in percent.
+    /// Returns the percentage of successful operations.
     pub(crate) fn percent(&self) -> f64 {
         self.answered() as f64 * 100.0 / self.asked().max(1) as f64
     }
 
-    /// The buckets with operations and without an answer.
+    /// Returns the number of non-empty buckets in which every operation failed.
     pub(crate) fn dark(&self) -> usize {
         self.buckets.iter().filter(|bucket| bucket.asked > 0 && bucket.answered == 0).count()
     }
 
-    /// The least share of operations answered in time of all buckets, in percent.
+    /// Returns the lowest percentage of successful operations in any bucket.
     pub(crate) fn worst(&self) -> f64 {
         self.buckets.iter().filter_map(Bucket::percent).fold(100.0, f64::min)
     }
 
-    /// Where a bucket begins, in seconds.
+    /// Returns the start time of a bucket, in seconds.
     pub(crate) fn seconds(&self, index: usize) -> f64 {
         self.bucket.as_secs_f64() * index as f64
     }
 }
 
-/// How operations ended.
+/// Operation counts by outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Ends {
-    /// Reads with an answer.
+    /// Successful reads.
     pub reads: u64,
-    /// Writes with an answer.
+    /// Successful writes.
     pub writes: u64,
     pub refused: u64,
     pub unheard: u64,
 }
 
-/// The figures in the making.
+/// A thread-safe collector of statistics.
 #[derive(Debug)]
 pub(crate) struct Timeline {
     began: Instant,
@@ -164,7 +164,7 @@ pub(crate) struct Timeline {
 }
 
 impl Timeline {
-    /// One that begins at this moment, of a run of this length.
+    /// Creates a timeline that starts now, for a run of the given length.
     pub(crate) fn new(length: Duration) -> Self {
         let bucket = Duration::from_secs((length.as_secs() / MOST_BUCKETS + 1).max(1));
         let (buckets, marks) = (Vec::new(), Vec::new());
@@ -176,12 +176,12 @@ impl Timeline {
         self.figures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Seconds since the beginning.
+    /// Returns the seconds since the start.
     pub(crate) fn seconds(&self) -> f64 {
         self.began.elapsed().as_secs_f64()
     }
 
-    /// Notes an operation that began at `asked`.
+    /// Records an operation that started at `started` and has just ended.
     pub(crate) fn heard(&self, kind: Kind, asked: Instant, heard: Heard) {
         let took_us = u64::try_from(asked.elapsed().as_micros()).unwrap_or(LONGEST_US).min(LONGEST_US);
         let at = asked.saturating_duration_since(self.began);
@@ -206,7 +206,7 @@ impl Timeline {
         }
     }
 
-    /// Notes how many nodes live, and how many groups there are if that is known; to be called about once a second.
+    /// Records the number of live nodes and, if known, of groups. Call this about once a second.
     pub(crate) fn sample(&self, nodes: usize, groups: Option<usize>) {
         let at = self.began.elapsed();
         let mut figures = self.figures();
@@ -221,7 +221,7 @@ impl Timeline {
         }
     }
 
-    /// Notes that something happens.
+    /// Records an event at the current time.
     pub(crate) fn mark(&self, mark: Mark) {
         let at = self.seconds();
         let mut figures = self.figures();
@@ -230,7 +230,7 @@ impl Timeline {
         }
     }
 
-    /// The share of operations answered in time among those that began in the last so many buckets, in percent.
+    /// Returns the percentage of successful operations in the last `buckets` buckets.
     pub(crate) fn lately(&self, buckets: usize) -> f64 {
         let figures = self.figures();
         let last = figures.buckets.iter().rev().take(buckets);
@@ -238,7 +238,7 @@ impl Timeline {
         answered as f64 * 100.0 / asked.max(1) as f64
     }
 
-    /// How all operations so far ended.
+    /// Returns the operation counts so far.
     pub(crate) fn ends(&self) -> Ends {
         let figures = self.figures();
         let (reads, writes) = (&figures.reads, &figures.writes);
@@ -250,7 +250,7 @@ impl Timeline {
         }
     }
 
-    /// The figures so far.
+    /// Returns the statistics so far, with all buckets closed.
     pub(crate) fn finish(&self) -> Figures {
         let mut figures = self.figures().clone();
         figures.buckets.iter_mut().for_each(Bucket::close);

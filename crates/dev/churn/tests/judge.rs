@@ -1,4 +1,4 @@
-//! The clients and the checker alone, beside a cluster that is somebody else's.
+//! Tests `scatter-churn judge` against a separately started cluster.
 
 use scatter_e2e::cluster::Cluster;
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! A short run of the whole: processes start, are killed and replaced, and what the clients heard is judged.
+//! Runs a short churn test with real processes.
 
 use scatter_e2e::programs;
 use std::process::Command;

@@ -1,21 +1,22 @@
-//! Figures as SVG, drawn by hand: panels with axes, curves and marks. The same values give the same bytes.
-//! A figure and what is to be said about it go into a document between markers ([`document`]).
+//! Deterministic SVG plots: panels with axes, curves and marks.
+//!
+//! [`document`] writes plots and generated text into the documentation.
 
 pub mod document;
 
 use std::fmt::Write;
 
-/// Colours that are told apart in print and by most eyes.
+/// Colours that are distinguishable in print and by most readers.
 pub const COLOURS: [&str; 4] = ["#1b6ca8", "#d1495b", "#2e8b57", "#8a6d3b"];
 
-/// A figure in the making.
+/// Builder of an SVG image.
 #[derive(Clone, Debug)]
 pub struct Figure {
     out: String,
 }
 
 impl Figure {
-    /// An empty one of so many pixels.
+    /// Creates an empty image. The size is in pixels.
     #[must_use]
     pub fn new(width: f64, height: f64) -> Self {
         let out = format!(
@@ -25,7 +26,7 @@ impl Figure {
         Self { out }
     }
 
-    /// The finished document.
+    /// Returns the complete SVG document.
     #[must_use]
     pub fn finish(mut self) -> String {
         self.out.push_str("</svg>\n");
@@ -34,7 +35,7 @@ impl Figure {
 
     // Writing to a string cannot fail.
 
-    /// A line through points, in pixels.
+    /// Draws a line through `points`, which are in pixels.
     pub fn line(&mut self, points: &[(f64, f64)], colour: &str, width: f64) {
         let points: Vec<_> = points.iter().map(|(x, y)| format!("{x:.1},{y:.1}")).collect();
         let _ = writeln!(
@@ -44,7 +45,7 @@ impl Figure {
         );
     }
 
-    /// A word at a place, in pixels; `anchor` is `start`, `middle` or `end`.
+    /// Draws a label at a pixel position. `anchor` is `start`, `middle` or `end`.
     pub fn text(&mut self, (x, y): (f64, f64), anchor: &str, size: u32, label: &str) {
         let label = label.replace('&', "&amp;").replace('<', "&lt;");
         let _ = writeln!(
@@ -54,36 +55,36 @@ impl Figure {
     }
 }
 
-/// One set of axes: where it lies in the figure, and which values it shows.
+/// A pair of axes, with their position in the image and their value ranges.
 #[derive(Clone, Copy, Debug)]
 pub struct Panel<'a> {
-    /// Pixels from the figure's left edge to the axis.
+    /// Distance from the left edge of the image to the y axis, in pixels.
     pub left: f64,
-    /// Pixels from the figure's upper edge.
+    /// Distance from the top of the image, in pixels.
     pub top: f64,
-    /// Pixels between the ends of the lower axis.
+    /// Length of the x axis, in pixels.
     pub width: f64,
-    /// Pixels between the ends of the left axis.
+    /// Length of the y axis, in pixels.
     pub height: f64,
-    /// What is shown.
+    /// Title above the panel.
     pub title: &'a str,
-    /// What the lower axis counts.
+    /// Label of the x axis.
     pub across: &'a str,
-    /// The values at the ends of the lower axis.
+    /// Value range of the x axis.
     pub x: (f64, f64),
-    /// The values at the ends of the left axis.
+    /// Value range of the y axis.
     pub y: (f64, f64),
 }
 
 impl Panel<'_> {
-    /// Where values lie, in pixels.
+    /// Converts a data point to a pixel position.
     #[must_use]
     pub fn place(&self, x: f64, y: f64) -> (f64, f64) {
         let part = |value: f64, (from, to): (f64, f64)| (value - from) / (to - from);
         (self.left + part(x, self.x) * self.width, self.top + (1.0 - part(y, self.y)) * self.height)
     }
 
-    /// Draws the axes and what they are called.
+    /// Draws the axes, the title and the axis label.
     pub fn frame(&self, figure: &mut Figure) {
         let bottom = self.top + self.height;
         figure.text((self.left, self.top - 18.0), "start", 14, self.title);
@@ -92,41 +93,41 @@ impl Panel<'_> {
         figure.line(&[(self.left, self.top), (self.left, bottom), (right, bottom)], "#444", 1.0);
     }
 
-    /// A tick of the lower axis.
+    /// Draws a tick on the x axis.
     pub fn tick_across(&self, figure: &mut Figure, x: f64, label: &str) {
         let (at, bottom) = self.place(x, self.y.0);
         figure.line(&[(at, bottom), (at, bottom + 5.0)], "#444", 1.0);
         figure.text((at, bottom + 20.0), "middle", 11, label);
     }
 
-    /// A tick of the left axis, with a line across the panel.
+    /// Draws a tick on the y axis, with a grid line.
     pub fn tick_up(&self, figure: &mut Figure, y: f64, label: &str) {
         let (left, at) = self.place(self.x.0, y);
         figure.line(&[(left, at), (left + self.width, at)], "#ddd", 1.0);
         figure.text((left - 6.0, at + 4.0), "end", 11, label);
     }
 
-    /// A line through values.
+    /// Draws a line through the data points.
     pub fn curve(&self, figure: &mut Figure, points: &[(f64, f64)], colour: &str) {
         let placed: Vec<_> = points.iter().map(|(x, y)| self.place(*x, *y)).collect();
         figure.line(&placed, colour, 2.0);
     }
 
-    /// A dot at each of the values.
+    /// Draws a dot at each data point.
     pub fn dots(&self, figure: &mut Figure, points: &[(f64, f64)], colour: &str) {
         for (x, y) in points.iter().map(|(x, y)| self.place(*x, *y)) {
             let _ = writeln!(figure.out, r#"<circle cx="{x:.1}" cy="{y:.1}" r="3.5" fill="{colour}"/>"#);
         }
     }
 
-    /// An upright line at `x` over a part of the height: 0 is the lower axis, 1 the upper edge.
+    /// Draws a vertical line at `x`. Its ends are fractions of the panel's height: 0 is the bottom, 1 the top.
     pub fn mark(&self, figure: &mut Figure, x: f64, (from, to): (f64, f64), colour: &str) {
         let (at, _) = self.place(x, self.y.0);
         let up = |part: f64| self.top + (1.0 - part) * self.height;
         figure.line(&[(at, up(from)), (at, up(to))], colour, 1.0);
     }
 
-    /// What a colour means, in a row of its own, counted from the top.
+    /// Draws a legend entry. `row` counts from the top.
     pub fn legend(&self, figure: &mut Figure, row: usize, colour: &str, label: &str) {
         let (x, y) = (self.left + 14.0, self.top + 14.0 + 18.0 * row as f64);
         figure.line(&[(x, y), (x + 22.0, y)], colour, 2.0);

@@ -1,4 +1,4 @@
-//! An allocator that counts, so that memory per node is measured and not guessed.
+//! A counting allocator, which measures the memory of a node's data structures.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -7,11 +7,11 @@ struct Counting;
 
 static LIVE: AtomicUsize = AtomicUsize::new(0);
 
-// SAFETY: every call goes on to the system's allocator unchanged; only sizes are added up beside it.
+// SAFETY: every call is forwarded unchanged to the system allocator.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         LIVE.fetch_add(layout.size(), Ordering::Relaxed);
-        // SAFETY: the caller keeps to the contract of `alloc`, which is passed on.
+        // SAFETY: the caller upholds the contract of `alloc`.
         unsafe { System.alloc(layout) }
     }
 
@@ -25,8 +25,8 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// What `make` returns, and how many bytes are allocated more than before once it has. Of everything that is in use: what
-/// else is freed meanwhile is subtracted, so nothing else should be.
+/// Returns the result of `make` and the net number of bytes that it allocated. The count is process-wide, so nothing
+/// else should allocate or free memory meanwhile.
 pub(crate) fn measured<T>(make: impl FnOnce() -> T) -> (T, usize) {
     let before = LIVE.load(Ordering::Relaxed);
     let made = make();

@@ -1,6 +1,6 @@
-//! How many nodes a client asks until it reaches the leader of a position's owner.
+//! Counts the nodes that a client contacts until it reaches the leader of the group that owns a position.
 //!
-//! The client drives the core's [`Search`] and the nodes answer with [`best_hints`], as the shipped programs do. The
+//! The client drives the core's [`Search`] and the nodes reply with [`best_hints`], as the shipped programs do. The
 //! routes of a modelled node are only the far links of the groups that it leads. A real node also has routes from
 //! gossip, which shorten a lookup further.
 
@@ -15,10 +15,10 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 const LOOKUPS: usize = 20_000;
-/// How many look-ups warm a table, for each group of the ring.
+/// Warm-up lookups per group of the ring.
 const WARM_LOOKUPS: usize = 10;
 
-/// Hops of many look-ups.
+/// Mean, p99 and maximum of a set of counts.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Hops {
     pub(crate) mean: f64,
@@ -35,22 +35,22 @@ impl Hops {
     }
 }
 
-/// One ring of the curve.
+/// Lookup results for one ring size.
 #[derive(Clone, Debug)]
 pub(crate) struct Ring {
     pub(crate) groups: usize,
-    /// In how many rounds of one question each all links were known.
+    /// Rounds until all far links were known. Each group sends one probe per round.
     pub(crate) rounds: usize,
     pub(crate) links_per_group: f64,
-    /// From somebody who knows a single group.
+    /// Hops from a client that knows a single group.
     pub(crate) stranger: Hops,
-    /// From a node that has the far links of the groups it leads.
+    /// Hops from a node that has the far links of the groups it leads.
     pub(crate) node: Hops,
-    /// The same after one group in ten has split, before any link was asked for again.
+    /// Hops from a node after one group in ten has split, before any link is refreshed.
     pub(crate) stale: Hops,
 }
 
-/// Look-ups through a table of bounded size.
+/// Lookup results with a routing cache of bounded size.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cached {
     pub(crate) name: &'static str,
@@ -58,7 +58,7 @@ pub(crate) struct Cached {
     pub(crate) hops: Hops,
 }
 
-/// All look-ups.
+/// All lookup results.
 #[derive(Clone, Debug)]
 pub(crate) struct Lookups {
     pub(crate) rings: Vec<Ring>,
@@ -80,7 +80,7 @@ fn successors(groups: &[Arc<Descriptor>], links: &mut [FarLinks]) {
     }
 }
 
-/// Lets every group's leader ask one question a round until nobody learns a new level.
+/// Builds the far links. Each leader sends one probe per round, until no leader learns a new link.
 fn fill(groups: &[Arc<Descriptor>]) -> (Vec<FarLinks>, usize) {
     let mut links = vec![FarLinks::default(); groups.len()];
     successors(groups, &mut links);
@@ -111,14 +111,14 @@ fn fill(groups: &[Arc<Descriptor>]) -> (Vec<FarLinks>, usize) {
     }
 }
 
-/// The nodes of a ring, as far as they answer lookups.
+/// The state that the nodes of a ring need to answer lookups.
 struct Cluster<'a> {
-    /// The groups as they are, and their far links, by id.
+    /// The current descriptors and far links, indexed by group ID.
     groups: &'a [Arc<Descriptor>],
     links: &'a [FarLinks],
     /// The groups in ring order.
     order: Vec<usize>,
-    /// For each node, the places in `order` of the groups that it hosts, ascending.
+    /// For each node, the ascending indices into `order` of the groups that it hosts.
     hosted: Vec<Vec<usize>>,
     /// For each node, the groups that it leads.
     led: Vec<Vec<usize>>,
@@ -137,7 +137,7 @@ impl<'a> Cluster<'a> {
         Self { groups, links, order, hosted, led: led(shape, groups) }
     }
 
-    /// The group at a place in ring order, which wraps.
+    /// Returns the group at an index in ring order. The index wraps around.
     fn at(&self, place: usize) -> &'a Descriptor {
         &self.groups[self.order[place % self.order.len()]]
     }
@@ -147,7 +147,7 @@ impl<'a> Cluster<'a> {
         self.at(after + self.order.len() - 1)
     }
 
-    /// Adds the answer of `node` about `goal` to a client's table.
+    /// Adds the hints that `node` returns for `goal` to a client's routing table.
     fn answer(&self, node: NodeId, goal: &Position, table: &mut RoutingTable) {
         // The replicated link to a neighbour names no leader.
         let link = |place| Cow::Owned(Descriptor { leader: None, ballot: Ballot::ZERO, ..self.at(place).clone() });
@@ -173,7 +173,8 @@ impl<'a> Cluster<'a> {
     /// Counts the nodes that a client with `table` asks, up to and including the leader of the owner of `goal`.
     fn hops(&self, table: &mut RoutingTable, goal: &Position) -> usize {
         let (owner, mut hops) = (self.owner(goal), 0);
-        // A client starts another search when one reaches its bounds. Each gets at least one group further.
+        // A client starts a new search when the current search reaches its limits. Each search advances by at least one
+        // group.
         for _ in 0..self.groups.len() {
             let mut search = Search::new(goal.clone());
             while let Some(node) = search.ask(table.closest_before(goal).map(Arc::as_ref)) {
@@ -222,8 +223,8 @@ fn one_ring(shape: &Shape, count: usize) -> Ring {
     Ring { groups: groups.len(), rounds, links_per_group, stranger, node, stale }
 }
 
-/// Splits one group in ten in the middle. Only the two halves and their neighbours know. Ids stay places in the result, so
-/// the upper half of a split is put behind everybody's old place.
+/// Splits one group in ten in the middle, and updates only the successor links. The children are appended, so that
+/// group IDs remain indices.
 fn split_some(groups: &[Arc<Descriptor>], links: &mut Vec<FarLinks>) -> Vec<Arc<Descriptor>> {
     let mut truth = groups.to_vec();
     for i in (0..groups.len()).step_by(10) {
@@ -251,7 +252,7 @@ fn middle(range: &KeyRange) -> Option<Position> {
     (middle != start).then(|| position(middle))
 }
 
-/// Lookups of a gateway with a ring cache of bounded size, over the ring of the shape.
+/// Measures the lookups of a gateway whose routing cache has a bounded size.
 ///
 /// The shipped cache evicts at random. The table here evicts the oldest entry, which has the same hit rate for
 /// independent requests.
@@ -306,7 +307,7 @@ fn shuffled(count: usize, rng: &mut Rng) -> Vec<usize> {
     all
 }
 
-/// Groups by popularity: the one of rank `r` is asked for as often as `1 / r`. Which group has which rank is chance.
+/// Draws the group of rank `r` with a probability proportional to `1 / r`. Ranks are assigned at random.
 struct Zipf {
     sums: Vec<f64>,
     groups: Vec<usize>,

@@ -1,16 +1,15 @@
-//! `scatter-scale`: how routing and policies do on a large ring.
+//! `scatter-scale`: a deterministic model of routing and policies on a large ring.
 //!
-//! One process models 100,000 groups and more: groups as descriptors with links, nodes as hosts, no Paxos and no network.
-//! What decides is the core's own code, [`scatter_core::ring::routing`] and [`scatter_core::policy`], over virtual time.
-//! The same seed gives the same figures.
+//! One process models 100,000 groups or more in virtual time, without Paxos or a network. All decisions come from the
+//! shipped code in [`scatter_core::ring::routing`] and [`scatter_core::policy`].
 //!
 //! ```text
-//! world      nodes in zones, groups on the ring, members by chance in distinct zones
-//! lookups    far links filled by asking; hops of look-ups: cold, warm, with stale links
-//! traffic    messages and bytes per node and second, from the real encodings and stated rates
-//! memory     bytes per node, counted by the allocator around the real structures
-//! repair     a tenth of the nodes vanishes; ticks until every group has its target size again
-//! report     tables and a plot, into the documentation with --write
+//! world      nodes, zones and groups with random placement
+//! lookups    hops per lookup with cold caches, warm caches and stale links
+//! traffic    background messages and bytes per node and second
+//! memory     memory per node for routing and policies
+//! repair     time to restore all groups after a tenth of the nodes fail
+//! report     Markdown tables for the documentation
 //! ```
 
 mod allocator;
@@ -30,32 +29,32 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use world::Shape;
 
-/// Models routing and policies of a large ring, from one seed.
+/// Models routing and policies on a large ring. Equal seeds give equal results.
 #[derive(Parser)]
 #[command(version)]
 struct Arguments {
-    /// How many groups.
+    /// Number of groups.
     #[arg(long, default_value_t = 100_000)]
     groups: usize,
-    /// How many nodes.
+    /// Number of nodes.
     #[arg(long, default_value_t = 10_000)]
     nodes: usize,
-    /// How many zones the nodes are in.
+    /// Number of zones.
     #[arg(long, default_value_t = 10)]
     zones: usize,
-    /// How many members a group has.
+    /// Members per group.
     #[arg(long, default_value_t = 5)]
     size: usize,
-    /// What all chance comes from.
+    /// Random seed.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// The largest ring of the look-up curve.
+    /// Number of groups in the largest ring on which lookups are measured.
     #[arg(long, default_value_t = 1_000_000)]
     largest: usize,
     /// Write tables and plot into the documentation.
     #[arg(long)]
     write: bool,
-    /// Where the documentation is.
+    /// Directory of the documentation.
     #[arg(long, default_value = "docs")]
     docs: PathBuf,
 }
@@ -74,7 +73,7 @@ fn main() -> ExitCode {
     }
     progress("traffic and memory");
     let traffic = traffic::run(&shape);
-    // Before the others, since the allocator counts for all threads.
+    // Measure memory before other threads start, because the allocator's count is process-wide.
     let memory = memory::run(&shape);
     progress("look-ups and repair");
     let (lookups, repair) = std::thread::scope(|scope| {
@@ -96,9 +95,9 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Tells what is being done, on the terminal's other stream.
+/// Prints a progress line to stderr.
 fn progress(what: &str) {
-    // Nobody may be reading; the figures come on the standard output.
+    // A closed stderr is harmless, because the results go to stdout.
     let _ = writeln!(std::io::stderr(), "scale: {what}");
 }
 

@@ -1,4 +1,4 @@
-//! Bytes that routing and policies take on a node, counted by the allocator around the structures themselves.
+//! Measures the memory that routing and policies use on one node.
 
 use crate::allocator::measured;
 use crate::world::{Shape, address, position, ring, zone_name};
@@ -11,14 +11,14 @@ use scatter_core::types::NodeId;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// One structure.
+/// Memory usage of one data structure.
 #[derive(Clone, Debug)]
 pub(crate) struct Part {
     pub(crate) name: String,
     pub(crate) bytes: usize,
 }
 
-/// What a hint of a node looks like that hosts `replicas` and leads `leaders`.
+/// Returns the gossip hint of a node that hosts `replicas` replicas and leads `leaders` groups.
 pub(crate) fn hint(shape: &Shape, node: usize, replicas: u32, leaders: u32) -> NodeHint {
     NodeHint {
         node: NodeId(node as u64),
@@ -27,7 +27,7 @@ pub(crate) fn hint(shape: &Shape, node: usize, replicas: u32, leaders: u32) -> N
         round_trips: Vec::new(),
         health: Health::Alive,
         is_first_boot: false,
-        // The older the lower its number, as if they had joined one after the other.
+        // Nodes with lower numbers are older, as if the nodes had joined in sequence.
         age: Duration::from_secs(86_400 + 60 * (shape.nodes - node) as u64),
         load_permille: 100,
         usage: None,
@@ -46,7 +46,7 @@ pub(crate) fn run(shape: &Shape) -> Vec<Part> {
     let groups = ring(shape, shape.groups, shape.size);
     let led = shape.groups.div_ceil(shape.nodes);
     let levels = groups.len().next_power_of_two().ilog2() as usize;
-    // Descriptors that come over the network share nothing with those that are there already.
+    // Copy each descriptor, because descriptors received from the network share no memory.
     let own_copy = |index: usize| Arc::new(Descriptor::clone(&groups[index % groups.len()]));
     let (_far_links, far_bytes) = measured(|| {
         (0..led)

@@ -1,4 +1,4 @@
-//! The figure: hops over the size of the ring, and groups below their target size over time.
+//! Plots hops by ring size, and the share of under-replicated groups over time.
 
 use crate::report::Findings;
 use scatter_figure::{COLOURS, Figure, Panel};
@@ -6,12 +6,12 @@ use scatter_figure::{COLOURS, Figure, Panel};
 const WIDTH: f64 = 900.0;
 const HEIGHT: f64 = 360.0;
 
-/// Axes at the figure's left or right half, for the values given.
+/// Returns a panel that fills half of the image.
 fn panel<'a>(left: f64, title: &'a str, across: &'a str, x: (f64, f64), y: (f64, f64)) -> Panel<'a> {
     Panel { left, top: 50.0, width: 370.0, height: 250.0, title, across, x, y }
 }
 
-/// The figure as SVG.
+/// Renders both plots as one SVG image.
 pub(crate) fn draw(findings: &Findings) -> String {
     let mut figure = Figure::new(WIDTH, HEIGHT);
     hops(&mut figure, findings);

@@ -1,10 +1,15 @@
-//! A tenth of the nodes vanishes for good. How long until every group has its target size again?
+//! Models the permanent failure of a tenth of the nodes, and measures the time until all groups have their target size
+//! again.
 //!
-//! Every leader decides on its own by the real policies, from hints about the others that are up to [`HINT_TICKS`] old and the
-//! same for all. What is modelled: a death is known after [`DETECTION`]; a group that lost its leader has another one within a
-//! tick; a node that already takes in as many replicas as it may refuses more, and the order fails; a newcomer catches up at
-//! a rate that it shares with the others that come to its node. Members are placed by chance at first, so the policies are
-//! given some time to even that out before anybody dies.
+//! Every leader runs the shipped policies. All leaders see the same hints about other nodes, which are up to
+//! [`HINT_TICKS`] old. The model assumes:
+//!
+//! - A failure is detected after [`DETECTION`].
+//! - A group elects a new leader within one tick.
+//! - A node at its limit of incoming replicas rejects further replicas.
+//! - The incoming replicas of a node share its catch-up bandwidth.
+//!
+//! The initial placement is random, so the policies get time to balance it before the failure.
 
 use crate::lookups::Hops;
 use crate::memory::hint;
@@ -22,26 +27,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const TICK: Duration = Duration::from_secs(1);
-/// From a death to everybody's taking the node for dead.
+/// Time from a node's failure until all other nodes consider it dead.
 pub(crate) const DETECTION: Duration = Duration::from_secs(5);
-/// How often a node tells of its load, each at its own time.
+/// Interval at which a node gossips its load. The nodes are staggered.
 pub(crate) const HINT_TICKS: u64 = 60;
-/// How often a leader decides about each of its groups.
+/// Interval at which a leader runs the policies for each group.
 pub(crate) const DECIDE_TICKS: u64 = 5;
-/// How fast a node takes in data.
+/// Catch-up bandwidth of a node.
 pub(crate) const CATCH_UP_BYTES_PER_SECOND: u64 = 100 << 20;
-/// What each group holds.
+/// Data size of each group.
 pub(crate) const GROUP_BYTES: u64 = 256 << 20;
-/// What a change of members takes beside copying.
+/// Duration of a membership change, excluding the data transfer.
 const CHANGE: Duration = Duration::from_secs(1);
-/// How long the cluster has to even out how it was placed.
+/// Time for balancing the initial placement.
 pub(crate) const BEFORE: Duration = Duration::from_secs(900);
-/// How long the model goes on when all is repaired, to see whether anything is still moved about.
+/// Time for which the model continues after the repair, to show whether replicas keep moving.
 pub(crate) const AFTERMATH: Duration = Duration::from_secs(300);
-/// When it gives up.
+/// Time limit for the repair.
 const LIMIT: Duration = Duration::from_secs(1800);
 
-/// Group loss: what the model's formula says, and what happened.
+/// Predicted and observed share of the groups of one size that lose their majority.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Lost {
     pub(crate) size: usize,
@@ -49,22 +54,22 @@ pub(crate) struct Lost {
     pub(crate) found: f64,
 }
 
-/// How the repair went.
+/// Results of the repair model.
 #[derive(Clone, Debug)]
 pub(crate) struct Repair {
     pub(crate) vanished: usize,
     pub(crate) without_majority: usize,
     pub(crate) short: usize,
     pub(crate) replicas_rebuilt: usize,
-    /// Seconds after the deaths, and how many groups were below the target size then.
+    /// Pairs of seconds since the failure and number of under-replicated groups.
     pub(crate) curve: Vec<(f64, usize)>,
-    /// When half, 99 % and all of those groups had their size again.
+    /// Times at which 50 %, 99 % and all of the under-replicated groups were repaired.
     pub(crate) half_seconds: f64,
     pub(crate) most_seconds: f64,
     pub(crate) all_seconds: Option<f64>,
-    /// Orders before the deaths, from then to the end of the repair, and in the aftermath, by reason.
+    /// Operations started before the failure, during the repair and after the repair.
     pub(crate) orders: [Orders; 3],
-    /// Of those, the ones that were refused by a node that took in enough already.
+    /// Operations that the receiving node rejected, before, during and after the repair.
     pub(crate) refused: [usize; 3],
     pub(crate) placed: (Hops, Hops),
     pub(crate) zones_shared: usize,
@@ -73,7 +78,7 @@ pub(crate) struct Repair {
     pub(crate) losses: Vec<Lost>,
 }
 
-/// How many orders were given for which reason.
+/// Number of started operations, by the policy's reason.
 pub(crate) type Orders = BTreeMap<&'static str, usize>;
 
 struct Group {
@@ -87,7 +92,7 @@ struct Cluster {
     shape: Shape,
     settings: Settings,
     groups: Vec<Group>,
-    /// Who vanishes, and who has.
+    /// True for each node that will fail.
     doomed: Vec<bool>,
     vanished: Vec<bool>,
     replicas: Vec<u32>,
@@ -200,14 +205,14 @@ impl Cluster {
         alive > members.len() / 2
     }
 
-    /// Whether a group that could be whole is not.
+    /// Returns true if the group has a majority, but has a dead member or too few members.
     fn is_short(&self, group: usize) -> bool {
         let members = &self.groups[group].descriptor.configuration.members;
         let alive = members.iter().filter(|member| !self.vanished[index(member.node.0)]).count();
         alive > members.len() / 2 && (alive < members.len() || alive < self.settings.target_size)
     }
 
-    /// Something counted by node, over those that live.
+    /// Summarises a per-node count over the live nodes.
     fn counts(&self, counted: &[u32]) -> Hops {
         let living = counted.iter().zip(&self.vanished).filter(|(_, vanished)| !**vanished);
         Hops::of(living.map(|(count, _)| *count as usize).collect())
@@ -224,7 +229,7 @@ impl Cluster {
         self.groups.iter().filter(shares).count()
     }
 
-    /// A node as it knows itself.
+    /// Returns a node's up-to-date hint about itself.
     fn own_hint(&self, node: usize) -> NodeHint {
         let mut own = self.hints[node].clone();
         (own.replicas, own.incoming) = (self.replicas[node], self.incoming[node]);
@@ -233,7 +238,7 @@ impl Cluster {
         own
     }
 
-    /// Those whose turn it is tell of themselves, and everybody hears of the dead.
+    /// Refreshes the hints that are due, and marks failed nodes as dead after the detection delay.
     fn gossip(&mut self) {
         let tick = self.now.since(Instant(0)).as_secs();
         let known = self.died.filter(|died| self.now.since(*died) >= DETECTION);
@@ -350,7 +355,7 @@ impl Cluster {
         self.groups[group].under_way = Some((self.now.after(takes), action));
     }
 
-    /// A leader that has ordered its own replica away counts it no more.
+    /// Excludes the leader's own replica from its node's count while the removal of that replica is in progress.
     fn own_departure(&mut self, group: usize, action: &Action, goes: bool) {
         let leader = self.groups[group].leader;
         if let Action::ChangeMembers { remove, .. } = action
@@ -376,7 +381,7 @@ impl Cluster {
                 }
                 alive
             }
-            // The load here gives no cause for these.
+            // The modelled load never triggers these actions.
             Action::Split { .. } | Action::Merge { .. } | Action::Repartition { .. } | Action::Nothing => false,
         };
         let outcome = if succeeded { Outcome::Done } else { Outcome::Failed };
@@ -407,7 +412,7 @@ impl Cluster {
     }
 }
 
-/// Which nodes vanish: one in ten, by chance.
+/// Chooses a random tenth of the nodes to fail.
 fn doomed(shape: &Shape) -> Vec<bool> {
     let mut rng = Rng::new(shape.seed ^ 5);
     let mut vanished = vec![false; shape.nodes];
@@ -421,11 +426,11 @@ fn doomed(shape: &Shape) -> Vec<bool> {
     vanished
 }
 
-/// How many groups of several sizes lose their majority at once, by the formula that the policies show and by the draw here.
+/// Compares the policies' formula for the loss of a majority with a random sample, for several group sizes.
 fn losses(shape: &Shape) -> Vec<Lost> {
     let vanished = doomed(shape);
     let lifetime = Duration::from_secs(1_000_000);
-    // The time in which one in ten dies: half do in a median lifetime.
+    // `window` is the time in which a tenth of the nodes fail, given that half fail within the median lifetime.
     let window = lifetime.mul_f64(-(0.9_f64.log2()));
     [3, 5, 7]
         .into_iter()

@@ -1,4 +1,4 @@
-//! Tables for the documentation.
+//! Renders the results as Markdown for the benchmarks page.
 
 use crate::lookups::{HINTS, Hops, Lookups, TABLE};
 use crate::memory::Part;
@@ -10,10 +10,9 @@ use scatter_figure::document::Section;
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-/// Where it goes.
 pub(crate) const SECTION: Section = Section { name: "scale" };
 
-/// All that was found.
+/// All results of the model.
 #[derive(Clone, Debug)]
 pub(crate) struct Findings {
     pub(crate) shape: Shape,
@@ -37,7 +36,7 @@ pub(crate) fn grouped(number: usize) -> String {
     out
 }
 
-/// The generated section, without its markers. Writing to a string cannot fail.
+/// Returns the generated section, without its markers.
 pub(crate) fn section(findings: &Findings) -> String {
     let mut out = String::new();
     let Findings { shape, largest, .. } = findings;

@@ -1,4 +1,4 @@
-//! A small run of everything: the same from the same seed, and within what is promised.
+//! Runs the whole model on a small ring, and checks its bounds and its determinism.
 
 use crate::lookups;
 use crate::memory;
@@ -37,7 +37,7 @@ fn a_small_ring_is_crossed_and_repaired_as_promised() {
 #[test]
 fn the_same_seed_gives_the_same_figures() {
     let (one, other) = (findings(), findings());
-    // Tests share an allocator, so what it counts may differ here.
+    // Parallel tests share the allocator, so the memory counts can differ.
     let without_memory = |findings: Findings| section(&Findings { memory: Vec::new(), ..findings });
     assert_eq!(without_memory(one), without_memory(other));
 }

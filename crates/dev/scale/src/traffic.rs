@@ -1,7 +1,7 @@
-//! Messages and bytes that a node sends to keep routing and hints fresh, with nothing else going on.
+//! Estimates the background traffic that a node sends to keep routes and hints up to date.
 //!
-//! Sizes are those of the core's encodings, plus [`ENVELOPE_BYTES`] for each message. How often things change and how gossip
-//! spreads is assumed; the report states it.
+//! Message sizes come from the core's encodings, plus [`ENVELOPE_BYTES`] each. The change rates and the gossip fan-out
+//! are assumptions, which the report states.
 
 use crate::world::{Shape, ring};
 use scatter_core::codec::Encode;
@@ -9,22 +9,22 @@ use scatter_core::group::Descriptor;
 use scatter_core::ops::messages::GroupMessage;
 use scatter_core::policy::GroupLoad;
 
-/// Frame, names of sender and receiver, checksum; IP and TCP headers of a message that shares its packet with others.
+/// Overhead per message: framing, sender and receiver IDs, checksum, and a share of the IP and TCP headers.
 pub(crate) const ENVELOPE_BYTES: f64 = 64.0;
-/// How often each group asks its successor, and for one level of far links.
+/// Interval at which each group probes its successor and one far link.
 pub(crate) const LINK_INTERVAL_SECONDS: f64 = 10.0;
-/// How often a group's members, leader or arc change, so that both neighbours are told.
+/// Interval between changes of a group's members, leader or key range. Each change is sent to both neighbours.
 pub(crate) const CHANGE_INTERVAL_SECONDS: f64 = 600.0;
 /// How often a node is probed (SWIM's protocol period).
 pub(crate) const PROBE_INTERVAL_SECONDS: f64 = 1.0;
-/// A node's word about its load: id, load, operations, replicas, leaders, newcomers, free disk. Its address, zone and age are told
-/// when it joins.
+/// Size of a node's load report: ID, load, operation rate, replicas, leaders, incoming replicas and free disk space.
+/// Address, zone and age are sent only when the node joins.
 pub(crate) const HINT_BYTES: f64 = 28.0;
-/// Each node passes a rumour on `4 log10(n + 1)` times, as memberlist does.
+/// Each node retransmits an update `4 log10(n + 1)` times, as HashiCorp's memberlist does.
 const RETRANSMIT_FACTOR: f64 = 4.0;
-/// What fits a packet.
+/// Payload of one packet.
 const PACKET_BYTES: f64 = 1400.0;
-/// How often a node tells of its load.
+/// Interval at which a node gossips its load.
 const HINT_INTERVAL_SECONDS: f64 = crate::repair::HINT_TICKS as f64;
 
 /// One kind of traffic.
@@ -35,7 +35,7 @@ pub(crate) struct Flow {
     pub(crate) bytes_per_second: f64,
 }
 
-/// A leader's question to another group, and its answer.
+/// Returns the encoded size of a neighbour probe and its reply.
 fn look_bytes(group: &Descriptor) -> f64 {
     let (level, load) = (0, Some(GroupLoad::default()));
     let look = GroupMessage::Look { level, range_version: group.range_version, load };
@@ -43,7 +43,7 @@ fn look_bytes(group: &Descriptor) -> f64 {
     (look.to_bytes().len() + seen.to_bytes().len()) as f64
 }
 
-/// What a node sends.
+/// Outgoing traffic of one node.
 #[derive(Clone, Debug)]
 pub(crate) struct Traffic {
     pub(crate) flows: Vec<Flow>,
@@ -58,7 +58,7 @@ pub(crate) fn run(shape: &Shape) -> Traffic {
     let questions = 2.0 * led / LINK_INTERVAL_SECONDS;
     let far_links = Flow {
         name: "far links, and loads of neighbours",
-        // A node asks for the groups that it leads, and answers as often.
+        // A node sends probes for the groups that it leads, and replies to the same number of probes.
         messages_per_second: 2.0 * questions,
         bytes_per_second: questions * (2.0 * ENVELOPE_BYTES + look_bytes(&groups[0])),
     };
@@ -66,7 +66,7 @@ pub(crate) fn run(shape: &Shape) -> Traffic {
     let told = changes * 2.0 * shape.size as f64;
     let links = Flow {
         name: "links to neighbours",
-        // To every member of both neighbours; their leaders acknowledge.
+        // Each change goes to every member of both neighbours, and the two leaders acknowledge it.
         messages_per_second: told + 2.0 * changes,
         bytes_per_second: told * (ENVELOPE_BYTES + descriptor_bytes) + 2.0 * changes * ENVELOPE_BYTES,
     };

@@ -7,18 +7,18 @@ use scatter_core::rng::Rng;
 use scatter_core::types::{Ballot, ConfigurationVersion, GroupId, Incarnation, NodeId, RangeVersion};
 use std::sync::Arc;
 
-/// How large everything is.
+/// Dimensions of the modelled cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Shape {
     pub(crate) groups: usize,
     pub(crate) nodes: usize,
     pub(crate) zones: usize,
-    /// Members of a group.
+    /// Members per group.
     pub(crate) size: usize,
     pub(crate) seed: u64,
 }
 
-/// Why a shape cannot be modelled.
+/// Invalid cluster dimensions.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ShapeError {
     #[error("there must be at least one group, and a zone and ten nodes for each member of a group")]
@@ -28,12 +28,12 @@ pub(crate) enum ShapeError {
 impl Shape {
     pub(crate) fn check(&self) -> Result<(), ShapeError> {
         let enough = self.groups >= 1 && self.size >= 1 && self.zones >= self.size && self.nodes >= 10 * self.size;
-        // Ranges are cut at random positions of 8 bytes, members drawn from zones that all have nodes.
+        // Members are drawn from distinct zones, so every zone needs a node.
         if enough && self.nodes >= self.zones { Ok(()) } else { Err(ShapeError::TooSmall) }
     }
 }
 
-/// A number below `bound`, which is not zero.
+/// Returns a random number below `bound`, which must not be zero.
 pub(crate) fn below(rng: &mut Rng, bound: usize) -> usize {
     usize::try_from(rng.next() % bound.max(1) as u64).unwrap_or(0)
 }
@@ -50,12 +50,12 @@ pub(crate) fn zone_name(node: usize, zones: usize) -> String {
     format!("zone-{}", node % zones)
 }
 
-/// The index of a node or a group in the tables here, which its id simply is.
+/// Converts a node or group ID to a table index. The model uses indices as IDs.
 pub(crate) fn index(id: u64) -> usize {
     usize::try_from(id).unwrap_or(usize::MAX)
 }
 
-/// Distinct nodes in distinct zones, by chance.
+/// Draws `size` random nodes in distinct zones.
 pub(crate) fn draw_members(shape: &Shape, size: usize, rng: &mut Rng) -> Vec<usize> {
     let mut members: Vec<usize> = Vec::with_capacity(size);
     while members.len() < size {
@@ -81,7 +81,7 @@ pub(crate) fn configuration(members: &[usize]) -> Configuration {
     Configuration { version: ConfigurationVersion(1), members }
 }
 
-/// The groups of a ring, in ring order; a group's id is its place there, and its first member drawn leads it.
+/// Builds the groups of a ring, in ring order. A group's ID is its index, and its first drawn member is its leader.
 pub(crate) fn ring(shape: &Shape, groups: usize, size: usize) -> Vec<Arc<Descriptor>> {
     let mut rng = Rng::new(shape.seed);
     let mut starts: Vec<u64> = (0..groups).map(|_| rng.next()).collect();
@@ -104,7 +104,7 @@ pub(crate) fn ring(shape: &Shape, groups: usize, size: usize) -> Vec<Arc<Descrip
         .collect()
 }
 
-/// Which groups each node leads.
+/// Returns the groups that each node leads.
 pub(crate) fn led(shape: &Shape, groups: &[Arc<Descriptor>]) -> Vec<Vec<usize>> {
     let mut led = vec![Vec::new(); shape.nodes];
     for group in groups {

@@ -1,1 +1,1 @@
-//! Nothing: its manifest makes a build of the programs compile third-party crates as the build of the tests does.
+//! An empty crate for feature unification (a "workspace hack"). See its `Cargo.toml`.

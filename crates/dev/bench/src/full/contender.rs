@@ -1,4 +1,4 @@
-//! One filled system, which runs only while it is measured.
+//! A filled cluster that is suspended except while it is measured.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -15,13 +15,13 @@ use crate::workload::{Op, Workload, key_text};
 use crate::{batches, etcd, groups, interrupt, process};
 
 const CONNECTIONS: usize = 64;
-/// After a stop, members may elect anew.
+/// Time allowed for an election after the nodes resume.
 const ELECTION: Duration = Duration::from_millis(500);
 const WARM_UP: Duration = Duration::from_secs(1);
-/// Nodes that take less processor time than this in a second have done what a load left them: applying, flushes, compactions.
+/// CPU time per second below which the nodes count as idle, with no applying, flushing or compacting left.
 const AT_REST: Duration = Duration::from_millis(150);
 const MOST_SETTLING: Duration = Duration::from_secs(600);
-/// The metrics that count what the data store writes.
+/// Metrics that count the bytes written by RocksDB.
 const STORE_WRITES: [&str; 2] = ["scatter_rocksdb_flush_bytes_total", "scatter_rocksdb_compaction_written_bytes_total"];
 
 /// Threads of a node whose time is told apart, with their work.
@@ -33,15 +33,15 @@ pub(super) const THREADS: [(&str, &str); 5] = [
     ("rocksdb:low", "compactions"),
 ];
 
-/// What the nodes have used, all together.
+/// Resource usage, summed over the nodes.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Used {
     pub(super) cpu_seconds: f64,
     /// The part of each of [`THREADS`].
     pub(super) thread_seconds: [f64; THREADS.len()],
-    /// Bytes that went to the disk.
+    /// Bytes written to disk.
     pub(super) written: f64,
-    /// Those of Scatter's data store among them.
+    /// The part of `written` that comes from RocksDB flushes and compactions.
     pub(super) stored: f64,
 }
 
@@ -56,26 +56,26 @@ impl Used {
     }
 }
 
-/// One run of load.
+/// Results of one load run.
 pub(super) struct Run {
     pub(super) latency: Latency,
     pub(super) failures: u64,
-    /// Operations in each whole second.
+    /// Operations completed in each full second.
     pub(super) seconds: Vec<u64>,
     pub(super) used: Used,
-    /// Groups at its end.
+    /// Number of groups at the end of the run.
     pub(super) groups: f64,
 }
 
-/// What it took to write every key once.
+/// Measurements of the initial bulk load.
 #[derive(Default)]
 pub(super) struct Fill {
     pub(super) took: Duration,
-    /// Keys in each whole second.
+    /// Keys written in each full second.
     pub(super) seconds: Vec<u64>,
-    /// From its end until the nodes were at rest.
+    /// Time from the last write until the nodes were idle.
     pub(super) settling: Duration,
-    /// In both times.
+    /// Resource usage from the first write until the nodes were idle.
     pub(super) used: Used,
 }
 
@@ -87,7 +87,7 @@ pub(super) struct Contender {
 }
 
 impl Contender {
-    /// Writes every key once, and waits until the nodes are at rest.
+    /// Writes every key once, and waits until the nodes are idle.
     pub(super) fn fill(mut cluster: Cluster, folder: PathBuf, keys: u64, value_bytes: usize) -> Result<Self, Failure> {
         eprintln!("writing {keys} keys to {}", cluster.system);
         cluster.gateway = None;
@@ -108,7 +108,7 @@ impl Contender {
             batches::fill(leader, keys, pair)?;
         }
         let (took, mut seconds) = (begun.elapsed(), seconds.into_inner());
-        // The last one is not whole.
+        // The last second is incomplete.
         seconds.pop();
         eprintln!("that took {:.0} s; keys in each second: {seconds:?}", took.as_secs_f64());
         let settling = this.settle()?;
@@ -117,7 +117,7 @@ impl Contender {
         Ok(this)
     }
 
-    /// Lets it finish what the last load has begun: a group that has split counts its keys.
+    /// Resumes the cluster until its background work is done, such as recounting keys after a split.
     pub(super) fn rest(&mut self) -> Result<(), Failure> {
         self.signal(Signal::Continue)?;
         interrupt::sleep(ELECTION)?;
@@ -125,7 +125,7 @@ impl Contender {
         Ok(self.signal(Signal::Stop)?)
     }
 
-    /// Waits for a second in which the nodes are at rest. Returns how long it was until that began.
+    /// Waits until the nodes are idle for one second. Returns the time until that second began.
     fn settle(&self) -> Result<Duration, Failure> {
         let (pids, begun) = (self.cluster.pids(false), Instant::now());
         while begun.elapsed() < MOST_SETTLING {
@@ -138,12 +138,12 @@ impl Contender {
         Err(format!("{} is still at work {MOST_SETTLING:?} after its load", self.cluster.system).into())
     }
 
-    /// Bytes of one key and its value, on all nodes together.
+    /// Returns the size of one key and value, multiplied by the number of replicas.
     pub(super) fn pair_bytes(&self) -> f64 {
         (NODES * (key_text(0).len() + self.workload.value_bytes)) as f64
     }
 
-    /// Lets it run, loads its leader, and stops it again.
+    /// Resumes the cluster, runs a load against its leader, and suspends the cluster again.
     pub(super) fn run(&mut self, op: Op, among: Option<Arc<[u64]>>, duration: Duration) -> Result<Run, Failure> {
         self.signal(Signal::Continue)?;
         interrupt::sleep(ELECTION)?;

@@ -1,4 +1,4 @@
-//! What groups cost: idle ones, and many against one under the same load.
+//! Measures the cost of idle groups, and the cost of an operation with many groups versus one.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -12,48 +12,48 @@ use crate::measure::Latency;
 use crate::workload::{Op, Workload};
 use crate::{interrupt, process};
 
-/// How long after a change of the ring a cluster is left alone.
+/// Pause between changing the ring and measuring.
 const SETTLE: Duration = Duration::from_secs(20);
-/// Least time over which idle processes are watched.
+/// Period over which the CPU usage of idle nodes is measured.
 const WATCHED: Duration = Duration::from_secs(30);
 const KEYS: Workload = Workload { keys: 10_000, value_bytes: 256, put_percent: 100 };
 
-/// Nodes with nothing to do.
+/// Resource usage of an idle cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Idle {
-    /// How many groups each node hosts in the end.
+    /// Number of groups on each node after splitting.
     pub groups: usize,
-    /// Each node.
+    /// Usage per node.
     pub nodes: Vec<IdleNode>,
 }
 
-/// One node with nothing to do.
+/// Resource usage of one idle node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct IdleNode {
-    /// Shares of a core, with one group and with all of them.
+    /// CPU usage in cores, with one group and with all groups.
     pub cores: (f64, f64),
-    /// Resident bytes, likewise.
+    /// Resident bytes, with one group and with all groups.
     pub resident: (u64, u64),
 }
 
 impl Idle {
-    /// Resident bytes of each group more, on the node where that is most.
+    /// Returns the resident bytes per additional group, as the maximum over the nodes.
     pub fn bytes_per_group(&self) -> f64 {
         let each =
             |node: &IdleNode| node.resident.1.saturating_sub(node.resident.0) as f64 / (self.groups - 1).max(1) as f64;
         self.nodes.iter().map(each).fold(0.0, f64::max)
     }
 
-    /// The share of a core that the busiest node uses.
+    /// Returns the CPU usage of the busiest node, in cores.
     pub fn cores(&self) -> f64 {
         self.nodes.iter().map(|node| node.cores.1).fold(0.0, f64::max)
     }
 }
 
-/// Has three nodes host as many idle groups as wanted, each of them all.
+/// Measures three idle nodes, first with one group and then with `settings.idle_groups` groups.
 pub fn idle(settings: &Settings, programs: &Programs, folder: &Path) -> Result<Idle, GroupsError> {
     eprintln!("idle groups: {}", settings.idle_groups);
-    // Idle neighbours would be merged; all other policies look at every group.
+    // The merge policy would merge idle neighbours. All other policies stay on, so their cost is included.
     let extras = settings.extras(["policy.merge=false".to_owned()], 0);
     let (mut cluster, _) = Cluster::start_with(&extras, programs, folder)?;
     let operator = operator(&cluster)?;
@@ -61,7 +61,7 @@ pub fn idle(settings: &Settings, programs: &Programs, folder: &Path) -> Result<I
     interrupt::sleep(SETTLE)?;
     let before = watch(&cluster)?;
     operator.split_evenly(settings.idle_groups, &node_ids(&cluster)?)?;
-    // It would ask the nodes about their groups, and nobody else does.
+    // Stop the admin server and the gateway, so that nothing polls the nodes.
     cluster.admin = None;
     cluster.gateway = None;
     interrupt::sleep(SETTLE)?;
@@ -73,7 +73,7 @@ pub fn idle(settings: &Settings, programs: &Programs, folder: &Path) -> Result<I
     Ok(found)
 }
 
-/// The share of a core that each node uses while nothing is asked of it, and its resident bytes.
+/// Returns each idle node's CPU usage in cores and its resident bytes.
 fn watch(cluster: &Cluster) -> Result<Vec<(f64, u64)>, GroupsError> {
     let pids = cluster.pids(false);
     let used = || pids.iter().map(|&pid| process::cpu_time(pid)).collect::<Result<Vec<_>, _>>();
@@ -87,67 +87,67 @@ fn watch(cluster: &Cluster) -> Result<Vec<(f64, u64)>, GroupsError> {
     Ok(found)
 }
 
-/// The same load on many groups and on one.
+/// Results of the same load on many groups and on a single group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Many {
-    /// How many are many.
+    /// Number of groups in the split cluster.
     pub groups: usize,
-    /// By how many connections they were loaded.
+    /// The measured connection counts.
     pub connections: Vec<usize>,
-    /// Each run.
+    /// All load runs.
     pub runs: Vec<CostRun>,
-    /// What the gateway of the many groups counted while it was measured.
+    /// Routing counters of the split cluster's gateway during the runs.
     pub routing: Routing,
 }
 
-/// One run.
+/// Results of one load run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct CostRun {
-    /// In which round.
+    /// Round number, starting at zero.
     pub round: usize,
-    /// Over how many groups.
+    /// Number of groups.
     pub groups: usize,
-    /// By how many connections at once.
+    /// Number of concurrent connections.
     pub connections: usize,
-    /// What was asked.
+    /// The measured operation.
     pub op: Op,
-    /// Processor time of nodes and gateway, in microseconds per operation.
+    /// CPU time of the nodes and the gateway, in microseconds per operation.
     pub cpu_us: f64,
-    /// How many commands an entry took on average, with those of the warm-up; none if there were no entries.
+    /// Mean number of commands per log entry, including the warm-up. `None` if no entry was decided.
     pub entry_commands: Option<f64>,
     /// Latencies and rate.
     pub latency: Latency,
-    /// How many attempts failed.
+    /// Number of failed requests.
     pub failures: u64,
 }
 
-/// How requests found their way.
+/// Routing counters of a gateway.
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
 pub struct Routing {
-    /// First attempts whose target was in the cache.
+    /// Requests whose target was in the routing cache.
     pub hits: f64,
-    /// Those whose target had to be found first.
+    /// Requests that needed a lookup first.
     pub misses: f64,
-    /// Requests.
+    /// Total requests.
     pub requests: f64,
-    /// Attempts of all requests; one is straight to the right node.
+    /// Total hops. A request that goes straight to the right node counts one hop.
     pub attempts: f64,
 }
 
 impl Many {
-    /// What was measured: connections and operations.
+    /// Returns the measured pairs of connection count and operation.
     pub fn cases(&self) -> impl Iterator<Item = (usize, Op)> + use<> {
         let each = |connections| [Op::Put, Op::Get].map(|op| (connections, op));
         self.connections.clone().into_iter().flat_map(each)
     }
 
-    /// The runs of one case.
+    /// Returns the runs of one case.
     pub fn of(&self, connections: usize, op: Op, groups: usize) -> impl Iterator<Item = &CostRun> {
         let is_it = move |run: &&CostRun| run.connections == connections && run.op == op && run.groups == groups;
         self.runs.iter().filter(is_it)
     }
 
-    /// Processor time per operation over many groups as a multiple of that over one, in each round.
+    /// Returns, for each round, the CPU time per operation with many groups divided by that with one group.
     pub fn ratios(&self, connections: usize, op: Op) -> Vec<f64> {
         let of = |round, groups| {
             let mut runs = self.of(connections, op, groups);
@@ -158,7 +158,8 @@ impl Many {
     }
 }
 
-/// Loads one group and many in turn, both with policies off so that they stay as they are.
+/// Alternates the load between a cluster with one group and a cluster with many. Policies are off, to keep the layouts
+/// fixed.
 pub fn many(settings: &Settings, programs: &Programs, folder: &Path) -> Result<Many, GroupsError> {
     eprintln!("{} groups against one", settings.many_groups);
     let extras = settings.extras(as_ordered(), 0);
@@ -216,7 +217,7 @@ fn run(settings: &Settings, cluster: &Cluster, case: (usize, usize, usize, Op)) 
     Ok(CostRun { round, groups, connections, op, cpu_us, entry_commands, latency, failures })
 }
 
-/// What leaders have decided so far.
+/// Totals of decided commands and log entries over all leaders.
 struct Decided {
     commands: f64,
     entries: f64,

@@ -1,6 +1,6 @@
-//! What groups cost, and how they move: idle groups, many against one, warm routing, split, merge, the replacement of a dead
-//! member, and what it takes to watch them. All with three nodes and a gateway on this machine, judged against the bars in
-//! [`report`].
+//! `scatter-bench groups`: measures the cost of groups, splits, merges and the replacement of a dead member.
+//!
+//! Each part starts its own three nodes and a gateway on this host.
 
 pub mod cost;
 pub mod moves;
@@ -24,19 +24,19 @@ use crate::operator::{Operator, OrderError};
 use crate::probe;
 use crate::workload::{KEYS_LIMIT, Workload, key_text};
 
-/// How many connections fill a cluster.
+/// Connections used to write the initial keys.
 const FILL_CONNECTIONS: usize = 16;
-/// How long a worker waits for an answer.
+/// Request timeout of the load.
 const DEADLINE: Duration = Duration::from_secs(10);
 const ASK_LIMIT: Duration = Duration::from_secs(5);
 
-/// What can be measured.
+/// A part of the benchmark.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum Part {
-    /// Processor time and memory of groups that have nothing to do.
+    /// CPU and memory usage of idle groups.
     Idle,
-    /// Processor time of an operation with many groups and with one, and the gateway's routing.
+    /// CPU time per operation with many groups versus one, and the gateway's routing cache.
     Many,
     /// Splits and merges under writes.
     Moves,
@@ -46,33 +46,33 @@ pub enum Part {
     Watch,
 }
 
-/// What is measured, and how much of it.
+/// Parameters of the benchmark.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Which parts.
+    /// Parts to run.
     pub parts: Vec<Part>,
-    /// How many idle groups.
+    /// Number of groups in the `idle` part.
     pub idle_groups: usize,
-    /// How many groups are measured against one.
+    /// Number of groups in the `many` part.
     pub many_groups: usize,
-    /// By how many connections many and one are loaded.
+    /// Connection counts in the `many` part.
     pub connections: Vec<usize>,
-    /// Settings of the nodes beside their defaults, each as `key=value`.
+    /// Additional node settings, each as `key=value`.
     pub set: Vec<String>,
-    /// How often many and one are measured in turn.
+    /// Number of rounds in the `many` part.
     pub rounds: usize,
-    /// How long each run is measured.
+    /// Measured duration of each run.
     pub duration: Duration,
-    /// How often a group is split and merged.
+    /// Number of split and merge cycles.
     pub trials: usize,
-    /// How many bytes a group holds that is split, merged or copied.
+    /// Size of the group that is split, merged or copied, in bytes.
     pub data_bytes: u64,
-    /// How long a member is dead before it is replaced.
+    /// Time after which a dead member is replaced.
     pub replace_after: Duration,
 }
 
 impl Settings {
-    /// A cluster with an admin program, settings of its own, and so many nodes to be started later.
+    /// Returns the setup of a cluster with an admin server, the node settings `own`, and `spare` spare nodes.
     fn extras(&self, own: impl IntoIterator<Item = String>, spare: usize) -> Extras {
         Extras {
             settings: own.into_iter().chain(self.set.iter().cloned()).collect(),
@@ -83,7 +83,7 @@ impl Settings {
     }
 }
 
-/// Settings with which groups stay as they were ordered to be.
+/// Returns settings that turn off the policies that change groups or move leaders.
 fn as_ordered() -> impl Iterator<Item = String> {
     let policies = ["split", "merge", "repartition", "leaders", "latency", "migrate"];
     policies.into_iter().map(|policy| format!("policy.{policy}=false"))
@@ -112,22 +112,22 @@ pub enum GroupsError {
     Interrupted(#[from] Interrupted),
 }
 
-/// Everything measured; what was not asked for is missing.
+/// Results of the benchmark. Parts that did not run are `None`.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 pub struct Findings {
     /// Idle groups.
     pub idle: Option<cost::Idle>,
-    /// Many groups against one.
+    /// Many groups versus one.
     pub many: Option<cost::Many>,
     /// Splits and merges.
     pub moves: Option<moves::Moves>,
-    /// The replacement.
+    /// Replacement of a dead member.
     pub replace: Option<replace::Replacement>,
     /// Looks and scrapes.
     pub watch: Option<watch::Watching>,
 }
 
-/// Measures all parts that are wanted, each with clusters of its own in `folder`.
+/// Runs the selected parts, each with its own clusters in `folder`.
 pub fn measure(settings: &Settings, programs: &Programs, folder: &Path) -> Result<Findings, GroupsError> {
     let mut findings = Findings::default();
     for part in &settings.parts {
@@ -139,19 +139,19 @@ pub fn measure(settings: &Settings, programs: &Programs, folder: &Path) -> Resul
             Part::Replace => findings.replace = Some(replace::replace(settings, programs, &folder)?),
             Part::Watch => findings.watch = Some(watch::watch(settings, programs, &folder)?),
         }
-        // Its data would be in the way of what comes next.
+        // Free the disk space for the next part.
         std::fs::remove_dir_all(folder)?;
     }
     Ok(findings)
 }
 
-/// A load by `connections` on `endpoints`.
+/// Returns the plan of an HTTP load on `endpoints`.
 fn plan(endpoints: Vec<SocketAddr>, connections: usize, workload: Workload, length: Length) -> Plan {
     let target = Target::Http(endpoints);
     Plan { target, connections, threads: 1, workload, length, deadline: DEADLINE, moments: false, among: None }
 }
 
-/// Writes every key once, through whichever node.
+/// Writes every key once, with the connections spread over all nodes.
 fn fill(cluster: &Cluster, workload: Workload) -> Result<(), GroupsError> {
     let plan = plan(cluster.endpoints(), FILL_CONNECTIONS, workload, Length::EachOnce);
     let tally = load::start(plan)?.finish()?;
@@ -166,7 +166,8 @@ fn fill(cluster: &Cluster, workload: Workload) -> Result<(), GroupsError> {
     Ok(())
 }
 
-/// So many key numbers in the upper half of all positions, none of them among the first ones.
+/// Returns `count` key numbers that map to the upper half of the ring. They do not overlap the keys that [`fill`]
+/// writes.
 fn keys_in_upper_half(count: usize) -> Result<Arc<[u64]>, GroupsError> {
     let wrong = |_| GroupsError::Failed("a key that is none".to_owned());
     let mut keys = Vec::new();
@@ -182,26 +183,26 @@ fn keys_in_upper_half(count: usize) -> Result<Arc<[u64]>, GroupsError> {
     Ok(keys.into())
 }
 
-/// The operator of a cluster.
+/// Returns a client for the cluster's admin server.
 fn operator(cluster: &Cluster) -> Result<Operator, GroupsError> {
     let admin = cluster.admin.as_ref().ok_or_else(|| GroupsError::Failed("there is no admin program".to_owned()))?;
     Ok(Operator { admin: admin.endpoint })
 }
 
-/// What a node says of itself.
+/// Fetches a node's `/v1/status`.
 fn status(endpoint: SocketAddr) -> Result<serde_json::Value, GroupsError> {
     let (status, body) = probe::get(endpoint, "/v1/status", ASK_LIMIT)?;
     let document = serde_json::from_slice(&body).ok().filter(|_| status == 200);
     document.ok_or_else(|| GroupsError::Failed(format!("{endpoint} does not say how it is: status {status}")))
 }
 
-/// The ids of the nodes of a cluster.
+/// Returns the IDs of the cluster's nodes.
 fn node_ids(cluster: &Cluster) -> Result<Vec<String>, GroupsError> {
     let id = |endpoint| Ok(status(endpoint)?["node"]["id"].as_str().unwrap_or_default().to_owned());
     cluster.endpoints().into_iter().map(id).collect()
 }
 
-/// What a program's metrics say under a name with its labels.
+/// Fetches the value of one series from `/metrics`. `name` includes any labels.
 pub(crate) fn metric(endpoint: SocketAddr, name: &str) -> Result<f64, GroupsError> {
     let (_, body) = probe::get(endpoint, "/metrics", ASK_LIMIT)?;
     let text = String::from_utf8_lossy(&body);
@@ -209,7 +210,7 @@ pub(crate) fn metric(endpoint: SocketAddr, name: &str) -> Result<f64, GroupsErro
     value.ok_or_else(|| GroupsError::Failed(format!("{endpoint} has no metric {name}")))
 }
 
-/// The bytes that a folder takes on its disk; files with several names count once.
+/// Returns the disk usage of a directory, in bytes. Hard-linked files count once.
 pub(crate) fn disk_bytes(folder: &Path) -> io::Result<u64> {
     fn walk(folder: &Path, seen: &mut std::collections::BTreeMap<u64, u64>) -> io::Result<()> {
         use std::os::unix::fs::MetadataExt;
@@ -218,7 +219,7 @@ pub(crate) fn disk_bytes(folder: &Path) -> io::Result<u64> {
             match std::fs::symlink_metadata(&path) {
                 Ok(data) if data.is_dir() => walk(&path, seen)?,
                 Ok(data) => _ = seen.insert(data.ino(), data.blocks() * 512),
-                // Files come and go meanwhile.
+                // A running server can delete files during the walk.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }

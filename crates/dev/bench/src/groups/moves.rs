@@ -1,4 +1,4 @@
-//! Splits and merges of a group with much data, under writes to the part that moves.
+//! Measures splits and merges of a large group, under writes to the key range that changes owner.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,65 +15,65 @@ use crate::measure::{longest_gap, longest_wait};
 use crate::operator::{Group, Operator};
 use crate::workload::Workload;
 
-/// How large the values are that a group holds.
+/// Size of the preloaded values.
 const VALUE_BYTES: usize = 16 * 1024;
-/// How many write to the part that moves.
+/// Number of concurrent writers.
 const WRITERS: usize = 8;
-/// How many keys they write.
+/// Number of distinct keys that the writers use.
 const WRITTEN_KEYS: usize = 4_000;
-/// How long before an order they write, and after it is carried out.
+/// Duration of the load before and after each split or merge.
 const AROUND_ORDER: Duration = Duration::from_secs(2);
-/// How long after a move a writer's wait counts as its doing.
+/// Time after a split or merge during which latency is still attributed to that operation.
 const AFTERMATH: Duration = Duration::from_millis(500);
-/// The most an order may take.
+/// Time limit for a split or merge.
 const ORDER_LIMIT: Duration = Duration::from_secs(60);
-/// How long the store is left alone before and after a move without writers: longer than it keeps writes in memory.
+/// Pause before disk usage is read. It exceeds the time for which the store keeps writes in memory.
 const FLUSHED: Duration = Duration::from_secs(15);
 
-/// Splits and merges.
+/// Results of the splits and merges.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Moves {
-    /// How many bytes the group holds.
+    /// Size of the group, in bytes.
     pub bytes: u64,
-    /// Each split.
+    /// Splits under load.
     pub splits: Vec<Trial>,
-    /// Each merge.
+    /// Merges under load.
     pub merges: Vec<Trial>,
-    /// A split without writers.
+    /// Disk usage of a split without load.
     pub quiet_split: Disks,
-    /// A merge likewise.
+    /// Disk usage of a merge without load.
     pub quiet_merge: Disks,
 }
 
-/// One split or merge.
+/// Results of one split or merge.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Trial {
-    /// The longest that a writer waited for its answer, in milliseconds.
+    /// Maximum write latency during the operation, in milliseconds.
     pub pause_ms: f64,
-    /// The longest time in which no writer had one.
+    /// Longest time without any completed write, in milliseconds.
     pub silence_ms: f64,
-    /// The longest that a writer waited in a time as long just before.
+    /// Maximum write latency in an equally long period before the operation, in milliseconds.
     pub before_ms: f64,
-    /// How long the order took.
+    /// Duration of the admin request, in milliseconds.
     pub order_ms: f64,
-    /// How many requests were answered meanwhile, and how many failed.
+    /// Numbers of successful and failed requests.
     pub requests: (u64, u64),
-    /// How those failed.
+    /// Failed requests by kind.
     pub errors: BTreeMap<String, u64>,
 }
 
-/// What all stores together did about a move.
+/// Effect of a split or merge on disk usage, summed over the nodes.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Disks {
-    /// Bytes on disk before.
+    /// Bytes on disk before the operation.
     pub before: u64,
-    /// Bytes on disk after.
+    /// Bytes on disk after the operation.
     pub after: u64,
     /// Bytes that flushes and compactions wrote.
     pub written: f64,
 }
 
-/// Fills one group, then splits and merges it again and again.
+/// Fills one group, then splits and merges it repeatedly.
 pub fn moves(settings: &Settings, programs: &Programs, folder: &Path) -> Result<Moves, GroupsError> {
     eprintln!("splits and merges with {} MiB", settings.data_bytes >> 20);
     let (cluster, _) = Cluster::start_with(&settings.extras(as_ordered(), 0), programs, folder)?;
@@ -109,14 +109,14 @@ enum Move {
     Merge,
 }
 
-/// The group that is to split, or to take over the other.
+/// Returns the group to split, or the target group of the merge.
 fn actor(operator: &Operator, what: Move) -> Result<Group, GroupsError> {
     let groups = operator.settled(if what == Move::Split { 1 } else { 2 })?;
     let lower = groups.into_iter().min_by_key(|group| group.span.0);
     lower.ok_or_else(|| GroupsError::Failed("there is no group".to_owned()))
 }
 
-/// Splits a group in the middle, or merges it with the other.
+/// Splits `group` in the middle, or merges it with its successor.
 fn order(operator: &Operator, group: &Group, what: Move) -> Result<(), GroupsError> {
     match what {
         Move::Split => operator.order(group, "split", &json!({ "at": "80" }))?,
@@ -156,7 +156,7 @@ fn trial(cluster: &Cluster, operator: &Operator, what: Move) -> Result<Trial, Gr
     })
 }
 
-/// A move while nobody writes: what becomes of the disks.
+/// Measures the disk usage of a split or merge without load.
 fn quiet(cluster: &Cluster, operator: &Operator, folder: &Path, what: Move) -> Result<Disks, GroupsError> {
     interrupt::sleep(FLUSHED)?;
     let (before, written) = (stores(cluster, folder)?, written(cluster)?);

@@ -1,4 +1,4 @@
-//! A member dies for good and a fresh node takes its place, under load.
+//! Measures the replacement of a permanently failed member by a new node, under load.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -15,54 +15,54 @@ use crate::measure::quantile;
 use crate::workload::Workload;
 
 const VALUE_BYTES: usize = 16 * 1024;
-/// How many use the group meanwhile, half of what they do writes.
+/// Number of concurrent writers.
 const CONNECTIONS: usize = 4;
-/// How long the group is used undisturbed.
+/// Duration of the load before the member is killed.
 const UNDISTURBED: Duration = Duration::from_secs(10);
-/// How long the newcomer may take, beyond the time that is set.
+/// Time limit for the replacement, in addition to the configured delay.
 const LIMIT: Duration = Duration::from_secs(180);
-/// How long a full group is left alone, for its store to come to rest.
+/// Pause after the bulk load, so that compactions can finish.
 const SETTLE: Duration = Duration::from_secs(15);
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
-/// How much is moved to find how fast disk and loopback are.
+/// Bytes transferred to measure disk and loopback throughput.
 const PROBED_BYTES: usize = 512 << 20;
 
-/// A replacement.
+/// Results of one replacement.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Replacement {
-    /// How many bytes the group holds.
+    /// Size of the group, in bytes.
     pub bytes: u64,
-    /// The time that is set, in seconds.
+    /// Configured delay before a dead member is replaced, in seconds.
     pub set_s: f64,
-    /// How long after the death the newcomer held a first piece of the group, in seconds.
+    /// Time from the kill until the new node had a replica, in seconds.
     pub started_s: f64,
-    /// How long it took from there until it was a voter, in seconds.
+    /// Time that the new replica needed to become a voter, in seconds.
     pub caught_up_s: f64,
-    /// What the disk takes, written and synced, in bytes a second.
+    /// Disk write throughput including fsync, in bytes per second.
     pub disk_rate: f64,
-    /// What goes through the loopback, in bytes a second.
+    /// Loopback throughput, in bytes per second.
     pub loopback_rate: f64,
-    /// 99th percentile of all requests before, in milliseconds.
+    /// p99 latency before the kill, in milliseconds.
     pub before_p99_ms: f64,
-    /// The same while the newcomer catches up.
+    /// p99 latency while the new replica catches up, in milliseconds.
     pub meanwhile_p99_ms: f64,
-    /// The same with a member dead and nobody in its place yet.
+    /// p99 latency between the kill and the start of the replacement, in milliseconds.
     pub dead_p99_ms: f64,
-    /// How many requests succeeded, and how many failed.
+    /// Numbers of successful and failed requests.
     pub requests: (u64, u64),
 }
 
 impl Replacement {
-    /// Bytes a second that the newcomer took in.
+    /// Returns the catch-up rate, in bytes per second.
     pub fn rate(&self) -> f64 {
         self.bytes as f64 / self.caught_up_s
     }
 }
 
-/// Kills a member that does not lead and waits until a fresh node is in its place.
+/// Kills a follower and waits until a new node has replaced it.
 pub fn replace(settings: &Settings, programs: &Programs, folder: &Path) -> Result<Replacement, GroupsError> {
     eprintln!("replacing a dead member with {} MiB", settings.data_bytes >> 20);
-    // One group all the time, so that what is copied is what it holds.
+    // Prevent splits, so that the new replica must copy all data.
     let set = [
         "policy.split=false".to_owned(),
         format!("policy.replace_dead_after_ms={}", settings.replace_after.as_millis()),
@@ -80,7 +80,7 @@ pub fn replace(settings: &Settings, programs: &Programs, folder: &Path) -> Resul
     let duration = UNDISTURBED + settings.replace_after + LIMIT;
     let length = Length::Timed { warm_up: Duration::ZERO, duration };
     let gateway = cluster.gateway.iter().map(|gateway| gateway.endpoint).collect();
-    // Small values in other keys: what is copied does not change.
+    // Write small values to separate keys, so that the amount to copy stays nearly constant.
     let small = Workload { keys: 10_000, value_bytes: 256, put_percent: 100 };
     let mut plan = plan(gateway, CONNECTIONS, small, length);
     plan.moments = true;
@@ -127,7 +127,7 @@ pub fn replace(settings: &Settings, programs: &Programs, folder: &Path) -> Resul
     Ok(found)
 }
 
-/// Bytes a second that a file takes, with what it takes to sync them.
+/// Measures the write throughput of one file including fsync, in bytes per second.
 fn disk_rate(folder: &Path) -> io::Result<f64> {
     let path = folder.join("written");
     let mut file = std::fs::File::create(&path)?;
@@ -142,7 +142,7 @@ fn disk_rate(folder: &Path) -> io::Result<f64> {
     Ok(PROBED_BYTES as f64 / took.as_secs_f64())
 }
 
-/// Bytes a second that one connection on this machine carries.
+/// Measures the throughput of one loopback connection, in bytes per second.
 fn loopback_rate() -> io::Result<f64> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let address = listener.local_addr()?;

@@ -1,4 +1,4 @@
-//! The neighbours: clients that ask for too much, each in its own way.
+//! The noisy neighbours: clients that each overload the cluster in a different way.
 
 use std::io;
 use std::net::SocketAddr;
@@ -72,7 +72,8 @@ impl Neighbour {
         Ok(())
     }
 
-    /// Runs the neighbour until the runtime is dropped. It has the lowest priority, since it stands for another host.
+    /// Runs the neighbour until the runtime is dropped. Its thread has the lowest priority, because a real neighbour
+    /// would use another host's CPU.
     pub(super) fn start(self, gateway: SocketAddr, counts: &Arc<Counts>) -> io::Result<Runtime> {
         // SAFETY: the call takes no pointer, and on Linux it affects only the calling thread.
         let lower_priority = || _ = unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, 19) };
@@ -114,7 +115,7 @@ impl Neighbour {
                     std::future::pending().await
                 }
                 Self::UnreadReplies => {
-                    // The socket buffers take the first few replies.
+                    // Send several requests, because the socket buffers absorb the first few replies.
                     for _ in 0..8 {
                         connection.send(&get, "", 0, &[]).await?;
                     }

@@ -2,18 +2,18 @@
 
 use super::results::{Moves, Phase, Run, Sample, Stage};
 
-/// The least share of the machine that stays idle in a valid run.
+/// Minimum idle share of the host's CPUs in a valid run.
 const MINIMUM_IDLE: f64 = 0.1;
-/// The most of one core that the generator, and the gateways together, use in a valid run.
+/// Maximum CPU usage in a valid run, in cores. It applies to the generator, and separately to all gateways together.
 const MAXIMUM_CORE: f64 = 0.9;
-/// The most by which the rates of the two halves of a steady stretch differ.
+/// Maximum relative difference between the rates of the two halves of a steady period.
 const STEADY_TOLERANCE: f64 = 0.1;
-/// The window in which a dip of the rate is looked for, in samples.
+/// Length of the sliding window that finds the lowest rate, in samples.
 const DIP_WINDOW: usize = 15;
 /// The time after the start of a step at which its rate is also reported, in samples.
 const TWO_MINUTES: usize = 120;
 
-/// The last `count` samples, or all if there are fewer.
+/// Returns the last `count` samples, or all samples if there are fewer.
 pub fn tail(samples: &[Sample], count: usize) -> &[Sample] {
     &samples[samples.len().saturating_sub(count)..]
 }
@@ -32,12 +32,12 @@ pub fn rate(samples: &[Sample]) -> f64 {
     per_second(samples, |sample| sample.done as f64)
 }
 
-/// All moves in the samples.
+/// Returns the total layout changes in the samples.
 pub fn moves(samples: &[Sample]) -> Moves {
     samples.iter().map(|sample| sample.moves).sum()
 }
 
-/// All failed requests in the samples.
+/// Returns the number of failed requests in the samples.
 pub fn failed(samples: &[Sample]) -> u64 {
     samples.iter().map(|sample| sample.failed).sum()
 }
@@ -48,7 +48,7 @@ pub fn utilization(samples: &[Sample], quotas: &[u32]) -> Vec<f64> {
     quotas.iter().enumerate().map(|(node, quota)| cores(node) * 100.0 / f64::from(*quota)).collect()
 }
 
-/// Whether the last `count` samples have no move and a level rate.
+/// Returns true if the last `count` samples have a constant rate and no layout change.
 pub fn is_steady(samples: &[Sample], count: usize) -> bool {
     let recent = tail(samples, count);
     let (first, second) = recent.split_at(recent.len() / 2);
@@ -58,10 +58,10 @@ pub fn is_steady(samples: &[Sample], count: usize) -> bool {
         && (first - second).abs() <= STEADY_TOLERANCE * first.max(second)
 }
 
-/// The use of the machine by everything but the nodes.
+/// CPU statistics that show whether the host, the generator or the gateways were the bottleneck.
 #[derive(Clone, Copy, Debug)]
 pub struct Headroom {
-    /// The idle share of the machine.
+    /// Idle share of the host's CPUs.
     pub idle: f64,
     /// Cores used by the generator.
     pub generator: f64,
@@ -70,7 +70,7 @@ pub struct Headroom {
 }
 
 impl Headroom {
-    /// The means over the samples.
+    /// Computes the means over the samples.
     pub fn of(samples: &[Sample]) -> Self {
         Self {
             idle: per_second(samples, |sample| sample.idle * sample.span),
@@ -79,7 +79,7 @@ impl Headroom {
         }
     }
 
-    /// The reason why something other than the nodes may have limited the rate.
+    /// Describes a possible bottleneck other than the nodes, if there is one.
     pub fn problem(self) -> Option<String> {
         if self.idle < MINIMUM_IDLE {
             return Some(format!("the machine was {:.0} % idle", (self.idle * 100.0).floor()));
@@ -97,12 +97,12 @@ impl Stage {
         self.quotas.len()
     }
 
-    /// The samples of its final window.
+    /// Returns the samples of the stage's final window.
     pub fn end(&self) -> &[Sample] {
         tail(&self.samples, self.window)
     }
 
-    /// The reason why it is invalid, if it is.
+    /// Returns the reason why the stage is invalid, if any.
     pub fn problem(&self) -> Option<String> {
         Headroom::of(self.end()).problem()
     }
@@ -135,17 +135,18 @@ impl Stage {
         self.samples.windows(self.window.max(1)).position(holds).map(|at| seconds(&self.samples[..at]))
     }
 
-    /// The time of the last move.
+    /// Returns the time of the last layout change, in seconds from the start of the stage.
     pub fn last_move(&self) -> Option<f64> {
         self.samples.iter().rposition(|sample| sample.moves.total() > 0).map(|at| seconds(&self.samples[..=at]))
     }
 
-    /// The number of groups at its end.
+    /// Returns the number of groups at the end of the stage.
     pub fn groups(&self) -> usize {
         self.samples.last().map_or(0, |sample| sample.groups)
     }
 
-    /// The highest utilization of a node over the mean utilization: during all of a hold, otherwise at the end.
+    /// Returns the highest node utilization divided by the mean. A hold stage uses all samples, and other stages use
+    /// their final window.
     pub fn imbalance(&self) -> f64 {
         let shares = utilization(if self.phase == Phase::Hold { &self.samples } else { self.end() }, &self.quotas);
         shares.iter().copied().fold(0.0, f64::max) * shares.len() as f64 / shares.iter().sum::<f64>()
@@ -163,7 +164,7 @@ impl Run {
         self.errors.values().sum()
     }
 
-    /// Its hold period, if it had one.
+    /// Returns the run's hold stage, if any.
     pub fn hold(&self) -> Option<&Stage> {
         self.stages.iter().find(|stage| stage.phase == Phase::Hold)
     }
@@ -173,7 +174,7 @@ impl Run {
         &self.stages[..self.stages.iter().take_while(|stage| stage.phase != Phase::Hold).count()]
     }
 
-    /// The reason why one of its stages is invalid.
+    /// Returns the reason why a stage of the run is invalid, if any.
     pub fn problem(&self) -> Option<String> {
         self.stages.iter().find_map(Stage::problem)
     }
@@ -188,7 +189,7 @@ pub fn ratio(rate: Option<f64>, base: Option<f64>) -> Option<f64> {
 pub(super) mod tests {
     use super::*;
 
-    /// A valid stage from stretches of (seconds, rate), in which every node uses half of its quota.
+    /// Builds a valid stage from (seconds, rate) pairs. Every node uses half of its quota.
     pub(in crate::scale) fn stage(phase: Phase, nodes: usize, stretches: &[(usize, u64)]) -> Stage {
         let sample =
             |done| Sample { span: 1.0, done, node_cpu: vec![0.05; nodes], idle: 0.5, groups: 1, ..Sample::default() };

@@ -1,4 +1,4 @@
-//! The clusters of one experiment: starts, fills, grows and removes them.
+//! Starts, fills, grows and removes the clusters of one experiment.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -13,11 +13,11 @@ use crate::{etcd, full, interrupt};
 
 pub(super) const VALUE_BYTES: usize = 256;
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// The nodes share one machine, so each must be told its part of the memory.
+/// The nodes share one host, so each needs an explicit memory budget.
 const MEMORY: &str = "node.memory_bytes=1073741824";
-/// A whole core: the quota while nothing is measured.
+/// The quota outside measurements: one full core.
 const UNTHROTTLED: u32 = 100;
-/// Longer than any run; the recorder stops the load.
+/// A load duration longer than any run. The recorder stops the load.
 const LOAD_LIMIT: Duration = Duration::from_secs(7 * 86_400);
 const ZIPF_DRAWS: usize = 200_000;
 const FILL_CONNECTIONS: usize = 256;
@@ -74,7 +74,8 @@ impl Fleet {
         etcd::fill(leader, (0..keys).map(|key| (key_text(key), Values::Binary.value(VALUE_BYTES))))
     }
 
-    /// Starts spare nodes until the latest cluster has `nodes`. They know only the seeds, and get no order.
+    /// Starts spare nodes until the latest cluster has `nodes` nodes. They join through the seeds, without an admin
+    /// operation.
     pub(super) fn grow(&mut self, nodes: usize) -> Result<(), Failure> {
         let cluster = self.clusters.last_mut().ok_or("there is no cluster to grow")?;
         for spare in self.spare.drain(..nodes - cluster.nodes.len()) {
@@ -132,7 +133,8 @@ impl Drop for Fleet {
         if let Some(Err(error)) = self.keep_logs.as_ref().map(|into| self.copy_logs(into)) {
             eprintln!("the logs could not be kept: {error}");
         }
-        // Both only save time: a throttled process exits slowly. Dropping a server ends it anyway, and reports errors.
+        // Raising the quota and killing only save time, because a throttled process exits slowly. Dropping a server
+        // terminates it anyway, and reports errors.
         let _ = self.set_quota(UNTHROTTLED);
         for member in self.clusters.iter_mut().flat_map(|cluster| cluster.nodes.iter_mut().chain(&mut cluster.gateway))
         {
@@ -143,7 +145,7 @@ impl Drop for Fleet {
     }
 }
 
-/// The extras of a cluster that can grow to `nodes`.
+/// Returns the setup of a cluster that can grow to `nodes` nodes.
 pub(super) fn extras(nodes: usize, quota: u32, settings: &[String]) -> Extras {
     Extras { settings: settings.to_vec(), spare: nodes - NODES, quota: Some(quota), ..Extras::default() }
 }
@@ -152,7 +154,7 @@ fn gateway(cluster: &Cluster) -> Target {
     Target::Http(cluster.gateway.iter().map(|gateway| gateway.endpoint).collect())
 }
 
-/// One plan for each cluster; they divide the connections and the keys.
+/// Returns one load plan per cluster. Connections and keys are divided among the clusters.
 pub(super) fn plans(clusters: &[Cluster], load: Load) -> Vec<Plan> {
     let (count, connections) = (clusters.len(), usize::from(load.connections));
     let keys = load.keys.div_ceil(count as u64);

@@ -1,4 +1,4 @@
-//! Follows the groups of a cluster through the nodes' `/v1/status`, and counts moves from the differences.
+//! Polls the nodes' `/v1/status` and counts layout changes ("moves"), such as splits and leader changes.
 //!
 //! The counts are lower bounds: a change that is undone between two polls is not seen.
 
@@ -17,23 +17,23 @@ use crate::probe;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Changes of the layout.
+/// Counts of layout changes by kind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Moves {
     /// Groups that appeared.
     pub splits: u64,
     /// Groups that disappeared.
     pub merges: u64,
-    /// Boundaries that shifted between neighbours.
+    /// Boundary moves between neighbouring groups.
     pub shifts: u64,
-    /// Configuration versions; moving one replica takes several.
+    /// Configuration changes. Moving one replica takes several.
     pub members: u64,
     /// Leader changes.
     pub leaders: u64,
 }
 
 impl Moves {
-    /// All kinds together.
+    /// Returns the sum over all kinds.
     pub fn total(self) -> u64 {
         self.splits + self.merges + self.shifts + self.members + self.leaders
     }
@@ -68,7 +68,7 @@ struct Group {
 }
 
 impl Group {
-    /// `None` for a replica that holds no range yet.
+    /// Returns the group's ID and state, or `None` if the replica has no key range yet.
     fn parse(replica: &Value) -> Option<(String, Self)> {
         let group = Self {
             decided: replica["decided"].as_u64()?,
@@ -87,7 +87,8 @@ struct Layout {
 }
 
 impl Layout {
-    /// Takes the status of every node, `None` for one that did not answer, and returns the moves since the last call.
+    /// Returns the layout changes since the last call. `statuses` has one entry per node, which is `None` if the node
+    /// did not reply.
     fn observe(&mut self, statuses: &[Option<Value>]) -> Moves {
         let replicas = statuses.iter().flatten().filter_map(|status| status["replicas"].as_array()).flatten();
         let mut reports: Vec<(String, Group)> = replicas.filter_map(Group::parse).collect();
@@ -133,7 +134,7 @@ struct Polled {
     unreported: Moves,
 }
 
-/// Polls on a thread of its own, because a throttled node answers slowly. The thread exits after this is dropped.
+/// Polls on a separate thread, because a throttled node replies slowly. The thread exits after the watcher is dropped.
 pub(super) struct Watcher {
     polled: Arc<Mutex<Polled>>,
     _stop: Sender<()>,
@@ -164,12 +165,12 @@ impl Watcher {
         Self { polled, _stop: stop }
     }
 
-    /// Sets the nodes of the same clusters after they have grown.
+    /// Updates the node addresses after the clusters have grown.
     pub(super) fn follow(&self, clusters: Vec<Vec<SocketAddr>>) {
         self.polled.lock().clusters = clusters;
     }
 
-    /// The number of groups, and the moves since the last call.
+    /// Returns the number of groups, and the layout changes since the last call.
     pub(super) fn take(&self) -> (usize, Moves) {
         let mut polled = self.polled.lock();
         (polled.groups, std::mem::take(&mut polled.unreported))

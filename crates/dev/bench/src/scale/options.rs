@@ -10,7 +10,7 @@ use crate::cluster::NODES;
 use crate::options::{TableOptions, parse_duration};
 use crate::workload::KEYS_LIMIT;
 
-/// The most nodes in one run.
+/// Maximum number of nodes in one run.
 const NODES_LIMIT: usize = 96;
 
 /// The options of `scale`.
@@ -20,16 +20,16 @@ pub struct ScaleOptions {
     /// The parts to measure.
     #[arg(long, value_delimiter = ',', default_values = ["steps", "control", "etcd"])]
     pub parts: Vec<Part>,
-    /// The workloads of the parts steps, direct, control and etcd.
+    /// Workloads of the `steps`, `direct`, `control` and `etcd` parts.
     #[arg(long, value_delimiter = ',', default_values = ["put", "get", "mix"])]
     pub workloads: Vec<Work>,
-    /// The node counts of the parts steps and control: 3, then rising multiples of 3.
+    /// Node counts of the `steps` and `control` parts: 3, then increasing multiples of 3.
     #[arg(long, value_delimiter = ',', default_values_t = [3, 6, 9, 12])]
     pub nodes: Vec<usize>,
-    /// The node count that the part direct grows to.
+    /// Final node count of the `direct` part.
     #[arg(long, default_value_t = 9)]
     pub direct_nodes: usize,
-    /// The member counts of the part etcd.
+    /// Member counts of the `etcd` part.
     #[arg(long, value_delimiter = ',', default_values_t = [3, 9])]
     pub etcd_members: Vec<usize>,
     /// The number of requests in flight, over all clusters of a run.
@@ -41,7 +41,7 @@ pub struct ScaleOptions {
     /// Each node's CPU quota, in percent of a core [default: 10; 6 for get, 8 for mix].
     #[arg(long, value_parser = value_parser!(u32).range(2..=100))]
     pub quota: Option<u32>,
-    /// The way in which load reaches Scatter; the part mixed always uses the gateway.
+    /// Load generator for Scatter. The `mixed` part always uses the gateway.
     #[arg(long, default_value = "client")]
     pub generator: Generator,
     /// The window over which a rate is averaged.
@@ -56,16 +56,16 @@ pub struct ScaleOptions {
     /// A step ends early once rate and layout have been steady for this long.
     #[arg(long, default_value = "20s", value_parser = parse_duration)]
     pub calm: Duration,
-    /// A step in which nothing has moved yet does not end before this time.
+    /// Minimum duration of a step in which the layout has not changed yet.
     #[arg(long, default_value = "45s", value_parser = parse_duration)]
     pub first_move: Duration,
-    /// How long the load continues after the last step [default: 30s in scenarios, otherwise not at all].
+    /// Duration of the load after the last step [default: 30s in scenarios, otherwise 0s].
     #[arg(long, value_parser = parse_duration)]
     pub hold: Option<Duration>,
-    /// A folder with the programs of an earlier release, for the parts hot, share and mixed.
+    /// Directory with the binaries of an earlier release, for the `mixed` part.
     #[arg(long, value_name = "DIR")]
     pub before: Option<PathBuf>,
-    /// A setting of the nodes, except those of --before in the parts hot and share; may be repeated.
+    /// An additional node setting; may be repeated.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub set: Vec<String>,
     /// Copy the servers' logs into this folder.
@@ -77,16 +77,16 @@ pub struct ScaleOptions {
     /// Measure nothing, and render the results of --json.
     #[arg(long, requires = "json")]
     pub render_only: bool,
-    /// Where the tables go; the plots go into the folder `figures` beside them.
+    /// Output options. Plots are written to `../figures`, relative to the document.
     #[command(flatten)]
     pub tables: TableOptions,
-    /// etcd's server.
+    /// Path of the etcd binary.
     #[arg(long, default_value = "etcd")]
     pub etcd: PathBuf,
-    /// The folder with Scatter's binaries [default: that of this program].
+    /// Directory with Scatter's binaries [default: the directory of this program].
     #[arg(long)]
     pub binaries: Option<PathBuf>,
-    /// Where data and logs go, in a folder of their own [default: beside this program].
+    /// Parent directory for temporary data and logs [default: the directory of this program].
     #[arg(long)]
     pub work: Option<PathBuf>,
 }
@@ -122,8 +122,9 @@ impl ScaleOptions {
         }
     }
 
-    /// The largest quota at which twelve nodes and the generator fit on two cores. Much smaller quotas stall a node for
-    /// longer than the election timeout, because the kernel charges CPU time only at each tick.
+    /// Returns `--quota`, or by default the largest quota at which twelve nodes and the generator fit on two cores.
+    /// Much smaller quotas stall a node for longer than the election timeout, because the kernel charges CPU time only
+    /// at each tick.
     pub(super) fn quota_for(&self, work: Work) -> u32 {
         self.quota.unwrap_or(match work {
             Work::Put | Work::HotGet | Work::HotMix => 10,

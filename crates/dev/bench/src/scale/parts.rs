@@ -1,4 +1,4 @@
-//! The experiments.
+//! Runs the experiments that `--parts` selects.
 
 use std::path::Path;
 use std::time::Duration;
@@ -31,7 +31,7 @@ pub(super) fn measure(
     folder: &Path,
     results: &mut Results,
 ) -> Result<(), Failure> {
-    // Missing rights and an unwritable file are reported before anything starts.
+    // Report missing permissions or an unwritable file before anything starts.
     drop(Quota::new(100)?);
     options.json.iter().try_for_each(|path| results.save(path))?;
     rlimit::increase_nofile_limit(OPEN_FILES)?;
@@ -93,7 +93,8 @@ impl Bench<'_> {
         let gateway = fleet.clusters[0].gateway.as_ref().filter(|_| work.put_percent() > 0);
         let writer = gateway.map(|gateway| Writer::start(gateway.endpoint));
         let mut recorder = self.recorder(case, &fleet.clusters)?;
-        // The window of the first rate lies after the warm-up. A scenario is not about that rate.
+        // The initial rate is measured after the warm-up. Scenarios do not depend on that rate, so they skip the
+        // warm-up.
         let warm_up = if part.is_scenario() { Duration::ZERO } else { fleet.time_until(options.warm_up) };
         recorder.stage(&mut fleet.clusters, Phase::Base, self.until_level(seconds(warm_up)))?;
         for &nodes in &counts[1..] {
@@ -124,7 +125,7 @@ impl Bench<'_> {
         let mut fleet = self.fleet(&name(Part::Control));
         let quota = options.workloads.iter().map(|work| options.quota_for(*work)).max().unwrap_or(100);
         for index in 0..options.nodes.last().map_or(0, |nodes| nodes / NODES) {
-            // A cluster is only ever loaded together with all earlier ones, which divide the keys with it.
+            // Cluster n is always loaded together with all earlier clusters, so it needs at most 1/n of the keys.
             let keys = options.keys.div_ceil(index as u64 + 1);
             fleet.add_scatter(self.programs, extras(NODES, quota, &settings), keys)?;
         }
@@ -200,7 +201,7 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// A run of one stage, which lasts until its rate is level.
+    /// Runs a single stage until its rate is steady.
     fn level(&mut self, case: Case, settings: &[String], clusters: &mut [Cluster]) -> Result<(), Failure> {
         let mut recorder = self.recorder(case, clusters)?;
         recorder.stage(clusters, Phase::Base, self.until_level(0))?;

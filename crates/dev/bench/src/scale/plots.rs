@@ -44,7 +44,7 @@ pub(super) fn draw(results: &Results) -> Vec<Plot> {
     ]
 }
 
-/// A distance of 1, 2 or 5 times a power of ten that covers `most` with at most five ticks.
+/// Returns a tick distance of 1, 2 or 5 times a power of ten, which covers `max` with at most five ticks.
 fn tick_distance(most: f64) -> f64 {
     let least = (most / 5.0).max(1.0);
     let power = 10_f64.powf(least.log10().floor());

@@ -1,6 +1,6 @@
 //! Checks that no acknowledged write is lost while groups move.
 //!
-//! The load's values are random, so they can be checked only by size. A slow writer beside it writes known values.
+//! The load's values are random, so only their size can be checked. A separate slow writer therefore adds known values.
 
 use std::net::SocketAddr;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
@@ -43,7 +43,8 @@ impl Writer {
         Self { stop, thread }
     }
 
-    /// Stops writing, then reads its own keys and the first `keys` keys of the load. Also returns its failed writes.
+    /// Stops writing, then reads back the written keys and the first `keys` keys of the load. Also returns the number
+    /// of failed writes.
     pub(super) fn verify(self, seeds: &[SocketAddr], keys: u64) -> Result<(ReadBack, u64), Failure> {
         drop(self.stop);
         let (known, failed) = self.thread.join().map_err(|_| "the writer of known values panicked")?;

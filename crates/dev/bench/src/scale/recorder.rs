@@ -1,4 +1,4 @@
-//! Keeps a load running without a gap, and samples it once a second.
+//! Keeps a load running across stages, and samples it once a second.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,18 +15,18 @@ use crate::{interrupt, process};
 /// Samples between two progress lines.
 const PROGRESS_EVERY: usize = 5;
 
-/// The end of a stage. All times are in seconds.
+/// The conditions that end a stage. All times are in seconds.
 #[derive(Clone, Copy, Debug)]
 pub struct Until {
-    /// It lasts at least this long.
+    /// Minimum duration.
     pub least: usize,
-    /// It lasts at least this long if nothing moves.
+    /// Minimum duration if the layout does not change.
     pub first_move: usize,
-    /// It ends once it has been steady for this long.
+    /// The stage ends once rate and layout have been steady for this long.
     pub calm: usize,
-    /// It does not end early while there are more groups than this.
+    /// The stage does not end early while there are more groups than this.
     pub groups: usize,
-    /// It ends after this long in any case.
+    /// Maximum duration.
     pub most: usize,
 }
 

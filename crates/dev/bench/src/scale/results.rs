@@ -40,7 +40,7 @@ pub enum Part {
 }
 
 impl Part {
-    /// Whether it must end calm and correct, whatever its rate.
+    /// Returns true if the part checks stability and correctness under a disturbance, rather than throughput.
     pub fn is_scenario(self) -> bool {
         matches!(self, Self::Unequal | Self::Requota | Self::Mixed | Self::OneKey | Self::Stop)
     }
@@ -73,7 +73,7 @@ impl Work {
         }
     }
 
-    /// Its name in tables and plots.
+    /// Returns the workload's name in tables and plots.
     pub fn title(self) -> &'static str {
         match self {
             Self::Put => "PUT",
@@ -85,7 +85,7 @@ impl Work {
     }
 }
 
-/// The way in which load reaches Scatter.
+/// The load generator for Scatter.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Generator {
@@ -111,7 +111,8 @@ pub struct Load {
     pub quota: u32,
     /// The number of keys.
     pub keys: u64,
-    /// Scatter's generator. For etcd, which always gets gRPC, it is that of the run to compare with.
+    /// Scatter's generator. etcd always uses gRPC, so an etcd run records the generator of the Scatter run that it is
+    /// compared with.
     pub generator: Generator,
     /// Instances of the client library, if that is the generator.
     pub clients: usize,
@@ -143,7 +144,7 @@ impl std::fmt::Display for Case {
 /// One sample, about a second long. CPU times are in seconds.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Sample {
-    /// Its exact length in seconds.
+    /// Exact duration, in seconds.
     pub span: f64,
     /// Successful operations.
     pub done: u64,
@@ -159,7 +160,7 @@ pub struct Sample {
     pub idle: f64,
     /// The number of groups at the latest poll.
     pub groups: usize,
-    /// The moves that were first seen in this sample.
+    /// Layout changes first observed in this sample.
     pub moves: Moves,
 }
 
@@ -167,28 +168,28 @@ pub struct Sample {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Phase {
-    /// The cluster as it started.
+    /// The cluster has its initial nodes.
     Base,
     /// Nodes have just started.
     Grow,
     /// A quota has just changed, or the load has just stopped.
     Change,
-    /// The cluster should stay as it is.
+    /// The load continues, and the layout should not change.
     Hold,
 }
 
-/// A stretch of a run with a fixed set of nodes.
+/// A period of a run with a fixed set of nodes.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Stage {
-    /// Its purpose.
+    /// Purpose of the stage.
     pub phase: Phase,
     /// Each node's quota, in percent of a core.
     pub quotas: Vec<u32>,
-    /// The number of samples over which its rates are averaged.
+    /// Number of samples over which rates are averaged.
     pub window: usize,
-    /// Whether rate and layout were steady at its end.
+    /// True if rate and layout were steady at the end of the stage.
     pub settled: bool,
-    /// Its samples.
+    /// The samples, in time order.
     pub samples: Vec<Sample>,
 }
 
@@ -201,20 +202,20 @@ pub struct ReadBack {
     pub wrong: usize,
 }
 
-/// One run.
+/// Results of one run.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Run {
-    /// Its identity.
+    /// The measured case.
     pub case: Case,
-    /// The invocation that made it.
+    /// Command, commit and hardware.
     pub facts: Facts,
     /// Node settings that are not defaults.
     pub settings: Vec<String>,
-    /// Its stages, in order.
+    /// The stages, in time order.
     pub stages: Vec<Stage>,
     /// Failed requests by kind.
     pub errors: BTreeMap<String, u64>,
-    /// The final read-back, if it had one.
+    /// Result of the final read-back, if any.
     pub read_back: Option<ReadBack>,
 }
 
@@ -226,7 +227,7 @@ pub struct Results {
 }
 
 impl Results {
-    /// Reads the file; a missing one holds no runs.
+    /// Reads the results file. A missing file yields empty results.
     pub fn load(path: Option<&Path>) -> Result<Self, Failure> {
         let Some(path) = path else { return Ok(Self::default()) };
         let parsed = match std::fs::read(path) {
@@ -244,7 +245,7 @@ impl Results {
         written.map_err(|error| format!("writing {}: {error}", path.display()).into())
     }
 
-    /// Adds a run in place of an earlier one of the same case.
+    /// Adds a run, replacing any earlier run of the same case.
     pub fn add(&mut self, run: Run) {
         match self.runs.binary_search_by_key(&run.case, |run| run.case) {
             Ok(at) => self.runs[at] = run,

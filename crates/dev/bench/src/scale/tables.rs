@@ -1,4 +1,4 @@
-//! The results as Markdown. A figure from an invalid stage is never printed.
+//! Renders the results as Markdown. Measurements from invalid stages are never printed.
 
 use std::collections::BTreeSet;
 
@@ -75,7 +75,7 @@ fn time(value: Option<f64>) -> String {
     cell(value, |value| format!("{value:.0} s"))
 }
 
-/// `value`, if it comes from a valid stage.
+/// Returns `value` if the stage is valid.
 fn valid(stage: &Stage, value: f64) -> Option<f64> {
     stage.rate().map(|_| value)
 }

@@ -1,4 +1,4 @@
-//! One scan of very many keys through a gateway, as JSON lines, while others read and write single keys there.
+//! Streams one long scan through a gateway, and measures its effect on memory and on single-key requests.
 
 use std::fmt::Write as _;
 use std::io::{BufRead, BufReader, Write};
@@ -15,16 +15,16 @@ use crate::workload::{Op, Workload};
 use crate::{interrupt, process};
 
 const VALUE_BYTES: usize = 64;
-/// How long each run of single keys is.
+/// Duration of each run of single-key requests.
 const RUN: Duration = Duration::from_secs(2);
-/// How many runs there are before the scan, and after it.
+/// Number of baseline runs before the scan, and again after it.
 const RUNS_ALONE: usize = 6;
-/// How often memory is looked at.
+/// Interval between memory samples.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// How long compactions of what was written get to end.
+/// Pause after the bulk load, so that compactions can finish.
 const SETTLE: Duration = Duration::from_secs(20);
 
-/// Starts Scatter, writes so many keys and scans them. Returns tables.
+/// Starts Scatter, writes `keys` keys and scans them. Returns Markdown tables.
 pub fn measure(programs: &Programs, folder: &Path, keys: u64) -> Result<String, Failure> {
     let cluster = Cluster::start(System::Scatter, programs, &folder.join("long"))?;
     let gateway = cluster.gateway.as_ref().ok_or("there is no gateway")?.endpoint;
@@ -62,7 +62,8 @@ pub fn measure(programs: &Programs, folder: &Path, keys: u64) -> Result<String, 
     Ok(text + &memory)
 }
 
-/// The resident memory of every process during a scan by itself: single keys beside it would fill the nodes' caches.
+/// Samples the resident memory of every process during a scan. No other load runs, because it would fill the nodes'
+/// caches.
 fn watch_memory(cluster: &Cluster, gateway: SocketAddr, keys: u64) -> Result<String, Failure> {
     let members: Vec<_> = cluster.nodes.iter().chain(&cluster.gateway).collect();
     let look = || -> Result<Vec<u64>, Failure> {
@@ -98,14 +99,14 @@ fn plan(gateway: SocketAddr, length: Length) -> Plan {
     }
 }
 
-/// Takes the whole partition as fast as it comes. How long that took, if it had so many keys.
+/// Streams the whole partition and returns the elapsed time. Fails unless exactly `written` keys arrive.
 fn stream(gateway: SocketAddr, written: u64) -> Result<Duration, Failure> {
     let (mut stream, begun) = (TcpStream::connect(gateway)?, Instant::now());
     stream.write_all(
         b"GET /v1/kv?prefix=text/ HTTP/1.1\r\nhost: bench\r\naccept: application/x-ndjson\r\nconnection: close\r\n\r\n",
     )?;
     let (mut reader, mut line, mut keys) = (BufReader::with_capacity(1 << 18, stream), Vec::new(), 0);
-    // Chunks end where lines do, so the lengths between them are lines of their own.
+    // HTTP chunks end at line boundaries, so chunk headers are separate lines and need no decoding.
     while reader.read_until(b'\n', &mut line)? > 0 {
         keys += u64::from(line.starts_with(br#"{"key":"#));
         line.clear();

@@ -1,4 +1,4 @@
-//! Pages of 1,000 keys from a random place, beside etcd's `Range` over the same keys.
+//! Compares scan pages of 1,000 keys from a random start key with etcd's `Range` over the same keys.
 
 use std::fmt::Write as _;
 use std::io::{Read, Write};
@@ -18,13 +18,13 @@ use crate::report::spread;
 use crate::response::parse_head;
 use crate::{etcd, interrupt, process};
 
-/// Keys of a page.
+/// Keys per page.
 const PAGE: u64 = 1_000;
-/// Keys of each kind of value.
+/// Number of keys for each kind of value.
 const KEYS: u64 = 50_000;
 const VALUE_BYTES: usize = 256;
 
-/// Who is asked.
+/// The server that receives the requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Way {
     Etcd,
@@ -32,14 +32,14 @@ enum Way {
     Gateway(Form),
 }
 
-/// The form of Scatter's answer.
+/// Scatter's response format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Form {
     Protobuf,
     Json,
 }
 
-/// Each with its name and its bar.
+/// The measured routes and their table cells. etcd comes first, as the base of the ratios.
 const WAYS: [(Way, &str, f64); 5] = [
     (Way::Etcd, "etcd, leader | protobuf", 0.0),
     (Way::Leader(Form::Protobuf), "scatter, leader | protobuf", 4.0),
@@ -91,7 +91,7 @@ fn table(options: &ScansOptions, programs: &Programs, folder: &Path, seating: &S
     Ok(table)
 }
 
-/// Measures all ways in turn. Returns a row of the table for each.
+/// Measures all routes in interleaved rounds. Returns one table row per route.
 fn compare(options: &ScansOptions, (peer, scatter): (&Cluster, &Cluster), values: Values) -> Result<String, Failure> {
     let ScansOptions { connections, rounds, duration, .. } = *options;
     let mut table = String::new();
@@ -125,7 +125,7 @@ fn compare(options: &ScansOptions, (peer, scatter): (&Cluster, &Cluster), values
     Ok(table)
 }
 
-/// Reads pages for so long on every connection. How many keys that were; a wrong answer is an error.
+/// Reads pages on every connection for `duration`, and returns the number of keys read. A wrong response is an error.
 fn read_for(
     way: Way,
     endpoint: SocketAddr,
@@ -135,7 +135,7 @@ fn read_for(
 ) -> Result<u64, Failure> {
     let until = Instant::now() + duration;
     let work = || -> Result<u64, Failure> {
-        // Gives the length of each value.
+        // Reads one page and returns the length of each value.
         type Pager = Box<dyn FnMut(&str, &str) -> Result<Vec<usize>, Failure>>;
         let expected = [VALUE_BYTES; PAGE as usize];
         let mut page: Pager = match way {
@@ -178,7 +178,7 @@ struct JsonRow<'a> {
     value_base64: Option<&'a str>,
 }
 
-/// `scatter.v1.Page`, as far as etcd's answer is looked at.
+/// A subset of `scatter.v1.Page`. As for etcd, only the values are decoded.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Page {
     #[prost(message, repeated, tag = "1")]
@@ -199,7 +199,7 @@ impl Form {
         }
     }
 
-    /// The length of each value of a page.
+    /// Decodes a page and returns the length of each value.
     fn lengths(self, body: Bytes) -> Result<Vec<usize>, Failure> {
         if self == Self::Protobuf {
             return Ok(Page::decode(body)?.keys.iter().map(|row| row.value.len()).collect());
@@ -212,7 +212,7 @@ impl Form {
     }
 }
 
-/// Asks for one page, and gives the answer's body. `buffer` gets its memory back once that is dropped.
+/// Requests one page and returns the response body. The next call reuses `buffer` if that body has been dropped.
 fn scan(stream: &mut TcpStream, buffer: &mut Bytes, form: Form, start: &str, end: &str) -> Result<Bytes, Failure> {
     let (query, accept) = (format!("start={start}&end={end}&limit={PAGE}"), form.media_type());
     stream.write_all(format!("GET /v1/kv?{query} HTTP/1.1\r\nhost: bench\r\naccept: {accept}\r\n\r\n").as_bytes())?;

@@ -1,4 +1,4 @@
-//! Many connections, a caller that asks for all it can get, and strangers that keep beginning handshakes.
+//! Measures many idle connections, a user who floods the gateway, and a flood of TLS handshakes.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -19,11 +19,13 @@ const IDLE: usize = 10_000;
 const STRANGERS: usize = 200;
 const GAPS: usize = 5;
 
-/// Connections are opened so many at a time, with a pause in which they give their buffers back, as in the life of a server.
+/// Connections opened per batch. The pause after each batch lets idle connections release their buffers, as in a
+/// long-running server.
 const WAVE: usize = 1000;
 const PAUSE: Duration = Duration::from_millis(2500);
 
-/// The gateway's microseconds for a connection with one request, and its MiB for all of them once they are idle.
+/// Returns the gateway's CPU time per connection with one request in microseconds, and its memory for all idle
+/// connections in MiB.
 pub(super) fn connections(cluster: &Cluster, proof: &Proof) -> Result<(f64, f64), Failure> {
     let gateway = cluster.gateway.as_ref().ok_or("there is no gateway")?;
     let (to, pid) = (gateway.endpoint, gateway.server.pid());
@@ -46,7 +48,7 @@ pub(super) fn connections(cluster: &Cluster, proof: &Proof) -> Result<(f64, f64)
     Ok((used.as_secs_f64() * 1e6 / IDLE as f64, more as f64 / f64::from(1 << 20)))
 }
 
-/// The writes of a caller with 4 connections, alone and beside one with 256.
+/// Measures the writes of a user with 4 connections, alone and beside another user with 256 connections.
 pub(super) fn greed(cluster: &Cluster, files: &Files, rounds: usize, duration: Duration) -> Result<String, Failure> {
     let limited = format!("one limited to {LIMITED_RATE} a second");
     let others =
@@ -75,7 +77,7 @@ pub(super) fn greed(cluster: &Cluster, files: &Files, rounds: usize, duration: D
     Ok(text)
 }
 
-/// The gap after a killed leader, without and with strangers at the peer ports.
+/// Measures the failover gap without and with a flood of TLS handshakes at the peer ports.
 pub(super) fn strangers(cluster: &mut Cluster, files: &Files) -> Result<String, Failure> {
     let peer_port = |node: SocketAddr| -> Result<SocketAddr, Failure> {
         let status: serde_json::Value =
@@ -101,7 +103,7 @@ pub(super) fn strangers(cluster: &mut Cluster, files: &Files) -> Result<String, 
     ))
 }
 
-/// Has a node compute its side of a handshake, hangs up, and begins again.
+/// Repeatedly sends a TLS ClientHello, waits for the node's reply and disconnects.
 async fn keep_knocking(port: SocketAddr, hello: Vec<u8>) {
     loop {
         let knock = async {

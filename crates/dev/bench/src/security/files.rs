@@ -1,4 +1,4 @@
-//! Certificates, an issuer and an auth file for the clusters under measure.
+//! Creates certificates, a JWT issuer and an auth file for the measured clusters.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use serde_json::json;
 use crate::cluster::{NAME, PROGRAM};
 use crate::scans::Failure;
 
-/// The limit of the caller that has one.
+/// Request limit of the rate-limited user, per second.
 pub(super) const LIMITED_RATE: u32 = 2000;
 
 pub(super) struct Files {
@@ -22,7 +22,7 @@ pub(super) struct Files {
     pub(super) tls: Arc<rustls::ClientConfig>,
     pub(super) token: String,
     pub(super) jwt: String,
-    /// The tokens of two other callers: without a limit, and with one.
+    /// Tokens of the two flooding users. Only the second user is rate-limited.
     pub(super) greedy: [String; 2],
 }
 
@@ -33,7 +33,7 @@ impl Files {
         let set =
             json!({ "keys": [{ "kty": "OKP", "crv": "Ed25519", "x": URL_SAFE_NO_PAD.encode(key.public_key()) }] });
         std::fs::write(&keys, set.to_string())?;
-        // With the padding it is about as long as a Kubernetes service account's.
+        // The padding makes the JWT about as long as a Kubernetes service account token.
         let end = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() + 80_000;
         let claims = json!({ "iss": "bench", "aud": "scatter", "sub": "load", "exp": end, "padding": "x".repeat(600) });
         let signed = [json!({ "alg": "EdDSA" }), claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
@@ -52,7 +52,7 @@ impl Files {
         Ok(Self { folder: folder.to_owned(), tls: Arc::new(tls), token, jwt, greedy: [free, limited] })
     }
 
-    /// The settings of every program: these files, and modes.
+    /// Returns the settings for every program: the paths of these files, followed by `modes`.
     pub(super) fn settings(&self, modes: &[&str]) -> Vec<String> {
         let folder = self.folder.display();
         let files = [

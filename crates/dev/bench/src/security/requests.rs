@@ -1,7 +1,7 @@
-//! The servers' processor time for a request, each case beside a cluster with all modes off.
+//! Measures the server CPU time per request with each security feature, relative to a cluster without security.
 //!
-//! A machine's speed changes from one moment to the next by more than the cases differ, and so does the cost of waking a thread on another processor.
-//! So two new clusters are under load at once, on one processor.
+//! The host's speed and the cost of cross-CPU wake-ups fluctuate by more than the cases differ. Both clusters are
+//! therefore loaded at the same time and pinned to the same CPU.
 
 use std::path::Path;
 use std::sync::{Barrier, Mutex, PoisonError};
@@ -16,18 +16,18 @@ use crate::socket::Proof;
 use crate::{interrupt, process};
 
 const CONNECTIONS: usize = 64;
-/// Few, for each pair of clusters is filled anew.
+/// The key count is small, because every pair of clusters must be filled.
 const KEYS: u64 = 2_000;
-/// Long enough for all handshakes, and for reading the keys into the cache.
+/// The warm-up covers all handshakes and loads the keys into the cache.
 const WARM_UP: Duration = Duration::from_millis(400);
-/// How many pairs are measured at a time, if there are processors for them: they share the disk.
+/// Maximum number of cluster pairs measured in parallel. Each pair needs a CPU, and all pairs share the disk.
 const MOST_PAIRS: usize = 2;
 
-/// Each column's name, share of PUTs, and whether it goes through the gateway.
+/// Each column's name, its percentage of PUTs, and whether its requests go through the gateway.
 const COLUMNS: [(&str, u8, bool); 4] =
     [("GET, leader", 0, false), ("PUT, leader", 100, false), ("GET, gateway", 0, true), ("PUT, gateway", 100, true)];
 
-/// A kind of cluster, and how requests to it prove who sends them.
+/// A cluster setup and the credentials of its clients.
 pub(super) struct Case {
     pub(super) name: String,
     pub(super) programs: Programs,
@@ -35,10 +35,10 @@ pub(super) struct Case {
     pub(super) proof: Proof,
 }
 
-/// Microseconds for a request of two clusters, for each column.
+/// CPU microseconds per request, by column and cluster.
 type Costs = [[f64; 2]; COLUMNS.len()];
 
-/// Holds each of `cases` against `plain`, once in each round.
+/// Compares each of `cases` with `plain`, once per round.
 pub(super) fn measure(
     plain: &Case,
     cases: &[Case],
@@ -55,7 +55,7 @@ pub(super) fn measure(
             let mut turns = turns.lock().unwrap_or_else(PoisonError::into_inner);
             let Some((round, case)) = turns.next() else { return Ok(found) };
             let folder = folder.join(format!("{round}-{case}"));
-            // Neither is always the first.
+            // Alternate which cluster starts first, to avoid ordering bias.
             let mut both = [plain, &cases[case]];
             both.rotate_left(round % 2);
             let start =
@@ -88,7 +88,8 @@ fn table(plain: &Case, cases: &[Case], found: &[(usize, Costs)]) -> String {
     text
 }
 
-/// By how much the second of each pair is larger: the geometric mean, and twice its standard error.
+/// Formats the relative increase from the first to the second value of the pairs: the geometric mean, and twice its
+/// standard error.
 fn difference(pairs: &[[f64; 2]]) -> String {
     let logarithms = Vec::from_iter(pairs.iter().map(|[first, second]| (second / first).ln()));
     let count = logarithms.len() as f64;
@@ -124,7 +125,8 @@ fn few_keys(mut plan: Plan) -> Plan {
     plan
 }
 
-/// Flushes and compactions are left out: they come in bursts, and are the same in all cases.
+/// Returns CPU microseconds per request. Flushes and compactions are excluded, because they are bursty and equal in all
+/// cases.
 fn cost(plan: Plan, pids: &[u32]) -> Result<f64, Failure> {
     let running = load::start(plan)?;
     let used_at = |moment: Instant| -> Result<(Duration, u64), Failure> {
@@ -142,7 +144,7 @@ fn cost(plan: Plan, pids: &[u32]) -> Result<f64, Failure> {
     Ok(after.0.saturating_sub(before.0).as_secs_f64() * 1e6 / (after.1 - before.1) as f64)
 }
 
-/// Does the work for each of `all` on a thread of its own.
+/// Runs `work` on every item, each on its own thread.
 fn at_once<T: Send, R: Send>(
     all: impl IntoIterator<Item = T>,
     work: impl Fn(T) -> Result<R, Failure> + Sync,

@@ -49,7 +49,7 @@ fn a_lost_write_is_a_violation() {
     assert!(judged.violations[0].contains("key 0"), "{:?}", judged.violations);
 }
 
-/// Whether a read much later, which found this, goes with what remained.
+/// Returns true if a much later read of `found` is consistent with the remainder of the history.
 fn is_sound(history: &[Operation], last: &Operation, found: Option<(VersionNumber, ValueId)>) -> bool {
     let books = Books::new(1, 1, 1);
     let mut rest = remaining(history, last);

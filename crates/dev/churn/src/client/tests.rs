@@ -24,35 +24,35 @@ fn guards_are_headers() {
     assert_eq!(condition(Guard::Absent).as_deref(), Some("If-None-Match: *"));
 }
 
-/// What is wrong with a store.
+/// A consistency bug of the mock store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Lie {
     None,
-    /// Some reads show what was there before the last write.
+    /// Some reads return the previous value.
     StaleReads,
-    /// Some writes are acknowledged and not done.
+    /// Some writes are acknowledged but not applied.
     LostWrites,
-    /// Some writes are done though their client hears that they were not.
+    /// Some writes are applied but reported as not applied.
     DoneThoughRefused,
-    /// Some conditions are not looked at.
+    /// Some write conditions are ignored.
     LostUpdates,
 }
 
-/// One operation in so many meets the lie.
+/// The fault affects one in this many requests.
 const LIES: u64 = 40;
 
-/// A store behind HTTP, one thread a connection.
+/// A mock HTTP store with one thread per connection.
 struct Store {
     lie: Lie,
     asked: u64,
     last_version: u64,
-    /// Versions and values; the last and the one before.
+    /// Current version and value of each key. `before` holds the previous version and value.
     now: BTreeMap<String, (u64, Vec<u8>)>,
     before: BTreeMap<String, (u64, Vec<u8>)>,
 }
 
 impl Store {
-    /// Serves until the test ends. Returns where.
+    /// Starts the store in the background and returns its address.
     fn serve(lie: Lie) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("an address");
@@ -67,7 +67,7 @@ impl Store {
         address
     }
 
-    /// The reply to one request: status, version, body.
+    /// Handles one request. Returns the status, the version and the body.
     fn reply(&mut self, method: &str, key: &str, condition: &str, body: Vec<u8>) -> (u16, Option<u64>, Vec<u8>) {
         self.asked += 1;
         let lies = |lie| self.lie == lie && self.asked.is_multiple_of(LIES);
@@ -105,7 +105,7 @@ impl Store {
     }
 }
 
-/// Answers one request; nothing if there is none.
+/// Serves one request. Returns `None` if the connection is closed.
 fn answer(mut stream: &TcpStream, store: &Mutex<Store>) -> Option<()> {
     let mut reader = BufReader::new(stream);
     let mut head: Vec<String> = Vec::new();
@@ -132,7 +132,7 @@ fn answer(mut stream: &TcpStream, store: &Mutex<Store>) -> Option<()> {
     stream.write_all(&reply).ok()
 }
 
-/// What the clients of such a store heard, judged.
+/// Runs clients against a store with the given fault, and returns the results of the checks.
 fn judged(lie: Lie) -> crate::books::Judged {
     let shared = Shared {
         books: Books::new(4, 100, 3),
@@ -152,7 +152,7 @@ fn judged(lie: Lie) -> crate::books::Judged {
             scope.spawn(move || Client::new(number, shared, random).run());
         }
         let began = Instant::now();
-        // Not every history shows a lie: it is listened for until one does.
+        // Not every history exposes the fault, so run until a violation is found.
         let enough = |judged: &crate::books::Judged| judged.keys >= 12 && (lie == Lie::None || judged.violated > 0);
         while !enough(&shared.books.judged()) && began.elapsed() < Duration::from_secs(30) {
             std::thread::sleep(Duration::from_millis(5));
