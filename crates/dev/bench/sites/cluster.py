@@ -30,7 +30,7 @@ REQUEST_ERRORS = (OSError, http.client.HTTPException)
 
 
 class RunError(Exception):
-    """The run cannot give valid figures."""
+    """The run cannot produce valid results."""
 
 
 class Connection(http.client.HTTPConnection):
@@ -123,13 +123,13 @@ def peers(sites: Sequence[Site]) -> str:
 
 
 @contextmanager
-def running_nodes(program: Path, sites: Sequence[Site], leader: Site, folder: Path) -> Iterator[dict[Site, Server]]:
+def running_nodes(program: Path, sites: Sequence[Site], leader: Site, work_dir: Path) -> Iterator[dict[Site, Server]]:
     with ExitStack() as stack:
         nodes = {}
         for site in sites:
             election_min, election_max = LEADER_ELECTION_MS if site == leader else FOLLOWER_ELECTION_MS
             settings = {
-                "node.data_dir": folder / site.name,
+                "node.data_dir": work_dir / site.name,
                 "node.zone": site.name,
                 "peer.listen": f"{site.address}:{PEER_PORT}",
                 "cluster.founders": peers(sites),
@@ -138,7 +138,7 @@ def running_nodes(program: Path, sites: Sequence[Site], leader: Site, folder: Pa
                 "consensus.election_max_ms": election_max,
                 **{f"policy.{policy}": "false" for policy in DISABLED_POLICIES},
             }
-            log = folder / f"node-{site.name}.log"
+            log = work_dir / f"node-{site.name}.log"
             nodes[site] = stack.enter_context(serve(program, site, NODE_PORT, log, settings))
         for node in nodes.values():
             node.wait_ready()
@@ -146,12 +146,12 @@ def running_nodes(program: Path, sites: Sequence[Site], leader: Site, folder: Pa
 
 
 @contextmanager
-def running_gateways(program: Path, sites: Sequence[Site], zoned: bool, folder: Path) -> Iterator[dict[Site, Server]]:
+def running_gateways(program: Path, sites: Sequence[Site], zoned: bool, work_dir: Path) -> Iterator[dict[Site, Server]]:
     with ExitStack() as stack:
         gateways = {}
         for site in sites:
             settings = {"cluster.seeds": peers(sites)} | ({"client.zone": site.name} if zoned else {})
-            log = folder / f"gateway-{site.name}.log"
+            log = work_dir / f"gateway-{site.name}.log"
             gateways[site] = stack.enter_context(serve(program, site, GATEWAY_PORT, log, settings))
         for gateway in gateways.values():
             gateway.wait_ready()

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Measures linearizable reads at three distant sites, as described in docs/benchmarks-zones.md. Needs root.
+"""Measures linearizable reads at three distant sites, as described in docs/reference/benchmarks.md. Needs root.
 
-The figures go to standard output and the verdicts to standard error. The exit code is 0 if all targets are met, 1 if
-one is missed, and 2 if the run failed.
+The results go to standard output. The exit code is 1 if a read failed while a follower was stopped, and 2 if the run
+itself failed.
 """
 
 import argparse
@@ -32,10 +32,6 @@ LIGHT_LOAD_MAX_PAUSE = 0.1
 WARM_UP_READS = 10
 SETTLE_SECONDS = 1
 ROUND_TRIP_TOLERANCE = 0.003
-
-TARGET_LATENCY_MARGIN = 0.010
-TARGET_CROSSING_SHARE = 0.05
-TARGET_SLOWEST_READ = 0.5
 
 MEMBER_READS = "scatter_client_member_reads_total"
 FALLBACKS = "scatter_client_member_fallbacks_total"
@@ -67,8 +63,8 @@ class Reads:
 
 
 @dataclass(frozen=True)
-class Figures:
-    """What is measured both with and without `client.zone`."""
+class Results:
+    """The results of one measurement, with or without `client.zone`."""
 
     median_latency: Mapping[Site, float]
     crossing_share: float
@@ -84,7 +80,7 @@ def ms(seconds: float) -> str:
     return f"{seconds * 1000:.1f} ms"
 
 
-def say(text: str) -> None:
+def log(text: str) -> None:
     print(text, file=sys.stderr)
 
 
@@ -153,14 +149,14 @@ def wait_for_member_reads(gateway: Server, values: Values) -> None:
     gateway.wait_until("read at a member", lambda: gateway.get(path) and gateway.counter(MEMBER_READS) > before)
 
 
-def measure_figures(gateways: Servers, small: Values, large: Values, options: Options) -> Figures:
+def measure_reads(gateways: Servers, small: Values, large: Values, options: Options) -> Results:
     read_everywhere(gateways, small, WARM_UP_READS)
     light = read_everywhere(gateways, small, options.reads, max_pause=LIGHT_LOAD_MAX_PAUSE)
     before = sum(site.bytes_sent() for site in gateways)
     heavy = read_everywhere(gateways, large, options.reads, options.readers)
     crossed = sum(site.bytes_sent() for site in gateways) - before
     bytes_read = sum(len(reads.seconds) for reads in heavy.values()) * options.value_bytes
-    return Figures({site: statistics.median(reads.seconds) for site, reads in light.items()}, crossed / bytes_read)
+    return Results({site: statistics.median(reads.seconds) for site, reads in light.items()}, crossed / bytes_read)
 
 
 def measure_outage(follower: Server, gateway: Server, values: Values, options: Options) -> Outage:
@@ -177,20 +173,20 @@ def measure_outage(follower: Server, gateway: Server, values: Values, options: O
 def check_round_trips(sites: Mapping[str, Site], wanted: Mapping[tuple[str, str], float]) -> None:
     for (one, other), round_trip in wanted.items():
         measured = measure_round_trip(sites[one], sites[other])
-        say(f"round trip {one}-{other}: {ms(measured)}")
+        log(f"round trip {one}-{other}: {ms(measured)}")
         if abs(measured - round_trip) > ROUND_TRIP_TOLERANCE:
-            raise RunError(f"the round trip should be {ms(round_trip)}; the machine may be too busy")
+            raise RunError(f"the round trip should be {ms(round_trip)}; the host may be too busy")
 
 
 def leader_round_trips(round_trips: Mapping[tuple[str, str], float], leader: str) -> dict[str, float]:
-    """Returns each site's round trip to the leader, and for the leader's site that to the nearest voter."""
+    """Returns each site's round trip to the leader. The leader's site gets that to its nearest voter."""
     followers = {site: seconds for pair, seconds in round_trips.items() if leader in pair for site in pair}
     del followers[leader]
     return followers | {leader: min(followers.values())}
 
 
 def print_table(
-    leader: Site, distances: Mapping[str, float], zoned: Figures, plain: Figures, outages: Mapping[Site, Outage]
+    leader: Site, distances: Mapping[str, float], zoned: Results, plain: Results, outages: Mapping[Site, Outage]
 ) -> None:
     def row(*cells: str) -> None:
         print(f"| {' | '.join(cells)} |")
@@ -208,54 +204,40 @@ def print_table(
         row("follower stopped: slowest read", *place, ms(max(reads.seconds)), "")
 
 
-def verdicts(
-    distances: Mapping[str, float], zoned: Figures, outages: Mapping[Site, Outage]
-) -> Iterator[tuple[bool, str]]:
-    for site, median in zoned.median_latency.items():
-        limit = distances[site.name] + TARGET_LATENCY_MARGIN
-        yield median <= limit, f"median read at {site.name}: {ms(median)}, at most {ms(limit)}"
-    share = zoned.crossing_share
-    yield share < TARGET_CROSSING_SHARE, f"bytes across zones: {share:.1%}, under {TARGET_CROSSING_SHARE:.0%}"
-    for site, outage in outages.items():
-        case, errors, slowest = f"follower {site.name} stopped", outage.reads.errors, max(outage.reads.seconds)
-        yield not errors, f"{case}: {len(errors)} reads failed" + (f", such as: {errors[0]}" if errors else "")
-        yield slowest <= TARGET_SLOWEST_READ, f"{case}: slowest read {ms(slowest)}, at most {ms(TARGET_SLOWEST_READ)}"
-
-
 def run(options: Options) -> bool:
-    """Measures and reports. Returns whether all targets are met."""
+    """Measures and reports. Returns true if no read failed."""
     pairs = itertools.combinations(SITES, 2)
     round_trips = {pair: time_ms / 1000 for pair, time_ms in zip(pairs, options.round_trips_ms, strict=True)}
     node_program, gateway_program = options.binaries / options.node_program, options.binaries / options.gateway_program
     with ExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="scatter-sites-")))
+        work_dir = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="scatter-sites-")))
         by_name = stack.enter_context(joined_sites(round_trips))
         check_round_trips(by_name, round_trips)
         sites, leader = list(by_name.values()), by_name[options.leader]
         followers = [site for site in sites if site != leader]
-        nodes = stack.enter_context(running_nodes(node_program.absolute(), sites, leader, folder))
+        nodes = stack.enter_context(running_nodes(node_program.absolute(), sites, leader, work_dir))
         ballot = check_leader(nodes[leader])
 
-        with running_gateways(gateway_program.absolute(), sites, zoned=False, folder=folder) as gateways:
+        with running_gateways(gateway_program.absolute(), sites, zoned=False, work_dir=work_dir) as gateways:
             small = write_values(gateways[leader], "small", SMALL_VALUE_BYTES)
             large = write_values(gateways[leader], "large", options.value_bytes)
-            say("measuring without client.zone")
-            plain = measure_figures(gateways, small, large, options)
-        with running_gateways(gateway_program.absolute(), sites, zoned=True, folder=folder) as gateways:
-            say("measuring with client.zone")
+            log("measuring without client.zone")
+            plain = measure_reads(gateways, small, large, options)
+        with running_gateways(gateway_program.absolute(), sites, zoned=True, work_dir=work_dir) as gateways:
+            log("measuring with client.zone")
             for site in followers:
                 wait_for_member_reads(gateways[site], small)
-            zoned = measure_figures(gateways, small, large, options)
+            zoned = measure_reads(gateways, small, large, options)
             outages = {site: measure_outage(nodes[site], gateways[site], small, options) for site in followers}
         if check_leader(nodes[leader]) != ballot:
             raise RunError("the group held an election during the run")
 
     distances = leader_round_trips(round_trips, options.leader)
     print_table(leader, distances, zoned, plain, outages)
-    results = list(verdicts(distances, zoned, outages))
-    for met, text in results:
-        say(f"{'pass' if met else 'MISS'}  {text}")
-    return all(met for met, _ in results)
+    errors = [error for outage in outages.values() for error in outage.reads.errors]
+    if errors:
+        log(f"{len(errors)} reads failed while a follower was stopped, such as: {errors[0]}")
+    return not errors
 
 
 def positive(text: str) -> int:
@@ -267,7 +249,7 @@ def positive(text: str) -> int:
 def parse(arguments: Sequence[str]) -> Options:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
     add = parser.add_argument
-    add("--binaries", type=Path, default=Path("target/release"), metavar="DIR", help="folder of the programs")
+    add("--binaries", type=Path, default=Path("target/release"), metavar="DIR", help="directory with the binaries")
     add("--node-program", default="scatter-node", metavar="NAME", help="file name of the node")
     add("--gateway-program", default="scatter-gateway", metavar="NAME", help="file name of the gateway")
     add("--round-trips-ms", type=positive, nargs=3, default=[38, 79, 82], metavar="MS", help="a-b, a-c and b-c")
@@ -299,7 +281,7 @@ def main() -> int:
     try:
         return 0 if run(options) else 1
     except (RunError, subprocess.CalledProcessError, *REQUEST_ERRORS) as error:
-        say(f"sites: {error}")
+        log(f"sites: {error}")
         return 2
 
 

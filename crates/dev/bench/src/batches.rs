@@ -7,23 +7,23 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use scatter_client::{Client, ClientConfig, Key, Write, WriteOptions};
 
-use crate::scans::Failure;
+use crate::error::BoxError;
 use crate::{cluster, interrupt, probe};
 
 /// Keys per batch.
 pub const BATCH: u64 = 125;
 
 /// Writes `pair(n)` for each `n` in `0..keys` to the cluster that `node` belongs to.
-pub fn fill(node: SocketAddr, keys: u64, pair: impl Fn(u64) -> (String, Bytes)) -> Result<(), Failure> {
-    let status: serde_json::Value = serde_json::from_slice(&probe::get(node, "/v1/status", Duration::from_secs(5))?.1)?;
+pub fn fill(node: SocketAddr, keys: u64, pair: impl Fn(u64) -> (String, Bytes)) -> Result<(), BoxError> {
+    let status = probe::status(node)?;
     let seeds = vec![status["node"]["peer"].as_str().ok_or("a node does not tell its address")?.to_owned()];
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let (cluster_name, timeout) = (cluster::NAME.to_owned(), Duration::from_secs(60));
         let client = Client::connect(ClientConfig { cluster_name, seeds, timeout, ..ClientConfig::default() }).await?;
-        let write = async |first: u64| -> Result<(), Failure> {
+        let write = async |first: u64| -> Result<(), BoxError> {
             interrupt::check()?;
             let put = |(key, value): (String, Bytes)| Ok(Write::Put { key: Key::new(key)?, value, ttl_ms: None });
-            let writes = (first..keys.min(first + BATCH)).map(&pair).map(put).collect::<Result<Vec<_>, Failure>>()?;
+            let writes = (first..keys.min(first + BATCH)).map(&pair).map(put).collect::<Result<Vec<_>, BoxError>>()?;
             if client.batch(Vec::new(), writes.clone(), WriteOptions::default()).await.is_err() {
                 // After a split, the batch can span several groups. Write its keys one by one.
                 for write in writes {

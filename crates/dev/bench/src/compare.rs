@@ -3,17 +3,20 @@
 //! All systems run throughout, but only one is under load at a time. Changes in the host's speed thus affect all
 //! systems alike, and ratios within a round stay fair even when absolute rates vary.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::cluster::{Cluster, ClusterError, Programs, System};
+use crate::error::BoxError;
 use crate::gap::{self, GapTrial, Loss};
-use crate::interrupt::{self, Interrupted};
-use crate::load::{self, Length, LoadError, Plan, Target};
+use crate::interrupt;
+use crate::load::{self, Length, Plan, Target};
 use crate::process;
 use crate::report::{Case, MemoryFigure, Route, Run};
 use crate::workload::{Op, Workload};
+
+/// Name of the generated section in the benchmarks page.
+pub const PART: &str = "compare";
 
 /// Idle time before the first memory reading, and after the keys are written.
 const SETTLE: Duration = Duration::from_secs(3);
@@ -49,43 +52,6 @@ pub struct Settings {
     pub gap_trials: usize,
 }
 
-/// Why a comparison ended early.
-#[derive(Debug, thiserror::Error)]
-pub enum CompareError {
-    /// A system does not run.
-    #[error(transparent)]
-    Cluster(#[from] ClusterError),
-    /// The generator does not run.
-    #[error(transparent)]
-    Load(#[from] LoadError),
-    /// A process cannot be looked at or signalled.
-    #[error("looking at or signalling a server: {0}")]
-    Process(#[from] std::io::Error),
-    /// A run in which nothing succeeded.
-    #[error("{case}: no operation succeeded; failures: {failures:?}")]
-    NothingSucceeded {
-        /// Which run.
-        case: Case,
-        /// What happened instead.
-        failures: BTreeMap<String, u64>,
-    },
-    /// The keys could not be written before measuring.
-    #[error("{system}: only {written} of {keys} keys could be written; failures: {failures:?}")]
-    NotFilled {
-        /// Which system.
-        system: System,
-        /// How many keys were written.
-        written: u64,
-        /// How many there are.
-        keys: u64,
-        /// What happened instead.
-        failures: BTreeMap<String, u64>,
-    },
-    /// The user asked the program to end.
-    #[error(transparent)]
-    Interrupted(#[from] Interrupted),
-}
-
 /// Results of a comparison.
 #[derive(Default)]
 pub struct Findings {
@@ -98,7 +64,7 @@ pub struct Findings {
 }
 
 /// Starts, measures and stops the systems.
-pub fn compare(settings: &Settings, programs: &Programs, folder: &Path) -> Result<Findings, CompareError> {
+pub fn compare(settings: &Settings, programs: &Programs, folder: &Path) -> Result<Findings, BoxError> {
     let mut clusters = Vec::new();
     for &system in &settings.systems {
         eprintln!("starting {system}");
@@ -156,7 +122,7 @@ fn routes(system: System, connections: usize) -> &'static [Route] {
     }
 }
 
-fn rounds(settings: &Settings, clusters: &[Cluster]) -> Result<Vec<Run>, CompareError> {
+fn rounds(settings: &Settings, clusters: &[Cluster]) -> Result<Vec<Run>, BoxError> {
     let mut runs = Vec::new();
     let started = Instant::now();
     let cases = |round| cases(&settings.systems, &settings.operations, &settings.connections, round);
@@ -198,23 +164,19 @@ fn plan(settings: &Settings, target: Target, connections: usize, put_percent: u8
     }
 }
 
-fn fill(settings: &Settings, cluster: &Cluster) -> Result<(), CompareError> {
+fn fill(settings: &Settings, cluster: &Cluster) -> Result<(), BoxError> {
     let target = target(settings, cluster, Route::Leader)?;
     let tally = load::start(plan(settings, target, FILL_CONNECTIONS, 100, Length::EachOnce))?.finish()?;
     interrupt::check()?;
     if tally.operations() < settings.keys {
-        return Err(CompareError::NotFilled {
-            system: cluster.system,
-            written: tally.operations(),
-            keys: settings.keys,
-            failures: tally.summary(settings.duration).errors,
-        });
+        let (written, errors) = (tally.operations(), tally.summary(settings.duration).errors);
+        return Err(format!("{}: wrote only {written} of {} keys: {errors:?}", cluster.system, settings.keys).into());
     }
     Ok(())
 }
 
 /// Runs one case, and samples CPU time at the start and the end of the measured window.
-fn measure(settings: &Settings, cluster: &Cluster, case: Case, round: usize) -> Result<Run, CompareError> {
+fn measure(settings: &Settings, cluster: &Cluster, case: Case, round: usize) -> Result<Run, BoxError> {
     let target = target(settings, cluster, case.route)?;
     let put_percent = if case.op == Op::Put { 100 } else { 0 };
     let length = Length::Timed { warm_up: settings.warm_up, duration: settings.duration };
@@ -227,7 +189,7 @@ fn measure(settings: &Settings, cluster: &Cluster, case: Case, round: usize) -> 
     let after = (process::cpu_time_of(&pids)?, process::cpu_time(own)?);
     let summary = running.finish()?.summary(settings.duration);
     let Some(latency) = summary.of(case.op).cloned() else {
-        return Err(CompareError::NothingSucceeded { case, failures: summary.errors });
+        return Err(format!("{case}: no operation succeeded: {:?}", summary.errors).into());
     };
     let each = |used: Duration| used.as_secs_f64() * 1e6 / latency.operations as f64;
     Ok(Run {
@@ -240,7 +202,7 @@ fn measure(settings: &Settings, cluster: &Cluster, case: Case, round: usize) -> 
     })
 }
 
-fn idle_memory(clusters: &[Cluster]) -> Result<Vec<MemoryFigure>, CompareError> {
+fn idle_memory(clusters: &[Cluster]) -> Result<Vec<MemoryFigure>, BoxError> {
     let mut figures = Vec::new();
     for cluster in clusters {
         for member in cluster.nodes.iter().chain(&cluster.gateway) {
@@ -256,7 +218,7 @@ fn idle_memory(clusters: &[Cluster]) -> Result<Vec<MemoryFigure>, CompareError> 
     Ok(figures)
 }
 
-fn note_peaks(figures: &mut [MemoryFigure], clusters: &[Cluster]) -> Result<(), CompareError> {
+fn note_peaks(figures: &mut [MemoryFigure], clusters: &[Cluster]) -> Result<(), BoxError> {
     for cluster in clusters {
         for member in cluster.nodes.iter().chain(&cluster.gateway) {
             let peak = process::memory(member.server.pid())?.peak;

@@ -18,10 +18,11 @@ use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
 
 use crate::batches::BATCH;
+use crate::error::BoxError;
+use crate::interrupt;
 use crate::load::{LoadError, PAUSE_AFTER_FAILURE, Shared};
 use crate::measure::{Failure, Tally};
 use crate::workload::{Chooser, Op, key_text};
-use crate::{interrupt, scans};
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(1);
 
@@ -175,12 +176,12 @@ pub fn status(endpoint: SocketAddr, limit: Duration) -> Result<StatusResponse, L
 }
 
 /// Writes `pairs` in batches. Must not be called inside a Tokio runtime.
-pub fn fill(endpoint: SocketAddr, pairs: impl Iterator<Item = (String, Bytes)>) -> Result<(), scans::Failure> {
+pub fn fill(endpoint: SocketAddr, pairs: impl Iterator<Item = (String, Bytes)>) -> Result<(), BoxError> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let client = Client::new(endpoint)?;
         let put =
             |(key, value): (String, Bytes)| RequestOp { request_put: Some(PutRequest { key: key.into(), value }) };
-        let write = async |success: Vec<RequestOp>| -> Result<(), scans::Failure> {
+        let write = async |success: Vec<RequestOp>| -> Result<(), BoxError> {
             let mut attempts = 1;
             loop {
                 interrupt::check()?;
@@ -212,7 +213,7 @@ impl Ranges {
     }
 
     /// Returns the length of each value in the key range `start..end`.
-    pub fn read(&mut self, start: &str, end: &str) -> Result<Vec<usize>, scans::Failure> {
+    pub fn read(&mut self, start: &str, end: &str) -> Result<Vec<usize>, BoxError> {
         let request = RangeRequest { key: start.to_owned().into(), range_end: end.to_owned().into() };
         let answer: RangeResponse = self.runtime.block_on(self.client.call("/etcdserverpb.KV/Range", request))?;
         Ok(answer.kvs.iter().map(|found| found.value.len()).collect())

@@ -7,16 +7,13 @@ mod contender;
 mod tables;
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
-use rand::Rng as _;
-
 use crate::cluster::{Cluster, Extras, NODES, Programs, System};
+use crate::error::BoxError;
 use crate::options::FullOptions;
-use crate::scans::Failure;
-use crate::workload::Op;
-use contender::{Contender, Run};
+use crate::workload::{Op, zipf};
+use contender::{Choice, Compared, Contender, Run};
 
 /// Number of keys in the baseline cluster.
 const FRESH_KEYS: u64 = 10_000;
@@ -25,23 +22,9 @@ const WARMING: Duration = Duration::from_secs(20);
 /// Number of Zipf-distributed keys drawn in advance. This exceeds the number of requests in a run.
 const DRAWN: usize = 4_000_000;
 
-/// Distribution of the requested keys.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Choice {
-    Even,
-    Zipf,
-}
-
 /// Reads come first, while the written data is still in the page cache.
 const CASES: [(Op, Choice); 4] =
     [(Op::Get, Choice::Even), (Op::Get, Choice::Zipf), (Op::Put, Choice::Zipf), (Op::Put, Choice::Even)];
-
-/// The runs of one case: Scatter's at index 0 and etcd's at index 1, each ordered by round.
-struct Compared {
-    op: Op,
-    choice: Choice,
-    runs: [Vec<Run>; 2],
-}
 
 /// Returns the name of the generated section in the benchmarks page.
 pub fn part(options: &FullOptions) -> String {
@@ -49,11 +32,11 @@ pub fn part(options: &FullOptions) -> String {
 }
 
 /// Fills and measures the clusters. Returns Markdown tables.
-pub fn measure(options: &FullOptions, programs: &Programs, folder: &Path) -> Result<String, Failure> {
+pub fn measure(options: &FullOptions, programs: &Programs, folder: &Path) -> Result<String, BoxError> {
     let servers = if options.apart { NODES } else { 2 * NODES } as u64;
     let memory = options.memory_mib.map_or_else(|| crate::machine::memory_bytes() / servers, |mib| mib << 20);
     let extras = Extras { settings: vec![format!("node.memory_bytes={memory}")], ..Extras::default() };
-    let scatter = |name: &str, keys| -> Result<Contender, Failure> {
+    let scatter = |name: &str, keys| -> Result<Contender, BoxError> {
         let (cluster, _) = Cluster::start_with(&extras, programs, &folder.join(name))?;
         Contender::fill(cluster, folder.join(name), keys, options.value_bytes)
     };
@@ -76,11 +59,9 @@ pub fn measure(options: &FullOptions, programs: &Programs, folder: &Path) -> Res
         peer_costs = tables::costs(&peer)?;
     }
     let steady = full.run(Op::Put, None, options.steady.max(Duration::from_secs(1)))?;
-    text += &tables::bars(&compared, &fresh_runs, &steady, &full)?;
-    text += &tables::cases(&compared, &fresh_runs)?;
-    text += &tables::steady(&steady, full.pair_bytes())?;
-    text += &tables::threads(&compared, &fresh_runs, &steady)?;
-    Ok(text + tables::COSTS + &tables::costs(&full)? + &peer_costs + &tables::filling(&full.filled))
+    text += &tables::cases(&compared)?;
+    text += &tables::steady(&compared, &fresh_runs, &steady, full.pair_bytes())?;
+    Ok(text + &tables::costs_table([tables::costs(&full)?, peer_costs]))
 }
 
 /// Measures each case on `contenders` and appends the runs to `compared`. Returns the runs of the baseline cluster.
@@ -89,7 +70,7 @@ fn take_turns(
     contenders: &mut [&mut Contender],
     fresh: &mut Contender,
     compared: &mut [Compared],
-) -> Result<Vec<Run>, Failure> {
+) -> Result<Vec<Run>, BoxError> {
     for contender in &mut *contenders {
         contender.run(Op::Get, None, WARMING)?;
     }
@@ -109,30 +90,4 @@ fn take_turns(
         }
     }
     Ok(fresh_runs)
-}
-
-/// Draws `count` key numbers below `keys`. The frequency of the k-th most popular key is roughly proportional to 1/k.
-pub(crate) fn zipf(keys: u64, count: usize) -> Arc<[u64]> {
-    let draw = |_| ((keys + 1) as f64).powf(rand::rng().random()) as u64;
-    // Spread the popular keys, because adjacent keys would share pages in etcd. The factor is a prime above the maximum
-    // key count.
-    (0..count).map(draw).map(|rank| rank * 2_147_483_647 % keys).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::collections::BTreeMap;
-
-    #[test]
-    fn by_zipfs_law_the_square_root_of_the_keys_takes_half_of_the_requests() {
-        let mut counts = BTreeMap::new();
-        for key in zipf(10_000, 200_000).iter() {
-            *counts.entry(*key).or_insert(0) += 1;
-        }
-        assert!(counts.len() > 9_000 && counts.keys().all(|key| *key < 10_000));
-        let mut counts: Vec<u32> = counts.into_values().collect();
-        counts.sort_unstable();
-        assert!((97_000..103_000).contains(&counts.iter().rev().take(100).sum::<u32>()));
-    }
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Cluster, System};
-use crate::compare::CompareError;
+use crate::error::BoxError;
 use crate::interrupt;
 use crate::load::{self, Length, Plan, Target};
 use crate::measure::longest_gap;
@@ -46,7 +46,7 @@ pub struct GapTrial {
 }
 
 /// Measures `count` failovers, and restores the failed node after each.
-pub fn trials(cluster: &mut Cluster, loss: Loss, count: usize) -> Result<Vec<GapTrial>, CompareError> {
+pub fn trials(cluster: &mut Cluster, loss: Loss, count: usize) -> Result<Vec<GapTrial>, BoxError> {
     let mut trials = Vec::new();
     for number in 1..=count {
         let trial = trial(cluster, loss)?;
@@ -59,7 +59,7 @@ pub fn trials(cluster: &mut Cluster, loss: Loss, count: usize) -> Result<Vec<Gap
     Ok(trials)
 }
 
-fn trial(cluster: &mut Cluster, loss: Loss) -> Result<GapTrial, CompareError> {
+fn trial(cluster: &mut Cluster, loss: Loss) -> Result<GapTrial, BoxError> {
     interrupt::sleep(RECOVER)?;
     let leader = cluster.leader()?;
     let running = load::start(plan(cluster))?;

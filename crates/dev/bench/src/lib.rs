@@ -7,9 +7,11 @@
 //!   subcommands of the same names.
 
 pub mod batches;
+pub mod cli;
 pub mod client_load;
 pub mod cluster;
 pub mod compare;
+pub mod error;
 pub mod etcd;
 pub mod floor;
 pub mod full;
@@ -33,4 +35,5 @@ pub mod scale;
 pub mod scans;
 pub mod security;
 pub mod socket;
+pub mod table;
 pub mod workload;

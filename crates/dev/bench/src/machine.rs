@@ -8,15 +8,6 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-/// The part of a document that the comparison writes.
-pub const COMPARISON: &str = "generated";
-/// The part that the measures of groups write.
-pub const GROUPS: &str = "groups";
-/// The part that holds many of them against one.
-pub const MANY: &str = "many";
-/// The part about what it takes to watch them.
-pub const WATCHING: &str = "watching";
-
 const APPENDS: usize = 400;
 const APPEND_BYTES: usize = 512;
 
@@ -65,10 +56,10 @@ impl Facts {
     /// Renders the conditions as a Markdown list.
     pub fn markdown(&self) -> String {
         let (median, tail) = self.synced_append_ms;
-        let peer = self.etcd.iter().map(|etcd| format!("- Peer: {etcd}, three nodes on the same machine.\n"));
+        let peer = self.etcd.iter().map(|etcd| format!("- Peer: {etcd}.\n"));
         format!(
-            "Made by `{}` on {}, commit {}.\n\n- Machine: {}; data on {}, where a synced append of {APPEND_BYTES} \
-             bytes takes {median:.2} ms (p99 {tail:.2} ms); load average before the start {}.\n{}- Load: {}\n",
+            "- Command: `{}`\n- Date: {}, commit {}.\n- Host: {}, {}.\n  \
+             fsync {median:.2} ms (p99 {tail:.2} ms), initial load average {}.\n{}- Load: {}\n",
             self.command,
             self.date,
             self.commit,
@@ -136,76 +127,9 @@ fn synced_append(folder: &Path) -> io::Result<(f64, f64)> {
     Ok((at(APPENDS / 2), at(APPENDS * 99 / 100)))
 }
 
-/// Why a document cannot take a generated part.
-#[derive(Debug, thiserror::Error)]
-pub enum DocumentError {
-    /// The markers are not there once each, in order.
-    #[error("the document must hold the lines <!-- {0}: begin --> and <!-- {0}: end --> once each, in this order")]
-    Markers(String),
-    /// The file cannot be read or written.
-    #[error("{0}")]
-    Io(#[from] io::Error),
-}
-
-/// Puts `block` between the markers of the part `name` of `document`.
-pub fn replace_block(document: &str, name: &str, block: &str) -> Result<String, DocumentError> {
-    let (begin, end) = (&*format!("<!-- {name}: begin -->"), &*format!("<!-- {name}: end -->"));
-    let wrong = || DocumentError::Markers(name.to_owned());
-    let (before, rest) = document.split_once(begin).ok_or_else(wrong)?;
-    let (old, after) = rest.split_once(end).ok_or_else(wrong)?;
-    if before.contains(end) || [old, after].iter().any(|part| part.contains(begin)) || after.contains(end) {
-        return Err(wrong());
-    }
-    Ok(format!("{before}{begin}\n\n{}\n\n{end}{after}", block.trim()))
-}
-
-/// Replaces the part `name` of the file at `path`, at once or not at all.
-pub fn rewrite(path: &Path, name: &str, block: &str) -> Result<(), DocumentError> {
-    let document = replace_block(&std::fs::read_to_string(path)?, name, block)?;
-    let fresh = path.with_extension("md.new");
-    std::fs::write(&fresh, document)?;
-    Ok(std::fs::rename(fresh, path)?)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const BEGIN: &str = "<!-- generated: begin -->";
-    const END: &str = "<!-- generated: end -->";
-
-    #[test]
-    fn only_the_part_between_the_markers_changes() {
-        let document = format!("intro\n{BEGIN}\nold\n{END}\noutro\n");
-        let once = replace_block(&document, COMPARISON, "new\n").unwrap();
-        assert_eq!(once, format!("intro\n{BEGIN}\n\nnew\n\n{END}\noutro\n"));
-        assert_eq!(replace_block(&once, COMPARISON, "new").unwrap(), once);
-    }
-
-    #[test]
-    fn a_document_without_clear_markers_is_left_alone() {
-        for document in [
-            String::new(),
-            BEGIN.to_owned(),
-            END.to_owned(),
-            format!("{END}{BEGIN}"),
-            format!("{BEGIN}{END}{BEGIN}{END}"),
-            format!("{BEGIN}{BEGIN}{END}"),
-            format!("{END}{BEGIN}{END}"),
-        ] {
-            assert!(matches!(replace_block(&document, COMPARISON, "x"), Err(DocumentError::Markers(_))), "{document}");
-        }
-    }
-
-    #[test]
-    fn a_file_is_rewritten_in_place() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("page.md");
-        std::fs::write(&path, format!("a {BEGIN} b {END} c")).unwrap();
-        rewrite(&path, COMPARISON, "fresh").unwrap();
-        assert!(std::fs::read_to_string(&path).unwrap().contains("fresh"));
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
-    }
 
     #[test]
     fn facts_are_found_and_told() {

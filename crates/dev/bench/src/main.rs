@@ -1,6 +1,5 @@
 //! Entry point of `scatter-bench`: runs a subcommand and publishes its results.
 
-use std::error::Error;
 use std::fs::File;
 use std::io::Write;
 use std::path::Path;
@@ -8,15 +7,16 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
+use scatter_bench::cli::{Command, Options};
 use scatter_bench::cluster::{Cluster, Programs, System};
+use scatter_bench::error::BoxError;
 use scatter_bench::load::{Length, Running, Target};
 use scatter_bench::measure::Summary;
 use scatter_bench::options::{
-    Command, CompareOptions, FullOptions, GapOptions, GroupsOptions, LoadOptions, Options, ScansOptions,
-    SecurityOptions,
+    CompareOptions, FullOptions, GapOptions, GroupsOptions, LoadOptions, ScansOptions, SecurityOptions,
 };
 use scatter_bench::report::Report;
-use scatter_bench::workload::key_text;
+use scatter_bench::workload::{Values, key_text};
 use scatter_bench::{
     batches, compare, floor, full, gap, groups, interrupt, load, machine, neighbours, options, process, report, scale,
     scans, security,
@@ -44,13 +44,13 @@ fn main() -> ExitCode {
     }
 }
 
-fn run_load(options: &LoadOptions) -> Result<(), Box<dyn Error>> {
+fn run_load(options: &LoadOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
     let plan = options.plan()?;
     if options.fill_first {
         let Target::Http(nodes) = &plan.target else { return Err("--fill-first is for Scatter's nodes".into()) };
-        let pair = |number| (key_text(number), scans::Values::Binary.value(options.value_bytes));
-        batches::fill(nodes[0], options.keys, pair).map_err(|error| -> Box<dyn Error> { error })?;
+        let pair = |number| (key_text(number), Values::Binary.value(options.value_bytes));
+        batches::fill(nodes[0], options.keys, pair)?;
     }
     let timed = match plan.length {
         Length::Timed { duration, .. } => Some(duration),
@@ -93,7 +93,7 @@ fn follow(running: &Running, through: impl Fn(Instant) -> bool) -> Result<(), in
     Ok(())
 }
 
-fn print_load(summary: &Summary, server: Option<f64>, generator: f64, json: bool) -> Result<(), Box<dyn Error>> {
+fn print_load(summary: &Summary, server: Option<f64>, generator: f64, json: bool) -> Result<(), BoxError> {
     let mut out = std::io::stdout().lock();
     if json {
         let value = serde_json::json!({
@@ -124,7 +124,7 @@ fn print_load(summary: &Summary, server: Option<f64>, generator: f64, json: bool
     Ok(())
 }
 
-fn programs(etcd: &Path, scatter: Option<&Path>) -> Result<Programs, Box<dyn Error>> {
+fn programs(etcd: &Path, scatter: Option<&Path>) -> Result<Programs, BoxError> {
     let bench = std::env::current_exe()?;
     let beside = bench.parent().ok_or("this program lies in no folder")?.to_owned();
     Ok(Programs { etcd: etcd.to_owned(), scatter: scatter.map_or(beside, Path::to_owned), bench })
@@ -132,13 +132,13 @@ fn programs(etcd: &Path, scatter: Option<&Path>) -> Result<Programs, Box<dyn Err
 
 /// Creates a temporary directory for data and logs. It defaults to the binaries' file system, because `/tmp` may be in
 /// memory.
-fn work_folder(programs: &Programs, wanted: Option<&Path>) -> Result<tempfile::TempDir, Box<dyn Error>> {
+fn work_folder(programs: &Programs, wanted: Option<&Path>) -> Result<tempfile::TempDir, BoxError> {
     let beside = programs.bench.parent().ok_or("this program lies in no folder")?;
     let parent = wanted.unwrap_or(beside);
     Ok(tempfile::Builder::new().prefix("bench-data-").tempdir_in(parent)?)
 }
 
-fn run_compare(options: &CompareOptions) -> Result<(), Box<dyn Error>> {
+fn run_compare(options: &CompareOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
     let settings = options.settings()?;
     let programs = programs(&options.etcd, options.binaries.as_deref())?;
@@ -150,10 +150,10 @@ fn run_compare(options: &CompareOptions) -> Result<(), Box<dyn Error>> {
     if let Some(path) = &options.json {
         serde_json::to_writer_pretty(File::create(path)?, &report)?;
     }
-    options.tables.publish(machine::COMPARISON, &report.markdown())
+    options.tables.publish(compare::PART, &report.markdown())
 }
 
-fn run_gap(options: &GapOptions) -> Result<(), Box<dyn Error>> {
+fn run_gap(options: &GapOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
     let programs = programs(&options.etcd, options.binaries.as_deref())?;
     let folder = work_folder(&programs, options.work.as_deref())?;
@@ -173,18 +173,13 @@ fn run_gap(options: &GapOptions) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-fn run_groups(options: &GroupsOptions) -> Result<(), Box<dyn Error>> {
+fn run_groups(options: &GroupsOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
     let settings = options.settings()?;
     let programs = programs(Path::new("etcd"), options.binaries.as_deref())?;
     let folder = work_folder(&programs, options.work.as_deref())?;
     let command = options.tables.maker();
-    let connections: Vec<String> = settings.connections.iter().map(usize::to_string).collect();
-    let load = format!(
-        "three nodes and a gateway; {} connections for the cost of an operation, 8 writers around a split or a merge, 4 around a \
-         replacement, each a closed loop with 256-byte values through the gateway.",
-        connections.join(" or ")
-    );
+    let load = "closed loop, 256-byte values, through one gateway to three nodes.".to_owned();
     let facts = machine::Facts::gather(command, load, None, folder.path())?;
     let findings = groups::measure(&settings, &programs, folder.path())?;
     let report = groups::report::Report { facts, findings, load_after: machine::load_average() };
@@ -194,7 +189,7 @@ fn run_groups(options: &GroupsOptions) -> Result<(), Box<dyn Error>> {
     report.parts().iter().try_for_each(|(part, text)| options.tables.publish(part, text))
 }
 
-fn run_security(options: &SecurityOptions) -> Result<(), Box<dyn Error>> {
+fn run_security(options: &SecurityOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
     let programs = programs("etcd".as_ref(), None)?;
     let folder = work_folder(&programs, None)?;
@@ -204,29 +199,29 @@ fn run_security(options: &SecurityOptions) -> Result<(), Box<dyn Error>> {
         options.rounds, options.duration
     );
     let mut text = machine::Facts::gather(command, load, None, folder.path())?.markdown();
-    let measured = security::measure(&programs, &options.before, folder.path(), options.rounds, options.duration);
-    text += &measured.map_err(|error| -> Box<dyn Error> { error })?;
+    let measured = security::measure(&programs, folder.path(), options.rounds, options.duration);
+    text += &measured?;
     options.tables.publish(security::PART, &text)
 }
 
-fn run_neighbours(options: &neighbours::NeighbourOptions) -> Result<(), Box<dyn Error>> {
+fn run_neighbours(options: &neighbours::NeighbourOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
     let programs = programs("etcd".as_ref(), options.binaries.as_deref())?;
     let folder = work_folder(&programs, None)?;
     let load = format!("{:?} alone, and as long beside the neighbour.", options.duration);
     let facts = machine::Facts::gather(options.tables.maker(), load, None, folder.path())?;
-    let table = neighbours::measure(options, &programs, folder.path()).map_err(|error| -> Box<dyn Error> { error })?;
+    let table = neighbours::measure(options, &programs, folder.path())?;
     options.tables.publish(neighbours::PART, &(facts.markdown() + &table))
 }
 
-fn run_scale(options: &scale::ScaleOptions) -> Result<(), Box<dyn Error>> {
+fn run_scale(options: &scale::ScaleOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
     let programs = programs(&options.etcd, options.binaries.as_deref())?;
     let folder = work_folder(&programs, options.work.as_deref())?;
-    scale::run(options, &programs, folder.path()).map_err(|error| -> Box<dyn Error> { error })
+    scale::run(options, &programs, folder.path())
 }
 
-fn run_scans(options: &ScansOptions) -> Result<(), Box<dyn Error>> {
+fn run_scans(options: &ScansOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
     let programs = programs(&options.etcd, None)?;
     let folder = work_folder(&programs, None)?;
@@ -234,19 +229,18 @@ fn run_scans(options: &ScansOptions) -> Result<(), Box<dyn Error>> {
     let ScansOptions { connections, rounds, duration, .. } = options;
     let load = format!("closed loop, {connections} connections and {rounds} rounds of {duration:?} for the pages.");
     let mut text = machine::Facts::gather(command, load, Some(&options.etcd), folder.path())?.markdown();
-    let unshared = |error: scans::Failure| -> Box<dyn Error> { error };
     if options.rounds > 0 {
         text += "\n### Pages\n\n";
-        text += &scans::pages::measure(options, &programs, folder.path()).map_err(unshared)?;
+        text += &scans::pages::measure(options, &programs, folder.path())?;
     }
     if options.keys > 0 {
         text += "\n### One long scan\n\n";
-        text += &scans::long::measure(&programs, folder.path(), options.keys).map_err(unshared)?;
+        text += &scans::long::measure(&programs, folder.path(), options.keys)?;
     }
     options.tables.publish(scans::PART, &text)
 }
 
-fn run_full(options: &FullOptions) -> Result<(), Box<dyn Error>> {
+fn run_full(options: &FullOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
     let programs = programs(&options.etcd, None)?;
     let folder = work_folder(&programs, None)?;
@@ -256,6 +250,6 @@ fn run_full(options: &FullOptions) -> Result<(), Box<dyn Error>> {
         "closed loop, 64 connections to the leader, {keys} keys of {value_bytes} bytes, {rounds} rounds of {duration:?}."
     );
     let mut text = machine::Facts::gather(command, load, Some(&options.etcd), folder.path())?.markdown();
-    text += &full::measure(options, &programs, folder.path()).map_err(|error| -> Box<dyn Error> { error })?;
+    text += &full::measure(options, &programs, folder.path())?;
     options.tables.publish(&full::part(options), &text)
 }

@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 use clap::{Args, ValueEnum as _};
 
 use crate::cluster::{Cluster, Extras, Programs};
+use crate::error::BoxError;
 use crate::options::{TableOptions, parse_duration};
-use crate::scans::Failure;
 use crate::{interrupt, probe, process};
 use connection::Connection;
 use loads::Neighbour;
@@ -45,7 +45,7 @@ pub struct NeighbourOptions {
 }
 
 /// Measures the chosen neighbours, and returns the table.
-pub fn measure(options: &NeighbourOptions, programs: &Programs, folder: &Path) -> Result<String, Failure> {
+pub fn measure(options: &NeighbourOptions, programs: &Programs, folder: &Path) -> Result<String, BoxError> {
     rlimit::increase_nofile_limit(u64::MAX)?;
     let mut table =
         "\n| neighbour | p99 alone, ms | p99 beside it, ms | ratio | failed | elections | longest turn, ms \
@@ -61,14 +61,14 @@ pub fn measure(options: &NeighbourOptions, programs: &Programs, folder: &Path) -
     Ok(table)
 }
 
-fn row(cluster: &Cluster, neighbour: Neighbour, duration: Duration) -> Result<String, Failure> {
+fn row(cluster: &Cluster, neighbour: Neighbour, duration: Duration) -> Result<String, BoxError> {
     let gateway = cluster.gateway.as_ref().ok_or("there is no gateway")?;
     let own = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     own.block_on(neighbour.prepare(gateway.endpoint))?;
     // This unmeasured run gives flushes and compactions of the prepared values time to finish.
     own.block_on(steady(gateway.endpoint, duration / 2))?;
     let (alone, failed_alone) = own.block_on(steady(gateway.endpoint, duration))?;
-    let ballots = || highest(cluster, "scatter_ballots_total")?.ok_or(Failure::from("no node counts ballots"));
+    let ballots = || highest(cluster, "scatter_ballots_total")?.ok_or(BoxError::from("no node counts ballots"));
     let (ballots_before, counts) = (ballots()?, Arc::default());
     let running = neighbour.start(gateway.endpoint, &counts)?;
     let (beside, failed) = own.block_on(steady(gateway.endpoint, duration))?;
@@ -87,7 +87,7 @@ fn row(cluster: &Cluster, neighbour: Neighbour, duration: Duration) -> Result<St
 }
 
 /// Sends a PUT, a GET and a scan in turn. Returns the p99 in milliseconds, and the number of failed requests.
-async fn steady(gateway: SocketAddr, duration: Duration) -> Result<(f64, usize), Failure> {
+async fn steady(gateway: SocketAddr, duration: Duration) -> Result<(f64, usize), BoxError> {
     let requests: [(_, &[u8]); 3] =
         [("PUT /v1/kv/steady/a", &[b'x'; 256]), ("GET /v1/kv/steady/a", &[]), ("GET /v1/kv?prefix=steady/", &[])];
     let (mut connection, ends) = (Connection::open(gateway).await?, Instant::now() + duration);
@@ -108,7 +108,7 @@ async fn steady(gateway: SocketAddr, duration: Duration) -> Result<(f64, usize),
 }
 
 /// Returns the highest value of a metric among the nodes, or `None` if no node exports the metric.
-fn highest(cluster: &Cluster, name: &str) -> Result<Option<f64>, Failure> {
+fn highest(cluster: &Cluster, name: &str) -> Result<Option<f64>, BoxError> {
     let mut values = Vec::new();
     for node in cluster.endpoints() {
         let text = String::from_utf8(probe::get(node, "/metrics", Duration::from_secs(10))?.1)?;

@@ -1,55 +1,19 @@
 //! Command-line options of the subcommands, and their validation.
 
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::ToSocketAddrs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand};
+use clap::Args;
+use scatter_figure::document::Section;
 
 use crate::cluster::System;
 use crate::compare::Settings;
+use crate::error::BoxError;
 use crate::gap::Loss;
 use crate::groups::{self, Part};
 use crate::load::{Length, Plan, Target};
 use crate::workload::{KEYS_LIMIT, Op, Workload};
-
-/// Benchmarks Scatter against etcd and a bare HTTP server.
-#[derive(Parser, Debug)]
-#[command(name = "scatter-bench", version)]
-pub struct Options {
-    /// The subcommand to run.
-    #[command(subcommand)]
-    pub command: Command,
-}
-
-/// The subcommands.
-#[derive(Subcommand, Debug)]
-pub enum Command {
-    /// Run one load against servers that are already running.
-    Load(LoadOptions),
-    /// Start the systems and compare them in interleaved rounds.
-    Compare(CompareOptions),
-    /// Measure how long writes are unavailable after the leader fails.
-    Gap(GapOptions),
-    /// Measure the cost of groups, splits, merges and the replacement of a dead member.
-    Groups(GroupsOptions),
-    /// Compare scan pages with etcd, and measure the effect of one long scan on other requests.
-    Scans(ScansOptions),
-    /// Compare Scatter and etcd with data sets larger than their caches.
-    Full(FullOptions),
-    /// Measure the cost of TLS and authentication.
-    Security(SecurityOptions),
-    /// Add nodes under a CPU quota to a saturated cluster, and measure how its throughput grows. Needs root.
-    Scale(crate::scale::ScaleOptions),
-    /// Measure the latency of a small steady client beside noisy neighbours.
-    Neighbours(crate::neighbours::NeighbourOptions),
-    /// Serve an in-memory map over HTTP, as a baseline for the cost of HTTP alone.
-    Floor {
-        /// Address to listen on.
-        #[arg(long, default_value = "127.0.0.1:7200")]
-        listen: SocketAddr,
-    },
-}
 
 /// Output options for the result tables.
 #[derive(Args, Debug)]
@@ -74,9 +38,9 @@ impl TableOptions {
     }
 
     /// Prints `text`. With `--write`, also replaces the section `part` of the document.
-    pub fn publish(&self, part: &str, text: &str) -> Result<(), Box<dyn std::error::Error>> {
+    pub fn publish(&self, part: &str, text: &str) -> Result<(), BoxError> {
         std::io::Write::write_all(&mut std::io::stdout().lock(), text.as_bytes())?;
-        Ok(self.write.iter().try_for_each(|path| crate::machine::rewrite(path, part, text))?)
+        Ok(self.write.iter().try_for_each(|path| Section { name: part }.write_text(path, text))?)
     }
 }
 
@@ -145,9 +109,6 @@ pub struct SecurityOptions {
     /// Measured duration of each run.
     #[arg(long, default_value = "1s", value_parser = parse_duration)]
     pub duration: Duration,
-    /// A folder with the programs of an earlier commit, and named after it, which are measured beside these; may be repeated.
-    #[arg(long)]
-    pub before: Vec<PathBuf>,
     /// Output options.
     #[command(flatten)]
     pub tables: TableOptions,
@@ -262,7 +223,7 @@ pub struct CompareOptions {
 #[command(args_override_self = true)]
 pub struct GroupsOptions {
     /// Parts to run.
-    #[arg(long, value_delimiter = ',', default_values = ["idle", "many", "moves", "replace", "watch"])]
+    #[arg(long, value_delimiter = ',', default_values = ["idle", "many", "moves", "replace"])]
     pub parts: Vec<Part>,
     /// Number of groups in the `idle` part.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(2..=10_000))]
@@ -476,7 +437,8 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory;
+    use crate::cli::{Command, Options};
+    use clap::{CommandFactory, Parser};
 
     #[test]
     fn the_command_line_is_consistent() {
@@ -494,7 +456,7 @@ mod tests {
 
     #[test]
     fn what_is_named_twice_is_measured_once() {
-        let all = ["scatter-bench", "compare", "--systems=scatter,etcd,scatter-quorum", "--operations=get"];
+        let all = ["scatter-bench", "compare", "--systems=scatter,etcd,scatter", "--operations=get"];
         let Command::Compare(options) = Options::try_parse_from(all).unwrap().command else { panic!() };
         let settings = options.settings().unwrap();
         assert_eq!(settings.systems, [System::Scatter, System::Etcd]);

@@ -4,10 +4,12 @@ use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
+use crate::error::BoxError;
 use crate::response::parse_head;
 
 /// Maximum response size, in bytes. This is enough for `/v1/ring` with several thousand groups.
 const ANSWER_LIMIT: u64 = 64 << 20;
+const ASK_LIMIT: Duration = Duration::from_secs(5);
 
 /// Sends a GET on a new connection. Returns the status and the body.
 pub fn get(endpoint: SocketAddr, path: &str, limit: Duration) -> io::Result<(u16, Vec<u8>)> {
@@ -44,6 +46,21 @@ fn ask(endpoint: SocketAddr, method: &str, path: &str, body: &str, limit: Durati
     } else {
         Err(io::ErrorKind::UnexpectedEof.into())
     }
+}
+
+/// Fetches a node's `/v1/status`.
+pub(crate) fn status(endpoint: SocketAddr) -> Result<serde_json::Value, BoxError> {
+    let (status, body) = get(endpoint, "/v1/status", ASK_LIMIT)?;
+    let document = serde_json::from_slice(&body).ok().filter(|_| status == 200);
+    document.ok_or_else(|| BoxError::from(format!("{endpoint} does not say how it is: status {status}")))
+}
+
+/// Fetches the value of one series from `/metrics`. `name` includes any labels.
+pub(crate) fn metric(endpoint: SocketAddr, name: &str) -> Result<f64, BoxError> {
+    let (_, body) = get(endpoint, "/metrics", ASK_LIMIT)?;
+    let text = String::from_utf8_lossy(&body);
+    let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok());
+    value.ok_or_else(|| BoxError::from(format!("{endpoint} has no metric {name}")))
 }
 
 #[cfg(test)]

@@ -189,6 +189,27 @@ fn memory_of(status: &str) -> Option<Memory> {
     Some(Memory { resident: field("VmRSS:")?, peak: field("VmHWM:")? })
 }
 
+/// Returns the disk usage of a directory, in bytes. Hard-linked files count once.
+pub(crate) fn disk_bytes(folder: &Path) -> io::Result<u64> {
+    fn walk(folder: &Path, seen: &mut std::collections::BTreeMap<u64, u64>) -> io::Result<()> {
+        use std::os::unix::fs::MetadataExt;
+        for entry in std::fs::read_dir(folder)? {
+            let path = entry?.path();
+            match std::fs::symlink_metadata(&path) {
+                Ok(data) if data.is_dir() => walk(&path, seen)?,
+                Ok(data) => _ = seen.insert(data.ino(), data.blocks() * 512),
+                // A running server can delete files during the walk.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+    let mut seen = std::collections::BTreeMap::new();
+    walk(folder, &mut seen)?;
+    Ok(seen.values().sum())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

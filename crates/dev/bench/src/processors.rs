@@ -23,13 +23,6 @@ impl Processors {
         }
     }
 
-    /// Two halves, if there are at least two.
-    #[must_use]
-    pub fn halves(&self) -> Option<(Self, Self)> {
-        let (first, second) = self.0.split_at(self.0.len() / 2);
-        (!first.is_empty()).then(|| (Self(first.to_vec()), Self(second.to_vec())))
-    }
-
     /// Returns one set for each single CPU.
     pub fn each(&self) -> impl Iterator<Item = Self> + '_ {
         self.0.iter().map(|number| Self(vec![*number]))
@@ -54,7 +47,6 @@ mod tests {
     #[test]
     fn a_new_thread_has_the_processors_of_the_one_that_starts_it() {
         let one = Processors(Processors::own().expect("told").0[..1].to_vec());
-        assert_eq!(one.halves(), None);
         one.enter().expect("allowed");
         assert_eq!(std::thread::spawn(Processors::own).join().expect("no panic").expect("told"), one);
     }

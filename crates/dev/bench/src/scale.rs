@@ -13,12 +13,13 @@ mod read_back;
 pub mod recorder;
 pub mod results;
 mod tables;
-mod targets;
 
 use std::path::Path;
 
+use scatter_figure::document::Section;
+
 use crate::cluster::Programs;
-use crate::scans::Failure;
+use crate::error::BoxError;
 pub use options::ScaleOptions;
 use results::Results;
 
@@ -26,7 +27,7 @@ use results::Results;
 const PART: &str = "growth";
 
 /// Measures the requested parts with their data in `folder`, then renders all results of the JSON file.
-pub fn run(options: &ScaleOptions, programs: &Programs, folder: &Path) -> Result<(), Failure> {
+pub fn run(options: &ScaleOptions, programs: &Programs, folder: &Path) -> Result<(), BoxError> {
     options.check()?;
     let mut results = Results::load(options.json.as_deref())?;
     if !options.render_only {
@@ -37,12 +38,9 @@ pub fn run(options: &ScaleOptions, programs: &Programs, folder: &Path) -> Result
     }
     let plots = plots::draw(&results);
     if let Some(document) = options.tables.document() {
-        std::fs::create_dir_all(document.with_file_name(plots::FOLDER))?;
         for plot in &plots {
-            std::fs::write(document.with_file_name(plots::FOLDER).join(plot.file), &plot.svg)?;
+            Section { name: plot.name }.write_figure(document, &plot.svg)?;
         }
     }
-    options.tables.publish(PART, &tables::markdown(&results, &plots)).map_err(|error| error.to_string())?;
-    eprintln!("\n{}", targets::check(&results).join("\n"));
-    Ok(())
+    options.tables.publish(PART, &tables::markdown(&results, &plots))
 }

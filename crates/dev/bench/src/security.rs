@@ -5,12 +5,12 @@ mod files;
 mod requests;
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use crate::cluster::{Cluster, Extras, Programs};
+use crate::error::BoxError;
 use crate::load::{self, Length, Plan, Target};
-use crate::scans::Failure;
 use crate::socket::Proof;
 use crate::workload::Workload;
 use files::Files;
@@ -31,29 +31,22 @@ const HTTP_TLS: &str = "tls.http=allow";
 const NO_FLUSH: &str = "storage.flush_interval_ms=600000";
 
 /// Runs all security benchmarks. Returns Markdown tables.
-pub fn measure(
-    programs: &Programs,
-    before: &[PathBuf],
-    folder: &Path,
-    rounds: usize,
-    duration: Duration,
-) -> Result<String, Failure> {
+pub fn measure(programs: &Programs, folder: &Path, rounds: usize, duration: Duration) -> Result<String, BoxError> {
     let files = Files::create(&folder.join("security"))?;
     let extras = |modes: &[&str]| Extras {
         everywhere: if modes.is_empty() { Vec::new() } else { files.settings(modes) },
         ..Extras::default()
     };
-    let start = |name: &str, modes: &[&str]| -> Result<Cluster, Failure> {
+    let start = |name: &str, modes: &[&str]| -> Result<Cluster, BoxError> {
         Ok(Cluster::start_with(&extras(modes), programs, &folder.join(name))?.0)
     };
     let with = |token: &str| Proof { tls: None, token: Some(token.to_owned()) };
     let case = |name: &str, modes: &[&str], proof| Case {
         name: name.to_owned(),
-        programs: programs.clone(),
         extras: Extras { settings: vec![NO_FLUSH.to_owned()], ..extras(modes) },
         proof,
     };
-    let mut cases = vec![
+    let cases = [
         case("modes off, a second cluster", &[], Proof::default()),
         case("a token", &[CALLERS], with(&files.token)),
         case("a JWT", &[CALLERS], with(&files.jwt)),
@@ -61,11 +54,8 @@ pub fn measure(
         case("TLS between programs", &[PEER_TLS], Proof::default()),
         case("TLS for HTTP", &[HTTP_TLS], Proof { tls: Some(files.tls.clone()), token: None }),
     ];
-    cases.extend(before.iter().map(|scatter| Case {
-        programs: Programs { scatter: scatter.clone(), ..programs.clone() },
-        ..case(&format!("commit {}", scatter.file_name().unwrap_or_default().display()), &[], Proof::default())
-    }));
-    let mut text = requests::measure(&case("modes off", &[], Proof::default()), &cases, folder, rounds, duration)?;
+    let mut text =
+        requests::measure(programs, &case("modes off", &[], Proof::default()), &cases, folder, rounds, duration)?;
     let callers = start("callers", &[CALLERS])?;
     load::start(plan(gateway(&callers), &with(&files.token), 64, 100, Length::EachOnce))?.finish()?;
     text += &crowds::greed(&callers, &files, rounds, duration)?;

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::Bytes;
+use rand::distr::Alphanumeric;
 use rand::rngs::SmallRng;
 use rand::{Rng, RngCore, SeedableRng};
 
@@ -110,6 +112,47 @@ pub fn key_text(key: u64) -> String {
     format!("{KEY_PREFIX}{key:0KEY_DIGITS$}")
 }
 
+/// The content of generated values. JSON responses carry text verbatim and binary values as base64.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Values {
+    /// Random letters and digits.
+    Text,
+    /// Random bytes.
+    Binary,
+}
+
+impl Values {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Text => "text",
+            Self::Binary => "binary",
+        }
+    }
+
+    /// Returns a key for the scan benchmarks. Each kind of value has its own partition.
+    pub(crate) fn key(self, number: u64) -> String {
+        format!("{}/{number:08}", self.name())
+    }
+
+    /// Generates a random value of the given size.
+    pub fn value(self, bytes: usize) -> Bytes {
+        let mut value = vec![0; bytes];
+        match self {
+            Self::Text => value.fill_with(|| rand::rng().sample(Alphanumeric)),
+            Self::Binary => rand::rng().fill_bytes(&mut value),
+        }
+        value.into()
+    }
+}
+
+/// Draws `count` key numbers below `keys`. The frequency of the k-th most popular key is roughly proportional to 1/k.
+pub(crate) fn zipf(keys: u64, count: usize) -> Arc<[u64]> {
+    let draw = |_| ((keys + 1) as f64).powf(rand::rng().random()) as u64;
+    // Spread the popular keys, because adjacent keys would share pages in etcd. The factor is a prime above the maximum
+    // key count.
+    (0..count).map(draw).map(|rank| rank * 2_147_483_647 % keys).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -168,5 +211,17 @@ mod tests {
         one.vary(&mut value);
         assert_ne!(value, before);
         one.vary(&mut []);
+    }
+
+    #[test]
+    fn by_zipfs_law_the_square_root_of_the_keys_takes_half_of_the_requests() {
+        let mut counts = std::collections::BTreeMap::new();
+        for key in zipf(10_000, 200_000).iter() {
+            *counts.entry(*key).or_insert(0) += 1;
+        }
+        assert!(counts.len() > 9_000 && counts.keys().all(|key| *key < 10_000));
+        let mut counts: Vec<u32> = counts.into_values().collect();
+        counts.sort_unstable();
+        assert!((97_000..103_000).contains(&counts.iter().rev().take(100).sum::<u32>()));
     }
 }

@@ -185,9 +185,8 @@ fn rows(options: &Options, findings: &Findings) -> Vec<(String, String)> {
         );
     }
     row("reads served by followers", findings.member_reads.to_string());
-    for ((kind, outcome), count) in &findings.orders {
-        row(&format!("orders: {kind}"), format!("{count} {outcome}"));
-    }
+    let operations = findings.orders.iter().map(|((kind, outcome), count)| format!("{kind}: {count} {outcome}"));
+    row("admin operations", operations.collect::<Vec<_>>().join("; "));
     row(
         "at rest",
         match &findings.rest {
@@ -364,7 +363,7 @@ mod tests {
         let again = Options::parse_from(["scatter-churn"].into_iter().chain(arguments));
         assert!(again.write, "{line}");
         assert_eq!(format!("{options:?}"), format!("{:?}", Options { write: false, ..again }), "{line}");
-        assert!(section.contains("| violations | 0 |") && section.contains("](figures/churn.svg)"), "{section}");
+        assert!(section.contains("| violations | 0 |") && section.contains("](../figures/churn.svg)"), "{section}");
     }
 
     #[test]

@@ -1,53 +1,55 @@
-//! The part of a document that a program writes: what stands between two markers, and a figure beside it.
+//! Replaces generated sections and plots in the benchmarks page.
 
 use std::io;
 use std::path::Path;
 
 const DOCUMENT: &str = "reference/benchmarks.md";
 
-/// A program's part of `docs/reference/benchmarks.md`, between `<!-- name:begin -->` and `<!-- name:end -->`, and its figure
-/// `docs/figures/name.svg`.
+/// The text between `<!-- name:begin -->` and `<!-- name:end -->`, and the plot `docs/figures/name.svg`.
 #[derive(Clone, Copy, Debug)]
-pub struct Section {
-    /// The name in all three.
-    pub name: &'static str,
+pub struct Section<'a> {
+    /// The name used in the markers and for the plot.
+    pub name: &'a str,
 }
 
-/// Why a section was not written.
+/// A failure to write a section.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
-    /// The document has no place for it, or several.
-    #[error("{DOCUMENT} must hold the lines {begin:?} and {end:?} once each, in this order")]
-    Markers {
-        /// The first marker.
-        begin: String,
-        /// The second.
-        end: String,
-    },
+    /// The markers of the named section are missing, duplicated or out of order.
+    #[error("the document must contain <!-- {0}:begin --> and <!-- {0}:end --> once each, in this order")]
+    Markers(String),
     /// A file cannot be read or written.
     #[error("{0}")]
     Io(#[from] io::Error),
 }
 
-impl Section {
-    /// The figure's path, as seen from the document.
+impl Section<'_> {
+    /// Returns the path of the plot, relative to the document.
     #[must_use]
     pub fn figure(self) -> String {
-        format!("figures/{}.svg", self.name)
+        format!("../figures/{}.svg", self.name)
     }
 
-    /// Writes the figure, and the text between its markers; the document at once or not at all.
-    pub fn write(self, docs: &Path, text: &str, figure: &str) -> Result<(), WriteError> {
+    /// Writes the text and the plot into the documentation directory `docs`.
+    pub fn write(self, docs: &Path, text: &str, svg: &str) -> Result<(), WriteError> {
         let document = docs.join(DOCUMENT);
-        let whole = self.replaced(&std::fs::read_to_string(&document)?, text)?;
-        let path = docs.join(self.figure());
-        if let Some(folder) = path.parent() {
-            std::fs::create_dir_all(folder)?;
-        }
-        std::fs::write(path, figure)?;
-        let fresh = document.with_extension("md.new");
-        std::fs::write(&fresh, whole)?;
-        Ok(std::fs::rename(fresh, document)?)
+        self.write_text(&document, text)?;
+        Ok(self.write_figure(&document, svg)?)
+    }
+
+    /// Atomically replaces the section's text in `document`.
+    pub fn write_text(self, document: &Path, text: &str) -> Result<(), WriteError> {
+        let updated = self.replaced(&std::fs::read_to_string(document)?, text)?;
+        let temporary = document.with_extension("md.new");
+        std::fs::write(&temporary, updated)?;
+        Ok(std::fs::rename(temporary, document)?)
+    }
+
+    /// Writes the plot to the path under which `document` links to it.
+    pub fn write_figure(self, document: &Path, svg: &str) -> io::Result<()> {
+        let path = document.with_file_name(self.figure());
+        path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+        std::fs::write(path, svg)
     }
 
     fn replaced(self, document: &str, text: &str) -> Result<String, WriteError> {
@@ -60,7 +62,7 @@ impl Section {
         {
             return Ok(format!("{before}{begin}\n\n{}\n\n{end}{after}", text.trim()));
         }
-        Err(WriteError::Markers { begin, end })
+        Err(WriteError::Markers(self.name.to_owned()))
     }
 }
 
@@ -68,26 +70,40 @@ impl Section {
 mod tests {
     use super::*;
 
+    const SECTION: Section<'_> = Section { name: "x" };
+    const BEGIN: &str = "<!-- x:begin -->";
+    const END: &str = "<!-- x:end -->";
+
     #[test]
-    fn only_the_part_between_the_markers_changes() {
-        let (section, begin, end) = (Section { name: "x" }, "<!-- x:begin -->", "<!-- x:end -->");
-        let once = section.replaced(&format!("a\n{begin}\nold\n{end}\nb\n"), "new\n").unwrap();
-        assert_eq!(once, format!("a\n{begin}\n\nnew\n\n{end}\nb\n"));
-        for bad in
-            [format!("{end}{begin}"), format!("{begin}{begin}{end}"), format!("{begin}{end}{end}"), String::new()]
-        {
-            assert!(matches!(section.replaced(&bad, "x"), Err(WriteError::Markers { .. })), "{bad}");
+    fn only_the_text_between_the_markers_changes() {
+        let once = SECTION.replaced(&format!("a\n{BEGIN}\nold\n{END}\nb\n"), "new\n").unwrap();
+        assert_eq!(once, format!("a\n{BEGIN}\n\nnew\n\n{END}\nb\n"));
+        assert_eq!(SECTION.replaced(&once, "new").unwrap(), once);
+    }
+
+    #[test]
+    fn missing_or_ambiguous_markers_are_rejected() {
+        for pattern in ["", "(", ")", ")(", "()()", "(()", "())", ")()"] {
+            let document = pattern.replace('(', BEGIN).replace(')', END);
+            assert!(matches!(SECTION.replaced(&document, "x"), Err(WriteError::Markers(_))), "{document}");
         }
     }
 
     #[test]
-    fn a_document_without_a_place_stays_as_it_is() {
+    fn files_are_written_only_if_the_document_has_markers() {
         let docs = std::env::temp_dir().join(format!("scatter-figure-{}", std::process::id()));
-        std::fs::create_dir_all(&docs).unwrap();
+        let read = |path| std::fs::read_to_string(docs.join(path)).unwrap();
+        std::fs::create_dir_all(docs.join("reference")).unwrap();
         std::fs::write(docs.join(DOCUMENT), "words\n").unwrap();
-        assert!(Section { name: "x" }.write(&docs, "new", "<svg/>").is_err());
-        assert_eq!(std::fs::read_to_string(docs.join(DOCUMENT)).unwrap(), "words\n");
+        assert!(SECTION.write(&docs, "new", "<svg/>").is_err());
+        assert_eq!(read(DOCUMENT), "words\n");
         assert!(!docs.join("figures").exists());
+
+        std::fs::write(docs.join(DOCUMENT), format!("{BEGIN}{END}")).unwrap();
+        SECTION.write(&docs, "new", "<svg/>").unwrap();
+        assert!(read(DOCUMENT).contains("new"));
+        assert_eq!(read("figures/x.svg"), "<svg/>");
+        assert_eq!(std::fs::read_dir(docs.join("reference")).unwrap().count(), 1);
         std::fs::remove_dir_all(docs).unwrap();
     }
 }

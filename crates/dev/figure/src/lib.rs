@@ -33,8 +33,6 @@ impl Figure {
         self.out
     }
 
-    // Writing to a string cannot fail.
-
     /// Draws a line through `points`, which are in pixels.
     pub fn line(&mut self, points: &[(f64, f64)], colour: &str, width: f64) {
         let points: Vec<_> = points.iter().map(|(x, y)| format!("{x:.1},{y:.1}")).collect();
@@ -135,6 +133,20 @@ impl Panel<'_> {
     }
 }
 
+/// Rounds a non-negative number and formats it with thousands separators.
+#[must_use]
+pub fn grouped(value: f64) -> String {
+    let digits = format!("{:.0}", value.max(0.0));
+    let mut text = String::new();
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
+            text.push(',');
+        }
+        text.push(digit);
+    }
+    text
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -169,5 +181,13 @@ mod tests {
         assert!(text.contains(r#"points="10.0,70.0 110.0,20.0""#), "{text}");
         assert!(text.contains(r#"points="60.0,70.0 60.0,45.0""#), "{text}");
         assert!(text.contains("p &lt; 1 &amp; more"), "{text}");
+    }
+
+    #[test]
+    fn thousands_are_separated() {
+        assert_eq!(
+            [0.4, 999.0, 1_000.0, 123_456.0, 1_234_567.0].map(grouped),
+            ["0", "999", "1,000", "123,456", "1,234,567"]
+        );
     }
 }

@@ -4,6 +4,7 @@
 //! routes of a modelled node are only the far links of the groups that it leads. A real node also has routes from
 //! gossip, which shorten a lookup further.
 
+use crate::distribution::Hops;
 use crate::world::{Shape, below, index, led, position, ring};
 use scatter_core::group::Descriptor;
 use scatter_core::ring::routing::{FarLinks, HINTS_ASIDE, RoutingTable, Search, around, best_hints, closeness};
@@ -17,23 +18,6 @@ use std::sync::Arc;
 const LOOKUPS: usize = 20_000;
 /// Warm-up lookups per group of the ring.
 const WARM_LOOKUPS: usize = 10;
-
-/// Mean, p99 and maximum of a set of counts.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Hops {
-    pub(crate) mean: f64,
-    pub(crate) p99: usize,
-    pub(crate) most: usize,
-}
-
-impl Hops {
-    pub(crate) fn of(mut hops: Vec<usize>) -> Self {
-        hops.sort_unstable();
-        let at = |permille: usize| hops[(hops.len() - 1) * permille / 1000];
-        let mean = hops.iter().sum::<usize>() as f64 / hops.len() as f64;
-        Self { mean, p99: at(990), most: at(1000) }
-    }
-}
 
 /// Lookup results for one ring size.
 #[derive(Clone, Debug)]

@@ -13,6 +13,7 @@
 //! ```
 
 mod allocator;
+mod distribution;
 mod lookups;
 mod memory;
 mod plot;
@@ -81,6 +82,9 @@ fn main() -> ExitCode {
         let repair = repair::run(&shape);
         (lookups.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)), repair)
     });
+    for ring in &lookups.rings {
+        progress(&format!("{} groups: far links complete after {} rounds", ring.groups, ring.rounds));
+    }
     let findings = report::Findings { shape, largest: arguments.largest, lookups, traffic, memory, repair };
     let section = report::section(&findings);
     if writeln!(std::io::stdout(), "{section}").is_err() {

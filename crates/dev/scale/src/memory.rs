@@ -1,45 +1,18 @@
 //! Measures the memory that routing and policies use on one node.
 
 use crate::allocator::measured;
-use crate::world::{Shape, address, position, ring, zone_name};
+use crate::world::{Shape, hint, position, ring};
 use scatter_core::group::Descriptor;
-use scatter_core::policy::{Health, Memory, NodeHint, Nodes, SAMPLES, Sampler};
+use scatter_core::policy::{Memory, Nodes, SAMPLES, Sampler};
 use scatter_core::ring::routing::{FarLinks, MAX_NODE_ROUTES, RoutingTable};
 use scatter_core::rng::Rng;
-use scatter_core::time::Instant;
-use scatter_core::types::NodeId;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Memory usage of one data structure.
 #[derive(Clone, Debug)]
 pub(crate) struct Part {
     pub(crate) name: String,
     pub(crate) bytes: usize,
-}
-
-/// Returns the gossip hint of a node that hosts `replicas` replicas and leads `leaders` groups.
-pub(crate) fn hint(shape: &Shape, node: usize, replicas: u32, leaders: u32) -> NodeHint {
-    NodeHint {
-        node: NodeId(node as u64),
-        address: address(node),
-        zone: zone_name(node, shape.zones),
-        round_trips: Vec::new(),
-        health: Health::Alive,
-        is_first_boot: false,
-        // Nodes with lower numbers are older, as if the nodes had joined in sequence.
-        age: Duration::from_secs(86_400 + 60 * (shape.nodes - node) as u64),
-        load_permille: 100,
-        usage: None,
-        operations_per_second: 1000,
-        bytes: u64::from(replicas) * crate::repair::GROUP_BYTES,
-        replicas,
-        incoming: 0,
-        leaders,
-        draining: false,
-        free_disk_bytes: 1 << 40,
-        told: Instant(0),
-    }
 }
 
 pub(crate) fn run(shape: &Shape) -> Vec<Part> {

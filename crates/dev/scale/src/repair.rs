@@ -11,9 +11,8 @@
 //!
 //! The initial placement is random, so the policies get time to balance it before the failure.
 
-use crate::lookups::Hops;
-use crate::memory::hint;
-use crate::world::{Shape, below, configuration, draw_members, index, ring};
+use crate::distribution::Hops;
+use crate::world::{GROUP_BYTES, Shape, below, configuration, draw_members, hint, index, ring};
 use scatter_core::group::Descriptor;
 use scatter_core::policy::{
     Action, Budget, Busy, GroupFacts, GroupLoad, Health, Memory, Neighbour, NodeHint, Nodes, Outcome, Reason,
@@ -35,8 +34,6 @@ pub(crate) const HINT_TICKS: u64 = 60;
 pub(crate) const DECIDE_TICKS: u64 = 5;
 /// Catch-up bandwidth of a node.
 pub(crate) const CATCH_UP_BYTES_PER_SECOND: u64 = 100 << 20;
-/// Data size of each group.
-pub(crate) const GROUP_BYTES: u64 = 256 << 20;
 /// Duration of a membership change, excluding the data transfer.
 const CHANGE: Duration = Duration::from_secs(1);
 /// Time for balancing the initial placement.

@@ -2,10 +2,16 @@
 
 use bytes::Bytes;
 use scatter_core::group::{Configuration, Descriptor, Member, Role};
+use scatter_core::policy::{Health, NodeHint};
 use scatter_core::ring::{KeyRange, Position};
 use scatter_core::rng::Rng;
+use scatter_core::time::Instant;
 use scatter_core::types::{Ballot, ConfigurationVersion, GroupId, Incarnation, NodeId, RangeVersion};
 use std::sync::Arc;
+use std::time::Duration;
+
+/// Data size of each group.
+pub(crate) const GROUP_BYTES: u64 = 256 << 20;
 
 /// Dimensions of the modelled cluster.
 #[derive(Clone, Debug)]
@@ -113,4 +119,28 @@ pub(crate) fn led(shape: &Shape, groups: &[Arc<Descriptor>]) -> Vec<Vec<usize>> 
         }
     }
     led
+}
+
+/// Returns the gossip hint of a node that hosts `replicas` replicas and leads `leaders` groups.
+pub(crate) fn hint(shape: &Shape, node: usize, replicas: u32, leaders: u32) -> NodeHint {
+    NodeHint {
+        node: NodeId(node as u64),
+        address: address(node),
+        zone: zone_name(node, shape.zones),
+        round_trips: Vec::new(),
+        health: Health::Alive,
+        is_first_boot: false,
+        // Nodes with lower numbers are older, as if the nodes had joined in sequence.
+        age: Duration::from_secs(86_400 + 60 * (shape.nodes - node) as u64),
+        load_permille: 100,
+        usage: None,
+        operations_per_second: 1000,
+        bytes: u64::from(replicas) * GROUP_BYTES,
+        replicas,
+        incoming: 0,
+        leaders,
+        draining: false,
+        free_disk_bytes: 1 << 40,
+        told: Instant(0),
+    }
 }

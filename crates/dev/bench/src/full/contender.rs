@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::cluster::{Cluster, NODES, System};
+use crate::error::BoxError;
 use crate::load::{self, Length, Plan, Target};
 use crate::measure::Latency;
 use crate::process::Signal;
-use crate::scans::{Failure, Values};
-use crate::workload::{Op, Workload, key_text};
-use crate::{batches, etcd, groups, interrupt, process};
+use crate::workload::{Op, Values, Workload, key_text};
+use crate::{batches, etcd, interrupt, probe, process};
 
 const CONNECTIONS: usize = 64;
 /// Time allowed for an election after the nodes resume.
@@ -24,21 +24,10 @@ const MOST_SETTLING: Duration = Duration::from_secs(600);
 /// Metrics that count the bytes written by RocksDB.
 const STORE_WRITES: [&str; 2] = ["scatter_rocksdb_flush_bytes_total", "scatter_rocksdb_compaction_written_bytes_total"];
 
-/// Threads of a node whose time is told apart, with their work.
-pub(super) const THREADS: [(&str, &str); 5] = [
-    ("consensus", "consensus"),
-    ("log", "log"),
-    ("apply", "apply"),
-    ("rocksdb:high", "flushes"),
-    ("rocksdb:low", "compactions"),
-];
-
 /// Resource usage, summed over the nodes.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Used {
     pub(super) cpu_seconds: f64,
-    /// The part of each of [`THREADS`].
-    pub(super) thread_seconds: [f64; THREADS.len()],
     /// Bytes written to disk.
     pub(super) written: f64,
     /// The part of `written` that comes from RocksDB flushes and compactions.
@@ -49,7 +38,6 @@ impl Used {
     fn since(self, before: Self) -> Self {
         Self {
             cpu_seconds: self.cpu_seconds - before.cpu_seconds,
-            thread_seconds: std::array::from_fn(|nth| self.thread_seconds[nth] - before.thread_seconds[nth]),
             written: self.written - before.written,
             stored: self.stored - before.stored,
         }
@@ -73,8 +61,6 @@ pub(super) struct Fill {
     pub(super) took: Duration,
     /// Keys written in each full second.
     pub(super) seconds: Vec<u64>,
-    /// Time from the last write until the nodes were idle.
-    pub(super) settling: Duration,
     /// Resource usage from the first write until the nodes were idle.
     pub(super) used: Used,
 }
@@ -88,7 +74,7 @@ pub(super) struct Contender {
 
 impl Contender {
     /// Writes every key once, and waits until the nodes are idle.
-    pub(super) fn fill(mut cluster: Cluster, folder: PathBuf, keys: u64, value_bytes: usize) -> Result<Self, Failure> {
+    pub(super) fn fill(mut cluster: Cluster, folder: PathBuf, keys: u64, value_bytes: usize) -> Result<Self, BoxError> {
         eprintln!("writing {keys} keys to {}", cluster.system);
         cluster.gateway = None;
         let workload = Workload { keys, value_bytes, put_percent: 100 };
@@ -111,14 +97,14 @@ impl Contender {
         // The last second is incomplete.
         seconds.pop();
         eprintln!("that took {:.0} s; keys in each second: {seconds:?}", took.as_secs_f64());
-        let settling = this.settle()?;
-        this.filled = Fill { took, seconds, settling, used: this.used()?.since(before) };
+        this.settle()?;
+        this.filled = Fill { took, seconds, used: this.used()?.since(before) };
         this.signal(Signal::Stop)?;
         Ok(this)
     }
 
     /// Resumes the cluster until its background work is done, such as recounting keys after a split.
-    pub(super) fn rest(&mut self) -> Result<(), Failure> {
+    pub(super) fn rest(&mut self) -> Result<(), BoxError> {
         self.signal(Signal::Continue)?;
         interrupt::sleep(ELECTION)?;
         eprintln!("{} is at rest after {:.0?}", self.cluster.system, self.settle()?);
@@ -126,7 +112,7 @@ impl Contender {
     }
 
     /// Waits until the nodes are idle for one second. Returns the time until that second began.
-    fn settle(&self) -> Result<Duration, Failure> {
+    fn settle(&self) -> Result<Duration, BoxError> {
         let (pids, begun) = (self.cluster.pids(false), Instant::now());
         while begun.elapsed() < MOST_SETTLING {
             let (waited, before) = (begun.elapsed(), process::cpu_time_of(&pids)?);
@@ -144,7 +130,7 @@ impl Contender {
     }
 
     /// Resumes the cluster, runs a load against its leader, and suspends the cluster again.
-    pub(super) fn run(&mut self, op: Op, among: Option<Arc<[u64]>>, duration: Duration) -> Result<Run, Failure> {
+    pub(super) fn run(&mut self, op: Op, among: Option<Arc<[u64]>>, duration: Duration) -> Result<Run, BoxError> {
         self.signal(Signal::Continue)?;
         interrupt::sleep(ELECTION)?;
         self.cluster.wait_ready()?;
@@ -169,7 +155,7 @@ impl Contender {
         interrupt::sleep_until(window.until)?;
         let used = self.used()?.since(before);
         let summary = running.finish()?.summary(duration);
-        let groups = if is_etcd { 1.0 } else { groups::metric(self.cluster.nodes[0].endpoint, "scatter_replicas")? };
+        let groups = if is_etcd { 1.0 } else { probe::metric(self.cluster.nodes[0].endpoint, "scatter_replicas")? };
         self.signal(Signal::Stop)?;
         let latency = summary.of(op).cloned().ok_or_else(|| format!("no {op} succeeded: {:?}", summary.errors))?;
         eprintln!("{}, {} keys, {op}: {:.0}/s", self.cluster.system, self.workload.keys, latency.operations_per_second);
@@ -178,7 +164,7 @@ impl Contender {
         Ok(Run { latency, failures: summary.failures(), seconds, used, groups })
     }
 
-    fn leader(&self) -> Result<SocketAddr, Failure> {
+    fn leader(&self) -> Result<SocketAddr, BoxError> {
         Ok(self.cluster.nodes[self.cluster.leader()?].endpoint)
     }
 
@@ -186,18 +172,29 @@ impl Contender {
         self.cluster.nodes.iter().try_for_each(|node| node.server.signal(signal))
     }
 
-    fn used(&self) -> Result<Used, Failure> {
+    fn used(&self) -> Result<Used, BoxError> {
         let pids = self.cluster.pids(false);
         let mut used = Used { cpu_seconds: process::cpu_time_of(&pids)?.as_secs_f64(), ..Used::default() };
         for node in &self.cluster.nodes {
             used.written += process::written_bytes(node.server.pid())? as f64;
-            for ((name, _), seconds) in THREADS.iter().zip(&mut used.thread_seconds) {
-                *seconds += process::thread_time(node.server.pid(), |found| found == *name)?.as_secs_f64();
-            }
             for name in STORE_WRITES.into_iter().filter(|_| self.cluster.system != System::Etcd) {
-                used.stored += groups::metric(node.endpoint, name)?;
+                used.stored += probe::metric(node.endpoint, name)?;
             }
         }
         Ok(used)
     }
+}
+
+/// Distribution of the requested keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Choice {
+    Even,
+    Zipf,
+}
+
+/// The runs of one case: Scatter's at index 0 and etcd's at index 1, each ordered by round.
+pub(super) struct Compared {
+    pub(super) op: Op,
+    pub(super) choice: Choice,
+    pub(super) runs: [Vec<Run>; 2],
 }

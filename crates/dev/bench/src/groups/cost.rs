@@ -5,10 +5,12 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use super::{GroupsError, Settings, as_ordered, fill, metric, node_ids, operator, plan};
+use super::setup::{Settings, as_ordered, fill, node_ids, operator, plan};
 use crate::cluster::{Cluster, Programs};
+use crate::error::BoxError;
 use crate::load::{self, Length};
 use crate::measure::Latency;
+use crate::probe::metric;
 use crate::workload::{Op, Workload};
 use crate::{interrupt, process};
 
@@ -51,7 +53,7 @@ impl Idle {
 }
 
 /// Measures three idle nodes, first with one group and then with `settings.idle_groups` groups.
-pub fn idle(settings: &Settings, programs: &Programs, folder: &Path) -> Result<Idle, GroupsError> {
+pub fn idle(settings: &Settings, programs: &Programs, folder: &Path) -> Result<Idle, BoxError> {
     eprintln!("idle groups: {}", settings.idle_groups);
     // The merge policy would merge idle neighbours. All other policies stay on, so their cost is included.
     let extras = settings.extras(["policy.merge=false".to_owned()], 0);
@@ -74,7 +76,7 @@ pub fn idle(settings: &Settings, programs: &Programs, folder: &Path) -> Result<I
 }
 
 /// Returns each idle node's CPU usage in cores and its resident bytes.
-fn watch(cluster: &Cluster) -> Result<Vec<(f64, u64)>, GroupsError> {
+fn watch(cluster: &Cluster) -> Result<Vec<(f64, u64)>, BoxError> {
     let pids = cluster.pids(false);
     let used = || pids.iter().map(|&pid| process::cpu_time(pid)).collect::<Result<Vec<_>, _>>();
     let (before, since) = (used()?, Instant::now());
@@ -160,7 +162,7 @@ impl Many {
 
 /// Alternates the load between a cluster with one group and a cluster with many. Policies are off, to keep the layouts
 /// fixed.
-pub fn many(settings: &Settings, programs: &Programs, folder: &Path) -> Result<Many, GroupsError> {
+pub fn many(settings: &Settings, programs: &Programs, folder: &Path) -> Result<Many, BoxError> {
     eprintln!("{} groups against one", settings.many_groups);
     let extras = settings.extras(as_ordered(), 0);
     let mut clusters = Vec::new();
@@ -195,7 +197,7 @@ pub fn many(settings: &Settings, programs: &Programs, folder: &Path) -> Result<M
     Ok(found)
 }
 
-fn run(settings: &Settings, cluster: &Cluster, case: (usize, usize, usize, Op)) -> Result<CostRun, GroupsError> {
+fn run(settings: &Settings, cluster: &Cluster, case: (usize, usize, usize, Op)) -> Result<CostRun, BoxError> {
     let (round, groups, connections, op) = case;
     let workload = Workload { put_percent: if op == Op::Put { 100 } else { 0 }, ..KEYS };
     let length = Length::Timed { warm_up: Duration::from_secs(1), duration: settings.duration };
@@ -209,7 +211,7 @@ fn run(settings: &Settings, cluster: &Cluster, case: (usize, usize, usize, Op)) 
     let used = process::cpu_time_of(&pids)? - before;
     let summary = running.finish()?.summary(settings.duration);
     let failures = summary.failures();
-    let latency = summary.of(op).cloned().ok_or_else(|| GroupsError::Failed(format!("no {op} succeeded")))?;
+    let latency = summary.of(op).cloned().ok_or_else(|| BoxError::from(format!("no {op} succeeded")))?;
     let cpu_us = used.as_secs_f64() * 1e6 / latency.operations as f64;
     let decided = decided(cluster)?;
     let entries = decided.entries - decided_before.entries;
@@ -223,7 +225,7 @@ struct Decided {
     entries: f64,
 }
 
-fn decided(cluster: &Cluster) -> Result<Decided, GroupsError> {
+fn decided(cluster: &Cluster) -> Result<Decided, BoxError> {
     let read = |name: &str| {
         let of = |endpoint| metric(endpoint, &format!("scatter_entry_commands_{name}"));
         cluster.endpoints().into_iter().map(of).sum::<Result<f64, _>>()
@@ -231,8 +233,8 @@ fn decided(cluster: &Cluster) -> Result<Decided, GroupsError> {
     Ok(Decided { commands: read("sum")?, entries: read("count")? })
 }
 
-fn routing(cluster: &Cluster) -> Result<Routing, GroupsError> {
-    let gateway = cluster.gateway.as_ref().ok_or_else(|| GroupsError::Failed("there is no gateway".to_owned()))?;
+fn routing(cluster: &Cluster) -> Result<Routing, BoxError> {
+    let gateway = cluster.gateway.as_ref().ok_or("there is no gateway")?;
     let read = |name: &str| metric(gateway.endpoint, &format!("scatter_client_{name}"));
     Ok(Routing {
         hits: read("cache_hits_total")?,

@@ -7,12 +7,15 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{GroupsError, Settings, as_ordered, disk_bytes, fill, keys_in_upper_half, metric, operator, plan};
+use super::setup::{Settings, as_ordered, fill, keys_in_upper_half, operator, plan};
 use crate::cluster::{Cluster, Programs};
+use crate::error::BoxError;
 use crate::interrupt;
 use crate::load::{self, Length};
 use crate::measure::{longest_gap, longest_wait};
 use crate::operator::{Group, Operator};
+use crate::probe::metric;
+use crate::process::disk_bytes;
 use crate::workload::Workload;
 
 /// Size of the preloaded values.
@@ -74,7 +77,7 @@ pub struct Disks {
 }
 
 /// Fills one group, then splits and merges it repeatedly.
-pub fn moves(settings: &Settings, programs: &Programs, folder: &Path) -> Result<Moves, GroupsError> {
+pub fn moves(settings: &Settings, programs: &Programs, folder: &Path) -> Result<Moves, BoxError> {
     eprintln!("splits and merges with {} MiB", settings.data_bytes >> 20);
     let (cluster, _) = Cluster::start_with(&settings.extras(as_ordered(), 0), programs, folder)?;
     let operator = operator(&cluster)?;
@@ -110,14 +113,14 @@ enum Move {
 }
 
 /// Returns the group to split, or the target group of the merge.
-fn actor(operator: &Operator, what: Move) -> Result<Group, GroupsError> {
+fn actor(operator: &Operator, what: Move) -> Result<Group, BoxError> {
     let groups = operator.settled(if what == Move::Split { 1 } else { 2 })?;
     let lower = groups.into_iter().min_by_key(|group| group.span.0);
-    lower.ok_or_else(|| GroupsError::Failed("there is no group".to_owned()))
+    Ok(lower.ok_or("there is no group")?)
 }
 
 /// Splits `group` in the middle, or merges it with its successor.
-fn order(operator: &Operator, group: &Group, what: Move) -> Result<(), GroupsError> {
+fn order(operator: &Operator, group: &Group, what: Move) -> Result<(), BoxError> {
     match what {
         Move::Split => operator.order(group, "split", &json!({ "at": "80" }))?,
         Move::Merge => operator.order(group, "merge", &json!({ "side": "successor" }))?,
@@ -125,7 +128,7 @@ fn order(operator: &Operator, group: &Group, what: Move) -> Result<(), GroupsErr
     Ok(())
 }
 
-fn trial(cluster: &Cluster, operator: &Operator, what: Move) -> Result<Trial, GroupsError> {
+fn trial(cluster: &Cluster, operator: &Operator, what: Move) -> Result<Trial, BoxError> {
     let workload = Workload { keys: 1, value_bytes: 256, put_percent: 100 };
     let length = Length::Timed { warm_up: Duration::ZERO, duration: ORDER_LIMIT + AROUND_ORDER * 2 };
     let gateway = cluster.gateway.iter().map(|gateway| gateway.endpoint).collect();
@@ -157,7 +160,7 @@ fn trial(cluster: &Cluster, operator: &Operator, what: Move) -> Result<Trial, Gr
 }
 
 /// Measures the disk usage of a split or merge without load.
-fn quiet(cluster: &Cluster, operator: &Operator, folder: &Path, what: Move) -> Result<Disks, GroupsError> {
+fn quiet(cluster: &Cluster, operator: &Operator, folder: &Path, what: Move) -> Result<Disks, BoxError> {
     interrupt::sleep(FLUSHED)?;
     let (before, written) = (stores(cluster, folder)?, written(cluster)?);
     order(operator, &actor(operator, what)?, what)?;
@@ -167,12 +170,12 @@ fn quiet(cluster: &Cluster, operator: &Operator, folder: &Path, what: Move) -> R
     Ok(found)
 }
 
-fn stores(cluster: &Cluster, folder: &Path) -> Result<u64, GroupsError> {
+fn stores(cluster: &Cluster, folder: &Path) -> Result<u64, BoxError> {
     let store = |node: &crate::cluster::Member| disk_bytes(&folder.join(node.server.name()).join("store"));
     Ok(cluster.nodes.iter().map(store).sum::<Result<u64, _>>()?)
 }
 
-fn written(cluster: &Cluster) -> Result<f64, GroupsError> {
+fn written(cluster: &Cluster) -> Result<f64, BoxError> {
     let mut sum = 0.0;
     for endpoint in cluster.endpoints() {
         for name in ["scatter_rocksdb_flush_bytes_total", "scatter_rocksdb_compaction_written_bytes_total"] {

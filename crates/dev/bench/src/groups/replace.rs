@@ -7,11 +7,13 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use super::{GroupsError, Settings, fill, node_ids, operator, plan, status};
+use super::setup::{Settings, fill, keys_in_upper_half, node_ids, operator, plan};
 use crate::cluster::{Cluster, Programs};
+use crate::error::BoxError;
 use crate::interrupt;
 use crate::load::{self, Length};
 use crate::measure::quantile;
+use crate::probe::status;
 use crate::workload::Workload;
 
 const VALUE_BYTES: usize = 16 * 1024;
@@ -60,7 +62,7 @@ impl Replacement {
 }
 
 /// Kills a follower and waits until a new node has replaced it.
-pub fn replace(settings: &Settings, programs: &Programs, folder: &Path) -> Result<Replacement, GroupsError> {
+pub fn replace(settings: &Settings, programs: &Programs, folder: &Path) -> Result<Replacement, BoxError> {
     eprintln!("replacing a dead member with {} MiB", settings.data_bytes >> 20);
     // Prevent splits, so that the new replica must copy all data.
     let set = [
@@ -84,16 +86,16 @@ pub fn replace(settings: &Settings, programs: &Programs, folder: &Path) -> Resul
     let small = Workload { keys: 10_000, value_bytes: 256, put_percent: 100 };
     let mut plan = plan(gateway, CONNECTIONS, small, length);
     plan.moments = true;
-    plan.among = Some(super::keys_in_upper_half(10_000)?);
+    plan.among = Some(keys_in_upper_half(10_000)?);
     let running = load::start(plan)?;
     let begun = Instant::now();
     interrupt::sleep(UNDISTURBED)?;
     cluster.nodes[victim].server.kill()?;
     let died = Instant::now();
-    let spare = spare.into_iter().next().ok_or_else(|| GroupsError::Failed("there is no spare node".to_owned()))?;
+    let spare = spare.into_iter().next().ok_or("there is no spare node")?;
     let fresh = spare.start()?;
     let patience = died + settings.replace_after + LIMIT;
-    let wait = |wanted: &[&str]| -> Result<Instant, GroupsError> {
+    let wait = |wanted: &[&str]| -> Result<Instant, BoxError> {
         loop {
             let role =
                 status(fresh.endpoint).ok().and_then(|status| Some(status["replicas"][0]["role"].as_str()?.to_owned()));
@@ -101,7 +103,7 @@ pub fn replace(settings: &Settings, programs: &Programs, folder: &Path) -> Resul
                 return Ok(Instant::now());
             }
             if Instant::now() >= patience {
-                return Err(GroupsError::Failed("nobody took the place of the dead member in time".to_owned()));
+                return Err(BoxError::from("nobody took the place of the dead member in time"));
             }
             interrupt::sleep(LOOK_AGAIN)?;
         }

@@ -10,7 +10,7 @@ use tokio::runtime::Runtime;
 
 use super::connection::Connection;
 use crate::load::PAUSE_AFTER_FAILURE;
-use crate::scans::Values;
+use crate::workload::Values;
 
 /// The number of large values for neighbours that need more than one.
 const VALUES: usize = 168;

@@ -10,8 +10,6 @@ const MAXIMUM_CORE: f64 = 0.9;
 const STEADY_TOLERANCE: f64 = 0.1;
 /// Length of the sliding window that finds the lowest rate, in samples.
 const DIP_WINDOW: usize = 15;
-/// The time after the start of a step at which its rate is also reported, in samples.
-const TWO_MINUTES: usize = 120;
 
 /// Returns the last `count` samples, or all samples if there are fewer.
 pub fn tail(samples: &[Sample], count: usize) -> &[Sample] {
@@ -107,20 +105,9 @@ impl Stage {
         Headroom::of(self.end()).problem()
     }
 
-    /// The rate of the window that ends with sample number `until`, if that window is valid.
-    pub fn rate_until(&self, until: usize) -> Option<f64> {
-        let window = tail(&self.samples[..until.min(self.samples.len())], self.window);
-        Headroom::of(window).problem().is_none().then(|| rate(window))
-    }
-
     /// The final rate, if the stage is valid.
     pub fn rate(&self) -> Option<f64> {
-        self.rate_until(self.samples.len())
-    }
-
-    /// The rate after two minutes, or the final rate of a stage that ended sooner.
-    pub fn rate_by_two_minutes(&self) -> Option<f64> {
-        self.rate_until(TWO_MINUTES)
+        self.problem().is_none().then(|| rate(self.end()))
     }
 
     /// The lowest rate over 15 seconds.
@@ -133,11 +120,6 @@ impl Stage {
         let goal = 0.9 * rate(self.end());
         let holds = |window: &[Sample]| rate(&window[..1]) >= goal && rate(window) >= goal;
         self.samples.windows(self.window.max(1)).position(holds).map(|at| seconds(&self.samples[..at]))
-    }
-
-    /// Returns the time of the last layout change, in seconds from the start of the stage.
-    pub fn last_move(&self) -> Option<f64> {
-        self.samples.iter().rposition(|sample| sample.moves.total() > 0).map(|at| seconds(&self.samples[..=at]))
     }
 
     /// Returns the number of groups at the end of the stage.
@@ -199,13 +181,10 @@ pub(super) mod tests {
 
     #[test]
     fn windows_find_the_dip_the_rise_and_the_end() {
-        let mut step =
-            stage(Phase::Grow, 3, &[(10, 100), (5, 10), (20, 100), (1, 300), (9, 100), (80, 280), (20, 300)]);
-        step.samples[41].moves.leaders = 1;
+        let step = stage(Phase::Grow, 3, &[(10, 100), (5, 10), (20, 100), (1, 300), (9, 100), (80, 280), (20, 300)]);
         assert_eq!(step.worst_rate(), 70.0);
         assert_eq!(step.time_to_90_percent(), Some(45.0), "a spike of one second does not count");
-        assert_eq!((step.rate_by_two_minutes(), step.rate()), (Some(280.0), Some(300.0)));
-        assert_eq!(step.last_move(), Some(42.0));
+        assert_eq!(step.rate(), Some(300.0));
         assert!((step.cpu_per_operation() - 500.0).abs() < 1e-6);
     }
 

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use super::layout;
 use super::results::{Generator, Load, Work};
 use crate::cluster::{Cluster, Extras, Member, NODES, Programs, Spare, System};
+use crate::error::BoxError;
 use crate::load::{self, Length, Plan, Target};
-use crate::scans::{Failure, Values};
-use crate::workload::{Workload, key_text};
-use crate::{etcd, full, interrupt};
+use crate::workload::{Values, Workload, key_text, zipf};
+use crate::{etcd, interrupt};
 
 pub(super) const VALUE_BYTES: usize = 256;
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,7 +46,7 @@ impl Fleet {
     }
 
     /// Starts three nodes and a gateway, and writes `keys` keys.
-    pub(super) fn add_scatter(&mut self, programs: &Programs, mut extras: Extras, keys: u64) -> Result<(), Failure> {
+    pub(super) fn add_scatter(&mut self, programs: &Programs, mut extras: Extras, keys: u64) -> Result<(), BoxError> {
         extras.settings.insert(0, MEMORY.to_owned());
         let (cluster, spare) = Cluster::start_with(&extras, programs, &self.next_folder())?;
         let plan = Plan {
@@ -67,7 +67,7 @@ impl Fleet {
     }
 
     /// Starts etcd and writes `keys` keys, both unthrottled.
-    pub(super) fn add_etcd(&mut self, programs: &Programs, members: usize, keys: u64) -> Result<(), Failure> {
+    pub(super) fn add_etcd(&mut self, programs: &Programs, members: usize, keys: u64) -> Result<(), BoxError> {
         let cluster = Cluster::start_etcd_under_quota(programs, &self.next_folder(), members, UNTHROTTLED)?;
         let leader = cluster.nodes[cluster.leader()?].endpoint;
         self.clusters.push(cluster);
@@ -76,7 +76,7 @@ impl Fleet {
 
     /// Starts spare nodes until the latest cluster has `nodes` nodes. They join through the seeds, without an admin
     /// operation.
-    pub(super) fn grow(&mut self, nodes: usize) -> Result<(), Failure> {
+    pub(super) fn grow(&mut self, nodes: usize) -> Result<(), BoxError> {
         let cluster = self.clusters.last_mut().ok_or("there is no cluster to grow")?;
         for spare in self.spare.drain(..nodes - cluster.nodes.len()) {
             cluster.nodes.push(spare.start()?);
@@ -85,7 +85,7 @@ impl Fleet {
     }
 
     /// Waits until every node of a cluster votes in all groups of its first node.
-    pub(super) fn wait_for_voters(&self, cluster: usize) -> Result<(), Failure> {
+    pub(super) fn wait_for_voters(&self, cluster: usize) -> Result<(), BoxError> {
         let nodes = &self.clusters[cluster].nodes;
         let all_vote = |replica: &serde_json::Value| {
             let members = replica["configuration"]["members"].as_array().into_iter().flatten();
@@ -172,7 +172,7 @@ pub(super) fn plans(clusters: &[Cluster], load: Load) -> Vec<Plan> {
         moments: false,
         among: match load.work {
             Work::Put | Work::Get => None,
-            Work::Mix => Some(full::zipf(keys, ZIPF_DRAWS)),
+            Work::Mix => Some(zipf(keys, ZIPF_DRAWS)),
             Work::HotGet | Work::HotMix => Some([0].into()),
         },
     };

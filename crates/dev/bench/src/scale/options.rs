@@ -136,7 +136,7 @@ impl ScaleOptions {
 
 #[cfg(test)]
 mod tests {
-    use crate::options::{Command, Options};
+    use crate::cli::{Command, Options};
     use clap::Parser;
 
     #[test]

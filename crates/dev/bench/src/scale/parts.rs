@@ -9,10 +9,10 @@ use super::read_back::Writer;
 use super::recorder::{Recorder, Until};
 use super::results::{Case, Generator, Load, Part, Phase, Results, Run, Work, name};
 use crate::cluster::{Cluster, Extras, NODES, Programs};
+use crate::error::BoxError;
 use crate::interrupt;
 use crate::machine::Facts;
 use crate::quota::Quota;
-use crate::scans::Failure;
 
 const SCENARIO_NODES: usize = 6;
 const SCENARIO_HOLD: Duration = Duration::from_secs(30);
@@ -30,7 +30,7 @@ pub(super) fn measure(
     programs: &Programs,
     folder: &Path,
     results: &mut Results,
-) -> Result<(), Failure> {
+) -> Result<(), BoxError> {
     // Report missing permissions or an unwritable file before anything starts.
     drop(Quota::new(100)?);
     options.json.iter().try_for_each(|path| results.save(path))?;
@@ -50,7 +50,6 @@ pub(super) fn measure(
             Part::Control => bench.control()?,
             Part::Etcd => bench.etcd()?,
             Part::Hot => bench.hot()?,
-            Part::Share => bench.share()?,
             Part::OneKey => bench.growth(part, Work::HotMix, &[NODES, SCENARIO_NODES])?,
             Part::Unequal | Part::Requota | Part::Mixed | Part::Stop => {
                 bench.growth(part, Work::Put, &[NODES, SCENARIO_NODES])?
@@ -74,7 +73,7 @@ fn seconds(time: Duration) -> usize {
 
 impl Bench<'_> {
     /// Saturates three nodes, then starts more under the same load. Scenarios add one disturbance to this.
-    fn growth(&mut self, part: Part, work: Work, counts: &[usize]) -> Result<(), Failure> {
+    fn growth(&mut self, part: Part, work: Work, counts: &[usize]) -> Result<(), BoxError> {
         let options = self.options;
         let case = self.case(part, work, counts.last().copied().unwrap_or(NODES));
         let settings = self.settings(if part == Part::Stop { &QUICK_MERGES } else { &[] });
@@ -119,7 +118,7 @@ impl Bench<'_> {
     }
 
     /// All clusters start together and serve all workloads, so that they warm up only once.
-    fn control(&mut self) -> Result<(), Failure> {
+    fn control(&mut self) -> Result<(), BoxError> {
         let options = self.options;
         let settings = self.settings(&[NO_SPLITS]);
         let mut fleet = self.fleet(&name(Part::Control));
@@ -139,7 +138,7 @@ impl Bench<'_> {
         Ok(())
     }
 
-    fn etcd(&mut self) -> Result<(), Failure> {
+    fn etcd(&mut self) -> Result<(), BoxError> {
         let options = self.options;
         for &members in &options.etcd_members {
             for &work in &options.workloads {
@@ -154,62 +153,39 @@ impl Bench<'_> {
         Ok(())
     }
 
-    fn hot(&mut self) -> Result<(), Failure> {
+    fn hot(&mut self) -> Result<(), BoxError> {
         let mut fleet = self.fleet(&name(Part::Hot));
         let mut started = Vec::new();
         for voters in [3, 5] {
-            for (before, programs, mut settings) in self.releases() {
-                settings.extend((voters != NODES).then(|| format!("policy.target_size={voters}")));
-                fleet.add_scatter(&programs, extras(voters, self.options.quota_for(Work::HotGet), &settings), 1)?;
-                fleet.grow(voters)?;
-                started.push((voters, before, settings));
-            }
+            let mut settings = self.settings(&[]);
+            settings.extend((voters != NODES).then(|| format!("policy.target_size={voters}")));
+            fleet.add_scatter(self.programs, extras(voters, self.options.quota_for(Work::HotGet), &settings), 1)?;
+            fleet.grow(voters)?;
+            started.push((voters, settings));
         }
         (0..started.len()).try_for_each(|cluster| fleet.wait_for_voters(cluster))?;
         interrupt::sleep(fleet.time_until(self.options.warm_up))?;
         for work in [Work::HotGet, Work::HotMix] {
             for clients in [1, SMALL_CLIENTS] {
-                for (index, (voters, before, settings)) in started.iter().enumerate() {
+                for (index, (voters, settings)) in started.iter().enumerate() {
                     let case = self.case(Part::Hot, work, *voters);
                     let load = Load { generator: Generator::Client, clients, ..case.load };
-                    self.level(Case { load, before: *before, ..case }, settings, &mut fleet.clusters[index..=index])?;
+                    self.level(Case { load, ..case }, settings, &mut fleet.clusters[index..=index])?;
                 }
             }
         }
         Ok(())
     }
 
-    /// The cluster warms up without load, so that the first window shows it before the policies act.
-    fn share(&mut self) -> Result<(), Failure> {
-        for (before, programs, settings) in self.releases() {
-            let case = Case { before, ..self.case(Part::Share, Work::Put, NODES) };
-            let mut fleet = self.fleet(&case.to_string());
-            // Writing all keys would already be a load that the policies act on.
-            fleet.add_scatter(&programs, extras(NODES, case.load.quota, &settings), 1)?;
-            interrupt::sleep(fleet.time_until(self.options.warm_up))?;
-            let mut recorder = self.recorder(case, &fleet.clusters)?;
-            // Opening the connections would lower the first rate, and so overstate the gain.
-            interrupt::sleep(Duration::from_secs(RAMP as u64))?;
-            recorder.stage(&mut fleet.clusters, Phase::Base, Until::exactly(seconds(self.options.window) / 2))?;
-            recorder.stage(&mut fleet.clusters, Phase::Change, self.until_settled())?;
-            if !before {
-                self.hold(&mut recorder, &mut fleet.clusters, Part::Share)?;
-            }
-            let run = self.finish(case, &settings, recorder)?;
-            self.keep(run)?;
-        }
-        Ok(())
-    }
-
     /// Runs a single stage until its rate is steady.
-    fn level(&mut self, case: Case, settings: &[String], clusters: &mut [Cluster]) -> Result<(), Failure> {
+    fn level(&mut self, case: Case, settings: &[String], clusters: &mut [Cluster]) -> Result<(), BoxError> {
         let mut recorder = self.recorder(case, clusters)?;
         recorder.stage(clusters, Phase::Base, self.until_level(0))?;
         let run = self.finish(case, settings, recorder)?;
         self.keep(run)
     }
 
-    fn hold(&self, recorder: &mut Recorder, clusters: &mut [Cluster], part: Part) -> Result<(), Failure> {
+    fn hold(&self, recorder: &mut Recorder, clusters: &mut [Cluster], part: Part) -> Result<(), BoxError> {
         match self.options.hold.or(part.is_scenario().then_some(SCENARIO_HOLD)).map_or(0, seconds) {
             0 => Ok(()),
             length => recorder.stage(clusters, Phase::Hold, Until::exactly(length)),
@@ -233,16 +209,6 @@ impl Bench<'_> {
         }
     }
 
-    /// For the current programs and those of `--before`: whether they are the latter, their folder and their settings.
-    fn releases(&self) -> Vec<(bool, Programs, Vec<String>)> {
-        let older = self
-            .options
-            .before
-            .clone()
-            .map(|scatter| (true, Programs { scatter, ..self.programs.clone() }, Vec::new()));
-        [(false, self.programs.clone(), self.settings(&[]))].into_iter().chain(older).collect()
-    }
-
     fn settings(&self, own: &[&str]) -> Vec<String> {
         own.iter().map(ToString::to_string).chain(self.options.set.iter().cloned()).collect()
     }
@@ -251,25 +217,32 @@ impl Bench<'_> {
         let ScaleOptions { connections, keys, .. } = *self.options;
         let quota = self.options.quota_for(work);
         let generator = if part == Part::Mixed { Generator::Gateway } else { self.options.generator };
-        Case { part, load: Load { work, connections, quota, keys, generator, clients: 1 }, nodes, before: false }
+        Case { part, load: Load { work, connections, quota, keys, generator, clients: 1 }, nodes }
     }
 
     fn fleet(&self, name: &str) -> Fleet {
         Fleet::new(name, self.folder, self.options.keep_logs.as_deref())
     }
 
-    fn recorder(&self, case: Case, clusters: &[Cluster]) -> Result<Recorder, Failure> {
+    fn recorder(&self, case: Case, clusters: &[Cluster]) -> Result<Recorder, BoxError> {
         Recorder::start(case.to_string(), seconds(self.options.window), clusters, plans(clusters, case.load))
     }
 
-    fn finish(&self, case: Case, settings: &[String], recorder: Recorder) -> Result<Run, Failure> {
+    fn finish(&self, case: Case, settings: &[String], recorder: Recorder) -> Result<Run, BoxError> {
         let (stages, errors) = recorder.finish()?;
         Ok(Run { case, facts: self.facts.clone(), settings: settings.to_vec(), stages, errors, read_back: None })
     }
 
-    fn keep(&mut self, run: Run) -> Result<(), Failure> {
+    fn keep(&mut self, run: Run) -> Result<(), BoxError> {
         if run.failed() > 0 {
             eprintln!("{}: failed requests: {:?}", run.case, run.errors);
+        }
+        if let Some(read_back) = run.read_back {
+            eprintln!("{}: {} of {} keys were wrong on read-back", run.case, read_back.wrong, read_back.keys);
+        }
+        let groups = run.stages.last().map_or(0, |stage| stage.groups());
+        if run.case.part == Part::Control && groups * NODES != run.case.nodes {
+            eprintln!("{}: the control has {groups} groups, but needs exactly one per cluster", run.case);
         }
         self.results.add(run);
         self.options.json.iter().try_for_each(|path| self.results.save(path))

@@ -1,13 +1,9 @@
 //! The plots: rate over nodes and rate over time, with one panel for each workload. Invalid stages are left out.
 
-use scatter_figure::{COLOURS, Figure, Panel};
+use scatter_figure::{COLOURS, Figure, Panel, grouped};
 
 use super::analysis;
-use super::results::{Case, Part, Results, Run, Stage};
-use super::tables::{GROWTH, grouped};
-
-/// The folder of the plots, beside the document.
-pub(super) const FOLDER: &str = "figures";
+use super::results::{Case, GROWTH, Part, Results, Run, Stage};
 
 const PANEL_WIDTH: f64 = 330.0;
 const HEIGHT: f64 = 330.0;
@@ -18,7 +14,7 @@ const CONTROL: &str = "#888";
 const SMOOTHING: usize = 5;
 
 pub(super) struct Plot {
-    pub(super) file: &'static str,
+    pub(super) name: &'static str,
     pub(super) description: &'static str,
     pub(super) svg: String,
 }
@@ -33,14 +29,14 @@ pub(super) fn draw(results: &Results) -> Vec<Plot> {
     if runs.is_empty() {
         return Vec::new();
     }
-    let plot = |file, description, panel: fn(&mut Figure, usize, &Run, &Results)| {
+    let plot = |name, description, panel: fn(&mut Figure, usize, &Run, &Results)| {
         let mut figure = Figure::new(PANEL_WIDTH * runs.len() as f64, HEIGHT);
         runs.iter().enumerate().for_each(|(column, run)| panel(&mut figure, column, run, results));
-        Plot { file, description, svg: figure.finish() }
+        Plot { name, description, svg: figure.finish() }
     };
     vec![
-        plot("growth-nodes.svg", "Rate over nodes, beside the control and etcd", over_nodes),
-        plot("growth-time.svg", "Rate over time while nodes join", over_time),
+        plot("growth-nodes", "Rate over nodes, beside the control and etcd", over_nodes),
+        plot("growth-time", "Rate over time while nodes join", over_time),
     ]
 }
 

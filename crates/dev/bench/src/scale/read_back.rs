@@ -12,7 +12,7 @@ use scatter_client::{Key, ReadOptions};
 
 use super::fleet::{REQUEST_TIMEOUT, VALUE_BYTES};
 use super::results::ReadBack;
-use crate::scans::Failure;
+use crate::error::BoxError;
 use crate::workload::key_text;
 use crate::{client_load, interrupt, probe};
 
@@ -45,13 +45,13 @@ impl Writer {
 
     /// Stops writing, then reads back the written keys and the first `keys` keys of the load. Also returns the number
     /// of failed writes.
-    pub(super) fn verify(self, seeds: &[SocketAddr], keys: u64) -> Result<(ReadBack, u64), Failure> {
+    pub(super) fn verify(self, seeds: &[SocketAddr], keys: u64) -> Result<(ReadBack, u64), BoxError> {
         drop(self.stop);
         let (known, failed) = self.thread.join().map_err(|_| "the writer of known values panicked")?;
         let all = known.into_iter().map(|key| (key, true)).chain((0..keys).map(|key| (key_text(key), false)));
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
             let client = client_load::connect(seeds, REQUEST_TIMEOUT).await?;
-            let is_right = async |(name, known): (String, bool)| -> Result<bool, Failure> {
+            let is_right = async |(name, known): (String, bool)| -> Result<bool, BoxError> {
                 interrupt::check()?;
                 let reply = client.get(&Key::new(name.clone())?, ReadOptions::default()).await;
                 let value = reply.ok().and_then(|reply| reply.found).map(|found| found.value);

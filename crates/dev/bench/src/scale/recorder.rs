@@ -8,8 +8,8 @@ use super::analysis::{self, Headroom, tail};
 use super::layout::Watcher;
 use super::results::{Phase, Sample, Stage};
 use crate::cluster::{Cluster, System};
+use crate::error::BoxError;
 use crate::load::{self, Plan, Running};
-use crate::scans::Failure;
 use crate::{interrupt, process};
 
 /// Samples between two progress lines.
@@ -69,7 +69,7 @@ pub struct Recorder {
 
 impl Recorder {
     /// Starts the loads. Rates are averaged over `window` seconds.
-    pub fn start(label: String, window: usize, clusters: &[Cluster], plans: Vec<Plan>) -> Result<Self, Failure> {
+    pub fn start(label: String, window: usize, clusters: &[Cluster], plans: Vec<Plan>) -> Result<Self, BoxError> {
         let watcher = Watcher::start(scatter_nodes(clusters));
         let mut recorder =
             Self { label, window, loads: Vec::new(), watcher, stages: Vec::new(), errors: BTreeMap::new() };
@@ -80,7 +80,7 @@ impl Recorder {
     }
 
     /// Records one stage on the same clusters, which may have grown.
-    pub fn stage(&mut self, clusters: &mut [Cluster], phase: Phase, until: Until) -> Result<(), Failure> {
+    pub fn stage(&mut self, clusters: &mut [Cluster], phase: Phase, until: Until) -> Result<(), BoxError> {
         self.watcher.follow(scatter_nodes(clusters));
         let nodes = clusters.iter().flat_map(|cluster| &cluster.nodes);
         let quotas = nodes.map(|node| node.quota().map_or(100, |quota| quota.percent())).collect();
@@ -115,7 +115,7 @@ impl Recorder {
     }
 
     /// Stops the load, and waits for the requests in flight.
-    pub fn stop_load(&mut self) -> Result<(), Failure> {
+    pub fn stop_load(&mut self) -> Result<(), BoxError> {
         self.loads.iter().for_each(Running::cancel);
         for load in self.loads.drain(..) {
             for (kind, count) in load.finish()?.summary(Duration::from_secs(1)).errors {
@@ -126,12 +126,12 @@ impl Recorder {
     }
 
     /// Stops the load; returns the stages, and the failed requests by kind.
-    pub fn finish(mut self) -> Result<(Vec<Stage>, BTreeMap<String, u64>), Failure> {
+    pub fn finish(mut self) -> Result<(Vec<Stage>, BTreeMap<String, u64>), BoxError> {
         self.stop_load()?;
         Ok((std::mem::take(&mut self.stages), std::mem::take(&mut self.errors)))
     }
 
-    fn read(&self, clusters: &mut [Cluster]) -> Result<Reading, Failure> {
+    fn read(&self, clusters: &mut [Cluster]) -> Result<Reading, BoxError> {
         for member in clusters.iter_mut().flat_map(|cluster| cluster.nodes.iter_mut().chain(&mut cluster.gateway)) {
             if let Some(status) = member.server.ended() {
                 return Err(

@@ -8,8 +8,8 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
 pub use super::layout::Moves;
+use crate::error::BoxError;
 use crate::machine::Facts;
-use crate::scans::Failure;
 
 /// An experiment.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, ValueEnum)]
@@ -25,8 +25,6 @@ pub enum Part {
     Etcd,
     /// Reads of one key, with 3 and 5 voters.
     Hot,
-    /// Writes to three nodes, before and after the policies act.
-    Share,
     /// Scenario: one of six nodes has half the quota.
     Unequal,
     /// Scenario: the quota of one of six nodes is halved under load.
@@ -38,6 +36,9 @@ pub enum Part {
     /// Scenario: the load stops, and the groups merge again.
     Stop,
 }
+
+/// The parts that measure the throughput of a growing cluster.
+pub(super) const GROWTH: [Part; 2] = [Part::Steps, Part::Direct];
 
 impl Part {
     /// Returns true if the part checks stability and correctness under a disturbance, rather than throughput.
@@ -120,6 +121,7 @@ pub struct Load {
 
 /// The identity of a run: a later run of the same case replaces it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Case {
     /// The experiment.
     pub part: Part,
@@ -127,8 +129,6 @@ pub struct Case {
     pub load: Load,
     /// The node count at the end.
     pub nodes: usize,
-    /// Whether the servers are those of `--before`.
-    pub before: bool,
 }
 
 impl std::fmt::Display for Case {
@@ -137,7 +137,7 @@ impl std::fmt::Display for Case {
         if self.load.clients > 1 {
             write!(out, "-{}clients", self.load.clients)?;
         }
-        out.write_str(if self.before { "-before" } else { "" })
+        Ok(())
     }
 }
 
@@ -228,10 +228,10 @@ pub struct Results {
 
 impl Results {
     /// Reads the results file. A missing file yields empty results.
-    pub fn load(path: Option<&Path>) -> Result<Self, Failure> {
+    pub fn load(path: Option<&Path>) -> Result<Self, BoxError> {
         let Some(path) = path else { return Ok(Self::default()) };
         let parsed = match std::fs::read(path) {
-            Ok(bytes) => serde_json::from_slice(&bytes).map_err(Failure::from),
+            Ok(bytes) => serde_json::from_slice(&bytes).map_err(BoxError::from),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::default()),
             Err(error) => Err(error.into()),
         };
@@ -239,7 +239,7 @@ impl Results {
     }
 
     /// Replaces the file atomically.
-    pub fn save(&self, path: &Path) -> Result<(), Failure> {
+    pub fn save(&self, path: &Path) -> Result<(), BoxError> {
         let fresh = path.with_extension("new");
         let written = std::fs::write(&fresh, serde_json::to_vec(self)?).and_then(|()| std::fs::rename(fresh, path));
         written.map_err(|error| format!("writing {}: {error}", path.display()).into())

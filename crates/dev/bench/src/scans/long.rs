@@ -6,13 +6,15 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::{Failure, Values, fill};
+use scatter_figure::grouped;
+
 use crate::cluster::{Cluster, Programs, System};
+use crate::error::BoxError;
 use crate::load::{self, Length, Plan, Target};
 use crate::measure::Summary;
-use crate::report::spread;
-use crate::workload::{Op, Workload};
-use crate::{interrupt, process};
+use crate::table::spread;
+use crate::workload::{Op, Values, Workload};
+use crate::{batches, interrupt, process};
 
 const VALUE_BYTES: usize = 64;
 /// Duration of each run of single-key requests.
@@ -25,15 +27,16 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 const SETTLE: Duration = Duration::from_secs(20);
 
 /// Starts Scatter, writes `keys` keys and scans them. Returns Markdown tables.
-pub fn measure(programs: &Programs, folder: &Path, keys: u64) -> Result<String, Failure> {
+pub fn measure(programs: &Programs, folder: &Path, keys: u64) -> Result<String, BoxError> {
     let cluster = Cluster::start(System::Scatter, programs, &folder.join("long"))?;
     let gateway = cluster.gateway.as_ref().ok_or("there is no gateway")?.endpoint;
     eprintln!("writing {keys} keys");
-    fill(cluster.nodes[0].endpoint, Values::Text, keys, VALUE_BYTES)?;
+    let pair = |number| (Values::Text.key(number), Values::Text.value(VALUE_BYTES));
+    batches::fill(cluster.nodes[0].endpoint, keys, pair)?;
     load::start(plan(gateway, Length::EachOnce))?.finish()?;
     interrupt::sleep(SETTLE)?;
     let memory = watch_memory(&cluster, gateway, keys)?;
-    let run = || -> Result<Summary, Failure> {
+    let run = || -> Result<Summary, BoxError> {
         interrupt::check()?;
         let length = Length::Timed { warm_up: RUN / 10, duration: RUN };
         Ok(load::start(plan(gateway, length))?.finish()?.summary(RUN))
@@ -48,25 +51,28 @@ pub fn measure(programs: &Programs, folder: &Path, keys: u64) -> Result<String, 
     for _ in 0..RUNS_ALONE {
         alone.push(run()?);
     }
-    let mut text = format!("{keys} keys with values of {VALUE_BYTES} bytes came in {:.0} s.\n\n", took.as_secs_f64());
-    text += "| single keys, median of the runs | alone | beside the scan | ratio | bar | met |\n| --- | --- | --- | --- | --- | --- |\n";
+    let mut text = format!(
+        "Under load, the scan of {} keys with {VALUE_BYTES}-byte values took {:.0} s.\n\n",
+        grouped(keys as f64),
+        took.as_secs_f64()
+    );
+    text += "| single-key requests | p99 alone, ms | p99 during the scan, ms |\n| --- | --- | --- |\n";
     for op in [Op::Get, Op::Put] {
         let [without, with] =
             [&alone, &beside].map(|runs| spread(runs.iter().filter_map(|run| Some(run.of(op)?.p99_us / 1e3))));
         let (without, with) = without.zip(with).map(|(a, b)| (a.median, b.median)).ok_or("no operation succeeded")?;
-        let met = if with < 1.5 * without { "yes" } else { "**no**" };
-        writeln!(text, "| {op}, p99 in ms | {without:.2} | {with:.2} | {:.2} | < 1.5 | {met} |", with / without)?;
+        writeln!(text, "| {op} | {without:.2} | {with:.2} |")?;
     }
     let failures: u64 = alone.iter().chain(&beside).map(Summary::failures).sum();
-    writeln!(text, "\n{failures} of them failed.\n")?;
+    writeln!(text, "\nFailed requests: {failures}.")?;
     Ok(text + &memory)
 }
 
 /// Samples the resident memory of every process during a scan. No other load runs, because it would fill the nodes'
 /// caches.
-fn watch_memory(cluster: &Cluster, gateway: SocketAddr, keys: u64) -> Result<String, Failure> {
+fn watch_memory(cluster: &Cluster, gateway: SocketAddr, keys: u64) -> Result<String, BoxError> {
     let members: Vec<_> = cluster.nodes.iter().chain(&cluster.gateway).collect();
-    let look = || -> Result<Vec<u64>, Failure> {
+    let look = || -> Result<Vec<u64>, BoxError> {
         members.iter().map(|member| Ok(process::memory(member.server.pid())?.resident >> 20)).collect()
     };
     let mut looks = vec![look()?];
@@ -76,12 +82,12 @@ fn watch_memory(cluster: &Cluster, gateway: SocketAddr, keys: u64) -> Result<Str
         looks.push(look()?);
     }
     let took = scanning.join().map_err(|_| "the scan panicked")??;
-    let mut text = format!("The same scan by itself took {:.0} s.\n\n", took.as_secs_f64());
-    text += "| resident MiB | before it | after a tenth | half-way | at its end | at most |\n| --- | --- | --- | --- | --- | --- |\n";
+    let mut text = format!("Without other load, the scan took {:.0} s.\n\n", took.as_secs_f64());
+    text += "| resident MiB | before the scan | peak |\n| --- | --- | --- |\n";
     for (index, member) in members.iter().enumerate() {
-        let [before, early, half, end] = [0, 1, 5, 10].map(|tenths| looks[(looks.len() - 1) * tenths / 10][index]);
+        let before = looks[0][index];
         let most = looks.iter().map(|look| look[index]).max().unwrap_or_default();
-        writeln!(text, "| {} | {before} | {early} | {half} | {end} | {most} |", member.server.name())?;
+        writeln!(text, "| {} | {before} | {most} |", member.server.name())?;
     }
     Ok(text)
 }
@@ -100,7 +106,7 @@ fn plan(gateway: SocketAddr, length: Length) -> Plan {
 }
 
 /// Streams the whole partition and returns the elapsed time. Fails unless exactly `written` keys arrive.
-fn stream(gateway: SocketAddr, written: u64) -> Result<Duration, Failure> {
+fn stream(gateway: SocketAddr, written: u64) -> Result<Duration, BoxError> {
     let (mut stream, begun) = (TcpStream::connect(gateway)?, Instant::now());
     stream.write_all(
         b"GET /v1/kv?prefix=text/ HTTP/1.1\r\nhost: bench\r\naccept: application/x-ndjson\r\nconnection: close\r\n\r\n",

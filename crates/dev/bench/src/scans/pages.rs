@@ -10,13 +10,13 @@ use bytes::{Bytes, BytesMut};
 use prost::Message as _;
 use serde::Deserialize;
 
-use super::{Failure, Values, fill};
 use crate::cluster::{Cluster, Programs, System};
+use crate::error::BoxError;
 use crate::options::ScansOptions;
-use crate::processors::Processors;
-use crate::report::spread;
 use crate::response::parse_head;
-use crate::{etcd, interrupt, process};
+use crate::table::{Table, spread};
+use crate::workload::Values;
+use crate::{batches, etcd, interrupt, process};
 
 /// Keys per page.
 const PAGE: u64 = 1_000;
@@ -40,59 +40,32 @@ enum Form {
 }
 
 /// The measured routes and their table cells. etcd comes first, as the base of the ratios.
-const WAYS: [(Way, &str, f64); 5] = [
-    (Way::Etcd, "etcd, leader | protobuf", 0.0),
-    (Way::Leader(Form::Protobuf), "scatter, leader | protobuf", 4.0),
-    (Way::Gateway(Form::Protobuf), "scatter, gateway | protobuf", 3.0),
-    (Way::Leader(Form::Json), "scatter, leader | JSON", 4.0),
-    (Way::Gateway(Form::Json), "scatter, gateway | JSON", 3.0),
+const WAYS: [(Way, &str); 5] = [
+    (Way::Etcd, "etcd, leader | protobuf"),
+    (Way::Leader(Form::Protobuf), "scatter, leader | protobuf"),
+    (Way::Gateway(Form::Protobuf), "scatter, gateway | protobuf"),
+    (Way::Leader(Form::Json), "scatter, leader | JSON"),
+    (Way::Gateway(Form::Json), "scatter, gateway | JSON"),
 ];
 
-/// Measures both systems with clients that share the servers' processors, then with clients that have their own. Returns tables.
-pub fn measure(options: &ScansOptions, programs: &Programs, folder: &Path) -> Result<String, Failure> {
-    let all = Processors::own()?;
-    let shared = Seating { servers: all.clone(), clients: all.clone() };
-    let mut text = "Clients and servers on the same processors:\n\n".to_owned();
-    text += &table(options, programs, &folder.join("shared"), &shared)?;
-    if let Some((servers, clients)) = all.halves() {
-        let apart = Seating { servers, clients };
-        text += "\nThe servers on one half of the processors, the clients on the other:\n\n";
-        text += &table(options, programs, &folder.join("apart"), &apart)?;
-    }
-    all.enter()?;
-    Ok(text)
-}
-
-/// Who runs where.
-struct Seating {
-    servers: Processors,
-    clients: Processors,
-}
-
-/// Starts both systems, which size their threads by the processors that they find, and measures them in turn.
-fn table(options: &ScansOptions, programs: &Programs, folder: &Path, seating: &Seating) -> Result<String, Failure> {
-    seating.servers.enter()?;
+/// Starts, fills and measures both systems. Returns a Markdown table.
+pub fn measure(options: &ScansOptions, programs: &Programs, folder: &Path) -> Result<String, BoxError> {
     let peer = Cluster::start(System::Etcd, programs, &folder.join("etcd"))?;
     let scatter = Cluster::start(System::Scatter, programs, &folder.join("scatter"))?;
-    seating.clients.enter()?;
     let mut table =
-        "| values | asked | answer | million keys/s | server CPU, µs per key | ratio to etcd (min – max) | bar | met |\n"
-            .to_owned();
-    table += "| --- | --- | --- | --- | --- | --- | --- | --- |\n";
+        Table::new(&["values", "server", "format", "million keys/s", "server CPU µs/key", "ratio to etcd"]).text();
     for values in [Values::Text, Values::Binary] {
         eprintln!("writing {KEYS} keys of {} to both", values.name());
-        fill(scatter.nodes[0].endpoint, values, KEYS, VALUE_BYTES)?;
-        etcd::fill(
-            peer.nodes[peer.leader()?].endpoint,
-            (0..KEYS).map(|number| (values.key(number), values.value(VALUE_BYTES))),
-        )?;
+        let pair = |number| (values.key(number), values.value(VALUE_BYTES));
+        batches::fill(scatter.nodes[0].endpoint, KEYS, pair)?;
+        etcd::fill(peer.nodes[peer.leader()?].endpoint, (0..KEYS).map(pair))?;
         table += &compare(options, (&peer, &scatter), values)?;
     }
     Ok(table)
 }
 
 /// Measures all routes in interleaved rounds. Returns one table row per route.
-fn compare(options: &ScansOptions, (peer, scatter): (&Cluster, &Cluster), values: Values) -> Result<String, Failure> {
+fn compare(options: &ScansOptions, (peer, scatter): (&Cluster, &Cluster), values: Values) -> Result<String, BoxError> {
     let ScansOptions { connections, rounds, duration, .. } = *options;
     let mut table = String::new();
     let mut found = [const { Vec::new() }; WAYS.len()];
@@ -109,18 +82,11 @@ fn compare(options: &ScansOptions, (peer, scatter): (&Cluster, &Cluster), values
         eprintln!("{}, {}: {rate:.0} keys/s", values.name(), WAYS[index].1);
         found[index].push((rate, used.as_secs_f64() * 1e6 / keys));
     }
-    for ((way, name, bar), runs) in WAYS.into_iter().zip(&found) {
+    for ((_, name), runs) in WAYS.into_iter().zip(&found) {
         let rate = spread(runs.iter().map(|run| run.0)).ok_or("no round")?.median;
         let cpu = spread(runs.iter().map(|run| run.1)).ok_or("no round")?.median;
         let ratio = spread(runs.iter().zip(&found[0]).map(|(run, etcd)| run.0 / etcd.0)).ok_or("no round")?;
-        let verdict = match way {
-            Way::Etcd => "| | ".to_owned(),
-            Way::Leader(_) | Way::Gateway(_) => {
-                let met = if ratio.median >= bar { "yes" } else { "**no**" };
-                format!("{:.2} ({:.2} – {:.2}) | ≥ {bar} | {met} ", ratio.median, ratio.min, ratio.max)
-            }
-        };
-        writeln!(table, "| {} | {name} | {:.2} | {cpu:.2} | {verdict}|", values.name(), rate / 1e6)?;
+        writeln!(table, "| {} | {name} | {:.2} | {cpu:.2} | {:.2} |", values.name(), rate / 1e6, ratio.median)?;
     }
     Ok(table)
 }
@@ -132,11 +98,11 @@ fn read_for(
     values: Values,
     connections: u16,
     duration: Duration,
-) -> Result<u64, Failure> {
+) -> Result<u64, BoxError> {
     let until = Instant::now() + duration;
-    let work = || -> Result<u64, Failure> {
+    let work = || -> Result<u64, BoxError> {
         // Reads one page and returns the length of each value.
-        type Pager = Box<dyn FnMut(&str, &str) -> Result<Vec<usize>, Failure>>;
+        type Pager = Box<dyn FnMut(&str, &str) -> Result<Vec<usize>, BoxError>>;
         let expected = [VALUE_BYTES; PAGE as usize];
         let mut page: Pager = match way {
             Way::Etcd => {
@@ -200,7 +166,7 @@ impl Form {
     }
 
     /// Decodes a page and returns the length of each value.
-    fn lengths(self, body: Bytes) -> Result<Vec<usize>, Failure> {
+    fn lengths(self, body: Bytes) -> Result<Vec<usize>, BoxError> {
         if self == Self::Protobuf {
             return Ok(Page::decode(body)?.keys.iter().map(|row| row.value.len()).collect());
         }
@@ -213,7 +179,7 @@ impl Form {
 }
 
 /// Requests one page and returns the response body. The next call reuses `buffer` if that body has been dropped.
-fn scan(stream: &mut TcpStream, buffer: &mut Bytes, form: Form, start: &str, end: &str) -> Result<Bytes, Failure> {
+fn scan(stream: &mut TcpStream, buffer: &mut Bytes, form: Form, start: &str, end: &str) -> Result<Bytes, BoxError> {
     let (query, accept) = (format!("start={start}&end={end}&limit={PAGE}"), form.media_type());
     stream.write_all(format!("GET /v1/kv?{query} HTTP/1.1\r\nhost: bench\r\naccept: {accept}\r\n\r\n").as_bytes())?;
     let (mut room, mut filled) = (BytesMut::from(std::mem::take(buffer)), 0);

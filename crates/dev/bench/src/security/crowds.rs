@@ -9,9 +9,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use super::files::{Files, LIMITED_RATE};
 use super::{gateway, median, plan};
 use crate::cluster::Cluster;
+use crate::error::BoxError;
 use crate::gap::{self, Loss};
 use crate::load::{self, Length};
-use crate::scans::Failure;
 use crate::socket::Proof;
 use crate::{interrupt, probe, process};
 
@@ -26,7 +26,7 @@ const PAUSE: Duration = Duration::from_millis(2500);
 
 /// Returns the gateway's CPU time per connection with one request in microseconds, and its memory for all idle
 /// connections in MiB.
-pub(super) fn connections(cluster: &Cluster, proof: &Proof) -> Result<(f64, f64), Failure> {
+pub(super) fn connections(cluster: &Cluster, proof: &Proof) -> Result<(f64, f64), BoxError> {
     let gateway = cluster.gateway.as_ref().ok_or("there is no gateway")?;
     let (to, pid) = (gateway.endpoint, gateway.server.pid());
     rlimit::increase_nofile_limit(u64::MAX)?;
@@ -49,7 +49,7 @@ pub(super) fn connections(cluster: &Cluster, proof: &Proof) -> Result<(f64, f64)
 }
 
 /// Measures the writes of a user with 4 connections, alone and beside another user with 256 connections.
-pub(super) fn greed(cluster: &Cluster, files: &Files, rounds: usize, duration: Duration) -> Result<String, Failure> {
+pub(super) fn greed(cluster: &Cluster, files: &Files, rounds: usize, duration: Duration) -> Result<String, BoxError> {
     let limited = format!("one limited to {LIMITED_RATE} a second");
     let others =
         [("nobody", None), ("one without a limit", Some(&files.greedy[0])), (&limited, Some(&files.greedy[1]))];
@@ -78,10 +78,9 @@ pub(super) fn greed(cluster: &Cluster, files: &Files, rounds: usize, duration: D
 }
 
 /// Measures the failover gap without and with a flood of TLS handshakes at the peer ports.
-pub(super) fn strangers(cluster: &mut Cluster, files: &Files) -> Result<String, Failure> {
-    let peer_port = |node: SocketAddr| -> Result<SocketAddr, Failure> {
-        let status: serde_json::Value =
-            serde_json::from_slice(&probe::get(node, "/v1/status", Duration::from_secs(5))?.1)?;
+pub(super) fn strangers(cluster: &mut Cluster, files: &Files) -> Result<String, BoxError> {
+    let peer_port = |node: SocketAddr| -> Result<SocketAddr, BoxError> {
+        let status = probe::status(node)?;
         Ok(status["node"]["peer"].as_str().ok_or("a node does not tell its address")?.parse()?)
     };
     let ports = cluster.endpoints().into_iter().map(peer_port).collect::<Result<Vec<_>, _>>()?;

@@ -12,7 +12,7 @@ use scatter_tls::issue::{self, Authority};
 use serde_json::json;
 
 use crate::cluster::{NAME, PROGRAM};
-use crate::scans::Failure;
+use crate::error::BoxError;
 
 /// Request limit of the rate-limited user, per second.
 pub(super) const LIMITED_RATE: u32 = 2000;
@@ -27,7 +27,7 @@ pub(super) struct Files {
 }
 
 impl Files {
-    pub(super) fn create(folder: &Path) -> Result<Self, Failure> {
+    pub(super) fn create(folder: &Path) -> Result<Self, BoxError> {
         Authority::create(folder, NAME)?.sign_programs(NAME, &issue::LOCAL_HOSTS.map(str::to_owned))?;
         let (key, keys) = (Ed25519KeyPair::generate()?, folder.join("keys.json"));
         let set =

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use super::{gateway, median, plan};
 use crate::cluster::{Cluster, Extras, Programs};
+use crate::error::BoxError;
 use crate::load::{self, Length, Plan};
 use crate::processors::Processors;
-use crate::scans::Failure;
 use crate::socket::Proof;
 use crate::{interrupt, process};
 
@@ -30,7 +30,6 @@ const COLUMNS: [(&str, u8, bool); 4] =
 /// A cluster setup and the credentials of its clients.
 pub(super) struct Case {
     pub(super) name: String,
-    pub(super) programs: Programs,
     pub(super) extras: Extras,
     pub(super) proof: Proof,
 }
@@ -40,14 +39,15 @@ type Costs = [[f64; 2]; COLUMNS.len()];
 
 /// Compares each of `cases` with `plain`, once per round.
 pub(super) fn measure(
+    programs: &Programs,
     plain: &Case,
     cases: &[Case],
     folder: &Path,
     rounds: usize,
     duration: Duration,
-) -> Result<String, Failure> {
+) -> Result<String, BoxError> {
     let turns = Mutex::new((0..rounds).flat_map(|round| (0..cases.len()).map(move |case| (round, case))));
-    let work = |processor: Processors| -> Result<Vec<(usize, Costs)>, Failure> {
+    let work = |processor: Processors| -> Result<Vec<(usize, Costs)>, BoxError> {
         processor.enter()?;
         let mut found = Vec::new();
         loop {
@@ -58,8 +58,7 @@ pub(super) fn measure(
             // Alternate which cluster starts first, to avoid ordering bias.
             let mut both = [plain, &cases[case]];
             both.rotate_left(round % 2);
-            let start =
-                |nth: usize| Cluster::start_with(&both[nth].extras, &both[nth].programs, &folder.join(nth.to_string()));
+            let start = |nth: usize| Cluster::start_with(&both[nth].extras, programs, &folder.join(nth.to_string()));
             let clusters = [start(0)?.0, start(1)?.0];
             drop(turns);
             let mut costs = compare([(&clusters[0], &both[0].proof), (&clusters[1], &both[1].proof)], duration)?;
@@ -102,7 +101,7 @@ fn difference(pairs: &[[f64; 2]]) -> String {
     format!("{more:+.1} ± {:.1} %", 200.0 * (variance / count).sqrt())
 }
 
-fn compare(both: [(&Cluster, &Proof); 2], duration: Duration) -> Result<Costs, Failure> {
+fn compare(both: [(&Cluster, &Proof); 2], duration: Duration) -> Result<Costs, BoxError> {
     at_once(both, |(cluster, proof)| {
         Ok(load::start(few_keys(plan(gateway(cluster), proof, CONNECTIONS, 100, Length::EachOnce)))?.finish()?)
     })?;
@@ -127,9 +126,9 @@ fn few_keys(mut plan: Plan) -> Plan {
 
 /// Returns CPU microseconds per request. Flushes and compactions are excluded, because they are bursty and equal in all
 /// cases.
-fn cost(plan: Plan, pids: &[u32]) -> Result<f64, Failure> {
+fn cost(plan: Plan, pids: &[u32]) -> Result<f64, BoxError> {
     let running = load::start(plan)?;
-    let used_at = |moment: Instant| -> Result<(Duration, u64), Failure> {
+    let used_at = |moment: Instant| -> Result<(Duration, u64), BoxError> {
         interrupt::sleep_until(moment)?;
         let (all, requests) = (process::cpu_time_of(pids)?, running.progress());
         let background = pids.iter().map(|pid| process::thread_time(*pid, |name| name.starts_with("rocksdb")));
@@ -147,8 +146,8 @@ fn cost(plan: Plan, pids: &[u32]) -> Result<f64, Failure> {
 /// Runs `work` on every item, each on its own thread.
 fn at_once<T: Send, R: Send>(
     all: impl IntoIterator<Item = T>,
-    work: impl Fn(T) -> Result<R, Failure> + Sync,
-) -> Result<Vec<R>, Failure> {
+    work: impl Fn(T) -> Result<R, BoxError> + Sync,
+) -> Result<Vec<R>, BoxError> {
     std::thread::scope(|scope| {
         let threads = Vec::from_iter(all.into_iter().map(|one| scope.spawn(|| work(one))));
         threads

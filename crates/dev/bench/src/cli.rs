@@ -1,0 +1,47 @@
+//! The subcommands of `scatter-bench`.
+
+use std::net::SocketAddr;
+
+use clap::{Parser, Subcommand};
+
+use crate::options::{
+    CompareOptions, FullOptions, GapOptions, GroupsOptions, LoadOptions, ScansOptions, SecurityOptions,
+};
+
+/// Benchmarks Scatter against etcd and a bare HTTP server.
+#[derive(Parser, Debug)]
+#[command(name = "scatter-bench", version)]
+pub struct Options {
+    /// The subcommand to run.
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+/// The subcommands.
+#[derive(Subcommand, Debug)]
+pub enum Command {
+    /// Run one load against servers that are already running.
+    Load(LoadOptions),
+    /// Start the systems and compare them in interleaved rounds.
+    Compare(CompareOptions),
+    /// Measure how long writes are unavailable after the leader fails.
+    Gap(GapOptions),
+    /// Measure the cost of groups, splits, merges and the replacement of a dead member.
+    Groups(GroupsOptions),
+    /// Compare scan pages with etcd, and measure the effect of one long scan on other requests.
+    Scans(ScansOptions),
+    /// Compare Scatter and etcd with data sets larger than their caches.
+    Full(FullOptions),
+    /// Measure the cost of TLS and authentication.
+    Security(SecurityOptions),
+    /// Add nodes under a CPU quota to a saturated cluster, and measure how its throughput grows. Needs root.
+    Scale(crate::scale::ScaleOptions),
+    /// Measure the latency of a small steady client beside noisy neighbours.
+    Neighbours(crate::neighbours::NeighbourOptions),
+    /// Serve an in-memory map over HTTP, as a baseline for the cost of HTTP alone.
+    Floor {
+        /// Address to listen on.
+        #[arg(long, default_value = "127.0.0.1:7200")]
+        listen: SocketAddr,
+    },
+}

@@ -1,0 +1,33 @@
+//! `scatter-bench groups`: measures the cost of groups, splits, merges and the replacement of a dead member.
+//!
+//! Each part starts its own three nodes and a gateway on this host.
+
+pub mod cost;
+pub mod moves;
+pub mod replace;
+pub mod report;
+mod setup;
+
+use std::path::Path;
+
+use crate::cluster::Programs;
+use crate::error::BoxError;
+use report::Findings;
+pub use setup::{Part, Settings};
+
+/// Runs the selected parts, each with its own clusters in `folder`.
+pub fn measure(settings: &Settings, programs: &Programs, folder: &Path) -> Result<Findings, BoxError> {
+    let mut findings = Findings::default();
+    for part in &settings.parts {
+        let folder = folder.join(format!("{part:?}").to_lowercase());
+        match part {
+            Part::Idle => findings.idle = Some(cost::idle(settings, programs, &folder)?),
+            Part::Many => findings.many = Some(cost::many(settings, programs, &folder)?),
+            Part::Moves => findings.moves = Some(moves::moves(settings, programs, &folder)?),
+            Part::Replace => findings.replace = Some(replace::replace(settings, programs, &folder)?),
+        }
+        // Free the disk space for the next part.
+        std::fs::remove_dir_all(folder)?;
+    }
+    Ok(findings)
+}
