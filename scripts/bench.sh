@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Measures Scatter against etcd and a bare HTTP server on this machine and writes docs/reference/benchmarks.md.
+# Measures Scatter against etcd and a bare HTTP server on this host, and updates docs/reference/benchmarks.md.
 #
 # Builds the release binaries, gets etcd through scripts/etcd.sh, and runs `scatter-bench compare`.
-# Arguments are handed on (`scripts/bench.sh --rounds 1 --connections 64,256`); a later one overrides these here.
-# `scripts/bench.sh scans` runs `scatter-bench scans` instead, and `security`, `neighbours`, `full` and `scale` likewise.
-#   ETCD   which etcd to measure (default: Debian 13's)
+# Arguments are passed on and override the defaults below: `scripts/bench.sh --rounds 1 --connections 64,256`.
+# A first argument of `scans`, `security`, `neighbours`, `full` or `scale` selects that subcommand instead.
+#   ETCD   path of the etcd binary (default: Debian 13's)
 set -euo pipefail
 top=$(cd "$(dirname "$0")/.." && pwd)
 cd "$top"
@@ -18,23 +18,25 @@ export ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
 echo "bench.sh: building the release binaries" >&2
 cargo build --release -p scatter-node -p scatter-gateway -p scatter-bench
 binaries=${CARGO_TARGET_DIR:-target}/release
-echo "bench.sh: measuring; leave the machine alone meanwhile" >&2
-# A container engine's packet filters take as much of the processor as a bare HTTP server does. In a network of its own there are none.
-alone=()
+echo "bench.sh: measuring; run nothing else on this host" >&2
+# A container engine's packet filters cost as much CPU as a bare HTTP server. A new network namespace has no filters.
+isolate=()
 if [ "$(id -u)" = 0 ] && command -v ip unshare >/dev/null; then
-    # shellcheck disable=SC2016  # for the shell inside
-    alone=(unshare --net sh -c 'ip link set lo up && exec "$@"' sh)
+    # shellcheck disable=SC2016  # the inner shell expands "$@"
+    isolate=(unshare --net sh -c 'ip link set lo up && exec "$@"' sh)
 fi
 if [ -z "${etcd:-}" ]; then
-    exec "${alone[@]}" "$binaries/scatter-bench" "$@" --made-by "scripts/bench.sh $*" --write docs/reference/benchmarks.md
+    exec "${isolate[@]}" "$binaries/scatter-bench" "$@" --made-by "scripts/bench.sh $*" \
+        --write docs/reference/benchmarks.md
 fi
 if [ "${1:-}" = scale ]; then
-    exec "${alone[@]}" "$binaries/scatter-bench" scale --etcd "$etcd" --made-by "scripts/bench.sh $*" \
+    exec "${isolate[@]}" "$binaries/scatter-bench" scale --etcd "$etcd" --made-by "scripts/bench.sh $*" \
         --json "$binaries/growth.json" --write docs/reference/benchmarks.md "${@:2}"
 fi
 if [ "${1:-}" = scans ] || [ "${1:-}" = full ]; then
-    exec "${alone[@]}" "$binaries/scatter-bench" "$@" --etcd "$etcd" --made-by "scripts/bench.sh $*" --write docs/reference/benchmarks.md
+    exec "${isolate[@]}" "$binaries/scatter-bench" "$@" --etcd "$etcd" --made-by "scripts/bench.sh $*" \
+        --write docs/reference/benchmarks.md
 fi
-exec "${alone[@]}" "$binaries/scatter-bench" compare --etcd "$etcd" --gap-trials 5 \
+exec "${isolate[@]}" "$binaries/scatter-bench" compare --etcd "$etcd" --gap-trials 5 \
     --made-by "scripts/bench.sh${*:+ $*}" --json "$binaries/benchmarks.json" \
     --write docs/reference/benchmarks.md "$@"

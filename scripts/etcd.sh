@@ -4,20 +4,20 @@
 # The first call downloads the package `etcd-server` from the Debian mirror that apt already uses and unpacks it into
 # the cache. apt runs with its own source list and state, so nothing is installed and root is not needed.
 #   ETCD            another etcd server to use instead
-#   SCATTER_CACHE   where to keep it (default: $XDG_CACHE_HOME/scatter or ~/.cache/scatter)
+#   SCATTER_CACHE   cache directory (default: $XDG_CACHE_HOME/scatter or ~/.cache/scatter)
 set -euo pipefail
 suite=trixie
 keyring=/usr/share/keyrings/debian-archive-keyring.gpg
 cache=${SCATTER_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/scatter}
 etcd="$cache/etcd-$suite-$(uname -m)/etcd"
 
-fail() { echo "etcd.sh: $*; set ETCD to the path of an etcd server to use that one" >&2; exit 1; }
+fail() { echo "etcd.sh: $*; set ETCD to the path of an etcd server instead" >&2; exit 1; }
 
 download() {
     command -v apt-get >/dev/null || fail "apt-get is missing"
     [ -r "$keyring" ] || fail "the package debian-archive-keyring is missing"
     local mirror apt
-    # shellcheck disable=SC2016  # fields of apt, not of the shell
+    # shellcheck disable=SC2016  # apt expands $(REPO_URI)
     mirror=$(apt-get indextargets --no-release-info --format '$(REPO_URI)' | awk '/\/debian(\.list)?\/?$/ && !found++')
     [ -n "$mirror" ] || fail "apt's sources name no Debian mirror"
     mkdir -p "$(dirname "$etcd")"

@@ -16,7 +16,7 @@ pub const BATCH: u64 = 125;
 /// Writes `pair(n)` for each `n` in `0..keys` to the cluster that `node` belongs to.
 pub fn fill(node: SocketAddr, keys: u64, pair: impl Fn(u64) -> (String, Bytes)) -> Result<(), BoxError> {
     let status = probe::status(node)?;
-    let seeds = vec![status["node"]["peer"].as_str().ok_or("a node does not tell its address")?.to_owned()];
+    let seeds = vec![status["node"]["peer"].as_str().ok_or("the node's status has no peer address")?.to_owned()];
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let (cluster_name, timeout) = (cluster::NAME.to_owned(), Duration::from_secs(60));
         let client = Client::connect(ClientConfig { cluster_name, seeds, timeout, ..ClientConfig::default() }).await?;

@@ -70,7 +70,7 @@ pub enum ClusterError {
     #[error("configuration: {0}")]
     Configuration(#[from] toml::ser::Error),
     /// A server exited unexpectedly.
-    #[error("{name} ended by itself; its last words:\n{words}")]
+    #[error("{name} exited unexpectedly; its log ends with:\n{words}")]
     Ended {
         /// Server name.
         name: String,
@@ -78,7 +78,7 @@ pub enum ClusterError {
         words: String,
     },
     /// A server did not become ready, or a system has no leader.
-    #[error("{name} is not ready after {} s: {why}; its last words:\n{words}", READY_LIMIT.as_secs())]
+    #[error("{name} is not ready after {} s: {why}; its log ends with:\n{words}", READY_LIMIT.as_secs())]
     NotReady {
         /// Server name.
         name: String,
@@ -135,7 +135,7 @@ impl Member {
 
     /// Kills the server if it is still running, then starts it with the same arguments.
     pub fn restart(&mut self) -> Result<(), ClusterError> {
-        self.server.kill().map_err(io_error("ending a server"))?;
+        self.server.kill().map_err(io_error("killing a server"))?;
         self.server = self.launch.start()?;
         Ok(())
     }
@@ -339,7 +339,7 @@ impl Cluster {
                     return Err(ClusterError::Ended { name, words });
                 }
                 if Instant::now() >= patience {
-                    return Err(member.not_ready("it does not say it is ready"));
+                    return Err(member.not_ready("the readiness check fails"));
                 }
                 interrupt::sleep(ASK_AGAIN)?;
             }
@@ -358,7 +358,7 @@ impl Cluster {
                 return Ok(index);
             }
             if Instant::now() >= patience {
-                return Err(self.nodes[0].not_ready("no node leads"));
+                return Err(self.nodes[0].not_ready("there is no leader"));
             }
             interrupt::sleep(ASK_AGAIN)?;
         }

@@ -129,7 +129,7 @@ impl Client {
     /// Creates a client that connects on first use. Must be called inside a Tokio runtime.
     fn new(endpoint: SocketAddr) -> Result<Self, LoadError> {
         let endpoint = Endpoint::from_shared(format!("http://{endpoint}"))
-            .map_err(|_| LoadError::Plan("an endpoint that is no address"))?;
+            .map_err(|_| LoadError::Plan("invalid endpoint address"))?;
         let channel = endpoint.connect_timeout(CONNECT_LIMIT).tcp_nodelay(true).connect_lazy();
         Ok(Self { grpc: Grpc::new(channel) })
     }
@@ -170,7 +170,7 @@ pub fn status(endpoint: SocketAddr, limit: Duration) -> Result<StatusResponse, L
         let asked = client.call("/etcdserverpb.Maintenance/Status", StatusRequest {});
         match tokio::time::timeout(limit, asked).await {
             Ok(Ok(status)) => Ok(status),
-            Ok(Err(_)) | Err(_) => Err(LoadError::Plan("etcd does not tell its status")),
+            Ok(Err(_)) | Err(_) => Err(LoadError::Plan("etcd's status request failed")),
         }
     })
 }
@@ -188,7 +188,9 @@ pub fn fill(endpoint: SocketAddr, pairs: impl Iterator<Item = (String, Bytes)>) 
                 let request = TxnRequest { success: success.clone() };
                 match client.clone().call("/etcdserverpb.KV/Txn", request).await {
                     Ok(TxnResponse {}) => return Ok(()),
-                    Err(why) if attempts == FILL_ATTEMPTS => return Err(format!("etcd takes no keys: {why}").into()),
+                    Err(why) if attempts == FILL_ATTEMPTS => {
+                        return Err(format!("writing to etcd failed: {why}").into());
+                    }
                     Err(_) => tokio::time::sleep(CONNECT_LIMIT).await,
                 }
                 attempts += 1;

@@ -48,7 +48,9 @@ fn run_load(options: &LoadOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
     let plan = options.plan()?;
     if options.fill_first {
-        let Target::Http(nodes) = &plan.target else { return Err("--fill-first is for Scatter's nodes".into()) };
+        let Target::Http(nodes) = &plan.target else {
+            return Err("--fill-first needs the http:// URL of a Scatter node".into());
+        };
         let pair = |number| (key_text(number), Values::Binary.value(options.value_bytes));
         batches::fill(nodes[0], options.keys, pair)?;
     }
@@ -106,7 +108,8 @@ fn print_load(summary: &Summary, server: Option<f64>, generator: f64, json: bool
         let Some(latency) = latency else { continue };
         writeln!(
             out,
-            "{name}: {:.0} ops/s, p50 {:.0} µs, p90 {:.0} µs, p99 {:.0} µs, p99.9 {:.0} µs, max {:.0} µs ({} operations)",
+            "{name}: {:.0} ops/s, p50 {:.0} µs, p90 {:.0} µs, p99 {:.0} µs, p99.9 {:.0} µs, max {:.0} µs \
+             ({} operations)",
             latency.operations_per_second,
             latency.p50_us,
             latency.p90_us,
@@ -126,14 +129,14 @@ fn print_load(summary: &Summary, server: Option<f64>, generator: f64, json: bool
 
 fn programs(etcd: &Path, scatter: Option<&Path>) -> Result<Programs, BoxError> {
     let bench = std::env::current_exe()?;
-    let beside = bench.parent().ok_or("this program lies in no folder")?.to_owned();
+    let beside = bench.parent().ok_or("the executable has no parent directory")?.to_owned();
     Ok(Programs { etcd: etcd.to_owned(), scatter: scatter.map_or(beside, Path::to_owned), bench })
 }
 
 /// Creates a temporary directory for data and logs. It defaults to the binaries' file system, because `/tmp` may be in
 /// memory.
 fn work_folder(programs: &Programs, wanted: Option<&Path>) -> Result<tempfile::TempDir, BoxError> {
-    let beside = programs.bench.parent().ok_or("this program lies in no folder")?;
+    let beside = programs.bench.parent().ok_or("the executable has no parent directory")?;
     let parent = wanted.unwrap_or(beside);
     Ok(tempfile::Builder::new().prefix("bench-data-").tempdir_in(parent)?)
 }
@@ -208,7 +211,7 @@ fn run_neighbours(options: &neighbours::NeighbourOptions) -> Result<(), BoxError
     interrupt::listen()?;
     let programs = programs("etcd".as_ref(), options.binaries.as_deref())?;
     let folder = work_folder(&programs, None)?;
-    let load = format!("{:?} alone, and as long beside the neighbour.", options.duration);
+    let load = format!("{:?} without the neighbour, then equally long with it.", options.duration);
     let facts = machine::Facts::gather(options.tables.maker(), load, None, folder.path())?;
     let table = neighbours::measure(options, &programs, folder.path())?;
     options.tables.publish(neighbours::PART, &(facts.markdown() + &table))
@@ -247,7 +250,7 @@ fn run_full(options: &FullOptions) -> Result<(), BoxError> {
     let command = options.tables.maker();
     let FullOptions { keys, value_bytes, rounds, duration, .. } = options;
     let load = format!(
-        "closed loop, 64 connections to the leader, {keys} keys of {value_bytes} bytes, {rounds} rounds of {duration:?}."
+        "closed loop, 64 connections, {keys} keys, {value_bytes}-byte values, {rounds} rounds of {duration:?}."
     );
     let mut text = machine::Facts::gather(command, load, Some(&options.etcd), folder.path())?.markdown();
     text += &full::measure(options, &programs, folder.path())?;

@@ -324,8 +324,8 @@ mod tests {
             let moment = |&millis: &u64| Moment { done: at(millis), asked: at(millis) };
             longest_gap(&moments.iter().map(moment).collect::<Vec<_>>(), at(event), at(end)).as_millis()
         };
-        assert_eq!(gap(&[10, 20, 900, 910, 1_000], 500, 1_010), 880, "it began before the event");
-        assert_eq!(gap(&[0, 700, 710, 720], 705, 730), 10, "an earlier pause is not its doing");
+        assert_eq!(gap(&[10, 20, 900, 910, 1_000], 500, 1_010), 880, "the gap starts before the event");
+        assert_eq!(gap(&[0, 700, 710, 720], 705, 730), 10, "a gap that ends before the event is ignored");
         assert_eq!(gap(&[10, 20], 500, 2_000), 1_980, "never resumed");
         assert_eq!(gap(&[], 500, 2_000), 1_500);
         assert_eq!(gap(&[600, 800], 500, 810), 200);

@@ -47,11 +47,10 @@ pub struct NeighbourOptions {
 /// Measures the chosen neighbours, and returns the table.
 pub fn measure(options: &NeighbourOptions, programs: &Programs, folder: &Path) -> Result<String, BoxError> {
     rlimit::increase_nofile_limit(u64::MAX)?;
-    let mut table =
-        "\n| neighbour | p99 alone, ms | p99 beside it, ms | ratio | failed | elections | longest turn, ms \
-        | gateway's peak, MiB | neighbour's requests: served / failed |\n\
-        | --- | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: |\n"
-            .to_owned();
+    let mut table = "\n| neighbour | p99 alone, ms | p99 with neighbour, ms | failed | elections \
+        | longest event loop iteration, ms | gateway peak, MiB | neighbour served/failed |\n\
+        | --- | ---: | ---: | ---: | ---: | ---: | ---: | ---: |\n"
+        .to_owned();
     for &neighbour in if options.neighbours.is_empty() { Neighbour::value_variants() } else { &options.neighbours } {
         eprintln!("{}", neighbour.title());
         let folder = tempfile::tempdir_in(folder)?;
@@ -68,7 +67,8 @@ fn row(cluster: &Cluster, neighbour: Neighbour, duration: Duration) -> Result<St
     // This unmeasured run gives flushes and compactions of the prepared values time to finish.
     own.block_on(steady(gateway.endpoint, duration / 2))?;
     let (alone, failed_alone) = own.block_on(steady(gateway.endpoint, duration))?;
-    let ballots = || highest(cluster, "scatter_ballots_total")?.ok_or(BoxError::from("no node counts ballots"));
+    let ballots =
+        || highest(cluster, "scatter_ballots_total")?.ok_or(BoxError::from("no node exports scatter_ballots_total"));
     let (ballots_before, counts) = (ballots()?, Arc::default());
     let running = neighbour.start(gateway.endpoint, &counts)?;
     let (beside, failed) = own.block_on(steady(gateway.endpoint, duration))?;
@@ -76,9 +76,8 @@ fn row(cluster: &Cluster, neighbour: Neighbour, duration: Duration) -> Result<St
     drop(running);
     let turn = highest(cluster, "scatter_consensus_longest_turn_seconds")?;
     Ok(format!(
-        "| {} | {alone:.1} | {beside:.1} | {:.1} | {} | {} | {} | {} | {served} / {refused} |\n",
+        "| {} | {alone:.1} | {beside:.1} | {} | {} | {} | {} | {served}/{refused} |\n",
         neighbour.title(),
-        beside / alone,
         failed_alone + failed,
         ballots()? - ballots_before,
         turn.map_or("–".to_owned(), |seconds| format!("{:.0}", seconds * 1e3)),

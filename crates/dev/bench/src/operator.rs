@@ -22,7 +22,7 @@ const AROUND: u128 = 1 << 64;
 #[derive(Debug, thiserror::Error)]
 pub enum OrderError {
     /// The admin server is unreachable.
-    #[error("the admin program: {0}")]
+    #[error("admin request failed: {0}")]
     Io(#[from] std::io::Error),
     /// The admin server returned an error.
     #[error("{what}: status {status}: {text}")]
@@ -35,7 +35,7 @@ pub enum OrderError {
         text: String,
     },
     /// The ring did not become stable in time.
-    #[error("the ring has not come to rest with {wanted} groups in time: {found}")]
+    #[error("the ring did not become stable with {wanted} groups in time: {found}")]
     Unsettled {
         /// Expected number of groups.
         wanted: usize,
@@ -87,7 +87,7 @@ impl Operator {
             }
             if Instant::now() >= patience {
                 let problems: String = problems.chars().take(400).collect();
-                let found = format!("{} groups, at rest: {at_rest}, problems: {problems}", groups.len());
+                let found = format!("{} groups, stable: {at_rest}, problems: {problems}", groups.len());
                 return Err(OrderError::Unsettled { wanted: count, found });
             }
             interrupt::sleep(LOOK_AGAIN)?;
@@ -145,7 +145,7 @@ impl Operator {
                     self.insist(group, "split", &json!({ "at": position(*at) }))?;
                 }
                 if told.elapsed() > Duration::from_secs(10) {
-                    eprintln!("splitting: {} groups and more of {}", groups.len(), starts.len());
+                    eprintln!("splitting: at least {} of {} groups", groups.len(), starts.len());
                     told = Instant::now();
                 }
             }

@@ -296,7 +296,7 @@ pub struct GapOptions {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OptionError {
     /// A URL is malformed, or its scheme differs from that of the other URLs.
-    #[error("--url {0}: write http://host:port or etcd://host:port, all of one kind")]
+    #[error("--url {0}: expected http://host:port or etcd://host:port, with one scheme for all URLs")]
     Url(String),
     /// The named option must not be zero.
     #[error("--{0} must be at least 1")]
@@ -385,7 +385,7 @@ fn each_once<T: Copy + PartialEq>(named: &[T]) -> Vec<T> {
 /// Describes the load of a comparison in one sentence.
 pub fn describe(settings: &Settings) -> String {
     format!(
-        "closed loop, {}-byte values, {} keys chosen evenly, {} rounds of {} s each after {} s of warm-up.",
+        "closed loop, {}-byte values, {} uniformly chosen keys, {} rounds of {} s each after {} s of warm-up.",
         settings.value_bytes,
         settings.keys,
         settings.rounds,
@@ -423,7 +423,7 @@ fn target(urls: &[String], channels: usize) -> Result<Target, OptionError> {
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     let split = text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len());
     let (digits, unit) = text.split_at(split);
-    let wrong = || format!("{text:?} is no duration: write a whole number and ms, s or m");
+    let wrong = || format!("{text:?} is not a duration: expected an integer followed by ms, s or m");
     let count: u64 = digits.parse().map_err(|_| wrong())?;
     let milliseconds = match unit {
         "ms" => 1,

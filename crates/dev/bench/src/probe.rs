@@ -52,7 +52,7 @@ fn ask(endpoint: SocketAddr, method: &str, path: &str, body: &str, limit: Durati
 pub(crate) fn status(endpoint: SocketAddr) -> Result<serde_json::Value, BoxError> {
     let (status, body) = get(endpoint, "/v1/status", ASK_LIMIT)?;
     let document = serde_json::from_slice(&body).ok().filter(|_| status == 200);
-    document.ok_or_else(|| BoxError::from(format!("{endpoint} does not say how it is: status {status}")))
+    document.ok_or_else(|| BoxError::from(format!("{endpoint} returned no valid status document: HTTP {status}")))
 }
 
 /// Fetches the value of one series from `/metrics`. `name` includes any labels.

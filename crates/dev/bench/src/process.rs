@@ -123,7 +123,7 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         if let Err(error) = self.end() {
-            eprintln!("{} (pid {}) could not be ended: {error}", self.name, self.pid());
+            eprintln!("{} (pid {}) could not be terminated: {error}", self.name, self.pid());
         }
     }
 }
@@ -253,7 +253,7 @@ mod tests {
         let pid = server.pid();
         server.signal(Signal::Stop).unwrap();
         drop(server);
-        assert!(cpu_time(pid).is_err(), "pid {pid} is still there");
+        assert!(cpu_time(pid).is_err(), "pid {pid} is still running");
     }
 
     #[test]

@@ -46,8 +46,8 @@ mod tests {
 
     #[test]
     fn a_new_thread_has_the_processors_of_the_one_that_starts_it() {
-        let one = Processors(Processors::own().expect("told").0[..1].to_vec());
-        one.enter().expect("allowed");
-        assert_eq!(std::thread::spawn(Processors::own).join().expect("no panic").expect("told"), one);
+        let one = Processors(Processors::own().expect("affinity is readable").0[..1].to_vec());
+        one.enter().expect("affinity can be set");
+        assert_eq!(std::thread::spawn(Processors::own).join().expect("no panic").expect("affinity is readable"), one);
     }
 }

@@ -47,16 +47,16 @@ pub fn measure(programs: &Programs, folder: &Path, rounds: usize, duration: Dura
         proof,
     };
     let cases = [
-        case("modes off, a second cluster", &[], Proof::default()),
-        case("a token", &[CALLERS], with(&files.token)),
-        case("a JWT", &[CALLERS], with(&files.jwt)),
-        case("modes off, the same JWT sent", &[], with(&files.jwt)),
-        case("TLS between programs", &[PEER_TLS], Proof::default()),
-        case("TLS for HTTP", &[HTTP_TLS], Proof { tls: Some(files.tls.clone()), token: None }),
+        case("no security, second cluster", &[], Proof::default()),
+        case("token", &[CALLERS], with(&files.token)),
+        case("JWT", &[CALLERS], with(&files.jwt)),
+        case("no security, JWT sent anyway", &[], with(&files.jwt)),
+        case("peer TLS", &[PEER_TLS], Proof::default()),
+        case("HTTPS", &[HTTP_TLS], Proof { tls: Some(files.tls.clone()), token: None }),
     ];
     let mut text =
-        requests::measure(programs, &case("modes off", &[], Proof::default()), &cases, folder, rounds, duration)?;
-    let callers = start("callers", &[CALLERS])?;
+        requests::measure(programs, &case("no security", &[], Proof::default()), &cases, folder, rounds, duration)?;
+    let callers = start("auth", &[CALLERS])?;
     load::start(plan(gateway(&callers), &with(&files.token), 64, 100, Length::EachOnce))?.finish()?;
     text += &crowds::greed(&callers, &files, rounds, duration)?;
     drop(callers);
@@ -64,9 +64,10 @@ pub fn measure(programs: &Programs, folder: &Path, rounds: usize, duration: Dura
     for (name, tls) in [("plain", None), ("TLS", Some(files.tls.clone()))] {
         connections.push((name, crowds::connections(&start(name, &[HTTP_TLS])?, &Proof { tls, token: None })?));
     }
-    text += "\n| a connection to a gateway | CPU with one request, µs | memory of 10,000 idle ones, MiB |\n| --- | ---: | ---: |\n";
+    text += "\n| gateway connection | CPU to connect and serve a request, µs | 10,000 idle connections, MiB |\n\
+             | --- | ---: | ---: |\n";
     text.extend(connections.iter().map(|(name, (cpu, memory))| format!("| {name} | {cpu:.0} | {memory:.0} |\n")));
-    Ok(text + &crowds::strangers(&mut start("strangers", &[PEER_TLS])?, &files)?)
+    Ok(text + &crowds::strangers(&mut start("handshakes", &[PEER_TLS])?, &files)?)
 }
 
 fn plan(endpoints: Vec<SocketAddr>, proof: &Proof, connections: usize, put_percent: u8, length: Length) -> Plan {

@@ -176,7 +176,7 @@ impl<'a> Client<'a> {
             404 => Some(Response::Absent),
             status => {
                 if status < 500 {
-                    self.shared.note_odd(format!("a read of {} met {status}: {}", self.path(key), reply.text()));
+                    self.shared.note_odd(format!("a read of {} returned {status}: {}", self.path(key), reply.text()));
                 }
                 None
             }
@@ -193,7 +193,10 @@ impl<'a> Client<'a> {
         match (value_of(&reply.body, self.shared.value_bytes), reply.version()) {
             (Some(value), Some(version)) => Some(Response::Value { version, value }),
             _ => {
-                self.shared.note_odd(format!("a read of {} found what nobody wrote: {reply:?}", self.path(key)));
+                self.shared.note_odd(format!(
+                    "a read of {} returned a value that was never written: {reply:?}",
+                    self.path(key)
+                ));
                 None
             }
         }
@@ -239,7 +242,7 @@ impl<'a> Client<'a> {
             _ => {
                 if reply.status < 500 {
                     self.shared.note_odd(format!(
-                        "a write of {} met {}: {}",
+                        "a write of {} returned {}: {}",
                         self.path(key),
                         reply.status,
                         reply.text()

@@ -124,12 +124,12 @@ impl<'a> Fleet<'a> {
 
     /// Returns the gateway's HTTP address.
     pub(crate) fn gateway(&self) -> SocketAddr {
-        self.cluster.gateway.as_ref().expect("it was started").http
+        self.cluster.gateway.as_ref().expect("started by Fleet::start").http
     }
 
     /// Returns a client of the admin server.
     pub(crate) fn operator(&self) -> Operator {
-        Operator { admin: self.cluster.admin.as_ref().expect("it was started").http }
+        Operator { admin: self.cluster.admin.as_ref().expect("started by Fleet::start").http }
     }
 
     /// Fetches the ring from the admin server. Returns `None` on failure.
@@ -145,7 +145,7 @@ impl<'a> Fleet<'a> {
         self.counts.looks += 1;
         self.counts.broken_looks += u64::from(!broken.is_empty());
         if !broken.is_empty() {
-            self.events.tell(&format!("groups without a living majority: {}", broken.join(", ")));
+            self.events.tell(&format!("groups without a live majority: {}", broken.join(", ")));
         }
         Some(ring)
     }
@@ -238,7 +238,7 @@ impl<'a> Fleet<'a> {
                 member_reads::assign_zone(node, self.counts.arrivals, self.options);
             }
             node.start();
-            self.events.tell(&format!("{} comes", node.name));
+            self.events.tell(&format!("{} starts", node.name));
             let ends = now + lifetime::draw(self.options.median_lifetime, &mut self.random);
             self.lives.push(Life { id: None, ready: false, began: now, ends: Some(ends), spared: None });
             self.counts.arrivals += 1;
@@ -259,7 +259,7 @@ impl<'a> Fleet<'a> {
             if life.spared.is_none() {
                 life.spared = Some(now);
                 self.counts.postponed += 1;
-                self.events.tell(&format!("{} is spared for the time being", self.cluster.nodes[index].name));
+                self.events.tell(&format!("killing {} is postponed", self.cluster.nodes[index].name));
             }
             return;
         }
@@ -273,7 +273,8 @@ impl<'a> Fleet<'a> {
             _ => 0,
         };
         self.counts.leaders += u64::from(led > 0);
-        self.events.tell(&format!("{}, leader of {led}, is killed after {lived:.1} s", self.cluster.nodes[index].name));
+        self.events
+            .tell(&format!("{}, leader of {led} groups, is killed after {lived:.1} s", self.cluster.nodes[index].name));
         timeline.mark(Mark::Kill);
         self.bury(index);
     }
@@ -308,7 +309,7 @@ fn last_words(member: &mut Member) -> Option<String> {
     let status = member.process().ended()?;
     let said = member.said();
     let last = String::from_utf8_lossy(&said.as_bytes()[said.len().saturating_sub(LAST_BYTES)..]).into_owned();
-    Some(format!("{} ended by itself: {status}; its last words:\n{last}", member.name))
+    Some(format!("{} exited unexpectedly: {status}; its log ends with:\n{last}", member.name))
 }
 
 /// Returns the node settings other than addresses.

@@ -59,13 +59,13 @@ fn follow(options: &JudgeOptions, timeline: &Timeline, lines: impl BufRead) -> O
     let mut before = Ends::default();
     for line in lines.lines() {
         let Ok(wanted) = line.as_deref().unwrap_or_default().trim().parse::<u64>() else {
-            return Some(format!("a line of the input is a number, not {line:?}"));
+            return Some(format!("each input line must be a number, got {line:?}"));
         };
         let (began, start) = (Instant::now(), timeline.ends());
         let mut now = start;
         while now.reads < start.reads + wanted || now.writes < start.writes + wanted {
             if began.elapsed() > options.patience {
-                return Some(format!("no {wanted} reads and writes were answered within {:?}", options.patience));
+                return Some(format!("fewer than {wanted} reads or writes succeeded within {:?}", options.patience));
             }
             std::thread::sleep(LOOK);
             now = timeline.ends();
@@ -77,7 +77,7 @@ fn follow(options: &JudgeOptions, timeline: &Timeline, lines: impl BufRead) -> O
         });
         let mut out = io::stdout().lock();
         if writeln!(out, "{told}").and_then(|()| out.flush()).is_err() {
-            return Some("nobody listens any more".to_owned());
+            return Some("standard output is closed".to_owned());
         }
         before = now;
     }
@@ -91,13 +91,13 @@ fn report(shared: &Shared, stalled: Option<String>, unread: u64) -> bool {
     let mut wrong: Vec<String> = judged.violations.iter().chain(odd.iter()).cloned().collect();
     wrong.extend(stalled);
     if unread > 0 {
-        wrong.push(format!("{unread} keys cannot be read any more"));
+        wrong.push(format!("{unread} keys are unreadable"));
     }
     if figures.answered() == 0 {
-        wrong.push("nothing was answered, so nothing was shown".to_owned());
+        wrong.push("no request succeeded, so the run is inconclusive".to_owned());
     }
     let mut text = format!(
-        "{} of {} requests answered; {} histories of {} operations judged, {} violations\n",
+        "{} of {} requests answered; {} histories of {} operations checked, {} violations\n",
         figures.answered(),
         figures.asked(),
         judged.keys,

@@ -39,9 +39,9 @@ mod tests {
         drawn.sort_by(f64::total_cmp);
         let at = |part: f64| drawn[(part * 20_000.0) as usize];
         assert!((at(0.5) - 1.0).abs() < 0.05, "{}", at(0.5));
-        assert!((0.03..0.06).contains(&at(0.1)), "many die young: {}", at(0.1));
+        assert!((0.03..0.06).contains(&at(0.1)), "10th percentile: {}", at(0.1));
         // For an exponential distribution, the 90th percentile would be only 3.3 times the median.
-        assert!((6.5..8.5).contains(&at(0.9)), "the old live on: {}", at(0.9));
+        assert!((6.5..8.5).contains(&at(0.9)), "90th percentile: {}", at(0.9));
     }
 
     #[test]

@@ -62,7 +62,7 @@ const SHOWN: u64 = 10;
 enum Error {
     #[error("{0}")]
     Options(&'static str),
-    #[error("{} is not there; `make churn` builds it, or --programs says where it is", .0.display())]
+    #[error("{} does not exist; build it with `make churn`, or set --programs", .0.display())]
     Program(PathBuf),
     #[error("{}: {error}", path.display())]
     Io { path: PathBuf, error: io::Error },
@@ -129,7 +129,7 @@ fn run(options: &Options) -> Result<bool, Error> {
     for detail in findings.details() {
         text.push_str(&format!("\n{detail}\n"));
     }
-    text.push_str(&format!("\nreport, figure and events: {}\n", options.out.display()));
+    text.push_str(&format!("\nreport, plot and event log: {}\n", options.out.display()));
     for failure in &failures {
         text.push_str(&format!("FAILED: {failure}\n"));
     }
@@ -186,14 +186,14 @@ fn churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, random: &mut
             let (orders, timeline, random) = (&orders, &shared.timeline, random.fork());
             scope.spawn(move || orders.disturb(random, timeline));
         }
-        events.show("clients ask, nodes come and go");
+        events.show("starting the clients and the churn");
         let seconds = come_and_go(options, events, fleet, &shared);
         shared.stop.store(true, Ordering::Relaxed);
         orders.stop();
         events.show("the churn is over");
         (seconds, come_to_rest(options, events, fleet, &shared.timeline))
     });
-    events.show("every key is read once more");
+    events.show("reading every key once more");
     let unread = client::read_everything(&shared, options.patience, || fleet.notice_ends());
     fleet.notice_ends();
     let mut tally = orders.tally();
@@ -247,7 +247,7 @@ fn come_and_go(options: &Options, events: &Events, fleet: &mut Fleet<'_>, shared
 fn progress(fleet: &Fleet<'_>, shared: &Shared) -> String {
     let judged = shared.books.judged();
     format!(
-        "{:.0} s: {} nodes, {} killed, {:.1} % answered lately, {} histories judged, {} violations",
+        "{:.0} s: {} nodes, {} killed, {:.1} % recently answered, {} histories checked, {} violations",
         shared.timeline.seconds(),
         fleet.len(),
         fleet.counts.kills,
@@ -265,17 +265,17 @@ fn come_to_rest(options: &Options, events: &Events, fleet: &mut Fleet<'_>, timel
         fleet.tick(timeline);
         let unrest = match fleet.look() {
             _ if !fleet.is_complete() => Some("a node is not ready".to_owned()),
-            None => Some("the admin program does not show it".to_owned()),
+            None => Some("the admin server does not return the ring".to_owned()),
             Some(ring) => ring.unrest(&events.alive(), options.group_size),
         };
         let seconds = began.elapsed().as_secs_f64();
         match unrest {
             None => {
-                events.show(&format!("the ring is at rest after {seconds:.1} s"));
+                events.show(&format!("the ring is stable after {seconds:.1} s"));
                 return Ok(seconds);
             }
             Some(unrest) if began.elapsed() > options.patience => {
-                events.show(&format!("the ring does not come to rest: {unrest}"));
+                events.show(&format!("the ring did not become stable: {unrest}"));
                 return Err(unrest);
             }
             Some(_) => std::thread::sleep(SAMPLE),

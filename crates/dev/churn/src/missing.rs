@@ -75,7 +75,7 @@ mod tests {
         missing.look(&ring(&[("1", &["a", "b"]), ("2", &["a"])]));
         assert_eq!((missing.replaced.len(), missing.open().count()), (0, 2));
         missing.look(&Ring { problems: vec!["gap".into()], ..ring(&[("1", &["a", "b"])]) });
-        assert_eq!(missing.open().count(), 2, "what is not shown is not gone");
+        assert_eq!(missing.open().count(), 2, "an incomplete view changes nothing");
         missing.look(&ring(&[("1", &["c", "b"]), ("2", &["a"])]));
         assert_eq!((missing.replaced.len(), missing.open().count()), (1, 1));
         missing.look(&ring(&[("1", &["c", "b"])]));

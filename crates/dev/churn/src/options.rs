@@ -145,11 +145,17 @@ impl Options {
     /// Returns the reason why the options are invalid, if any.
     pub(crate) fn problem(&self) -> Option<&'static str> {
         let cases = [
-            (self.nodes < self.group_size || self.group_size == 0, "a group needs that many nodes"),
-            (self.groups == 0 || self.groups > 256, "there are 1 to 256 groups at the beginning"),
-            (self.clients == 0 || self.keys == 0 || self.turns_per_key == 0, "clients, keys and turns are at least 1"),
-            (self.pace > LONGEST_PACE, "a client pauses for a second at most"),
-            (self.median_lifetime.is_zero() || self.duration.is_zero(), "nobody lives for no time"),
+            (self.nodes < self.group_size || self.group_size == 0, "--group-size must be from 1 to --nodes"),
+            (self.groups == 0 || self.groups > 256, "--groups must be from 1 to 256"),
+            (
+                self.clients == 0 || self.keys == 0 || self.turns_per_key == 0,
+                "--clients, --keys and --turns-per-key must be at least 1",
+            ),
+            (self.pace > LONGEST_PACE, "--pace must be at most 1s"),
+            (
+                self.median_lifetime.is_zero() || self.duration.is_zero(),
+                "--median-lifetime and --duration must be positive",
+            ),
         ];
         cases.into_iter().find_map(|(wrong, why)| wrong.then_some(why))
     }
@@ -163,14 +169,14 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
         "" | "s" => 1.0,
         "m" => 60.0,
         "h" => 3600.0,
-        other => return Err(format!("`{other}` is none of ms, s, m, h")),
+        other => return Err(format!("unknown unit `{other}`; expected ms, s, m or h")),
     };
-    let number: f64 = digits.parse().map_err(|_| format!("`{digits}` is no number"))?;
+    let number: f64 = digits.parse().map_err(|_| format!("`{digits}` is not a number"))?;
     Duration::try_from_secs_f64(number * unit).map_err(|error| error.to_string())
 }
 
 fn parse_setting(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text.split_once('=').ok_or("a setting is `key=value`")?;
+    let (key, value) = text.split_once('=').ok_or("expected `key=value`")?;
     Ok((key.to_owned(), value.to_owned()))
 }
 

@@ -115,7 +115,7 @@ impl<'a> Orders<'a> {
             let at = AROUND * part as u128 / wanted as u128;
             let mut is_done = false;
             while !is_done && !interrupt::requested() {
-                assert!(began.elapsed() < PREPARING, "the ring was not split into {wanted} in time");
+                assert!(began.elapsed() < PREPARING, "the ring was not split into {wanted} groups in time");
                 is_done = self.ring().filter(Ring::is_whole).is_some_and(|ring| {
                     let Some(group) = ring.groups.iter().rev().find(|group| group.span().0 <= at) else { return false };
                     let body = json!({ "at": position(at) }).to_string();

@@ -57,13 +57,13 @@ fn availability(figure: &mut Figure, figures: &Figures) {
     curve(figure, &panel, figures, Bucket::percent, f64::min, COLOURS[0]);
     // Place the legend low in the panel, away from a healthy curve.
     panel.legend(figure, 4, KILL, "a node is killed");
-    panel.legend(figure, 5, ORDER, "an order to a group is carried out");
+    panel.legend(figure, 5, ORDER, "an admin operation succeeds");
 }
 
 fn latencies(figure: &mut Figure, figures: &Figures) {
     // Add one decade as space for the legend.
     let most = most(figures, LATENCIES[0].of).ceil().max(1.0) + 1.0;
-    let panel = panel(figures, 1, "Latency of answers (ms)", (SHORTEST, most));
+    let panel = panel(figures, 1, "Latency of successful operations (ms)", (SHORTEST, most));
     let mut power = panel.y.0;
     while power <= panel.y.1 {
         panel.tick_up(figure, power, &format!("{}", 10_f64.powf(power)));
@@ -76,7 +76,7 @@ fn latencies(figure: &mut Figure, figures: &Figures) {
 fn rate(figure: &mut Figure, figures: &Figures) {
     let length = figures.bucket.as_secs_f64();
     let of = |bucket: &Bucket| Some(bucket.answered as f64 / length);
-    let panel = panel(figures, 2, "Operations answered a second", (0.0, round_up(most(figures, of))));
+    let panel = panel(figures, 2, "Operations answered per second", (0.0, round_up(most(figures, of))));
     ticks(figure, &panel, panel.y);
     frame(figure, &panel, figures);
     curve(figure, &panel, figures, of, f64::min, COLOURS[0]);
@@ -85,7 +85,7 @@ fn rate(figure: &mut Figure, figures: &Figures) {
 fn counts(figure: &mut Figure, figures: &Figures) {
     let most = COUNTS.iter().map(|curve| most(figures, curve.of)).fold(0.0, f64::max);
     // Add 50 % as space for the legend.
-    let panel = panel(figures, 3, "Nodes alive, and groups", (0.0, round_up(most * 1.5)));
+    let panel = panel(figures, 3, "Live nodes and groups", (0.0, round_up(most * 1.5)));
     ticks(figure, &panel, panel.y);
     frame(figure, &panel, figures);
     curves(figure, &panel, figures, &COUNTS, f64::min);
@@ -183,7 +183,9 @@ mod tests {
         timeline.mark(Mark::Kill);
         timeline.mark(Mark::Order);
         let figure = draw(&timeline.finish());
-        for title in ["Operations answered in time", "Latency of answers", "answered a second", "Nodes alive"] {
+        for title in
+            ["Operations answered in time", "Latency of successful operations", "answered per second", "Live nodes"]
+        {
             assert!(figure.contains(title), "{title}");
         }
         // Each of the four panels has one mark, and the legend has another.

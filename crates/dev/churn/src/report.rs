@@ -44,16 +44,16 @@ impl Findings {
         let mut fail = |failed: bool, why: String| failures.extend(failed.then_some(why));
         let (judged, nodes) = (&self.judged, &self.nodes);
         fail(judged.violated > 0, format!("{} histories are not linearizable", judged.violated));
-        fail(self.unread > 0, format!("{} keys cannot be read any more", self.unread));
-        fail(!nodes.ended.is_empty(), format!("{} processes ended by themselves", nodes.ended.len()));
-        fail(!self.odd.is_empty(), format!("{} replies make no sense", self.odd.len()));
+        fail(self.unread > 0, format!("{} keys are unreadable", self.unread));
+        fail(!nodes.ended.is_empty(), format!("{} processes exited unexpectedly", nodes.ended.len()));
+        fail(!self.odd.is_empty(), format!("{} replies were unexpected", self.odd.len()));
         if let Err(unrest) = &self.rest {
-            fail(true, format!("the ring does not come to rest: {unrest}"));
+            fail(true, format!("the ring did not become stable: {unrest}"));
         }
-        fail(nodes.kills == 0, "nobody was killed, so nothing was shown".into());
+        fail(nodes.kills == 0, "no node was killed, so the run is inconclusive".into());
         let rate = self.figures.answered() as f64 / self.seconds.max(0.001);
         let little = rate < LEAST_RATE || self.figures.percent() < LEAST_PERCENT;
-        fail(little, format!("too little was answered to say anything: {rate:.0} a second"));
+        fail(little, format!("too few operations succeeded for a conclusive run: {rate:.0} per second"));
         failures
     }
 
@@ -72,7 +72,7 @@ fn longest(values: &[f64]) -> f64 {
 fn replaced(nodes: &Counts) -> String {
     let replaced = &nodes.missing.replaced;
     format!(
-        "{}; half of them {:.0} s after their deaths, the last {:.0} s; {} are voters still",
+        "{}, after a median of {:.0} s and at most {:.0} s; {} not replaced",
         replaced.len(),
         median(replaced),
         longest(replaced),
@@ -94,7 +94,7 @@ fn median(values: &[f64]) -> f64 {
 const fn replaced_by(replace: Replace) -> &'static str {
     match replace {
         Replace::ByPolicy => "the nodes' policies",
-        Replace::ByHand => "orders of this program",
+        Replace::ByHand => "admin operations",
     }
 }
 
@@ -116,7 +116,8 @@ fn rows(options: &Options, findings: &Findings) -> Vec<(String, String)> {
     row(
         "run",
         format!(
-            "{:.0} s, {} nodes, groups of {}, median lifetime {:.0} s (Weibull, shape 0.6), dead members replaced by {} after {:.1} s",
+            "{:.0} s, {} nodes, groups of {}, median lifetime {:.0} s (Weibull, shape 0.6), \
+             dead members replaced by {} after {:.1} s",
             findings.seconds,
             options.nodes,
             options.group_size,
@@ -128,7 +129,7 @@ fn rows(options: &Options, findings: &Findings) -> Vec<(String, String)> {
     row(
         "nodes killed",
         format!(
-            "{} (kill -9; {} led a group, {} were not ready; half had lived {:.0} s), {} came with empty disks",
+            "{} ({} leaders, {} not ready, median age {:.0} s); {} new nodes started",
             nodes.kills,
             nodes.leaders,
             nodes.unready_kills,
@@ -137,27 +138,22 @@ fn rows(options: &Options, findings: &Findings) -> Vec<(String, String)> {
         ),
     );
     row(
-        "mercy",
+        "kills postponed",
         if options.mercy {
             let waited = nodes.waited.as_secs_f64();
-            format!(
-                "on: {} kills waited for a group that could not spare the node, {waited:.0} s together",
-                nodes.postponed
-            )
+            format!("{}, by {waited:.0} s in total", nodes.postponed)
         } else {
-            "off: groups may lose their majority, and their data with it".into()
+            "none (--mercy false): groups can lose their majority and their data".into()
         },
     );
     row("dead voters replaced", replaced(nodes));
-    row(
-        "groups without a majority",
-        format!("in {} of {} looks at the ring, one a second", nodes.broken_looks, nodes.looks),
-    );
-    row("operations answered", format!("{answered}, {:.0} a second", answered as f64 / findings.seconds.max(0.001)));
+    row("groups without a majority", format!("in {} of {} polls", nodes.broken_looks, nodes.looks));
+    row("operations answered", format!("{answered}, {:.0} per second", answered as f64 / findings.seconds.max(0.001)));
     row(
         "availability",
         format!(
-            "{:.3} % of {} operations were answered within their time limits of {} to {} ms; of stretches of {} s the worst had {:.1} %, and {} of {} none",
+            "{:.3} % of {} operations within timeouts of {} to {} ms; \
+             worst {} s interval {:.1} %; {} of {} intervals fully unavailable",
             figures.percent(),
             figures.asked(),
             TIMEOUT_MS.0,
@@ -173,7 +169,7 @@ fn rows(options: &Options, findings: &Findings) -> Vec<(String, String)> {
         row(
             name,
             format!(
-                "{} answered, {} refused, {} unheard; p50 {}, p99 {}, p99.9 {}, longest {}",
+                "{} answered, {} rejected, {} unknown; p50 {}, p99 {}, p99.9 {}, max {}",
                 tally.answered,
                 tally.refused,
                 tally.unheard,
@@ -188,16 +184,16 @@ fn rows(options: &Options, findings: &Findings) -> Vec<(String, String)> {
     let operations = findings.orders.iter().map(|((kind, outcome), count)| format!("{kind}: {count} {outcome}"));
     row("admin operations", operations.collect::<Vec<_>>().join("; "));
     row(
-        "at rest",
+        "ring stable",
         match &findings.rest {
             Ok(seconds) => format!("{seconds:.1} s after the churn"),
             Err(unrest) => format!("no: {unrest}"),
         },
     );
     row(
-        "histories judged",
+        "histories checked",
         format!(
-            "{} of keys, with {} operations, {} of unknown outcome; {} keys could not be read at the end",
+            "{}, with {} operations ({} of unknown outcome); {} keys unreadable at the end",
             judged.keys, judged.operations, judged.unknown, findings.unread
         ),
     );
@@ -238,7 +234,7 @@ pub(crate) fn section(options: &Options, findings: &Findings) -> String {
     let build = if cfg!(debug_assertions) { "optimised, with assertions on" } else { "release" };
     let _ = writeln!(
         out,
-        "```sh\n{}\n```\n\nAll processes on one machine of {cores} cores; build: {build}.\n\n\
+        "```sh\n{}\n```\n\nAll processes ran on one host with {cores} cores; build: {build}.\n\n\
          ![availability, latencies, rate, nodes and groups over time]({})\n\n| | |\n| --- | --- |",
         command(options),
         SECTION.figure()

@@ -90,7 +90,7 @@ impl Ring {
         self.groups.iter().find_map(|group| {
             let dead = group.members().find(|member| !alive.contains(*member));
             dead.map(|dead| format!("group {} has the dead member {dead}", group.id))
-                .or_else(|| group.pending.then(|| format!("group {} is held by an operation", group.id)))
+                .or_else(|| group.pending.then(|| format!("group {} has a pending operation", group.id)))
                 .or_else(|| group.leader.is_none().then(|| format!("group {} has no leader", group.id)))
                 .or_else(|| (!group.learners.is_empty()).then(|| format!("group {} has learners", group.id)))
                 .or_else(|| {
@@ -199,7 +199,7 @@ mod tests {
         let ring = ring(vec![document], &[]);
         assert_eq!(ring.groups[0].voters, ["a", "b"]);
         assert!(!ring.can_spare("a", &nodes(&["a", "b", "c"])), "the learner does not count");
-        assert!(!ring.can_spare("c", &nodes(&["a", "c"])), "one of two is no majority");
+        assert!(!ring.can_spare("c", &nodes(&["a", "c"])), "one of two voters is not a majority");
         assert!(ring.can_spare("c", &nodes(&["a", "b", "c"])));
     }
 

@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 fn judge(gateway: &str) -> Child {
     let mut judge = Command::new(env!("CARGO_BIN_EXE_scatter-churn"));
     judge.args(["judge", gateway, "--clients", "4", "--pace", "1ms", "--patience", "20s"]);
-    judge.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it starts")
+    judge.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("the program starts")
 }
 
 #[test]
@@ -16,19 +16,19 @@ fn it_answers_each_line_once_so_much_was_answered_and_judges_at_the_end() {
     let mut cluster = Cluster::start(3);
     let gateway = cluster.start_gateway().to_string();
     let mut judge = judge(&gateway);
-    let mut said = BufReader::new(judge.stdout.take().expect("its output"));
-    let mut input = judge.stdin.take().expect("its input");
+    let mut said = BufReader::new(judge.stdout.take().expect("stdout is piped"));
+    let mut input = judge.stdin.take().expect("stdin is piped");
     for _ in 0..2 {
-        writeln!(input, "30").expect("it reads");
+        writeln!(input, "30").expect("stdin is writable");
         let mut line = String::new();
-        said.read_line(&mut line).expect("it writes");
+        said.read_line(&mut line).expect("stdout is readable");
         let told: Value = serde_json::from_str(&line).expect("JSON");
         assert!(told["answered"].as_u64() >= Some(60), "30 reads and 30 writes: {line}");
     }
     drop(input);
     let mut verdict = String::new();
-    said.read_to_string(&mut verdict).expect("it writes");
-    assert!(judge.wait().expect("it ends").success(), "{verdict}");
+    said.read_to_string(&mut verdict).expect("stdout is readable");
+    assert!(judge.wait().expect("the program exits").success(), "{verdict}");
     assert!(verdict.contains(" 0 violations") && !verdict.contains("FAILED"), "{verdict}");
 }
 
@@ -36,15 +36,16 @@ fn it_answers_each_line_once_so_much_was_answered_and_judges_at_the_end() {
 fn a_line_that_is_no_number_and_a_gateway_that_is_away_are_told() {
     let mut cluster = Cluster::start(1);
     let mut here = judge(&cluster.nodes[0].http.to_string());
-    here.stdin.take().expect("its input").write_all(b"many\n").expect("it reads");
-    let ended = here.wait_with_output().expect("it ends");
+    here.stdin.take().expect("stdin is piped").write_all(b"many\n").expect("stdin is writable");
+    let ended = here.wait_with_output().expect("the program exits");
     let verdict = String::from_utf8_lossy(&ended.stdout).into_owned();
-    assert!(!ended.status.success() && verdict.contains("is a number"), "{verdict}");
+    assert!(!ended.status.success() && verdict.contains("must be a number"), "{verdict}");
 
     let address = cluster.nodes[0].http.to_string();
     cluster.nodes[0].kill();
     let mut away = Command::new(env!("CARGO_BIN_EXE_scatter-churn"));
-    let ended = away.args(["judge", &address, "--patience", "1s"]).stdin(Stdio::null()).output().expect("it runs");
+    let ended =
+        away.args(["judge", &address, "--patience", "1s"]).stdin(Stdio::null()).output().expect("the program runs");
     let verdict = String::from_utf8_lossy(&ended.stdout).into_owned();
-    assert!(!ended.status.success() && verdict.contains("nothing was answered"), "{verdict}");
+    assert!(!ended.status.success() && verdict.contains("no request succeeded"), "{verdict}");
 }

@@ -254,15 +254,15 @@ fn cached(shape: &Shape) -> Vec<Cached> {
     let skewed = |rng: &mut Rng| groups[zipf.draw(rng)].range.start.clone();
     let mut cold =
         |name, draw: &dyn Fn(&mut Rng) -> Position| through(name, &cluster, &mut full.clone(), LOOKUPS, &mut rng, draw);
-    let mut found = vec![cold("cold, a table full of random groups", &uniform)];
+    let mut found = vec![cold("prefilled with random groups", &uniform)];
     let mut warm = |name, draw: &dyn Fn(&mut Rng) -> Position| {
         let mut table = RoutingTable::new(TABLE);
         table.learn(&groups[0]);
         through(name, &cluster, &mut table, WARM_LOOKUPS * groups.len(), &mut rng, draw);
         through(name, &cluster, &mut table, LOOKUPS, &mut rng, draw)
     };
-    found.push(warm("warm, positions alike", &uniform));
-    found.push(warm("warm, popularity by Zipf's law", &skewed));
+    found.push(warm("warm, uniform keys", &uniform));
+    found.push(warm("warm, Zipf keys", &skewed));
     found
 }
 

@@ -76,7 +76,7 @@ fn main() -> ExitCode {
     let traffic = traffic::run(&shape);
     // Measure memory before other threads start, because the allocator's count is process-wide.
     let memory = memory::run(&shape);
-    progress("look-ups and repair");
+    progress("lookups and repair");
     let (lookups, repair) = std::thread::scope(|scope| {
         let lookups = scope.spawn(|| lookups::run(&shape, arguments.largest));
         let repair = repair::run(&shape);

@@ -57,9 +57,9 @@ pub(crate) fn run(shape: &Shape) -> Vec<Part> {
             .collect::<Vec<_>>()
     });
     vec![
-        Part { name: format!("far links of the {led} groups it leads, {levels} levels each"), bytes: far_bytes },
+        Part { name: format!("far links of {led} led groups, {levels} levels each"), bytes: far_bytes },
         Part { name: format!("routing table, {known} groups of {} members", shape.size), bytes: table_bytes },
         Part { name: format!("hints about {} nodes", shape.nodes), bytes: nodes_bytes },
-        Part { name: format!("damping, and {SAMPLES} sampled positions, of {led} groups"), bytes: policy_bytes },
+        Part { name: format!("policy state of {led} groups, {SAMPLES} samples each"), bytes: policy_bytes },
     ]
 }

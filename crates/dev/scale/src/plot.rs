@@ -26,7 +26,7 @@ fn hops(figure: &mut Figure, findings: &Findings) {
     let most = rings.iter().map(|ring| ring.stranger.most.max(ring.stale.most)).max().unwrap_or(1) as f64;
     let across = (log(first), log(last).max(log(first) + 1.0));
     let panel =
-        panel(60.0, "Cold look-ups: hops", "groups on the ring", across, (0.0, (most / 5.0).ceil() * 5.0 + 5.0));
+        panel(60.0, "Hops per cold lookup", "groups on the ring", across, (0.0, (most / 5.0).ceil() * 5.0 + 5.0));
     let mut up = 0.0;
     while up <= panel.y.1 {
         panel.tick_up(figure, up, &format!("{up}"));
@@ -38,10 +38,10 @@ fn hops(figure: &mut Figure, findings: &Findings) {
     }
     type Of = fn(&crate::lookups::Ring) -> f64;
     let curves: [(&str, Of); 4] = [
-        ("who knows one group, 99th percentile", |ring| ring.stranger.p99 as f64),
-        ("who knows one group, mean", |ring| ring.stranger.mean),
-        ("a node, mean", |ring| ring.node.mean),
-        ("a node, a tenth of the groups just split, mean", |ring| ring.stale.mean),
+        ("new client, 99th percentile", |ring| ring.stranger.p99 as f64),
+        ("new client, mean", |ring| ring.stranger.mean),
+        ("node, mean", |ring| ring.node.mean),
+        ("node with stale links, mean", |ring| ring.stale.mean),
     ];
     for (row, ((label, of), colour)) in curves.into_iter().zip(COLOURS).enumerate() {
         let points: Vec<_> = rings.iter().map(|ring| (log(ring.groups), of(ring))).collect();
@@ -54,8 +54,8 @@ fn repair(figure: &mut Figure, findings: &Findings) {
     let repair = &findings.repair;
     let end = repair.all_seconds.unwrap_or(repair.curve.last().map_or(1.0, |(at, _)| *at));
     let until = (end * 1.1 / 60.0).ceil() * 60.0;
-    let title = "A tenth of the nodes vanishes: groups not yet whole";
-    let panel = panel(510.0, title, "seconds after", (0.0, until), (0.0, 100.0));
+    let title = "Groups awaiting repair after 10 % of nodes fail";
+    let panel = panel(510.0, title, "seconds since the failure", (0.0, until), (0.0, 100.0));
     for percent in [0.0, 25.0, 50.0, 75.0, 100.0] {
         panel.tick_up(figure, percent, &format!("{percent} %"));
     }

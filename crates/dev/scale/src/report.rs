@@ -176,7 +176,8 @@ fn repair(out: &mut String, findings: &Findings) {
 fn orders(out: &mut String, repair: &Repair) {
     let _ = writeln!(
         out,
-        "\n| operations by reason | before the failure | during repair | next {} s |\n| --- | ---: | ---: | ---: |",
+        "\n| operations by reason | before the failure | during repair | next {} s |\n\
+             | --- | ---: | ---: | ---: |",
         repair::AFTERMATH.as_secs()
     );
     let names: BTreeSet<&str> = repair.orders.iter().flat_map(|orders| orders.keys().copied()).collect();

@@ -57,7 +57,7 @@ pub(crate) fn run(shape: &Shape) -> Traffic {
     let led = shape.groups as f64 / shape.nodes as f64;
     let questions = 2.0 * led / LINK_INTERVAL_SECONDS;
     let far_links = Flow {
-        name: "far links, and loads of neighbours",
+        name: "neighbour and far link probes",
         // A node sends probes for the groups that it leads, and replies to the same number of probes.
         messages_per_second: 2.0 * questions,
         bytes_per_second: questions * (2.0 * ENVELOPE_BYTES + look_bytes(&groups[0])),
@@ -65,7 +65,7 @@ pub(crate) fn run(shape: &Shape) -> Traffic {
     let changes = led / CHANGE_INTERVAL_SECONDS;
     let told = changes * 2.0 * shape.size as f64;
     let links = Flow {
-        name: "links to neighbours",
+        name: "link updates",
         // Each change goes to every member of both neighbours, and the two leaders acknowledge it.
         messages_per_second: told + 2.0 * changes,
         bytes_per_second: told * (ENVELOPE_BYTES + descriptor_bytes) + 2.0 * changes * ENVELOPE_BYTES,
@@ -79,7 +79,7 @@ pub(crate) fn run(shape: &Shape) -> Traffic {
     let copies = RETRANSMIT_FACTOR * (shape.nodes as f64 + 1.0).log10();
     let bytes_per_round = shape.nodes as f64 * copies * HINT_BYTES;
     let hints = Flow {
-        name: "word about load, in packets of 1,400 bytes",
+        name: "load reports, in 1,400-byte packets",
         messages_per_second: bytes_per_round / HINT_INTERVAL_SECONDS / PACKET_BYTES,
         bytes_per_second: bytes_per_round / HINT_INTERVAL_SECONDS,
     };

@@ -27,7 +27,7 @@ pub(crate) struct Shape {
 /// Invalid cluster dimensions.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ShapeError {
-    #[error("there must be at least one group, and a zone and ten nodes for each member of a group")]
+    #[error("the model needs at least one group, one node per zone, and one zone and ten nodes per group member")]
     TooSmall,
 }
 

@@ -96,7 +96,7 @@ impl Contender {
         let (took, mut seconds) = (begun.elapsed(), seconds.into_inner());
         // The last second is incomplete.
         seconds.pop();
-        eprintln!("that took {:.0} s; keys in each second: {seconds:?}", took.as_secs_f64());
+        eprintln!("filled in {:.0} s; keys per second: {seconds:?}", took.as_secs_f64());
         this.settle()?;
         this.filled = Fill { took, seconds, used: this.used()?.since(before) };
         this.signal(Signal::Stop)?;
@@ -107,7 +107,7 @@ impl Contender {
     pub(super) fn rest(&mut self) -> Result<(), BoxError> {
         self.signal(Signal::Continue)?;
         interrupt::sleep(ELECTION)?;
-        eprintln!("{} is at rest after {:.0?}", self.cluster.system, self.settle()?);
+        eprintln!("{} is idle after {:.0?}", self.cluster.system, self.settle()?);
         Ok(self.signal(Signal::Stop)?)
     }
 
@@ -121,7 +121,7 @@ impl Contender {
                 return Ok(waited);
             }
         }
-        Err(format!("{} is still at work {MOST_SETTLING:?} after its load", self.cluster.system).into())
+        Err(format!("{} is still busy {MOST_SETTLING:?} after its load", self.cluster.system).into())
     }
 
     /// Returns the size of one key and value, multiplied by the number of replicas.
@@ -160,7 +160,7 @@ impl Contender {
         let latency = summary.of(op).cloned().ok_or_else(|| format!("no {op} succeeded: {:?}", summary.errors))?;
         eprintln!("{}, {} keys, {op}: {:.0}/s", self.cluster.system, self.workload.keys, latency.operations_per_second);
         let seconds: Vec<u64> = marks.windows(2).map(|pair| pair[1] - pair[0]).collect();
-        eprintln!("in each second: {seconds:?}");
+        eprintln!("operations per second: {seconds:?}");
         Ok(Run { latency, failures: summary.failures(), seconds, used, groups })
     }
 

@@ -9,7 +9,7 @@ use crate::table::{Table, spread};
 use crate::workload::Op;
 
 fn median(values: impl IntoIterator<Item = f64>) -> Result<f64, BoxError> {
-    Ok(spread(values).ok_or("no round")?.median)
+    Ok(spread(values).ok_or("no round was measured")?.median)
 }
 
 fn rate(run: &Run) -> f64 {

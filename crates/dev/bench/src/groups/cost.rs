@@ -185,7 +185,7 @@ pub fn many(settings: &Settings, programs: &Programs, folder: &Path) -> Result<M
                     found.routing.add(before, routing(cluster)?);
                 }
                 eprintln!(
-                    "{op} over {groups:3} groups, {connections:4} connections: {:.1} µs, {:.0}/s, {:.1} commands of an entry",
+                    "{op}, {groups:3} groups, {connections:4} connections: {:.1} µs, {:.0}/s, {:.1} commands per entry",
                     run.cpu_us,
                     run.latency.operations_per_second,
                     run.entry_commands.unwrap_or_default()

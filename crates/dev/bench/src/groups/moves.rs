@@ -91,7 +91,7 @@ pub fn moves(settings: &Settings, programs: &Programs, folder: &Path) -> Result<
         for (what, trials) in [(Move::Split, &mut splits), (Move::Merge, &mut merges)] {
             let found = trial(&cluster, &operator, what)?;
             eprintln!(
-                "[{number}/{}] {what:?}: pause {:.1} ms (before {:.1}), silence {:.1} ms, order {:.0} ms, {} failed {:?}",
+                "[{number}/{}] {what:?}: pause {:.1} ms (before {:.1}), gap {:.1} ms, took {:.0} ms, {} failed {:?}",
                 settings.trials,
                 found.pause_ms,
                 found.before_ms,

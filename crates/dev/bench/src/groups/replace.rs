@@ -103,7 +103,7 @@ pub fn replace(settings: &Settings, programs: &Programs, folder: &Path) -> Resul
                 return Ok(Instant::now());
             }
             if Instant::now() >= patience {
-                return Err(BoxError::from("nobody took the place of the dead member in time"));
+                return Err(BoxError::from("the dead member was not replaced in time"));
             }
             interrupt::sleep(LOOK_AGAIN)?;
         }

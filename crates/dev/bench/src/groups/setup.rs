@@ -112,7 +112,7 @@ pub(super) fn keys_in_upper_half(count: usize) -> Result<Arc<[u64]>, BoxError> {
 
 /// Returns a client for the cluster's admin server.
 pub(super) fn operator(cluster: &Cluster) -> Result<Operator, BoxError> {
-    let admin = cluster.admin.as_ref().ok_or("there is no admin program")?;
+    let admin = cluster.admin.as_ref().ok_or("there is no admin server")?;
     Ok(Operator { admin: admin.endpoint })
 }
 

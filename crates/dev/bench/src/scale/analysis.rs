@@ -80,7 +80,7 @@ impl Headroom {
     /// Describes a possible bottleneck other than the nodes, if there is one.
     pub fn problem(self) -> Option<String> {
         if self.idle < MINIMUM_IDLE {
-            return Some(format!("the machine was {:.0} % idle", (self.idle * 100.0).floor()));
+            return Some(format!("the host was {:.0} % idle", (self.idle * 100.0).floor()));
         }
         let (name, cores) = [("generator", self.generator), ("gateway", self.gateway)]
             .into_iter()
@@ -206,7 +206,7 @@ pub(super) mod tests {
             assert_eq!(stage.rate(), None);
             stage.problem().unwrap()
         };
-        assert_eq!(spoiled(|sample| sample.idle = 0.095), "the machine was 9 % idle");
+        assert_eq!(spoiled(|sample| sample.idle = 0.095), "the host was 9 % idle");
         assert_eq!(spoiled(|sample| sample.generator_cpu = 0.95), "the generator used 0.95 cores");
         assert_eq!(spoiled(|sample| sample.gateway_cpu = 0.95), "the gateway used 0.95 cores");
     }

@@ -114,10 +114,10 @@ impl ScaleOptions {
         )?;
         require(self.set.iter().all(|setting| setting.contains('=')), "--set takes KEY=VALUE")?;
         match &self.before {
-            None => require(!self.parts.contains(&Part::Mixed), "the part mixed needs --before DIR"),
+            None => require(!self.parts.contains(&Part::Mixed), "--parts mixed needs --before DIR"),
             Some(folder) => require(
                 ["scatter-node", "scatter-gateway"].iter().all(|program| folder.join(program).is_file()),
-                "the folder of --before must hold scatter-node and scatter-gateway",
+                "the --before directory must contain scatter-node and scatter-gateway",
             ),
         }
     }

@@ -235,7 +235,7 @@ impl Results {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::default()),
             Err(error) => Err(error.into()),
         };
-        parsed.map_err(|error| format!("{} is not a file of results: {error}", path.display()).into())
+        parsed.map_err(|error| format!("{} is not a valid results file: {error}", path.display()).into())
     }
 
     /// Replaces the file atomically.

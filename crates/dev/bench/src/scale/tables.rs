@@ -249,7 +249,7 @@ pub(super) mod tests {
         let mut run = run(Part::Direct, &[(3, 1_000), (9, 2_400)]);
         run.stages[1].samples.iter_mut().for_each(|sample| sample.idle = 0.0);
         let text = markdown(&Results { runs: vec![run] }, &[]);
-        assert!(text.contains("| 9 | invalid | – |") && text.contains("the machine was 0 % idle"), "{text}");
+        assert!(text.contains("| 9 | invalid | – |") && text.contains("the host was 0 % idle"), "{text}");
         assert!(!text.contains("2,400") && !text.contains("2.40") && !text.contains("240 %"), "{text}");
     }
 }

@@ -83,9 +83,10 @@ fn compare(options: &ScansOptions, (peer, scatter): (&Cluster, &Cluster), values
         found[index].push((rate, used.as_secs_f64() * 1e6 / keys));
     }
     for ((_, name), runs) in WAYS.into_iter().zip(&found) {
-        let rate = spread(runs.iter().map(|run| run.0)).ok_or("no round")?.median;
-        let cpu = spread(runs.iter().map(|run| run.1)).ok_or("no round")?.median;
-        let ratio = spread(runs.iter().zip(&found[0]).map(|(run, etcd)| run.0 / etcd.0)).ok_or("no round")?;
+        let rate = spread(runs.iter().map(|run| run.0)).ok_or("no round was measured")?.median;
+        let cpu = spread(runs.iter().map(|run| run.1)).ok_or("no round was measured")?.median;
+        let ratio =
+            spread(runs.iter().zip(&found[0]).map(|(run, etcd)| run.0 / etcd.0)).ok_or("no round was measured")?;
         writeln!(table, "| {} | {name} | {:.2} | {cpu:.2} | {:.2} |", values.name(), rate / 1e6, ratio.median)?;
     }
     Ok(table)
@@ -120,7 +121,7 @@ fn read_for(
             interrupt::check()?;
             let first = rand::random_range(0..=KEYS - PAGE);
             if page(&values.key(first), &values.key(first + PAGE))? != expected {
-                return Err(format!("{way:?} gives other keys than were written").into());
+                return Err(format!("{way:?} returned a page that differs from the written data").into());
             }
             keys += PAGE;
         }
@@ -185,7 +186,7 @@ fn scan(stream: &mut TcpStream, buffer: &mut Bytes, form: Form, start: &str, end
     let (mut room, mut filled) = (BytesMut::from(std::mem::take(buffer)), 0);
     let head = loop {
         match stream.read(&mut room[filled..])? {
-            0 => return Err("the connection ends inside an answer".into()),
+            0 => return Err("the connection closed in the middle of a response".into()),
             read => filled += read,
         }
         if let Some(head) = parse_head(&room[..filled])? {
@@ -193,7 +194,7 @@ fn scan(stream: &mut TcpStream, buffer: &mut Bytes, form: Form, start: &str, end
         }
     };
     let whole = head.head_bytes + usize::try_from(head.body_bytes)?;
-    stream.read_exact(room.get_mut(filled..whole).ok_or("the answer is too large, or bytes come after it")?)?;
+    stream.read_exact(room.get_mut(filled..whole).ok_or("the response is too large or has trailing bytes")?)?;
     *buffer = room.freeze();
     Ok(buffer.slice(head.head_bytes..whole))
 }

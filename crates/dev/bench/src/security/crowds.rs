@@ -50,9 +50,8 @@ pub(super) fn connections(cluster: &Cluster, proof: &Proof) -> Result<(f64, f64)
 
 /// Measures the writes of a user with 4 connections, alone and beside another user with 256 connections.
 pub(super) fn greed(cluster: &Cluster, files: &Files, rounds: usize, duration: Duration) -> Result<String, BoxError> {
-    let limited = format!("one limited to {LIMITED_RATE} a second");
-    let others =
-        [("nobody", None), ("one without a limit", Some(&files.greedy[0])), (&limited, Some(&files.greedy[1]))];
+    let limited = format!("limited to {LIMITED_RATE} requests/s");
+    let others = [("none", None), ("unlimited", Some(&files.greedy[0])), (&limited, Some(&files.greedy[1]))];
     let run = |token: &String, connections| {
         let (proof, length) =
             (Proof { tls: None, token: Some(token.clone()) }, Length::Timed { warm_up: duration / 2, duration });
@@ -70,7 +69,7 @@ pub(super) fn greed(cluster: &Cluster, files: &Files, rounds: usize, duration: D
             waits.push(put.p99_us / 1000.0);
         }
     }
-    let mut text = "\n| a caller with 4 connections, beside 256 of | PUTs a second | p99, ms | failed |\n| --- | ---: | ---: | ---: |\n".to_owned();
+    let mut text = "\n| competing user | PUT/s | p99, ms | failed |\n| --- | ---: | ---: | ---: |\n".to_owned();
     for ((name, _), (rates, waits, failed)) in others.iter().zip(figures) {
         text += &format!("| {name} | {:.0} | {:.1} | {failed} |\n", median(rates), median(waits));
     }
@@ -81,7 +80,7 @@ pub(super) fn greed(cluster: &Cluster, files: &Files, rounds: usize, duration: D
 pub(super) fn strangers(cluster: &mut Cluster, files: &Files) -> Result<String, BoxError> {
     let peer_port = |node: SocketAddr| -> Result<SocketAddr, BoxError> {
         let status = probe::status(node)?;
-        Ok(status["node"]["peer"].as_str().ok_or("a node does not tell its address")?.parse()?)
+        Ok(status["node"]["peer"].as_str().ok_or("the node's status has no peer address")?.parse()?)
     };
     let ports = cluster.endpoints().into_iter().map(peer_port).collect::<Result<Vec<_>, _>>()?;
     let mut hello = Vec::new();
@@ -98,7 +97,8 @@ pub(super) fn strangers(cluster: &mut Cluster, files: &Files) -> Result<String, 
     }
     let [without, with] = gaps.map(|gaps| gaps.join(", "));
     Ok(format!(
-        "\nSeconds without a write after the leader is killed: {without}; while {STRANGERS} strangers keep beginning handshakes at the peer ports: {with}.\n"
+        "\nFailover times in seconds: {without}.\n\
+             With {STRANGERS} connections flooding the peer ports with TLS handshakes: {with}.\n"
     ))
 }
 

@@ -75,7 +75,7 @@ pub(super) fn measure(
 
 fn table(plain: &Case, cases: &[Case], found: &[(usize, Costs)]) -> String {
     let row = |name: &str, cells: [String; COLUMNS.len()]| format!("| {name} | {} |\n", cells.join(" | "));
-    let mut text = format!("\n{}", row("server CPU for a request", COLUMNS.map(|(name, ..)| name.to_owned())));
+    let mut text = format!("\n{}", row("server CPU per request", COLUMNS.map(|(name, ..)| name.to_owned())));
     text += &row("---", COLUMNS.map(|_| "---:".to_owned()));
     let of_plain = |column: usize| found.iter().map(|(_, costs)| costs[column][0]).collect();
     text += &row(&plain.name, std::array::from_fn(|column| format!("{:.1} µs", median(of_plain(column)))));
@@ -98,7 +98,7 @@ fn difference(pairs: &[[f64; 2]]) -> String {
         return format!("{more:+.1} %");
     }
     let variance = logarithms.iter().map(|logarithm| (logarithm - mean).powi(2)).sum::<f64>() / (count - 1.0);
-    format!("{more:+.1} ± {:.1} %", 200.0 * (variance / count).sqrt())
+    format!("{more:+.1}±{:.1} %", 200.0 * (variance / count).sqrt())
 }
 
 fn compare(both: [(&Cluster, &Proof); 2], duration: Duration) -> Result<Costs, BoxError> {
@@ -163,8 +163,8 @@ mod tests {
 
     #[test]
     fn a_difference_does_not_depend_on_the_speed_of_a_round_or_lean_to_one_side() {
-        assert_eq!(difference(&[[10.0, 11.0], [50.0, 55.0]]), "+10.0 ± 0.0 %");
-        assert_eq!(difference(&[[1.0, 2.0], [2.0, 1.0]]), "+0.0 ± 138.6 %");
+        assert_eq!(difference(&[[10.0, 11.0], [50.0, 55.0]]), "+10.0±0.0 %");
+        assert_eq!(difference(&[[1.0, 2.0], [2.0, 1.0]]), "+0.0±138.6 %");
         assert_eq!(difference(&[[4.0, 3.0]]), "-25.0 %");
     }
 }

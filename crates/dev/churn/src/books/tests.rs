@@ -27,7 +27,7 @@ fn a_key_is_used_closed_and_followed_by_another() {
     books.end(0);
     books.end(0);
     assert_eq!(books.begin(0), Turn::Close(0));
-    assert_eq!(books.begin(0), Turn::Wait, "somebody is closing it");
+    assert_eq!(books.begin(0), Turn::Wait, "another client is retiring the key");
     books.give_up(0);
     assert_eq!(books.begin(0), Turn::Close(0));
     books.close(0, read(3, Some((7, 1))));
@@ -68,14 +68,14 @@ fn what_remains_of_a_history_explains_what_may_still_be_seen_and_nothing_else() 
         read(6, Some((6, 2))),
     ];
     let last = read(8, Some((6, 2)));
-    assert_eq!(remaining(&history, &last).len(), 2, "the value that is there, and the write that nobody saw");
+    assert_eq!(remaining(&history, &last).len(), 2, "the current value and the unobserved write");
     assert!(is_sound(&history, &last, Some((6, 2))), "nothing has happened");
-    assert!(is_sound(&history, &last, Some((7, 3))), "the open write came late");
-    assert!(!is_sound(&history, &last, None), "it is lost");
+    assert!(is_sound(&history, &last, Some((7, 3))), "a write of unknown outcome was applied late");
+    assert!(!is_sound(&history, &last, None), "the value was lost");
     assert!(!is_sound(&history, &last, Some((5, 1))), "an old value is back");
-    assert!(!is_sound(&history, &last, Some((9, 2))), "a write happened again");
-    assert!(!is_sound(&history, &last, Some((9, 4))), "a refused write happened");
-    assert!(!is_sound(&history, &last, Some((5, 3))), "an open write came before the last one that was seen");
+    assert!(!is_sound(&history, &last, Some((9, 2))), "a write was applied twice");
+    assert!(!is_sound(&history, &last, Some((9, 4))), "a rejected write was applied");
+    assert!(!is_sound(&history, &last, Some((5, 3))), "a late write has an older version");
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn a_key_that_was_absent_stays_so_unless_a_write_is_open() {
     assert!(!is_sound(&history, &read(5, None), Some((5, 1))));
     let history = [put(1, 1, written(2, 5, true)), delete(End::Unknown)];
     let last = read(5, Some((5, 1)));
-    assert!(is_sound(&history, &last, None), "the open delete came late");
+    assert!(is_sound(&history, &last, None), "a delete of unknown outcome was applied late");
     assert!(is_sound(&history, &last, Some((5, 1))));
 }
 
@@ -102,11 +102,11 @@ fn too_many_kept_keys_make_room_oldest_first() {
         let last = Operation { request: Request::Read(key), ..read(1, None) };
         books.close(0, last);
     }
-    let first = books.overdue().expect("three are too many");
+    let first = books.overdue().expect("three retired keys exceed the limit");
     assert_eq!(first.key, 0);
     books.put_back(first);
     assert_eq!(books.overdue().map(|kept| kept.key), Some(0));
     assert_eq!(books.overdue().map(|kept| kept.key), Some(1));
     assert_eq!(books.overdue(), None);
-    assert_eq!(books.drain().len(), 2, "one is kept and one in use");
+    assert_eq!(books.drain().len(), 2, "one retired key and one active key");
 }

@@ -159,7 +159,7 @@ fn judged(lie: Lie) -> crate::books::Judged {
         }
         shared.stop.store(true, Ordering::Relaxed);
     });
-    assert_eq!(*shared.odd.lock().expect("a list"), [""; 0]);
+    assert_eq!(*shared.odd.lock().expect("the lock is not poisoned"), [""; 0]);
     shared.books.judged()
 }
 
@@ -174,6 +174,6 @@ fn a_sound_store_is_found_sound() {
 fn a_store_that_lies_is_found_out() {
     for lie in [Lie::StaleReads, Lie::LostWrites, Lie::DoneThoughRefused, Lie::LostUpdates] {
         let judged = judged(lie);
-        assert!(judged.violated > 0, "{lie:?}: {} histories judged", judged.keys);
+        assert!(judged.violated > 0, "{lie:?}: {} histories checked", judged.keys);
     }
 }
