@@ -13,7 +13,7 @@ use scatter_client::{Client, ClientConfig, Key, ReadOptions, StartError, WriteOp
 use crate::cluster;
 use crate::load::{LoadError, PAUSE_AFTER_FAILURE, Shared};
 use crate::measure::{Failure, Tally};
-use crate::workload::{Chooser, Op, key_text};
+use crate::workload::{Op, OpSource, key_text};
 
 /// Connects to a benchmark's cluster with default settings and the given request timeout.
 pub async fn connect(seeds: &[SocketAddr], timeout: Duration) -> Result<Client, StartError> {
@@ -23,7 +23,7 @@ pub async fn connect(seeds: &[SocketAddr], timeout: Duration) -> Result<Client, 
 
 /// Runs the workers numbered `workers` on `clients` clients until the window of `shared` ends.
 pub fn run(shared: &Shared, seeds: &[SocketAddr], clients: usize, workers: Range<usize>) -> Result<Tally, LoadError> {
-    let tally = RefCell::new(Tally::new(shared.window, shared.plan.moments));
+    let tally = RefCell::new(Tally::new(shared.window, shared.plan.keep_timings));
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let connecting = (0..clients.max(1)).map(|_| connect(seeds, shared.plan.deadline));
         let clients = futures::future::try_join_all(connecting).await?;
@@ -35,34 +35,34 @@ pub fn run(shared: &Shared, seeds: &[SocketAddr], clients: usize, workers: Range
 }
 
 async fn work(shared: &Shared, client: &Client, tally: &RefCell<Tally>) {
-    let mut chooser = Chooser::new(shared.plan.workload);
+    let mut source = OpSource::new(shared.plan.workload);
     let mut retry = None;
-    let mut asked = Instant::now();
-    while shared.open(asked) {
-        let Some((op, key)) = retry.take().or_else(|| chooser.next(&shared.order)) else { return };
-        let outcome = attempt(client, op, key, &mut chooser, shared.plan.workload.value_bytes).await;
+    let mut sent_at = Instant::now();
+    while shared.is_open(sent_at) {
+        let Some((op, key)) = retry.take().or_else(|| source.next(&shared.order)) else { return };
+        let outcome = attempt(client, op, key, &mut source, shared.plan.workload.value_bytes).await;
         let now = Instant::now();
         match outcome {
             Ok(()) => {
-                tally.borrow_mut().success(op, asked, now);
+                tally.borrow_mut().success(op, sent_at, now);
                 shared.progress.fetch_add(1, Ordering::Relaxed);
-                asked = now;
+                sent_at = now;
             }
-            Err(why) => {
-                tally.borrow_mut().failure(why, now);
+            Err(reason) => {
+                tally.borrow_mut().failure(reason, now);
                 shared.failed.fetch_add(1, Ordering::Relaxed);
-                retry = shared.insists().then_some((op, key));
+                retry = shared.must_retry().then_some((op, key));
                 tokio::time::sleep(PAUSE_AFTER_FAILURE).await;
-                asked = Instant::now();
+                sent_at = Instant::now();
             }
         }
     }
 }
 
-async fn attempt(client: &Client, op: Op, key: u64, chooser: &mut Chooser, value_bytes: usize) -> Result<(), Failure> {
+async fn attempt(client: &Client, op: Op, key: u64, source: &mut OpSource, value_bytes: usize) -> Result<(), Failure> {
     let key = Key::new(key_text(key)).map_err(|_| Failure::Client)?;
     if op == Op::Put {
-        let written = client.put(key, chooser.value().into(), WriteOptions::default()).await;
+        let written = client.put(key, source.value().into(), WriteOptions::default()).await;
         return written.map(drop).map_err(|_| Failure::Client);
     }
     let reply = client.get(&key, ReadOptions::default()).await.map_err(|_| Failure::Client)?;

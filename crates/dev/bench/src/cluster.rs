@@ -18,15 +18,15 @@ use crate::{etcd, probe};
 pub use config::NAME;
 use config::{GatewayFile, NodeFile, etcd_arguments};
 
-/// Placeholder for the program name in [`Extras::common_settings`].
+/// Placeholder for the program name in [`Setup::common_settings`].
 pub const PROGRAM: &str = "{program}";
 
 /// Initial number of nodes in a replicated system.
 pub const NODES: usize = 3;
 /// Time limit for a system to become ready or to elect a leader.
-const READY_LIMIT: Duration = Duration::from_secs(60);
-const ASK_LIMIT: Duration = Duration::from_millis(500);
-const ASK_AGAIN: Duration = Duration::from_millis(50);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A system under test.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize, clap::ValueEnum)]
@@ -70,22 +70,22 @@ pub enum ClusterError {
     #[error("configuration: {0}")]
     Configuration(#[from] toml::ser::Error),
     /// A server exited unexpectedly.
-    #[error("{name} exited unexpectedly; its log ends with:\n{words}")]
-    Ended {
+    #[error("{name} exited unexpectedly; its log ends with:\n{log_tail}")]
+    Exited {
         /// Server name.
         name: String,
         /// Last lines of the server's log.
-        words: String,
+        log_tail: String,
     },
     /// A server did not become ready, or a system has no leader.
-    #[error("{name} is not ready after {} s: {why}; its log ends with:\n{words}", READY_LIMIT.as_secs())]
+    #[error("{name} is not ready after {} s: {reason}; its log ends with:\n{log_tail}", READY_TIMEOUT.as_secs())]
     NotReady {
         /// Server name.
         name: String,
         /// The unmet condition.
-        why: &'static str,
+        reason: &'static str,
         /// Last lines of the server's log.
-        words: String,
+        log_tail: String,
     },
     /// SIGINT or SIGTERM was received.
     #[error(transparent)]
@@ -145,8 +145,8 @@ impl Member {
         self.launch.quota.as_deref()
     }
 
-    fn not_ready(&self, why: &'static str) -> ClusterError {
-        ClusterError::NotReady { name: self.launch.name.clone(), why, words: self.server.last_words() }
+    fn not_ready(&self, reason: &'static str) -> ClusterError {
+        ClusterError::NotReady { name: self.launch.name.clone(), reason, log_tail: self.server.log_tail() }
     }
 }
 
@@ -184,11 +184,11 @@ pub struct Cluster {
 
 /// Deviations of a Scatter cluster from the default setup.
 #[derive(Clone, Debug, Default)]
-pub struct Extras {
+pub struct Setup {
     /// Settings of the nodes, each as `key=value`.
     pub settings: Vec<String>,
     /// Settings of all programs, in which [`PROGRAM`] stands for `node`, `gateway` or `admin`.
-    pub everywhere: Vec<String>,
+    pub common_settings: Vec<String>,
     /// True if an admin server is started too.
     pub admin: bool,
     /// Number of additional nodes to configure for a later start.
@@ -211,36 +211,36 @@ pub struct Programs {
 }
 
 impl Cluster {
-    /// Starts `system` with its data and logs in `folder`, and waits until it is ready.
-    pub fn start(system: System, programs: &Programs, folder: &Path) -> Result<Self, ClusterError> {
-        std::fs::create_dir_all(folder).map_err(io_error(format!("creating {}", folder.display())))?;
+    /// Starts `system` with its data and logs in `dir`, and waits until it is ready.
+    pub fn start(system: System, programs: &Programs, dir: &Path) -> Result<Self, ClusterError> {
+        std::fs::create_dir_all(dir).map_err(io_error(format!("creating {}", dir.display())))?;
         let mut cluster = match system {
-            System::Etcd => Self::start_etcd(programs, folder, NODES, None, &[])?,
-            System::Scatter => Self::start_scatter(programs, folder, &Extras::default())?.0,
+            System::Etcd => Self::start_etcd(programs, dir, NODES, None, &[])?,
+            System::Scatter => Self::start_scatter(programs, dir, &Setup::default())?.0,
             System::ScatterLease => {
-                let extras = Extras { settings: vec![LEASE_READS.to_owned()], ..Extras::default() };
-                Self { system, ..Self::start_scatter(programs, folder, &extras)?.0 }
+                let setup = Setup { settings: vec![LEASE_READS.to_owned()], ..Setup::default() };
+                Self { system, ..Self::start_scatter(programs, dir, &setup)?.0 }
             }
-            System::Floor => Self::start_floor(programs, folder)?,
+            System::Floor => Self::start_floor(programs, dir)?,
         };
         cluster.wait_ready()?;
         Ok(cluster)
     }
 
-    /// Starts Scatter with `extras`. Returns the cluster and its spare nodes.
-    pub fn start_with(extras: &Extras, programs: &Programs, folder: &Path) -> Result<(Self, Vec<Spare>), ClusterError> {
-        std::fs::create_dir_all(folder).map_err(io_error(format!("creating {}", folder.display())))?;
-        let (mut cluster, spare) = Self::start_scatter(programs, folder, extras)?;
+    /// Starts Scatter with `setup`. Returns the cluster and its spare nodes.
+    pub fn start_with(setup: &Setup, programs: &Programs, dir: &Path) -> Result<(Self, Vec<Spare>), ClusterError> {
+        std::fs::create_dir_all(dir).map_err(io_error(format!("creating {}", dir.display())))?;
+        let (mut cluster, spare) = Self::start_scatter(programs, dir, setup)?;
         cluster.wait_ready()?;
         Ok((cluster, spare))
     }
 
     /// Starts etcd with a storage quota above the default 2 GiB, and with the snapshot count of etcd 3.6 to save
     /// memory.
-    pub fn start_large_etcd(programs: &Programs, folder: &Path) -> Result<Self, ClusterError> {
-        std::fs::create_dir_all(folder).map_err(io_error(format!("creating {}", folder.display())))?;
+    pub fn start_large_etcd(programs: &Programs, dir: &Path) -> Result<Self, ClusterError> {
+        std::fs::create_dir_all(dir).map_err(io_error(format!("creating {}", dir.display())))?;
         let more = ["--quota-backend-bytes=68719476736", "--snapshot-count=10000"];
-        let mut cluster = Self::start_etcd(programs, folder, NODES, None, &more)?;
+        let mut cluster = Self::start_etcd(programs, dir, NODES, None, &more)?;
         cluster.wait_ready()?;
         Ok(cluster)
     }
@@ -248,19 +248,19 @@ impl Cluster {
     /// Starts an etcd of `members` nodes, each with a CPU quota of `percent` of a core.
     pub fn start_etcd_under_quota(
         programs: &Programs,
-        folder: &Path,
+        dir: &Path,
         members: usize,
         percent: u32,
     ) -> Result<Self, ClusterError> {
-        std::fs::create_dir_all(folder).map_err(io_error(format!("creating {}", folder.display())))?;
-        let mut cluster = Self::start_etcd(programs, folder, members, Some(percent), &[])?;
+        std::fs::create_dir_all(dir).map_err(io_error(format!("creating {}", dir.display())))?;
+        let mut cluster = Self::start_etcd(programs, dir, members, Some(percent), &[])?;
         cluster.wait_ready()?;
         Ok(cluster)
     }
 
     fn start_etcd(
         programs: &Programs,
-        folder: &Path,
+        dir: &Path,
         members: usize,
         percent: Option<u32>,
         more: &[&str],
@@ -270,34 +270,34 @@ impl Cluster {
         let mut nodes = Vec::new();
         for (index, &client) in clients.iter().enumerate() {
             let name = format!("etcd-{}", index + 1);
-            let mut arguments = etcd_arguments(index, peers, client, &folder.join(&name));
+            let mut arguments = etcd_arguments(index, peers, client, &dir.join(&name));
             arguments.extend(more.iter().map(OsString::from));
-            let log = folder.join(format!("{name}.log"));
+            let log = dir.join(format!("{name}.log"));
             let launch = Launch { arguments, program: programs.etcd.clone(), log, name, quota: quota(percent)? };
             nodes.push(Member::start(launch, client)?);
         }
         Ok(Self { system: System::Etcd, nodes, gateway: None, admin: None, seeds: Vec::new() })
     }
 
-    fn start_scatter(programs: &Programs, folder: &Path, extras: &Extras) -> Result<(Self, Vec<Spare>), ClusterError> {
-        let count = NODES + extras.spare;
+    fn start_scatter(programs: &Programs, dir: &Path, setup: &Setup) -> Result<(Self, Vec<Spare>), ClusterError> {
+        let count = NODES + setup.spare;
         let ports = free_ports(count * 2 + 2)?;
         let (peers, https) = (&ports[..count], &ports[count..count * 2]);
         let founders = &peers[..NODES];
         let set = |program: &str, own: &[String]| -> Vec<OsString> {
-            let all = own.iter().chain(&extras.everywhere);
+            let all = own.iter().chain(&setup.common_settings);
             all.flat_map(|setting| ["--set".into(), setting.replace(PROGRAM, program).into()]).collect()
         };
-        let older = extras.older.clone().map(|scatter| Programs { scatter, ..programs.clone() });
+        let older = setup.older.clone().map(|scatter| Programs { scatter, ..programs.clone() });
         let older_if = |wanted: bool| older.as_ref().filter(|_| wanted).unwrap_or(programs);
         let mut nodes = Vec::new();
         let mut spare = Vec::new();
         for (index, &http) in https.iter().enumerate() {
             let name = format!("node-{}", index + 1);
-            let file = NodeFile::new(folder.join(&name), peers[index], founders, http, index < NODES);
-            let mut launch = configured(older_if(index == 0), "scatter-node", &name, &toml::to_string(&file)?, folder)?;
-            launch.arguments.extend(set("node", &extras.settings));
-            launch.quota = quota(extras.quota)?;
+            let file = NodeFile::new(dir.join(&name), peers[index], founders, http, index < NODES);
+            let mut launch = configured(older_if(index == 0), "scatter-node", &name, &toml::to_string(&file)?, dir)?;
+            launch.arguments.extend(set("node", &setup.settings));
+            launch.quota = quota(setup.quota)?;
             if index < NODES {
                 nodes.push(Member::start(launch, http)?);
             } else {
@@ -306,22 +306,22 @@ impl Cluster {
         }
         let start = |name: &str, port| {
             let text = toml::to_string(&GatewayFile::new(port, founders))?;
-            let mut launch = configured(older_if(name == "gateway"), &format!("scatter-{name}"), name, &text, folder)?;
+            let mut launch = configured(older_if(name == "gateway"), &format!("scatter-{name}"), name, &text, dir)?;
             launch.arguments.extend(set(name, &[]));
             Member::start(launch, port)
         };
         let gateway = Some(start("gateway", ports[count * 2])?);
-        let admin = if extras.admin { Some(start("admin", ports[count * 2 + 1])?) } else { None };
+        let admin = if setup.admin { Some(start("admin", ports[count * 2 + 1])?) } else { None };
         Ok((Self { system: System::Scatter, nodes, gateway, admin, seeds: founders.to_vec() }, spare))
     }
 
-    fn start_floor(programs: &Programs, folder: &Path) -> Result<Self, ClusterError> {
+    fn start_floor(programs: &Programs, dir: &Path) -> Result<Self, ClusterError> {
         let port = free_ports(1)?[0];
         let launch = Launch {
             name: "floor".into(),
             program: programs.bench.clone(),
             arguments: vec!["floor".into(), "--listen".into(), port.to_string().into()],
-            log: folder.join("floor.log"),
+            log: dir.join("floor.log"),
             quota: None,
         };
         let nodes = vec![Member::start(launch, port)?];
@@ -330,18 +330,18 @@ impl Cluster {
 
     /// Waits until every server is ready and there is a leader.
     pub fn wait_ready(&mut self) -> Result<(), ClusterError> {
-        let patience = Instant::now() + READY_LIMIT;
+        let deadline = Instant::now() + READY_TIMEOUT;
         let system = self.system;
         for member in self.nodes.iter_mut().chain(&mut self.gateway).chain(&mut self.admin) {
             while !is_ready(system, member.endpoint) {
-                if member.server.ended().is_some() {
-                    let (name, words) = (member.launch.name.clone(), member.server.last_words());
-                    return Err(ClusterError::Ended { name, words });
+                if member.server.exit_status().is_some() {
+                    let (name, log_tail) = (member.launch.name.clone(), member.server.log_tail());
+                    return Err(ClusterError::Exited { name, log_tail });
                 }
-                if Instant::now() >= patience {
+                if Instant::now() >= deadline {
                     return Err(member.not_ready("the readiness check fails"));
                 }
-                interrupt::sleep(ASK_AGAIN)?;
+                interrupt::sleep(POLL_INTERVAL)?;
             }
         }
         self.leader().map(|_| ())
@@ -352,15 +352,15 @@ impl Cluster {
         if self.system == System::Floor {
             return Ok(0);
         }
-        let patience = Instant::now() + READY_LIMIT;
+        let deadline = Instant::now() + READY_TIMEOUT;
         loop {
-            if let Some(index) = self.nodes.iter().position(|node| leads(self.system, node.endpoint)) {
+            if let Some(index) = self.nodes.iter().position(|node| is_leader(self.system, node.endpoint)) {
                 return Ok(index);
             }
-            if Instant::now() >= patience {
+            if Instant::now() >= deadline {
                 return Err(self.nodes[0].not_ready("there is no leader"));
             }
-            interrupt::sleep(ASK_AGAIN)?;
+            interrupt::sleep(POLL_INTERVAL)?;
         }
     }
 
@@ -376,20 +376,14 @@ impl Cluster {
     }
 }
 
-fn configured(
-    programs: &Programs,
-    program: &str,
-    name: &str,
-    text: &str,
-    folder: &Path,
-) -> Result<Launch, ClusterError> {
-    let file = folder.join(format!("{name}.toml"));
+fn configured(programs: &Programs, program: &str, name: &str, text: &str, dir: &Path) -> Result<Launch, ClusterError> {
+    let file = dir.join(format!("{name}.toml"));
     std::fs::write(&file, text).map_err(io_error(format!("writing {}", file.display())))?;
     Ok(Launch {
         name: name.to_owned(),
         program: programs.scatter.join(program),
         arguments: vec!["--config".into(), file.into()],
-        log: folder.join(format!("{name}.log")),
+        log: dir.join(format!("{name}.log")),
         quota: None,
     })
 }
@@ -400,20 +394,20 @@ fn quota(percent: Option<u32>) -> Result<Option<Arc<Quota>>, ClusterError> {
 
 fn is_ready(system: System, endpoint: SocketAddr) -> bool {
     match system {
-        System::Etcd => etcd::status(endpoint, ASK_LIMIT).is_ok_and(|status| status.leader != 0),
+        System::Etcd => etcd::status(endpoint, PROBE_TIMEOUT).is_ok_and(|status| status.leader != 0),
         System::Scatter | System::ScatterLease | System::Floor => {
-            probe::get(endpoint, "/readyz", ASK_LIMIT).is_ok_and(|(status, _)| status == 200)
+            probe::get(endpoint, "/readyz", PROBE_TIMEOUT).is_ok_and(|(status, _)| status == 200)
         }
     }
 }
 
-fn leads(system: System, endpoint: SocketAddr) -> bool {
+fn is_leader(system: System, endpoint: SocketAddr) -> bool {
     match system {
-        System::Etcd => etcd::status(endpoint, ASK_LIMIT).is_ok_and(|status| {
+        System::Etcd => etcd::status(endpoint, PROBE_TIMEOUT).is_ok_and(|status| {
             status.leader != 0 && status.header.is_some_and(|header| header.member_id == status.leader)
         }),
-        System::Scatter | System::ScatterLease => probe::get(endpoint, "/v1/status", ASK_LIMIT)
-            .is_ok_and(|(status, body)| status == 200 && says_leader(&body)),
+        System::Scatter | System::ScatterLease => probe::get(endpoint, "/v1/status", PROBE_TIMEOUT)
+            .is_ok_and(|(status, body)| status == 200 && reports_leader(&body)),
         System::Floor => true,
     }
 }
@@ -429,7 +423,7 @@ struct ReplicaStatus {
     role: String,
 }
 
-fn says_leader(body: &[u8]) -> bool {
+fn reports_leader(body: &[u8]) -> bool {
     serde_json::from_slice::<NodeStatus>(body)
         .is_ok_and(|status| status.replicas.iter().any(|replica| replica.role == "leader"))
 }
@@ -454,12 +448,12 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_is_known_by_its_role() {
+    fn leader_is_detected_by_role() {
         let status = |role: &str| format!(r#"{{"node":{{"id":"a"}},"replicas":[{{"group":"1","role":"{role}"}}]}}"#);
-        assert!(says_leader(status("leader").as_bytes()));
-        assert!(!says_leader(status("follower").as_bytes()));
+        assert!(reports_leader(status("leader").as_bytes()));
+        assert!(!reports_leader(status("follower").as_bytes()));
         for garbage in ["", "{}", "[]", r#"{"replicas":[{}]}"#, "\u{0}"] {
-            assert!(!says_leader(garbage.as_bytes()), "{garbage:?}");
+            assert!(!reports_leader(garbage.as_bytes()), "{garbage:?}");
         }
     }
 }

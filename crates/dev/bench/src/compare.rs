@@ -8,15 +8,15 @@ use std::time::{Duration, Instant};
 
 use crate::cluster::{Cluster, ClusterError, Programs, System};
 use crate::error::BoxError;
-use crate::gap::{self, GapTrial, Loss};
+use crate::gap::{self, Failover, LeaderFault};
 use crate::interrupt;
 use crate::load::{self, Length, Plan, Target};
 use crate::process;
-use crate::report::{Case, MemoryFigure, Route, Run};
+use crate::report::{Case, MemoryUsage, Route, Run};
 use crate::workload::{Op, Workload};
 
 /// Name of the generated section in the benchmarks page.
-pub const PART: &str = "compare";
+pub const SECTION: &str = "compare";
 
 /// Idle time before the first memory reading, and after the keys are written.
 const SETTLE: Duration = Duration::from_secs(3);
@@ -54,21 +54,21 @@ pub struct Settings {
 
 /// Results of a comparison.
 #[derive(Default)]
-pub struct Findings {
+pub struct Measurements {
     /// All load runs.
     pub runs: Vec<Run>,
     /// Memory of each process.
-    pub memory: Vec<MemoryFigure>,
+    pub memory: Vec<MemoryUsage>,
     /// Failover measurements.
-    pub gaps: Vec<GapTrial>,
+    pub gaps: Vec<Failover>,
 }
 
 /// Starts, measures and stops the systems.
-pub fn compare(settings: &Settings, programs: &Programs, folder: &Path) -> Result<Findings, BoxError> {
+pub fn compare(settings: &Settings, programs: &Programs, dir: &Path) -> Result<Measurements, BoxError> {
     let mut clusters = Vec::new();
     for &system in &settings.systems {
         eprintln!("starting {system}");
-        clusters.push(Cluster::start(system, programs, &folder.join(system.to_string()))?);
+        clusters.push(Cluster::start(system, programs, &dir.join(system.to_string()))?);
     }
     interrupt::sleep(SETTLE)?;
     let mut memory = idle_memory(&clusters)?;
@@ -78,15 +78,15 @@ pub fn compare(settings: &Settings, programs: &Programs, folder: &Path) -> Resul
     }
     interrupt::sleep(SETTLE)?;
     let runs = rounds(settings, &clusters)?;
-    note_peaks(&mut memory, &clusters)?;
+    record_peaks(&mut memory, &clusters)?;
     let mut gaps = Vec::new();
     // The read mode does not affect failover, so the lease variant is skipped.
     for cluster in clusters.iter_mut().filter(|cluster| matches!(cluster.system, System::Etcd | System::Scatter)) {
-        for loss in [Loss::Kill, Loss::Stop] {
+        for loss in [LeaderFault::Kill, LeaderFault::Stop] {
             gaps.extend(gap::trials(cluster, loss, settings.gap_trials)?);
         }
     }
-    Ok(Findings { runs, memory, gaps })
+    Ok(Measurements { runs, memory, gaps })
 }
 
 /// Returns the cases of one round. Cases that differ only in system or route are adjacent.
@@ -159,8 +159,8 @@ fn plan(settings: &Settings, target: Target, connections: usize, put_percent: u8
         workload: Workload { keys: settings.keys, value_bytes: settings.value_bytes, put_percent },
         length,
         deadline: settings.deadline,
-        moments: false,
-        among: None,
+        keep_timings: false,
+        key_set: None,
     }
 }
 
@@ -202,12 +202,12 @@ fn measure(settings: &Settings, cluster: &Cluster, case: Case, round: usize) -> 
     })
 }
 
-fn idle_memory(clusters: &[Cluster]) -> Result<Vec<MemoryFigure>, BoxError> {
-    let mut figures = Vec::new();
+fn idle_memory(clusters: &[Cluster]) -> Result<Vec<MemoryUsage>, BoxError> {
+    let mut usages = Vec::new();
     for cluster in clusters {
         for member in cluster.nodes.iter().chain(&cluster.gateway) {
             let resident = process::memory(member.server.pid())?.resident;
-            figures.push(MemoryFigure {
+            usages.push(MemoryUsage {
                 system: cluster.system,
                 process: member.server.name().to_owned(),
                 idle_bytes: resident,
@@ -215,18 +215,17 @@ fn idle_memory(clusters: &[Cluster]) -> Result<Vec<MemoryFigure>, BoxError> {
             });
         }
     }
-    Ok(figures)
+    Ok(usages)
 }
 
-fn note_peaks(figures: &mut [MemoryFigure], clusters: &[Cluster]) -> Result<(), BoxError> {
+fn record_peaks(usages: &mut [MemoryUsage], clusters: &[Cluster]) -> Result<(), BoxError> {
     for cluster in clusters {
         for member in cluster.nodes.iter().chain(&cluster.gateway) {
             let peak = process::memory(member.server.pid())?.peak;
             let name = member.server.name();
-            if let Some(figure) =
-                figures.iter_mut().find(|figure| figure.system == cluster.system && figure.process == name)
+            if let Some(usage) = usages.iter_mut().find(|usage| usage.system == cluster.system && usage.process == name)
             {
-                figure.peak_bytes = peak;
+                usage.peak_bytes = peak;
             }
         }
     }
@@ -241,7 +240,7 @@ mod tests {
     const BOTH: [Op; 2] = [Op::Put, Op::Get];
 
     #[test]
-    fn every_round_holds_the_same_cases_in_another_order() {
+    fn rounds_reorder_the_same_cases() {
         let (first, second) = (cases(&ALL, &BOTH, &[64, 1], 0), cases(&ALL, &BOTH, &[64, 1], 1));
         assert_ne!(first, second);
         let sorted = |mut cases: Vec<Case>| {

@@ -22,9 +22,9 @@ use crate::error::BoxError;
 use crate::interrupt;
 use crate::load::{LoadError, PAUSE_AFTER_FAILURE, Shared};
 use crate::measure::{Failure, Tally};
-use crate::workload::{Chooser, Op, key_text};
+use crate::workload::{Op, OpSource, key_text};
 
-const CONNECT_LIMIT: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum attempts for a batch, which can fail during an election.
 const FILL_ATTEMPTS: u32 = 10;
@@ -130,7 +130,7 @@ impl Client {
     fn new(endpoint: SocketAddr) -> Result<Self, LoadError> {
         let endpoint = Endpoint::from_shared(format!("http://{endpoint}"))
             .map_err(|_| LoadError::Plan("invalid endpoint address"))?;
-        let channel = endpoint.connect_timeout(CONNECT_LIMIT).tcp_nodelay(true).connect_lazy();
+        let channel = endpoint.connect_timeout(CONNECT_TIMEOUT).tcp_nodelay(true).connect_lazy();
         Ok(Self { grpc: Grpc::new(channel) })
     }
 
@@ -141,21 +141,21 @@ impl Client {
     {
         self.grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let codec = ProstCodec::<Q, A>::default();
-        let answer = self.grpc.unary(Request::new(request), PathAndQuery::from_static(path), codec).await?;
-        Ok(answer.into_inner())
+        let response = self.grpc.unary(Request::new(request), PathAndQuery::from_static(path), codec).await?;
+        Ok(response.into_inner())
     }
 
     async fn put(&mut self, key: Bytes, value: Bytes) -> Result<(), Failure> {
-        let answer = self.call::<_, PutResponse>("/etcdserverpb.KV/Put", PutRequest { key, value }).await;
-        answer.map(|_| ()).map_err(|status| Failure::Grpc(status.code() as i32))
+        let response = self.call::<_, PutResponse>("/etcdserverpb.KV/Put", PutRequest { key, value }).await;
+        response.map(|_| ()).map_err(|status| Failure::Grpc(status.code() as i32))
     }
 
     async fn get(&mut self, key: Bytes, value_bytes: usize) -> Result<(), Failure> {
-        let answer = self
+        let response = self
             .call::<_, RangeResponse>("/etcdserverpb.KV/Range", RangeRequest { key, range_end: Bytes::new() })
             .await;
-        let answer = answer.map_err(|status| Failure::Grpc(status.code() as i32))?;
-        match answer.kvs.as_slice() {
+        let response = response.map_err(|status| Failure::Grpc(status.code() as i32))?;
+        match response.kvs.as_slice() {
             [found] if found.value.len() == value_bytes => Ok(()),
             _ => Err(Failure::WrongValue),
         }
@@ -167,8 +167,8 @@ pub fn status(endpoint: SocketAddr, limit: Duration) -> Result<StatusResponse, L
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let mut client = Client::new(endpoint)?;
-        let asked = client.call("/etcdserverpb.Maintenance/Status", StatusRequest {});
-        match tokio::time::timeout(limit, asked).await {
+        let call = client.call("/etcdserverpb.Maintenance/Status", StatusRequest {});
+        match tokio::time::timeout(limit, call).await {
             Ok(Ok(status)) => Ok(status),
             Ok(Err(_)) | Err(_) => Err(LoadError::Plan("etcd's status request failed")),
         }
@@ -188,10 +188,10 @@ pub fn fill(endpoint: SocketAddr, pairs: impl Iterator<Item = (String, Bytes)>) 
                 let request = TxnRequest { success: success.clone() };
                 match client.clone().call("/etcdserverpb.KV/Txn", request).await {
                     Ok(TxnResponse {}) => return Ok(()),
-                    Err(why) if attempts == FILL_ATTEMPTS => {
-                        return Err(format!("writing to etcd failed: {why}").into());
+                    Err(reason) if attempts == FILL_ATTEMPTS => {
+                        return Err(format!("writing to etcd failed: {reason}").into());
                     }
-                    Err(_) => tokio::time::sleep(CONNECT_LIMIT).await,
+                    Err(_) => tokio::time::sleep(CONNECT_TIMEOUT).await,
                 }
                 attempts += 1;
             }
@@ -202,12 +202,12 @@ pub fn fill(endpoint: SocketAddr, pairs: impl Iterator<Item = (String, Bytes)>) 
 }
 
 /// A blocking client for range reads, with its own connection and runtime.
-pub struct Ranges {
+pub struct RangeReader {
     client: Client,
     runtime: tokio::runtime::Runtime,
 }
 
-impl Ranges {
+impl RangeReader {
     /// Creates a reader that connects on first use.
     pub fn new(endpoint: SocketAddr) -> Result<Self, LoadError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -217,8 +217,8 @@ impl Ranges {
     /// Returns the length of each value in the key range `start..end`.
     pub fn read(&mut self, start: &str, end: &str) -> Result<Vec<usize>, BoxError> {
         let request = RangeRequest { key: start.to_owned().into(), range_end: end.to_owned().into() };
-        let answer: RangeResponse = self.runtime.block_on(self.client.call("/etcdserverpb.KV/Range", request))?;
-        Ok(answer.kvs.iter().map(|found| found.value.len()).collect())
+        let response: RangeResponse = self.runtime.block_on(self.client.call("/etcdserverpb.KV/Range", request))?;
+        Ok(response.kvs.iter().map(|found| found.value.len()).collect())
     }
 }
 
@@ -230,7 +230,7 @@ pub fn run(
     workers: Range<usize>,
 ) -> Result<Tally, LoadError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let tally = Rc::new(RefCell::new(Tally::new(shared.window, shared.plan.moments)));
+    let tally = Rc::new(RefCell::new(Tally::new(shared.window, shared.plan.keep_timings)));
     let local = LocalSet::new();
     local.block_on(&runtime, async {
         let mut sets = Vec::new();
@@ -243,7 +243,7 @@ pub fn run(
                 shared: Arc::clone(shared),
                 endpoint: number % endpoints.len(),
                 clients: sets[number / endpoints.len() % sets.len()].clone(),
-                chooser: Chooser::new(shared.plan.workload),
+                source: OpSource::new(shared.plan.workload),
             };
             tasks.push(tokio::task::spawn_local(worker.work(Rc::clone(&tally))));
         }
@@ -259,31 +259,31 @@ struct Worker {
     shared: Arc<Shared>,
     endpoint: usize,
     clients: Vec<Client>,
-    chooser: Chooser,
+    source: OpSource,
 }
 
 impl Worker {
     async fn work(mut self, tally: Rc<RefCell<Tally>>) {
-        let mut value = self.chooser.value();
+        let mut value = self.source.value();
         let deadline = self.shared.plan.deadline;
-        let mut owed = None;
-        while self.shared.open(Instant::now()) {
-            let Some((op, key)) = owed.take().or_else(|| self.chooser.next(&self.shared.order)) else { return };
-            self.chooser.vary(&mut value);
-            let asked = Instant::now();
+        let mut retry = None;
+        while self.shared.is_open(Instant::now()) {
+            let Some((op, key)) = retry.take().or_else(|| self.source.next(&self.shared.order)) else { return };
+            self.source.vary(&mut value);
+            let started = Instant::now();
             let attempt = self.attempt(op, key, &value);
             let outcome = tokio::time::timeout(deadline, attempt).await.unwrap_or(Err(Failure::Deadline));
             let now = Instant::now();
             match outcome {
                 Ok(()) => {
-                    tally.borrow_mut().success(op, asked, now);
+                    tally.borrow_mut().success(op, started, now);
                     self.shared.progress.fetch_add(1, Ordering::Relaxed);
                 }
-                Err(why) => {
-                    tally.borrow_mut().failure(why, now);
+                Err(reason) => {
+                    tally.borrow_mut().failure(reason, now);
                     self.shared.failed.fetch_add(1, Ordering::Relaxed);
-                    owed = self.shared.insists().then_some((op, key));
-                    if !matches!(why, Failure::WrongValue) {
+                    retry = self.shared.must_retry().then_some((op, key));
+                    if !matches!(reason, Failure::WrongValue) {
                         self.endpoint = (self.endpoint + 1) % self.clients.len();
                     }
                     tokio::time::sleep(PAUSE_AFTER_FAILURE).await;
@@ -308,7 +308,7 @@ mod tests {
     use prost::Message;
 
     #[test]
-    fn requests_are_the_bytes_etcd_reads() {
+    fn requests_match_etcd_wire_format() {
         let put = PutRequest { key: Bytes::from_static(b"k"), value: Bytes::from_static(b"vv") };
         assert_eq!(put.encode_to_vec(), b"\x0a\x01k\x12\x02vv");
         assert_eq!(
@@ -318,18 +318,18 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_read_past_what_is_not_looked_at() {
+    fn unknown_response_fields_are_skipped() {
         // Header with cluster 1, member 5, revision 9, term 2; one pair with create revision, version and value; count 1.
         let bytes = b"\x0a\x08\x08\x01\x10\x05\x18\x09\x20\x02\x12\x0a\x0a\x01k\x10\x03\x20\x01\x2a\x01v\x20\x01";
-        let answer = RangeResponse::decode(bytes.as_slice()).unwrap();
-        assert_eq!(answer.kvs, [KeyValue { value: Bytes::from_static(b"v") }]);
+        let response = RangeResponse::decode(bytes.as_slice()).unwrap();
+        assert_eq!(response.kvs, [KeyValue { value: Bytes::from_static(b"v") }]);
         let status = StatusResponse::decode(b"\x0a\x02\x10\x05\x12\x053.4.0\x18\x63\x20\x05".as_slice()).unwrap();
         assert_eq!((status.version.as_str(), status.leader), ("3.4.0", 5));
         assert_eq!(status.header, Some(ResponseHeader { member_id: 5 }));
     }
 
     #[test]
-    fn garbage_is_no_answer() {
+    fn malformed_responses_are_rejected() {
         for bytes in [b"\xff\xff\xff".as_slice(), b"\x12\x7f", b"\x12\x03\x2a\x09v"] {
             assert!(RangeResponse::decode(bytes).is_err());
         }

@@ -19,13 +19,13 @@ pub const WRITER_DEADLINE: Duration = Duration::from_millis(100);
 const BEFORE: Duration = Duration::from_secs(2);
 const AFTER: Duration = Duration::from_secs(6);
 /// Pause before each failover, so that the cluster has recovered from the previous one.
-const RECOVER: Duration = Duration::from_secs(3);
+const RECOVERY_PAUSE: Duration = Duration::from_secs(3);
 
 /// A kind of leader failure.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "UPPERCASE")]
 #[value(rename_all = "UPPER")]
-pub enum Loss {
+pub enum LeaderFault {
     /// SIGKILL: the leader's connections close immediately.
     Kill,
     /// SIGSTOP: the leader stops responding, like a failed host.
@@ -34,11 +34,11 @@ pub enum Loss {
 
 /// Result of one failover.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
-pub struct GapTrial {
+pub struct Failover {
     /// The measured system.
     pub system: System,
     /// The kind of failure.
-    pub loss: Loss,
+    pub loss: LeaderFault,
     /// The longest time without a successful write, in seconds.
     pub seconds: f64,
     /// True if writes had resumed by the end of the measurement.
@@ -46,7 +46,7 @@ pub struct GapTrial {
 }
 
 /// Measures `count` failovers, and restores the failed node after each.
-pub fn trials(cluster: &mut Cluster, loss: Loss, count: usize) -> Result<Vec<GapTrial>, BoxError> {
+pub fn trials(cluster: &mut Cluster, loss: LeaderFault, count: usize) -> Result<Vec<Failover>, BoxError> {
     let mut trials = Vec::new();
     for number in 1..=count {
         let trial = trial(cluster, loss)?;
@@ -59,28 +59,28 @@ pub fn trials(cluster: &mut Cluster, loss: Loss, count: usize) -> Result<Vec<Gap
     Ok(trials)
 }
 
-fn trial(cluster: &mut Cluster, loss: Loss) -> Result<GapTrial, BoxError> {
-    interrupt::sleep(RECOVER)?;
+fn trial(cluster: &mut Cluster, loss: LeaderFault) -> Result<Failover, BoxError> {
+    interrupt::sleep(RECOVERY_PAUSE)?;
     let leader = cluster.leader()?;
     let running = load::start(plan(cluster))?;
     interrupt::sleep(BEFORE)?;
     let event = Instant::now();
     match loss {
-        Loss::Kill => cluster.nodes[leader].server.kill()?,
-        Loss::Stop => cluster.nodes[leader].server.signal(Signal::Stop)?,
+        LeaderFault::Kill => cluster.nodes[leader].server.kill()?,
+        LeaderFault::Stop => cluster.nodes[leader].server.signal(Signal::Stop)?,
     }
     let end = running.window().until;
     let tally = running.finish()?;
     match loss {
-        Loss::Kill => cluster.nodes[leader].restart()?,
-        Loss::Stop => cluster.nodes[leader].server.signal(Signal::Continue)?,
+        LeaderFault::Kill => cluster.nodes[leader].restart()?,
+        LeaderFault::Stop => cluster.nodes[leader].server.signal(Signal::Continue)?,
     }
     interrupt::check()?;
     cluster.wait_ready()?;
-    let moments = tally.moments();
-    let resumed = moments.last().is_some_and(|last| end.duration_since(last.done) < Duration::from_secs(1));
-    let seconds = longest_gap(moments, event, end).as_secs_f64();
-    Ok(GapTrial { system: cluster.system, loss, seconds, resumed })
+    let timings = tally.timings();
+    let resumed = timings.last().is_some_and(|last| end.duration_since(last.done) < Duration::from_secs(1));
+    let seconds = longest_gap(timings, event, end).as_secs_f64();
+    Ok(Failover { system: cluster.system, loss, seconds, resumed })
 }
 
 fn plan(cluster: &Cluster) -> Plan {
@@ -95,7 +95,7 @@ fn plan(cluster: &Cluster) -> Plan {
         workload: Workload { keys: 10_000, value_bytes: 256, put_percent: 100 },
         length: Length::Timed { warm_up: Duration::ZERO, duration: BEFORE + AFTER },
         deadline: WRITER_DEADLINE,
-        moments: true,
-        among: None,
+        keep_timings: true,
+        key_set: None,
     }
 }

@@ -12,22 +12,22 @@ use std::path::Path;
 
 use crate::cluster::Programs;
 use crate::error::BoxError;
-use report::Findings;
+use report::Measurements;
 pub use setup::{Part, Settings};
 
-/// Runs the selected parts, each with its own clusters in `folder`.
-pub fn measure(settings: &Settings, programs: &Programs, folder: &Path) -> Result<Findings, BoxError> {
-    let mut findings = Findings::default();
+/// Runs the selected parts, each with its own clusters in `dir`.
+pub fn measure(settings: &Settings, programs: &Programs, dir: &Path) -> Result<Measurements, BoxError> {
+    let mut findings = Measurements::default();
     for part in &settings.parts {
-        let folder = folder.join(format!("{part:?}").to_lowercase());
+        let dir = dir.join(format!("{part:?}").to_lowercase());
         match part {
-            Part::Idle => findings.idle = Some(cost::idle(settings, programs, &folder)?),
-            Part::Many => findings.many = Some(cost::many(settings, programs, &folder)?),
-            Part::Moves => findings.moves = Some(moves::moves(settings, programs, &folder)?),
-            Part::Replace => findings.replace = Some(replace::replace(settings, programs, &folder)?),
+            Part::Idle => findings.idle = Some(cost::idle(settings, programs, &dir)?),
+            Part::Many => findings.many = Some(cost::many(settings, programs, &dir)?),
+            Part::Moves => findings.moves = Some(moves::moves(settings, programs, &dir)?),
+            Part::Replace => findings.replace = Some(replace::replace(settings, programs, &dir)?),
         }
         // Free the disk space for the next part.
-        std::fs::remove_dir_all(folder)?;
+        std::fs::remove_dir_all(dir)?;
     }
     Ok(findings)
 }

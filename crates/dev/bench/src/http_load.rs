@@ -16,8 +16,8 @@ use mio::{Events, Interest, Poll, Registry, Token};
 use crate::load::{LoadError, PAUSE_AFTER_FAILURE, Shared};
 use crate::measure::{Failure, Tally};
 use crate::response::{Head, ResponseReader};
-use crate::socket::{Proof, Socket};
-use crate::workload::{Chooser, KEY_DIGITS, KEY_PREFIX, Op, write_digits};
+use crate::socket::{Credentials, Socket};
+use crate::workload::{KEY_DIGITS, KEY_PREFIX, Op, OpSource, write_digits};
 
 /// Interval at which timeouts and pauses are checked.
 const TICK: Duration = Duration::from_millis(5);
@@ -26,15 +26,17 @@ const TICK: Duration = Duration::from_millis(5);
 pub fn run(
     shared: &Shared,
     endpoints: &[SocketAddr],
-    proof: &Proof,
+    credentials: &Credentials,
     workers: Range<usize>,
 ) -> Result<Tally, LoadError> {
     let mut poll = Poll::new()?;
     let mut events = Events::with_capacity(workers.len().max(1));
-    let mut tally = Tally::new(shared.window, shared.plan.moments);
+    let mut tally = Tally::new(shared.window, shared.plan.keep_timings);
     let start = Instant::now();
-    let mut workers: Vec<Worker> =
-        workers.enumerate().map(|(slot, number)| Worker::new(shared, endpoints, proof, slot, number, start)).collect();
+    let mut workers: Vec<Worker> = workers
+        .enumerate()
+        .map(|(slot, number)| Worker::new(shared, endpoints, credentials, slot, number, start))
+        .collect();
     let mut next_tick = start;
     loop {
         let now = Instant::now();
@@ -43,7 +45,7 @@ pub fn run(
             for worker in &mut workers {
                 worker.tick(poll.registry(), &mut tally, now);
             }
-            if workers.iter().all(Worker::is_through) {
+            if workers.iter().all(Worker::is_finished) {
                 return Ok(tally);
             }
         }
@@ -67,11 +69,11 @@ struct Template {
 }
 
 impl Template {
-    fn new(op: Op, host: SocketAddr, proof: &Proof, value: &[u8]) -> Self {
+    fn new(op: Op, host: SocketAddr, credentials: &Credentials, value: &[u8]) -> Self {
         let mut bytes = format!("{op} /v1/kv/{KEY_PREFIX}").into_bytes();
         let digits_at = bytes.len();
         bytes.resize(digits_at + KEY_DIGITS, b'0');
-        bytes.extend_from_slice(format!(" HTTP/1.1\r\nhost: {host}\r\n{}", proof.header()).as_bytes());
+        bytes.extend_from_slice(format!(" HTTP/1.1\r\nhost: {host}\r\n{}", credentials.header()).as_bytes());
         if op == Op::Put {
             bytes.extend_from_slice(format!("content-length: {}\r\n", value.len()).as_bytes());
         }
@@ -83,35 +85,35 @@ impl Template {
         Self { bytes, digits_at, value_at }
     }
 
-    fn set(&mut self, key: u64, chooser: &mut Chooser) {
+    fn set(&mut self, key: u64, source: &mut OpSource) {
         write_digits(&mut self.bytes[self.digits_at..self.digits_at + KEY_DIGITS], key);
-        chooser.vary(&mut self.bytes[self.value_at..]);
+        source.vary(&mut self.bytes[self.value_at..]);
     }
 }
 
 enum State {
     /// Paused until the given time.
-    Resting(Instant),
+    Paused(Instant),
     /// A request is in flight, and `written` bytes of it have been sent.
-    Asking { op: Op, asked: Instant, written: usize },
+    InFlight { op: Op, sent_at: Instant, written: usize },
     /// The worker has finished.
-    Through,
+    Finished,
 }
 
 struct Worker<'a> {
     shared: &'a Shared,
     endpoints: &'a [SocketAddr],
-    proof: &'a Proof,
+    credentials: &'a Credentials,
     slot: usize,
     endpoint: usize,
     stream: Option<Socket<TcpStream>>,
     reader: ResponseReader,
-    chooser: Chooser,
+    source: OpSource,
     put: Template,
     get: Template,
     state: State,
     /// A failed operation that must be retried.
-    owed: Option<(Op, u64)>,
+    retry: Option<(Op, u64)>,
     current: (Op, u64),
 }
 
@@ -119,64 +121,64 @@ impl<'a> Worker<'a> {
     fn new(
         shared: &'a Shared,
         endpoints: &'a [SocketAddr],
-        proof: &'a Proof,
+        credentials: &'a Credentials,
         slot: usize,
         number: usize,
         now: Instant,
     ) -> Self {
-        let mut chooser = Chooser::new(shared.plan.workload);
+        let mut source = OpSource::new(shared.plan.workload);
         let endpoint = number % endpoints.len();
-        let value = chooser.value();
+        let value = source.value();
         Self {
             shared,
             endpoints,
-            proof,
+            credentials,
             slot,
             endpoint,
             stream: None,
             reader: ResponseReader::new(),
-            chooser,
-            put: Template::new(Op::Put, endpoints[endpoint], proof, &value),
-            get: Template::new(Op::Get, endpoints[endpoint], proof, &value),
-            state: State::Resting(now),
-            owed: None,
+            source,
+            put: Template::new(Op::Put, endpoints[endpoint], credentials, &value),
+            get: Template::new(Op::Get, endpoints[endpoint], credentials, &value),
+            state: State::Paused(now),
+            retry: None,
             current: (Op::Get, 0),
         }
     }
 
-    fn is_through(&self) -> bool {
-        matches!(self.state, State::Through)
+    fn is_finished(&self) -> bool {
+        matches!(self.state, State::Finished)
     }
 
     /// Resumes a paused worker, or fails a request that has timed out.
     fn tick(&mut self, registry: &Registry, tally: &mut Tally, now: Instant) {
         match self.state {
-            State::Resting(until) if now >= until => self.begin(registry, tally, now),
-            State::Asking { asked, .. } if now.duration_since(asked) >= self.shared.plan.deadline => {
+            State::Paused(until) if now >= until => self.begin(registry, tally, now),
+            State::InFlight { sent_at, .. } if now.duration_since(sent_at) >= self.shared.plan.deadline => {
                 self.fail(Failure::Deadline, tally, now);
             }
-            State::Resting(_) | State::Asking { .. } | State::Through => {}
+            State::Paused(_) | State::InFlight { .. } | State::Finished => {}
         }
     }
 
     /// Sends the next request, if there is one.
     fn begin(&mut self, registry: &Registry, tally: &mut Tally, now: Instant) {
-        let next = if self.shared.open(now) {
-            self.owed.take().or_else(|| self.chooser.next(&self.shared.order))
+        let next = if self.shared.is_open(now) {
+            self.retry.take().or_else(|| self.source.next(&self.shared.order))
         } else {
             None
         };
         let Some((op, key)) = next else {
             self.stream = None;
-            self.state = State::Through;
+            self.state = State::Finished;
             return;
         };
         self.current = (op, key);
         let template = if op == Op::Put { &mut self.put } else { &mut self.get };
-        template.set(key, &mut self.chooser);
-        self.state = State::Asking { op, asked: now, written: 0 };
-        if let Err(why) = self.connect(registry).and_then(|()| self.send()) {
-            self.fail(why, tally, now);
+        template.set(key, &mut self.source);
+        self.state = State::InFlight { op, sent_at: now, written: 0 };
+        if let Err(reason) = self.connect(registry).and_then(|()| self.send()) {
+            self.fail(reason, tally, now);
         }
     }
 
@@ -191,13 +193,13 @@ impl<'a> Worker<'a> {
             .register(&mut stream, Token(self.slot), Interest::READABLE | Interest::WRITABLE)
             .map_err(|_| Failure::Connect)?;
         self.reader.reset();
-        self.stream = Some(self.proof.over(stream, self.endpoints[self.endpoint]).map_err(|_| Failure::Connect)?);
+        self.stream = Some(self.credentials.wrap(stream, self.endpoints[self.endpoint]).map_err(|_| Failure::Connect)?);
         Ok(())
     }
 
     /// Writes the rest of the request until the socket would block.
     fn send(&mut self) -> Result<(), Failure> {
-        let (State::Asking { op, written, .. }, Some(stream)) = (&mut self.state, &mut self.stream) else {
+        let (State::InFlight { op, written, .. }, Some(stream)) = (&mut self.state, &mut self.stream) else {
             return Ok(());
         };
         let bytes = if *op == Op::Put { &self.put.bytes } else { &self.get.bytes };
@@ -220,7 +222,7 @@ impl<'a> Worker<'a> {
         let Some(stream) = &mut self.stream else { return Ok(None) };
         loop {
             let space = self.reader.space();
-            let room = space.len();
+            let capacity = space.len();
             match stream.read(space) {
                 Ok(0) => return Err(Failure::Closed),
                 Ok(count) => {
@@ -228,7 +230,7 @@ impl<'a> Worker<'a> {
                         return Ok(Some(head));
                     }
                     // A short read has drained the socket, so further data raises a new event.
-                    if count < room {
+                    if count < capacity {
                         return Ok(None);
                     }
                 }
@@ -244,7 +246,7 @@ impl<'a> Worker<'a> {
 
     /// Handles a readiness event of the connection.
     fn progress(&mut self, event: &Event, registry: &Registry, tally: &mut Tally) {
-        let State::Asking { op, asked, written } = self.state else {
+        let State::InFlight { op, sent_at, written } = self.state else {
             // No request is in flight, so the server has closed the connection or sent unsolicited data.
             if event.is_readable() || event.is_read_closed() {
                 self.stream = None;
@@ -257,23 +259,23 @@ impl<'a> Worker<'a> {
         let head = match outcome {
             Ok(None) => return,
             Ok(Some(head)) => head,
-            Err(why) => return self.fail(why, tally, Instant::now()),
+            Err(reason) => return self.fail(reason, tally, Instant::now()),
         };
         let now = Instant::now();
         if head.close {
             self.stream = None;
         }
-        match self.judge(op, head) {
+        match self.check_response(op, head) {
             Ok(()) => {
-                tally.success(op, asked, now);
+                tally.success(op, sent_at, now);
                 self.shared.progress.fetch_add(1, Ordering::Relaxed);
                 self.begin(registry, tally, now);
             }
-            Err(why) => self.fail(why, tally, now),
+            Err(reason) => self.fail(reason, tally, now),
         }
     }
 
-    fn judge(&self, op: Op, head: Head) -> Result<(), Failure> {
+    fn check_response(&self, op: Op, head: Head) -> Result<(), Failure> {
         match (op, head.status) {
             (Op::Put, 200 | 201 | 204) => Ok(()),
             (Op::Get, 200) if head.body_bytes == self.shared.plan.workload.value_bytes as u64 => Ok(()),
@@ -283,26 +285,26 @@ impl<'a> Worker<'a> {
     }
 
     /// Records a failure and pauses. After a connection error or a timeout, the worker switches to the next endpoint.
-    fn fail(&mut self, why: Failure, tally: &mut Tally, now: Instant) {
-        tally.failure(why, now);
+    fn fail(&mut self, reason: Failure, tally: &mut Tally, now: Instant) {
+        tally.failure(reason, now);
         self.shared.failed.fetch_add(1, Ordering::Relaxed);
-        if self.shared.insists() {
-            self.owed = Some(self.current);
+        if self.shared.must_retry() {
+            self.retry = Some(self.current);
         }
-        match why {
+        match reason {
             Failure::Status(_) | Failure::WrongValue | Failure::Grpc(_) | Failure::Client => {}
             Failure::Connect | Failure::Closed | Failure::Deadline | Failure::Malformed => self.leave_endpoint(),
         }
-        self.state = State::Resting(now + PAUSE_AFTER_FAILURE);
+        self.state = State::Paused(now + PAUSE_AFTER_FAILURE);
     }
 
     fn leave_endpoint(&mut self) {
         self.stream = None;
         if self.endpoints.len() > 1 {
             self.endpoint = (self.endpoint + 1) % self.endpoints.len();
-            let value = self.chooser.value();
-            self.put = Template::new(Op::Put, self.endpoints[self.endpoint], self.proof, &value);
-            self.get = Template::new(Op::Get, self.endpoints[self.endpoint], self.proof, &value);
+            let value = self.source.value();
+            self.put = Template::new(Op::Put, self.endpoints[self.endpoint], self.credentials, &value);
+            self.get = Template::new(Op::Get, self.endpoints[self.endpoint], self.credentials, &value);
         }
     }
 }
@@ -324,8 +326,8 @@ mod tests {
             // The tests cancel their runs long before this duration.
             length: Length::Timed { warm_up: Duration::ZERO, duration: Duration::from_secs(600) },
             deadline: Duration::from_millis(100),
-            moments: false,
-            among: None,
+            keep_timings: false,
+            key_set: None,
         }
     }
 
@@ -340,8 +342,8 @@ mod tests {
         (tally.operations(), tally.summary(Duration::from_secs(1)).errors.into_keys().collect())
     }
 
-    /// Starts a server that replies to each request with `answer`, and closes a connection after `answers` replies.
-    fn serve(answer: &'static [u8], answers: usize) -> SocketAddr {
+    /// Starts a server that replies to each request with `response`, and closes a connection after `responses` replies.
+    fn serve(response: &'static [u8], responses: usize) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         thread::spawn(move || {
@@ -349,8 +351,8 @@ mod tests {
                 let mut stream = stream.unwrap();
                 thread::spawn(move || {
                     let mut request = [0; 1024];
-                    for _ in 0..answers {
-                        if !matches!(stream.read(&mut request), Ok(1..)) || stream.write_all(answer).is_err() {
+                    for _ in 0..responses {
+                        if !matches!(stream.read(&mut request), Ok(1..)) || stream.write_all(response).is_err() {
                             return;
                         }
                     }
@@ -363,7 +365,7 @@ mod tests {
     const FIVE: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nhello";
 
     #[test]
-    fn good_answers_are_operations() {
+    fn successful_responses_are_counted() {
         for put_percent in [0, 50, 100] {
             let plan = plan(vec![serve(FIVE, usize::MAX)], put_percent);
             let (operations, errors) = run_until(plan, |done, _| done >= 100);
@@ -373,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_never_operations() {
+    fn errors_are_not_counted_as_operations() {
         let cases: [(&[u8], &str); 5] = [
             (b"HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\n\r\n", "status 503"),
             (b"HTTP/1.1 404 Not Found\r\ncontent-length: 5\r\n\r\nhello", "status 404"),
@@ -381,28 +383,28 @@ mod tests {
             (b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n", "malformed answer"),
             (b"garbage\r\n\r\n", "malformed answer"),
         ];
-        for (answer, error) in cases {
-            let plan = plan(vec![serve(answer, usize::MAX)], 0);
+        for (response, error) in cases {
+            let plan = plan(vec![serve(response, usize::MAX)], 0);
             assert_eq!(run_until(plan, |_, failed| failed >= 3), (0, vec![error.to_owned()]));
         }
     }
 
     #[test]
-    fn a_silent_server_meets_the_deadline() {
+    fn silent_server_causes_timeouts() {
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
         let plan = plan(vec![silent.local_addr().unwrap()], 100);
         assert_eq!(run_until(plan, |_, failed| failed >= 2), (0, vec!["deadline".to_owned()]));
     }
 
     #[test]
-    fn a_closed_connection_is_a_failure_and_made_anew() {
+    fn closed_connection_fails_and_reconnects() {
         let (operations, errors) = run_until(plan(vec![serve(FIVE, 1)], 0), |done, failed| done >= 5 && failed >= 5);
         assert!(operations >= 5);
         assert_eq!(errors, ["connection closed"]);
     }
 
     #[test]
-    fn a_refusing_endpoint_is_left_for_the_next() {
+    fn refused_connection_switches_endpoint() {
         let refusing = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let plan = plan(vec![refusing, serve(FIVE, usize::MAX)], 100);
         let (_, errors) = run_until(plan, |done, failed| done >= 10 && failed >= 1);
@@ -410,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn each_key_is_written_even_through_failures() {
+    fn fill_retries_failed_writes() {
         let mut plan = plan(vec![serve(FIVE, 3)], 100);
         plan.length = Length::EachOnce;
         plan.workload.keys = 100;
@@ -421,15 +423,15 @@ mod tests {
 
     #[test]
     fn a_template_is_one_well_formed_request() {
-        let mut chooser = Chooser::new(Workload { keys: 1, value_bytes: 3, put_percent: 100 });
-        let mut put = Template::new(Op::Put, "127.0.0.1:80".parse().unwrap(), &Proof::default(), b"abc");
-        put.set(42, &mut chooser);
+        let mut source = OpSource::new(Workload { keys: 1, value_bytes: 3, put_percent: 100 });
+        let mut put = Template::new(Op::Put, "127.0.0.1:80".parse().unwrap(), &Credentials::default(), b"abc");
+        put.set(42, &mut source);
         let value = put.bytes.split_off(put.value_at);
         assert_eq!(value.len(), 3);
         let wanted = "PUT /v1/kv/bench-00000042 HTTP/1.1\r\nhost: 127.0.0.1:80\r\ncontent-length: 3\r\n\r\n";
         assert_eq!(String::from_utf8(put.bytes).unwrap(), wanted);
-        let mut get = Template::new(Op::Get, "127.0.0.1:80".parse().unwrap(), &Proof::default(), b"abc");
-        get.set(7, &mut chooser);
+        let mut get = Template::new(Op::Get, "127.0.0.1:80".parse().unwrap(), &Credentials::default(), b"abc");
+        get.set(7, &mut source);
         assert_eq!(
             String::from_utf8(get.bytes).unwrap(),
             "GET /v1/kv/bench-00000007 HTTP/1.1\r\nhost: 127.0.0.1:80\r\n\r\n"

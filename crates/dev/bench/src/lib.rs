@@ -1,11 +1,12 @@
 //! Load generators and benchmarks for Scatter, etcd and a bare HTTP server.
 //!
 //! - A [`load::Plan`] describes a load, which [`http_load`], [`client_load`] or [`etcd`] generates. The generators draw
-//!   operations from a [`workload::Chooser`] and record results in a [`measure::Tally`].
+//!   operations from a [`workload::OpSource`] and record results in a [`measure::Tally`].
 //! - [`cluster`] and [`process`] run the servers, optionally under a CPU [`quota`].
 //! - [`compare`], [`gap`], [`groups`], [`scans`], [`full`], [`security`], [`neighbours`] and [`scale`] implement the
 //!   subcommands of the same names.
 
+pub mod affinity;
 pub mod batches;
 pub mod cli;
 pub mod client_load;
@@ -17,17 +18,16 @@ pub mod floor;
 pub mod full;
 pub mod gap;
 pub mod groups;
+pub mod host;
 pub mod http_load;
 pub mod interrupt;
 pub mod load;
-pub mod machine;
 pub mod measure;
 pub mod neighbours;
 pub mod operator;
 pub mod options;
 pub mod probe;
 pub mod process;
-pub mod processors;
 pub mod quota;
 pub mod report;
 pub mod response;

@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 
 use crate::interrupt;
 use crate::measure::{Tally, Window};
-use crate::socket::Proof;
-use crate::workload::{Order, Workload};
+use crate::socket::Credentials;
+use crate::workload::{KeyOrder, Workload};
 use crate::{client_load, etcd, http_load};
 
 /// Pause after a failed request, so that a failing server is not flooded.
 pub const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(5);
 /// Time limit for writing every key once.
-const FILL_LIMIT: Duration = Duration::from_secs(600);
+const FILL_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The servers to load, and their protocol. Workers are assigned to endpoints round-robin.
 #[derive(Clone, Debug)]
@@ -24,7 +24,7 @@ pub enum Target {
     /// Scatter's REST interface, one keep-alive connection per worker.
     Http(Vec<SocketAddr>),
     /// Scatter's REST interface with TLS, a token, or both.
-    Proven(Vec<SocketAddr>, Proof),
+    SecureHttp(Vec<SocketAddr>, Credentials),
     /// Scatter's peer ports, through the client library.
     Client {
         /// Peer addresses of some nodes.
@@ -71,9 +71,9 @@ pub struct Plan {
     /// Request timeout.
     pub deadline: Duration,
     /// True if the start and end time of every successful request is recorded.
-    pub moments: bool,
+    pub keep_timings: bool,
     /// Key numbers to choose from. `None` means all keys.
-    pub among: Option<Arc<[u64]>>,
+    pub key_set: Option<Arc<[u64]>>,
 }
 
 /// State shared by the threads of a run.
@@ -81,7 +81,7 @@ pub struct Shared {
     /// Parameters of the run.
     pub plan: Plan,
     /// The rule for choosing the next key.
-    pub order: Order,
+    pub order: KeyOrder,
     /// The measured window.
     pub window: Window,
     /// Successful requests so far, including the warm-up.
@@ -93,13 +93,13 @@ pub struct Shared {
 
 impl Shared {
     /// Returns true if workers may still start operations.
-    pub fn open(&self, now: Instant) -> bool {
+    pub fn is_open(&self, now: Instant) -> bool {
         now < self.window.until && !self.cancelled.load(Ordering::Relaxed) && !interrupt::requested()
     }
 
     /// Returns true if failed operations must be retried, because the run must write every key.
-    pub fn insists(&self) -> bool {
-        matches!(self.order, Order::EachOnce(_))
+    pub fn must_retry(&self) -> bool {
+        matches!(self.order, KeyOrder::EachOnce(_))
     }
 }
 
@@ -121,30 +121,30 @@ pub enum LoadError {
 }
 
 /// Handle of a run in progress.
-pub struct Running {
+pub struct LoadHandle {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<Result<Tally, LoadError>>>,
 }
 
 /// Starts a run; the warm-up begins at once.
-pub fn start(plan: Plan) -> Result<Running, LoadError> {
+pub fn start(plan: Plan) -> Result<LoadHandle, LoadError> {
     let endpoints = match &plan.target {
-        Target::Http(endpoints) | Target::Proven(endpoints, _) | Target::Etcd { endpoints, .. } => endpoints.len(),
+        Target::Http(endpoints) | Target::SecureHttp(endpoints, _) | Target::Etcd { endpoints, .. } => endpoints.len(),
         Target::Client { seeds, .. } => seeds.len(),
     };
     if endpoints == 0
         || plan.connections == 0
         || plan.threads == 0
         || plan.workload.keys == 0
-        || plan.among.as_ref().is_some_and(|keys| keys.is_empty())
+        || plan.key_set.as_ref().is_some_and(|keys| keys.is_empty())
     {
         return Err(LoadError::Plan("endpoints, connections, threads and keys must each be at least one"));
     }
     let now = Instant::now();
     let (order, window) = match plan.length {
-        Length::EachOnce => (Order::EachOnce(AtomicU64::new(0)), Window { from: now, until: now + FILL_LIMIT }),
+        Length::EachOnce => (KeyOrder::EachOnce(AtomicU64::new(0)), Window { from: now, until: now + FILL_TIMEOUT }),
         Length::Timed { warm_up, duration } => {
-            let order = plan.among.clone().map_or(Order::Random, Order::Among);
+            let order = plan.key_set.clone().map_or(KeyOrder::Random, KeyOrder::FromSet);
             (order, Window { from: now + warm_up, until: now + warm_up + duration })
         }
     };
@@ -157,25 +157,25 @@ pub fn start(plan: Plan) -> Result<Running, LoadError> {
         cancelled: AtomicBool::new(false),
     });
     let mut threads = Vec::new();
-    for workers in deal(shared.plan.connections, shared.plan.threads) {
+    for workers in partition(shared.plan.connections, shared.plan.threads) {
         let shared = Arc::clone(&shared);
         threads.push(std::thread::Builder::new().name("load".into()).spawn(move || match &shared.plan.target {
-            Target::Http(endpoints) => http_load::run(&shared, endpoints, &Proof::default(), workers),
-            Target::Proven(endpoints, proof) => http_load::run(&shared, endpoints, proof, workers),
+            Target::Http(endpoints) => http_load::run(&shared, endpoints, &Credentials::default(), workers),
+            Target::SecureHttp(endpoints, credentials) => http_load::run(&shared, endpoints, credentials, workers),
             Target::Client { seeds, clients } => client_load::run(&shared, seeds, *clients, workers),
             Target::Etcd { endpoints, channels } => etcd::run(&shared, endpoints, *channels, workers),
         })?);
     }
-    Ok(Running { shared, threads })
+    Ok(LoadHandle { shared, threads })
 }
 
 /// Splits worker numbers `0..count` into at most `parts` ranges of nearly equal size, none empty.
-fn deal(count: usize, parts: usize) -> Vec<Range<usize>> {
+fn partition(count: usize, parts: usize) -> Vec<Range<usize>> {
     let parts = parts.min(count);
     (0..parts).map(|part| count * part / parts..count * (part + 1) / parts).collect()
 }
 
-impl Running {
+impl LoadHandle {
     /// Returns the measured window.
     pub fn window(&self) -> Window {
         self.shared.window
@@ -203,7 +203,7 @@ impl Running {
 
     /// Waits for all threads and merges their results.
     pub fn finish(self) -> Result<Tally, LoadError> {
-        let mut tally = Tally::new(self.shared.window, self.shared.plan.moments);
+        let mut tally = Tally::new(self.shared.window, self.shared.plan.keep_timings);
         for thread in self.threads {
             tally.merge(thread.join().map_err(|_| LoadError::Panicked)??);
         }
@@ -216,16 +216,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_worker_is_dealt_to_exactly_one_thread() {
+    fn each_worker_gets_exactly_one_thread() {
         for (count, parts) in [(64, 1), (64, 3), (1, 4), (5, 5)] {
-            let ranges = deal(count, parts);
+            let ranges = partition(count, parts);
             assert!(ranges.iter().all(|range| !range.is_empty()));
             assert_eq!(ranges.into_iter().flatten().collect::<Vec<_>>(), (0..count).collect::<Vec<_>>());
         }
     }
 
     #[test]
-    fn an_empty_plan_is_refused() {
+    fn empty_plan_is_rejected() {
         let plan = Plan {
             target: Target::Http(Vec::new()),
             connections: 1,
@@ -233,8 +233,8 @@ mod tests {
             workload: Workload { keys: 1, value_bytes: 1, put_percent: 0 },
             length: Length::EachOnce,
             deadline: Duration::from_secs(1),
-            moments: false,
-            among: None,
+            keep_timings: false,
+            key_set: None,
         };
         assert!(matches!(start(plan), Err(LoadError::Plan(_))));
     }

@@ -10,7 +10,7 @@ use clap::Parser;
 use scatter_bench::cli::{Command, Options};
 use scatter_bench::cluster::{Cluster, Programs, System};
 use scatter_bench::error::BoxError;
-use scatter_bench::load::{Length, Running, Target};
+use scatter_bench::load::{Length, LoadHandle, Target};
 use scatter_bench::measure::Summary;
 use scatter_bench::options::{
     CompareOptions, FullOptions, GapOptions, GroupsOptions, LoadOptions, ScansOptions, SecurityOptions,
@@ -18,7 +18,7 @@ use scatter_bench::options::{
 use scatter_bench::report::Report;
 use scatter_bench::workload::{Values, key_text};
 use scatter_bench::{
-    batches, compare, floor, full, gap, groups, interrupt, load, machine, neighbours, options, process, report, scale,
+    batches, compare, floor, full, gap, groups, host, interrupt, load, neighbours, options, process, report, scale,
     scans, security,
 };
 
@@ -62,10 +62,10 @@ fn run_load(options: &LoadOptions) -> Result<(), BoxError> {
     let started = Instant::now();
     let running = load::start(plan)?;
     let from = running.window().from;
-    follow(&running, |now| now >= from)?;
+    show_progress(&running, |now| now >= from)?;
     let before = (process::cpu_time_of(&options.pid)?, process::cpu_time(own)?);
     let until = timed.map_or(running.window().until, |duration| from + duration);
-    follow(&running, |now| now >= until)?;
+    show_progress(&running, |now| now >= until)?;
     let after = (process::cpu_time_of(&options.pid)?, process::cpu_time(own)?);
     let summary = running.finish()?.summary(timed.unwrap_or_else(|| started.elapsed()));
     let each = |used: Duration| used.as_secs_f64() * 1e6 / summary.operations().max(1) as f64;
@@ -76,17 +76,17 @@ fn run_load(options: &LoadOptions) -> Result<(), BoxError> {
 }
 
 /// Prints progress to stderr every second, until `is_done` returns true or the run ends.
-fn follow(running: &Running, through: impl Fn(Instant) -> bool) -> Result<(), interrupt::Interrupted> {
-    let (mut told, mut at) = (running.progress(), Instant::now());
-    while !through(Instant::now()) && !running.is_finished() {
+fn show_progress(running: &LoadHandle, is_done: impl Fn(Instant) -> bool) -> Result<(), interrupt::Interrupted> {
+    let (mut reported, mut at) = (running.progress(), Instant::now());
+    while !is_done(Instant::now()) && !running.is_finished() {
         std::thread::sleep(Duration::from_millis(5));
         let span = at.elapsed();
         if span >= Duration::from_secs(1) {
             let total = running.progress();
             let phase = if Instant::now() < running.window().from { "warm-up" } else { "measuring" };
-            let rate = (total - told) as f64 / span.as_secs_f64();
+            let rate = (total - reported) as f64 / span.as_secs_f64();
             eprintln!("{phase}: {total} operations, {rate:.0}/s, {} failures", running.failed());
-            (told, at) = (total, Instant::now());
+            (reported, at) = (total, Instant::now());
         }
         if interrupt::requested() {
             break;
@@ -135,7 +135,7 @@ fn programs(etcd: &Path, scatter: Option<&Path>) -> Result<Programs, BoxError> {
 
 /// Creates a temporary directory for data and logs. It defaults to the binaries' file system, because `/tmp` may be in
 /// memory.
-fn work_folder(programs: &Programs, wanted: Option<&Path>) -> Result<tempfile::TempDir, BoxError> {
+fn work_dir(programs: &Programs, wanted: Option<&Path>) -> Result<tempfile::TempDir, BoxError> {
     let beside = programs.bench.parent().ok_or("the executable has no parent directory")?;
     let parent = wanted.unwrap_or(beside);
     Ok(tempfile::Builder::new().prefix("bench-data-").tempdir_in(parent)?)
@@ -145,24 +145,24 @@ fn run_compare(options: &CompareOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
     let settings = options.settings()?;
     let programs = programs(&options.etcd, options.binaries.as_deref())?;
-    let folder = work_folder(&programs, options.work.as_deref())?;
-    let command = options.tables.maker();
-    let facts = machine::Facts::gather(command, options::describe(&settings), Some(&options.etcd), folder.path())?;
-    let findings = compare::compare(&settings, &programs, folder.path())?;
+    let dir = work_dir(&programs, options.work.as_deref())?;
+    let command = options.tables.command();
+    let facts = host::Provenance::gather(command, options::describe(&settings), Some(&options.etcd), dir.path())?;
+    let findings = compare::compare(&settings, &programs, dir.path())?;
     let report = Report { facts, runs: findings.runs, memory: findings.memory, gaps: findings.gaps };
     if let Some(path) = &options.json {
         serde_json::to_writer_pretty(File::create(path)?, &report)?;
     }
-    options.tables.publish(compare::PART, &report.markdown())
+    options.tables.publish(compare::SECTION, &report.markdown())
 }
 
 fn run_gap(options: &GapOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
     let programs = programs(&options.etcd, options.binaries.as_deref())?;
-    let folder = work_folder(&programs, options.work.as_deref())?;
+    let dir = work_dir(&programs, options.work.as_deref())?;
     let mut found = Vec::new();
     for &system in options.systems.iter().filter(|system| **system != System::Floor) {
-        let mut cluster = Cluster::start(system, &programs, &folder.path().join(system.to_string()))?;
+        let mut cluster = Cluster::start(system, &programs, &dir.path().join(system.to_string()))?;
         for &loss in &options.signal {
             found.extend(gap::trials(&mut cluster, loss, options.trials)?);
         }
@@ -180,12 +180,12 @@ fn run_groups(options: &GroupsOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
     let settings = options.settings()?;
     let programs = programs(Path::new("etcd"), options.binaries.as_deref())?;
-    let folder = work_folder(&programs, options.work.as_deref())?;
-    let command = options.tables.maker();
+    let dir = work_dir(&programs, options.work.as_deref())?;
+    let command = options.tables.command();
     let load = "closed loop, 256-byte values, through one gateway to three nodes.".to_owned();
-    let facts = machine::Facts::gather(command, load, None, folder.path())?;
-    let findings = groups::measure(&settings, &programs, folder.path())?;
-    let report = groups::report::Report { facts, findings, load_after: machine::load_average() };
+    let facts = host::Provenance::gather(command, load, None, dir.path())?;
+    let findings = groups::measure(&settings, &programs, dir.path())?;
+    let report = groups::report::Report { facts, findings, load_after: host::load_average() };
     if let Some(path) = &options.json {
         serde_json::to_writer_pretty(File::create(path)?, &report)?;
     }
@@ -195,64 +195,64 @@ fn run_groups(options: &GroupsOptions) -> Result<(), BoxError> {
 fn run_security(options: &SecurityOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
     let programs = programs("etcd".as_ref(), None)?;
-    let folder = work_folder(&programs, None)?;
-    let command = options.tables.maker();
+    let dir = work_dir(&programs, None)?;
+    let command = options.tables.command();
     let load = format!(
         "closed loop, 64 connections, values of 256 bytes, {} rounds of {:?}.",
         options.rounds, options.duration
     );
-    let mut text = machine::Facts::gather(command, load, None, folder.path())?.markdown();
-    let measured = security::measure(&programs, folder.path(), options.rounds, options.duration);
+    let mut text = host::Provenance::gather(command, load, None, dir.path())?.markdown();
+    let measured = security::measure(&programs, dir.path(), options.rounds, options.duration);
     text += &measured?;
-    options.tables.publish(security::PART, &text)
+    options.tables.publish(security::SECTION, &text)
 }
 
 fn run_neighbours(options: &neighbours::NeighbourOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
     let programs = programs("etcd".as_ref(), options.binaries.as_deref())?;
-    let folder = work_folder(&programs, None)?;
+    let dir = work_dir(&programs, None)?;
     let load = format!("{:?} without the neighbour, then equally long with it.", options.duration);
-    let facts = machine::Facts::gather(options.tables.maker(), load, None, folder.path())?;
-    let table = neighbours::measure(options, &programs, folder.path())?;
-    options.tables.publish(neighbours::PART, &(facts.markdown() + &table))
+    let facts = host::Provenance::gather(options.tables.command(), load, None, dir.path())?;
+    let table = neighbours::measure(options, &programs, dir.path())?;
+    options.tables.publish(neighbours::SECTION, &(facts.markdown() + &table))
 }
 
 fn run_scale(options: &scale::ScaleOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
     let programs = programs(&options.etcd, options.binaries.as_deref())?;
-    let folder = work_folder(&programs, options.work.as_deref())?;
-    scale::run(options, &programs, folder.path())
+    let dir = work_dir(&programs, options.work.as_deref())?;
+    scale::run(options, &programs, dir.path())
 }
 
 fn run_scans(options: &ScansOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
     let programs = programs(&options.etcd, None)?;
-    let folder = work_folder(&programs, None)?;
-    let command = options.tables.maker();
+    let dir = work_dir(&programs, None)?;
+    let command = options.tables.command();
     let ScansOptions { connections, rounds, duration, .. } = options;
     let load = format!("closed loop, {connections} connections and {rounds} rounds of {duration:?} for the pages.");
-    let mut text = machine::Facts::gather(command, load, Some(&options.etcd), folder.path())?.markdown();
+    let mut text = host::Provenance::gather(command, load, Some(&options.etcd), dir.path())?.markdown();
     if options.rounds > 0 {
         text += "\n### Pages\n\n";
-        text += &scans::pages::measure(options, &programs, folder.path())?;
+        text += &scans::pages::measure(options, &programs, dir.path())?;
     }
     if options.keys > 0 {
         text += "\n### One long scan\n\n";
-        text += &scans::long::measure(&programs, folder.path(), options.keys)?;
+        text += &scans::long::measure(&programs, dir.path(), options.keys)?;
     }
-    options.tables.publish(scans::PART, &text)
+    options.tables.publish(scans::SECTION, &text)
 }
 
 fn run_full(options: &FullOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
     let programs = programs(&options.etcd, None)?;
-    let folder = work_folder(&programs, None)?;
-    let command = options.tables.maker();
+    let dir = work_dir(&programs, None)?;
+    let command = options.tables.command();
     let FullOptions { keys, value_bytes, rounds, duration, .. } = options;
     let load = format!(
         "closed loop, 64 connections, {keys} keys, {value_bytes}-byte values, {rounds} rounds of {duration:?}."
     );
-    let mut text = machine::Facts::gather(command, load, Some(&options.etcd), folder.path())?.markdown();
-    text += &full::measure(options, &programs, folder.path())?;
+    let mut text = host::Provenance::gather(command, load, Some(&options.etcd), dir.path())?.markdown();
+    text += &full::measure(options, &programs, dir.path())?;
     options.tables.publish(&full::part(options), &text)
 }

@@ -10,9 +10,9 @@ use crate::response::Malformed;
 use crate::workload::Op;
 
 /// Upper bound of the histograms. Longer latencies are clamped.
-const LONGEST_NS: u64 = 120_000_000_000;
+const MAX_LATENCY_NS: u64 = 120_000_000_000;
 /// Maximum number of recorded request timings. This covers several minutes at the highest rates.
-const MOMENTS_LIMIT: usize = 20_000_000;
+const MAX_TIMINGS: usize = 20_000_000;
 
 /// The reason why a request failed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -58,11 +58,11 @@ impl std::fmt::Display for Failure {
 
 /// Start and end time of a successful request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Moment {
+pub struct Timing {
     /// Time at which the response was complete.
     pub done: Instant,
     /// Time at which the request was sent.
-    pub asked: Instant,
+    pub sent_at: Instant,
 }
 
 /// The measured period. An operation counts if it completes within this period.
@@ -80,12 +80,12 @@ pub struct Tally {
     puts: Histogram<u64>,
     gets: Histogram<u64>,
     errors: BTreeMap<Failure, u64>,
-    moments: Option<Vec<Moment>>,
+    timings: Option<Vec<Timing>>,
 }
 
 fn histogram() -> Histogram<u64> {
     // Three significant digits from 1 µs to 2 minutes. These constant bounds are always valid.
-    match Histogram::new_with_bounds(1_000, LONGEST_NS, 3) {
+    match Histogram::new_with_bounds(1_000, MAX_LATENCY_NS, 3) {
         Ok(histogram) => histogram,
         Err(error) => unreachable!("constant bounds: {error}"),
     }
@@ -93,31 +93,37 @@ fn histogram() -> Histogram<u64> {
 
 impl Tally {
     /// Creates an empty tally. If `keep_timings` is true, it also records the timing of each successful request.
-    pub fn new(window: Window, moments: bool) -> Self {
-        Self { window, puts: histogram(), gets: histogram(), errors: BTreeMap::new(), moments: moments.then(Vec::new) }
+    pub fn new(window: Window, keep_timings: bool) -> Self {
+        Self {
+            window,
+            puts: histogram(),
+            gets: histogram(),
+            errors: BTreeMap::new(),
+            timings: keep_timings.then(Vec::new),
+        }
     }
 
     /// Records a successful request that was sent at `sent_at` and completed at `done`.
-    pub fn success(&mut self, op: Op, asked: Instant, done: Instant) {
+    pub fn success(&mut self, op: Op, sent_at: Instant, done: Instant) {
         if done < self.window.from || done >= self.window.until {
             return;
         }
-        let nanos = done.duration_since(asked).as_nanos().min(u128::from(LONGEST_NS)) as u64;
+        let nanos = done.duration_since(sent_at).as_nanos().min(u128::from(MAX_LATENCY_NS)) as u64;
         match op {
             Op::Put => self.puts.saturating_record(nanos),
             Op::Get => self.gets.saturating_record(nanos),
         }
-        if let Some(moments) = &mut self.moments
-            && moments.len() < MOMENTS_LIMIT
+        if let Some(timings) = &mut self.timings
+            && timings.len() < MAX_TIMINGS
         {
-            moments.push(Moment { done, asked });
+            timings.push(Timing { done, sent_at });
         }
     }
 
     /// Counts an attempt that failed at `done`.
-    pub fn failure(&mut self, why: Failure, done: Instant) {
+    pub fn failure(&mut self, reason: Failure, done: Instant) {
         if done >= self.window.from && done < self.window.until {
-            *self.errors.entry(why).or_default() += 1;
+            *self.errors.entry(reason).or_default() += 1;
         }
     }
 
@@ -126,10 +132,10 @@ impl Tally {
         // The histograms have equal bounds, so adding them cannot fail.
         let added = self.puts.add(&other.puts).and_then(|()| self.gets.add(&other.gets));
         debug_assert!(added.is_ok());
-        for (why, count) in other.errors {
-            *self.errors.entry(why).or_default() += count;
+        for (reason, count) in other.errors {
+            *self.errors.entry(reason).or_default() += count;
         }
-        if let (Some(mine), Some(theirs)) = (&mut self.moments, other.moments) {
+        if let (Some(mine), Some(theirs)) = (&mut self.timings, other.timings) {
             mine.extend(theirs);
             mine.sort_unstable();
         }
@@ -146,8 +152,8 @@ impl Tally {
     }
 
     /// Returns the recorded request timings, ordered by completion time.
-    pub fn moments(&self) -> &[Moment] {
-        self.moments.as_deref().unwrap_or_default()
+    pub fn timings(&self) -> &[Timing] {
+        self.timings.as_deref().unwrap_or_default()
     }
 
     /// Computes the statistics for a measured duration of `elapsed`.
@@ -156,7 +162,7 @@ impl Tally {
             seconds: elapsed.as_secs_f64(),
             put: Latency::of(&self.puts, elapsed),
             get: Latency::of(&self.gets, elapsed),
-            errors: self.errors.iter().map(|(why, count)| (why.to_string(), *count)).collect(),
+            errors: self.errors.iter().map(|(reason, count)| (reason.to_string(), *count)).collect(),
         }
     }
 }
@@ -232,11 +238,11 @@ impl Summary {
 ///
 /// The first interval starts at the last success before `event`, and the last interval ends at `end`. `timings` must be
 /// sorted.
-pub fn longest_gap(moments: &[Moment], event: Instant, end: Instant) -> Duration {
-    let before = moments.partition_point(|moment| moment.done <= event);
-    let mut last = if before > 0 { moments[before - 1].done } else { event };
+pub fn longest_gap(timings: &[Timing], event: Instant, end: Instant) -> Duration {
+    let before = timings.partition_point(|moment| moment.done <= event);
+    let mut last = if before > 0 { timings[before - 1].done } else { event };
     let mut longest = Duration::ZERO;
-    for done in moments[before..].iter().map(|moment| moment.done).chain([end]) {
+    for done in timings[before..].iter().map(|moment| moment.done).chain([end]) {
         longest = longest.max(done.duration_since(last));
         last = done;
     }
@@ -244,18 +250,18 @@ pub fn longest_gap(moments: &[Moment], event: Instant, end: Instant) -> Duration
 }
 
 /// Returns a latency quantile of the requests that completed in `from..until`, or zero if there are none.
-pub fn quantile(moments: &[Moment], from: Instant, until: Instant, quantile: f64) -> Duration {
-    let answered = moments.iter().filter(|moment| moment.done >= from && moment.done < until);
-    let mut latencies: Vec<Duration> = answered.map(|moment| moment.done.duration_since(moment.asked)).collect();
+pub fn quantile(timings: &[Timing], from: Instant, until: Instant, quantile: f64) -> Duration {
+    let answered = timings.iter().filter(|moment| moment.done >= from && moment.done < until);
+    let mut latencies: Vec<Duration> = answered.map(|moment| moment.done.duration_since(moment.sent_at)).collect();
     latencies.sort_unstable();
     let rank = (latencies.len() as f64 * quantile).ceil() as usize;
     latencies.get(rank.saturating_sub(1)).copied().unwrap_or_default()
 }
 
 /// Returns the maximum latency of the requests that were in flight at any time in `from..=until`.
-pub fn longest_wait(moments: &[Moment], from: Instant, until: Instant) -> Duration {
-    let awaited = moments.iter().filter(|moment| moment.done >= from && moment.asked <= until);
-    awaited.map(|moment| moment.done.duration_since(moment.asked)).max().unwrap_or_default()
+pub fn longest_wait(timings: &[Timing], from: Instant, until: Instant) -> Duration {
+    let awaited = timings.iter().filter(|moment| moment.done >= from && moment.sent_at <= until);
+    awaited.map(|moment| moment.done.duration_since(moment.sent_at)).max().unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -268,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_ends_inside_the_window_counts() {
+    fn only_requests_completed_in_the_window_count() {
         let (zero, window) = window();
         let mut tally = Tally::new(window, true);
         for tenth in 0..30 {
@@ -276,33 +282,33 @@ mod tests {
             tally.success(Op::Put, done, done);
             tally.failure(Failure::Deadline, done);
         }
-        assert_eq!((tally.operations(), tally.failures(), tally.moments().len()), (10, 10, 10));
+        assert_eq!((tally.operations(), tally.failures(), tally.timings().len()), (10, 10, 10));
     }
 
     #[test]
-    fn merged_threads_give_the_figures_of_one() {
+    fn merged_tallies_equal_a_single_tally() {
         let (_, window) = window();
         let mut one = Tally::new(window, true);
         let (mut left, mut right) = (Tally::new(window, true), Tally::new(window, true));
         for index in 0..1_000u64 {
-            let asked = window.from;
+            let sent_at = window.from;
             let done = window.from + Duration::from_micros(index * 7 + 3);
             let op = if index % 3 == 0 { Op::Get } else { Op::Put };
-            one.success(op, asked, done);
-            if index % 2 == 0 { &mut left } else { &mut right }.success(op, asked, done);
+            one.success(op, sent_at, done);
+            if index % 2 == 0 { &mut left } else { &mut right }.success(op, sent_at, done);
         }
         right.failure(Failure::Status(503), window.from);
         one.failure(Failure::Status(503), window.from);
         left.merge(right);
         let second = Duration::from_secs(1);
         assert_eq!(left.summary(second), one.summary(second));
-        assert_eq!(left.moments(), one.moments());
+        assert_eq!(left.timings(), one.timings());
         assert_eq!(left.summary(second).errors["status 503"], 1);
         assert_eq!(left.summary(second).operations(), 1_000);
     }
 
     #[test]
-    fn percentiles_are_those_of_what_was_recorded() {
+    fn percentiles_match_recorded_latencies() {
         let (_, window) = window();
         let mut tally = Tally::new(window, false);
         for micros in 1..=1_000u64 {
@@ -320,9 +326,9 @@ mod tests {
     fn the_gap_spans_the_event_and_the_end() {
         let zero = Instant::now();
         let at = |millis: u64| zero + Duration::from_millis(millis);
-        let gap = |moments: &[u64], event, end| {
-            let moment = |&millis: &u64| Moment { done: at(millis), asked: at(millis) };
-            longest_gap(&moments.iter().map(moment).collect::<Vec<_>>(), at(event), at(end)).as_millis()
+        let gap = |timings: &[u64], event, end| {
+            let moment = |&millis: &u64| Timing { done: at(millis), sent_at: at(millis) };
+            longest_gap(&timings.iter().map(moment).collect::<Vec<_>>(), at(event), at(end)).as_millis()
         };
         assert_eq!(gap(&[10, 20, 900, 910, 1_000], 500, 1_010), 880, "the gap starts before the event");
         assert_eq!(gap(&[0, 700, 710, 720], 705, 730), 10, "a gap that ends before the event is ignored");
@@ -332,13 +338,13 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_wait_is_that_of_those_who_waited_then() {
+    fn longest_wait_covers_only_overlapping_requests() {
         let zero = Instant::now();
         let at = |millis: u64| zero + Duration::from_millis(millis);
-        let moments: Vec<Moment> = [(0, 90), (90, 100), (95, 130), (300, 900)]
-            .map(|(asked, done)| Moment { asked: at(asked), done: at(done) })
+        let timings: Vec<Timing> = [(0, 90), (90, 100), (95, 130), (300, 900)]
+            .map(|(sent_at, done)| Timing { sent_at: at(sent_at), done: at(done) })
             .into();
-        assert_eq!(longest_wait(&moments, at(100), at(200)), Duration::from_millis(35));
-        assert_eq!(longest_wait(&moments, at(140), at(200)), Duration::ZERO);
+        assert_eq!(longest_wait(&timings, at(100), at(200)), Duration::from_millis(35));
+        assert_eq!(longest_wait(&timings, at(140), at(200)), Duration::ZERO);
     }
 }

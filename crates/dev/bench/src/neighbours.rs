@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum as _};
 
-use crate::cluster::{Cluster, Extras, Programs};
+use crate::cluster::{Cluster, Programs, Setup};
 use crate::error::BoxError;
 use crate::options::{TableOptions, parse_duration};
 use crate::{interrupt, probe, process};
@@ -22,7 +22,7 @@ use connection::Connection;
 use loads::Neighbour;
 
 /// Name of the generated section in the benchmarks page.
-pub const PART: &str = "neighbours";
+pub const SECTION: &str = "neighbours";
 
 /// The steady client's pause after each reply.
 const PAUSE: Duration = Duration::from_millis(5);
@@ -45,7 +45,7 @@ pub struct NeighbourOptions {
 }
 
 /// Measures the chosen neighbours, and returns the table.
-pub fn measure(options: &NeighbourOptions, programs: &Programs, folder: &Path) -> Result<String, BoxError> {
+pub fn measure(options: &NeighbourOptions, programs: &Programs, dir: &Path) -> Result<String, BoxError> {
     rlimit::increase_nofile_limit(u64::MAX)?;
     let mut table = "\n| neighbour | p99 alone, ms | p99 with neighbour, ms | failed | elections \
         | longest event loop iteration, ms | gateway peak, MiB | neighbour served/failed |\n\
@@ -53,8 +53,8 @@ pub fn measure(options: &NeighbourOptions, programs: &Programs, folder: &Path) -
         .to_owned();
     for &neighbour in if options.neighbours.is_empty() { Neighbour::value_variants() } else { &options.neighbours } {
         eprintln!("{}", neighbour.title());
-        let folder = tempfile::tempdir_in(folder)?;
-        let (cluster, _) = Cluster::start_with(&Extras::default(), programs, folder.path())?;
+        let dir = tempfile::tempdir_in(dir)?;
+        let (cluster, _) = Cluster::start_with(&Setup::default(), programs, dir.path())?;
         table += &row(&cluster, neighbour, options.duration)?;
     }
     Ok(table)

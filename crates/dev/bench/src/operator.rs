@@ -9,24 +9,24 @@ use crate::interrupt::{self, Interrupted};
 use crate::probe;
 
 /// Request timeout. It exceeds the admin server's own timeout for an operation.
-const ORDER_LIMIT: Duration = Duration::from_secs(90);
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(90);
 /// Time limit for the ring to become stable.
-const SETTLE_LIMIT: Duration = Duration::from_secs(120);
+const STABLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time limit for retrying an operation on a busy group.
-const REPEAT_LIMIT: Duration = Duration::from_secs(30);
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of distinct 8-byte position prefixes.
-const AROUND: u128 = 1 << 64;
+const RING_SIZE: u128 = 1 << 64;
 
 /// A failure of an admin request.
 #[derive(Debug, thiserror::Error)]
-pub enum OrderError {
+pub enum AdminError {
     /// The admin server is unreachable.
     #[error("admin request failed: {0}")]
     Io(#[from] std::io::Error),
     /// The admin server returned an error.
     #[error("{what}: status {status}: {text}")]
-    Refused {
+    Rejected {
         /// Description of the request.
         what: String,
         /// The HTTP status.
@@ -62,111 +62,111 @@ pub struct Group {
 
 /// A client of one admin server.
 #[derive(Clone, Copy, Debug)]
-pub struct Operator {
+pub struct AdminClient {
     /// HTTP address of the admin server.
     pub admin: SocketAddr,
 }
 
-impl Operator {
-    fn ring(&self) -> Result<Value, OrderError> {
-        let (status, body) = probe::get(self.admin, "/v1/ring", ORDER_LIMIT)?;
-        judged("the ring", status, &body)
+impl AdminClient {
+    fn ring(&self) -> Result<Value, AdminError> {
+        let (status, body) = probe::get(self.admin, "/v1/ring", OPERATION_TIMEOUT)?;
+        parse_response("the ring", status, &body)
     }
 
     /// Waits until the ring has `count` groups with leaders, no pending operation and no problems. Returns the groups
     /// in ring order.
-    pub fn settled(&self, count: usize) -> Result<Vec<Group>, OrderError> {
-        let patience = Instant::now() + SETTLE_LIMIT;
+    pub fn wait_stable(&self, count: usize) -> Result<Vec<Group>, AdminError> {
+        let deadline = Instant::now() + STABLE_TIMEOUT;
         loop {
             let ring = self.ring()?;
             let groups = ring["groups"].as_array().cloned().unwrap_or_default();
-            let at_rest = groups.iter().all(|group| group["pending"].is_null() && group["leader"].is_string());
+            let is_stable = groups.iter().all(|group| group["pending"].is_null() && group["leader"].is_string());
             let problems = ring["problems"].to_string();
-            if groups.len() == count && at_rest && problems == "[]" {
+            if groups.len() == count && is_stable && problems == "[]" {
                 return Ok(groups.iter().map(Group::parse).collect());
             }
-            if Instant::now() >= patience {
+            if Instant::now() >= deadline {
                 let problems: String = problems.chars().take(400).collect();
-                let found = format!("{} groups, stable: {at_rest}, problems: {problems}", groups.len());
-                return Err(OrderError::Unsettled { wanted: count, found });
+                let found = format!("{} groups, stable: {is_stable}, problems: {problems}", groups.len());
+                return Err(AdminError::Unsettled { wanted: count, found });
             }
-            interrupt::sleep(LOOK_AGAIN)?;
+            interrupt::sleep(POLL_INTERVAL)?;
         }
     }
 
     /// Runs an admin operation on `group` and waits for it to complete.
-    pub fn order(&self, group: &Group, what: &str, body: &Value) -> Result<Value, OrderError> {
+    pub fn run_operation(&self, group: &Group, what: &str, body: &Value) -> Result<Value, AdminError> {
         let path = format!("/v1/groups/{}/{what}", group.id);
-        let (status, answer) = probe::post(self.admin, &path, &body.to_string(), ORDER_LIMIT)?;
-        judged(&format!("{what} of {} with {body}", group.id), status, &answer)
+        let (status, response) = probe::post(self.admin, &path, &body.to_string(), OPERATION_TIMEOUT)?;
+        parse_response(&format!("{what} of {} with {body}", group.id), status, &response)
     }
 
     /// Runs an admin operation, and retries after temporary errors.
-    fn insist(&self, group: &Group, what: &str, body: &Value) -> Result<Value, OrderError> {
-        let patience = Instant::now() + REPEAT_LIMIT;
+    fn run_with_retries(&self, group: &Group, what: &str, body: &Value) -> Result<Value, AdminError> {
+        let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {
-            match self.order(group, what, body) {
+            match self.run_operation(group, what, body) {
                 // A 404 is temporary if the group's node replied too late for the admin server's cluster view.
-                Err(OrderError::Refused { status: 404 | 409 | 503, .. }) if Instant::now() < patience => {
-                    interrupt::sleep(LOOK_AGAIN)?;
+                Err(AdminError::Rejected { status: 404 | 409 | 503, .. }) if Instant::now() < deadline => {
+                    interrupt::sleep(POLL_INTERVAL)?;
                 }
-                said => return said,
+                result => return result,
             }
         }
     }
 
     /// Splits a single group into `count` groups of equal size. Each of `nodes` leads an equal share of adjacent
     /// groups.
-    pub fn split_evenly(&self, count: usize, nodes: &[String]) -> Result<(), OrderError> {
+    pub fn split_evenly(&self, count: usize, nodes: &[String]) -> Result<(), AdminError> {
         let runs = nodes.len().min(count);
-        let boundary = |part: usize, parts: usize| AROUND * part as u128 / parts as u128;
+        let boundary = |part: usize, parts: usize| RING_SIZE * part as u128 / parts as u128;
         let starts: Vec<u128> = (0..count).map(|part| boundary(part, count)).collect();
         // First create one group per node and place the leaders. A child of a later split is led by the same node as
         // its parent.
         let firsts: Vec<u128> = (0..runs).map(|run| starts[run * count / runs]).collect();
         self.split_at(&firsts)?;
-        for (group, node) in self.settled(runs)?.iter().zip(nodes) {
+        for (group, node) in self.wait_stable(runs)?.iter().zip(nodes) {
             if group.leader != *node {
-                self.insist(group, "transfer-leader", &json!({ "to": node }))?;
+                self.run_with_retries(group, "transfer-leader", &json!({ "to": node }))?;
             }
         }
         self.split_at(&starts)
     }
 
     /// Bisects groups until a group begins at each of `starts`.
-    fn split_at(&self, starts: &[u128]) -> Result<(), OrderError> {
-        let mut told = Instant::now();
-        let mut groups = self.settled(self.count()?)?;
+    fn split_at(&self, starts: &[u128]) -> Result<(), AdminError> {
+        let mut last_progress = Instant::now();
+        let mut groups = self.wait_stable(self.count()?)?;
         while groups.len() < starts.len() {
             for group in &groups {
                 let inside: Vec<u128> =
                     starts.iter().copied().filter(|at| *at > group.span.0 && *at < group.span.1).collect();
                 if let Some(at) = inside.get(inside.len() / 2) {
-                    self.insist(group, "split", &json!({ "at": position(*at) }))?;
+                    self.run_with_retries(group, "split", &json!({ "at": position(*at) }))?;
                 }
-                if told.elapsed() > Duration::from_secs(10) {
+                if last_progress.elapsed() > Duration::from_secs(10) {
                     eprintln!("splitting: at least {} of {} groups", groups.len(), starts.len());
-                    told = Instant::now();
+                    last_progress = Instant::now();
                 }
             }
-            groups = self.settled(self.count()?)?;
+            groups = self.wait_stable(self.count()?)?;
         }
         Ok(())
     }
 
-    fn count(&self) -> Result<usize, OrderError> {
+    fn count(&self) -> Result<usize, AdminError> {
         Ok(self.ring()?["groups"].as_array().map_or(0, Vec::len))
     }
 }
 
-fn judged(what: &str, status: u16, body: &[u8]) -> Result<Value, OrderError> {
+fn parse_response(what: &str, status: u16, body: &[u8]) -> Result<Value, AdminError> {
     if status == 200
         && let Ok(value) = serde_json::from_slice(body)
     {
         return Ok(value);
     }
     let text = String::from_utf8_lossy(body).chars().take(400).collect();
-    Err(OrderError::Refused { what: what.to_owned(), status, text })
+    Err(AdminError::Rejected { what: what.to_owned(), status, text })
 }
 
 impl Group {
@@ -180,7 +180,7 @@ impl Group {
         let members = group["members"].as_array().cloned().unwrap_or_default();
         Self {
             id: text(&group["id"]),
-            span: (start, if end > start { end } else { end + AROUND }),
+            span: (start, if end > start { end } else { end + RING_SIZE }),
             leader: text(&group["leader"]),
             members: members.iter().map(|member| text(&member["node"])).collect(),
         }
@@ -189,7 +189,7 @@ impl Group {
 
 /// Formats an 8-byte prefix as a position. Trailing zero bytes are removed, because a boundary must not end in one.
 fn position(number: u128) -> String {
-    let digits = format!("{:016x}", number % AROUND);
+    let digits = format!("{:016x}", number % RING_SIZE);
     let mut digits = digits.as_str();
     while let Some(shorter) = digits.strip_suffix("00") {
         digits = shorter;
@@ -202,13 +202,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn groups_and_positions_are_read_as_the_ring_shows_them() {
+    fn groups_and_positions_match_the_admin_api() {
         let group = Group::parse(&json!({
             "id": "a", "range": { "start": "c0", "end": "40" }, "leader": "1", "members": [{ "node": "1" }, { "node": "2" }],
         }));
-        assert_eq!(group.span, (3 << 62, AROUND + (1 << 62)));
+        assert_eq!(group.span, (3 << 62, RING_SIZE + (1 << 62)));
         assert_eq!((group.leader.as_str(), group.members.len()), ("1", 2));
         assert_eq!(position(1 << 63), "80");
-        assert_eq!(position(AROUND / 3), "5555555555555555");
+        assert_eq!(position(RING_SIZE / 3), "5555555555555555");
     }
 }

@@ -10,10 +10,10 @@ use scatter_figure::document::Section;
 use crate::cluster::System;
 use crate::compare::Settings;
 use crate::error::BoxError;
-use crate::gap::Loss;
+use crate::gap::LeaderFault;
 use crate::groups::{self, Part};
 use crate::load::{Length, Plan, Target};
-use crate::workload::{KEYS_LIMIT, Op, Workload};
+use crate::workload::{MAX_KEYS, Op, Workload};
 
 /// Output options for the result tables.
 #[derive(Args, Debug)]
@@ -28,7 +28,7 @@ pub struct TableOptions {
 
 impl TableOptions {
     /// Returns the command to record with the tables.
-    pub fn maker(&self) -> String {
+    pub fn command(&self) -> String {
         self.made_by.clone().unwrap_or_else(command_line)
     }
 
@@ -57,7 +57,7 @@ pub struct ScansOptions {
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub connections: u16,
     /// Number of keys in the long scan; 0 skips it.
-    #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(0..=KEYS_LIMIT))]
+    #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(0..=MAX_KEYS))]
     pub keys: u64,
     /// Path of the etcd binary.
     #[arg(long, default_value = "etcd")]
@@ -72,7 +72,7 @@ pub struct ScansOptions {
 #[command(args_override_self = true)]
 pub struct FullOptions {
     /// Number of keys.
-    #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(1..=KEYS_LIMIT))]
+    #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(1..=MAX_KEYS))]
     pub keys: u64,
     /// Size of each value, in bytes.
     #[arg(long, default_value_t = 256)]
@@ -136,7 +136,7 @@ pub struct LoadOptions {
     #[arg(long, default_value = "1s", value_parser = parse_duration)]
     pub warm_up: Duration,
     /// Number of keys.
-    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=KEYS_LIMIT))]
+    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=MAX_KEYS))]
     pub keys: u64,
     /// Size of each value, in bytes.
     #[arg(long, default_value_t = 256)]
@@ -184,7 +184,7 @@ pub struct CompareOptions {
     #[arg(long, default_value = "1s", value_parser = parse_duration)]
     pub warm_up: Duration,
     /// Number of keys.
-    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=KEYS_LIMIT))]
+    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=MAX_KEYS))]
     pub keys: u64,
     /// Size of each value, in bytes.
     #[arg(long, default_value_t = 256)]
@@ -274,7 +274,7 @@ pub struct GapOptions {
     pub systems: Vec<System>,
     /// Signals to send to the leader.
     #[arg(long, value_delimiter = ',', ignore_case = true, default_values = ["KILL", "STOP"])]
-    pub signal: Vec<Loss>,
+    pub signal: Vec<LeaderFault>,
     /// Number of failovers for each system and signal.
     #[arg(long, default_value_t = 5)]
     pub trials: usize,
@@ -317,8 +317,8 @@ impl LoadOptions {
                 Length::Timed { warm_up: self.warm_up, duration: self.duration }
             },
             deadline: self.deadline,
-            moments: false,
-            among: None,
+            keep_timings: false,
+            key_set: None,
         })
     }
 }
@@ -333,8 +333,8 @@ impl CompareOptions {
             return Err(OptionError::Zero("connections"));
         }
         Ok(Settings {
-            systems: each_once(&self.systems),
-            operations: each_once(&self.operations),
+            systems: deduplicated(&self.systems),
+            operations: deduplicated(&self.operations),
             rounds: self.rounds,
             connections: self.connections.clone(),
             warm_up: self.warm_up,
@@ -377,7 +377,7 @@ impl GroupsOptions {
 }
 
 /// Removes duplicates and keeps the order.
-fn each_once<T: Copy + PartialEq>(named: &[T]) -> Vec<T> {
+fn deduplicated<T: Copy + PartialEq>(named: &[T]) -> Vec<T> {
     let first = |(index, item): &(usize, &T)| !named[..*index].contains(item);
     named.iter().enumerate().filter(first).map(|(_, item)| *item).collect()
 }
@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_are_those_of_the_bars() {
+    fn compare_has_the_documented_defaults() {
         let options = Options::try_parse_from(["scatter-bench", "compare"]).unwrap();
         let Command::Compare(options) = options.command else { panic!("not a comparison") };
         let settings = options.settings().unwrap();
@@ -455,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_named_twice_is_measured_once() {
+    fn duplicate_systems_are_measured_once() {
         let all = ["scatter-bench", "compare", "--systems=scatter,etcd,scatter", "--operations=get"];
         let Command::Compare(options) = Options::try_parse_from(all).unwrap().command else { panic!() };
         let settings = options.settings().unwrap();
@@ -471,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_options_are_refused() {
+    fn invalid_options_are_rejected() {
         for arguments in [
             ["load", "--url=http://127.0.0.1:1", "--keys=0"],
             ["load", "--url=http://127.0.0.1:1", "--put-percent=101"],
@@ -505,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_read_as_written() {
+    fn durations_are_parsed() {
         assert_eq!(parse_duration("250ms"), Ok(Duration::from_millis(250)));
         assert_eq!(parse_duration("2m"), Ok(Duration::from_secs(120)));
         for text in ["", "s", "-1s", "1h", "1.5s", "1 s"] {

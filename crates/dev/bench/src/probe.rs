@@ -8,28 +8,28 @@ use crate::error::BoxError;
 use crate::response::parse_head;
 
 /// Maximum response size, in bytes. This is enough for `/v1/ring` with several thousand groups.
-const ANSWER_LIMIT: u64 = 64 << 20;
-const ASK_LIMIT: Duration = Duration::from_secs(5);
+const MAX_RESPONSE_BYTES: u64 = 64 << 20;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends a GET on a new connection. Returns the status and the body.
-pub fn get(endpoint: SocketAddr, path: &str, limit: Duration) -> io::Result<(u16, Vec<u8>)> {
-    ask(endpoint, "GET", path, "", limit)
+pub fn get(endpoint: SocketAddr, path: &str, timeout: Duration) -> io::Result<(u16, Vec<u8>)> {
+    send(endpoint, "GET", path, "", timeout)
 }
 
 /// Sends a POST on a new connection. Returns the status and the body.
-pub fn post(endpoint: SocketAddr, path: &str, body: &str, limit: Duration) -> io::Result<(u16, Vec<u8>)> {
-    ask(endpoint, "POST", path, body, limit)
+pub fn post(endpoint: SocketAddr, path: &str, body: &str, timeout: Duration) -> io::Result<(u16, Vec<u8>)> {
+    send(endpoint, "POST", path, body, timeout)
 }
 
 /// Sends a PUT on a new connection. Returns the status and the body.
-pub fn put(endpoint: SocketAddr, path: &str, body: &str, limit: Duration) -> io::Result<(u16, Vec<u8>)> {
-    ask(endpoint, "PUT", path, body, limit)
+pub fn put(endpoint: SocketAddr, path: &str, body: &str, timeout: Duration) -> io::Result<(u16, Vec<u8>)> {
+    send(endpoint, "PUT", path, body, timeout)
 }
 
-fn ask(endpoint: SocketAddr, method: &str, path: &str, body: &str, limit: Duration) -> io::Result<(u16, Vec<u8>)> {
-    let mut stream = TcpStream::connect_timeout(&endpoint, limit)?;
-    stream.set_read_timeout(Some(limit))?;
-    stream.set_write_timeout(Some(limit))?;
+fn send(endpoint: SocketAddr, method: &str, path: &str, body: &str, timeout: Duration) -> io::Result<(u16, Vec<u8>)> {
+    let mut stream = TcpStream::connect_timeout(&endpoint, timeout)?;
+    stream.set_read_timeout(Some(timeout))?;
+    stream.set_write_timeout(Some(timeout))?;
     let mut request = format!("{method} {path} HTTP/1.1\r\nhost: {endpoint}\r\nconnection: close\r\n");
     if !body.is_empty() {
         request += &format!("content-type: application/json\r\ncontent-length: {}\r\n", body.len());
@@ -37,10 +37,10 @@ fn ask(endpoint: SocketAddr, method: &str, path: &str, body: &str, limit: Durati
     request += "\r\n";
     request += body;
     stream.write_all(request.as_bytes())?;
-    let mut answer = Vec::new();
-    stream.take(ANSWER_LIMIT).read_to_end(&mut answer)?;
-    let head = parse_head(&answer).map_err(io::Error::other)?.ok_or(io::ErrorKind::UnexpectedEof)?;
-    let body = answer.split_off(head.head_bytes);
+    let mut response = Vec::new();
+    stream.take(MAX_RESPONSE_BYTES).read_to_end(&mut response)?;
+    let head = parse_head(&response).map_err(io::Error::other)?.ok_or(io::ErrorKind::UnexpectedEof)?;
+    let body = response.split_off(head.head_bytes);
     if body.len() as u64 == head.body_bytes {
         Ok((head.status, body))
     } else {
@@ -50,14 +50,14 @@ fn ask(endpoint: SocketAddr, method: &str, path: &str, body: &str, limit: Durati
 
 /// Fetches a node's `/v1/status`.
 pub(crate) fn status(endpoint: SocketAddr) -> Result<serde_json::Value, BoxError> {
-    let (status, body) = get(endpoint, "/v1/status", ASK_LIMIT)?;
+    let (status, body) = get(endpoint, "/v1/status", PROBE_TIMEOUT)?;
     let document = serde_json::from_slice(&body).ok().filter(|_| status == 200);
     document.ok_or_else(|| BoxError::from(format!("{endpoint} returned no valid status document: HTTP {status}")))
 }
 
 /// Fetches the value of one series from `/metrics`. `name` includes any labels.
 pub(crate) fn metric(endpoint: SocketAddr, name: &str) -> Result<f64, BoxError> {
-    let (_, body) = get(endpoint, "/metrics", ASK_LIMIT)?;
+    let (_, body) = get(endpoint, "/metrics", PROBE_TIMEOUT)?;
     let text = String::from_utf8_lossy(&body);
     let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok());
     value.ok_or_else(|| BoxError::from(format!("{endpoint} has no metric {name}")))
@@ -68,14 +68,14 @@ mod tests {
     use super::*;
     use std::net::TcpListener;
 
-    fn answered(answer: &'static [u8]) -> io::Result<(u16, Vec<u8>)> {
+    fn get_with_response(response: &'static [u8]) -> io::Result<(u16, Vec<u8>)> {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let server = std::thread::spawn(move || {
             let (mut stream, _) = listener.accept().unwrap();
             let mut request = [0; 1024];
             let count = stream.read(&mut request).unwrap();
-            stream.write_all(answer).unwrap();
+            stream.write_all(response).unwrap();
             String::from_utf8_lossy(&request[..count]).into_owned()
         });
         let result = get(address, "/readyz", Duration::from_secs(5));
@@ -84,14 +84,18 @@ mod tests {
     }
 
     #[test]
-    fn status_and_body_come_back() {
-        assert_eq!(answered(b"HTTP/1.1 503 No\r\ncontent-length: 2\r\n\r\nno").unwrap(), (503, b"no".to_vec()));
+    fn get_returns_status_and_body() {
+        assert_eq!(
+            get_with_response(b"HTTP/1.1 503 No\r\ncontent-length: 2\r\n\r\nno").unwrap(),
+            (503, b"no".to_vec())
+        );
     }
 
     #[test]
-    fn cut_off_and_garbled_answers_are_errors() {
-        for answer in [b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nno".as_slice(), b"HTTP/1.1 200", b"\xff\xff\n\n"] {
-            assert!(answered(answer).is_err());
+    fn truncated_and_malformed_responses_are_errors() {
+        for response in [b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nno".as_slice(), b"HTTP/1.1 200", b"\xff\xff\n\n"]
+        {
+            assert!(get_with_response(response).is_err());
         }
     }
 }

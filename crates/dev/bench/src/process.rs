@@ -8,8 +8,8 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 /// Time between SIGTERM and SIGKILL.
-const END_LIMIT: Duration = Duration::from_secs(5);
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A signal for a server process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -69,12 +69,12 @@ impl Server {
     }
 
     /// Returns the exit status, or `None` if the process is still running.
-    pub fn ended(&mut self) -> Option<ExitStatus> {
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().ok().flatten()
     }
 
     /// Returns the last lines of the server's log, for error messages.
-    pub fn last_words(&self) -> String {
+    pub fn log_tail(&self) -> String {
         let text = std::fs::read(&self.log).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
         let lines: Vec<&str> = text.lines().collect();
@@ -96,7 +96,7 @@ impl Server {
 
     /// Kills the process and waits for it to exit.
     pub fn kill(&mut self) -> io::Result<()> {
-        if self.ended().is_none() {
+        if self.exit_status().is_none() {
             self.signal(Signal::Kill)?;
             self.child.wait()?;
         }
@@ -104,17 +104,17 @@ impl Server {
     }
 
     fn end(&mut self) -> io::Result<()> {
-        if self.ended().is_some() {
+        if self.exit_status().is_some() {
             return Ok(());
         }
         self.signal(Signal::Continue)?;
         self.signal(Signal::Terminate)?;
-        let patience = Instant::now() + END_LIMIT;
-        while Instant::now() < patience {
-            if self.ended().is_some() {
+        let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
+        while Instant::now() < deadline {
+            if self.exit_status().is_some() {
                 return Ok(());
             }
-            std::thread::sleep(LOOK_AGAIN);
+            std::thread::sleep(POLL_INTERVAL);
         }
         self.kill()
     }
@@ -190,10 +190,10 @@ fn memory_of(status: &str) -> Option<Memory> {
 }
 
 /// Returns the disk usage of a directory, in bytes. Hard-linked files count once.
-pub(crate) fn disk_bytes(folder: &Path) -> io::Result<u64> {
-    fn walk(folder: &Path, seen: &mut std::collections::BTreeMap<u64, u64>) -> io::Result<()> {
+pub(crate) fn disk_bytes(dir: &Path) -> io::Result<u64> {
+    fn walk(dir: &Path, seen: &mut std::collections::BTreeMap<u64, u64>) -> io::Result<()> {
         use std::os::unix::fs::MetadataExt;
-        for entry in std::fs::read_dir(folder)? {
+        for entry in std::fs::read_dir(dir)? {
             let path = entry?.path();
             match std::fs::symlink_metadata(&path) {
                 Ok(data) if data.is_dir() => walk(&path, seen)?,
@@ -206,7 +206,7 @@ pub(crate) fn disk_bytes(folder: &Path) -> io::Result<u64> {
         Ok(())
     }
     let mut seen = std::collections::BTreeMap::new();
-    walk(folder, &mut seen)?;
+    walk(dir, &mut seen)?;
     Ok(seen.values().sum())
 }
 
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn this_process_can_be_looked_at() {
+    fn own_memory_and_cpu_time_are_readable() {
         let pid = std::process::id();
         assert!(memory(pid).unwrap().resident > 0);
         let before = cpu_time(pid).unwrap();
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn threads_are_told_apart_by_their_names() {
+    fn thread_time_filters_by_name() {
         let time = |wanted: &str| thread_time(std::process::id(), |name| name == wanted).unwrap();
         let spinning = std::thread::Builder::new().name("spinning".to_owned());
         let spins = move || {
@@ -245,11 +245,11 @@ mod tests {
     }
 
     #[test]
-    fn a_stopped_server_is_still_ended() {
-        let folder = tempfile::tempdir().unwrap();
+    fn drop_terminates_a_stopped_server() {
+        let dir = tempfile::tempdir().unwrap();
         let mut command = Command::new("sleep");
         command.arg("600");
-        let server = Server::start("sleep", command, &folder.path().join("log")).unwrap();
+        let server = Server::start("sleep", command, &dir.path().join("log")).unwrap();
         let pid = server.pid();
         server.signal(Signal::Stop).unwrap();
         drop(server);
@@ -257,14 +257,14 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_ends_leaves_its_words() {
-        let folder = tempfile::tempdir().unwrap();
+    fn log_tail_is_available_after_exit() {
+        let dir = tempfile::tempdir().unwrap();
         let mut command = Command::new("sh");
         command.args(["-c", "echo one; echo two >&2; exit 3"]);
-        let mut server = Server::start("sh", command, &folder.path().join("log")).unwrap();
+        let mut server = Server::start("sh", command, &dir.path().join("log")).unwrap();
         let status = server.child.wait().unwrap();
         assert_eq!(status.code(), Some(3));
-        assert_eq!(server.last_words(), "one\ntwo");
+        assert_eq!(server.log_tail(), "one\ntwo");
         server.kill().unwrap();
     }
 }

@@ -18,7 +18,7 @@ static NEXT: AtomicU32 = AtomicU32::new(0);
 /// A cgroup for one server. Dropping it removes the cgroup, so the server must have exited by then.
 #[derive(Debug)]
 pub struct Quota {
-    folder: PathBuf,
+    dir: PathBuf,
     version_1: bool,
     percent: AtomicU32,
 }
@@ -29,13 +29,13 @@ impl Quota {
         let controller = Path::new(ROOT).join("cpu");
         let version_1 = controller.join("cpu.cfs_quota_us").exists();
         let name = format!("scatter-bench-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-        let folder = if version_1 { controller.join(name) } else { Path::new(ROOT).join(name) };
+        let dir = if version_1 { controller.join(name) } else { Path::new(ROOT).join(name) };
         let explain = |error: io::Error| {
             let text = format!("CPU quotas need root and a writable cpu controller in {ROOT}: {error}");
             io::Error::new(error.kind(), text)
         };
-        fs::create_dir(&folder).map_err(explain)?;
-        let quota = Self { folder, version_1, percent: AtomicU32::new(percent) };
+        fs::create_dir(&dir).map_err(explain)?;
+        let quota = Self { dir, version_1, percent: AtomicU32::new(percent) };
         quota.set(percent).map_err(explain)?;
         Ok(quota)
     }
@@ -44,7 +44,7 @@ impl Quota {
     pub fn set(&self, percent: u32) -> io::Result<()> {
         let (quota, period) = bandwidth(percent);
         let write =
-            |file, text: String| File::options().write(true).open(self.folder.join(file))?.write_all(text.as_bytes());
+            |file, text: String| File::options().write(true).open(self.dir.join(file))?.write_all(text.as_bytes());
         if self.version_1 {
             write("cpu.cfs_period_us", period.to_string())?;
             write("cpu.cfs_quota_us", quota.to_string())?;
@@ -62,7 +62,7 @@ impl Quota {
 
     /// Makes the process of `command` join the cgroup before its program starts.
     pub fn confine(&self, command: &mut Command) -> io::Result<()> {
-        let mut members = File::options().write(true).open(self.folder.join("cgroup.procs"))?;
+        let mut members = File::options().write(true).open(self.dir.join("cgroup.procs"))?;
         // SAFETY: between fork and exec the closure only calls write, and allocates nothing. "0" means the calling
         // process.
         unsafe { command.pre_exec(move || members.write_all(b"0")) };
@@ -72,8 +72,8 @@ impl Quota {
 
 impl Drop for Quota {
     fn drop(&mut self) {
-        if let Err(error) = fs::remove_dir(&self.folder) {
-            eprintln!("the cgroup {} could not be removed: {error}", self.folder.display());
+        if let Err(error) = fs::remove_dir(&self.dir) {
+            eprintln!("the cgroup {} could not be removed: {error}", self.dir.display());
         }
     }
 }

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use scatter_figure::grouped;
+use scatter_figure::with_commas;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::System;
-use crate::gap::{GapTrial, Loss};
-use crate::machine::Facts;
+use crate::gap::{Failover, LeaderFault};
+use crate::host::Provenance;
 use crate::measure::Latency;
 use crate::table::{Spread, Table, cell, spread};
 use crate::workload::Op;
@@ -49,7 +49,7 @@ pub struct Case {
 }
 
 impl Case {
-    fn who(&self) -> String {
+    fn label(&self) -> String {
         match self.system {
             System::Floor => "floor".to_owned(),
             System::Etcd | System::Scatter | System::ScatterLease => format!("{}, {}", self.system, self.route),
@@ -59,7 +59,7 @@ impl Case {
 
 impl fmt::Display for Case {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} at {:3}, {:20}", self.op, self.connections, self.who())
+        write!(out, "{} at {:3}, {:20}", self.op, self.connections, self.label())
     }
 }
 
@@ -86,7 +86,7 @@ impl fmt::Display for Run {
             out,
             "{}: {:>7} ops/s, p50 {} ms, p99 {} ms, {:.1} µs/op (generator {:.1})",
             self.case,
-            grouped(self.latency.operations_per_second),
+            with_commas(self.latency.operations_per_second),
             milliseconds(self.latency.p50_us),
             milliseconds(self.latency.p99_us),
             self.server_cpu_us,
@@ -101,7 +101,7 @@ impl fmt::Display for Run {
 
 /// Memory of one process, in bytes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct MemoryFigure {
+pub struct MemoryUsage {
     /// The system that the process belongs to.
     pub system: System,
     /// Process name.
@@ -116,13 +116,13 @@ pub struct MemoryFigure {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Report {
     /// Command, commit and hardware.
-    pub facts: Facts,
+    pub facts: Provenance,
     /// All load runs.
     pub runs: Vec<Run>,
     /// Memory of each process.
-    pub memory: Vec<MemoryFigure>,
+    pub memory: Vec<MemoryUsage>,
     /// Failover measurements.
-    pub gaps: Vec<GapTrial>,
+    pub gaps: Vec<Failover>,
 }
 
 type Metric = fn(&Run) -> f64;
@@ -131,9 +131,9 @@ const RATE: Metric = |run| run.latency.operations_per_second;
 const P50: Metric = |run| run.latency.p50_us;
 const P99: Metric = |run| run.latency.p99_us;
 
-fn best(runs: &[Run], round: usize, suits: impl Fn(&Case) -> bool) -> Option<&Run> {
+fn best(runs: &[Run], round: usize, matches: impl Fn(&Case) -> bool) -> Option<&Run> {
     runs.iter()
-        .filter(|run| run.round == round && suits(&run.case))
+        .filter(|run| run.round == round && matches(&run.case))
         .max_by(|left, right| left.latency.operations_per_second.total_cmp(&right.latency.operations_per_second))
 }
 
@@ -213,8 +213,8 @@ fn case_table(runs: &[Run]) -> String {
         table.row([
             case.connections.to_string(),
             case.op.to_string(),
-            case.who(),
-            grouped(median(RATE)),
+            case.label(),
+            with_commas(median(RATE)),
             milliseconds(median(P50)),
             milliseconds(median(P99)),
             format!("{:.1}", median(|run| run.server_cpu_us)),
@@ -225,8 +225,8 @@ fn case_table(runs: &[Run]) -> String {
 }
 
 /// Renders the failover gaps as a Markdown table.
-pub fn gap_table(trials: &[GapTrial]) -> String {
-    let mut groups: BTreeMap<(System, Loss), Vec<&GapTrial>> = BTreeMap::new();
+pub fn gap_table(trials: &[Failover]) -> String {
+    let mut groups: BTreeMap<(System, LeaderFault), Vec<&Failover>> = BTreeMap::new();
     for trial in trials {
         groups.entry((trial.system, trial.loss)).or_default().push(trial);
     }
@@ -236,8 +236,8 @@ pub fn gap_table(trials: &[GapTrial]) -> String {
         table.row([
             system.to_string(),
             match loss {
-                Loss::Kill => "killed (SIGKILL)".to_owned(),
-                Loss::Stop => "stopped (SIGSTOP)".to_owned(),
+                LeaderFault::Kill => "killed (SIGKILL)".to_owned(),
+                LeaderFault::Stop => "stopped (SIGSTOP)".to_owned(),
             },
             cell(spread(trials.iter().map(|trial| trial.seconds))),
             format!("{resumed} of {}", trials.len()),
@@ -247,7 +247,7 @@ pub fn gap_table(trials: &[GapTrial]) -> String {
 }
 
 /// Renders the highest memory usage of each kind of process.
-fn memory_table(usages: &[MemoryFigure]) -> String {
+fn memory_table(usages: &[MemoryUsage]) -> String {
     let mut highest: BTreeMap<_, [u64; 2]> = BTreeMap::new();
     for usage in usages.iter().filter(|usage| matches!(usage.system, System::Etcd | System::Scatter)) {
         let role = if usage.process == "gateway" { "gateway" } else { "node" };
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn ratios_are_taken_within_a_round_and_of_the_better_case() {
+    fn ratios_compare_the_fastest_routes_within_a_round() {
         let mut runs = Vec::new();
         // The host's speed halves in each round, but the ratio stays at five.
         for (round, speed) in [(0, 1.0), (1, 0.5), (2, 0.25)] {
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_stand_beside_those_with_the_same_promise() {
+    fn lease_reads_are_reported_separately() {
         let runs = [
             run(0, System::Etcd, Route::Leader, Op::Get, 64, 20_000.0),
             run(0, System::Etcd, Route::All, Op::Get, 64, 10_000.0),
@@ -327,12 +327,12 @@ mod tests {
     fn tables_have_as_many_cells_as_columns() {
         let mut odd = run(0, System::Etcd, Route::All, Op::Put, 64, 12_345.6);
         odd.errors.insert("deadline".into(), 3);
-        let trial = |loss, seconds| GapTrial { system: System::Etcd, loss, seconds, resumed: true };
+        let trial = |loss, seconds| Failover { system: System::Etcd, loss, seconds, resumed: true };
         let tables = [
             case_table(&[odd, run(0, System::Floor, Route::Leader, Op::Get, 1, 100.0)]),
             ratio_table(&[run(0, System::Scatter, Route::All, Op::Put, 64, 1.0)]),
-            gap_table(&[trial(Loss::Kill, 1.25), trial(Loss::Kill, 0.75), trial(Loss::Stop, 9.0)]),
-            memory_table(&[MemoryFigure {
+            gap_table(&[trial(LeaderFault::Kill, 1.25), trial(LeaderFault::Kill, 0.75), trial(LeaderFault::Stop, 9.0)]),
+            memory_table(&[MemoryUsage {
                 system: System::Scatter,
                 process: "node-1".into(),
                 idle_bytes: 30 << 20,
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_read_well() {
+    fn latencies_have_three_digits() {
         assert_eq!(milliseconds(1_234.0), "1.23");
         assert_eq!(milliseconds(22_500.0), "22.5");
     }

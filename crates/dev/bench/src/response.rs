@@ -4,7 +4,7 @@
 //! other response is rejected, so that it cannot be miscounted as a success.
 
 /// The largest response head accepted, in bytes.
-pub const HEAD_LIMIT: usize = 16 * 1024;
+pub const MAX_HEAD_BYTES: usize = 16 * 1024;
 
 /// The reason why a response was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -15,7 +15,7 @@ pub enum Malformed {
     /// A header line without a colon, or with a bare carriage return.
     #[error("bad header line")]
     Header,
-    /// The head exceeds [`HEAD_LIMIT`] bytes.
+    /// The head exceeds [`MAX_HEAD_BYTES`] bytes.
     #[error("head too long")]
     HeadTooLong,
     /// `Content-Length` is missing, has conflicting values, or is not a plain number.
@@ -26,7 +26,7 @@ pub enum Malformed {
     TransferCoding,
     /// Unexpected bytes follow the response.
     #[error("bytes after the response")]
-    Surplus,
+    TrailingBytes,
 }
 
 /// A parsed response head.
@@ -56,7 +56,7 @@ pub fn parse_head(bytes: &[u8]) -> Result<Option<Head>, Malformed> {
                 (_, Some(length)) => length,
                 (_, None) => return Err(Malformed::Length),
             };
-            return if lines.at > HEAD_LIMIT { Err(Malformed::HeadTooLong) } else { Ok(Some(head)) };
+            return if lines.at > MAX_HEAD_BYTES { Err(Malformed::HeadTooLong) } else { Ok(Some(head)) };
         }
         read_header(line, &mut head, &mut length)?;
     }
@@ -64,7 +64,7 @@ pub fn parse_head(bytes: &[u8]) -> Result<Option<Head>, Malformed> {
 }
 
 fn incomplete(bytes: &[u8]) -> Result<Option<Head>, Malformed> {
-    if bytes.len() >= HEAD_LIMIT { Err(Malformed::HeadTooLong) } else { Ok(None) }
+    if bytes.len() >= MAX_HEAD_BYTES { Err(Malformed::HeadTooLong) } else { Ok(None) }
 }
 
 /// A cursor over complete lines, which strips the line endings.
@@ -140,7 +140,7 @@ impl Default for ResponseReader {
 impl ResponseReader {
     /// Creates a reader. Its buffer has a fixed size, regardless of body length.
     pub fn new() -> Self {
-        Self { buffer: vec![0; HEAD_LIMIT].into_boxed_slice(), filled: 0, body: None }
+        Self { buffer: vec![0; MAX_HEAD_BYTES].into_boxed_slice(), filled: 0, body: None }
     }
 
     /// Returns the unfilled part of the buffer, which is never empty.
@@ -161,7 +161,7 @@ impl ResponseReader {
         };
         self.filled = 0;
         if arrived > left {
-            return Err(Malformed::Surplus);
+            return Err(Malformed::TrailingBytes);
         }
         if arrived < left {
             self.body = Some((head, left - arrived));
@@ -178,7 +178,7 @@ impl ResponseReader {
     }
 
     /// Returns true if a response has been partly received.
-    pub fn midway(&self) -> bool {
+    pub fn is_partial(&self) -> bool {
         self.filled > 0 || self.body.is_some()
     }
 }
@@ -210,10 +210,10 @@ mod tests {
         for cut in 1..PUT_REPLY.len() {
             let mut reader = ResponseReader::new();
             assert_eq!(feed(&mut reader, &PUT_REPLY[..cut]), Ok(None), "cut at {cut}");
-            assert!(reader.midway());
+            assert!(reader.is_partial());
             let head = feed(&mut reader, &PUT_REPLY[cut..]).unwrap().unwrap();
             assert_eq!((head.status, head.body_bytes, head.close), (201, 5, false), "cut at {cut}");
-            assert!(!reader.midway());
+            assert!(!reader.is_partial());
         }
     }
 
@@ -231,23 +231,23 @@ mod tests {
 
     #[test]
     fn a_body_larger_than_the_buffer_is_counted_not_kept() {
-        let body = vec![7u8; HEAD_LIMIT * 5 + 3];
+        let body = vec![7u8; MAX_HEAD_BYTES * 5 + 3];
         let mut bytes = format!("HTTP/1.1 200 OK\r\ncontent-length:{}\r\n\r\n", body.len()).into_bytes();
         bytes.extend(&body);
         let mut reader = ResponseReader::new();
         let head = feed(&mut reader, &bytes).unwrap().unwrap();
         assert_eq!(head.body_bytes, body.len() as u64);
-        assert_eq!(reader.buffer.len(), HEAD_LIMIT);
+        assert_eq!(reader.buffer.len(), MAX_HEAD_BYTES);
     }
 
     #[test]
-    fn no_body_needs_no_length_and_close_is_seen() {
+    fn parses_204_with_connection_close() {
         let head = parse_head(b"HTTP/1.1 204 No Content\r\nConnection: Close\r\n\r\n").unwrap().unwrap();
         assert_eq!((head.status, head.body_bytes, head.close), (204, 0, true));
     }
 
     #[test]
-    fn hostile_heads_are_refused() {
+    fn malformed_heads_are_rejected() {
         let cases: [(&[u8], Malformed); 13] = [
             (b"HTTP/1.0 200 OK\r\n\r\n", Malformed::StatusLine),
             (b"HTTP/1.1 2x0 OK\r\n\r\n", Malformed::StatusLine),
@@ -263,23 +263,23 @@ mod tests {
             (b"HTTP/1.1 200 OK\r\ncontent-length: 1\r\ncontent-length: 2\r\n\r\n", Malformed::Length),
             (b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n", Malformed::TransferCoding),
         ];
-        for (bytes, why) in cases {
-            assert_eq!(parse_head(bytes), Err(why), "{}", String::from_utf8_lossy(bytes));
+        for (bytes, reason) in cases {
+            assert_eq!(parse_head(bytes), Err(reason), "{}", String::from_utf8_lossy(bytes));
         }
     }
 
     #[test]
-    fn an_endless_head_is_refused_at_the_limit() {
+    fn oversized_head_is_rejected() {
         let mut reader = ResponseReader::new();
         let mut bytes = b"HTTP/1.1 200 OK\r\nx: ".to_vec();
-        bytes.resize(HEAD_LIMIT, b'a');
+        bytes.resize(MAX_HEAD_BYTES, b'a');
         assert_eq!(feed(&mut reader, &bytes), Err(Malformed::HeadTooLong));
-        assert_eq!(parse_head(&vec![b'H'; HEAD_LIMIT]), Err(Malformed::HeadTooLong));
+        assert_eq!(parse_head(&vec![b'H'; MAX_HEAD_BYTES]), Err(Malformed::HeadTooLong));
     }
 
     #[test]
-    fn a_second_response_nobody_asked_for_is_refused() {
+    fn unsolicited_response_is_rejected() {
         let mut reader = ResponseReader::new();
-        assert_eq!(feed(&mut reader, &[PUT_REPLY, PUT_REPLY].concat()), Err(Malformed::Surplus));
+        assert_eq!(feed(&mut reader, &[PUT_REPLY, PUT_REPLY].concat()), Err(Malformed::TrailingBytes));
     }
 }

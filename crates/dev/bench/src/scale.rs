@@ -24,14 +24,14 @@ pub use options::ScaleOptions;
 use results::Results;
 
 /// Name of the generated section in the benchmarks page.
-const PART: &str = "growth";
+const SECTION: &str = "growth";
 
-/// Measures the requested parts with their data in `folder`, then renders all results of the JSON file.
-pub fn run(options: &ScaleOptions, programs: &Programs, folder: &Path) -> Result<(), BoxError> {
+/// Measures the requested parts with their data in `dir`, then renders all results of the JSON file.
+pub fn run(options: &ScaleOptions, programs: &Programs, dir: &Path) -> Result<(), BoxError> {
     options.check()?;
     let mut results = Results::load(options.json.as_deref())?;
     if !options.render_only {
-        parts::measure(options, programs, folder, &mut results)?;
+        parts::measure(options, programs, dir, &mut results)?;
     }
     if results.runs.is_empty() {
         return Err("there are no results to render".into());
@@ -42,5 +42,5 @@ pub fn run(options: &ScaleOptions, programs: &Programs, folder: &Path) -> Result
             Section { name: plot.name }.write_figure(document, &plot.svg)?;
         }
     }
-    options.tables.publish(PART, &tables::markdown(&results, &plots))
+    options.tables.publish(SECTION, &tables::markdown(&results, &plots))
 }

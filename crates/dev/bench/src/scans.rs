@@ -4,4 +4,4 @@ pub mod long;
 pub mod pages;
 
 /// Name of the generated section in the benchmarks page.
-pub const PART: &str = "scans";
+pub const SECTION: &str = "scans";

@@ -1,29 +1,29 @@
 //! `scatter-bench security`: measures the cost of TLS and authentication, and the effect of abusive clients.
 
-mod crowds;
 mod files;
+mod floods;
 mod requests;
 
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::cluster::{Cluster, Extras, Programs};
+use crate::cluster::{Cluster, Programs, Setup};
 use crate::error::BoxError;
 use crate::load::{self, Length, Plan, Target};
-use crate::socket::Proof;
+use crate::socket::Credentials;
 use crate::workload::Workload;
 use files::Files;
 use requests::Case;
 
 /// Name of the generated section in the benchmarks page.
-pub const PART: &str = "security";
+pub const SECTION: &str = "security";
 
 const KEYS: u64 = 10_000;
 
 /// Settings that enable each feature. For HTTP, `allow` costs the same as `require`, and lets plain HTTP probes find
 /// the leader.
-const CALLERS: &str = "auth.mode=on";
+const AUTH: &str = "auth.mode=on";
 const PEER_TLS: &str = "tls.peers=require";
 const HTTP_TLS: &str = "tls.http=allow";
 
@@ -31,55 +31,61 @@ const HTTP_TLS: &str = "tls.http=allow";
 const NO_FLUSH: &str = "storage.flush_interval_ms=600000";
 
 /// Runs all security benchmarks. Returns Markdown tables.
-pub fn measure(programs: &Programs, folder: &Path, rounds: usize, duration: Duration) -> Result<String, BoxError> {
-    let files = Files::create(&folder.join("security"))?;
-    let extras = |modes: &[&str]| Extras {
-        everywhere: if modes.is_empty() { Vec::new() } else { files.settings(modes) },
-        ..Extras::default()
+pub fn measure(programs: &Programs, dir: &Path, rounds: usize, duration: Duration) -> Result<String, BoxError> {
+    let files = Files::create(&dir.join("security"))?;
+    let setup = |modes: &[&str]| Setup {
+        common_settings: if modes.is_empty() { Vec::new() } else { files.settings(modes) },
+        ..Setup::default()
     };
     let start = |name: &str, modes: &[&str]| -> Result<Cluster, BoxError> {
-        Ok(Cluster::start_with(&extras(modes), programs, &folder.join(name))?.0)
+        Ok(Cluster::start_with(&setup(modes), programs, &dir.join(name))?.0)
     };
-    let with = |token: &str| Proof { tls: None, token: Some(token.to_owned()) };
-    let case = |name: &str, modes: &[&str], proof| Case {
+    let with = |token: &str| Credentials { tls: None, token: Some(token.to_owned()) };
+    let case = |name: &str, modes: &[&str], credentials| Case {
         name: name.to_owned(),
-        extras: Extras { settings: vec![NO_FLUSH.to_owned()], ..extras(modes) },
-        proof,
+        setup: Setup { settings: vec![NO_FLUSH.to_owned()], ..setup(modes) },
+        credentials,
     };
     let cases = [
-        case("no security, second cluster", &[], Proof::default()),
-        case("token", &[CALLERS], with(&files.token)),
-        case("JWT", &[CALLERS], with(&files.jwt)),
+        case("no security, second cluster", &[], Credentials::default()),
+        case("token", &[AUTH], with(&files.token)),
+        case("JWT", &[AUTH], with(&files.jwt)),
         case("no security, JWT sent anyway", &[], with(&files.jwt)),
-        case("peer TLS", &[PEER_TLS], Proof::default()),
-        case("HTTPS", &[HTTP_TLS], Proof { tls: Some(files.tls.clone()), token: None }),
+        case("peer TLS", &[PEER_TLS], Credentials::default()),
+        case("HTTPS", &[HTTP_TLS], Credentials { tls: Some(files.tls.clone()), token: None }),
     ];
     let mut text =
-        requests::measure(programs, &case("no security", &[], Proof::default()), &cases, folder, rounds, duration)?;
-    let callers = start("auth", &[CALLERS])?;
-    load::start(plan(gateway(&callers), &with(&files.token), 64, 100, Length::EachOnce))?.finish()?;
-    text += &crowds::greed(&callers, &files, rounds, duration)?;
-    drop(callers);
+        requests::measure(programs, &case("no security", &[], Credentials::default()), &cases, dir, rounds, duration)?;
+    let with_auth = start("auth", &[AUTH])?;
+    load::start(plan(gateway(&with_auth), &with(&files.token), 64, 100, Length::EachOnce))?.finish()?;
+    text += &floods::competing_user(&with_auth, &files, rounds, duration)?;
+    drop(with_auth);
     let mut connections = Vec::new();
     for (name, tls) in [("plain", None), ("TLS", Some(files.tls.clone()))] {
-        connections.push((name, crowds::connections(&start(name, &[HTTP_TLS])?, &Proof { tls, token: None })?));
+        connections.push((name, floods::connections(&start(name, &[HTTP_TLS])?, &Credentials { tls, token: None })?));
     }
     text += "\n| gateway connection | CPU to connect and serve a request, µs | 10,000 idle connections, MiB |\n\
              | --- | ---: | ---: |\n";
     text.extend(connections.iter().map(|(name, (cpu, memory))| format!("| {name} | {cpu:.0} | {memory:.0} |\n")));
-    Ok(text + &crowds::strangers(&mut start("handshakes", &[PEER_TLS])?, &files)?)
+    Ok(text + &floods::handshake_flood(&mut start("handshakes", &[PEER_TLS])?, &files)?)
 }
 
-fn plan(endpoints: Vec<SocketAddr>, proof: &Proof, connections: usize, put_percent: u8, length: Length) -> Plan {
+fn plan(
+    endpoints: Vec<SocketAddr>,
+    credentials: &Credentials,
+    connections: usize,
+    put_percent: u8,
+    length: Length,
+) -> Plan {
     Plan {
-        target: Target::Proven(endpoints, proof.clone()),
+        target: Target::SecureHttp(endpoints, credentials.clone()),
         connections,
         threads: 1,
         workload: Workload { keys: KEYS, value_bytes: 256, put_percent },
         length,
         deadline: Duration::from_secs(5),
-        moments: false,
-        among: None,
+        keep_timings: false,
+        key_set: None,
     }
 }
 

@@ -8,21 +8,21 @@ use rustls::{ClientConfig, ClientConnection};
 
 /// TLS configuration and token of a client. The default is plain HTTP without a token.
 #[derive(Clone, Default, Debug)]
-pub struct Proof {
+pub struct Credentials {
     /// TLS configuration, for HTTPS.
     pub tls: Option<Arc<ClientConfig>>,
     /// A token or JWT.
     pub token: Option<String>,
 }
 
-impl Proof {
+impl Credentials {
     /// Returns the `Authorization` header line, or an empty string if there is no token.
     pub fn header(&self) -> String {
         self.token.iter().map(|token| format!("authorization: Bearer {token}\r\n")).collect()
     }
 
     /// Wraps `socket` in TLS if TLS is configured.
-    pub fn over<S>(&self, socket: S, to: SocketAddr) -> io::Result<Socket<S>> {
+    pub fn wrap<S>(&self, socket: S, to: SocketAddr) -> io::Result<Socket<S>> {
         let tls = self.tls.clone().map(|config| ClientConnection::new(config, to.ip().into()).map(Box::new));
         Ok(Socket { socket, tls: tls.transpose().map_err(io::Error::other)? })
     }

@@ -13,7 +13,7 @@ pub const KEY_DIGITS: usize = 8;
 /// Prefix of every key.
 pub const KEY_PREFIX: &str = "bench-";
 /// Maximum number of keys that [`KEY_DIGITS`] digits can represent.
-pub const KEYS_LIMIT: u64 = 100_000_000;
+pub const MAX_KEYS: u64 = 100_000_000;
 
 /// The two operations measured.
 #[derive(
@@ -49,33 +49,33 @@ pub struct Workload {
 
 /// The rule for choosing the next key.
 #[derive(Debug)]
-pub enum Order {
+pub enum KeyOrder {
     /// Chooses uniformly from all keys.
     Random,
     /// Chooses uniformly from the listed keys.
-    Among(Arc<[u64]>),
+    FromSet(Arc<[u64]>),
     /// Writes every key once. The counter holds the next unclaimed key.
     EachOnce(AtomicU64),
 }
 
 /// One worker's source of operations.
-pub struct Chooser {
+pub struct OpSource {
     rng: SmallRng,
     workload: Workload,
 }
 
-impl Chooser {
+impl OpSource {
     /// Creates a randomly seeded source, so that a run does not repeat the cached keys of the previous run.
     pub fn new(workload: Workload) -> Self {
         Self { rng: SmallRng::from_rng(&mut rand::rng()), workload }
     }
 
-    /// Returns the next operation and key, or `None` when [`Order::EachOnce`] has no keys left.
-    pub fn next(&mut self, order: &Order) -> Option<(Op, u64)> {
+    /// Returns the next operation and key, or `None` when [`KeyOrder::EachOnce`] has no keys left.
+    pub fn next(&mut self, order: &KeyOrder) -> Option<(Op, u64)> {
         match order {
-            Order::Random => Some((self.op(), self.rng.random_range(0..self.workload.keys))),
-            Order::Among(keys) => Some((self.op(), keys[self.rng.random_range(0..keys.len())])),
-            Order::EachOnce(next) => {
+            KeyOrder::Random => Some((self.op(), self.rng.random_range(0..self.workload.keys))),
+            KeyOrder::FromSet(keys) => Some((self.op(), keys[self.rng.random_range(0..keys.len())])),
+            KeyOrder::EachOnce(next) => {
                 let key = next.fetch_add(1, Ordering::Relaxed);
                 (key < self.workload.keys).then_some((Op::Put, key))
             }
@@ -160,12 +160,12 @@ mod tests {
     const WORKLOAD: Workload = Workload { keys: 100, value_bytes: 256, put_percent: 30 };
 
     #[test]
-    fn the_mix_and_the_keys_are_those_asked_for() {
-        let mut chooser = Chooser::new(WORKLOAD);
+    fn operations_match_the_workload() {
+        let mut source = OpSource::new(WORKLOAD);
         let mut seen = [false; 100];
         let mut puts = 0;
         for _ in 0..10_000 {
-            let (op, key) = chooser.next(&Order::Random).unwrap();
+            let (op, key) = source.next(&KeyOrder::Random).unwrap();
             puts += i32::from(op == Op::Put);
             seen[key as usize] = true;
         }
@@ -175,8 +175,8 @@ mod tests {
 
     #[test]
     fn each_once_gives_every_key_to_exactly_one_worker() {
-        let order = Order::EachOnce(AtomicU64::new(0));
-        let mut workers = [Chooser::new(WORKLOAD), Chooser::new(WORKLOAD)];
+        let order = KeyOrder::EachOnce(AtomicU64::new(0));
+        let mut workers = [OpSource::new(WORKLOAD), OpSource::new(WORKLOAD)];
         let mut keys: Vec<u64> = Vec::new();
         while let Some((op, key)) = workers[keys.len() % 2].next(&order) {
             assert_eq!(op, Op::Put);
@@ -186,11 +186,11 @@ mod tests {
     }
 
     #[test]
-    fn chosen_keys_are_the_only_ones() {
-        let order = Order::Among([7, 1_000].into());
-        let mut chooser = Chooser::new(WORKLOAD);
+    fn key_set_restricts_the_keys() {
+        let order = KeyOrder::FromSet([7, 1_000].into());
+        let mut source = OpSource::new(WORKLOAD);
         let seen: std::collections::BTreeSet<u64> =
-            (0..100).filter_map(|_| chooser.next(&order)).map(|(_, key)| key).collect();
+            (0..100).filter_map(|_| source.next(&order)).map(|(_, key)| key).collect();
         assert_eq!(seen.into_iter().collect::<Vec<_>>(), [7, 1_000]);
     }
 
@@ -203,7 +203,7 @@ mod tests {
 
     #[test]
     fn workers_differ_and_values_vary() {
-        let (mut one, mut two) = (Chooser::new(WORKLOAD), Chooser::new(WORKLOAD));
+        let (mut one, mut two) = (OpSource::new(WORKLOAD), OpSource::new(WORKLOAD));
         let mut value = one.value();
         assert_eq!(value.len(), 256);
         assert_ne!(value, two.value());
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn by_zipfs_law_the_square_root_of_the_keys_takes_half_of_the_requests() {
+    fn zipf_top_square_root_gets_half_of_the_requests() {
         let mut counts = std::collections::BTreeMap::new();
         for key in zipf(10_000, 200_000).iter() {
             *counts.entry(*key).or_insert(0) += 1;

@@ -8,7 +8,7 @@ use scatter_bench::workload::Workload;
 use scatter_bench::{floor, probe};
 
 #[test]
-fn filled_keys_can_be_read_and_only_those() {
+fn only_filled_keys_are_readable() {
     let listen = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).unwrap();
     std::thread::spawn(move || floor::serve(listen));
     while !probe::get(listen, "/readyz", Duration::from_secs(1)).is_ok_and(|(status, _)| status == 200) {
@@ -21,8 +21,8 @@ fn filled_keys_can_be_read_and_only_those() {
         workload: Workload { keys: 500, value_bytes: 100_000, put_percent: 0 },
         length: Length::EachOnce,
         deadline: Duration::from_secs(60),
-        moments: false,
-        among: None,
+        keep_timings: false,
+        key_set: None,
     };
     let filled = load::start(plan.clone()).unwrap().finish().unwrap().summary(Duration::from_secs(1));
     assert_eq!((filled.operations(), filled.failures()), (500, 0));

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use scatter_bench::cluster::{Cluster, Programs, System};
 use scatter_bench::load::{Length, Plan, Target};
-use scatter_bench::scale::recorder::{Recorder, Until};
+use scatter_bench::scale::recorder::{Recorder, StageEnd};
 use scatter_bench::scale::results::Phase;
 use scatter_bench::workload::Workload;
 
 #[test]
 fn stages_follow_each_other_and_an_exited_server_is_an_error() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let programs = Programs { etcd: "".into(), scatter: "".into(), bench: env!("CARGO_BIN_EXE_scatter-bench").into() };
-    let mut clusters = [Cluster::start(System::Floor, &programs, folder.path()).unwrap()];
+    let mut clusters = [Cluster::start(System::Floor, &programs, dir.path()).unwrap()];
     let plan = Plan {
         target: Target::Http(clusters[0].endpoints()),
         connections: 4,
@@ -20,15 +20,15 @@ fn stages_follow_each_other_and_an_exited_server_is_an_error() {
         workload: Workload { keys: 10, value_bytes: 8, put_percent: 100 },
         length: Length::Timed { warm_up: Duration::ZERO, duration: Duration::from_secs(600) },
         deadline: Duration::from_secs(60),
-        moments: false,
-        among: None,
+        keep_timings: false,
+        key_set: None,
     };
     let mut recorder = Recorder::start("floor".into(), 1, &clusters, vec![plan]).unwrap();
-    recorder.stage(&mut clusters, Phase::Base, Until::exactly(1)).unwrap();
+    recorder.stage(&mut clusters, Phase::Base, StageEnd::exactly(1)).unwrap();
     recorder.stop_load().unwrap();
-    recorder.stage(&mut clusters, Phase::Change, Until::exactly(1)).unwrap();
+    recorder.stage(&mut clusters, Phase::Change, StageEnd::exactly(1)).unwrap();
     clusters[0].nodes[0].server.kill().unwrap();
-    let error = recorder.stage(&mut clusters, Phase::Hold, Until::exactly(1)).unwrap_err();
+    let error = recorder.stage(&mut clusters, Phase::Hold, StageEnd::exactly(1)).unwrap_err();
     assert!(error.to_string().starts_with("floor exited"), "{error}");
 
     let (stages, errors) = recorder.finish().unwrap();

@@ -1,10 +1,10 @@
 //! A test client that sends one request at a time through a gateway, and records each outcome.
 
-use crate::books::{Books, Turn};
-use crate::timeline::{Heard, Kind, Timeline};
+use crate::histories::{Histories, Turn};
+use crate::timeline::{Kind, Outcome, Timeline};
 use scatter_e2e::http::{Connection, Failed, Reply, Request};
 use scatter_sim::history::{
-    Change, End, Guard, KeyIndex, Operation, Request as Asked, Response, ValueId, VersionNumber,
+    Change, End, Guard, KeyIndex, Operation, Request as HistoryRequest, Response, ValueId, VersionNumber,
 };
 use scatter_sim::random::Random;
 use std::net::SocketAddr;
@@ -23,12 +23,12 @@ const GRACE: Duration = Duration::from_secs(2);
 /// Pause after a failed request.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Maximum number of unexpected replies that are reported.
-const MOST_ODD: usize = 20;
+const MAX_UNEXPECTED: usize = 20;
 
 /// State shared by all clients.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    pub books: Books,
+    pub histories: Histories,
     pub timeline: Timeline,
     /// Set to stop the clients.
     pub stop: AtomicBool,
@@ -41,7 +41,7 @@ pub(crate) struct Shared {
     pub value_bytes: usize,
     pub pace: Duration,
     /// Descriptions of unexpected replies.
-    pub odd: Mutex<Vec<String>>,
+    pub unexpected: Mutex<Vec<String>>,
 }
 
 impl Shared {
@@ -49,10 +49,10 @@ impl Shared {
         self.stop.load(Ordering::Relaxed)
     }
 
-    fn note_odd(&self, text: String) {
-        let mut odd = self.odd.lock().unwrap_or_else(PoisonError::into_inner);
-        if odd.len() < MOST_ODD {
-            odd.push(text);
+    fn record_unexpected(&self, text: String) {
+        let mut unexpected = self.unexpected.lock().unwrap_or_else(PoisonError::into_inner);
+        if unexpected.len() < MAX_UNEXPECTED {
+            unexpected.push(text);
         }
     }
 }
@@ -85,13 +85,13 @@ impl<'a> Client<'a> {
     /// Sends requests until `Shared::stop` is set.
     pub(crate) fn run(&mut self) {
         while !self.shared.stopped() {
-            let all = self.shared.books.slots();
+            let all = self.shared.histories.slots();
             let few = if self.random.permille(500) { all.div_ceil(HOT) } else { all };
             let slot = self.random.index(few);
-            match self.shared.books.begin(slot) {
+            match self.shared.histories.begin(slot) {
                 Turn::Use(key, latest) => {
                     self.take_turn(slot, key, latest);
-                    self.shared.books.end(slot);
+                    self.shared.histories.end(slot);
                 }
                 Turn::Close(key) => self.close(slot, key),
                 Turn::Wait => {}
@@ -104,7 +104,7 @@ impl<'a> Client<'a> {
     /// Performs one random operation, or a read followed by a conditional write.
     fn take_turn(&mut self, slot: usize, key: KeyIndex, latest: Option<VersionNumber>) {
         let known = latest.map_or(Guard::Absent, Guard::VersionIs);
-        let put = Change::Put { value: self.shared.books.value(), expires: false };
+        let put = Change::Put { value: self.shared.histories.value(), expires: false };
         match self.random.below(100) {
             0..35 => drop(self.read(slot, key)),
             35..60 => self.write(slot, key, Guard::Always, put),
@@ -124,21 +124,21 @@ impl<'a> Client<'a> {
 
     /// Reads and retires an active key. If there are too many retired keys, also checks and deletes the oldest.
     fn close(&mut self, slot: usize, key: KeyIndex) {
-        let books = &self.shared.books;
+        let histories = &self.shared.histories;
         match self.read_until_answered(key, |client| client.shared.stopped()) {
-            Some(read) => books.close(slot, read),
-            None => books.give_up(slot),
+            Some(read) => histories.close(slot, read),
+            None => histories.give_up(slot),
         }
-        if let Some(kept) = books.overdue() {
-            match self.read_until_answered(kept.key, |client| client.shared.stopped()) {
+        if let Some(retired) = histories.overdue() {
+            match self.read_until_answered(retired.key, |client| client.shared.stopped()) {
                 Some(read) => {
-                    let mut history = kept.operations;
+                    let mut history = retired.operations;
                     history.push(read);
-                    books.judge(kept.key, &history);
+                    histories.check(retired.key, &history);
                     // The key is never read again, so the outcome does not matter.
-                    self.ask("DELETE", kept.key, &[], &[]).ok();
+                    self.send("DELETE", retired.key, &[], &[]).ok();
                 }
-                None => books.put_back(kept),
+                None => histories.put_back(retired),
             }
         }
     }
@@ -160,7 +160,7 @@ impl<'a> Client<'a> {
     fn read(&mut self, slot: usize, key: KeyIndex) -> Option<Response> {
         let read = self.try_read(key);
         let response = read.response().cloned();
-        self.shared.books.note(slot, read);
+        self.shared.histories.record(slot, read);
         if response.is_none() {
             std::thread::sleep(PAUSE);
         }
@@ -168,32 +168,36 @@ impl<'a> Client<'a> {
     }
 
     fn try_read(&mut self, key: KeyIndex) -> Operation {
-        let (began, invoked) = (Instant::now(), self.shared.books.now());
-        let result = self.ask("GET", key, &[], &[]);
-        let answered = self.shared.books.now();
+        let (began, invoked) = (Instant::now(), self.shared.histories.now());
+        let result = self.send("GET", key, &[], &[]);
+        let answered = self.shared.histories.now();
         let response = result.ok().and_then(|reply| match reply.status {
             200 => self.found(key, &reply),
             404 => Some(Response::Absent),
             status => {
                 if status < 500 {
-                    self.shared.note_odd(format!("a read of {} returned {status}: {}", self.path(key), reply.text()));
+                    self.shared.record_unexpected(format!(
+                        "a read of {} returned {status}: {}",
+                        self.path(key),
+                        reply.text()
+                    ));
                 }
                 None
             }
         });
-        let heard = if response.is_some() { Heard::Answer } else { Heard::Nothing };
+        let outcome = if response.is_some() { Outcome::Success } else { Outcome::Unknown };
         if self.counts {
-            self.shared.timeline.heard(Kind::Read, began, heard);
+            self.shared.timeline.record(Kind::Read, began, outcome);
         }
         let end = response.map_or(End::Unknown, |response| End::Answered(answered, response));
-        Operation { client: self.number, invoked, request: Asked::Read(key), end }
+        Operation { client: self.number, invoked, request: HistoryRequest::Read(key), end }
     }
 
     fn found(&self, key: KeyIndex, reply: &Reply) -> Option<Response> {
         match (value_of(&reply.body, self.shared.value_bytes), reply.version()) {
             (Some(value), Some(version)) => Some(Response::Value { version, value }),
             _ => {
-                self.shared.note_odd(format!(
+                self.shared.record_unexpected(format!(
                     "a read of {} returned a value that was never written: {reply:?}",
                     self.path(key)
                 ));
@@ -208,29 +212,29 @@ impl<'a> Client<'a> {
             Change::Delete => ("DELETE", Vec::new()),
         };
         let condition = condition(guard);
-        let (began, invoked) = (Instant::now(), self.shared.books.now());
-        let result = self.ask(method, key, condition.as_deref().as_slice(), &body);
+        let (began, invoked) = (Instant::now(), self.shared.histories.now());
+        let result = self.send(method, key, condition.as_deref().as_slice(), &body);
         let end = match result {
             Ok(reply) => self.outcome(key, change, &reply),
             Err(Failed::NotSent(_)) => End::NotApplied,
             Err(Failed::Lost(_)) => End::Unknown,
         };
-        let heard = match end {
-            End::Answered(..) => Heard::Answer,
-            End::NotApplied => Heard::Refusal,
-            End::Unknown => Heard::Nothing,
+        let outcome = match end {
+            End::Answered(..) => Outcome::Success,
+            End::NotApplied => Outcome::NotApplied,
+            End::Unknown => Outcome::Unknown,
         };
-        self.shared.timeline.heard(Kind::Write, began, heard);
-        let request = Asked::Single(key, guard, change);
-        self.shared.books.note(slot, Operation { client: self.number, invoked, request, end });
-        if heard != Heard::Answer {
+        self.shared.timeline.record(Kind::Write, began, outcome);
+        let request = HistoryRequest::Single(key, guard, change);
+        self.shared.histories.record(slot, Operation { client: self.number, invoked, request, end });
+        if outcome != Outcome::Success {
             std::thread::sleep(PAUSE);
         }
     }
 
     /// Derives the outcome of a write from its reply.
     fn outcome(&self, key: KeyIndex, change: Change, reply: &Reply) -> End {
-        let answered = |response| End::Answered(self.shared.books.now(), response);
+        let answered = |response| End::Answered(self.shared.histories.now(), response);
         match (reply.status, change, reply.version()) {
             (200 | 201, Change::Put { .. }, Some(version)) => {
                 answered(Response::Written { version, created: reply.status == 201 })
@@ -241,7 +245,7 @@ impl<'a> Client<'a> {
             (412, _, current) => answered(Response::ConditionFailed { index: 0, current }),
             _ => {
                 if reply.status < 500 {
-                    self.shared.note_odd(format!(
+                    self.shared.record_unexpected(format!(
                         "a write of {} returned {}: {}",
                         self.path(key),
                         reply.status,
@@ -257,7 +261,7 @@ impl<'a> Client<'a> {
         format!("/v1/kv/{}-{key}", self.shared.prefix)
     }
 
-    fn ask(&mut self, method: &str, key: KeyIndex, headers: &[&str], body: &[u8]) -> Result<Reply, Failed> {
+    fn send(&mut self, method: &str, key: KeyIndex, headers: &[&str], body: &[u8]) -> Result<Reply, Failed> {
         let timeout = format!("Request-Timeout: {}ms", self.timeout.as_millis());
         let headers: Vec<&str> = headers.iter().copied().chain([timeout.as_str()]).collect();
         let path = self.path(key);
@@ -267,25 +271,25 @@ impl<'a> Client<'a> {
 }
 
 /// Reads and checks every remaining key after the clients have stopped. Returns the number of unreadable keys.
-pub(crate) fn read_everything(shared: &Shared, patience: Duration, mut meanwhile: impl FnMut()) -> u64 {
+pub(crate) fn read_everything(shared: &Shared, timeout: Duration, mut meanwhile: impl FnMut()) -> u64 {
     let began = Instant::now();
     let mut client = Client::last(shared);
-    let mut left = shared.books.drain();
+    let mut left = shared.histories.drain();
     // Retry failed keys only after trying all others, so that one unavailable group cannot use up the time limit.
-    while !left.is_empty() && began.elapsed() < patience {
-        left.retain(|kept| {
-            if began.elapsed() >= patience {
+    while !left.is_empty() && began.elapsed() < timeout {
+        left.retain(|retired| {
+            if began.elapsed() >= timeout {
                 return true;
             }
-            let Some(read) = client.read_until_answered(kept.key, |_| true) else { return true };
-            let mut history = kept.operations.clone();
+            let Some(read) = client.read_until_answered(retired.key, |_| true) else { return true };
+            let mut history = retired.operations.clone();
             history.push(read);
-            shared.books.judge(kept.key, &history);
+            shared.histories.check(retired.key, &history);
             false
         });
         meanwhile();
     }
-    left.iter().for_each(|kept| shared.books.judge(kept.key, &kept.operations));
+    left.iter().for_each(|retired| shared.histories.check(retired.key, &retired.operations));
     left.len() as u64
 }
 

@@ -22,14 +22,14 @@ impl Events {
     }
 
     /// Appends an event to the log. Write errors are ignored, because they should not end the run.
-    pub(crate) fn tell(&self, what: &str) {
+    pub(crate) fn log(&self, what: &str) {
         let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
         let _ = writeln!(file, "{:10.3} {what}", self.began.elapsed().as_secs_f64());
     }
 
     /// Logs an event and also prints it to stderr.
     pub(crate) fn show(&self, what: &str) {
-        self.tell(what);
+        self.log(what);
         // Ignore a closed stderr.
         let _ = writeln!(io::stderr(), "churn: {what}");
     }
@@ -40,12 +40,12 @@ impl Events {
     }
 
     /// Marks a node as live.
-    pub(crate) fn is_born(&self, id: &str) {
+    pub(crate) fn record_start(&self, id: &str) {
         self.alive.lock().unwrap_or_else(PoisonError::into_inner).insert(id.to_owned());
     }
 
     /// Marks a node as dead.
-    pub(crate) fn has_died(&self, id: &str) {
+    pub(crate) fn record_death(&self, id: &str) {
         self.alive.lock().unwrap_or_else(PoisonError::into_inner).remove(id);
     }
 }

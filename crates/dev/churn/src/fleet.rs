@@ -3,10 +3,10 @@
 //! All processes are started from the main thread, because the kernel kills a child when the thread that started it
 //! exits.
 
+use crate::dead_voters::DeadVoters;
 use crate::events::Events;
 use crate::lifetime;
 use crate::member_reads;
-use crate::missing::Missing;
 use crate::options::{Options, Replace};
 use crate::ring::Ring;
 use crate::timeline::{Mark, Timeline};
@@ -19,15 +19,15 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 /// Delay before a postponed kill is tried again.
-const SPARED: Duration = Duration::from_millis(500);
+const KILL_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Timeout of a status or readiness request.
-const WORD: Duration = Duration::from_millis(300);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Timeout of a `/v1/ring` request.
-const RING: Duration = Duration::from_secs(5);
+const RING_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of dead nodes whose logs are kept and whose ports stay reserved.
-const MOST_DEAD: usize = 200;
+const MAX_DEAD: usize = 200;
 /// Number of log bytes reported for a process that exited unexpectedly.
-const LAST_BYTES: usize = 3_000;
+const LOG_TAIL_BYTES: usize = 3_000;
 
 /// The running cluster and its schedule of kills and starts.
 pub(crate) struct Fleet<'a> {
@@ -35,7 +35,7 @@ pub(crate) struct Fleet<'a> {
     options: &'a Options,
     events: &'a Events,
     /// State of each node, in the order of `cluster.nodes`.
-    lives: Vec<Life>,
+    states: Vec<NodeState>,
     /// Scheduled start times of replacement nodes.
     arrivals: Vec<Instant>,
     dead: VecDeque<Member>,
@@ -45,7 +45,7 @@ pub(crate) struct Fleet<'a> {
 
 /// Identity and lifetime of one node.
 #[derive(Clone, Debug)]
-struct Life {
+struct NodeState {
     /// Node ID, once the node has reported it.
     id: Option<String>,
     /// True once `/readyz` has succeeded.
@@ -53,7 +53,7 @@ struct Life {
     began: Instant,
     ends: Option<Instant>,
     /// Time at which `--mercy` first postponed the kill.
-    spared: Option<Instant>,
+    postponed: Option<Instant>,
 }
 
 /// Statistics of node kills and starts.
@@ -75,11 +75,11 @@ pub(crate) struct Counts {
     /// Reports of unexpected process exits, each with the end of the log.
     pub ended: Vec<String>,
     /// Dead voters and their replacement times.
-    pub missing: Missing,
+    pub dead_voters: DeadVoters,
     /// Number of ring polls.
-    pub looks: u64,
+    pub polls: u64,
     /// Number of ring polls that showed a group without a live majority.
-    pub broken_looks: u64,
+    pub polls_without_majority: u64,
 }
 
 impl<'a> Fleet<'a> {
@@ -112,14 +112,14 @@ impl<'a> Fleet<'a> {
         // Use a short timeout for admin operations, because their target nodes may soon be dead.
         cluster.start_admin_with(&[("admin.order_ms", "10000"), ("admin.survey_ms", "1000")]);
         let began = Instant::now();
-        let life = |id: String| Life { id: Some(id), ready: true, began, ends: None, spared: None };
-        let lives: Vec<Life> = cluster.nodes.iter().map(|node| life(node.id())).collect();
-        lives.iter().filter_map(|life| life.id.as_ref()).for_each(|id| events.is_born(id));
-        for (node, life) in cluster.nodes.iter().zip(&lives) {
-            events.tell(&format!("{} is node {}", node.name, life.id.as_deref().unwrap_or_default()));
+        let state = |id: String| NodeState { id: Some(id), ready: true, began, ends: None, postponed: None };
+        let states: Vec<NodeState> = cluster.nodes.iter().map(|node| state(node.id())).collect();
+        states.iter().filter_map(|state| state.id.as_ref()).for_each(|id| events.record_start(id));
+        for (node, state) in cluster.nodes.iter().zip(&states) {
+            events.log(&format!("{} is node {}", node.name, state.id.as_deref().unwrap_or_default()));
         }
         let (arrivals, dead, counts) = (Vec::new(), VecDeque::new(), Counts::default());
-        Self { cluster, options, events, lives, arrivals, dead, random, counts }
+        Self { cluster, options, events, states, arrivals, dead, random, counts }
     }
 
     /// Returns the gateway's HTTP address.
@@ -134,93 +134,93 @@ impl<'a> Fleet<'a> {
 
     /// Fetches the ring from the admin server. Returns `None` on failure.
     pub(crate) fn ring(&self) -> Option<Ring> {
-        self.operator().try_ring(RING).map(|document| Ring::parse(&document))
+        self.operator().try_ring(RING_TIMEOUT).map(|document| Ring::parse(&document))
     }
 
     /// Fetches the ring, and records replaced voters and groups without a live majority. Call this once a second.
-    pub(crate) fn look(&mut self) -> Option<Ring> {
+    pub(crate) fn observe(&mut self) -> Option<Ring> {
         let ring = self.ring()?;
-        self.counts.missing.look(&ring);
+        self.counts.dead_voters.observe(&ring);
         let broken = ring.without_majority(&self.events.alive());
-        self.counts.looks += 1;
-        self.counts.broken_looks += u64::from(!broken.is_empty());
+        self.counts.polls += 1;
+        self.counts.polls_without_majority += u64::from(!broken.is_empty());
         if !broken.is_empty() {
-            self.events.tell(&format!("groups without a live majority: {}", broken.join(", ")));
+            self.events.log(&format!("groups without a live majority: {}", broken.join(", ")));
         }
         Some(ring)
     }
 
     /// Draws a lifetime for each node, starting now.
-    pub(crate) fn let_die(&mut self) {
+    pub(crate) fn schedule_kills(&mut self) {
         let now = Instant::now();
-        for life in &mut self.lives {
-            life.began = now;
-            life.ends = Some(now + lifetime::draw(self.options.median_lifetime, &mut self.random));
+        for state in &mut self.states {
+            state.began = now;
+            state.ends = Some(now + lifetime::draw(self.options.median_lifetime, &mut self.random));
         }
     }
 
     /// Cancels the scheduled kills, and makes all pending node starts due immediately.
-    pub(crate) fn let_live(&mut self) {
-        self.lives.iter_mut().for_each(|life| life.ends = None);
+    pub(crate) fn cancel_kills(&mut self) {
+        self.states.iter_mut().for_each(|state| state.ends = None);
         self.arrivals.iter_mut().for_each(|arrival| *arrival = Instant::now());
     }
 
     /// Returns the number of running nodes.
     pub(crate) fn len(&self) -> usize {
-        self.lives.len()
+        self.states.len()
     }
 
     /// Returns true if all nodes have started and are ready.
     pub(crate) fn is_complete(&self) -> bool {
-        self.arrivals.is_empty() && self.lives.iter().all(|life| life.ready)
+        self.arrivals.is_empty() && self.states.iter().all(|state| state.ready)
     }
 
     /// Polls the processes, and performs the starts and kills that are due.
     pub(crate) fn tick(&mut self, timeline: &Timeline) {
-        self.notice_ends();
-        self.learn();
+        self.detect_exits();
+        self.poll_new_nodes();
         self.start_due(timeline);
         self.kill_due(timeline);
     }
 
     /// Records unexpected process exits, which fail the run. Nodes are replaced, and other servers are restarted.
-    pub(crate) fn notice_ends(&mut self) {
-        for index in (0..self.lives.len()).rev() {
-            let Some(last_words) = last_words(&mut self.cluster.nodes[index]) else { continue };
-            self.note_end(last_words);
-            self.bury(index);
+    pub(crate) fn detect_exits(&mut self) {
+        for index in (0..self.states.len()).rev() {
+            let Some(exit_report) = exit_report(&mut self.cluster.nodes[index]) else { continue };
+            self.record_exit(exit_report);
+            self.remove_node(index);
         }
         let mut ended = Vec::new();
         for member in self.cluster.gateway.iter_mut().chain(&mut self.cluster.admin) {
-            if let Some(last_words) = last_words(member) {
-                ended.push(last_words);
+            if let Some(exit_report) = exit_report(member) {
+                ended.push(exit_report);
                 member.restart();
             }
         }
-        ended.into_iter().for_each(|last_words| self.note_end(last_words));
+        ended.into_iter().for_each(|exit_report| self.record_exit(exit_report));
     }
 
-    fn note_end(&mut self, last_words: String) {
-        self.events.show(last_words.lines().next().unwrap_or_default());
-        self.counts.ended.push(last_words);
+    fn record_exit(&mut self, exit_report: String) {
+        self.events.show(exit_report.lines().next().unwrap_or_default());
+        self.counts.ended.push(exit_report);
     }
 
     /// Polls new nodes for their IDs and readiness.
-    fn learn(&mut self) {
-        for (node, life) in self.cluster.nodes.iter().zip(&mut self.lives).filter(|(_, life)| !life.ready) {
-            let ask = |path| Request { limit: WORD, ..Request::new("GET", path) }.ask(node.http).ok();
-            if life.id.is_none() {
+    fn poll_new_nodes(&mut self) {
+        for (node, state) in self.cluster.nodes.iter().zip(&mut self.states).filter(|(_, state)| !state.ready) {
+            let ask = |path| Request { limit: PROBE_TIMEOUT, ..Request::new("GET", path) }.ask(node.http).ok();
+            if state.id.is_none() {
                 let status = ask("/v1/status").map(|reply| reply.json()).unwrap_or_default();
                 if let Some(id) = status["node"]["id"].as_str() {
-                    life.id = Some(id.to_owned());
-                    self.events.is_born(id);
-                    self.events.tell(&format!("{} is node {id}", node.name));
+                    state.id = Some(id.to_owned());
+                    self.events.record_start(id);
+                    self.events.log(&format!("{} is node {id}", node.name));
                 }
             }
-            if life.id.is_some() && ask("/readyz").is_some_and(|reply| reply.status == 200) {
-                life.ready = true;
-                let seconds = life.began.elapsed().as_secs_f64();
-                self.events.tell(&format!("{} is ready after {seconds:.1} s", node.name));
+            if state.id.is_some() && ask("/readyz").is_some_and(|reply| reply.status == 200) {
+                state.ready = true;
+                let seconds = state.began.elapsed().as_secs_f64();
+                self.events.log(&format!("{} is ready after {seconds:.1} s", node.name));
             }
         }
     }
@@ -238,9 +238,9 @@ impl<'a> Fleet<'a> {
                 member_reads::assign_zone(node, self.counts.arrivals, self.options);
             }
             node.start();
-            self.events.tell(&format!("{} starts", node.name));
+            self.events.log(&format!("{} starts", node.name));
             let ends = now + lifetime::draw(self.options.median_lifetime, &mut self.random);
-            self.lives.push(Life { id: None, ready: false, began: now, ends: Some(ends), spared: None });
+            self.states.push(NodeState { id: None, ready: false, began: now, ends: Some(ends), postponed: None });
             self.counts.arrivals += 1;
             timeline.mark(Mark::Start);
         }
@@ -249,53 +249,55 @@ impl<'a> Fleet<'a> {
     /// Kills at most one node, because each kill changes whether the next kill is safe.
     fn kill_due(&mut self, timeline: &Timeline) {
         let now = Instant::now();
-        let Some(index) = self.lives.iter().position(|life| life.ends.is_some_and(|ends| ends <= now)) else { return };
+        let Some(index) = self.states.iter().position(|state| state.ends.is_some_and(|ends| ends <= now)) else {
+            return;
+        };
         let ring = self.ring();
         // The last node must survive too, as the seed for the next node.
-        let spared = self.options.mercy && (self.lives.len() < 2 || !self.can_be_spared(index, ring.as_ref()));
-        let life = &mut self.lives[index];
-        if spared {
-            life.ends = Some(now + SPARED);
-            if life.spared.is_none() {
-                life.spared = Some(now);
+        let postponed = self.options.mercy && (self.states.len() < 2 || !self.is_safe_to_kill(index, ring.as_ref()));
+        let state = &mut self.states[index];
+        if postponed {
+            state.ends = Some(now + KILL_RETRY_DELAY);
+            if state.postponed.is_none() {
+                state.postponed = Some(now);
                 self.counts.postponed += 1;
-                self.events.tell(&format!("killing {} is postponed", self.cluster.nodes[index].name));
+                self.events.log(&format!("killing {} is postponed", self.cluster.nodes[index].name));
             }
             return;
         }
-        self.counts.waited += life.spared.map_or(Duration::ZERO, |since| since.elapsed());
+        self.counts.waited += state.postponed.map_or(Duration::ZERO, |since| since.elapsed());
         self.counts.kills += 1;
-        self.counts.unready_kills += u64::from(!life.ready);
-        let lived = life.began.elapsed().as_secs_f64();
+        self.counts.unready_kills += u64::from(!state.ready);
+        let lived = state.began.elapsed().as_secs_f64();
         self.counts.lived.push(lived);
-        let led = match (&life.id, &ring) {
+        let led = match (&state.id, &ring) {
             (Some(id), Some(ring)) => ring.groups.iter().filter(|group| group.leader.as_ref() == Some(id)).count(),
             _ => 0,
         };
         self.counts.leaders += u64::from(led > 0);
         self.events
-            .tell(&format!("{}, leader of {led} groups, is killed after {lived:.1} s", self.cluster.nodes[index].name));
+            .log(&format!("{}, leader of {led} groups, is killed after {lived:.1} s", self.cluster.nodes[index].name));
         timeline.mark(Mark::Kill);
-        self.bury(index);
+        self.remove_node(index);
     }
 
-    fn can_be_spared(&self, index: usize, ring: Option<&Ring>) -> bool {
+    fn is_safe_to_kill(&self, index: usize, ring: Option<&Ring>) -> bool {
         // A node that has not reported its ID is not a member of any group.
-        let Some(id) = &self.lives[index].id else { return true };
-        ring.is_some_and(|ring| ring.can_spare(id, &self.events.alive()))
+        let Some(id) = &self.states[index].id else { return true };
+        ring.is_some_and(|ring| ring.survives_loss_of(id, &self.events.alive()))
     }
 
     /// Kills a node if it is still running, deletes its data, and schedules a replacement.
-    fn bury(&mut self, index: usize) {
-        let life = self.lives.remove(index);
+    fn remove_node(&mut self, index: usize) {
+        let state = self.states.remove(index);
         let dead = self.cluster.remove_node(index);
-        if let Some(id) = &life.id {
-            self.events.has_died(id);
-            self.counts.missing.has_died(id);
+        if let Some(id) = &state.id {
+            self.events.record_death(id);
+            self.counts.dead_voters.record_death(id);
         }
         self.arrivals.push(Instant::now() + lifetime::wait(self.options.absence, &mut self.random));
         self.dead.push_back(dead);
-        if self.dead.len() > MOST_DEAD
+        if self.dead.len() > MAX_DEAD
             && let Some(oldest) = self.dead.pop_front()
         {
             // A leftover log is harmless.
@@ -305,10 +307,10 @@ impl<'a> Fleet<'a> {
 }
 
 /// Returns the exit status and the end of the log, or `None` if the process is still running.
-fn last_words(member: &mut Member) -> Option<String> {
+fn exit_report(member: &mut Member) -> Option<String> {
     let status = member.process().ended()?;
-    let said = member.said();
-    let last = String::from_utf8_lossy(&said.as_bytes()[said.len().saturating_sub(LAST_BYTES)..]).into_owned();
+    let log = member.said();
+    let last = String::from_utf8_lossy(&log.as_bytes()[log.len().saturating_sub(LOG_TAIL_BYTES)..]).into_owned();
     Some(format!("{} exited unexpectedly: {status}; its log ends with:\n{last}", member.name))
 }
 

@@ -9,12 +9,12 @@ const SHAPE: f64 = 0.6;
 
 /// Draws a Weibull-distributed lifetime with the given median.
 pub(crate) fn draw(median: Duration, random: &mut Random) -> Duration {
-    median.mul_f64(quantile(even(random)))
+    median.mul_f64(quantile(uniform(random)))
 }
 
 /// Draws an exponentially distributed delay, capped at ten times the mean.
 pub(crate) fn wait(mean: Duration, random: &mut Random) -> Duration {
-    mean.mul_f64((-even(random).ln()).min(10.0))
+    mean.mul_f64((-uniform(random).ln()).min(10.0))
 }
 
 /// Returns the lifetime that the fraction `surviving` of all nodes reaches, as a multiple of the median.
@@ -23,7 +23,7 @@ fn quantile(surviving: f64) -> f64 {
 }
 
 /// Draws a uniform number in (0, 1].
-fn even(random: &mut Random) -> f64 {
+fn uniform(random: &mut Random) -> f64 {
     // An `f64` has 53 bits of precision.
     ((random.next() >> 11) + 1) as f64 / (1_u64 << 53) as f64
 }
@@ -45,7 +45,7 @@ mod tests {
     }
 
     #[test]
-    fn waits_have_their_mean() {
+    fn delays_have_the_requested_mean() {
         let (mean, mut random) = (Duration::from_secs(3), Random::new(2));
         let sum: f64 = (0..20_000).map(|_| wait(mean, &mut random).as_secs_f64()).sum();
         assert!((sum / 20_000.0 - 3.0).abs() < 0.1, "{sum}");

@@ -17,30 +17,30 @@
 //! external      runs only the clients and the checker, against an external cluster
 //! ```
 
-mod books;
+mod admin_ops;
 mod client;
+mod dead_voters;
 mod events;
+mod external;
 mod fleet;
+mod histories;
 mod interrupt;
-mod judge;
 mod lifetime;
 mod member_reads;
-mod missing;
 mod options;
-mod orders;
 mod plot;
 mod report;
 mod ring;
 mod timeline;
 
-use books::Books;
+use admin_ops::AdminOps;
 use clap::Parser;
 use client::{Client, Shared};
 use events::Events;
 use fleet::Fleet;
+use histories::Histories;
 use options::{Command, Mode, Options, Replace};
-use orders::Orders;
-use report::Findings;
+use report::Results;
 use scatter_figure::document::WriteError;
 use scatter_sim::random::Random;
 use std::io::{self, Write};
@@ -55,7 +55,7 @@ const PROGRAMS: [&str; 3] = ["scatter-node", "scatter-gateway", "scatter-admin"]
 const TICK: Duration = Duration::from_millis(50);
 const SAMPLE: Duration = Duration::from_secs(1);
 /// Number of samples between two progress lines.
-const SHOWN: u64 = 10;
+const SAMPLES_PER_PROGRESS_LINE: u64 = 10;
 
 /// A failure to start the run or to write its report.
 #[derive(Debug, thiserror::Error)]
@@ -73,7 +73,7 @@ enum Error {
 fn main() -> ExitCode {
     let command = Command::parse();
     let outcome = match &command.judge {
-        Some(Mode::Judge(options)) => Ok(judge::run(options)),
+        Some(Mode::Judge(options)) => Ok(external::run(options)),
         None => {
             interrupt::listen();
             run(&command.options)
@@ -114,19 +114,19 @@ fn run(options: &Options) -> Result<bool, Error> {
         events.show("waiting until followers serve reads");
         member_reads::wait_until_served(&fleet.cluster);
     }
-    let findings = churn(options, &events, &mut fleet, &mut random);
-    let failures = findings.failures();
+    let results = churn(options, &events, &mut fleet, &mut random);
+    let failures = results.failures();
     fleet.cluster.keep_folder(options.keep || !failures.is_empty());
 
     let write = |name: &str, text: String| {
         let path = options.out.join(name);
         std::fs::write(&path, text).map_err(at(&path))
     };
-    write("churn.json", format!("{:#}\n", report::json(options, &findings)))?;
-    let figure = plot::draw(&findings.figures);
+    write("churn.json", format!("{:#}\n", report::json(options, &results)))?;
+    let figure = plot::draw(&results.stats);
     write("churn.svg", figure.clone())?;
-    let mut text = report::table(options, &findings);
-    for detail in findings.details() {
+    let mut text = report::table(options, &results);
+    for detail in results.details() {
         text.push_str(&format!("\n{detail}\n"));
     }
     text.push_str(&format!("\nreport, plot and event log: {}\n", options.out.display()));
@@ -140,7 +140,7 @@ fn run(options: &Options) -> Result<bool, Error> {
     let _ = write!(io::stdout(), "{text}");
     // An interrupted run does not match the command that the documentation would show.
     if options.write && failures.is_empty() && !interrupt::requested() {
-        report::SECTION.write(&options.docs, &report::section(options, &findings), &figure)?;
+        report::SECTION.write(&options.docs, &report::section(options, &results), &figure)?;
     }
     Ok(failures.is_empty())
 }
@@ -156,11 +156,11 @@ fn programs(options: &Options) -> Result<PathBuf, Error> {
 }
 
 /// Prepares the ring, runs the clients, kills and admin operations, and collects the results.
-fn churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, random: &mut Random) -> Findings {
-    let orders = Orders::new(fleet.operator(), options, events);
-    orders.prepare();
+fn churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, random: &mut Random) -> Results {
+    let admin_ops = AdminOps::new(fleet.operator(), options, events);
+    admin_ops.prepare();
     let shared = Shared {
-        books: Books::new(options.keys, options.turns_per_key, options.kept_keys),
+        histories: Histories::new(options.keys, options.turns_per_key, options.kept_keys),
         timeline: Timeline::new(options.duration),
         stop: AtomicBool::new(false),
         gateways: vec![fleet.gateway()],
@@ -168,44 +168,44 @@ fn churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, random: &mut
         timeout: None,
         value_bytes: options.value_bytes,
         pace: options.pace,
-        odd: Mutex::default(),
+        unexpected: Mutex::default(),
     };
     // Repairs use a separate instance, because they continue after the random operations stop.
-    let repairs = Orders::new(fleet.operator(), options, events);
-    let (seconds, rest) = std::thread::scope(|scope| {
+    let repairs = AdminOps::new(fleet.operator(), options, events);
+    let (seconds, stable_after) = std::thread::scope(|scope| {
         // Stop the scoped threads even if this thread panics. Otherwise the scope would never end.
-        let _stop = Stop { shared: &shared, orders: [&orders, &repairs] };
+        let _stop = Stop { shared: &shared, admin_ops: [&admin_ops, &repairs] };
         for number in 0..options.clients {
             let (shared, random) = (&shared, random.fork());
             scope.spawn(move || Client::new(number, shared, random).run());
         }
         if options.replace == Replace::ByHand {
-            scope.spawn(|| repairs.replace_the_dead());
+            scope.spawn(|| repairs.replace_dead_members());
         }
         if !options.order_every.is_zero() {
-            let (orders, timeline, random) = (&orders, &shared.timeline, random.fork());
-            scope.spawn(move || orders.disturb(random, timeline));
+            let (admin_ops, timeline, random) = (&admin_ops, &shared.timeline, random.fork());
+            scope.spawn(move || admin_ops.run_random(random, timeline));
         }
         events.show("starting the clients and the churn");
-        let seconds = come_and_go(options, events, fleet, &shared);
+        let seconds = run_churn(options, events, fleet, &shared);
         shared.stop.store(true, Ordering::Relaxed);
-        orders.stop();
+        admin_ops.stop();
         events.show("the churn is over");
-        (seconds, come_to_rest(options, events, fleet, &shared.timeline))
+        (seconds, wait_until_stable(options, events, fleet, &shared.timeline))
     });
     events.show("reading every key once more");
-    let unread = client::read_everything(&shared, options.patience, || fleet.notice_ends());
-    fleet.notice_ends();
-    let mut tally = orders.tally();
+    let unread = client::read_everything(&shared, options.patience, || fleet.detect_exits());
+    fleet.detect_exits();
+    let mut tally = admin_ops.tally();
     tally.extend(repairs.tally());
-    Findings {
-        figures: shared.timeline.finish(),
+    Results {
+        stats: shared.timeline.finish(),
         seconds,
         nodes: fleet.counts.clone(),
-        orders: tally,
-        judged: shared.books.judged(),
-        odd: shared.odd.into_inner().unwrap_or_else(PoisonError::into_inner),
-        rest,
+        admin_ops: tally,
+        checks: shared.histories.checks(),
+        unexpected: shared.unexpected.into_inner().unwrap_or_else(PoisonError::into_inner),
+        stable_after,
         unread,
         member_reads: member_reads::served(fleet.gateway()),
     }
@@ -214,28 +214,28 @@ fn churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, random: &mut
 /// A guard that stops the clients and the admin operations on drop.
 struct Stop<'a> {
     shared: &'a Shared,
-    orders: [&'a Orders<'a>; 2],
+    admin_ops: [&'a AdminOps<'a>; 2],
 }
 
 impl Drop for Stop<'_> {
     fn drop(&mut self) {
         self.shared.stop.store(true, Ordering::Relaxed);
-        self.orders.iter().for_each(|orders| orders.stop());
+        self.admin_ops.iter().for_each(|admin_ops| admin_ops.stop());
     }
 }
 
 /// Kills and starts nodes for the configured duration. Returns the elapsed seconds.
-fn come_and_go(options: &Options, events: &Events, fleet: &mut Fleet<'_>, shared: &Shared) -> f64 {
+fn run_churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, shared: &Shared) -> f64 {
     let began = Instant::now();
     let (mut next, mut samples) = (began, 0_u64);
-    fleet.let_die();
+    fleet.schedule_kills();
     while began.elapsed() < options.duration && !interrupt::requested() {
         fleet.tick(&shared.timeline);
         if Instant::now() >= next {
             next += SAMPLE;
             samples += 1;
-            shared.timeline.sample(fleet.len(), fleet.look().map(|ring| ring.groups.len()));
-            if samples.is_multiple_of(SHOWN) {
+            shared.timeline.sample(fleet.len(), fleet.observe().map(|ring| ring.groups.len()));
+            if samples.is_multiple_of(SAMPLES_PER_PROGRESS_LINE) {
                 events.show(&progress(fleet, shared));
             }
         }
@@ -245,38 +245,43 @@ fn come_and_go(options: &Options, events: &Events, fleet: &mut Fleet<'_>, shared
 }
 
 fn progress(fleet: &Fleet<'_>, shared: &Shared) -> String {
-    let judged = shared.books.judged();
+    let checks = shared.histories.checks();
     format!(
         "{:.0} s: {} nodes, {} killed, {:.1} % recently answered, {} histories checked, {} violations",
         shared.timeline.seconds(),
         fleet.len(),
         fleet.counts.kills,
-        shared.timeline.lately(SHOWN as usize),
-        judged.keys,
-        judged.violated
+        shared.timeline.recent_percent(SAMPLES_PER_PROGRESS_LINE as usize),
+        checks.keys,
+        checks.violated
     )
 }
 
 /// Waits until the ring is stable. Returns the elapsed seconds, or the remaining problem after a timeout.
-fn come_to_rest(options: &Options, events: &Events, fleet: &mut Fleet<'_>, timeline: &Timeline) -> Result<f64, String> {
+fn wait_until_stable(
+    options: &Options,
+    events: &Events,
+    fleet: &mut Fleet<'_>,
+    timeline: &Timeline,
+) -> Result<f64, String> {
     let began = Instant::now();
-    fleet.let_live();
+    fleet.cancel_kills();
     loop {
         fleet.tick(timeline);
-        let unrest = match fleet.look() {
+        let instability = match fleet.observe() {
             _ if !fleet.is_complete() => Some("a node is not ready".to_owned()),
             None => Some("the admin server does not return the ring".to_owned()),
-            Some(ring) => ring.unrest(&events.alive(), options.group_size),
+            Some(ring) => ring.instability(&events.alive(), options.group_size),
         };
         let seconds = began.elapsed().as_secs_f64();
-        match unrest {
+        match instability {
             None => {
                 events.show(&format!("the ring is stable after {seconds:.1} s"));
                 return Ok(seconds);
             }
-            Some(unrest) if began.elapsed() > options.patience => {
-                events.show(&format!("the ring did not become stable: {unrest}"));
-                return Err(unrest);
+            Some(instability) if began.elapsed() > options.patience => {
+                events.show(&format!("the ring did not become stable: {instability}"));
+                return Err(instability);
             }
             Some(_) => std::thread::sleep(SAMPLE),
         }

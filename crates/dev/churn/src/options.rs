@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// Maximum of `--pace`. A sleeping client does not notice that the run has ended.
-const LONGEST_PACE: Duration = Duration::from_secs(1);
+const MAX_PACE: Duration = Duration::from_secs(1);
 
 /// Kills and replaces the nodes of a real cluster under load, and checks the client histories for linearizability.
 #[derive(Debug, Parser)]
@@ -24,8 +24,8 @@ pub(crate) enum Mode {
     /// Run only the clients and the checker, against an external cluster.
     ///
     /// Each line of standard input is a number N. After N more reads and N more writes have succeeded, the program
-    /// prints a line of JSON. That line counts the requests since the previous line: `answered` (succeeded), `refused`
-    /// (not applied) and `unheard` (unknown outcome). At the end of the input, the clients stop and every key is read
+    /// prints a line of JSON. That line counts the requests since the previous line: `answered` (succeeded), `rejected`
+    /// (not applied) and `unknown` (unknown outcome). At the end of the input, the clients stop and every key is read
     /// once more.
     Judge(JudgeOptions),
 }
@@ -151,7 +151,7 @@ impl Options {
                 self.clients == 0 || self.keys == 0 || self.turns_per_key == 0,
                 "--clients, --keys and --turns-per-key must be at least 1",
             ),
-            (self.pace > LONGEST_PACE, "--pace must be at most 1s"),
+            (self.pace > MAX_PACE, "--pace must be at most 1s"),
             (
                 self.median_lifetime.is_zero() || self.duration.is_zero(),
                 "--median-lifetime and --duration must be positive",
@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_read_as_written() {
+    fn durations_are_parsed() {
         for (text, millis) in [("250ms", 250), ("2m", 120_000), ("1.5h", 5_400_000), ("7", 7_000), ("0s", 0)] {
             assert_eq!(parse_duration(text), Ok(Duration::from_millis(millis)), "{text}");
         }
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_make_sense() {
+    fn defaults_are_valid_and_can_be_overridden() {
         let options = Options::parse_from(["scatter-churn"]);
         assert_eq!(options.problem(), None);
         assert!(options.mercy && options.replace == Replace::ByPolicy);

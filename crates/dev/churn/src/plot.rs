@@ -1,6 +1,6 @@
 //! Plots availability, latency, throughput and cluster size over time, with marks for kills and admin operations.
 
-use crate::timeline::{Bucket, Figures, Mark};
+use crate::timeline::{Bucket, Mark, Statistics};
 use scatter_figure::{COLOURS, Figure, Panel};
 
 const WIDTH: f64 = 960.0;
@@ -11,11 +11,11 @@ const PANEL_HEIGHT: f64 = 150.0;
 const STEP: f64 = 215.0;
 const TOP: f64 = 60.0;
 const KILL: &str = "#d1495b66";
-const ORDER: &str = "#2e8b57";
+const ADMIN_OP: &str = "#2e8b57";
 /// Lower end of the latency axis, as log10 of milliseconds.
-const SHORTEST: f64 = -1.0;
+const MIN_LOG_MS: f64 = -1.0;
 /// Maximum number of points per curve. A point that covers several buckets shows their worst value.
-const MOST_POINTS: usize = 600;
+const MAX_POINTS: usize = 600;
 
 /// One of several curves of a panel.
 struct Curve {
@@ -35,84 +35,84 @@ const COUNTS: [Curve; 2] = [
 ];
 
 /// Renders all panels as one SVG image.
-pub(crate) fn draw(figures: &Figures) -> String {
+pub(crate) fn draw(stats: &Statistics) -> String {
     // Drop the last bucket, which is incomplete.
-    let whole = figures.buckets.len().saturating_sub(1).max(1).min(figures.buckets.len());
-    let figures = &Figures { buckets: figures.buckets[..whole].to_vec(), ..figures.clone() };
+    let whole = stats.buckets.len().saturating_sub(1).max(1).min(stats.buckets.len());
+    let stats = &Statistics { buckets: stats.buckets[..whole].to_vec(), ..stats.clone() };
     let mut figure = Figure::new(WIDTH, TOP + 4.0 * STEP);
-    availability(&mut figure, figures);
-    latencies(&mut figure, figures);
-    rate(&mut figure, figures);
-    counts(&mut figure, figures);
+    availability(&mut figure, stats);
+    latencies(&mut figure, stats);
+    rate(&mut figure, stats);
+    counts(&mut figure, stats);
     figure.finish()
 }
 
-fn availability(figure: &mut Figure, figures: &Figures) {
-    let least = figures.worst();
+fn availability(figure: &mut Figure, stats: &Statistics) {
+    let min = stats.worst();
     // Zoom in if availability stays near 100 %.
-    let from = [99.0, 90.0].into_iter().find(|from| *from < least).unwrap_or(0.0);
-    let panel = panel(figures, 0, "Operations answered in time (%)", (from, 100.0));
+    let from = [99.0, 90.0].into_iter().find(|from| *from < min).unwrap_or(0.0);
+    let panel = panel(stats, 0, "Operations answered in time (%)", (from, 100.0));
     ticks(figure, &panel, panel.y);
-    frame(figure, &panel, figures);
-    curve(figure, &panel, figures, Bucket::percent, f64::min, COLOURS[0]);
+    frame(figure, &panel, stats);
+    curve(figure, &panel, stats, Bucket::percent, f64::min, COLOURS[0]);
     // Place the legend low in the panel, away from a healthy curve.
     panel.legend(figure, 4, KILL, "a node is killed");
-    panel.legend(figure, 5, ORDER, "an admin operation succeeds");
+    panel.legend(figure, 5, ADMIN_OP, "an admin operation succeeds");
 }
 
-fn latencies(figure: &mut Figure, figures: &Figures) {
+fn latencies(figure: &mut Figure, stats: &Statistics) {
     // Add one decade as space for the legend.
-    let most = most(figures, LATENCIES[0].of).ceil().max(1.0) + 1.0;
-    let panel = panel(figures, 1, "Latency of successful operations (ms)", (SHORTEST, most));
+    let max = max(stats, LATENCIES[0].of).ceil().max(1.0) + 1.0;
+    let panel = panel(stats, 1, "Latency of successful operations (ms)", (MIN_LOG_MS, max));
     let mut power = panel.y.0;
     while power <= panel.y.1 {
-        panel.tick_up(figure, power, &format!("{}", 10_f64.powf(power)));
+        panel.y_tick(figure, power, &format!("{}", 10_f64.powf(power)));
         power += 1.0;
     }
-    frame(figure, &panel, figures);
-    curves(figure, &panel, figures, &LATENCIES, f64::max);
+    frame(figure, &panel, stats);
+    curves(figure, &panel, stats, &LATENCIES, f64::max);
 }
 
-fn rate(figure: &mut Figure, figures: &Figures) {
-    let length = figures.bucket.as_secs_f64();
+fn rate(figure: &mut Figure, stats: &Statistics) {
+    let length = stats.bucket.as_secs_f64();
     let of = |bucket: &Bucket| Some(bucket.answered as f64 / length);
-    let panel = panel(figures, 2, "Operations answered per second", (0.0, round_up(most(figures, of))));
+    let panel = panel(stats, 2, "Operations answered per second", (0.0, round_up(max(stats, of))));
     ticks(figure, &panel, panel.y);
-    frame(figure, &panel, figures);
-    curve(figure, &panel, figures, of, f64::min, COLOURS[0]);
+    frame(figure, &panel, stats);
+    curve(figure, &panel, stats, of, f64::min, COLOURS[0]);
 }
 
-fn counts(figure: &mut Figure, figures: &Figures) {
-    let most = COUNTS.iter().map(|curve| most(figures, curve.of)).fold(0.0, f64::max);
+fn counts(figure: &mut Figure, stats: &Statistics) {
+    let max = COUNTS.iter().map(|curve| max(stats, curve.of)).fold(0.0, f64::max);
     // Add 50 % as space for the legend.
-    let panel = panel(figures, 3, "Live nodes and groups", (0.0, round_up(most * 1.5)));
+    let panel = panel(stats, 3, "Live nodes and groups", (0.0, round_up(max * 1.5)));
     ticks(figure, &panel, panel.y);
-    frame(figure, &panel, figures);
-    curves(figure, &panel, figures, &COUNTS, f64::min);
+    frame(figure, &panel, stats);
+    curves(figure, &panel, stats, &COUNTS, f64::min);
 }
 
 /// Returns the maximum of `of` over the buckets, or 0 if there is no value.
-fn most(figures: &Figures, of: impl Fn(&Bucket) -> Option<f64>) -> f64 {
-    figures.buckets.iter().filter_map(of).fold(0.0, f64::max)
+fn max(stats: &Statistics, of: impl Fn(&Bucket) -> Option<f64>) -> f64 {
+    stats.buckets.iter().filter_map(of).fold(0.0, f64::max)
 }
 
 /// Converts microseconds to log10 of milliseconds, clamped at 0.1 ms. Returns `None` for 0, which means no data.
 fn log_ms(us: u64) -> Option<f64> {
-    (us > 0).then(|| (us as f64 / 1e3).log10().max(SHORTEST))
+    (us > 0).then(|| (us as f64 / 1e3).log10().max(MIN_LOG_MS))
 }
 
-fn panel<'a>(figures: &Figures, row: usize, title: &'a str, y: (f64, f64)) -> Panel<'a> {
-    let until = figures.seconds(figures.buckets.len().max(1));
-    let (left, top, across) = (LEFT, TOP + STEP * row as f64, if row == 3 { "seconds" } else { "" });
-    Panel { left, top, width: PANEL_WIDTH, height: PANEL_HEIGHT, title, across, x: (0.0, until), y }
+fn panel<'a>(stats: &Statistics, row: usize, title: &'a str, y: (f64, f64)) -> Panel<'a> {
+    let until = stats.seconds(stats.buckets.len().max(1));
+    let (left, top, x_label) = (LEFT, TOP + STEP * row as f64, if row == 3 { "seconds" } else { "" });
+    Panel { left, top, width: PANEL_WIDTH, height: PANEL_HEIGHT, title, x_label, x: (0.0, until), y }
 }
 
 /// Draws the axes, the time ticks and the event marks.
-fn frame(figure: &mut Figure, panel: &Panel<'_>, figures: &Figures) {
-    for (at, mark) in figures.marks.iter().filter(|(at, _)| *at <= panel.x.1) {
+fn frame(figure: &mut Figure, panel: &Panel<'_>, stats: &Statistics) {
+    for (at, mark) in stats.marks.iter().filter(|(at, _)| *at <= panel.x.1) {
         match mark {
             Mark::Kill => panel.mark(figure, *at, (0.0, 1.0), KILL),
-            Mark::Order => panel.mark(figure, *at, (0.0, 0.06), ORDER),
+            Mark::AdminOp => panel.mark(figure, *at, (0.0, 0.06), ADMIN_OP),
             Mark::Start => {}
         }
     }
@@ -120,7 +120,7 @@ fn frame(figure: &mut Figure, panel: &Panel<'_>, figures: &Figures) {
     let step = round_up(panel.x.1 / 2.0) / 4.0;
     let mut at = 0.0;
     while at <= panel.x.1 {
-        panel.tick_across(figure, at, &format!("{at}"));
+        panel.x_tick(figure, at, &format!("{at}"));
         at += step;
     }
 }
@@ -128,14 +128,14 @@ fn frame(figure: &mut Figure, panel: &Panel<'_>, figures: &Figures) {
 fn ticks(figure: &mut Figure, panel: &Panel<'_>, (from, to): (f64, f64)) {
     for part in 0..=4 {
         let at = from + (to - from) * f64::from(part) / 4.0;
-        panel.tick_up(figure, at, &format!("{at}"));
+        panel.y_tick(figure, at, &format!("{at}"));
     }
 }
 
 /// Draws several curves with their legend.
-fn curves(figure: &mut Figure, panel: &Panel<'_>, figures: &Figures, all: &[Curve], worse: fn(f64, f64) -> f64) {
+fn curves(figure: &mut Figure, panel: &Panel<'_>, stats: &Statistics, all: &[Curve], worse: fn(f64, f64) -> f64) {
     for (row, Curve { label, colour, of }) in all.iter().enumerate() {
-        curve(figure, panel, figures, of, worse, colour);
+        curve(figure, panel, stats, of, worse, colour);
         panel.legend(figure, row, colour, label);
     }
 }
@@ -144,18 +144,18 @@ fn curves(figure: &mut Figure, panel: &Panel<'_>, figures: &Figures, all: &[Curv
 fn curve(
     figure: &mut Figure,
     panel: &Panel<'_>,
-    figures: &Figures,
+    stats: &Statistics,
     of: impl Fn(&Bucket) -> Option<f64>,
     worse: fn(f64, f64) -> f64,
     colour: &str,
 ) {
-    let together = figures.buckets.len().div_ceil(MOST_POINTS).max(1);
-    let points: Vec<(f64, f64)> = figures
+    let together = stats.buckets.len().div_ceil(MAX_POINTS).max(1);
+    let points: Vec<(f64, f64)> = stats
         .buckets
         .chunks(together)
         .enumerate()
         .filter_map(|(index, chunk)| {
-            let middle = figures.seconds(index * together) + figures.seconds(chunk.len()) / 2.0;
+            let middle = stats.seconds(index * together) + stats.seconds(chunk.len()) / 2.0;
             Some((middle, chunk.iter().filter_map(&of).reduce(worse)?))
         })
         .collect();
@@ -163,25 +163,25 @@ fn curve(
 }
 
 /// Rounds up to an axis limit whose quarters are round numbers too.
-fn round_up(most: f64) -> f64 {
-    let power = 10_f64.powf(most.max(1.0).log10().floor());
-    let fits = [1.0, 2.0, 4.0, 8.0, 10.0].into_iter().map(|step| step * power).find(|up| *up >= most);
+fn round_up(max: f64) -> f64 {
+    let power = 10_f64.powf(max.max(1.0).log10().floor());
+    let fits = [1.0, 2.0, 4.0, 8.0, 10.0].into_iter().map(|step| step * power).find(|up| *up >= max);
     fits.unwrap_or(10.0 * power).max(4.0)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::timeline::{Heard, Kind, Timeline};
+    use crate::timeline::{Kind, Outcome, Timeline};
     use std::time::{Duration, Instant};
 
     #[test]
     fn a_figure_has_every_panel_and_mark() {
         let timeline = Timeline::new(Duration::from_secs(1));
-        timeline.heard(Kind::Read, Instant::now(), Heard::Answer);
+        timeline.record(Kind::Read, Instant::now(), Outcome::Success);
         timeline.sample(8, Some(4));
         timeline.mark(Mark::Kill);
-        timeline.mark(Mark::Order);
+        timeline.mark(Mark::AdminOp);
         let figure = draw(&timeline.finish());
         for title in
             ["Operations answered in time", "Latency of successful operations", "answered per second", "Live nodes"]
@@ -194,24 +194,24 @@ mod tests {
     }
 
     #[test]
-    fn nothing_at_all_is_drawn_too() {
+    fn empty_timeline_is_drawn() {
         let figure = draw(&Timeline::new(Duration::from_secs(1)).finish());
         assert!(figure.ends_with("</svg>\n") && !figure.contains("NaN"), "{figure}");
     }
 
     #[test]
-    fn a_long_run_has_no_more_points_than_fit() {
-        let buckets = vec![Bucket { asked: 1, answered: 1, ..Bucket::default() }; 5_000];
-        let figures = Figures { buckets, ..Timeline::new(Duration::from_secs(1)).finish() };
-        let figure = draw(&figures);
+    fn long_run_is_downsampled() {
+        let buckets = vec![Bucket { requests: 1, answered: 1, ..Bucket::default() }; 5_000];
+        let stats = Statistics { buckets, ..Timeline::new(Duration::from_secs(1)).finish() };
+        let figure = draw(&stats);
         let longest = figure.lines().map(|line| line.matches(',').count()).max();
-        assert!(longest.is_some_and(|points| points <= MOST_POINTS), "{longest:?}");
+        assert!(longest.is_some_and(|points| points <= MAX_POINTS), "{longest:?}");
     }
 
     #[test]
     fn axes_end_at_round_numbers() {
-        for (most, up) in [(0.5, 4.0), (7.0, 8.0), (9.0, 10.0), (1_234.0, 2_000.0), (400.0, 400.0)] {
-            assert_eq!(round_up(most), up, "{most}");
+        for (max, up) in [(0.5, 4.0), (7.0, 8.0), (9.0, 10.0), (1_234.0, 2_000.0), (400.0, 400.0)] {
+            assert_eq!(round_up(max), up, "{max}");
         }
     }
 }

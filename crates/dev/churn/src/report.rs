@@ -1,11 +1,11 @@
 //! Decides whether a run passed, and renders its results as text, Markdown and JSON.
 
-use crate::books::Judged;
+use crate::admin_ops::Tally;
 use crate::client::TIMEOUT_MS;
 use crate::fleet::Counts;
+use crate::histories::CheckResults;
 use crate::options::{Options, Replace};
-use crate::orders::Tally;
-use crate::timeline::{self, Figures, Mark};
+use crate::timeline::{self, Mark, Statistics};
 use scatter_figure::document::Section;
 use serde_json::{Value, json};
 use std::fmt::Write;
@@ -14,52 +14,52 @@ use std::time::Duration;
 pub(crate) const SECTION: Section = Section { name: "churn" };
 
 /// Minimum successful operations per second for a conclusive run.
-const LEAST_RATE: f64 = 10.0;
+const MIN_RATE: f64 = 10.0;
 /// Minimum percentage of successful operations for a conclusive run.
-const LEAST_PERCENT: f64 = 50.0;
+const MIN_PERCENT: f64 = 50.0;
 
 /// All results of a run.
 #[derive(Clone, Debug)]
-pub(crate) struct Findings {
-    pub figures: Figures,
+pub(crate) struct Results {
+    pub stats: Statistics,
     /// Duration of the churn.
     pub seconds: f64,
     pub nodes: Counts,
-    pub orders: Tally,
-    pub judged: Judged,
+    pub admin_ops: Tally,
+    pub checks: CheckResults,
     /// Descriptions of unexpected replies.
-    pub odd: Vec<String>,
+    pub unexpected: Vec<String>,
     /// Seconds until the ring was stable after the churn, or the problem that remained.
-    pub rest: Result<f64, String>,
+    pub stable_after: Result<f64, String>,
     /// Number of keys that could not be read at the end.
     pub unread: u64,
     /// The gateway's reads that a follower served.
     pub member_reads: u64,
 }
 
-impl Findings {
+impl Results {
     /// Returns the reasons why the run failed. The list is empty if the run passed.
     pub(crate) fn failures(&self) -> Vec<String> {
         let mut failures = Vec::new();
         let mut fail = |failed: bool, why: String| failures.extend(failed.then_some(why));
-        let (judged, nodes) = (&self.judged, &self.nodes);
-        fail(judged.violated > 0, format!("{} histories are not linearizable", judged.violated));
+        let (checks, nodes) = (&self.checks, &self.nodes);
+        fail(checks.violated > 0, format!("{} histories are not linearizable", checks.violated));
         fail(self.unread > 0, format!("{} keys are unreadable", self.unread));
         fail(!nodes.ended.is_empty(), format!("{} processes exited unexpectedly", nodes.ended.len()));
-        fail(!self.odd.is_empty(), format!("{} replies were unexpected", self.odd.len()));
-        if let Err(unrest) = &self.rest {
-            fail(true, format!("the ring did not become stable: {unrest}"));
+        fail(!self.unexpected.is_empty(), format!("{} replies were unexpected", self.unexpected.len()));
+        if let Err(instability) = &self.stable_after {
+            fail(true, format!("the ring did not become stable: {instability}"));
         }
         fail(nodes.kills == 0, "no node was killed, so the run is inconclusive".into());
-        let rate = self.figures.answered() as f64 / self.seconds.max(0.001);
-        let little = rate < LEAST_RATE || self.figures.percent() < LEAST_PERCENT;
+        let rate = self.stats.answered() as f64 / self.seconds.max(0.001);
+        let little = rate < MIN_RATE || self.stats.percent() < MIN_PERCENT;
         fail(little, format!("too few operations succeeded for a conclusive run: {rate:.0} per second"));
         failures
     }
 
     /// Returns the full reports of violations, process exits and unexpected replies.
     pub(crate) fn details(&self) -> impl Iterator<Item = &String> {
-        self.judged.violations.iter().chain(&self.nodes.ended).chain(&self.odd)
+        self.checks.violations.iter().chain(&self.nodes.ended).chain(&self.unexpected)
     }
 }
 
@@ -70,13 +70,13 @@ fn longest(values: &[f64]) -> f64 {
 
 /// Describes how long the replacement of dead voters took.
 fn replaced(nodes: &Counts) -> String {
-    let replaced = &nodes.missing.replaced;
+    let replaced = &nodes.dead_voters.replaced;
     format!(
         "{}, after a median of {:.0} s and at most {:.0} s; {} not replaced",
         replaced.len(),
         median(replaced),
         longest(replaced),
-        nodes.missing.open().count()
+        nodes.dead_voters.open().count()
     )
 }
 
@@ -99,26 +99,26 @@ const fn replaced_by(replace: Replace) -> &'static str {
 }
 
 /// Renders the results as a plain-text table.
-pub(crate) fn table(options: &Options, findings: &Findings) -> String {
+pub(crate) fn table(options: &Options, results: &Results) -> String {
     let mut out = String::new();
-    for (name, text) in rows(options, findings) {
+    for (name, text) in rows(options, results) {
         let _ = writeln!(out, "{name:<28} {text}");
     }
     out
 }
 
 /// Returns the results as pairs of label and text.
-fn rows(options: &Options, findings: &Findings) -> Vec<(String, String)> {
-    let Findings { figures, nodes, judged, .. } = findings;
+fn rows(options: &Options, results: &Results) -> Vec<(String, String)> {
+    let Results { stats, nodes, checks, .. } = results;
     let mut rows = Vec::new();
     let mut row = |name: &str, text: String| rows.push((name.to_owned(), text));
-    let answered = figures.answered();
+    let answered = stats.answered();
     row(
         "run",
         format!(
             "{:.0} s, {} nodes, groups of {}, median lifetime {:.0} s (Weibull, shape 0.6), \
              dead members replaced by {} after {:.1} s",
-            findings.seconds,
+            results.seconds,
             options.nodes,
             options.group_size,
             options.median_lifetime.as_secs_f64(),
@@ -147,32 +147,32 @@ fn rows(options: &Options, findings: &Findings) -> Vec<(String, String)> {
         },
     );
     row("dead voters replaced", replaced(nodes));
-    row("groups without a majority", format!("in {} of {} polls", nodes.broken_looks, nodes.looks));
-    row("operations answered", format!("{answered}, {:.0} per second", answered as f64 / findings.seconds.max(0.001)));
+    row("groups without a majority", format!("in {} of {} polls", nodes.polls_without_majority, nodes.polls));
+    row("operations answered", format!("{answered}, {:.0} per second", answered as f64 / results.seconds.max(0.001)));
     row(
         "availability",
         format!(
             "{:.3} % of {} operations within timeouts of {} to {} ms; \
              worst {} s interval {:.1} %; {} of {} intervals fully unavailable",
-            figures.percent(),
-            figures.asked(),
+            stats.percent(),
+            stats.requests(),
             TIMEOUT_MS.0,
             TIMEOUT_MS.1,
-            figures.bucket.as_secs(),
-            figures.worst(),
-            figures.dark(),
-            figures.buckets.len()
+            stats.bucket.as_secs(),
+            stats.worst(),
+            stats.unavailable_buckets(),
+            stats.buckets.len()
         ),
     );
-    for (name, tally) in [("reads", &figures.reads), ("writes", &figures.writes)] {
+    for (name, tally) in [("reads", &stats.reads), ("writes", &stats.writes)] {
         let at = |quantile| milliseconds(tally.latency_us.value_at_quantile(quantile));
         row(
             name,
             format!(
                 "{} answered, {} rejected, {} unknown; p50 {}, p99 {}, p99.9 {}, max {}",
                 tally.answered,
-                tally.refused,
-                tally.unheard,
+                tally.rejected,
+                tally.unknown,
                 at(0.5),
                 at(0.99),
                 at(0.999),
@@ -180,24 +180,24 @@ fn rows(options: &Options, findings: &Findings) -> Vec<(String, String)> {
             ),
         );
     }
-    row("reads served by followers", findings.member_reads.to_string());
-    let operations = findings.orders.iter().map(|((kind, outcome), count)| format!("{kind}: {count} {outcome}"));
+    row("reads served by followers", results.member_reads.to_string());
+    let operations = results.admin_ops.iter().map(|((kind, outcome), count)| format!("{kind}: {count} {outcome}"));
     row("admin operations", operations.collect::<Vec<_>>().join("; "));
     row(
         "ring stable",
-        match &findings.rest {
+        match &results.stable_after {
             Ok(seconds) => format!("{seconds:.1} s after the churn"),
-            Err(unrest) => format!("no: {unrest}"),
+            Err(instability) => format!("no: {instability}"),
         },
     );
     row(
         "histories checked",
         format!(
             "{}, with {} operations ({} of unknown outcome); {} keys unreadable at the end",
-            judged.keys, judged.operations, judged.unknown, findings.unread
+            checks.keys, checks.operations, checks.unknown, results.unread
         ),
     );
-    row("violations", judged.violated.to_string());
+    row("violations", checks.violated.to_string());
     rows
 }
 
@@ -228,7 +228,7 @@ fn command(options: &Options) -> String {
 }
 
 /// Returns the generated section of the benchmarks page, without its markers.
-pub(crate) fn section(options: &Options, findings: &Findings) -> String {
+pub(crate) fn section(options: &Options, results: &Results) -> String {
     let mut out = String::new();
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let build = if cfg!(debug_assertions) { "optimised, with assertions on" } else { "release" };
@@ -239,43 +239,43 @@ pub(crate) fn section(options: &Options, findings: &Findings) -> String {
         command(options),
         SECTION.figure()
     );
-    for (name, text) in rows(options, findings) {
+    for (name, text) in rows(options, results) {
         let _ = writeln!(out, "| {name} | {text} |");
     }
     out
 }
 
 /// Returns the full results as JSON.
-pub(crate) fn json(options: &Options, findings: &Findings) -> Value {
-    let Findings { figures, nodes, judged, .. } = findings;
+pub(crate) fn json(options: &Options, results: &Results) -> Value {
+    let Results { stats, nodes, checks, .. } = results;
     let tally = |tally: &timeline::Tally| {
         let at = |quantile| tally.latency_us.value_at_quantile(quantile);
         json!({
-            "answered": tally.answered, "refused": tally.refused, "unheard": tally.unheard,
+            "answered": tally.answered, "refused": tally.rejected, "unheard": tally.unknown,
             "p50_us": at(0.5), "p90_us": at(0.9), "p99_us": at(0.99), "p999_us": at(0.999), "max_us": tally.latency_us.max(),
         })
     };
     let bucket = |(index, bucket): (usize, &timeline::Bucket)| {
         json!({
-            "second": figures.seconds(index), "asked": bucket.asked, "answered": bucket.answered, "p50_us": bucket.p50_us,
-            "p99_us": bucket.p99_us, "max_us": bucket.most_us, "nodes": bucket.nodes, "groups": bucket.groups,
+            "second": stats.seconds(index), "asked": bucket.requests, "answered": bucket.answered, "p50_us": bucket.p50_us,
+            "p99_us": bucket.p99_us, "max_us": bucket.max_us, "nodes": bucket.nodes, "groups": bucket.groups,
         })
     };
     let mark = |(second, mark): &(f64, Mark)| {
         let what = match mark {
             Mark::Kill => "kill",
             Mark::Start => "start",
-            Mark::Order => "order",
+            Mark::AdminOp => "order",
         };
         json!({ "second": second, "what": what })
     };
     let order =
         |((kind, outcome), count): (&(&str, &str), &u64)| json!({ "kind": kind, "outcome": outcome, "count": count });
     json!({
-        "passed": findings.failures().is_empty(),
-        "failures": findings.failures(),
+        "passed": results.failures().is_empty(),
+        "failures": results.failures(),
         "options": {
-            "seconds": findings.seconds, "median_lifetime_seconds": options.median_lifetime.as_secs_f64(),
+            "seconds": results.seconds, "median_lifetime_seconds": options.median_lifetime.as_secs_f64(),
             "lifetimes": "Weibull, shape 0.6", "absence_seconds": options.absence.as_secs_f64(), "nodes": options.nodes,
             "group_size": options.group_size, "groups": options.groups, "clients": options.clients, "keys": options.keys,
             "value_bytes": options.value_bytes, "seed": options.seed, "mercy": options.mercy,
@@ -283,77 +283,77 @@ pub(crate) fn json(options: &Options, findings: &Findings) -> Value {
             "replace_dead_after_seconds": options.replace_dead_after.as_secs_f64(),
             "shortest_timeout_ms": TIMEOUT_MS.0, "longest_timeout_ms": TIMEOUT_MS.1,
         },
-        "availability_percent": figures.percent(),
-        "availability_percent_of_worst_stretch": figures.worst(),
-        "looks_at_the_ring": nodes.looks, "looks_with_a_group_without_majority": nodes.broken_looks,
-        "dead_voters_replaced_after_seconds": nodes.missing.replaced,
-        "dead_voters_left_for_seconds": nodes.missing.open().collect::<Vec<_>>(),
-        "reads": tally(&figures.reads),
-        "member_reads": findings.member_reads,
-        "writes": tally(&figures.writes),
+        "availability_percent": stats.percent(),
+        "availability_percent_of_worst_stretch": stats.worst(),
+        "looks_at_the_ring": nodes.polls, "looks_with_a_group_without_majority": nodes.polls_without_majority,
+        "dead_voters_replaced_after_seconds": nodes.dead_voters.replaced,
+        "dead_voters_left_for_seconds": nodes.dead_voters.open().collect::<Vec<_>>(),
+        "reads": tally(&stats.reads),
+        "member_reads": results.member_reads,
+        "writes": tally(&stats.writes),
         "kills": nodes.kills, "kills_of_leaders": nodes.leaders, "kills_before_ready": nodes.unready_kills, "arrivals": nodes.arrivals,
         "kills_postponed": nodes.postponed, "postponed_seconds": nodes.waited.as_secs_f64(), "lived_seconds": nodes.lived,
         "ended_by_themselves": nodes.ended,
-        "orders": findings.orders.iter().map(order).collect::<Vec<_>>(),
-        "at_rest_after_seconds": findings.rest.as_ref().ok(),
+        "orders": results.admin_ops.iter().map(order).collect::<Vec<_>>(),
+        "at_rest_after_seconds": results.stable_after.as_ref().ok(),
         "histories": {
-            "judged": judged.keys, "operations": judged.operations, "unknown": judged.unknown,
-            "violations": judged.violated, "unread": findings.unread,
+            "judged": checks.keys, "operations": checks.operations, "unknown": checks.unknown,
+            "violations": checks.violated, "unread": results.unread,
         },
-        "details": findings.details().collect::<Vec<_>>(),
-        "timeline": figures.buckets.iter().enumerate().map(bucket).collect::<Vec<_>>(),
-        "marks": figures.marks.iter().map(mark).collect::<Vec<_>>(),
+        "details": results.details().collect::<Vec<_>>(),
+        "timeline": stats.buckets.iter().enumerate().map(bucket).collect::<Vec<_>>(),
+        "marks": stats.marks.iter().map(mark).collect::<Vec<_>>(),
     })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::timeline::{Heard, Kind, Timeline};
+    use crate::timeline::{Kind, Outcome, Timeline};
     use clap::Parser;
     use std::time::Instant;
 
-    fn findings() -> Findings {
+    fn results() -> Results {
         let timeline = Timeline::new(Duration::from_secs(1));
-        (0..100).for_each(|_| timeline.heard(Kind::Read, Instant::now(), Heard::Answer));
+        (0..100).for_each(|_| timeline.record(Kind::Read, Instant::now(), Outcome::Success));
         timeline.mark(Mark::Kill);
-        Findings {
-            figures: timeline.finish(),
+        Results {
+            stats: timeline.finish(),
             seconds: 1.0,
             nodes: Counts { kills: 1, lived: vec![3.0], ..Counts::default() },
-            orders: Tally::from([(("split", "done"), 2)]),
-            judged: Judged::default(),
-            odd: Vec::new(),
-            rest: Ok(1.0),
+            admin_ops: Tally::from([(("split", "done"), 2)]),
+            checks: CheckResults::default(),
+            unexpected: Vec::new(),
+            stable_after: Ok(1.0),
             unread: 0,
             member_reads: 0,
         }
     }
 
     #[test]
-    fn only_a_sound_run_passes() {
-        assert_eq!(findings().failures(), [""; 0]);
-        let bad: [fn(&mut Findings); 7] = [
-            |found| found.judged.violated = 1,
+    fn each_kind_of_problem_fails_the_run() {
+        assert_eq!(results().failures(), [""; 0]);
+        let bad: [fn(&mut Results); 7] = [
+            |found| found.checks.violated = 1,
             |found| found.unread = 1,
             |found| found.nodes.ended.push("node-1".into()),
-            |found| found.odd.push("418".into()),
-            |found| found.rest = Err("group 1 has no leader".into()),
+            |found| found.unexpected.push("418".into()),
+            |found| found.stable_after = Err("group 1 has no leader".into()),
             |found| found.nodes.kills = 0,
             |found| found.seconds = 1_000.0,
         ];
         for (number, spoil) in bad.into_iter().enumerate() {
-            let mut found = findings();
+            let mut found = results();
             spoil(&mut found);
             assert_eq!(found.failures().len(), 1, "{number}");
         }
     }
 
     #[test]
-    fn the_command_in_the_documentation_does_the_same_again() {
+    fn documented_command_reproduces_the_options() {
         let given = ["--median-lifetime", "60s", "--duration", "90m", "--absence", "250ms", "--replace", "by-hand"];
         let options = Options::parse_from(["scatter-churn"].iter().chain(&given));
-        let section = section(&options, &findings());
+        let section = section(&options, &results());
         let line = section.lines().nth(1).expect("a command");
         let arguments = line.trim_start_matches("make churn ARGS=\"").trim_end_matches('"').split(' ');
         let again = Options::parse_from(["scatter-churn"].into_iter().chain(arguments));
@@ -363,9 +363,9 @@ mod tests {
     }
 
     #[test]
-    fn table_and_json_tell_the_same() {
+    fn table_and_json_agree() {
         let options = Options::parse_from(["scatter-churn"]);
-        let found = findings();
+        let found = results();
         let table = table(&options, &found);
         assert!(table.contains("100.000 % of 100 operations"), "{table}");
         assert!(table.contains("2 done"), "{table}");

@@ -4,7 +4,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Number of distinct 8-byte position prefixes.
-pub(crate) const AROUND: u128 = 1 << 64;
+pub(crate) const RING_SIZE: u128 = 1 << 64;
 
 /// A set of node IDs, in the admin API's format.
 pub(crate) type Nodes = BTreeSet<String>;
@@ -59,14 +59,14 @@ impl Ring {
     }
 
     /// Returns true if every position has exactly one owner, so that no group is missing from the view.
-    pub(crate) fn is_whole(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         let holes = ["gap", "overlap", "no_ring", "incomplete"];
         !self.groups.is_empty() && !self.problems.iter().any(|kind| holes.contains(&kind.as_str()))
     }
 
     /// Returns true if every group keeps a majority of live voters without `node`.
-    pub(crate) fn can_spare(&self, node: &str, alive: &Nodes) -> bool {
-        self.is_whole()
+    pub(crate) fn survives_loss_of(&self, node: &str, alive: &Nodes) -> bool {
+        self.is_complete()
             && self.groups.iter().all(|group| {
                 let left = group.voters.iter().filter(|voter| *voter != node && alive.contains(*voter)).count();
                 !group.has(node) || left > group.voters.len() / 2
@@ -83,8 +83,8 @@ impl Ring {
     }
 
     /// Returns a reason why the ring is not stable yet, if any.
-    pub(crate) fn unrest(&self, alive: &Nodes, size: usize) -> Option<String> {
-        if !self.is_whole() || !self.problems.is_empty() {
+    pub(crate) fn instability(&self, alive: &Nodes, size: usize) -> Option<String> {
+        if !self.is_complete() || !self.problems.is_empty() {
             return Some(format!("problems: {:?}", self.problems));
         }
         self.groups.iter().find_map(|group| {
@@ -127,7 +127,7 @@ impl Group {
     /// end.
     pub(crate) fn span(&self) -> (u128, u128) {
         let (start, end) = (number(&self.start), number(&self.end));
-        (start, if end > start { end } else { end + AROUND })
+        (start, if end > start { end } else { end + RING_SIZE })
     }
 }
 
@@ -140,7 +140,7 @@ fn number(position: &str) -> u128 {
 /// Formats an 8-byte prefix, modulo 2^64, as a position. Trailing zero bytes are removed, because a boundary must not
 /// end in one.
 pub(crate) fn position(number: u128) -> String {
-    let digits = format!("{:016x}", number % AROUND);
+    let digits = format!("{:016x}", number % RING_SIZE);
     let mut digits = digits.as_str();
     while let Some(shorter) = digits.strip_suffix("00") {
         digits = shorter;
@@ -168,52 +168,52 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_spared_while_a_group_needs_it() {
+    fn kill_is_unsafe_if_a_group_would_lose_its_majority() {
         let ring = ring(vec![group("1", &["a", "b", "c"]), group("2", &["c", "d", "e"])], &["unreachable"]);
         let all = nodes(&["a", "b", "c", "d", "e", "f"]);
-        assert!(all.iter().all(|node| ring.can_spare(node, &all)));
+        assert!(all.iter().all(|node| ring.survives_loss_of(node, &all)));
         let without_a = nodes(&["b", "c", "d", "e", "f"]);
-        for (node, spared) in [("b", false), ("c", false), ("d", true), ("e", true), ("f", true)] {
-            assert_eq!(ring.can_spare(node, &without_a), spared, "{node}");
+        for (node, survives) in [("b", false), ("c", false), ("d", true), ("e", true), ("f", true)] {
+            assert_eq!(ring.survives_loss_of(node, &without_a), survives, "{node}");
         }
-        assert_eq!(ring.unrest(&all, 3), None);
-        assert!(ring.unrest(&all, 5).is_some_and(|what| what.contains("3 voters")));
-        assert!(ring.unrest(&without_a, 3).is_some_and(|what| what.contains("dead member a")));
+        assert_eq!(ring.instability(&all, 3), None);
+        assert!(ring.instability(&all, 5).is_some_and(|what| what.contains("3 voters")));
+        assert!(ring.instability(&without_a, 3).is_some_and(|what| what.contains("dead member a")));
         assert_eq!(ring.candidates(&ring.groups[0], &all), ["f", "d", "e"]);
         assert_eq!(ring.without_majority(&without_a), [""; 0]);
         assert_eq!(ring.without_majority(&nodes(&["b", "d", "e", "f"])), ["1"]);
     }
 
     #[test]
-    fn nobody_is_killed_while_the_ring_is_not_seen_whole() {
+    fn kill_is_unsafe_with_an_incomplete_view() {
         let all = nodes(&["a", "b", "c"]);
-        assert!(!ring(vec![group("1", &["a", "b", "c"])], &["incomplete"]).can_spare("a", &all));
-        assert!(!Ring::default().can_spare("a", &all));
-        assert!(ring(vec![group("1", &["a", "b", "c"])], &["lagging"]).can_spare("a", &all));
+        assert!(!ring(vec![group("1", &["a", "b", "c"])], &["incomplete"]).survives_loss_of("a", &all));
+        assert!(!Ring::default().survives_loss_of("a", &all));
+        assert!(ring(vec![group("1", &["a", "b", "c"])], &["lagging"]).survives_loss_of("a", &all));
     }
 
     #[test]
-    fn a_learner_is_no_voter() {
+    fn learners_do_not_count_towards_a_majority() {
         let mut document = group("1", &["a", "b", "c"]);
         document["members"][2]["role"] = json!("learner");
         let ring = ring(vec![document], &[]);
         assert_eq!(ring.groups[0].voters, ["a", "b"]);
-        assert!(!ring.can_spare("a", &nodes(&["a", "b", "c"])), "the learner does not count");
-        assert!(!ring.can_spare("c", &nodes(&["a", "c"])), "one of two voters is not a majority");
-        assert!(ring.can_spare("c", &nodes(&["a", "b", "c"])));
+        assert!(!ring.survives_loss_of("a", &nodes(&["a", "b", "c"])), "the learner does not count");
+        assert!(!ring.survives_loss_of("c", &nodes(&["a", "c"])), "one of two voters is not a majority");
+        assert!(ring.survives_loss_of("c", &nodes(&["a", "b", "c"])));
     }
 
     #[test]
-    fn positions_are_numbers_and_back() {
+    fn positions_round_trip() {
         for (text, value) in [("80", 1_u128 << 63), ("", 0), ("0123456789abcdef", 0x0123_4567_89ab_cdef)] {
             assert_eq!(number(text), value);
             assert_eq!(position(value), text);
         }
         assert_eq!(number("0123456789abcdef6162"), 0x0123_4567_89ab_cdef);
         let group = |start: &str, end: &str| Group { start: start.into(), end: end.into(), ..Group::default() };
-        assert_eq!(group("c0", "").span(), (3 << 62, AROUND));
-        assert_eq!(group("c0", "40").span(), (3 << 62, AROUND + (1 << 62)));
-        assert_eq!(group("", "").span(), (0, AROUND));
-        assert_eq!(position(AROUND + (1 << 62)), "40");
+        assert_eq!(group("c0", "").span(), (3 << 62, RING_SIZE));
+        assert_eq!(group("c0", "40").span(), (3 << 62, RING_SIZE + (1 << 62)));
+        assert_eq!(group("", "").span(), (0, RING_SIZE));
+        assert_eq!(position(RING_SIZE + (1 << 62)), "40");
     }
 }

@@ -5,13 +5,13 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Maximum number of buckets. Buckets last one second, or longer if the run would exceed this number.
-const MOST_BUCKETS: u64 = 1200;
+const MAX_BUCKETS: u64 = 1200;
 /// Maximum number of recorded marks.
-const MOST_MARKS: usize = 20_000;
+const MAX_MARKS: usize = 20_000;
 /// Upper bound of the histograms. Longer latencies are clamped.
-const LONGEST_US: u64 = 120_000_000;
+const MAX_LATENCY_US: u64 = 120_000_000;
 /// Time for which a bucket stays open after its end, so that the requests that started in it can complete.
-const LATE: Duration = Duration::from_secs(10);
+const CLOSE_DELAY: Duration = Duration::from_secs(10);
 
 /// The kind of an operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,13 +22,13 @@ pub(crate) enum Kind {
 
 /// The outcome of an operation, as seen by its client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Heard {
+pub(crate) enum Outcome {
     /// A definite result arrived in time. This includes a failed condition and a missing key.
-    Answer,
+    Success,
     /// The write was definitely not applied.
-    Refusal,
+    NotApplied,
     /// No reply arrived, or the reply leaves the outcome open.
-    Nothing,
+    Unknown,
 }
 
 /// An event on the timeline.
@@ -39,14 +39,14 @@ pub(crate) enum Mark {
     /// A new node was started.
     Start,
     /// An admin operation succeeded.
-    Order,
+    AdminOp,
 }
 
 /// Statistics of one time interval.
 #[derive(Clone, PartialEq, Default, Debug)]
 pub(crate) struct Bucket {
     /// Operations that started in the interval.
-    pub asked: u64,
+    pub requests: u64,
     /// Operations that started in the interval and succeeded.
     pub answered: u64,
     /// Median latency of the successful operations.
@@ -54,7 +54,7 @@ pub(crate) struct Bucket {
     /// p99 latency of the successful operations.
     pub p99_us: u64,
     /// Maximum latency of the successful operations.
-    pub most_us: u64,
+    pub max_us: u64,
     /// Number of live nodes at the last sample in the interval.
     pub nodes: Option<usize>,
     /// Number of groups at the last sample in the interval.
@@ -71,18 +71,18 @@ impl Bucket {
         }
         sorted.sort_unstable();
         let at = |permille: usize| u64::from(sorted[(sorted.len() - 1) * permille / 1000]);
-        (self.p50_us, self.p99_us, self.most_us) = (at(500), at(990), at(1000));
+        (self.p50_us, self.p99_us, self.max_us) = (at(500), at(990), at(1000));
     }
 
     /// Returns the percentage of successful operations, or `None` if the bucket is empty.
     pub(crate) fn percent(&self) -> Option<f64> {
-        (self.asked > 0).then(|| self.answered as f64 * 100.0 / self.asked as f64)
+        (self.requests > 0).then(|| self.answered as f64 * 100.0 / self.requests as f64)
     }
 }
 
 /// All statistics of a run.
 #[derive(Clone, Debug)]
-pub(crate) struct Figures {
+pub(crate) struct Statistics {
     /// Length of each bucket.
     pub bucket: Duration,
     pub buckets: Vec<Bucket>,
@@ -96,8 +96,8 @@ pub(crate) struct Figures {
 #[derive(Clone, Debug)]
 pub(crate) struct Tally {
     pub answered: u64,
-    pub refused: u64,
-    pub unheard: u64,
+    pub rejected: u64,
+    pub unknown: u64,
     /// Latencies of the successful operations, in microseconds.
     pub latency_us: Histogram<u64>,
 }
@@ -105,19 +105,19 @@ pub(crate) struct Tally {
 impl Tally {
     fn new() -> Self {
         // Three significant digits from 1 µs to 2 minutes. These constant bounds are always valid.
-        let latency_us = Histogram::new_with_bounds(1, LONGEST_US, 3);
+        let latency_us = Histogram::new_with_bounds(1, MAX_LATENCY_US, 3);
         let latency_us = latency_us.unwrap_or_else(|error| unreachable!("constant bounds: {error}"));
-        Self { answered: 0, refused: 0, unheard: 0, latency_us }
+        Self { answered: 0, rejected: 0, unknown: 0, latency_us }
     }
 
-    pub(crate) fn asked(&self) -> u64 {
-        self.answered + self.refused + self.unheard
+    pub(crate) fn requests(&self) -> u64 {
+        self.answered + self.rejected + self.unknown
     }
 }
 
-impl Figures {
-    pub(crate) fn asked(&self) -> u64 {
-        self.reads.asked() + self.writes.asked()
+impl Statistics {
+    pub(crate) fn requests(&self) -> u64 {
+        self.reads.requests() + self.writes.requests()
     }
 
     pub(crate) fn answered(&self) -> u64 {
@@ -126,12 +126,12 @@ impl Figures {
 
     /// Returns the percentage of successful operations.
     pub(crate) fn percent(&self) -> f64 {
-        self.answered() as f64 * 100.0 / self.asked().max(1) as f64
+        self.answered() as f64 * 100.0 / self.requests().max(1) as f64
     }
 
     /// Returns the number of non-empty buckets in which every operation failed.
-    pub(crate) fn dark(&self) -> usize {
-        self.buckets.iter().filter(|bucket| bucket.asked > 0 && bucket.answered == 0).count()
+    pub(crate) fn unavailable_buckets(&self) -> usize {
+        self.buckets.iter().filter(|bucket| bucket.requests > 0 && bucket.answered == 0).count()
     }
 
     /// Returns the lowest percentage of successful operations in any bucket.
@@ -147,33 +147,33 @@ impl Figures {
 
 /// Operation counts by outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(crate) struct Ends {
+pub(crate) struct OutcomeCounts {
     /// Successful reads.
     pub reads: u64,
     /// Successful writes.
     pub writes: u64,
-    pub refused: u64,
-    pub unheard: u64,
+    pub rejected: u64,
+    pub unknown: u64,
 }
 
 /// A thread-safe collector of statistics.
 #[derive(Debug)]
 pub(crate) struct Timeline {
     began: Instant,
-    figures: Mutex<Figures>,
+    stats: Mutex<Statistics>,
 }
 
 impl Timeline {
     /// Creates a timeline that starts now, for a run of the given length.
     pub(crate) fn new(length: Duration) -> Self {
-        let bucket = Duration::from_secs((length.as_secs() / MOST_BUCKETS + 1).max(1));
+        let bucket = Duration::from_secs((length.as_secs() / MAX_BUCKETS + 1).max(1));
         let (buckets, marks) = (Vec::new(), Vec::new());
-        let figures = Figures { bucket, buckets, marks, reads: Tally::new(), writes: Tally::new() };
-        Self { began: Instant::now(), figures: Mutex::new(figures) }
+        let stats = Statistics { bucket, buckets, marks, reads: Tally::new(), writes: Tally::new() };
+        Self { began: Instant::now(), stats: Mutex::new(stats) }
     }
 
-    fn figures(&self) -> MutexGuard<'_, Figures> {
-        self.figures.lock().unwrap_or_else(PoisonError::into_inner)
+    fn stats(&self) -> MutexGuard<'_, Statistics> {
+        self.stats.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the seconds since the start.
@@ -182,41 +182,41 @@ impl Timeline {
     }
 
     /// Records an operation that started at `started` and has just ended.
-    pub(crate) fn heard(&self, kind: Kind, asked: Instant, heard: Heard) {
-        let took_us = u64::try_from(asked.elapsed().as_micros()).unwrap_or(LONGEST_US).min(LONGEST_US);
-        let at = asked.saturating_duration_since(self.began);
-        let mut figures = self.figures();
-        let bucket = bucket(&mut figures, at);
-        bucket.asked += 1;
-        if heard == Heard::Answer {
+    pub(crate) fn record(&self, kind: Kind, started: Instant, outcome: Outcome) {
+        let took_us = u64::try_from(started.elapsed().as_micros()).unwrap_or(MAX_LATENCY_US).min(MAX_LATENCY_US);
+        let at = started.saturating_duration_since(self.began);
+        let mut stats = self.stats();
+        let bucket = bucket(&mut stats, at);
+        bucket.requests += 1;
+        if outcome == Outcome::Success {
             bucket.answered += 1;
             bucket.open_us.push(u32::try_from(took_us).unwrap_or(u32::MAX));
         }
         let tally = match kind {
-            Kind::Read => &mut figures.reads,
-            Kind::Write => &mut figures.writes,
+            Kind::Read => &mut stats.reads,
+            Kind::Write => &mut stats.writes,
         };
-        match heard {
-            Heard::Answer => {
+        match outcome {
+            Outcome::Success => {
                 tally.answered += 1;
                 tally.latency_us.saturating_record(took_us);
             }
-            Heard::Refusal => tally.refused += 1,
-            Heard::Nothing => tally.unheard += 1,
+            Outcome::NotApplied => tally.rejected += 1,
+            Outcome::Unknown => tally.unknown += 1,
         }
     }
 
     /// Records the number of live nodes and, if known, of groups. Call this about once a second.
     pub(crate) fn sample(&self, nodes: usize, groups: Option<usize>) {
         let at = self.began.elapsed();
-        let mut figures = self.figures();
-        let now = bucket(&mut figures, at);
+        let mut stats = self.stats();
+        let now = bucket(&mut stats, at);
         now.nodes = Some(nodes);
         now.groups = groups.or(now.groups);
-        let length = figures.bucket;
-        let over = at.saturating_sub(LATE).as_nanos() / length.as_nanos();
+        let length = stats.bucket;
+        let over = at.saturating_sub(CLOSE_DELAY).as_nanos() / length.as_nanos();
         let over = usize::try_from(over).unwrap_or(usize::MAX);
-        for bucket in figures.buckets.iter_mut().take(over).rev().take_while(|bucket| !bucket.open_us.is_empty()) {
+        for bucket in stats.buckets.iter_mut().take(over).rev().take_while(|bucket| !bucket.open_us.is_empty()) {
             bucket.close();
         }
     }
@@ -224,46 +224,46 @@ impl Timeline {
     /// Records an event at the current time.
     pub(crate) fn mark(&self, mark: Mark) {
         let at = self.seconds();
-        let mut figures = self.figures();
-        if figures.marks.len() < MOST_MARKS {
-            figures.marks.push((at, mark));
+        let mut stats = self.stats();
+        if stats.marks.len() < MAX_MARKS {
+            stats.marks.push((at, mark));
         }
     }
 
     /// Returns the percentage of successful operations in the last `buckets` buckets.
-    pub(crate) fn lately(&self, buckets: usize) -> f64 {
-        let figures = self.figures();
-        let last = figures.buckets.iter().rev().take(buckets);
-        let (answered, asked) = last.fold((0, 0), |(a, b), bucket| (a + bucket.answered, b + bucket.asked));
-        answered as f64 * 100.0 / asked.max(1) as f64
+    pub(crate) fn recent_percent(&self, buckets: usize) -> f64 {
+        let stats = self.stats();
+        let last = stats.buckets.iter().rev().take(buckets);
+        let (answered, requests) = last.fold((0, 0), |(a, b), bucket| (a + bucket.answered, b + bucket.requests));
+        answered as f64 * 100.0 / requests.max(1) as f64
     }
 
     /// Returns the operation counts so far.
-    pub(crate) fn ends(&self) -> Ends {
-        let figures = self.figures();
-        let (reads, writes) = (&figures.reads, &figures.writes);
-        Ends {
+    pub(crate) fn outcome_counts(&self) -> OutcomeCounts {
+        let stats = self.stats();
+        let (reads, writes) = (&stats.reads, &stats.writes);
+        OutcomeCounts {
             reads: reads.answered,
             writes: writes.answered,
-            refused: reads.refused + writes.refused,
-            unheard: reads.unheard + writes.unheard,
+            rejected: reads.rejected + writes.rejected,
+            unknown: reads.unknown + writes.unknown,
         }
     }
 
     /// Returns the statistics so far, with all buckets closed.
-    pub(crate) fn finish(&self) -> Figures {
-        let mut figures = self.figures().clone();
-        figures.buckets.iter_mut().for_each(Bucket::close);
-        figures
+    pub(crate) fn finish(&self) -> Statistics {
+        let mut stats = self.stats().clone();
+        stats.buckets.iter_mut().for_each(Bucket::close);
+        stats
     }
 }
 
-fn bucket(figures: &mut Figures, at: Duration) -> &mut Bucket {
-    let index = usize::try_from(at.as_nanos() / figures.bucket.as_nanos()).unwrap_or(0);
-    if figures.buckets.len() <= index {
-        figures.buckets.resize_with(index + 1, Bucket::default);
+fn bucket(stats: &mut Statistics, at: Duration) -> &mut Bucket {
+    let index = usize::try_from(at.as_nanos() / stats.bucket.as_nanos()).unwrap_or(0);
+    if stats.buckets.len() <= index {
+        stats.buckets.resize_with(index + 1, Bucket::default);
     }
-    &mut figures.buckets[index]
+    &mut stats.buckets[index]
 }
 
 #[cfg(test)]
@@ -271,30 +271,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn buckets_count_what_began_in_them() {
+    fn operations_are_bucketed_by_start_time() {
         let timeline = Timeline::new(Duration::from_secs(10));
-        for heard in [Heard::Answer, Heard::Answer, Heard::Answer, Heard::Refusal] {
-            timeline.heard(Kind::Read, timeline.began, heard);
+        for outcome in [Outcome::Success, Outcome::Success, Outcome::Success, Outcome::NotApplied] {
+            timeline.record(Kind::Read, timeline.began, outcome);
         }
-        timeline.heard(Kind::Write, timeline.began + Duration::from_secs(2), Heard::Nothing);
+        timeline.record(Kind::Write, timeline.began + Duration::from_secs(2), Outcome::Unknown);
         timeline.sample(7, Some(4));
         timeline.sample(8, None);
-        let figures = timeline.finish();
-        assert_eq!(figures.buckets.len(), 3);
-        assert_eq!(figures.buckets[0].percent(), Some(75.0));
-        assert_eq!(figures.buckets[1].percent(), None);
-        assert_eq!(figures.buckets[2].percent(), Some(0.0));
-        assert_eq!((figures.buckets[0].nodes, figures.buckets[0].groups), (Some(8), Some(4)));
-        assert_eq!((figures.asked(), figures.answered(), figures.dark()), (5, 3, 1));
-        assert_eq!(figures.worst(), 0.0);
-        assert_eq!((figures.reads.refused, figures.writes.unheard), (1, 1));
+        let stats = timeline.finish();
+        assert_eq!(stats.buckets.len(), 3);
+        assert_eq!(stats.buckets[0].percent(), Some(75.0));
+        assert_eq!(stats.buckets[1].percent(), None);
+        assert_eq!(stats.buckets[2].percent(), Some(0.0));
+        assert_eq!((stats.buckets[0].nodes, stats.buckets[0].groups), (Some(8), Some(4)));
+        assert_eq!((stats.requests(), stats.answered(), stats.unavailable_buckets()), (5, 3, 1));
+        assert_eq!(stats.worst(), 0.0);
+        assert_eq!((stats.reads.rejected, stats.writes.unknown), (1, 1));
     }
 
     #[test]
-    fn percentiles_are_those_of_what_was_heard() {
+    fn percentiles_match_recorded_latencies() {
         let mut bucket = Bucket { open_us: (1..=1000).rev().collect(), ..Bucket::default() };
         bucket.close();
-        assert_eq!((bucket.p50_us, bucket.p99_us, bucket.most_us), (500, 990, 1000));
+        assert_eq!((bucket.p50_us, bucket.p99_us, bucket.max_us), (500, 990, 1000));
         let before = bucket.clone();
         bucket.close();
         assert_eq!(bucket, before, "closing twice changes nothing");

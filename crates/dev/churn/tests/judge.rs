@@ -12,28 +12,28 @@ fn judge(gateway: &str) -> Child {
 }
 
 #[test]
-fn it_answers_each_line_once_so_much_was_answered_and_judges_at_the_end() {
+fn reports_checkpoints_and_checks_histories() {
     let mut cluster = Cluster::start(3);
     let gateway = cluster.start_gateway().to_string();
     let mut judge = judge(&gateway);
-    let mut said = BufReader::new(judge.stdout.take().expect("stdout is piped"));
+    let mut output = BufReader::new(judge.stdout.take().expect("stdout is piped"));
     let mut input = judge.stdin.take().expect("stdin is piped");
     for _ in 0..2 {
         writeln!(input, "30").expect("stdin is writable");
         let mut line = String::new();
-        said.read_line(&mut line).expect("stdout is readable");
-        let told: Value = serde_json::from_str(&line).expect("JSON");
-        assert!(told["answered"].as_u64() >= Some(60), "30 reads and 30 writes: {line}");
+        output.read_line(&mut line).expect("stdout is readable");
+        let counts: Value = serde_json::from_str(&line).expect("JSON");
+        assert!(counts["answered"].as_u64() >= Some(60), "30 reads and 30 writes: {line}");
     }
     drop(input);
     let mut verdict = String::new();
-    said.read_to_string(&mut verdict).expect("stdout is readable");
+    output.read_to_string(&mut verdict).expect("stdout is readable");
     assert!(judge.wait().expect("the program exits").success(), "{verdict}");
     assert!(verdict.contains(" 0 violations") && !verdict.contains("FAILED"), "{verdict}");
 }
 
 #[test]
-fn a_line_that_is_no_number_and_a_gateway_that_is_away_are_told() {
+fn invalid_input_and_unreachable_gateway_fail() {
     let mut cluster = Cluster::start(1);
     let mut here = judge(&cluster.nodes[0].http.to_string());
     here.stdin.take().expect("stdin is piped").write_all(b"many\n").expect("stdin is writable");

@@ -4,7 +4,7 @@ use scatter_e2e::programs;
 use std::process::Command;
 
 #[test]
-fn a_short_run_kills_and_judges() {
+fn short_run_kills_nodes_and_checks_histories() {
     let out = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("smoke");
     let programs = programs::path("scatter-node").parent().expect("a parent directory").to_owned();
     let run = Command::new(env!("CARGO_BIN_EXE_scatter-churn"))
@@ -19,12 +19,12 @@ fn a_short_run_kills_and_judges() {
         .arg(&out)
         .output()
         .expect("the program starts");
-    let said = String::from_utf8_lossy(&run.stdout).into_owned() + &String::from_utf8_lossy(&run.stderr);
-    assert!(run.status.success(), "{}: {said}", run.status);
+    let output = String::from_utf8_lossy(&run.stdout).into_owned() + &String::from_utf8_lossy(&run.stderr);
+    assert!(run.status.success(), "{}: {output}", run.status);
     let report: serde_json::Value =
         serde_json::from_slice(&std::fs::read(out.join("churn.json")).expect("a report")).expect("JSON");
-    assert_eq!(report["histories"]["violations"], 0, "{said}");
-    assert!(report["kills"].as_u64() > Some(0) && report["arrivals"].as_u64() > Some(0), "{said}");
-    assert!(report["histories"]["judged"].as_u64() > Some(8), "keys are retired and replaced: {said}");
+    assert_eq!(report["histories"]["violations"], 0, "{output}");
+    assert!(report["kills"].as_u64() > Some(0) && report["arrivals"].as_u64() > Some(0), "{output}");
+    assert!(report["histories"]["judged"].as_u64() > Some(8), "keys are retired and replaced: {output}");
     assert!(out.join("churn.svg").is_file() && out.join("events.log").is_file());
 }

@@ -67,7 +67,7 @@ pub struct Panel<'a> {
     /// Title above the panel.
     pub title: &'a str,
     /// Label of the x axis.
-    pub across: &'a str,
+    pub x_label: &'a str,
     /// Value range of the x axis.
     pub x: (f64, f64),
     /// Value range of the y axis.
@@ -77,7 +77,7 @@ pub struct Panel<'a> {
 impl Panel<'_> {
     /// Converts a data point to a pixel position.
     #[must_use]
-    pub fn place(&self, x: f64, y: f64) -> (f64, f64) {
+    pub fn to_pixels(&self, x: f64, y: f64) -> (f64, f64) {
         let part = |value: f64, (from, to): (f64, f64)| (value - from) / (to - from);
         (self.left + part(x, self.x) * self.width, self.top + (1.0 - part(y, self.y)) * self.height)
     }
@@ -86,41 +86,41 @@ impl Panel<'_> {
     pub fn frame(&self, figure: &mut Figure) {
         let bottom = self.top + self.height;
         figure.text((self.left, self.top - 18.0), "start", 14, self.title);
-        figure.text((self.left + self.width / 2.0, bottom + 40.0), "middle", 12, self.across);
+        figure.text((self.left + self.width / 2.0, bottom + 40.0), "middle", 12, self.x_label);
         let right = self.left + self.width;
         figure.line(&[(self.left, self.top), (self.left, bottom), (right, bottom)], "#444", 1.0);
     }
 
     /// Draws a tick on the x axis.
-    pub fn tick_across(&self, figure: &mut Figure, x: f64, label: &str) {
-        let (at, bottom) = self.place(x, self.y.0);
+    pub fn x_tick(&self, figure: &mut Figure, x: f64, label: &str) {
+        let (at, bottom) = self.to_pixels(x, self.y.0);
         figure.line(&[(at, bottom), (at, bottom + 5.0)], "#444", 1.0);
         figure.text((at, bottom + 20.0), "middle", 11, label);
     }
 
     /// Draws a tick on the y axis, with a grid line.
-    pub fn tick_up(&self, figure: &mut Figure, y: f64, label: &str) {
-        let (left, at) = self.place(self.x.0, y);
+    pub fn y_tick(&self, figure: &mut Figure, y: f64, label: &str) {
+        let (left, at) = self.to_pixels(self.x.0, y);
         figure.line(&[(left, at), (left + self.width, at)], "#ddd", 1.0);
         figure.text((left - 6.0, at + 4.0), "end", 11, label);
     }
 
     /// Draws a line through the data points.
     pub fn curve(&self, figure: &mut Figure, points: &[(f64, f64)], colour: &str) {
-        let placed: Vec<_> = points.iter().map(|(x, y)| self.place(*x, *y)).collect();
+        let placed: Vec<_> = points.iter().map(|(x, y)| self.to_pixels(*x, *y)).collect();
         figure.line(&placed, colour, 2.0);
     }
 
     /// Draws a dot at each data point.
     pub fn dots(&self, figure: &mut Figure, points: &[(f64, f64)], colour: &str) {
-        for (x, y) in points.iter().map(|(x, y)| self.place(*x, *y)) {
+        for (x, y) in points.iter().map(|(x, y)| self.to_pixels(*x, *y)) {
             let _ = writeln!(figure.out, r#"<circle cx="{x:.1}" cy="{y:.1}" r="3.5" fill="{colour}"/>"#);
         }
     }
 
     /// Draws a vertical line at `x`. Its ends are fractions of the panel's height: 0 is the bottom, 1 the top.
     pub fn mark(&self, figure: &mut Figure, x: f64, (from, to): (f64, f64), colour: &str) {
-        let (at, _) = self.place(x, self.y.0);
+        let (at, _) = self.to_pixels(x, self.y.0);
         let up = |part: f64| self.top + (1.0 - part) * self.height;
         figure.line(&[(at, up(from)), (at, up(to))], colour, 1.0);
     }
@@ -135,7 +135,7 @@ impl Panel<'_> {
 
 /// Rounds a non-negative number and formats it with thousands separators.
 #[must_use]
-pub fn grouped(value: f64) -> String {
+pub fn with_commas(value: f64) -> String {
     let digits = format!("{:.0}", value.max(0.0));
     let mut text = String::new();
     for (index, digit) in digits.chars().enumerate() {
@@ -157,20 +157,20 @@ mod tests {
         width: 100.0,
         height: 50.0,
         title: "t",
-        across: "a",
+        x_label: "a",
         x: (0.0, 10.0),
         y: (100.0, 200.0),
     };
 
     #[test]
-    fn values_lie_where_the_axes_say() {
-        assert_eq!(PANEL.place(0.0, 100.0), (10.0, 70.0));
-        assert_eq!(PANEL.place(10.0, 200.0), (110.0, 20.0));
-        assert_eq!(PANEL.place(5.0, 150.0), (60.0, 45.0));
+    fn data_points_map_to_pixels() {
+        assert_eq!(PANEL.to_pixels(0.0, 100.0), (10.0, 70.0));
+        assert_eq!(PANEL.to_pixels(10.0, 200.0), (110.0, 20.0));
+        assert_eq!(PANEL.to_pixels(5.0, 150.0), (60.0, 45.0));
     }
 
     #[test]
-    fn a_figure_is_a_whole_document() {
+    fn figure_is_a_complete_svg() {
         let mut figure = Figure::new(120.0, 80.0);
         PANEL.frame(&mut figure);
         PANEL.curve(&mut figure, &[(0.0, 100.0), (10.0, 200.0)], COLOURS[0]);
@@ -186,7 +186,7 @@ mod tests {
     #[test]
     fn thousands_are_separated() {
         assert_eq!(
-            [0.4, 999.0, 1_000.0, 123_456.0, 1_234_567.0].map(grouped),
+            [0.4, 999.0, 1_000.0, 123_456.0, 1_234_567.0].map(with_commas),
             ["0", "999", "1,000", "123,456", "1,234,567"]
         );
     }

@@ -4,7 +4,7 @@
 //! routes of a modelled node are only the far links of the groups that it leads. A real node also has routes from
 //! gossip, which shorten a lookup further.
 
-use crate::distribution::Hops;
+use crate::distribution::Distribution;
 use crate::world::{Shape, below, index, led, position, ring};
 use scatter_core::group::Descriptor;
 use scatter_core::ring::routing::{FarLinks, HINTS_ASIDE, RoutingTable, Search, around, best_hints, closeness};
@@ -27,26 +27,26 @@ pub(crate) struct Ring {
     pub(crate) rounds: usize,
     pub(crate) links_per_group: f64,
     /// Hops from a client that knows a single group.
-    pub(crate) stranger: Hops,
+    pub(crate) new_client: Distribution,
     /// Hops from a node that has the far links of the groups it leads.
-    pub(crate) node: Hops,
+    pub(crate) node: Distribution,
     /// Hops from a node after one group in ten has split, before any link is refreshed.
-    pub(crate) stale: Hops,
+    pub(crate) stale: Distribution,
 }
 
 /// Lookup results with a routing cache of bounded size.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Cached {
+pub(crate) struct CacheResult {
     pub(crate) name: &'static str,
     pub(crate) hit_permille: f64,
-    pub(crate) hops: Hops,
+    pub(crate) hops: Distribution,
 }
 
 /// All lookup results.
 #[derive(Clone, Debug)]
 pub(crate) struct Lookups {
     pub(crate) rings: Vec<Ring>,
-    pub(crate) cached: Vec<Cached>,
+    pub(crate) cached: Vec<CacheResult>,
 }
 
 pub(crate) fn run(shape: &Shape, largest: usize) -> Lookups {
@@ -174,7 +174,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Lookups that start at a node which leads some group. The node itself is not counted.
-    fn hops_from_nodes(&self, rng: &mut Rng) -> Hops {
+    fn hops_from_nodes(&self, rng: &mut Rng) -> Distribution {
         let leaders: Vec<usize> = (0..self.led.len()).filter(|node| !self.led[*node].is_empty()).collect();
         let hops = (0..LOOKUPS).map(|_| {
             let (node, goal) = (NodeId(leaders[below(rng, leaders.len())] as u64), position(rng.next()));
@@ -185,7 +185,7 @@ impl<'a> Cluster<'a> {
             self.answer(node, &goal, &mut table);
             self.hops(&mut table, &goal)
         });
-        Hops::of(hops.collect())
+        Distribution::of(hops.collect())
     }
 }
 
@@ -195,16 +195,16 @@ fn one_ring(shape: &Shape, count: usize) -> Ring {
     let mut rng = Rng::new(shape.seed ^ 1);
     let links_per_group = links.iter().map(|links| links.links().count()).sum::<usize>() as f64 / groups.len() as f64;
     let cluster = Cluster::new(shape, &groups, &links);
-    let stranger = (0..LOOKUPS).map(|_| {
+    let new_client = (0..LOOKUPS).map(|_| {
         let mut table = RoutingTable::new(TABLE);
         table.learn(&groups[below(&mut rng, groups.len())]);
         cluster.hops(&mut table, &position(rng.next()))
     });
-    let stranger = Hops::of(stranger.collect());
+    let new_client = Distribution::of(new_client.collect());
     let node = cluster.hops_from_nodes(&mut rng);
     let split = split_some(&groups, &mut links);
     let stale = Cluster::new(shape, &split, &links).hops_from_nodes(&mut rng);
-    Ring { groups: groups.len(), rounds, links_per_group, stranger, node, stale }
+    Ring { groups: groups.len(), rounds, links_per_group, new_client, node, stale }
 }
 
 /// Splits one group in ten in the middle, and updates only the successor links. The children are appended, so that
@@ -240,7 +240,7 @@ fn middle(range: &KeyRange) -> Option<Position> {
 ///
 /// The shipped cache evicts at random. The table here evicts the oldest entry, which has the same hit rate for
 /// independent requests.
-fn cached(shape: &Shape) -> Vec<Cached> {
+fn cached(shape: &Shape) -> Vec<CacheResult> {
     let groups = ring(shape, shape.groups, shape.size.min(3));
     let (links, _) = fill(&groups);
     let cluster = Cluster::new(shape, &groups, &links);
@@ -252,35 +252,36 @@ fn cached(shape: &Shape) -> Vec<Cached> {
     let zipf = Zipf::new(groups.len(), shape.seed);
     let uniform = |rng: &mut Rng| position(rng.next());
     let skewed = |rng: &mut Rng| groups[zipf.draw(rng)].range.start.clone();
-    let mut cold =
-        |name, draw: &dyn Fn(&mut Rng) -> Position| through(name, &cluster, &mut full.clone(), LOOKUPS, &mut rng, draw);
+    let mut cold = |name, draw: &dyn Fn(&mut Rng) -> Position| {
+        measure_cache(name, &cluster, &mut full.clone(), LOOKUPS, &mut rng, draw)
+    };
     let mut found = vec![cold("prefilled with random groups", &uniform)];
     let mut warm = |name, draw: &dyn Fn(&mut Rng) -> Position| {
         let mut table = RoutingTable::new(TABLE);
         table.learn(&groups[0]);
-        through(name, &cluster, &mut table, WARM_LOOKUPS * groups.len(), &mut rng, draw);
-        through(name, &cluster, &mut table, LOOKUPS, &mut rng, draw)
+        measure_cache(name, &cluster, &mut table, WARM_LOOKUPS * groups.len(), &mut rng, draw);
+        measure_cache(name, &cluster, &mut table, LOOKUPS, &mut rng, draw)
     };
     found.push(warm("warm, uniform keys", &uniform));
     found.push(warm("warm, Zipf keys", &skewed));
     found
 }
 
-fn through(
+fn measure_cache(
     name: &'static str,
     cluster: &Cluster<'_>,
     table: &mut RoutingTable,
     lookups: usize,
     rng: &mut Rng,
     draw: &dyn Fn(&mut Rng) -> Position,
-) -> Cached {
+) -> CacheResult {
     let (mut hits, mut hops) = (0, Vec::with_capacity(lookups));
     for _ in 0..lookups {
         let goal = draw(rng);
         hits += usize::from(table.owner(&goal).is_some());
         hops.push(cluster.hops(table, &goal));
     }
-    Cached { name, hit_permille: hits as f64 * 1000.0 / lookups as f64, hops: Hops::of(hops) }
+    CacheResult { name, hit_permille: hits as f64 * 1000.0 / lookups as f64, hops: Distribution::of(hops) }
 }
 
 fn shuffled(count: usize, rng: &mut Rng) -> Vec<usize> {

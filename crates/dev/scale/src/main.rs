@@ -85,13 +85,13 @@ fn main() -> ExitCode {
     for ring in &lookups.rings {
         progress(&format!("{} groups: far links complete after {} rounds", ring.groups, ring.rounds));
     }
-    let findings = report::Findings { shape, largest: arguments.largest, lookups, traffic, memory, repair };
-    let section = report::section(&findings);
+    let results = report::Results { shape, largest: arguments.largest, lookups, traffic, memory, repair };
+    let section = report::section(&results);
     if writeln!(std::io::stdout(), "{section}").is_err() {
         return ExitCode::FAILURE;
     }
     if arguments.write {
-        let plot = plot::draw(&findings);
+        let plot = plot::draw(&results);
         if let Err(error) = report::SECTION.write(&arguments.docs, &section, &plot) {
             return failed(&error);
         }

@@ -11,7 +11,7 @@
 //!
 //! The initial placement is random, so the policies get time to balance it before the failure.
 
-use crate::distribution::Hops;
+use crate::distribution::Distribution;
 use crate::world::{GROUP_BYTES, Shape, below, configuration, draw_members, hint, index, ring};
 use scatter_core::group::Descriptor;
 use scatter_core::policy::{
@@ -35,17 +35,17 @@ pub(crate) const DECIDE_TICKS: u64 = 5;
 /// Catch-up bandwidth of a node.
 pub(crate) const CATCH_UP_BYTES_PER_SECOND: u64 = 100 << 20;
 /// Duration of a membership change, excluding the data transfer.
-const CHANGE: Duration = Duration::from_secs(1);
+const CHANGE_DURATION: Duration = Duration::from_secs(1);
 /// Time for balancing the initial placement.
-pub(crate) const BEFORE: Duration = Duration::from_secs(900);
+pub(crate) const WARM_UP: Duration = Duration::from_secs(900);
 /// Time for which the model continues after the repair, to show whether replicas keep moving.
 pub(crate) const AFTERMATH: Duration = Duration::from_secs(300);
 /// Time limit for the repair.
-const LIMIT: Duration = Duration::from_secs(1800);
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// Predicted and observed share of the groups of one size that lose their majority.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Lost {
+pub(crate) struct MajorityLoss {
     pub(crate) size: usize,
     pub(crate) expected: f64,
     pub(crate) found: f64,
@@ -54,35 +54,35 @@ pub(crate) struct Lost {
 /// Results of the repair model.
 #[derive(Clone, Debug)]
 pub(crate) struct Repair {
-    pub(crate) vanished: usize,
+    pub(crate) failed: usize,
     pub(crate) without_majority: usize,
-    pub(crate) short: usize,
+    pub(crate) under_replicated: usize,
     pub(crate) replicas_rebuilt: usize,
     /// Pairs of seconds since the failure and number of under-replicated groups.
     pub(crate) curve: Vec<(f64, usize)>,
     /// Times at which 50 %, 99 % and all of the under-replicated groups were repaired.
-    pub(crate) half_seconds: f64,
-    pub(crate) most_seconds: f64,
+    pub(crate) p50_seconds: f64,
+    pub(crate) p99_seconds: f64,
     pub(crate) all_seconds: Option<f64>,
     /// Operations started before the failure, during the repair and after the repair.
-    pub(crate) orders: [Orders; 3],
+    pub(crate) operations: [OperationCounts; 3],
     /// Operations that the receiving node rejected, before, during and after the repair.
-    pub(crate) refused: [usize; 3],
-    pub(crate) placed: (Hops, Hops),
+    pub(crate) rejected: [usize; 3],
+    pub(crate) initial_placement: (Distribution, Distribution),
     pub(crate) zones_shared: usize,
-    pub(crate) replicas: Hops,
-    pub(crate) leaders: Hops,
-    pub(crate) losses: Vec<Lost>,
+    pub(crate) replicas: Distribution,
+    pub(crate) leaders: Distribution,
+    pub(crate) losses: Vec<MajorityLoss>,
 }
 
 /// Number of started operations, by the policy's reason.
-pub(crate) type Orders = BTreeMap<&'static str, usize>;
+pub(crate) type OperationCounts = BTreeMap<&'static str, usize>;
 
 struct Group {
     descriptor: Descriptor,
     leader: usize,
     memory: Memory,
-    under_way: Option<(Instant, Action)>,
+    in_progress: Option<(Instant, Action)>,
 }
 
 struct Cluster {
@@ -90,8 +90,8 @@ struct Cluster {
     settings: Settings,
     groups: Vec<Group>,
     /// True for each node that will fail.
-    doomed: Vec<bool>,
-    vanished: Vec<bool>,
+    will_fail: Vec<bool>,
+    failed: Vec<bool>,
     replicas: Vec<u32>,
     leaders: Vec<u32>,
     hints: Vec<NodeHint>,
@@ -101,55 +101,55 @@ struct Cluster {
     now: Instant,
     nodes: Nodes,
     rng: Rng,
-    refused: usize,
+    rejected: usize,
     rebuilt: usize,
 }
 
 pub(crate) fn run(shape: &Shape) -> Repair {
     let mut cluster = Cluster::new(shape);
-    let mut orders = [Orders::new(), Orders::new(), Orders::new()];
-    for _ in 0..BEFORE.as_secs() {
-        cluster.tick(&mut orders[0]);
+    let mut operations = [OperationCounts::new(), OperationCounts::new(), OperationCounts::new()];
+    for _ in 0..WARM_UP.as_secs() {
+        cluster.tick(&mut operations[0]);
     }
-    let placed = (cluster.counts(&cluster.replicas), cluster.counts(&cluster.leaders));
-    let refused_before = std::mem::take(&mut cluster.refused);
+    let initial_placement = (cluster.counts(&cluster.replicas), cluster.counts(&cluster.leaders));
+    let rejected_before = std::mem::take(&mut cluster.rejected);
     cluster.rebuilt = 0;
-    cluster.vanished = cluster.doomed.clone();
+    cluster.failed = cluster.will_fail.clone();
     let died = cluster.now;
     cluster.died = Some(died);
     let groups = cluster.groups.len();
     let without_majority = (0..groups).filter(|group| !cluster.has_majority(*group)).count();
-    let short = |cluster: &Cluster| (0..groups).filter(|group| cluster.is_short(*group)).count();
-    let mut curve = vec![(0.0, short(&cluster))];
+    let under_replicated = |cluster: &Cluster| (0..groups).filter(|group| cluster.is_under_replicated(*group)).count();
+    let mut curve = vec![(0.0, under_replicated(&cluster))];
     let mut all_seconds = None;
-    while cluster.now.since(died) < LIMIT {
-        cluster.tick(&mut orders[1]);
-        let (elapsed, left) = (cluster.now.since(died).as_secs_f64(), short(&cluster));
+    while cluster.now.since(died) < REPAIR_TIMEOUT {
+        cluster.tick(&mut operations[1]);
+        let (elapsed, left) = (cluster.now.since(died).as_secs_f64(), under_replicated(&cluster));
         curve.push((elapsed, left));
         if left == 0 {
             all_seconds = Some(elapsed);
             break;
         }
     }
-    let (refused, rebuilt) = (std::mem::take(&mut cluster.refused), cluster.rebuilt);
+    let (rejected, rebuilt) = (std::mem::take(&mut cluster.rejected), cluster.rebuilt);
     for _ in 0..AFTERMATH.as_secs() {
-        cluster.tick(&mut orders[2]);
+        cluster.tick(&mut operations[2]);
     }
     let reached = |share: f64| {
         let goal = curve[0].1 as f64 * share;
-        curve.iter().find(|(_, left)| *left as f64 <= goal).map_or(LIMIT.as_secs_f64(), |(at, _)| *at)
+        curve.iter().find(|(_, left)| *left as f64 <= goal).map_or(REPAIR_TIMEOUT.as_secs_f64(), |(at, _)| *at)
     };
     Repair {
-        vanished: cluster.vanished.iter().filter(|vanished| **vanished).count(),
+        failed: cluster.failed.iter().filter(|failed| **failed).count(),
         without_majority,
-        short: curve[0].1,
+        under_replicated: curve[0].1,
         replicas_rebuilt: rebuilt,
-        half_seconds: reached(0.5),
-        most_seconds: reached(0.01),
+        p50_seconds: reached(0.5),
+        p99_seconds: reached(0.01),
         all_seconds,
-        orders,
-        refused: [refused_before, refused, cluster.refused],
-        placed,
+        operations,
+        rejected: [rejected_before, rejected, cluster.rejected],
+        initial_placement,
         zones_shared: cluster.zones_shared(),
         replicas: cluster.counts(&cluster.replicas),
         leaders: cluster.counts(&cluster.leaders),
@@ -166,7 +166,7 @@ impl Cluster {
                 leader: descriptor.leader.map_or(0, |leader| index(leader.0)),
                 descriptor: Arc::unwrap_or_clone(descriptor),
                 memory: Memory::default(),
-                under_way: None,
+                in_progress: None,
             })
             .collect();
         let (mut replicas, mut leaders) = (vec![0_u32; shape.nodes], vec![0_u32; shape.nodes]);
@@ -180,8 +180,8 @@ impl Cluster {
             shape: shape.clone(),
             settings: Settings { target_size: shape.size, ..Settings::default() },
             groups,
-            doomed: doomed(shape),
-            vanished: vec![false; shape.nodes],
+            will_fail: will_fail(shape),
+            failed: vec![false; shape.nodes],
             hints: (0..shape.nodes).map(|node| hint(shape, node, replicas[node], leaders[node])).collect(),
             replicas,
             leaders,
@@ -191,28 +191,28 @@ impl Cluster {
             now: Instant(0).after(Duration::from_secs(100_000)),
             nodes: Nodes::default(),
             rng: Rng::new(shape.seed ^ 4),
-            refused: 0,
+            rejected: 0,
             rebuilt: 0,
         }
     }
 
     fn has_majority(&self, group: usize) -> bool {
         let members = &self.groups[group].descriptor.configuration.members;
-        let alive = members.iter().filter(|member| !self.vanished[index(member.node.0)]).count();
+        let alive = members.iter().filter(|member| !self.failed[index(member.node.0)]).count();
         alive > members.len() / 2
     }
 
     /// Returns true if the group has a majority, but has a dead member or too few members.
-    fn is_short(&self, group: usize) -> bool {
+    fn is_under_replicated(&self, group: usize) -> bool {
         let members = &self.groups[group].descriptor.configuration.members;
-        let alive = members.iter().filter(|member| !self.vanished[index(member.node.0)]).count();
+        let alive = members.iter().filter(|member| !self.failed[index(member.node.0)]).count();
         alive > members.len() / 2 && (alive < members.len() || alive < self.settings.target_size)
     }
 
     /// Summarises a per-node count over the live nodes.
-    fn counts(&self, counted: &[u32]) -> Hops {
-        let living = counted.iter().zip(&self.vanished).filter(|(_, vanished)| !**vanished);
-        Hops::of(living.map(|(count, _)| *count as usize).collect())
+    fn counts(&self, counted: &[u32]) -> Distribution {
+        let living = counted.iter().zip(&self.failed).filter(|(_, failed)| !**failed);
+        Distribution::of(living.map(|(count, _)| *count as usize).collect())
     }
 
     fn zones_shared(&self) -> usize {
@@ -240,7 +240,7 @@ impl Cluster {
         let tick = self.now.since(Instant(0)).as_secs();
         let known = self.died.filter(|died| self.now.since(*died) >= DETECTION);
         for node in 0..self.shape.nodes {
-            if self.vanished[node] {
+            if self.failed[node] {
                 if let Some(died) = known {
                     self.hints[node].health = Health::Dead { since: died.after(DETECTION) };
                 }
@@ -251,11 +251,11 @@ impl Cluster {
         self.nodes = Nodes::new(self.hints.clone());
     }
 
-    fn tick(&mut self, orders: &mut Orders) {
+    fn tick(&mut self, operations: &mut OperationCounts) {
         self.now = self.now.after(TICK);
         for group in 0..self.groups.len() {
             self.finish(group);
-            if self.vanished[self.groups[group].leader] && self.has_majority(group) {
+            if self.failed[self.groups[group].leader] && self.has_majority(group) {
                 self.elect(group);
             }
         }
@@ -263,8 +263,8 @@ impl Cluster {
         let tick = self.now.since(Instant(0)).as_secs();
         for group in 0..self.groups.len() {
             let turn = (group as u64 + tick).is_multiple_of(DECIDE_TICKS);
-            if turn && !self.vanished[self.groups[group].leader] && self.has_majority(group) {
-                self.decide(group, orders);
+            if turn && !self.failed[self.groups[group].leader] && self.has_majority(group) {
+                self.decide(group, operations);
             }
         }
     }
@@ -280,12 +280,12 @@ impl Cluster {
     fn elect(&mut self, group: usize) {
         let members = &self.groups[group].descriptor.configuration.members;
         let alive: Vec<usize> =
-            members.iter().map(|member| index(member.node.0)).filter(|node| !self.vanished[*node]).collect();
+            members.iter().map(|member| index(member.node.0)).filter(|node| !self.failed[*node]).collect();
         let leader = alive[below(&mut self.rng, alive.len())];
         self.lead(group, leader);
     }
 
-    fn decide(&mut self, group: usize, orders: &mut Orders) {
+    fn decide(&mut self, group: usize, operations: &mut OperationCounts) {
         let count = self.groups.len();
         let load = GroupLoad { keys: 100_000, bytes: GROUP_BYTES, operations_per_second: 1000 };
         let neighbour = |index: usize| {
@@ -298,7 +298,7 @@ impl Cluster {
             descriptor: &of.descriptor,
             load,
             work_permille: 0,
-            busy: of.under_way.as_ref().map(|_| Busy::ChangingMembers),
+            busy: of.in_progress.as_ref().map(|_| Busy::ChangingMembers),
             predecessor: neighbour(group + count - 1),
             successor: neighbour(group + 1),
             round_trips: &RoundTrips::default(),
@@ -316,7 +316,7 @@ impl Cluster {
         let first = decide(&situation, &mut memory, &mut self.rng).into_iter().next();
         self.groups[group].memory = memory;
         let Some(proposal) = first.filter(|proposal| proposal.action.is_order()) else { return };
-        *orders.entry(proposal.reason.name()).or_default() += 1;
+        *operations.entry(proposal.reason.name()).or_default() += 1;
         self.budgets[leader].take(&self.settings, self.now);
         let needed = matches!(proposal.reason, Reason::MemberLost { .. } | Reason::BelowTarget { .. });
         self.begin(group, proposal.action, needed);
@@ -328,10 +328,10 @@ impl Cluster {
             Action::ChangeMembers { add, .. } => {
                 let full = |(node, _): &(NodeId, String)| {
                     let node = index(node.0);
-                    self.vanished[node] || self.incoming[node] >= incoming_limit(&self.settings, needed)
+                    self.failed[node] || self.incoming[node] >= incoming_limit(&self.settings, needed)
                 };
                 if add.iter().any(full) {
-                    self.refused += 1;
+                    self.rejected += 1;
                     self.groups[group].memory.ended(Outcome::Refused, &self.settings, self.now, &mut self.rng);
                     return;
                 }
@@ -343,13 +343,15 @@ impl Cluster {
                     let bytes = GROUP_BYTES * u64::from(self.incoming[node]);
                     longest = longest.max(Duration::from_secs_f64(bytes as f64 / CATCH_UP_BYTES_PER_SECOND as f64));
                 }
-                CHANGE + longest
+                CHANGE_DURATION + longest
             }
             Action::TransferLeader { .. } => Duration::ZERO,
-            Action::Split { .. } | Action::Merge { .. } | Action::Repartition { .. } | Action::Nothing => CHANGE,
+            Action::Split { .. } | Action::Merge { .. } | Action::Repartition { .. } | Action::Nothing => {
+                CHANGE_DURATION
+            }
         };
         self.own_departure(group, &action, true);
-        self.groups[group].under_way = Some((self.now.after(takes), action));
+        self.groups[group].in_progress = Some((self.now.after(takes), action));
     }
 
     /// Excludes the leader's own replica from its node's count while the removal of that replica is in progress.
@@ -364,15 +366,15 @@ impl Cluster {
 
     fn finish(&mut self, group: usize) {
         let due = |(at, _): &(Instant, Action)| *at <= self.now;
-        if !self.groups[group].under_way.as_ref().is_some_and(due) {
+        if !self.groups[group].in_progress.as_ref().is_some_and(due) {
             return;
         }
-        let Some((_, action)) = self.groups[group].under_way.take() else { return };
+        let Some((_, action)) = self.groups[group].in_progress.take() else { return };
         self.own_departure(group, &action, false);
         let succeeded = match action {
             Action::ChangeMembers { add, remove } => self.change(group, &add, &remove),
             Action::TransferLeader { to } => {
-                let alive = !self.vanished[index(to.0)];
+                let alive = !self.failed[index(to.0)];
                 if alive {
                     self.lead(group, index(to.0));
                 }
@@ -389,7 +391,7 @@ impl Cluster {
         for (node, _) in add {
             self.incoming[index(node.0)] -= 1;
         }
-        if add.iter().any(|(node, _)| self.vanished[index(node.0)]) {
+        if add.iter().any(|(node, _)| self.failed[index(node.0)]) {
             add.iter().for_each(|(node, _)| self.replicas[index(node.0)] -= 1);
             return false;
         }
@@ -410,22 +412,22 @@ impl Cluster {
 }
 
 /// Chooses a random tenth of the nodes to fail.
-fn doomed(shape: &Shape) -> Vec<bool> {
+fn will_fail(shape: &Shape) -> Vec<bool> {
     let mut rng = Rng::new(shape.seed ^ 5);
-    let mut vanished = vec![false; shape.nodes];
+    let mut failed = vec![false; shape.nodes];
     let mut left = shape.nodes / 10;
     while left > 0 {
         let node = below(&mut rng, shape.nodes);
-        if !std::mem::replace(&mut vanished[node], true) {
+        if !std::mem::replace(&mut failed[node], true) {
             left -= 1;
         }
     }
-    vanished
+    failed
 }
 
 /// Compares the policies' formula for the loss of a majority with a random sample, for several group sizes.
-fn losses(shape: &Shape) -> Vec<Lost> {
-    let vanished = doomed(shape);
+fn losses(shape: &Shape) -> Vec<MajorityLoss> {
+    let failed = will_fail(shape);
     let lifetime = Duration::from_secs(1_000_000);
     // `window` is the time in which a tenth of the nodes fail, given that half fail within the median lifetime.
     let window = lifetime.mul_f64(-(0.9_f64.log2()));
@@ -437,11 +439,11 @@ fn losses(shape: &Shape) -> Vec<Lost> {
             let lost = (0..shape.groups)
                 .filter(|_| {
                     let members = draw_members(shape, size, &mut rng);
-                    members.iter().filter(|node| !vanished[**node]).count() <= size / 2
+                    members.iter().filter(|node| !failed[**node]).count() <= size / 2
                 })
                 .count();
             let expected = scatter_core::policy::loss::loss_probability(size, lifetime, window);
-            Lost { size, expected, found: lost as f64 / shape.groups as f64 }
+            MajorityLoss { size, expected, found: lost as f64 / shape.groups as f64 }
         })
         .collect()
 }

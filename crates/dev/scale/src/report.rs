@@ -1,6 +1,6 @@
 //! Renders the results as Markdown for the benchmarks page.
 
-use crate::distribution::Hops;
+use crate::distribution::Distribution;
 use crate::lookups::{HINTS, Lookups, TABLE};
 use crate::memory::Part;
 use crate::repair::{self, Repair};
@@ -15,7 +15,7 @@ pub(crate) const SECTION: Section = Section { name: "scale" };
 
 /// All results of the model.
 #[derive(Clone, Debug)]
-pub(crate) struct Findings {
+pub(crate) struct Results {
     pub(crate) shape: Shape,
     pub(crate) largest: usize,
     pub(crate) lookups: Lookups,
@@ -24,14 +24,14 @@ pub(crate) struct Findings {
     pub(crate) repair: Repair,
 }
 
-pub(crate) fn grouped(number: usize) -> String {
-    scatter_figure::grouped(number as f64)
+pub(crate) fn with_commas(number: usize) -> String {
+    scatter_figure::with_commas(number as f64)
 }
 
 /// Returns the generated section, without its markers.
-pub(crate) fn section(findings: &Findings) -> String {
+pub(crate) fn section(results: &Results) -> String {
     let mut out = String::new();
-    let Findings { shape, largest, .. } = findings;
+    let Results { shape, largest, .. } = results;
     let _ = writeln!(
         out,
         "- Command: `make scale ARGS=\"--groups {} --nodes {} --zones {} --size {} --seed {} --largest {largest}\"`\n\n\
@@ -43,15 +43,15 @@ pub(crate) fn section(findings: &Findings) -> String {
         shape.seed,
         SECTION.figure(),
     );
-    lookups(&mut out, &findings.lookups);
-    traffic(&mut out, &findings.traffic);
-    memory(&mut out, &findings.memory);
-    repair(&mut out, findings);
+    lookups(&mut out, &results.lookups);
+    traffic(&mut out, &results.traffic);
+    memory(&mut out, &results.memory);
+    repair(&mut out, results);
     out.trim_end().to_owned()
 }
 
-fn cell(counts: &Hops) -> String {
-    format!("{:.2}/{}/{}", counts.mean, counts.p99, counts.most)
+fn cell(counts: &Distribution) -> String {
+    format!("{:.2}/{}/{}", counts.mean, counts.p99, counts.max)
 }
 
 fn lookups(out: &mut String, lookups: &Lookups) {
@@ -68,9 +68,9 @@ fn lookups(out: &mut String, lookups: &Lookups) {
         let _ = writeln!(
             out,
             "| {} | {:.1} | {} | {} | {} |",
-            grouped(ring.groups),
+            with_commas(ring.groups),
             ring.links_per_group,
-            cell(&ring.stranger),
+            cell(&ring.new_client),
             cell(&ring.node),
             cell(&ring.stale)
         );
@@ -79,7 +79,7 @@ fn lookups(out: &mut String, lookups: &Lookups) {
         out,
         "\nWith a routing cache of at most {} groups:\n\n\
          | case | hit rate | hops |\n| --- | ---: | ---: |",
-        grouped(TABLE)
+        with_commas(TABLE)
     );
     for cached in &lookups.cached {
         let _ = writeln!(out, "| {} | {:.1} % | {} |", cached.name, cached.hit_permille / 10.0, cell(&cached.hops));
@@ -115,14 +115,14 @@ fn traffic(out: &mut String, found: &Traffic) {
 fn memory(out: &mut String, parts: &[Part]) {
     let _ = writeln!(out, "\n| memory | KiB |\n| --- | ---: |");
     for part in parts {
-        let _ = writeln!(out, "| {} | {} |", part.name, grouped(part.bytes / 1024));
+        let _ = writeln!(out, "| {} | {} |", part.name, with_commas(part.bytes / 1024));
     }
     let total: usize = parts.iter().map(|part| part.bytes).sum();
-    let _ = writeln!(out, "| total | {} |", grouped(total / 1024));
+    let _ = writeln!(out, "| total | {} |", with_commas(total / 1024));
 }
 
-fn repair(out: &mut String, findings: &Findings) {
-    let (repair, settings) = (&findings.repair, Settings::default());
+fn repair(out: &mut String, results: &Results) {
+    let (repair, settings) = (&results.repair, Settings::default());
     let all = repair.all_seconds.map_or_else(|| "not within the limit".to_owned(), |at| format!("{at:.0} s"));
     let _ = writeln!(
         out,
@@ -140,8 +140,8 @@ fn repair(out: &mut String, findings: &Findings) {
          | replicas per node (mean/p99/max), before → after | {} → {} |\n\
          | leaders per node, before → after | {} → {} |\n\
          | groups that lost their majority | {} |",
-        repair::BEFORE.as_secs(),
-        grouped(repair.vanished),
+        repair::WARM_UP.as_secs(),
+        with_commas(repair.failed),
         repair::DECIDE_TICKS,
         repair::HINT_TICKS,
         settings.replace_dead_after.as_secs(),
@@ -151,19 +151,19 @@ fn repair(out: &mut String, findings: &Findings) {
         repair::DETECTION.as_secs(),
         GROUP_BYTES >> 20,
         repair::CATCH_UP_BYTES_PER_SECOND >> 20,
-        grouped(repair.short),
+        with_commas(repair.under_replicated),
         (settings.replace_dead_after + repair::DETECTION).as_secs_f64(),
-        repair.half_seconds,
-        repair.most_seconds,
-        grouped(repair.replicas_rebuilt),
-        grouped(repair.zones_shared),
-        cell(&repair.placed.0),
+        repair.p50_seconds,
+        repair.p99_seconds,
+        with_commas(repair.replicas_rebuilt),
+        with_commas(repair.zones_shared),
+        cell(&repair.initial_placement.0),
         cell(&repair.replicas),
-        cell(&repair.placed.1),
+        cell(&repair.initial_placement.1),
         cell(&repair.leaders),
-        grouped(repair.without_majority),
+        with_commas(repair.without_majority),
     );
-    orders(out, repair);
+    operations(out, repair);
     let _ = writeln!(
         out,
         "\n| group size | majority lost in a random sample | predicted by the policies |\n| ---: | ---: | ---: |"
@@ -173,18 +173,19 @@ fn repair(out: &mut String, findings: &Findings) {
     }
 }
 
-fn orders(out: &mut String, repair: &Repair) {
+fn operations(out: &mut String, repair: &Repair) {
     let _ = writeln!(
         out,
         "\n| operations by reason | before the failure | during repair | next {} s |\n\
              | --- | ---: | ---: | ---: |",
         repair::AFTERMATH.as_secs()
     );
-    let names: BTreeSet<&str> = repair.orders.iter().flat_map(|orders| orders.keys().copied()).collect();
+    let names: BTreeSet<&str> = repair.operations.iter().flat_map(|operations| operations.keys().copied()).collect();
     for name in names {
-        let counts = repair.orders.each_ref().map(|orders| grouped(orders.get(name).copied().unwrap_or(0)));
+        let counts =
+            repair.operations.each_ref().map(|operations| with_commas(operations.get(name).copied().unwrap_or(0)));
         let _ = writeln!(out, "| `{name}` | {} |", counts.join(" | "));
     }
-    let refused = repair.refused.map(grouped).join(" | ");
-    let _ = writeln!(out, "| rejected by a busy receiver (included above) | {refused} |");
+    let rejected = repair.rejected.map(with_commas).join(" | ");
+    let _ = writeln!(out, "| rejected by a busy receiver (included above) | {rejected} |");
 }

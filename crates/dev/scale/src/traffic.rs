@@ -36,7 +36,7 @@ pub(crate) struct Flow {
 }
 
 /// Returns the encoded size of a neighbour probe and its reply.
-fn look_bytes(group: &Descriptor) -> f64 {
+fn probe_bytes(group: &Descriptor) -> f64 {
     let (level, load) = (0, Some(GroupLoad::default()));
     let look = GroupMessage::Look { level, range_version: group.range_version, load };
     let seen = GroupMessage::Seen { level, own: group.clone(), link: Some(group.clone()), load };
@@ -55,20 +55,20 @@ pub(crate) fn run(shape: &Shape) -> Traffic {
     let descriptor_bytes =
         groups.iter().map(|group| group.to_bytes().len()).sum::<usize>() as f64 / groups.len() as f64;
     let led = shape.groups as f64 / shape.nodes as f64;
-    let questions = 2.0 * led / LINK_INTERVAL_SECONDS;
+    let link_probes = 2.0 * led / LINK_INTERVAL_SECONDS;
     let far_links = Flow {
         name: "neighbour and far link probes",
         // A node sends probes for the groups that it leads, and replies to the same number of probes.
-        messages_per_second: 2.0 * questions,
-        bytes_per_second: questions * (2.0 * ENVELOPE_BYTES + look_bytes(&groups[0])),
+        messages_per_second: 2.0 * link_probes,
+        bytes_per_second: link_probes * (2.0 * ENVELOPE_BYTES + probe_bytes(&groups[0])),
     };
     let changes = led / CHANGE_INTERVAL_SECONDS;
-    let told = changes * 2.0 * shape.size as f64;
+    let updates = changes * 2.0 * shape.size as f64;
     let links = Flow {
         name: "link updates",
         // Each change goes to every member of both neighbours, and the two leaders acknowledge it.
-        messages_per_second: told + 2.0 * changes,
-        bytes_per_second: told * (ENVELOPE_BYTES + descriptor_bytes) + 2.0 * changes * ENVELOPE_BYTES,
+        messages_per_second: updates + 2.0 * changes,
+        bytes_per_second: updates * (ENVELOPE_BYTES + descriptor_bytes) + 2.0 * changes * ENVELOPE_BYTES,
     };
     let probes = 1.0 / PROBE_INTERVAL_SECONDS;
     let swim = Flow {

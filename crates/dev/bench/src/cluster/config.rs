@@ -68,7 +68,7 @@ impl NodeFile {
         peer: SocketAddr,
         founders: &[SocketAddr],
         http: SocketAddr,
-        founds: bool,
+        is_initial: bool,
     ) -> Self {
         let listener = |address| Listener { listen: address, advertise: Some(address) };
         Self {
@@ -77,7 +77,7 @@ impl NodeFile {
             http: listener(http),
             cluster: ClusterSection {
                 name: NAME,
-                founders: founds.then(|| founders.to_vec()),
+                founders: is_initial.then(|| founders.to_vec()),
                 seeds: founders.to_vec(),
             },
         }
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn every_etcd_node_knows_all_and_itself() {
+    fn etcd_arguments_list_all_members() {
         let peers = addresses(2380);
         let arguments = etcd_arguments(2, &peers, addresses(2379)[0], Path::new("/data/etcd-3"));
         let value = |name: &str| {

@@ -16,17 +16,17 @@ use crate::{batches, etcd, interrupt, probe, process};
 
 const CONNECTIONS: usize = 64;
 /// Time allowed for an election after the nodes resume.
-const ELECTION: Duration = Duration::from_millis(500);
+const ELECTION_WAIT: Duration = Duration::from_millis(500);
 const WARM_UP: Duration = Duration::from_secs(1);
 /// CPU time per second below which the nodes count as idle, with no applying, flushing or compacting left.
-const AT_REST: Duration = Duration::from_millis(150);
-const MOST_SETTLING: Duration = Duration::from_secs(600);
+const MAX_IDLE_CPU: Duration = Duration::from_millis(150);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Metrics that count the bytes written by RocksDB.
 const STORE_WRITES: [&str; 2] = ["scatter_rocksdb_flush_bytes_total", "scatter_rocksdb_compaction_written_bytes_total"];
 
 /// Resource usage, summed over the nodes.
 #[derive(Clone, Copy, Default, Debug)]
-pub(super) struct Used {
+pub(super) struct Usage {
     pub(super) cpu_seconds: f64,
     /// Bytes written to disk.
     pub(super) written: f64,
@@ -34,7 +34,7 @@ pub(super) struct Used {
     pub(super) stored: f64,
 }
 
-impl Used {
+impl Usage {
     fn since(self, before: Self) -> Self {
         Self {
             cpu_seconds: self.cpu_seconds - before.cpu_seconds,
@@ -50,7 +50,7 @@ pub(super) struct Run {
     pub(super) failures: u64,
     /// Operations completed in each full second.
     pub(super) seconds: Vec<u64>,
-    pub(super) used: Used,
+    pub(super) used: Usage,
     /// Number of groups at the end of the run.
     pub(super) groups: f64,
 }
@@ -62,23 +62,23 @@ pub(super) struct Fill {
     /// Keys written in each full second.
     pub(super) seconds: Vec<u64>,
     /// Resource usage from the first write until the nodes were idle.
-    pub(super) used: Used,
+    pub(super) used: Usage,
 }
 
 pub(super) struct Contender {
     pub(super) cluster: Cluster,
-    pub(super) folder: PathBuf,
+    pub(super) dir: PathBuf,
     pub(super) workload: Workload,
     pub(super) filled: Fill,
 }
 
 impl Contender {
     /// Writes every key once, and waits until the nodes are idle.
-    pub(super) fn fill(mut cluster: Cluster, folder: PathBuf, keys: u64, value_bytes: usize) -> Result<Self, BoxError> {
+    pub(super) fn fill(mut cluster: Cluster, dir: PathBuf, keys: u64, value_bytes: usize) -> Result<Self, BoxError> {
         eprintln!("writing {keys} keys to {}", cluster.system);
         cluster.gateway = None;
         let workload = Workload { keys, value_bytes, put_percent: 100 };
-        let mut this = Self { cluster, folder, workload, filled: Fill::default() };
+        let mut this = Self { cluster, dir, workload, filled: Fill::default() };
         let (leader, before, begun) = (this.leader()?, this.used()?, Instant::now());
         let seconds = RefCell::new(Vec::new());
         let pair = |number| {
@@ -104,9 +104,9 @@ impl Contender {
     }
 
     /// Resumes the cluster until its background work is done, such as recounting keys after a split.
-    pub(super) fn rest(&mut self) -> Result<(), BoxError> {
+    pub(super) fn finish_background_work(&mut self) -> Result<(), BoxError> {
         self.signal(Signal::Continue)?;
-        interrupt::sleep(ELECTION)?;
+        interrupt::sleep(ELECTION_WAIT)?;
         eprintln!("{} is idle after {:.0?}", self.cluster.system, self.settle()?);
         Ok(self.signal(Signal::Stop)?)
     }
@@ -114,14 +114,14 @@ impl Contender {
     /// Waits until the nodes are idle for one second. Returns the time until that second began.
     fn settle(&self) -> Result<Duration, BoxError> {
         let (pids, begun) = (self.cluster.pids(false), Instant::now());
-        while begun.elapsed() < MOST_SETTLING {
+        while begun.elapsed() < IDLE_TIMEOUT {
             let (waited, before) = (begun.elapsed(), process::cpu_time_of(&pids)?);
             interrupt::sleep(Duration::from_secs(1))?;
-            if process::cpu_time_of(&pids)?.saturating_sub(before) < AT_REST {
+            if process::cpu_time_of(&pids)?.saturating_sub(before) < MAX_IDLE_CPU {
                 return Ok(waited);
             }
         }
-        Err(format!("{} is still busy {MOST_SETTLING:?} after its load", self.cluster.system).into())
+        Err(format!("{} is still busy {IDLE_TIMEOUT:?} after its load", self.cluster.system).into())
     }
 
     /// Returns the size of one key and value, multiplied by the number of replicas.
@@ -130,9 +130,9 @@ impl Contender {
     }
 
     /// Resumes the cluster, runs a load against its leader, and suspends the cluster again.
-    pub(super) fn run(&mut self, op: Op, among: Option<Arc<[u64]>>, duration: Duration) -> Result<Run, BoxError> {
+    pub(super) fn run(&mut self, op: Op, key_set: Option<Arc<[u64]>>, duration: Duration) -> Result<Run, BoxError> {
         self.signal(Signal::Continue)?;
-        interrupt::sleep(ELECTION)?;
+        interrupt::sleep(ELECTION_WAIT)?;
         self.cluster.wait_ready()?;
         let (endpoints, is_etcd) = (vec![self.leader()?], self.cluster.system == System::Etcd);
         let running = load::start(Plan {
@@ -142,8 +142,8 @@ impl Contender {
             workload: Workload { put_percent: if op == Op::Put { 100 } else { 0 }, ..self.workload },
             length: Length::Timed { warm_up: WARM_UP, duration },
             deadline: Duration::from_secs(5),
-            moments: false,
-            among,
+            keep_timings: false,
+            key_set,
         })?;
         let window = running.window();
         interrupt::sleep_until(window.from)?;
@@ -172,9 +172,9 @@ impl Contender {
         self.cluster.nodes.iter().try_for_each(|node| node.server.signal(signal))
     }
 
-    fn used(&self) -> Result<Used, BoxError> {
+    fn used(&self) -> Result<Usage, BoxError> {
         let pids = self.cluster.pids(false);
-        let mut used = Used { cpu_seconds: process::cpu_time_of(&pids)?.as_secs_f64(), ..Used::default() };
+        let mut used = Usage { cpu_seconds: process::cpu_time_of(&pids)?.as_secs_f64(), ..Usage::default() };
         for node in &self.cluster.nodes {
             used.written += process::written_bytes(node.server.pid())? as f64;
             for name in STORE_WRITES.into_iter().filter(|_| self.cluster.system != System::Etcd) {
@@ -187,14 +187,14 @@ impl Contender {
 
 /// Distribution of the requested keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Choice {
-    Even,
+pub(super) enum Distribution {
+    Uniform,
     Zipf,
 }
 
 /// The runs of one case: Scatter's at index 0 and etcd's at index 1, each ordered by round.
-pub(super) struct Compared {
+pub(super) struct Comparison {
     pub(super) op: Op,
-    pub(super) choice: Choice,
+    pub(super) distribution: Distribution,
     pub(super) runs: [Vec<Run>; 2],
 }

@@ -1,8 +1,8 @@
 //! Renders the results of `scatter-bench full` as Markdown.
 
-use scatter_figure::grouped;
+use scatter_figure::with_commas;
 
-use super::contender::{Choice, Compared, Contender, Fill, Run};
+use super::contender::{Comparison, Contender, Distribution, Fill, Run};
 use crate::error::BoxError;
 use crate::process;
 use crate::table::{Table, spread};
@@ -32,13 +32,13 @@ fn slowest(seconds: &[u64]) -> f64 {
     min * seconds.len() as f64 / seconds.iter().sum::<u64>() as f64
 }
 
-pub(super) fn cases(compared: &[Compared]) -> Result<String, BoxError> {
+pub(super) fn cases(compared: &[Comparison]) -> Result<String, BoxError> {
     let mut table = Table::new(&["case", "ops/s", "etcd ops/s", "ratio", "p99 ms", "etcd p99 ms", "failed"]);
-    for Compared { op, choice, runs: [scatter, etcd] } in compared {
+    for Comparison { op, distribution, runs: [scatter, etcd] } in compared {
         table.row([
-            format!("{op}, {}", if *choice == Choice::Even { "uniform" } else { "Zipf" }),
-            grouped(median(scatter.iter().map(rate))?),
-            grouped(median(etcd.iter().map(rate))?),
+            format!("{op}, {}", if *distribution == Distribution::Uniform { "uniform" } else { "Zipf" }),
+            with_commas(median(scatter.iter().map(rate))?),
+            with_commas(median(etcd.iter().map(rate))?),
             format!("{:.2}", median(scatter.iter().zip(etcd).map(|(scatter, etcd)| rate(scatter) / rate(etcd)))?),
             format!("{:.2}", median(scatter.iter().map(p99_ms))?),
             format!("{:.2}", median(etcd.iter().map(p99_ms))?),
@@ -49,9 +49,11 @@ pub(super) fn cases(compared: &[Compared]) -> Result<String, BoxError> {
 }
 
 /// Describes the sustained write load, which is long enough to include its share of compactions.
-pub(super) fn steady(compared: &[Compared], fresh: &[Run], run: &Run, pair_bytes: f64) -> Result<String, BoxError> {
-    let puts =
-        compared.iter().find(|case| (case.op, case.choice) == (Op::Put, Choice::Even)).ok_or("no PUT was measured")?;
+pub(super) fn steady(compared: &[Comparison], fresh: &[Run], run: &Run, pair_bytes: f64) -> Result<String, BoxError> {
+    let puts = compared
+        .iter()
+        .find(|case| (case.op, case.distribution) == (Op::Put, Distribution::Uniform))
+        .ok_or("no PUT was measured")?;
     let user_bytes = run.latency.operations as f64 * pair_bytes;
     Ok(format!(
         "\nSustained writes for {} s, with {} failed requests and {} groups at the end:\n\n\
@@ -61,7 +63,7 @@ pub(super) fn steady(compared: &[Compared], fresh: &[Run], run: &Run, pair_bytes
         run.seconds.len(),
         run.failures,
         run.groups,
-        grouped(rate(run)),
+        with_commas(rate(run)),
         median(puts.runs[1].iter().map(|etcd| rate(run) / rate(etcd)))?,
         p99_ms(run),
         slowest(&run.seconds),
@@ -76,8 +78,8 @@ pub(super) fn steady(compared: &[Compared], fresh: &[Run], run: &Run, pair_bytes
 pub(super) fn drift(beside_etcd: &[Run], beside_scatter: &[Run]) -> Result<String, BoxError> {
     Ok(format!(
         "- Host drift: the fresh cluster reached {} PUT/s during etcd's runs and {} during Scatter's.\n",
-        grouped(median(beside_etcd.iter().map(rate))?),
-        grouped(median(beside_scatter.iter().map(rate))?)
+        with_commas(median(beside_etcd.iter().map(rate))?),
+        with_commas(median(beside_scatter.iter().map(rate))?)
     ))
 }
 
@@ -92,7 +94,7 @@ pub(super) fn costs(contender: &Contender) -> Result<[String; 6], BoxError> {
         format!("{:.2}", slowest(seconds)),
         format!("{:.2}", used.written / contender.workload.keys as f64 / contender.pair_bytes()),
         (peaks.iter().max().unwrap_or(&0) >> 20).to_string(),
-        ((process::disk_bytes(&contender.folder)? / pids.len() as u64) >> 20).to_string(),
+        ((process::disk_bytes(&contender.dir)? / pids.len() as u64) >> 20).to_string(),
     ])
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use super::setup::{Settings, as_ordered, fill, node_ids, operator, plan};
+use super::setup::{Settings, fill, node_ids, operator, plan, policies_off};
 use crate::cluster::{Cluster, Programs};
 use crate::error::BoxError;
 use crate::load::{self, Length};
@@ -17,7 +17,7 @@ use crate::{interrupt, process};
 /// Pause between changing the ring and measuring.
 const SETTLE: Duration = Duration::from_secs(20);
 /// Period over which the CPU usage of idle nodes is measured.
-const WATCHED: Duration = Duration::from_secs(30);
+const IDLE_WINDOW: Duration = Duration::from_secs(30);
 const KEYS: Workload = Workload { keys: 10_000, value_bytes: 256, put_percent: 100 };
 
 /// Resource usage of an idle cluster.
@@ -53,21 +53,21 @@ impl Idle {
 }
 
 /// Measures three idle nodes, first with one group and then with `settings.idle_groups` groups.
-pub fn idle(settings: &Settings, programs: &Programs, folder: &Path) -> Result<Idle, BoxError> {
+pub fn idle(settings: &Settings, programs: &Programs, dir: &Path) -> Result<Idle, BoxError> {
     eprintln!("idle groups: {}", settings.idle_groups);
     // The merge policy would merge idle neighbours. All other policies stay on, so their cost is included.
-    let extras = settings.extras(["policy.merge=false".to_owned()], 0);
-    let (mut cluster, _) = Cluster::start_with(&extras, programs, folder)?;
+    let setup = settings.setup(["policy.merge=false".to_owned()], 0);
+    let (mut cluster, _) = Cluster::start_with(&setup, programs, dir)?;
     let operator = operator(&cluster)?;
-    operator.settled(1)?;
+    operator.wait_stable(1)?;
     interrupt::sleep(SETTLE)?;
-    let before = watch(&cluster)?;
+    let before = idle_usage(&cluster)?;
     operator.split_evenly(settings.idle_groups, &node_ids(&cluster)?)?;
     // Stop the admin server and the gateway, so that nothing polls the nodes.
     cluster.admin = None;
     cluster.gateway = None;
     interrupt::sleep(SETTLE)?;
-    let after = watch(&cluster)?;
+    let after = idle_usage(&cluster)?;
     let nodes = before.into_iter().zip(after);
     let nodes = nodes.map(|(one, all)| IdleNode { cores: (one.0, all.0), resident: (one.1, all.1) }).collect();
     let found = Idle { groups: settings.idle_groups, nodes };
@@ -76,11 +76,11 @@ pub fn idle(settings: &Settings, programs: &Programs, folder: &Path) -> Result<I
 }
 
 /// Returns each idle node's CPU usage in cores and its resident bytes.
-fn watch(cluster: &Cluster) -> Result<Vec<(f64, u64)>, BoxError> {
+fn idle_usage(cluster: &Cluster) -> Result<Vec<(f64, u64)>, BoxError> {
     let pids = cluster.pids(false);
     let used = || pids.iter().map(|&pid| process::cpu_time(pid)).collect::<Result<Vec<_>, _>>();
     let (before, since) = (used()?, Instant::now());
-    interrupt::sleep(WATCHED)?;
+    interrupt::sleep(IDLE_WINDOW)?;
     let (after, took) = (used()?, since.elapsed().as_secs_f64());
     let mut found = Vec::new();
     for ((&pid, before), after) in pids.iter().zip(before).zip(after) {
@@ -145,8 +145,8 @@ impl Many {
 
     /// Returns the runs of one case.
     pub fn of(&self, connections: usize, op: Op, groups: usize) -> impl Iterator<Item = &CostRun> {
-        let is_it = move |run: &&CostRun| run.connections == connections && run.op == op && run.groups == groups;
-        self.runs.iter().filter(is_it)
+        let matches = move |run: &&CostRun| run.connections == connections && run.op == op && run.groups == groups;
+        self.runs.iter().filter(matches)
     }
 
     /// Returns, for each round, the CPU time per operation with many groups divided by that with one group.
@@ -162,12 +162,12 @@ impl Many {
 
 /// Alternates the load between a cluster with one group and a cluster with many. Policies are off, to keep the layouts
 /// fixed.
-pub fn many(settings: &Settings, programs: &Programs, folder: &Path) -> Result<Many, BoxError> {
+pub fn many(settings: &Settings, programs: &Programs, dir: &Path) -> Result<Many, BoxError> {
     eprintln!("{} groups against one", settings.many_groups);
-    let extras = settings.extras(as_ordered(), 0);
+    let setup = settings.setup(policies_off(), 0);
     let mut clusters = Vec::new();
     for groups in [1, settings.many_groups] {
-        let (mut cluster, _) = Cluster::start_with(&extras, programs, &folder.join(groups.to_string()))?;
+        let (mut cluster, _) = Cluster::start_with(&setup, programs, &dir.join(groups.to_string()))?;
         operator(&cluster)?.split_evenly(groups, &node_ids(&cluster)?)?;
         fill(&cluster, KEYS)?;
         cluster.admin = None;
@@ -220,17 +220,17 @@ fn run(settings: &Settings, cluster: &Cluster, case: (usize, usize, usize, Op)) 
 }
 
 /// Totals of decided commands and log entries over all leaders.
-struct Decided {
+struct LogTotals {
     commands: f64,
     entries: f64,
 }
 
-fn decided(cluster: &Cluster) -> Result<Decided, BoxError> {
+fn decided(cluster: &Cluster) -> Result<LogTotals, BoxError> {
     let read = |name: &str| {
         let of = |endpoint| metric(endpoint, &format!("scatter_entry_commands_{name}"));
         cluster.endpoints().into_iter().map(of).sum::<Result<f64, _>>()
     };
-    Ok(Decided { commands: read("sum")?, entries: read("count")? })
+    Ok(LogTotals { commands: read("sum")?, entries: read("count")? })
 }
 
 fn routing(cluster: &Cluster) -> Result<Routing, BoxError> {

@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::setup::{Settings, as_ordered, fill, keys_in_upper_half, operator, plan};
+use super::setup::{Settings, fill, keys_in_upper_half, operator, plan, policies_off};
 use crate::cluster::{Cluster, Programs};
 use crate::error::BoxError;
 use crate::interrupt;
 use crate::load::{self, Length};
 use crate::measure::{longest_gap, longest_wait};
-use crate::operator::{Group, Operator};
+use crate::operator::{AdminClient, Group};
 use crate::probe::metric;
 use crate::process::disk_bytes;
 use crate::workload::Workload;
@@ -25,13 +25,13 @@ const WRITERS: usize = 8;
 /// Number of distinct keys that the writers use.
 const WRITTEN_KEYS: usize = 4_000;
 /// Duration of the load before and after each split or merge.
-const AROUND_ORDER: Duration = Duration::from_secs(2);
+const LOAD_MARGIN: Duration = Duration::from_secs(2);
 /// Time after a split or merge during which latency is still attributed to that operation.
 const AFTERMATH: Duration = Duration::from_millis(500);
 /// Time limit for a split or merge.
-const ORDER_LIMIT: Duration = Duration::from_secs(60);
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause before disk usage is read. It exceeds the time for which the store keeps writes in memory.
-const FLUSHED: Duration = Duration::from_secs(15);
+const FLUSH_WAIT: Duration = Duration::from_secs(15);
 
 /// Results of the splits and merges.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -39,18 +39,18 @@ pub struct Moves {
     /// Size of the group, in bytes.
     pub bytes: u64,
     /// Splits under load.
-    pub splits: Vec<Trial>,
+    pub splits: Vec<MoveResult>,
     /// Merges under load.
-    pub merges: Vec<Trial>,
+    pub merges: Vec<MoveResult>,
     /// Disk usage of a split without load.
-    pub quiet_split: Disks,
+    pub quiet_split: DiskUsage,
     /// Disk usage of a merge without load.
-    pub quiet_merge: Disks,
+    pub quiet_merge: DiskUsage,
 }
 
 /// Results of one split or merge.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Trial {
+pub struct MoveResult {
     /// Maximum write latency during the operation, in milliseconds.
     pub pause_ms: f64,
     /// Longest time without any completed write, in milliseconds.
@@ -67,7 +67,7 @@ pub struct Trial {
 
 /// Effect of a split or merge on disk usage, summed over the nodes.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Disks {
+pub struct DiskUsage {
     /// Bytes on disk before the operation.
     pub before: u64,
     /// Bytes on disk after the operation.
@@ -77,21 +77,21 @@ pub struct Disks {
 }
 
 /// Fills one group, then splits and merges it repeatedly.
-pub fn moves(settings: &Settings, programs: &Programs, folder: &Path) -> Result<Moves, BoxError> {
+pub fn moves(settings: &Settings, programs: &Programs, dir: &Path) -> Result<Moves, BoxError> {
     eprintln!("splits and merges with {} MiB", settings.data_bytes >> 20);
-    let (cluster, _) = Cluster::start_with(&settings.extras(as_ordered(), 0), programs, folder)?;
+    let (cluster, _) = Cluster::start_with(&settings.setup(policies_off(), 0), programs, dir)?;
     let operator = operator(&cluster)?;
     let keys = settings.data_bytes / VALUE_BYTES as u64;
     fill(&cluster, Workload { keys, value_bytes: VALUE_BYTES, put_percent: 100 })?;
-    operator.settled(1)?;
-    let quiet_split = quiet(&cluster, &operator, folder, Move::Split)?;
-    let quiet_merge = quiet(&cluster, &operator, folder, Move::Merge)?;
+    operator.wait_stable(1)?;
+    let quiet_split = measure_disks(&cluster, &operator, dir, Move::Split)?;
+    let quiet_merge = measure_disks(&cluster, &operator, dir, Move::Merge)?;
     let (mut splits, mut merges) = (Vec::new(), Vec::new());
     for number in 1..=settings.trials {
-        for (what, trials) in [(Move::Split, &mut splits), (Move::Merge, &mut merges)] {
-            let found = trial(&cluster, &operator, what)?;
+        for (kind, trials) in [(Move::Split, &mut splits), (Move::Merge, &mut merges)] {
+            let found = measure_under_load(&cluster, &operator, kind)?;
             eprintln!(
-                "[{number}/{}] {what:?}: pause {:.1} ms (before {:.1}), gap {:.1} ms, took {:.0} ms, {} failed {:?}",
+                "[{number}/{}] {kind:?}: pause {:.1} ms (before {:.1}), gap {:.1} ms, took {:.0} ms, {} failed {:?}",
                 settings.trials,
                 found.pause_ms,
                 found.before_ms,
@@ -113,46 +113,46 @@ enum Move {
 }
 
 /// Returns the group to split, or the target group of the merge.
-fn actor(operator: &Operator, what: Move) -> Result<Group, BoxError> {
-    let groups = operator.settled(if what == Move::Split { 1 } else { 2 })?;
+fn lower_group(operator: &AdminClient, kind: Move) -> Result<Group, BoxError> {
+    let groups = operator.wait_stable(if kind == Move::Split { 1 } else { 2 })?;
     let lower = groups.into_iter().min_by_key(|group| group.span.0);
     Ok(lower.ok_or("there is no group")?)
 }
 
 /// Splits `group` in the middle, or merges it with its successor.
-fn order(operator: &Operator, group: &Group, what: Move) -> Result<(), BoxError> {
-    match what {
-        Move::Split => operator.order(group, "split", &json!({ "at": "80" }))?,
-        Move::Merge => operator.order(group, "merge", &json!({ "side": "successor" }))?,
+fn run_operation(operator: &AdminClient, group: &Group, kind: Move) -> Result<(), BoxError> {
+    match kind {
+        Move::Split => operator.run_operation(group, "split", &json!({ "at": "80" }))?,
+        Move::Merge => operator.run_operation(group, "merge", &json!({ "side": "successor" }))?,
     };
     Ok(())
 }
 
-fn trial(cluster: &Cluster, operator: &Operator, what: Move) -> Result<Trial, BoxError> {
+fn measure_under_load(cluster: &Cluster, operator: &AdminClient, kind: Move) -> Result<MoveResult, BoxError> {
     let workload = Workload { keys: 1, value_bytes: 256, put_percent: 100 };
-    let length = Length::Timed { warm_up: Duration::ZERO, duration: ORDER_LIMIT + AROUND_ORDER * 2 };
+    let length = Length::Timed { warm_up: Duration::ZERO, duration: OPERATION_TIMEOUT + LOAD_MARGIN * 2 };
     let gateway = cluster.gateway.iter().map(|gateway| gateway.endpoint).collect();
     let mut plan = plan(gateway, WRITERS, workload, length);
-    plan.moments = true;
-    plan.among = Some(keys_in_upper_half(WRITTEN_KEYS)?);
-    let actor = actor(operator, what)?;
+    plan.keep_timings = true;
+    plan.key_set = Some(keys_in_upper_half(WRITTEN_KEYS)?);
+    let lower_group = lower_group(operator, kind)?;
     let running = load::start(plan)?;
-    interrupt::sleep(AROUND_ORDER)?;
+    interrupt::sleep(LOAD_MARGIN)?;
     let begun = Instant::now();
-    order(operator, &actor, what)?;
+    run_operation(operator, &lower_group, kind)?;
     let ended = Instant::now();
-    interrupt::sleep(AROUND_ORDER)?;
+    interrupt::sleep(LOAD_MARGIN)?;
     let cancelled = Instant::now();
     running.cancel();
     let tally = running.finish()?;
     interrupt::check()?;
-    let (moments, span) = (tally.moments(), ended + AFTERMATH - begun);
+    let (timings, span) = (tally.timings(), ended + AFTERMATH - begun);
     let milliseconds = |span: Duration| span.as_secs_f64() * 1e3;
     let before = begun.checked_sub(span).unwrap_or(begun);
-    Ok(Trial {
-        pause_ms: milliseconds(longest_wait(moments, begun, ended + AFTERMATH)),
-        silence_ms: milliseconds(longest_gap(moments, begun, cancelled)),
-        before_ms: milliseconds(longest_wait(moments, before, begun)),
+    Ok(MoveResult {
+        pause_ms: milliseconds(longest_wait(timings, begun, ended + AFTERMATH)),
+        silence_ms: milliseconds(longest_gap(timings, begun, cancelled)),
+        before_ms: milliseconds(longest_wait(timings, before, begun)),
         order_ms: milliseconds(ended - begun),
         requests: (tally.operations(), tally.failures()),
         errors: tally.summary(ended - begun).errors,
@@ -160,18 +160,18 @@ fn trial(cluster: &Cluster, operator: &Operator, what: Move) -> Result<Trial, Bo
 }
 
 /// Measures the disk usage of a split or merge without load.
-fn quiet(cluster: &Cluster, operator: &Operator, folder: &Path, what: Move) -> Result<Disks, BoxError> {
-    interrupt::sleep(FLUSHED)?;
-    let (before, written) = (stores(cluster, folder)?, written(cluster)?);
-    order(operator, &actor(operator, what)?, what)?;
-    interrupt::sleep(FLUSHED)?;
-    let found = Disks { before, after: stores(cluster, folder)?, written: self::written(cluster)? - written };
-    eprintln!("{what:?} without writers: {} KiB before, {} after", found.before >> 10, found.after >> 10);
+fn measure_disks(cluster: &Cluster, operator: &AdminClient, dir: &Path, kind: Move) -> Result<DiskUsage, BoxError> {
+    interrupt::sleep(FLUSH_WAIT)?;
+    let (before, written) = (stores(cluster, dir)?, written(cluster)?);
+    run_operation(operator, &lower_group(operator, kind)?, kind)?;
+    interrupt::sleep(FLUSH_WAIT)?;
+    let found = DiskUsage { before, after: stores(cluster, dir)?, written: self::written(cluster)? - written };
+    eprintln!("{kind:?} without writers: {} KiB before, {} after", found.before >> 10, found.after >> 10);
     Ok(found)
 }
 
-fn stores(cluster: &Cluster, folder: &Path) -> Result<u64, BoxError> {
-    let store = |node: &crate::cluster::Member| disk_bytes(&folder.join(node.server.name()).join("store"));
+fn stores(cluster: &Cluster, dir: &Path) -> Result<u64, BoxError> {
+    let store = |node: &crate::cluster::Member| disk_bytes(&dir.join(node.server.name()).join("store"));
     Ok(cluster.nodes.iter().map(store).sum::<Result<u64, _>>()?)
 }
 

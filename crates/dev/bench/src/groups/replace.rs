@@ -20,12 +20,12 @@ const VALUE_BYTES: usize = 16 * 1024;
 /// Number of concurrent writers.
 const CONNECTIONS: usize = 4;
 /// Duration of the load before the member is killed.
-const UNDISTURBED: Duration = Duration::from_secs(10);
+const BASELINE: Duration = Duration::from_secs(10);
 /// Time limit for the replacement, in addition to the configured delay.
-const LIMIT: Duration = Duration::from_secs(180);
+const REPLACE_TIMEOUT: Duration = Duration::from_secs(180);
 /// Pause after the bulk load, so that compactions can finish.
 const SETTLE: Duration = Duration::from_secs(15);
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Bytes transferred to measure disk and loopback throughput.
 const PROBED_BYTES: usize = 512 << 20;
 
@@ -62,39 +62,39 @@ impl Replacement {
 }
 
 /// Kills a follower and waits until a new node has replaced it.
-pub fn replace(settings: &Settings, programs: &Programs, folder: &Path) -> Result<Replacement, BoxError> {
+pub fn replace(settings: &Settings, programs: &Programs, dir: &Path) -> Result<Replacement, BoxError> {
     eprintln!("replacing a dead member with {} MiB", settings.data_bytes >> 20);
     // Prevent splits, so that the new replica must copy all data.
     let set = [
         "policy.split=false".to_owned(),
         format!("policy.replace_dead_after_ms={}", settings.replace_after.as_millis()),
     ];
-    let (mut cluster, spare) = Cluster::start_with(&settings.extras(set, 1), programs, folder)?;
-    let (disk_rate, loopback_rate) = (disk_rate(folder)?, loopback_rate()?);
+    let (mut cluster, spare) = Cluster::start_with(&settings.setup(set, 1), programs, dir)?;
+    let (disk_rate, loopback_rate) = (disk_rate(dir)?, loopback_rate()?);
     let workload =
         Workload { keys: settings.data_bytes / VALUE_BYTES as u64, value_bytes: VALUE_BYTES, put_percent: 100 };
     fill(&cluster, workload)?;
-    let groups = operator(&cluster)?.settled(1)?;
+    let groups = operator(&cluster)?.wait_stable(1)?;
     let ids = node_ids(&cluster)?;
     let victim = ids.iter().position(|id| groups[0].leader != *id).unwrap_or(0);
     interrupt::sleep(SETTLE)?;
 
-    let duration = UNDISTURBED + settings.replace_after + LIMIT;
+    let duration = BASELINE + settings.replace_after + REPLACE_TIMEOUT;
     let length = Length::Timed { warm_up: Duration::ZERO, duration };
     let gateway = cluster.gateway.iter().map(|gateway| gateway.endpoint).collect();
     // Write small values to separate keys, so that the amount to copy stays nearly constant.
     let small = Workload { keys: 10_000, value_bytes: 256, put_percent: 100 };
     let mut plan = plan(gateway, CONNECTIONS, small, length);
-    plan.moments = true;
-    plan.among = Some(keys_in_upper_half(10_000)?);
+    plan.keep_timings = true;
+    plan.key_set = Some(keys_in_upper_half(10_000)?);
     let running = load::start(plan)?;
     let begun = Instant::now();
-    interrupt::sleep(UNDISTURBED)?;
+    interrupt::sleep(BASELINE)?;
     cluster.nodes[victim].server.kill()?;
     let died = Instant::now();
     let spare = spare.into_iter().next().ok_or("there is no spare node")?;
     let fresh = spare.start()?;
-    let patience = died + settings.replace_after + LIMIT;
+    let deadline = died + settings.replace_after + REPLACE_TIMEOUT;
     let wait = |wanted: &[&str]| -> Result<Instant, BoxError> {
         loop {
             let role =
@@ -102,17 +102,17 @@ pub fn replace(settings: &Settings, programs: &Programs, folder: &Path) -> Resul
             if role.is_some_and(|role| wanted.contains(&role.as_str())) {
                 return Ok(Instant::now());
             }
-            if Instant::now() >= patience {
+            if Instant::now() >= deadline {
                 return Err(BoxError::from("the dead member was not replaced in time"));
             }
-            interrupt::sleep(LOOK_AGAIN)?;
+            interrupt::sleep(POLL_INTERVAL)?;
         }
     };
     let started = wait(&["joining", "learner", "follower"])?;
     let caught_up = wait(&["follower", "leader"])?;
     running.cancel();
     let tally = running.finish()?;
-    let p99 = |from, until| quantile(tally.moments(), from, until, 0.99).as_secs_f64() * 1e3;
+    let p99 = |from, until| quantile(tally.timings(), from, until, 0.99).as_secs_f64() * 1e3;
     let found = Replacement {
         bytes: settings.data_bytes,
         set_s: settings.replace_after.as_secs_f64(),
@@ -130,8 +130,8 @@ pub fn replace(settings: &Settings, programs: &Programs, folder: &Path) -> Resul
 }
 
 /// Measures the write throughput of one file including fsync, in bytes per second.
-fn disk_rate(folder: &Path) -> io::Result<f64> {
-    let path = folder.join("written");
+fn disk_rate(dir: &Path) -> io::Result<f64> {
+    let path = dir.join("written");
     let mut file = std::fs::File::create(&path)?;
     let piece = vec![7; 1 << 20];
     let begun = Instant::now();

@@ -1,16 +1,16 @@
 //! Results of `scatter-bench groups`, and their Markdown tables.
 
-use scatter_figure::grouped;
+use scatter_figure::with_commas;
 use serde::{Deserialize, Serialize};
 
-use super::moves::Trial;
+use super::moves::MoveResult;
 use super::{cost, moves, replace};
-use crate::machine::Facts;
+use crate::host::Provenance;
 use crate::table::{Table, spread};
 
 /// Results of the benchmark. Parts that did not run are `None`.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
-pub struct Findings {
+pub struct Measurements {
     /// Idle groups.
     pub idle: Option<cost::Idle>,
     /// Many groups versus one.
@@ -25,9 +25,9 @@ pub struct Findings {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Report {
     /// Command, commit and hardware.
-    pub facts: Facts,
+    pub facts: Provenance,
     /// The measurements.
-    pub findings: Findings,
+    pub findings: Measurements,
     /// The host's load average at the end.
     pub load_after: String,
 }
@@ -35,7 +35,7 @@ pub struct Report {
 impl Report {
     /// Returns the name and the text of each section of the benchmarks page that has new results.
     pub fn parts(&self) -> Vec<(&'static str, String)> {
-        let Findings { idle, many, moves, replace } = &self.findings;
+        let Measurements { idle, many, moves, replace } = &self.findings;
         let groups = idle.iter().map(idle_text).chain(moves.iter().map(moves_text));
         let groups: String = groups.chain(replace.iter().map(replacement_text)).collect();
         [("groups", groups), ("many", many.iter().map(many_text).collect())]
@@ -53,7 +53,7 @@ fn mebibytes(bytes: f64) -> String {
 fn idle_text(idle: &cost::Idle) -> String {
     format!(
         "\nWith {} idle groups, a node uses up to {:.2} % of a core and {:.0} KiB per group.\n",
-        grouped(idle.groups as f64),
+        with_commas(idle.groups as f64),
         idle.cores() * 100.0,
         idle.bytes_per_group() / 1024.0
     )
@@ -64,7 +64,7 @@ fn moves_text(moves: &moves::Moves) -> String {
     for (name, trials, disks) in
         [("split", &moves.splits, moves.quiet_split), ("merge", &moves.merges, moves.quiet_merge)]
     {
-        let times = |of: fn(&Trial) -> f64| {
+        let times = |of: fn(&MoveResult) -> f64| {
             let times = spread(trials.iter().map(of));
             times.map_or_else(String::new, |times| format!("{:.1} ({:.1}, {:.1})", times.median, times.p99, times.max))
         };
@@ -111,7 +111,7 @@ fn many_text(many: &cost::Many) -> String {
         table.row([
             connections.to_string(),
             op.to_string(),
-            pair(|run| run.latency.operations_per_second, grouped),
+            pair(|run| run.latency.operations_per_second, with_commas),
             pair(|run| run.latency.p99_us / 1e3, |ms| format!("{ms:.2}")),
             pair(|run| run.cpu_us, |us| format!("{us:.1}")),
             cell(spread(many.ratios(connections, op))),

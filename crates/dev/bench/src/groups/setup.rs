@@ -7,13 +7,13 @@ use std::time::Duration;
 use scatter_core::ring::Key;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{Cluster, Extras};
+use crate::cluster::{Cluster, Setup};
 use crate::error::BoxError;
 use crate::interrupt;
 use crate::load::{self, Length, Plan, Target};
-use crate::operator::Operator;
+use crate::operator::AdminClient;
 use crate::probe::status;
-use crate::workload::{KEYS_LIMIT, Workload, key_text};
+use crate::workload::{MAX_KEYS, Workload, key_text};
 
 /// Connections used to write the initial keys.
 const FILL_CONNECTIONS: usize = 16;
@@ -61,18 +61,18 @@ pub struct Settings {
 
 impl Settings {
     /// Returns the setup of a cluster with an admin server, the node settings `own`, and `spare` spare nodes.
-    pub(super) fn extras(&self, own: impl IntoIterator<Item = String>, spare: usize) -> Extras {
-        Extras {
+    pub(super) fn setup(&self, own: impl IntoIterator<Item = String>, spare: usize) -> Setup {
+        Setup {
             settings: own.into_iter().chain(self.set.iter().cloned()).collect(),
             admin: true,
             spare,
-            ..Extras::default()
+            ..Setup::default()
         }
     }
 }
 
 /// Returns settings that turn off the policies that change groups or move leaders.
-pub(super) fn as_ordered() -> impl Iterator<Item = String> {
+pub(super) fn policies_off() -> impl Iterator<Item = String> {
     let policies = ["split", "merge", "repartition", "leaders", "latency", "migrate"];
     policies.into_iter().map(|policy| format!("policy.{policy}=false"))
 }
@@ -80,7 +80,7 @@ pub(super) fn as_ordered() -> impl Iterator<Item = String> {
 /// Returns the plan of an HTTP load on `endpoints`.
 pub(super) fn plan(endpoints: Vec<SocketAddr>, connections: usize, workload: Workload, length: Length) -> Plan {
     let target = Target::Http(endpoints);
-    Plan { target, connections, threads: 1, workload, length, deadline: DEADLINE, moments: false, among: None }
+    Plan { target, connections, threads: 1, workload, length, deadline: DEADLINE, keep_timings: false, key_set: None }
 }
 
 /// Writes every key once, with the connections spread over all nodes.
@@ -98,7 +98,7 @@ pub(super) fn fill(cluster: &Cluster, workload: Workload) -> Result<(), BoxError
 /// writes.
 pub(super) fn keys_in_upper_half(count: usize) -> Result<Arc<[u64]>, BoxError> {
     let mut keys = Vec::new();
-    for number in KEYS_LIMIT / 2..KEYS_LIMIT {
+    for number in MAX_KEYS / 2..MAX_KEYS {
         let key = Key::new(key_text(number).into_bytes())?;
         if key.position().0.first().is_some_and(|byte| *byte >= 0x80) {
             keys.push(number);
@@ -111,9 +111,9 @@ pub(super) fn keys_in_upper_half(count: usize) -> Result<Arc<[u64]>, BoxError> {
 }
 
 /// Returns a client for the cluster's admin server.
-pub(super) fn operator(cluster: &Cluster) -> Result<Operator, BoxError> {
+pub(super) fn operator(cluster: &Cluster) -> Result<AdminClient, BoxError> {
     let admin = cluster.admin.as_ref().ok_or("there is no admin server")?;
-    Ok(Operator { admin: admin.endpoint })
+    Ok(AdminClient { admin: admin.endpoint })
 }
 
 /// Returns the IDs of the cluster's nodes.

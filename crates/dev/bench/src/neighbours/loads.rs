@@ -16,7 +16,7 @@ use crate::workload::Values;
 const VALUES: usize = 168;
 
 /// The time between two changes of the value that long polls wait for.
-const CHANGE_EVERY: Duration = Duration::from_secs(2);
+const CHANGE_INTERVAL: Duration = Duration::from_secs(2);
 
 static VALUE: LazyLock<bytes::Bytes> = LazyLock::new(|| Values::Binary.value(1 << 20));
 
@@ -98,7 +98,7 @@ impl Neighbour {
         loop {
             tag = match self {
                 Self::LongPolls if number == 0 => {
-                    tokio::time::sleep(CHANGE_EVERY).await;
+                    tokio::time::sleep(CHANGE_INTERVAL).await;
                     connection.request(&put, "", &VALUE).await?
                 }
                 Self::LongPolls => {

@@ -189,7 +189,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn steady_means_long_enough_level_and_without_moves() {
+    fn steady_needs_a_constant_rate_and_no_moves() {
         let mut samples = stage(Phase::Grow, 3, &[(10, 100), (10, 200), (10, 210)]).samples;
         assert!(is_steady(&samples, 20));
         assert!(!is_steady(&samples[..20], 20));
@@ -199,7 +199,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_stage_that_something_else_limited_has_no_rate() {
+    fn stage_with_another_bottleneck_has_no_rate() {
         let spoiled = |spoil: fn(&mut Sample)| {
             let mut stage = stage(Phase::Base, 3, &[(10, 100)]);
             stage.samples.iter_mut().for_each(spoil);

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::layout;
 use super::results::{Generator, Load, Work};
-use crate::cluster::{Cluster, Extras, Member, NODES, Programs, Spare, System};
+use crate::cluster::{Cluster, Member, NODES, Programs, Setup, Spare, System};
 use crate::error::BoxError;
 use crate::load::{self, Length, Plan, Target};
 use crate::workload::{Values, Workload, key_text, zipf};
@@ -30,25 +30,25 @@ pub(super) struct Fleet {
     pub(super) spare: Vec<Spare>,
     /// The time at which the latest cluster became ready.
     ready: Instant,
-    folder: PathBuf,
+    dir: PathBuf,
     keep_logs: Option<PathBuf>,
 }
 
 impl Fleet {
-    pub(super) fn new(name: &str, folder: &Path, keep_logs: Option<&Path>) -> Self {
+    pub(super) fn new(name: &str, dir: &Path, keep_logs: Option<&Path>) -> Self {
         eprintln!("{name}: starting");
         let keep_logs = keep_logs.map(|logs| logs.join(name));
-        Self { clusters: Vec::new(), spare: Vec::new(), ready: Instant::now(), folder: folder.join(name), keep_logs }
+        Self { clusters: Vec::new(), spare: Vec::new(), ready: Instant::now(), dir: dir.join(name), keep_logs }
     }
 
-    fn next_folder(&self) -> PathBuf {
-        self.folder.join(format!("cluster-{}", self.clusters.len() + 1))
+    fn next_dir(&self) -> PathBuf {
+        self.dir.join(format!("cluster-{}", self.clusters.len() + 1))
     }
 
     /// Starts three nodes and a gateway, and writes `keys` keys.
-    pub(super) fn add_scatter(&mut self, programs: &Programs, mut extras: Extras, keys: u64) -> Result<(), BoxError> {
-        extras.settings.insert(0, MEMORY.to_owned());
-        let (cluster, spare) = Cluster::start_with(&extras, programs, &self.next_folder())?;
+    pub(super) fn add_scatter(&mut self, programs: &Programs, mut setup: Setup, keys: u64) -> Result<(), BoxError> {
+        setup.settings.insert(0, MEMORY.to_owned());
+        let (cluster, spare) = Cluster::start_with(&setup, programs, &self.next_dir())?;
         let plan = Plan {
             target: gateway(&cluster),
             connections: FILL_CONNECTIONS,
@@ -56,8 +56,8 @@ impl Fleet {
             workload: Workload { keys, value_bytes: VALUE_BYTES, put_percent: 100 },
             length: Length::EachOnce,
             deadline: REQUEST_TIMEOUT,
-            moments: false,
-            among: None,
+            keep_timings: false,
+            key_set: None,
         };
         self.clusters.push(cluster);
         (self.spare, self.ready) = (spare, Instant::now());
@@ -68,7 +68,7 @@ impl Fleet {
 
     /// Starts etcd and writes `keys` keys, both unthrottled.
     pub(super) fn add_etcd(&mut self, programs: &Programs, members: usize, keys: u64) -> Result<(), BoxError> {
-        let cluster = Cluster::start_etcd_under_quota(programs, &self.next_folder(), members, UNTHROTTLED)?;
+        let cluster = Cluster::start_etcd_under_quota(programs, &self.next_dir(), members, UNTHROTTLED)?;
         let leader = cluster.nodes[cluster.leader()?].endpoint;
         self.clusters.push(cluster);
         etcd::fill(leader, (0..keys).map(|key| (key_text(key), Values::Binary.value(VALUE_BYTES))))
@@ -113,7 +113,7 @@ impl Fleet {
     }
 
     fn copy_logs(&self, into: &Path) -> std::io::Result<()> {
-        for cluster in std::fs::read_dir(&self.folder)? {
+        for cluster in std::fs::read_dir(&self.dir)? {
             let cluster = cluster?;
             let into = into.join(cluster.file_name());
             std::fs::create_dir_all(&into)?;
@@ -140,14 +140,14 @@ impl Drop for Fleet {
         {
             let _ = member.server.kill();
         }
-        // Anything left here is removed with the work folder.
-        let _ = std::fs::remove_dir_all(&self.folder);
+        // Anything left here is removed with the work directory.
+        let _ = std::fs::remove_dir_all(&self.dir);
     }
 }
 
 /// Returns the setup of a cluster that can grow to `nodes` nodes.
-pub(super) fn extras(nodes: usize, quota: u32, settings: &[String]) -> Extras {
-    Extras { settings: settings.to_vec(), spare: nodes - NODES, quota: Some(quota), ..Extras::default() }
+pub(super) fn setup(nodes: usize, quota: u32, settings: &[String]) -> Setup {
+    Setup { settings: settings.to_vec(), spare: nodes - NODES, quota: Some(quota), ..Setup::default() }
 }
 
 fn gateway(cluster: &Cluster) -> Target {
@@ -169,8 +169,8 @@ pub(super) fn plans(clusters: &[Cluster], load: Load) -> Vec<Plan> {
         workload: Workload { keys, value_bytes: VALUE_BYTES, put_percent: load.work.put_percent() },
         length: Length::Timed { warm_up: Duration::ZERO, duration: LOAD_LIMIT },
         deadline: REQUEST_TIMEOUT,
-        moments: false,
-        among: match load.work {
+        keep_timings: false,
+        key_set: match load.work {
             Work::Put | Work::Get => None,
             Work::Mix => Some(zipf(keys, ZIPF_DRAWS)),
             Work::HotGet | Work::HotMix => Some([0].into()),

@@ -127,7 +127,7 @@ pub(super) fn status(node: SocketAddr) -> Option<Value> {
 }
 
 #[derive(Default)]
-struct Polled {
+struct PollState {
     /// The nodes of each cluster.
     clusters: Vec<Vec<SocketAddr>>,
     groups: usize,
@@ -136,14 +136,14 @@ struct Polled {
 
 /// Polls on a separate thread, because a throttled node replies slowly. The thread exits after the watcher is dropped.
 pub(super) struct Watcher {
-    polled: Arc<Mutex<Polled>>,
+    polled: Arc<Mutex<PollState>>,
     _stop: Sender<()>,
 }
 
 impl Watcher {
     pub(super) fn start(clusters: Vec<Vec<SocketAddr>>) -> Self {
         let mut layouts: Vec<Layout> = clusters.iter().map(|_| Layout::default()).collect();
-        let polled = Arc::new(Mutex::new(Polled { clusters, ..Polled::default() }));
+        let polled = Arc::new(Mutex::new(PollState { clusters, ..PollState::default() }));
         let (stop, stopped) = mpsc::channel();
         let shared = Arc::clone(&polled);
         let mut poll = move || {
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn silent_nodes_and_lagging_replicas_are_no_moves() {
+    fn silent_nodes_and_lagging_replicas_cause_no_moves() {
         let mut layout = Layout::default();
         let current = node(&[("1", 9, "", 2, Some("b")), ("2", 1, "80", 1, Some("b"))]);
         let lagging = node(&[("1", 5, "", 1, Some("a"))]);

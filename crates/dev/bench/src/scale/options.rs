@@ -8,10 +8,10 @@ use clap::{Args, value_parser};
 use super::results::{Generator, Part, Work};
 use crate::cluster::NODES;
 use crate::options::{TableOptions, parse_duration};
-use crate::workload::KEYS_LIMIT;
+use crate::workload::MAX_KEYS;
 
 /// Maximum number of nodes in one run.
-const NODES_LIMIT: usize = 96;
+const MAX_NODES: usize = 96;
 
 /// The options of `scale`.
 #[derive(Args, Debug)]
@@ -36,7 +36,7 @@ pub struct ScaleOptions {
     #[arg(long, short = 'c', default_value_t = 1_024, value_parser = value_parser!(u16).range(32..=8_192))]
     pub connections: u16,
     /// The number of keys, each in its own partition.
-    #[arg(long, default_value_t = 20_000, value_parser = value_parser!(u64).range(100..=KEYS_LIMIT))]
+    #[arg(long, default_value_t = 20_000, value_parser = value_parser!(u64).range(100..=MAX_KEYS))]
     pub keys: u64,
     /// Each node's CPU quota, in percent of a core [default: 10; 6 for get, 8 for mix].
     #[arg(long, value_parser = value_parser!(u32).range(2..=100))]
@@ -68,7 +68,7 @@ pub struct ScaleOptions {
     /// An additional node setting; may be repeated.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub set: Vec<String>,
-    /// Copy the servers' logs into this folder.
+    /// Copy the servers' logs into this directory.
     #[arg(long, value_name = "DIR")]
     pub keep_logs: Option<PathBuf>,
     /// Add the results to this file. A run replaces an earlier run of the same case.
@@ -97,16 +97,16 @@ impl ScaleOptions {
         let require = |holds: bool, text: &str| if holds { Ok(()) } else { Err(text.to_owned()) };
         let rising = self.nodes.first() == Some(&NODES) && self.nodes.is_sorted_by(|low, high| low < high);
         require(
-            rising && self.nodes.iter().all(|count| count % NODES == 0 && *count <= NODES_LIMIT),
-            &format!("--nodes must be 3, then rising multiples of 3 up to {NODES_LIMIT}"),
+            rising && self.nodes.iter().all(|count| count % NODES == 0 && *count <= MAX_NODES),
+            &format!("--nodes must be 3, then rising multiples of 3 up to {MAX_NODES}"),
         )?;
         require(
-            (NODES + 1..=NODES_LIMIT).contains(&self.direct_nodes),
-            &format!("--direct-nodes must be from 4 to {NODES_LIMIT}"),
+            (NODES + 1..=MAX_NODES).contains(&self.direct_nodes),
+            &format!("--direct-nodes must be from 4 to {MAX_NODES}"),
         )?;
         require(
-            self.etcd_members.iter().all(|count| (1..=NODES_LIMIT).contains(count)),
-            &format!("--etcd-members must be from 1 to {NODES_LIMIT}"),
+            self.etcd_members.iter().all(|count| (1..=MAX_NODES).contains(count)),
+            &format!("--etcd-members must be from 1 to {MAX_NODES}"),
         )?;
         require(
             [self.window, self.calm, self.step].iter().all(|time| time.as_secs() >= 2),
@@ -115,8 +115,8 @@ impl ScaleOptions {
         require(self.set.iter().all(|setting| setting.contains('=')), "--set takes KEY=VALUE")?;
         match &self.before {
             None => require(!self.parts.contains(&Part::Mixed), "--parts mixed needs --before DIR"),
-            Some(folder) => require(
-                ["scatter-node", "scatter-gateway"].iter().all(|program| folder.join(program).is_file()),
+            Some(dir) => require(
+                ["scatter-node", "scatter-gateway"].iter().all(|program| dir.join(program).is_file()),
                 "the --before directory must contain scatter-node and scatter-gateway",
             ),
         }

@@ -4,14 +4,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::ScaleOptions;
-use super::fleet::{Fleet, extras, plans};
+use super::fleet::{Fleet, plans, setup};
 use super::read_back::Writer;
-use super::recorder::{Recorder, Until};
+use super::recorder::{Recorder, StageEnd};
 use super::results::{Case, Generator, Load, Part, Phase, Results, Run, Work, name};
-use crate::cluster::{Cluster, Extras, NODES, Programs};
+use crate::cluster::{Cluster, NODES, Programs, Setup};
 use crate::error::BoxError;
+use crate::host::Provenance;
 use crate::interrupt;
-use crate::machine::Facts;
 use crate::quota::Quota;
 
 const SCENARIO_NODES: usize = 6;
@@ -28,7 +28,7 @@ const QUICK_MERGES: [&str; 2] = ["policy.merge_damping_ms=10000", "policy.cool_d
 pub(super) fn measure(
     options: &ScaleOptions,
     programs: &Programs,
-    folder: &Path,
+    dir: &Path,
     results: &mut Results,
 ) -> Result<(), BoxError> {
     // Report missing permissions or an unwritable file before anything starts.
@@ -36,11 +36,11 @@ pub(super) fn measure(
     options.json.iter().try_for_each(|path| results.save(path))?;
     rlimit::increase_nofile_limit(OPEN_FILES)?;
     let etcd = options.parts.contains(&Part::Etcd).then_some(programs.etcd.as_path());
-    let facts = Facts::gather(options.tables.maker(), String::new(), etcd, folder)?;
+    let facts = Provenance::gather(options.tables.command(), String::new(), etcd, dir)?;
     if facts.etcd.as_deref() == Some("unknown") {
         return Err(format!("{} does not run; pass --etcd \"$(scripts/etcd.sh)\"", programs.etcd.display()).into());
     }
-    let mut bench = Bench { options, programs, folder, facts, results };
+    let mut bench = Bench { options, programs, dir, facts, results };
     for &part in &options.parts {
         let mut each_workload =
             |counts: &[usize]| options.workloads.iter().try_for_each(|work| bench.growth(part, *work, counts));
@@ -62,8 +62,8 @@ pub(super) fn measure(
 struct Bench<'a> {
     options: &'a ScaleOptions,
     programs: &'a Programs,
-    folder: &'a Path,
-    facts: Facts,
+    dir: &'a Path,
+    facts: Provenance,
     results: &'a mut Results,
 }
 
@@ -81,7 +81,7 @@ impl Bench<'_> {
         let mut fleet = self.fleet(&case.to_string());
         fleet.add_scatter(
             self.programs,
-            Extras { older, ..extras(case.nodes, case.load.quota, &settings) },
+            Setup { older, ..setup(case.nodes, case.load.quota, &settings) },
             options.keys,
         )?;
         let halve = |quota: Option<&Quota>| quota.map_or(Ok(()), |quota| quota.set(case.load.quota / 2));
@@ -95,7 +95,7 @@ impl Bench<'_> {
         // The initial rate is measured after the warm-up. Scenarios do not depend on that rate, so they skip the
         // warm-up.
         let warm_up = if part.is_scenario() { Duration::ZERO } else { fleet.time_until(options.warm_up) };
-        recorder.stage(&mut fleet.clusters, Phase::Base, self.until_level(seconds(warm_up)))?;
+        recorder.stage(&mut fleet.clusters, Phase::Base, self.until_steady(seconds(warm_up)))?;
         for &nodes in &counts[1..] {
             fleet.grow(nodes)?;
             recorder.stage(&mut fleet.clusters, Phase::Grow, self.until_settled())?;
@@ -105,7 +105,7 @@ impl Bench<'_> {
             recorder.stage(&mut fleet.clusters, Phase::Change, self.until_settled())?;
         } else if part == Part::Stop {
             recorder.stop_load()?;
-            recorder.stage(&mut fleet.clusters, Phase::Change, Until { groups: 1, ..self.until_settled() })?;
+            recorder.stage(&mut fleet.clusters, Phase::Change, StageEnd { groups: 1, ..self.until_settled() })?;
         }
         self.hold(&mut recorder, &mut fleet.clusters, part)?;
         let mut run = self.finish(case, &settings, recorder)?;
@@ -126,13 +126,17 @@ impl Bench<'_> {
         for index in 0..options.nodes.last().map_or(0, |nodes| nodes / NODES) {
             // Cluster n is always loaded together with all earlier clusters, so it needs at most 1/n of the keys.
             let keys = options.keys.div_ceil(index as u64 + 1);
-            fleet.add_scatter(self.programs, extras(NODES, quota, &settings), keys)?;
+            fleet.add_scatter(self.programs, setup(NODES, quota, &settings), keys)?;
         }
         interrupt::sleep(fleet.time_until(options.warm_up))?;
         for &work in &options.workloads {
             fleet.set_quota(options.quota_for(work))?;
             for &nodes in &options.nodes {
-                self.level(self.case(Part::Control, work, nodes), &settings, &mut fleet.clusters[..nodes / NODES])?;
+                self.single_stage(
+                    self.case(Part::Control, work, nodes),
+                    &settings,
+                    &mut fleet.clusters[..nodes / NODES],
+                )?;
             }
         }
         Ok(())
@@ -147,7 +151,7 @@ impl Bench<'_> {
                 let mut fleet = self.fleet(&case.to_string());
                 fleet.add_etcd(self.programs, members, options.keys)?;
                 fleet.set_quota(case.load.quota)?;
-                self.level(case, &[], &mut fleet.clusters)?;
+                self.single_stage(case, &[], &mut fleet.clusters)?;
             }
         }
         Ok(())
@@ -159,7 +163,7 @@ impl Bench<'_> {
         for voters in [3, 5] {
             let mut settings = self.settings(&[]);
             settings.extend((voters != NODES).then(|| format!("policy.target_size={voters}")));
-            fleet.add_scatter(self.programs, extras(voters, self.options.quota_for(Work::HotGet), &settings), 1)?;
+            fleet.add_scatter(self.programs, setup(voters, self.options.quota_for(Work::HotGet), &settings), 1)?;
             fleet.grow(voters)?;
             started.push((voters, settings));
         }
@@ -170,7 +174,7 @@ impl Bench<'_> {
                 for (index, (voters, settings)) in started.iter().enumerate() {
                     let case = self.case(Part::Hot, work, *voters);
                     let load = Load { generator: Generator::Client, clients, ..case.load };
-                    self.level(Case { load, ..case }, settings, &mut fleet.clusters[index..=index])?;
+                    self.single_stage(Case { load, ..case }, settings, &mut fleet.clusters[index..=index])?;
                 }
             }
         }
@@ -178,9 +182,9 @@ impl Bench<'_> {
     }
 
     /// Runs a single stage until its rate is steady.
-    fn level(&mut self, case: Case, settings: &[String], clusters: &mut [Cluster]) -> Result<(), BoxError> {
+    fn single_stage(&mut self, case: Case, settings: &[String], clusters: &mut [Cluster]) -> Result<(), BoxError> {
         let mut recorder = self.recorder(case, clusters)?;
-        recorder.stage(clusters, Phase::Base, self.until_level(0))?;
+        recorder.stage(clusters, Phase::Base, self.until_steady(0))?;
         let run = self.finish(case, settings, recorder)?;
         self.keep(run)
     }
@@ -188,24 +192,24 @@ impl Bench<'_> {
     fn hold(&self, recorder: &mut Recorder, clusters: &mut [Cluster], part: Part) -> Result<(), BoxError> {
         match self.options.hold.or(part.is_scenario().then_some(SCENARIO_HOLD)).map_or(0, seconds) {
             0 => Ok(()),
-            length => recorder.stage(clusters, Phase::Hold, Until::exactly(length)),
+            length => recorder.stage(clusters, Phase::Hold, StageEnd::exactly(length)),
         }
     }
 
-    fn until_level(&self, warm_up: usize) -> Until {
+    fn until_steady(&self, warm_up: usize) -> StageEnd {
         let window = seconds(self.options.window);
-        let least = warm_up.max(RAMP) + window;
-        Until { least, first_move: 0, calm: window, groups: usize::MAX, most: least + 2 * window }
+        let min = warm_up.max(RAMP) + window;
+        StageEnd { min, first_move: 0, calm: window, groups: usize::MAX, max: min + 2 * window }
     }
 
-    fn until_settled(&self) -> Until {
+    fn until_settled(&self) -> StageEnd {
         let ScaleOptions { window, first_move, calm, step, .. } = *self.options;
-        Until {
-            least: seconds(window),
+        StageEnd {
+            min: seconds(window),
             first_move: seconds(first_move),
             calm: seconds(calm),
             groups: usize::MAX,
-            most: seconds(step),
+            max: seconds(step),
         }
     }
 
@@ -221,7 +225,7 @@ impl Bench<'_> {
     }
 
     fn fleet(&self, name: &str) -> Fleet {
-        Fleet::new(name, self.folder, self.options.keep_logs.as_deref())
+        Fleet::new(name, self.dir, self.options.keep_logs.as_deref())
     }
 
     fn recorder(&self, case: Case, clusters: &[Cluster]) -> Result<Recorder, BoxError> {

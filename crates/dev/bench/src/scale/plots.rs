@@ -1,6 +1,6 @@
 //! The plots: rate over nodes and rate over time, with one panel for each workload. Invalid stages are left out.
 
-use scatter_figure::{COLOURS, Figure, Panel, grouped};
+use scatter_figure::{COLOURS, Figure, Panel, with_commas};
 
 use super::analysis;
 use super::results::{Case, GROWTH, Part, Results, Run, Stage};
@@ -41,15 +41,15 @@ pub(super) fn draw(results: &Results) -> Vec<Plot> {
 }
 
 /// Returns a tick distance of 1, 2 or 5 times a power of ten, which covers `max` with at most five ticks.
-fn tick_distance(most: f64) -> f64 {
-    let least = (most / 5.0).max(1.0);
-    let power = 10_f64.powf(least.log10().floor());
-    [1.0, 2.0, 5.0].map(|factor| factor * power).into_iter().find(|distance| *distance >= least).unwrap_or(10.0 * power)
+fn tick_distance(max: f64) -> f64 {
+    let min = (max / 5.0).max(1.0);
+    let power = 10_f64.powf(min.log10().floor());
+    [1.0, 2.0, 5.0].map(|factor| factor * power).into_iter().find(|distance| *distance >= min).unwrap_or(10.0 * power)
 }
 
-fn ticks(most: f64) -> impl Iterator<Item = f64> {
-    let distance = tick_distance(most);
-    (0..).map(move |tick| f64::from(tick) * distance).take_while(move |value| *value <= most)
+fn ticks(max: f64) -> impl Iterator<Item = f64> {
+    let distance = tick_distance(max);
+    (0..).map(move |tick| f64::from(tick) * distance).take_while(move |value| *value <= max)
 }
 
 /// Draws the axes of a panel, with room above `highest` for labels.
@@ -57,14 +57,14 @@ fn axes(
     figure: &mut Figure,
     column: usize,
     run: &Run,
-    across: &'static str,
+    x_label: &'static str,
     x: (f64, f64),
     highest: f64,
 ) -> Panel<'static> {
     let left = PANEL_WIDTH * column as f64 + 60.0;
     let y = (0.0, highest.max(1.0) * 1.25);
-    let panel = Panel { left, top: 50.0, width: PANEL_WIDTH - 80.0, height: HEIGHT - 102.0, title: "", across, x, y };
-    ticks(y.1).for_each(|value| panel.tick_up(figure, value, &grouped(value)));
+    let panel = Panel { left, top: 50.0, width: PANEL_WIDTH - 80.0, height: HEIGHT - 102.0, title: "", x_label, x, y };
+    ticks(y.1).for_each(|value| panel.y_tick(figure, value, &with_commas(value)));
     panel.frame(figure);
     figure.text((left, 22.0), "start", 14, &format!("{}, operations per second", run.case.load.work.title()));
     figure.text((left, 38.0), "start", 11, &format!("each node has {} % of a core", run.case.load.quota));
@@ -88,7 +88,7 @@ fn over_nodes(figure: &mut Figure, column: usize, run: &Run, results: &Results) 
     ];
     let highest = series.iter().flat_map(|(_, _, points)| points).map(|(_, rate)| *rate).fold(0.0, f64::max);
     let panel = axes(figure, column, run, "nodes", (2.0, run.case.nodes as f64 + 1.0), highest);
-    run.steps().iter().for_each(|stage| panel.tick_across(figure, stage.nodes() as f64, &stage.nodes().to_string()));
+    run.steps().iter().for_each(|stage| panel.x_tick(figure, stage.nodes() as f64, &stage.nodes().to_string()));
     for (row, (label, colour, _)) in series.iter().filter(|(_, _, points)| !points.is_empty()).enumerate() {
         panel.legend(figure, row, colour, label);
     }
@@ -113,12 +113,12 @@ fn over_time(figure: &mut Figure, column: usize, run: &Run, results: &Results) {
     let rates = stages.iter().flat_map(|(_, _, curve, control)| curve.iter().map(|(_, rate)| *rate).chain(*control));
     let panel =
         axes(figure, column, run, "seconds (grey: separate 3-node clusters)", (0.0, start), rates.fold(0.0, f64::max));
-    ticks(start).for_each(|value| panel.tick_across(figure, value, &grouped(value)));
+    ticks(start).for_each(|value| panel.x_tick(figure, value, &with_commas(value)));
     let mut joint = None;
     for (stage, (from, to), curve, control) in stages {
         panel.mark(figure, from, (0.0, 1.0), "#bbb");
         let label = if curve.is_empty() { "invalid" } else { "nodes" };
-        let (x, y) = panel.place((from + to) / 2.0, panel.y.1);
+        let (x, y) = panel.to_pixels((from + to) / 2.0, panel.y.1);
         figure.text((x, y + 12.0), "middle", 11, &stage.nodes().to_string());
         figure.text((x, y + 24.0), "middle", 9, label);
         if let Some(rate) = control {

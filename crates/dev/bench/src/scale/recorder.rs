@@ -9,17 +9,17 @@ use super::layout::Watcher;
 use super::results::{Phase, Sample, Stage};
 use crate::cluster::{Cluster, System};
 use crate::error::BoxError;
-use crate::load::{self, Plan, Running};
+use crate::load::{self, LoadHandle, Plan};
 use crate::{interrupt, process};
 
 /// Samples between two progress lines.
-const PROGRESS_EVERY: usize = 5;
+const PROGRESS_INTERVAL: usize = 5;
 
 /// The conditions that end a stage. All times are in seconds.
 #[derive(Clone, Copy, Debug)]
-pub struct Until {
+pub struct StageEnd {
     /// Minimum duration.
-    pub least: usize,
+    pub min: usize,
     /// Minimum duration if the layout does not change.
     pub first_move: usize,
     /// The stage ends once rate and layout have been steady for this long.
@@ -27,21 +27,21 @@ pub struct Until {
     /// The stage does not end early while there are more groups than this.
     pub groups: usize,
     /// Maximum duration.
-    pub most: usize,
+    pub max: usize,
 }
 
-impl Until {
+impl StageEnd {
     /// A stage of a fixed length.
     pub fn exactly(seconds: usize) -> Self {
-        Self { least: seconds, first_move: 0, calm: seconds, groups: usize::MAX, most: seconds }
+        Self { min: seconds, first_move: 0, calm: seconds, groups: usize::MAX, max: seconds }
     }
 
     fn is_reached(self, samples: &[Sample]) -> bool {
-        let early = samples.len() >= self.least
+        let early = samples.len() >= self.min
             && (samples.len() >= self.first_move || analysis::moves(samples).total() > 0)
             && samples.last().is_some_and(|sample| sample.groups <= self.groups)
             && analysis::is_steady(samples, self.calm);
-        early || samples.len() >= self.most
+        early || samples.len() >= self.max
     }
 }
 
@@ -53,7 +53,7 @@ struct Reading {
     nodes: Vec<Duration>,
     gateways: Duration,
     generator: Duration,
-    /// The machine's idle and total clock ticks.
+    /// The host's idle and total clock ticks.
     ticks: (u64, u64),
 }
 
@@ -61,7 +61,7 @@ struct Reading {
 pub struct Recorder {
     label: String,
     window: usize,
-    loads: Vec<Running>,
+    loads: Vec<LoadHandle>,
     watcher: Watcher,
     stages: Vec<Stage>,
     errors: BTreeMap<String, u64>,
@@ -80,7 +80,7 @@ impl Recorder {
     }
 
     /// Records one stage on the same clusters, which may have grown.
-    pub fn stage(&mut self, clusters: &mut [Cluster], phase: Phase, until: Until) -> Result<(), BoxError> {
+    pub fn stage(&mut self, clusters: &mut [Cluster], phase: Phase, until: StageEnd) -> Result<(), BoxError> {
         self.watcher.follow(scatter_nodes(clusters));
         let nodes = clusters.iter().flat_map(|cluster| &cluster.nodes);
         let quotas = nodes.map(|node| node.quota().map_or(100, |quota| quota.percent())).collect();
@@ -88,7 +88,7 @@ impl Recorder {
         let mut last = self.read(clusters)?;
         while !until.is_reached(&stage.samples) {
             interrupt::sleep_until(last.at + Duration::from_secs(1))?;
-            if self.loads.iter().any(Running::is_finished) {
+            if self.loads.iter().any(LoadHandle::is_finished) {
                 interrupt::check()?;
                 self.stop_load()?;
                 return Err("the load generator stopped early".into());
@@ -96,7 +96,7 @@ impl Recorder {
             let next = self.read(clusters)?;
             stage.samples.push(self.sample(&last, &next));
             last = next;
-            if stage.samples.len().is_multiple_of(PROGRESS_EVERY) {
+            if stage.samples.len().is_multiple_of(PROGRESS_INTERVAL) {
                 self.print_progress(&stage);
             }
         }
@@ -116,7 +116,7 @@ impl Recorder {
 
     /// Stops the load, and waits for the requests in flight.
     pub fn stop_load(&mut self) -> Result<(), BoxError> {
-        self.loads.iter().for_each(Running::cancel);
+        self.loads.iter().for_each(LoadHandle::cancel);
         for load in self.loads.drain(..) {
             for (kind, count) in load.finish()?.summary(Duration::from_secs(1)).errors {
                 *self.errors.entry(kind).or_default() += count;
@@ -133,18 +133,16 @@ impl Recorder {
 
     fn read(&self, clusters: &mut [Cluster]) -> Result<Reading, BoxError> {
         for member in clusters.iter_mut().flat_map(|cluster| cluster.nodes.iter_mut().chain(&mut cluster.gateway)) {
-            if let Some(status) = member.server.ended() {
-                return Err(
-                    format!("{} exited ({status}):\n{}", member.server.name(), member.server.last_words()).into()
-                );
+            if let Some(status) = member.server.exit_status() {
+                return Err(format!("{} exited ({status}):\n{}", member.server.name(), member.server.log_tail()).into());
             }
         }
         let gateways: Vec<u32> =
             clusters.iter().flat_map(|cluster| &cluster.gateway).map(|gateway| gateway.server.pid()).collect();
         Ok(Reading {
             at: Instant::now(),
-            done: self.loads.iter().map(Running::progress).sum(),
-            failed: self.loads.iter().map(Running::failed).sum(),
+            done: self.loads.iter().map(LoadHandle::progress).sum(),
+            failed: self.loads.iter().map(LoadHandle::failed).sum(),
             nodes: clusters
                 .iter()
                 .flat_map(|cluster| cluster.pids(false))
@@ -174,7 +172,7 @@ impl Recorder {
     }
 
     fn print_progress(&self, stage: &Stage) {
-        let recent = tail(&stage.samples, PROGRESS_EVERY);
+        let recent = tail(&stage.samples, PROGRESS_INTERVAL);
         let shares = analysis::utilization(recent, &stage.quotas);
         let shares: Vec<String> = shares.iter().map(|share| format!("{:3.0}", share * 100.0)).collect();
         let Headroom { idle, generator, gateway } = Headroom::of(recent);
@@ -196,7 +194,7 @@ impl Recorder {
 
 impl Drop for Recorder {
     fn drop(&mut self) {
-        self.loads.iter().for_each(Running::cancel);
+        self.loads.iter().for_each(LoadHandle::cancel);
     }
 }
 
@@ -217,9 +215,9 @@ mod tests {
     use crate::scale::analysis::tests::stage;
 
     #[test]
-    fn a_step_waits_for_the_first_move_and_then_for_calm() {
-        let until = Until { least: 0, first_move: 45, calm: 20, groups: usize::MAX, most: 90 };
-        let end = |until: Until, moves: &[usize]| {
+    fn step_ends_when_steady_after_the_first_move() {
+        let until = StageEnd { min: 0, first_move: 45, calm: 20, groups: usize::MAX, max: 90 };
+        let end = |until: StageEnd, moves: &[usize]| {
             let mut samples = stage(Phase::Grow, 3, &[(100, 100)]).samples;
             moves.iter().for_each(|at| samples[*at].moves.splits = 1);
             (0..100).find(|count| until.is_reached(&samples[..*count]))
@@ -227,7 +225,7 @@ mod tests {
         assert_eq!(end(until, &[]), Some(45));
         assert_eq!(end(until, &[4]), Some(25));
         assert_eq!(end(until, &[4, 20, 39, 58, 77]), Some(90));
-        assert_eq!(end(Until { groups: 0, ..until }, &[4]), Some(90));
+        assert_eq!(end(StageEnd { groups: 0, ..until }, &[4]), Some(90));
     }
 
     #[test]

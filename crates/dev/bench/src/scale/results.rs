@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 pub use super::layout::Moves;
 use crate::error::BoxError;
-use crate::machine::Facts;
+use crate::host::Provenance;
 
 /// An experiment.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, ValueEnum)]
@@ -156,7 +156,7 @@ pub struct Sample {
     pub gateway_cpu: f64,
     /// The CPU time of this program.
     pub generator_cpu: f64,
-    /// The share of the machine that was idle.
+    /// The share of the host that was idle.
     pub idle: f64,
     /// The number of groups at the latest poll.
     pub groups: usize,
@@ -208,7 +208,7 @@ pub struct Run {
     /// The measured case.
     pub case: Case,
     /// Command, commit and hardware.
-    pub facts: Facts,
+    pub facts: Provenance,
     /// Node settings that are not defaults.
     pub settings: Vec<String>,
     /// The stages, in time order.

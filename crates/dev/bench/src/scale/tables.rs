@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use scatter_figure::document::Section;
-use scatter_figure::grouped;
+use scatter_figure::with_commas;
 
 use super::analysis::{self, ratio};
 use super::plots::Plot;
@@ -51,7 +51,7 @@ fn cell(value: Option<f64>, show: impl Fn(f64) -> String) -> String {
 }
 
 fn rate(value: Option<f64>) -> String {
-    cell(value, grouped)
+    cell(value, with_commas)
 }
 
 fn times(value: Option<f64>) -> String {
@@ -74,13 +74,13 @@ fn valid(stage: &Stage, value: f64) -> Option<f64> {
 fn final_rate(stage: &Stage) -> String {
     match stage.rate() {
         None => "invalid".to_owned(),
-        Some(value) if stage.settled => grouped(value),
-        Some(value) => format!("{} (not steady)", grouped(value)),
+        Some(value) if stage.settled => with_commas(value),
+        Some(value) => format!("{} (not steady)", with_commas(value)),
     }
 }
 
 fn describe(load: Load) -> String {
-    format!("{}, quota {} %, {} connections", load.work.title(), load.quota, grouped(load.connections.into()))
+    format!("{}, quota {} %, {} connections", load.work.title(), load.quota, with_commas(load.connections.into()))
 }
 
 fn describe_growth(run: &Run) -> String {
@@ -89,7 +89,7 @@ fn describe_growth(run: &Run) -> String {
 }
 
 fn read_back(run: &Run) -> String {
-    run.read_back.map_or_else(|| NONE.to_owned(), |read| format!("{} of {}", read.wrong, grouped(read.keys as f64)))
+    run.read_back.map_or_else(|| NONE.to_owned(), |read| format!("{} of {}", read.wrong, with_commas(read.keys as f64)))
 }
 
 fn growth(results: &Results) -> String {
@@ -187,7 +187,7 @@ fn invalid(results: &Results) -> String {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::machine::Facts;
+    use crate::host::Provenance;
     use crate::scale::analysis::tests::stage;
     use crate::scale::results::{Phase, Work};
 
@@ -202,7 +202,7 @@ pub(super) mod tests {
             clients: 1,
         };
         let text = String::new;
-        let facts = Facts {
+        let facts = Provenance {
             command: text(),
             date: text(),
             commit: text(),
@@ -225,8 +225,8 @@ pub(super) mod tests {
 
     #[test]
     fn separate_invocations_accumulate_and_the_latest_run_of_a_case_wins() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("results.json");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("results.json");
         let runs = [
             run(Part::Control, &[(9, 1)]),
             run(Part::Direct, &[(3, 1_000), (9, 2_400)]),

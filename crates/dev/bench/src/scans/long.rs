@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use scatter_figure::grouped;
+use scatter_figure::with_commas;
 
 use crate::cluster::{Cluster, Programs, System};
 use crate::error::BoxError;
@@ -22,13 +22,13 @@ const RUN: Duration = Duration::from_secs(2);
 /// Number of baseline runs before the scan, and again after it.
 const RUNS_ALONE: usize = 6;
 /// Interval between memory samples.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// Pause after the bulk load, so that compactions can finish.
 const SETTLE: Duration = Duration::from_secs(20);
 
 /// Starts Scatter, writes `keys` keys and scans them. Returns Markdown tables.
-pub fn measure(programs: &Programs, folder: &Path, keys: u64) -> Result<String, BoxError> {
-    let cluster = Cluster::start(System::Scatter, programs, &folder.join("long"))?;
+pub fn measure(programs: &Programs, dir: &Path, keys: u64) -> Result<String, BoxError> {
+    let cluster = Cluster::start(System::Scatter, programs, &dir.join("long"))?;
     let gateway = cluster.gateway.as_ref().ok_or("there is no gateway")?.endpoint;
     eprintln!("writing {keys} keys");
     let pair = |number| (Values::Text.key(number), Values::Text.value(VALUE_BYTES));
@@ -53,7 +53,7 @@ pub fn measure(programs: &Programs, folder: &Path, keys: u64) -> Result<String, 
     }
     let mut text = format!(
         "Under load, the scan of {} keys with {VALUE_BYTES}-byte values took {:.0} s.\n\n",
-        grouped(keys as f64),
+        with_commas(keys as f64),
         took.as_secs_f64()
     );
     text += "| single-key requests | p99 alone, ms | p99 during the scan, ms |\n| --- | --- | --- |\n";
@@ -72,22 +72,22 @@ pub fn measure(programs: &Programs, folder: &Path, keys: u64) -> Result<String, 
 /// caches.
 fn watch_memory(cluster: &Cluster, gateway: SocketAddr, keys: u64) -> Result<String, BoxError> {
     let members: Vec<_> = cluster.nodes.iter().chain(&cluster.gateway).collect();
-    let look = || -> Result<Vec<u64>, BoxError> {
+    let sample = || -> Result<Vec<u64>, BoxError> {
         members.iter().map(|member| Ok(process::memory(member.server.pid())?.resident >> 20)).collect()
     };
-    let mut looks = vec![look()?];
+    let mut samples = vec![sample()?];
     let scanning = std::thread::spawn(move || stream(gateway, keys));
     while !scanning.is_finished() {
-        interrupt::sleep(LOOK_EVERY)?;
-        looks.push(look()?);
+        interrupt::sleep(SAMPLE_INTERVAL)?;
+        samples.push(sample()?);
     }
     let took = scanning.join().map_err(|_| "the scan panicked")??;
     let mut text = format!("Without other load, the scan took {:.0} s.\n\n", took.as_secs_f64());
     text += "| resident MiB | before the scan | peak |\n| --- | --- | --- |\n";
     for (index, member) in members.iter().enumerate() {
-        let before = looks[0][index];
-        let most = looks.iter().map(|look| look[index]).max().unwrap_or_default();
-        writeln!(text, "| {} | {before} | {most} |", member.server.name())?;
+        let before = samples[0][index];
+        let max = samples.iter().map(|sample| sample[index]).max().unwrap_or_default();
+        writeln!(text, "| {} | {before} | {max} |", member.server.name())?;
     }
     Ok(text)
 }
@@ -100,8 +100,8 @@ fn plan(gateway: SocketAddr, length: Length) -> Plan {
         workload: Workload { keys: 10_000, value_bytes: 256, put_percent: 50 },
         length,
         deadline: Duration::from_secs(5),
-        moments: false,
-        among: None,
+        keep_timings: false,
+        key_set: None,
     }
 }
 

@@ -26,32 +26,32 @@ const VALUE_BYTES: usize = 256;
 
 /// The server that receives the requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Way {
+enum Route {
     Etcd,
-    Leader(Form),
-    Gateway(Form),
+    Leader(Format),
+    Gateway(Format),
 }
 
 /// Scatter's response format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Form {
+enum Format {
     Protobuf,
     Json,
 }
 
 /// The measured routes and their table cells. etcd comes first, as the base of the ratios.
-const WAYS: [(Way, &str); 5] = [
-    (Way::Etcd, "etcd, leader | protobuf"),
-    (Way::Leader(Form::Protobuf), "scatter, leader | protobuf"),
-    (Way::Gateway(Form::Protobuf), "scatter, gateway | protobuf"),
-    (Way::Leader(Form::Json), "scatter, leader | JSON"),
-    (Way::Gateway(Form::Json), "scatter, gateway | JSON"),
+const ROUTES: [(Route, &str); 5] = [
+    (Route::Etcd, "etcd, leader | protobuf"),
+    (Route::Leader(Format::Protobuf), "scatter, leader | protobuf"),
+    (Route::Gateway(Format::Protobuf), "scatter, gateway | protobuf"),
+    (Route::Leader(Format::Json), "scatter, leader | JSON"),
+    (Route::Gateway(Format::Json), "scatter, gateway | JSON"),
 ];
 
 /// Starts, fills and measures both systems. Returns a Markdown table.
-pub fn measure(options: &ScansOptions, programs: &Programs, folder: &Path) -> Result<String, BoxError> {
-    let peer = Cluster::start(System::Etcd, programs, &folder.join("etcd"))?;
-    let scatter = Cluster::start(System::Scatter, programs, &folder.join("scatter"))?;
+pub fn measure(options: &ScansOptions, programs: &Programs, dir: &Path) -> Result<String, BoxError> {
+    let peer = Cluster::start(System::Etcd, programs, &dir.join("etcd"))?;
+    let scatter = Cluster::start(System::Scatter, programs, &dir.join("scatter"))?;
     let mut table =
         Table::new(&["values", "server", "format", "million keys/s", "server CPU µs/key", "ratio to etcd"]).text();
     for values in [Values::Text, Values::Binary] {
@@ -68,21 +68,21 @@ pub fn measure(options: &ScansOptions, programs: &Programs, folder: &Path) -> Re
 fn compare(options: &ScansOptions, (peer, scatter): (&Cluster, &Cluster), values: Values) -> Result<String, BoxError> {
     let ScansOptions { connections, rounds, duration, .. } = *options;
     let mut table = String::new();
-    let mut found = [const { Vec::new() }; WAYS.len()];
-    for index in (0..rounds).flat_map(|round| (0..WAYS.len()).map(move |turn| (round + turn) % WAYS.len())) {
-        let way = WAYS[index].0;
-        let cluster = if way == Way::Etcd { peer } else { scatter };
-        let gateway = cluster.gateway.as_ref().filter(|_| matches!(way, Way::Gateway(_)));
+    let mut found = [const { Vec::new() }; ROUTES.len()];
+    for index in (0..rounds).flat_map(|round| (0..ROUTES.len()).map(move |turn| (round + turn) % ROUTES.len())) {
+        let route = ROUTES[index].0;
+        let cluster = if route == Route::Etcd { peer } else { scatter };
+        let gateway = cluster.gateway.as_ref().filter(|_| matches!(route, Route::Gateway(_)));
         let endpoint = gateway.unwrap_or(&cluster.nodes[cluster.leader()?]).endpoint;
         let pids = cluster.pids(gateway.is_some());
-        read_for(way, endpoint, values, connections, duration / 5)?;
+        read_for(route, endpoint, values, connections, duration / 5)?;
         let (before, begun) = (process::cpu_time_of(&pids)?, Instant::now());
-        let keys = read_for(way, endpoint, values, connections, duration)? as f64;
+        let keys = read_for(route, endpoint, values, connections, duration)? as f64;
         let (rate, used) = (keys / begun.elapsed().as_secs_f64(), process::cpu_time_of(&pids)? - before);
-        eprintln!("{}, {}: {rate:.0} keys/s", values.name(), WAYS[index].1);
+        eprintln!("{}, {}: {rate:.0} keys/s", values.name(), ROUTES[index].1);
         found[index].push((rate, used.as_secs_f64() * 1e6 / keys));
     }
-    for ((_, name), runs) in WAYS.into_iter().zip(&found) {
+    for ((_, name), runs) in ROUTES.into_iter().zip(&found) {
         let rate = spread(runs.iter().map(|run| run.0)).ok_or("no round was measured")?.median;
         let cpu = spread(runs.iter().map(|run| run.1)).ok_or("no round was measured")?.median;
         let ratio =
@@ -94,7 +94,7 @@ fn compare(options: &ScansOptions, (peer, scatter): (&Cluster, &Cluster), values
 
 /// Reads pages on every connection for `duration`, and returns the number of keys read. A wrong response is an error.
 fn read_for(
-    way: Way,
+    route: Route,
     endpoint: SocketAddr,
     values: Values,
     connections: u16,
@@ -105,15 +105,15 @@ fn read_for(
         // Reads one page and returns the length of each value.
         type Pager = Box<dyn FnMut(&str, &str) -> Result<Vec<usize>, BoxError>>;
         let expected = [VALUE_BYTES; PAGE as usize];
-        let mut page: Pager = match way {
-            Way::Etcd => {
-                let mut ranges = etcd::Ranges::new(endpoint)?;
+        let mut page: Pager = match route {
+            Route::Etcd => {
+                let mut ranges = etcd::RangeReader::new(endpoint)?;
                 Box::new(move |start, end| ranges.read(start, end))
             }
-            Way::Leader(form) | Way::Gateway(form) => {
+            Route::Leader(format) | Route::Gateway(format) => {
                 let (mut stream, mut buffer) = (TcpStream::connect(endpoint)?, Bytes::from(vec![0; 2 << 20]));
                 stream.set_nodelay(true)?;
-                Box::new(move |start, end| form.lengths(scan(&mut stream, &mut buffer, form, start, end)?))
+                Box::new(move |start, end| format.lengths(scan(&mut stream, &mut buffer, format, start, end)?))
             }
         };
         let mut keys = 0;
@@ -121,7 +121,7 @@ fn read_for(
             interrupt::check()?;
             let first = rand::random_range(0..=KEYS - PAGE);
             if page(&values.key(first), &values.key(first + PAGE))? != expected {
-                return Err(format!("{way:?} returned a page that differs from the written data").into());
+                return Err(format!("{route:?} returned a page that differs from the written data").into());
             }
             keys += PAGE;
         }
@@ -158,7 +158,7 @@ struct Row {
     value: Bytes,
 }
 
-impl Form {
+impl Format {
     const fn media_type(self) -> &'static str {
         match self {
             Self::Protobuf => "application/x-protobuf",
@@ -180,21 +180,21 @@ impl Form {
 }
 
 /// Requests one page and returns the response body. The next call reuses `buffer` if that body has been dropped.
-fn scan(stream: &mut TcpStream, buffer: &mut Bytes, form: Form, start: &str, end: &str) -> Result<Bytes, BoxError> {
-    let (query, accept) = (format!("start={start}&end={end}&limit={PAGE}"), form.media_type());
+fn scan(stream: &mut TcpStream, buffer: &mut Bytes, format: Format, start: &str, end: &str) -> Result<Bytes, BoxError> {
+    let (query, accept) = (format!("start={start}&end={end}&limit={PAGE}"), format.media_type());
     stream.write_all(format!("GET /v1/kv?{query} HTTP/1.1\r\nhost: bench\r\naccept: {accept}\r\n\r\n").as_bytes())?;
-    let (mut room, mut filled) = (BytesMut::from(std::mem::take(buffer)), 0);
+    let (mut space, mut filled) = (BytesMut::from(std::mem::take(buffer)), 0);
     let head = loop {
-        match stream.read(&mut room[filled..])? {
+        match stream.read(&mut space[filled..])? {
             0 => return Err("the connection closed in the middle of a response".into()),
             read => filled += read,
         }
-        if let Some(head) = parse_head(&room[..filled])? {
+        if let Some(head) = parse_head(&space[..filled])? {
             break head;
         }
     };
     let whole = head.head_bytes + usize::try_from(head.body_bytes)?;
-    stream.read_exact(room.get_mut(filled..whole).ok_or("the response is too large or has trailing bytes")?)?;
-    *buffer = room.freeze();
+    stream.read_exact(space.get_mut(filled..whole).ok_or("the response is too large or has trailing bytes")?)?;
+    *buffer = space.freeze();
     Ok(buffer.slice(head.head_bytes..whole))
 }

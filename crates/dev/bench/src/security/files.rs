@@ -18,7 +18,7 @@ use crate::error::BoxError;
 pub(super) const LIMITED_RATE: u32 = 2000;
 
 pub(super) struct Files {
-    folder: PathBuf,
+    dir: PathBuf,
     pub(super) tls: Arc<rustls::ClientConfig>,
     pub(super) token: String,
     pub(super) jwt: String,
@@ -27,9 +27,9 @@ pub(super) struct Files {
 }
 
 impl Files {
-    pub(super) fn create(folder: &Path) -> Result<Self, BoxError> {
-        Authority::create(folder, NAME)?.sign_programs(NAME, &issue::LOCAL_HOSTS.map(str::to_owned))?;
-        let (key, keys) = (Ed25519KeyPair::generate()?, folder.join("keys.json"));
+    pub(super) fn create(dir: &Path) -> Result<Self, BoxError> {
+        Authority::create(dir, NAME)?.sign_programs(NAME, &issue::LOCAL_HOSTS.map(str::to_owned))?;
+        let (key, keys) = (Ed25519KeyPair::generate()?, dir.join("keys.json"));
         let set =
             json!({ "keys": [{ "kty": "OKP", "crv": "Ed25519", "x": URL_SAFE_NO_PAD.encode(key.public_key()) }] });
         std::fs::write(&keys, set.to_string())?;
@@ -46,20 +46,20 @@ impl Files {
              who.free = {{ roles = ['data'], tokens = ['{free_line}'] }}\n\
              who.limited = {{ roles = ['data'], tokens = ['{limited_line}'], requests_per_second = {LIMITED_RATE} }}\n"
         );
-        std::fs::write(folder.join("auth.toml"), text)?;
-        let mut tls = scatter_tls::client::config(Some(&folder.join(issue::AUTHORITY)), None)?;
+        std::fs::write(dir.join("auth.toml"), text)?;
+        let mut tls = scatter_tls::client::config(Some(&dir.join(issue::AUTHORITY)), None)?;
         tls.resumption = rustls::client::Resumption::disabled();
-        Ok(Self { folder: folder.to_owned(), tls: Arc::new(tls), token, jwt, greedy: [free, limited] })
+        Ok(Self { dir: dir.to_owned(), tls: Arc::new(tls), token, jwt, greedy: [free, limited] })
     }
 
     /// Returns the settings for every program: the paths of these files, followed by `modes`.
     pub(super) fn settings(&self, modes: &[&str]) -> Vec<String> {
-        let folder = self.folder.display();
+        let dir = self.dir.display();
         let files = [
-            format!("tls.certificate={folder}/{PROGRAM}.pem"),
-            format!("tls.key={folder}/{PROGRAM}.key"),
-            format!("tls.authority={folder}/{}", issue::AUTHORITY),
-            format!("auth.file={folder}/auth.toml"),
+            format!("tls.certificate={dir}/{PROGRAM}.pem"),
+            format!("tls.key={dir}/{PROGRAM}.key"),
+            format!("tls.authority={dir}/{}", issue::AUTHORITY),
+            format!("auth.file={dir}/auth.toml"),
         ];
         files.into_iter().chain(modes.iter().map(|mode| (*mode).to_owned())).collect()
     }

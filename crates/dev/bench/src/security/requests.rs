@@ -8,11 +8,11 @@ use std::sync::{Barrier, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::{gateway, median, plan};
-use crate::cluster::{Cluster, Extras, Programs};
+use crate::affinity::CpuSet;
+use crate::cluster::{Cluster, Programs, Setup};
 use crate::error::BoxError;
 use crate::load::{self, Length, Plan};
-use crate::processors::Processors;
-use crate::socket::Proof;
+use crate::socket::Credentials;
 use crate::{interrupt, process};
 
 const CONNECTIONS: usize = 64;
@@ -21,7 +21,7 @@ const KEYS: u64 = 2_000;
 /// The warm-up covers all handshakes and loads the keys into the cache.
 const WARM_UP: Duration = Duration::from_millis(400);
 /// Maximum number of cluster pairs measured in parallel. Each pair needs a CPU, and all pairs share the disk.
-const MOST_PAIRS: usize = 2;
+const MAX_PAIRS: usize = 2;
 
 /// Each column's name, its percentage of PUTs, and whether its requests go through the gateway.
 const COLUMNS: [(&str, u8, bool); 4] =
@@ -30,8 +30,8 @@ const COLUMNS: [(&str, u8, bool); 4] =
 /// A cluster setup and the credentials of its clients.
 pub(super) struct Case {
     pub(super) name: String,
-    pub(super) extras: Extras,
-    pub(super) proof: Proof,
+    pub(super) setup: Setup,
+    pub(super) credentials: Credentials,
 }
 
 /// CPU microseconds per request, by column and cluster.
@@ -42,34 +42,35 @@ pub(super) fn measure(
     programs: &Programs,
     plain: &Case,
     cases: &[Case],
-    folder: &Path,
+    dir: &Path,
     rounds: usize,
     duration: Duration,
 ) -> Result<String, BoxError> {
     let turns = Mutex::new((0..rounds).flat_map(|round| (0..cases.len()).map(move |case| (round, case))));
-    let work = |processor: Processors| -> Result<Vec<(usize, Costs)>, BoxError> {
-        processor.enter()?;
+    let work = |cpu: CpuSet| -> Result<Vec<(usize, Costs)>, BoxError> {
+        cpu.pin_thread()?;
         let mut found = Vec::new();
         loop {
             // Clusters start one after the other, so that they choose different ports.
             let mut turns = turns.lock().unwrap_or_else(PoisonError::into_inner);
             let Some((round, case)) = turns.next() else { return Ok(found) };
-            let folder = folder.join(format!("{round}-{case}"));
+            let dir = dir.join(format!("{round}-{case}"));
             // Alternate which cluster starts first, to avoid ordering bias.
             let mut both = [plain, &cases[case]];
             both.rotate_left(round % 2);
-            let start = |nth: usize| Cluster::start_with(&both[nth].extras, programs, &folder.join(nth.to_string()));
+            let start = |nth: usize| Cluster::start_with(&both[nth].setup, programs, &dir.join(nth.to_string()));
             let clusters = [start(0)?.0, start(1)?.0];
             drop(turns);
-            let mut costs = compare([(&clusters[0], &both[0].proof), (&clusters[1], &both[1].proof)], duration)?;
+            let mut costs =
+                compare([(&clusters[0], &both[0].credentials), (&clusters[1], &both[1].credentials)], duration)?;
             costs.iter_mut().for_each(|pair| pair.rotate_left(round % 2));
             eprintln!("round {}, {}: {:?}", round + 1, cases[case].name, costs.map(|pair| difference(&[pair])));
             found.push((case, costs));
             drop(clusters);
-            std::fs::remove_dir_all(folder)?;
+            std::fs::remove_dir_all(dir)?;
         }
     };
-    let found = at_once(Processors::own()?.each().take(MOST_PAIRS), work)?.concat();
+    let found = in_parallel(CpuSet::current()?.each().take(MAX_PAIRS), work)?.concat();
     Ok(table(plain, cases, &found))
 }
 
@@ -101,19 +102,22 @@ fn difference(pairs: &[[f64; 2]]) -> String {
     format!("{more:+.1}±{:.1} %", 200.0 * (variance / count).sqrt())
 }
 
-fn compare(both: [(&Cluster, &Proof); 2], duration: Duration) -> Result<Costs, BoxError> {
-    at_once(both, |(cluster, proof)| {
-        Ok(load::start(few_keys(plan(gateway(cluster), proof, CONNECTIONS, 100, Length::EachOnce)))?.finish()?)
+fn compare(both: [(&Cluster, &Credentials); 2], duration: Duration) -> Result<Costs, BoxError> {
+    in_parallel(both, |(cluster, credentials)| {
+        Ok(load::start(few_keys(plan(gateway(cluster), credentials, CONNECTIONS, 100, Length::EachOnce)))?.finish()?)
     })?;
     let mut costs = Costs::default();
     for ((_, put_percent, through_gateway), costs) in COLUMNS.into_iter().zip(&mut costs) {
         let begin = Barrier::new(both.len());
-        costs.copy_from_slice(&at_once(both, |(cluster, proof)| {
+        costs.copy_from_slice(&in_parallel(both, |(cluster, credentials)| {
             let leader = cluster.leader();
             begin.wait();
             let endpoints = if through_gateway { gateway(cluster) } else { vec![cluster.nodes[leader?].endpoint] };
             let length = Length::Timed { warm_up: WARM_UP, duration };
-            cost(few_keys(plan(endpoints, proof, CONNECTIONS, put_percent, length)), &cluster.pids(through_gateway))
+            cost(
+                few_keys(plan(endpoints, credentials, CONNECTIONS, put_percent, length)),
+                &cluster.pids(through_gateway),
+            )
         })?);
     }
     Ok(costs)
@@ -144,7 +148,7 @@ fn cost(plan: Plan, pids: &[u32]) -> Result<f64, BoxError> {
 }
 
 /// Runs `work` on every item, each on its own thread.
-fn at_once<T: Send, R: Send>(
+fn in_parallel<T: Send, R: Send>(
     all: impl IntoIterator<Item = T>,
     work: impl Fn(T) -> Result<R, BoxError> + Sync,
 ) -> Result<Vec<R>, BoxError> {
@@ -162,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_difference_does_not_depend_on_the_speed_of_a_round_or_lean_to_one_side() {
+    fn difference_is_scale_invariant_and_symmetric() {
         assert_eq!(difference(&[[10.0, 11.0], [50.0, 55.0]]), "+10.0±0.0 %");
         assert_eq!(difference(&[[1.0, 2.0], [2.0, 1.0]]), "+0.0±138.6 %");
         assert_eq!(difference(&[[4.0, 3.0]]), "-25.0 %");

@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 
 #[test]
-fn a_value_tells_its_number_and_whether_it_is_whole() {
+fn values_round_trip_and_torn_values_are_detected() {
     for (value, bytes) in [(1, 1), (17, 100), (u64::MAX, 100)] {
         let body = body_of(value, bytes);
         assert_eq!(value_of(&body, bytes), Some(value));
@@ -18,7 +18,7 @@ fn a_value_tells_its_number_and_whether_it_is_whole() {
 }
 
 #[test]
-fn guards_are_headers() {
+fn guards_map_to_conditional_headers() {
     assert_eq!(condition(Guard::Always), None);
     assert_eq!(condition(Guard::VersionIs(7)).as_deref(), Some("If-Match: \"7\""));
     assert_eq!(condition(Guard::Absent).as_deref(), Some("If-None-Match: *"));
@@ -26,25 +26,25 @@ fn guards_are_headers() {
 
 /// A consistency bug of the mock store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Lie {
+enum Fault {
     None,
     /// Some reads return the previous value.
     StaleReads,
     /// Some writes are acknowledged but not applied.
     LostWrites,
     /// Some writes are applied but reported as not applied.
-    DoneThoughRefused,
+    AppliedButRejected,
     /// Some write conditions are ignored.
     LostUpdates,
 }
 
 /// The fault affects one in this many requests.
-const LIES: u64 = 40;
+const FAULT_INTERVAL: u64 = 40;
 
 /// A mock HTTP store with one thread per connection.
 struct Store {
-    lie: Lie,
-    asked: u64,
+    fault: Fault,
+    requests: u64,
     last_version: u64,
     /// Current version and value of each key. `before` holds the previous version and value.
     now: BTreeMap<String, (u64, Vec<u8>)>,
@@ -53,11 +53,11 @@ struct Store {
 
 impl Store {
     /// Starts the store in the background and returns its address.
-    fn serve(lie: Lie) -> SocketAddr {
+    fn serve(fault: Fault) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("an address");
         let (now, before) = (BTreeMap::new(), BTreeMap::new());
-        let store = Arc::new(Mutex::new(Self { lie, asked: 0, last_version: 0, now, before }));
+        let store = Arc::new(Mutex::new(Self { fault, requests: 0, last_version: 0, now, before }));
         std::thread::spawn(move || {
             for stream in listener.incoming() {
                 let (stream, store) = (stream.expect("a connection"), store.clone());
@@ -69,11 +69,11 @@ impl Store {
 
     /// Handles one request. Returns the status, the version and the body.
     fn reply(&mut self, method: &str, key: &str, condition: &str, body: Vec<u8>) -> (u16, Option<u64>, Vec<u8>) {
-        self.asked += 1;
-        let lies = |lie| self.lie == lie && self.asked.is_multiple_of(LIES);
+        self.requests += 1;
+        let has_fault = |fault| self.fault == fault && self.requests.is_multiple_of(FAULT_INTERVAL);
         let current = self.now.get(key).map(|(version, _)| *version);
         if method == "GET" {
-            let shown = if lies(Lie::StaleReads) { &self.before } else { &self.now };
+            let shown = if has_fault(Fault::StaleReads) { &self.before } else { &self.now };
             return match shown.get(key) {
                 Some((version, value)) => (200, Some(*version), value.clone()),
                 None => (404, None, Vec::new()),
@@ -85,10 +85,10 @@ impl Store {
             Some((_, "*")) => current.is_some(),
             Some((_, version)) => current.is_some_and(|current| format!("\"{current}\"") == version),
         };
-        if !holds && !lies(Lie::LostUpdates) {
+        if !holds && !has_fault(Fault::LostUpdates) {
             return (412, current, Vec::new());
         }
-        let (lost, refused) = (lies(Lie::LostWrites), lies(Lie::DoneThoughRefused));
+        let (lost, rejected) = (has_fault(Fault::LostWrites), has_fault(Fault::AppliedButRejected));
         self.last_version += 1;
         let version = self.last_version;
         if !lost {
@@ -96,7 +96,7 @@ impl Store {
             old.and_then(|old| self.before.insert(key.into(), old));
         }
         match (method, current) {
-            _ if refused => (503, None, br#"{"outcome":"not_applied"}"#.to_vec()),
+            _ if rejected => (503, None, br#"{"outcome":"not_applied"}"#.to_vec()),
             ("PUT", Some(_)) => (200, Some(version), Vec::new()),
             ("PUT", None) => (201, Some(version), Vec::new()),
             (_, Some(_)) => (204, None, Vec::new()),
@@ -133,17 +133,17 @@ fn answer(mut stream: &TcpStream, store: &Mutex<Store>) -> Option<()> {
 }
 
 /// Runs clients against a store with the given fault, and returns the results of the checks.
-fn judged(lie: Lie) -> crate::books::Judged {
+fn run_against(fault: Fault) -> crate::histories::CheckResults {
     let shared = Shared {
-        books: Books::new(4, 100, 3),
+        histories: Histories::new(4, 100, 3),
         timeline: Timeline::new(Duration::from_secs(10)),
         stop: AtomicBool::new(false),
-        gateways: vec![Store::serve(lie)],
+        gateways: vec![Store::serve(fault)],
         prefix: "churn".to_owned(),
         timeout: None,
         value_bytes: 20,
         pace: Duration::from_micros(1),
-        odd: Mutex::default(),
+        unexpected: Mutex::default(),
     };
     let mut random = Random::new(1);
     std::thread::scope(|scope| {
@@ -153,27 +153,29 @@ fn judged(lie: Lie) -> crate::books::Judged {
         }
         let began = Instant::now();
         // Not every history exposes the fault, so run until a violation is found.
-        let enough = |judged: &crate::books::Judged| judged.keys >= 12 && (lie == Lie::None || judged.violated > 0);
-        while !enough(&shared.books.judged()) && began.elapsed() < Duration::from_secs(30) {
+        let enough = |results: &crate::histories::CheckResults| {
+            results.keys >= 12 && (fault == Fault::None || results.violated > 0)
+        };
+        while !enough(&shared.histories.checks()) && began.elapsed() < Duration::from_secs(30) {
             std::thread::sleep(Duration::from_millis(5));
         }
         shared.stop.store(true, Ordering::Relaxed);
     });
-    assert_eq!(*shared.odd.lock().expect("the lock is not poisoned"), [""; 0]);
-    shared.books.judged()
+    assert_eq!(*shared.unexpected.lock().expect("the lock is not poisoned"), [""; 0]);
+    shared.histories.checks()
 }
 
 #[test]
-fn a_sound_store_is_found_sound() {
-    let judged = judged(Lie::None);
-    assert!(judged.keys >= 12, "{judged:?}");
-    assert_eq!(judged.violated, 0, "{:?}", judged.violations);
+fn correct_store_has_no_violations() {
+    let results = run_against(Fault::None);
+    assert!(results.keys >= 12, "{results:?}");
+    assert_eq!(results.violated, 0, "{:?}", results.violations);
 }
 
 #[test]
-fn a_store_that_lies_is_found_out() {
-    for lie in [Lie::StaleReads, Lie::LostWrites, Lie::DoneThoughRefused, Lie::LostUpdates] {
-        let judged = judged(lie);
-        assert!(judged.violated > 0, "{lie:?}: {} histories checked", judged.keys);
+fn every_store_fault_is_detected() {
+    for fault in [Fault::StaleReads, Fault::LostWrites, Fault::AppliedButRejected, Fault::LostUpdates] {
+        let results = run_against(fault);
+        assert!(results.violated > 0, "{fault:?}: {} histories checked", results.keys);
     }
 }

@@ -4,11 +4,11 @@ use std::io;
 
 /// A set of CPU numbers.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Processors(Vec<usize>);
+pub struct CpuSet(Vec<usize>);
 
-impl Processors {
+impl CpuSet {
     /// Returns the CPUs on which the calling thread may run.
-    pub fn own() -> io::Result<Self> {
+    pub fn current() -> io::Result<Self> {
         // SAFETY: the set is an array of integers, so all zeroes are valid. The call writes at most the given size.
         let (result, set) = unsafe {
             let mut set: libc::cpu_set_t = std::mem::zeroed();
@@ -29,7 +29,7 @@ impl Processors {
     }
 
     /// Pins the calling thread to these CPUs.
-    pub fn enter(&self) -> io::Result<()> {
+    pub fn pin_thread(&self) -> io::Result<()> {
         // SAFETY: a zeroed set is valid. The numbers come from a `cpu_set_t`, so they are in range.
         let result = unsafe {
             let mut set: libc::cpu_set_t = std::mem::zeroed();
@@ -45,9 +45,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_thread_has_the_processors_of_the_one_that_starts_it() {
-        let one = Processors(Processors::own().expect("affinity is readable").0[..1].to_vec());
-        one.enter().expect("affinity can be set");
-        assert_eq!(std::thread::spawn(Processors::own).join().expect("no panic").expect("affinity is readable"), one);
+    fn new_thread_inherits_affinity() {
+        let one = CpuSet(CpuSet::current().expect("affinity is readable").0[..1].to_vec());
+        one.pin_thread().expect("affinity can be set");
+        assert_eq!(std::thread::spawn(CpuSet::current).join().expect("no panic").expect("affinity is readable"), one);
     }
 }

@@ -18,48 +18,48 @@ fn read(invoked: Time, found: Option<(VersionNumber, ValueId)>) -> Operation {
 }
 
 #[test]
-fn a_key_is_used_closed_and_followed_by_another() {
-    let books = Books::new(1, 2, 10);
-    assert_eq!(books.begin(0), Turn::Use(0, None));
-    books.note(0, put(1, 1, written(2, 7, true)));
-    assert_eq!(books.begin(0), Turn::Use(0, Some(7)));
-    assert_eq!(books.begin(0), Turn::Wait, "all turns are taken and none has ended");
-    books.end(0);
-    books.end(0);
-    assert_eq!(books.begin(0), Turn::Close(0));
-    assert_eq!(books.begin(0), Turn::Wait, "another client is retiring the key");
-    books.give_up(0);
-    assert_eq!(books.begin(0), Turn::Close(0));
-    books.close(0, read(3, Some((7, 1))));
-    assert_eq!(books.begin(0), Turn::Use(1, None));
-    let judged = books.judged();
-    assert_eq!((judged.keys, judged.operations, judged.violated), (1, 2, 0));
+fn key_is_retired_after_its_turns() {
+    let histories = Histories::new(1, 2, 10);
+    assert_eq!(histories.begin(0), Turn::Use(0, None));
+    histories.record(0, put(1, 1, written(2, 7, true)));
+    assert_eq!(histories.begin(0), Turn::Use(0, Some(7)));
+    assert_eq!(histories.begin(0), Turn::Wait, "all turns are taken and none has ended");
+    histories.end(0);
+    histories.end(0);
+    assert_eq!(histories.begin(0), Turn::Close(0));
+    assert_eq!(histories.begin(0), Turn::Wait, "another client is retiring the key");
+    histories.give_up(0);
+    assert_eq!(histories.begin(0), Turn::Close(0));
+    histories.close(0, read(3, Some((7, 1))));
+    assert_eq!(histories.begin(0), Turn::Use(1, None));
+    let checks = histories.checks();
+    assert_eq!((checks.keys, checks.operations, checks.violated), (1, 2, 0));
 }
 
 #[test]
 fn a_lost_write_is_a_violation() {
-    let books = Books::new(1, 1, 10);
-    books.begin(0);
-    books.note(0, put(1, 1, written(2, 7, true)));
-    books.end(0);
-    books.begin(0);
-    books.close(0, read(3, None));
-    let judged = books.judged();
-    assert_eq!(judged.violated, 1);
-    assert!(judged.violations[0].contains("key 0"), "{:?}", judged.violations);
+    let histories = Histories::new(1, 1, 10);
+    histories.begin(0);
+    histories.record(0, put(1, 1, written(2, 7, true)));
+    histories.end(0);
+    histories.begin(0);
+    histories.close(0, read(3, None));
+    let checks = histories.checks();
+    assert_eq!(checks.violated, 1);
+    assert!(checks.violations[0].contains("key 0"), "{:?}", checks.violations);
 }
 
 /// Returns true if a much later read of `found` is consistent with the remainder of the history.
 fn is_sound(history: &[Operation], last: &Operation, found: Option<(VersionNumber, ValueId)>) -> bool {
-    let books = Books::new(1, 1, 1);
+    let histories = Histories::new(1, 1, 1);
     let mut rest = remaining(history, last);
     rest.push(read(1_000, found));
-    books.judge(KEY, &rest);
-    books.judged().violated == 0
+    histories.check(KEY, &rest);
+    histories.checks().violated == 0
 }
 
 #[test]
-fn what_remains_of_a_history_explains_what_may_still_be_seen_and_nothing_else() {
+fn remainder_allows_only_consistent_later_reads() {
     let history = [
         put(1, 1, written(2, 5, true)),
         put(3, 2, End::Unknown),
@@ -79,7 +79,7 @@ fn what_remains_of_a_history_explains_what_may_still_be_seen_and_nothing_else() 
 }
 
 #[test]
-fn a_key_that_was_absent_stays_so_unless_a_write_is_open() {
+fn later_absence_needs_a_completed_or_pending_delete() {
     let delete =
         |end| Operation { client: 1, invoked: 3, request: Request::Single(KEY, Guard::Always, Change::Delete), end };
     let deleted = delete(End::Answered(4, Response::Deleted { version: 0 }));
@@ -93,20 +93,20 @@ fn a_key_that_was_absent_stays_so_unless_a_write_is_open() {
 }
 
 #[test]
-fn too_many_kept_keys_make_room_oldest_first() {
-    let books = Books::new(1, 1, 1);
+fn oldest_retired_key_is_evicted_first() {
+    let histories = Histories::new(1, 1, 1);
     for key in 0..3 {
-        assert_eq!(books.begin(0), Turn::Use(key, None));
-        books.end(0);
-        assert_eq!(books.begin(0), Turn::Close(key));
+        assert_eq!(histories.begin(0), Turn::Use(key, None));
+        histories.end(0);
+        assert_eq!(histories.begin(0), Turn::Close(key));
         let last = Operation { request: Request::Read(key), ..read(1, None) };
-        books.close(0, last);
+        histories.close(0, last);
     }
-    let first = books.overdue().expect("three retired keys exceed the limit");
+    let first = histories.overdue().expect("three retired keys exceed the limit");
     assert_eq!(first.key, 0);
-    books.put_back(first);
-    assert_eq!(books.overdue().map(|kept| kept.key), Some(0));
-    assert_eq!(books.overdue().map(|kept| kept.key), Some(1));
-    assert_eq!(books.overdue(), None);
-    assert_eq!(books.drain().len(), 2, "one retired key and one active key");
+    histories.put_back(first);
+    assert_eq!(histories.overdue().map(|retired| retired.key), Some(0));
+    assert_eq!(histories.overdue().map(|retired| retired.key), Some(1));
+    assert_eq!(histories.overdue(), None);
+    assert_eq!(histories.drain().len(), 2, "one retired key and one active key");
 }

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 /// Maximum number of remembered node deaths.
-const MOST_DEATHS: usize = 1_000;
+const MAX_DEATHS: usize = 1_000;
 
 /// Tracks dead voters until their groups replace them.
 #[derive(Clone, Default, Debug)]
-pub(crate) struct Missing {
+pub(crate) struct DeadVoters {
     /// Times of the most recent deaths, by node ID.
     deaths: BTreeMap<String, Instant>,
     /// Time of death of each unreplaced voter, by group ID and node ID.
@@ -18,10 +18,10 @@ pub(crate) struct Missing {
     pub replaced: Vec<f64>,
 }
 
-impl Missing {
+impl DeadVoters {
     /// Records the death of a node.
-    pub(crate) fn has_died(&mut self, node: &str) {
-        if self.deaths.len() >= MOST_DEATHS
+    pub(crate) fn record_death(&mut self, node: &str) {
+        if self.deaths.len() >= MAX_DEATHS
             && let Some(oldest) = self.deaths.iter().min_by_key(|(_, at)| **at).map(|(node, _)| node.clone())
         {
             self.deaths.remove(&oldest);
@@ -30,9 +30,9 @@ impl Missing {
     }
 
     /// Updates the dead voters from `ring`. Call this about once a second, because the interval limits the precision.
-    pub(crate) fn look(&mut self, ring: &Ring) {
+    pub(crate) fn observe(&mut self, ring: &Ring) {
         // A group that is missing from an incomplete view may still exist.
-        if !ring.is_whole() {
+        if !ring.is_complete() {
             return;
         }
         let before = std::mem::take(&mut self.open);
@@ -68,17 +68,17 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_voter_is_missed_until_it_is_replaced() {
-        let mut missing = Missing::default();
-        missing.look(&ring(&[("1", &["a", "b"]), ("2", &["a"])]));
-        missing.has_died("a");
-        missing.look(&ring(&[("1", &["a", "b"]), ("2", &["a"])]));
-        assert_eq!((missing.replaced.len(), missing.open().count()), (0, 2));
-        missing.look(&Ring { problems: vec!["gap".into()], ..ring(&[("1", &["a", "b"])]) });
-        assert_eq!(missing.open().count(), 2, "an incomplete view changes nothing");
-        missing.look(&ring(&[("1", &["c", "b"]), ("2", &["a"])]));
-        assert_eq!((missing.replaced.len(), missing.open().count()), (1, 1));
-        missing.look(&ring(&[("1", &["c", "b"])]));
-        assert_eq!((missing.replaced.len(), missing.open().count()), (2, 0));
+    fn dead_voter_is_tracked_until_replaced() {
+        let mut dead_voters = DeadVoters::default();
+        dead_voters.observe(&ring(&[("1", &["a", "b"]), ("2", &["a"])]));
+        dead_voters.record_death("a");
+        dead_voters.observe(&ring(&[("1", &["a", "b"]), ("2", &["a"])]));
+        assert_eq!((dead_voters.replaced.len(), dead_voters.open().count()), (0, 2));
+        dead_voters.observe(&Ring { problems: vec!["gap".into()], ..ring(&[("1", &["a", "b"])]) });
+        assert_eq!(dead_voters.open().count(), 2, "an incomplete view changes nothing");
+        dead_voters.observe(&ring(&[("1", &["c", "b"]), ("2", &["a"])]));
+        assert_eq!((dead_voters.replaced.len(), dead_voters.open().count()), (1, 1));
+        dead_voters.observe(&ring(&[("1", &["c", "b"])]));
+        assert_eq!((dead_voters.replaced.len(), dead_voters.open().count()), (2, 0));
     }
 }

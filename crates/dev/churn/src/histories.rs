@@ -14,30 +14,30 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 /// Maximum number of violations that are reported with their history.
-const MOST_VIOLATIONS: usize = 20;
+const MAX_VIOLATIONS: usize = 20;
 
 /// The histories of all active and retired keys.
 #[derive(Debug)]
-pub(crate) struct Books {
+pub(crate) struct Histories {
     began: Instant,
-    slots: Vec<Mutex<Slot>>,
-    kept: Mutex<VecDeque<Kept>>,
-    most_kept: usize,
+    slots: Vec<Mutex<ActiveKey>>,
+    retired: Mutex<VecDeque<RetiredKey>>,
+    max_retired: usize,
     turns: u32,
     next_value: AtomicU64,
     next_key: AtomicU32,
-    judged: Mutex<Judged>,
+    checks: Mutex<CheckResults>,
 }
 
 /// An active key and its history.
 #[derive(Debug)]
-struct Slot {
+struct ActiveKey {
     key: KeyIndex,
     operations: Vec<Operation>,
     /// Turns that have not started yet.
     left: u32,
     /// Turns in progress.
-    under_way: u32,
+    in_progress: u32,
     /// True while a client performs the read that retires the key.
     closing: bool,
     /// Highest version that any client has observed.
@@ -46,7 +46,7 @@ struct Slot {
 
 /// A key that clients no longer write.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Kept {
+pub(crate) struct RetiredKey {
     pub key: KeyIndex,
     /// The part of the key's history that later reads can still observe.
     pub operations: Vec<Operation>,
@@ -65,7 +65,7 @@ pub(crate) enum Turn {
 
 /// Accumulated results of the linearizability checks.
 #[derive(Clone, Default, Debug)]
-pub(crate) struct Judged {
+pub(crate) struct CheckResults {
     /// Number of checked histories. A key that is checked twice counts twice.
     pub keys: u64,
     /// Number of operations in the checked histories.
@@ -78,26 +78,26 @@ pub(crate) struct Judged {
     pub violations: Vec<String>,
 }
 
-impl Books {
+impl Histories {
     /// Creates `keys` active keys with `turns` turns each. At most `max_retired` retired keys are kept.
-    pub(crate) fn new(keys: usize, turns: u32, most_kept: usize) -> Self {
-        let books = Self {
+    pub(crate) fn new(keys: usize, turns: u32, max_retired: usize) -> Self {
+        let histories = Self {
             began: Instant::now(),
             slots: Vec::new(),
-            kept: Mutex::default(),
-            most_kept,
+            retired: Mutex::default(),
+            max_retired,
             turns,
             next_value: AtomicU64::new(1),
             next_key: AtomicU32::new(0),
-            judged: Mutex::default(),
+            checks: Mutex::default(),
         };
-        let slots = (0..keys).map(|_| Mutex::new(books.fresh())).collect();
-        Self { slots, ..books }
+        let slots = (0..keys).map(|_| Mutex::new(histories.fresh())).collect();
+        Self { slots, ..histories }
     }
 
-    fn fresh(&self) -> Slot {
+    fn fresh(&self) -> ActiveKey {
         let key = self.next_key.fetch_add(1, Ordering::Relaxed);
-        Slot { key, operations: Vec::new(), left: self.turns, under_way: 0, closing: false, latest: None }
+        ActiveKey { key, operations: Vec::new(), left: self.turns, in_progress: 0, closing: false, latest: None }
     }
 
     /// Returns the nanoseconds since recording started.
@@ -115,7 +115,7 @@ impl Books {
         self.slots.len()
     }
 
-    fn slot(&self, slot: usize) -> MutexGuard<'_, Slot> {
+    fn slot(&self, slot: usize) -> MutexGuard<'_, ActiveKey> {
         locked(&self.slots[slot])
     }
 
@@ -124,10 +124,10 @@ impl Books {
         let mut slot = self.slot(slot);
         if slot.left > 0 {
             slot.left -= 1;
-            slot.under_way += 1;
+            slot.in_progress += 1;
             return Turn::Use(slot.key, slot.latest);
         }
-        if slot.under_way > 0 || slot.closing {
+        if slot.in_progress > 0 || slot.closing {
             return Turn::Wait;
         }
         slot.closing = true;
@@ -135,7 +135,7 @@ impl Books {
     }
 
     /// Records an operation of a turn in progress.
-    pub(crate) fn note(&self, slot: usize, operation: Operation) {
+    pub(crate) fn record(&self, slot: usize, operation: Operation) {
         // A failed read does not constrain the history.
         if operation.request.is_read() && operation.response().is_none() {
             return;
@@ -147,7 +147,7 @@ impl Books {
 
     /// Ends a turn.
     pub(crate) fn end(&self, slot: usize) {
-        self.slot(slot).under_way -= 1;
+        self.slot(slot).in_progress -= 1;
     }
 
     /// Lets another client retire the key, after this client's read failed.
@@ -157,54 +157,54 @@ impl Books {
 
     /// Checks the history of an active key with `read` as its last operation, and replaces the key with a new key.
     pub(crate) fn close(&self, slot: usize, read: Operation) {
-        let Slot { key, mut operations, .. } = std::mem::replace(&mut *self.slot(slot), self.fresh());
+        let ActiveKey { key, mut operations, .. } = std::mem::replace(&mut *self.slot(slot), self.fresh());
         let rest = remaining(&operations, &read);
         operations.push(read);
-        self.judge(key, &operations);
-        locked(&self.kept).push_back(Kept { key, operations: rest });
+        self.check(key, &operations);
+        locked(&self.retired).push_back(RetiredKey { key, operations: rest });
     }
 
     /// Removes and returns the oldest retired key, if there are too many.
-    pub(crate) fn overdue(&self) -> Option<Kept> {
-        let mut kept = locked(&self.kept);
-        if kept.len() > self.most_kept { kept.pop_front() } else { None }
+    pub(crate) fn overdue(&self) -> Option<RetiredKey> {
+        let mut retired = locked(&self.retired);
+        if retired.len() > self.max_retired { retired.pop_front() } else { None }
     }
 
     /// Requeues a retired key whose final read failed.
-    pub(crate) fn put_back(&self, kept: Kept) {
-        locked(&self.kept).push_front(kept);
+    pub(crate) fn put_back(&self, retired: RetiredKey) {
+        locked(&self.retired).push_front(retired);
     }
 
     /// Removes and returns all active and retired keys for a final read. All clients must have stopped.
-    pub(crate) fn drain(&self) -> Vec<Kept> {
-        let mut all: Vec<Kept> = locked(&self.kept).drain(..).collect();
+    pub(crate) fn drain(&self) -> Vec<RetiredKey> {
+        let mut all: Vec<RetiredKey> = locked(&self.retired).drain(..).collect();
         for slot in &self.slots {
-            let Slot { key, operations, .. } = std::mem::replace(&mut *locked(slot), self.fresh());
-            all.push(Kept { key, operations });
+            let ActiveKey { key, operations, .. } = std::mem::replace(&mut *locked(slot), self.fresh());
+            all.push(RetiredKey { key, operations });
         }
         all
     }
 
     /// Checks the history of one key for linearizability.
-    pub(crate) fn judge(&self, key: KeyIndex, history: &[Operation]) {
+    pub(crate) fn check(&self, key: KeyIndex, history: &[Operation]) {
         let verdict = linearizability::check(history);
         let unknown = history.iter().filter(|operation| operation.end == End::Unknown).count();
-        let mut judged = locked(&self.judged);
-        judged.keys += 1;
-        judged.operations += history.len() as u64;
-        judged.unknown += unknown as u64;
+        let mut checks = locked(&self.checks);
+        checks.keys += 1;
+        checks.operations += history.len() as u64;
+        checks.unknown += unknown as u64;
         if let Err(violation) = verdict {
-            judged.violated += 1;
-            if judged.violations.len() < MOST_VIOLATIONS {
+            checks.violated += 1;
+            if checks.violations.len() < MAX_VIOLATIONS {
                 let lines: Vec<String> = history.iter().map(ToString::to_string).collect();
-                judged.violations.push(format!("key {key}: {violation}\nits history:\n{}", lines.join("\n")));
+                checks.violations.push(format!("key {key}: {violation}\nits history:\n{}", lines.join("\n")));
             }
         }
     }
 
     /// Returns the results of all checks so far.
-    pub(crate) fn judged(&self) -> Judged {
-        locked(&self.judged).clone()
+    pub(crate) fn checks(&self) -> CheckResults {
+        locked(&self.checks).clone()
     }
 }
 

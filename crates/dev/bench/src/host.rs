@@ -13,7 +13,7 @@ const APPEND_BYTES: usize = 512;
 
 /// The conditions under which a benchmark ran.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Facts {
+pub struct Provenance {
     /// The command line.
     pub command: String,
     /// Date and time, in UTC.
@@ -34,17 +34,17 @@ pub struct Facts {
     pub load: String,
 }
 
-impl Facts {
-    /// Inspects the host and the data directory `folder`. Values that cannot be determined are "unknown".
-    pub fn gather(command: String, load: String, etcd: Option<&Path>, folder: &Path) -> io::Result<Self> {
+impl Provenance {
+    /// Inspects the host and the data directory `dir`. Values that cannot be determined are "unknown".
+    pub fn gather(command: String, load: String, etcd: Option<&Path>, dir: &Path) -> io::Result<Self> {
         Ok(Self {
             command,
             date: output_of("date", &["-u", "+%Y-%m-%d %H:%M UTC"]),
             commit: output_of("git", &["describe", "--always", "--dirty"]),
             machine: machine(),
             // `df` reports the mount type. The magic number from `statfs` does not distinguish ext4 from ext2.
-            file_system: last_line(output_of("df", &["--output=fstype", &folder.to_string_lossy()])),
-            synced_append_ms: synced_append(folder)?,
+            file_system: last_line(output_of("df", &["--output=fstype", &dir.to_string_lossy()])),
+            synced_append_ms: synced_append(dir)?,
             etcd: etcd.map(|etcd| {
                 output_of(&etcd.to_string_lossy(), &["--version"]).lines().next().unwrap_or_default().to_owned()
             }),
@@ -111,8 +111,8 @@ fn machine() -> String {
 }
 
 /// Returns the median and p99 latency of a small append with fsync, in milliseconds.
-fn synced_append(folder: &Path) -> io::Result<(f64, f64)> {
-    let path = folder.join("append");
+fn synced_append(dir: &Path) -> io::Result<(f64, f64)> {
+    let path = dir.join("append");
     let mut file = File::create(&path)?;
     let mut times: Vec<Duration> = Vec::new();
     for _ in 0..APPENDS {
@@ -132,10 +132,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn facts_are_found_and_told() {
-        let folder = tempfile::tempdir().unwrap();
+    fn provenance_is_gathered_and_rendered() {
+        let dir = tempfile::tempdir().unwrap();
         let facts =
-            Facts::gather("the command".into(), "the load".into(), Some(Path::new("/nonexistent")), folder.path())
+            Provenance::gather("the command".into(), "the load".into(), Some(Path::new("/nonexistent")), dir.path())
                 .unwrap();
         assert_eq!(facts.etcd.as_deref(), Some("unknown"));
         let text = facts.markdown();

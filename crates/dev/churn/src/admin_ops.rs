@@ -5,7 +5,7 @@ use crate::events::Events;
 use crate::interrupt;
 use crate::lifetime;
 use crate::options::Options;
-use crate::ring::{AROUND, Group, Ring, position};
+use crate::ring::{Group, RING_SIZE, Ring, position};
 use crate::timeline::{Mark, Timeline};
 use scatter_e2e::http::Reply;
 use scatter_e2e::operator::Operator;
@@ -17,20 +17,20 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Timeout of a `/v1/ring` request.
-const RING: Duration = Duration::from_secs(5);
+const RING_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval for checking for dead members and for the stop flag.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Age at which a learner counts as left over from a failed membership change.
-const LEARNING: Duration = Duration::from_secs(15);
+const LEARNER_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time limit for setting up the initial ring.
-const PREPARING: Duration = Duration::from_secs(60);
+const SETUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Counts of admin operations, by kind and outcome.
 pub(crate) type Tally = BTreeMap<(&'static str, &'static str), u64>;
 
 /// Sends admin operations and counts their outcomes.
 #[derive(Debug)]
-pub(crate) struct Orders<'a> {
+pub(crate) struct AdminOps<'a> {
     operator: Operator,
     options: &'a Options,
     events: &'a Events,
@@ -40,18 +40,18 @@ pub(crate) struct Orders<'a> {
 
 /// The time since which a condition has held, for each pair of group ID and node ID.
 #[derive(Default)]
-struct Seen(BTreeMap<(String, String), Instant>);
+struct ConditionTimes(BTreeMap<(String, String), Instant>);
 
-impl Seen {
+impl ConditionTimes {
     /// Records that the condition now holds for exactly `members`.
-    fn look(&mut self, members: impl Iterator<Item = (String, String)>) {
+    fn observe(&mut self, members: impl Iterator<Item = (String, String)>) {
         let before = std::mem::take(&mut self.0);
         let since = |member| (before.get(&member).copied().unwrap_or_else(Instant::now), member);
         self.0 = members.map(since).map(|(since, member)| (member, since)).collect();
     }
 
     /// Returns true if the condition has held for the member for at least `time`.
-    fn is_for(&self, group: &Group, node: &str, time: Duration) -> bool {
+    fn has_held_for(&self, group: &Group, node: &str, time: Duration) -> bool {
         self.0.get(&(group.id.clone(), node.to_owned())).is_some_and(|since| since.elapsed() >= time)
     }
 }
@@ -67,7 +67,7 @@ fn outcome(reply: &Reply) -> &'static str {
     }
 }
 
-impl<'a> Orders<'a> {
+impl<'a> AdminOps<'a> {
     pub(crate) const fn new(operator: Operator, options: &'a Options, events: &'a Events) -> Self {
         Self { operator, options, events, tally: Mutex::new(Tally::new()), stop: AtomicBool::new(false) }
     }
@@ -87,11 +87,11 @@ impl<'a> Orders<'a> {
     }
 
     fn ring(&self) -> Option<Ring> {
-        self.operator.try_ring(RING).map(|document| Ring::parse(&document))
+        self.operator.try_ring(RING_TIMEOUT).map(|document| Ring::parse(&document))
     }
 
     /// Runs one admin operation. Returns true if it succeeded.
-    fn give(&self, kind: &'static str, path: &str, group: &Group, body: &str) -> bool {
+    fn run(&self, kind: &'static str, path: &str, group: &Group, body: &str) -> bool {
         let began = Instant::now();
         let (outcome, detail) = match self.operator.send_order(&group.id, path, body) {
             Ok(reply) => (outcome(&reply), format!("{} {}", reply.status, reply.text())),
@@ -100,7 +100,7 @@ impl<'a> Orders<'a> {
         *self.tally.lock().unwrap_or_else(PoisonError::into_inner).entry((kind, outcome)).or_default() += 1;
         let detail = if outcome == "done" { String::new() } else { format!(": {detail}") };
         let took = began.elapsed().as_secs_f64();
-        self.events.tell(&format!("{kind} of {} with {body}: {outcome} after {took:.1} s{detail}", group.id));
+        self.events.log(&format!("{kind} of {} with {body}: {outcome} after {took:.1} s{detail}", group.id));
         outcome == "done"
     }
 
@@ -112,21 +112,21 @@ impl<'a> Orders<'a> {
         let began = Instant::now();
         let wanted = self.options.groups;
         for part in 1..wanted {
-            let at = AROUND * part as u128 / wanted as u128;
+            let at = RING_SIZE * part as u128 / wanted as u128;
             let mut is_done = false;
             while !is_done && !interrupt::requested() {
-                assert!(began.elapsed() < PREPARING, "the ring was not split into {wanted} groups in time");
-                is_done = self.ring().filter(Ring::is_whole).is_some_and(|ring| {
+                assert!(began.elapsed() < SETUP_TIMEOUT, "the ring was not split into {wanted} groups in time");
+                is_done = self.ring().filter(Ring::is_complete).is_some_and(|ring| {
                     let Some(group) = ring.groups.iter().rev().find(|group| group.span().0 <= at) else { return false };
                     let body = json!({ "at": position(at) }).to_string();
-                    group.span().0 == at || self.give("first split", "split", group, &body)
+                    group.span().0 == at || self.run("first split", "split", group, &body)
                 });
             }
         }
         for number in 0..wanted {
             let mut is_done = false;
             while !is_done && !interrupt::requested() {
-                assert!(began.elapsed() < PREPARING, "the members were not spread in time");
+                assert!(began.elapsed() < SETUP_TIMEOUT, "the members were not spread in time");
                 is_done = self.ring().is_some_and(|ring| self.spread(&ring, number));
             }
         }
@@ -144,9 +144,9 @@ impl<'a> Orders<'a> {
         let leader = wanted[number % size];
         if !add.is_empty() {
             let body = json!({ "add": add, "remove": remove }).to_string();
-            self.give("first spread", "members", group, &body);
+            self.run("first spread", "members", group, &body);
         } else if group.leader.as_ref() != Some(leader) {
-            self.give("first spread", "transfer-leader", group, &json!({ "to": leader }).to_string());
+            self.run("first spread", "transfer-leader", group, &json!({ "to": leader }).to_string());
         } else {
             return true;
         }
@@ -154,93 +154,94 @@ impl<'a> Orders<'a> {
     }
 
     /// Replaces dead members and removes leftover learners, until stopped.
-    pub(crate) fn replace_the_dead(&self) {
-        let mut missed = Seen::default();
-        let mut learning = Seen::default();
+    pub(crate) fn replace_dead_members(&self) {
+        let mut missed = ConditionTimes::default();
+        let mut learning = ConditionTimes::default();
         while !self.stopped() {
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
             let Some(ring) = self.ring() else { continue };
             let alive = self.events.alive();
             let members =
                 |group: &Group| group.members().map(|node| (group.id.clone(), node.clone())).collect::<Vec<_>>();
             let learners =
                 |group: &Group| group.learners.iter().map(|node| (group.id.clone(), node.clone())).collect::<Vec<_>>();
-            missed.look(ring.groups.iter().flat_map(members).filter(|(_, node)| !alive.contains(node)));
-            learning.look(ring.groups.iter().flat_map(learners));
+            missed.observe(ring.groups.iter().flat_map(members).filter(|(_, node)| !alive.contains(node)));
+            learning.observe(ring.groups.iter().flat_map(learners));
             // Repair the groups in parallel, so that a group with a pending operation does not delay the others.
             std::thread::scope(|scope| {
                 for group in &ring.groups {
                     let is_due = |node: &&String| {
-                        missed.is_for(group, node, self.options.replace_dead_after)
-                            || learning.is_for(group, node, LEARNING)
+                        missed.has_held_for(group, node, self.options.replace_dead_after)
+                            || learning.has_held_for(group, node, LEARNER_TIMEOUT)
                     };
                     let remove: Vec<&String> = group.members().filter(is_due).collect();
                     let stays = |node: &&String| alive.contains(*node) && !remove.contains(node);
-                    let missing = self.options.group_size.saturating_sub(group.members().filter(stays).count());
-                    let add: Vec<String> = ring.candidates(group, &alive).into_iter().take(missing).collect();
-                    if remove.is_empty() || add.len() < missing {
+                    let needed = self.options.group_size.saturating_sub(group.members().filter(stays).count());
+                    let add: Vec<String> = ring.candidates(group, &alive).into_iter().take(needed).collect();
+                    if remove.is_empty() || add.len() < needed {
                         continue;
                     }
                     let body = json!({ "add": add, "remove": remove }).to_string();
-                    scope.spawn(move || self.give("replace", "members", group, &body));
+                    scope.spawn(move || self.run("replace", "members", group, &body));
                 }
             });
         }
     }
 
     /// Runs random admin operations at random intervals, until stopped.
-    pub(crate) fn disturb(&self, mut random: Random, timeline: &Timeline) {
+    pub(crate) fn run_random(&self, mut random: Random, timeline: &Timeline) {
         while !self.stopped() {
             let next = Instant::now() + lifetime::wait(self.options.order_every, &mut random);
             while Instant::now() < next {
                 if self.stopped() {
                     return;
                 }
-                std::thread::sleep(LOOK.min(next.saturating_duration_since(Instant::now())));
+                std::thread::sleep(POLL_INTERVAL.min(next.saturating_duration_since(Instant::now())));
             }
             if let Some(ring) = self.ring().filter(|ring| !ring.groups.is_empty())
-                && self.disturb_once(&ring, &mut random)
+                && self.run_one_random(&ring, &mut random)
             {
-                timeline.mark(Mark::Order);
+                timeline.mark(Mark::AdminOp);
             }
         }
     }
 
     /// Runs one random admin operation. Returns true if it succeeded.
-    fn disturb_once(&self, ring: &Ring, random: &mut Random) -> bool {
+    fn run_one_random(&self, ring: &Ring, random: &mut Random) -> bool {
         let groups = &ring.groups;
         let group = random.pick(groups);
         let (from, to) = group.span();
         let count = groups.len();
-        let (least, most) = (self.options.groups.div_ceil(2), self.options.groups * 2);
+        let (min, max) = (self.options.groups.div_ceil(2), self.options.groups * 2);
         match random.below(6) {
-            0 | 1 if count < most && (count <= least || random.permille(500)) => {
+            0 | 1 if count < max && (count <= min || random.permille(500)) => {
                 let middle = from + (to - from) / 2;
                 // In half of the cases, the group chooses the split point.
                 let body = if random.permille(500) { json!({}) } else { json!({ "at": position(middle) }) };
-                self.give("split", "split", group, &body.to_string())
+                self.run("split", "split", group, &body.to_string())
             }
-            0 | 1 if count > least => {
+            0 | 1 if count > min => {
                 let side = if random.permille(500) { "successor" } else { "predecessor" };
-                self.give("merge", "merge", group, &json!({ "side": side }).to_string())
+                self.run("merge", "merge", group, &json!({ "side": side }).to_string())
             }
             2 => {
-                let Some(next) = groups.iter().find(|next| next.span().0 == to % AROUND && next.id != group.id) else {
+                let Some(next) = groups.iter().find(|next| next.span().0 == to % RING_SIZE && next.id != group.id)
+                else {
                     return false;
                 };
                 let next = next.span();
                 let (low, high) = (from + (to - from) / 2, to + (next.1 - next.0) / 2);
                 let boundary = low + u128::from(random.below(u64::try_from(high - low).unwrap_or(u64::MAX)));
-                self.give("repartition", "repartition", group, &json!({ "boundary": position(boundary) }).to_string())
+                self.run("repartition", "repartition", group, &json!({ "boundary": position(boundary) }).to_string())
             }
             3 | 4 => {
                 let alive = self.events.alive();
                 let leaves = group.members().find(|member| alive.contains(*member) && random.permille(400));
                 let comes = ring.candidates(group, &alive).into_iter().next();
                 let (Some(leaves), Some(comes)) = (leaves, comes) else { return false };
-                self.give("swap", "members", group, &json!({ "add": [comes], "remove": [leaves] }).to_string())
+                self.run("swap", "members", group, &json!({ "add": [comes], "remove": [leaves] }).to_string())
             }
-            _ => self.give("transfer-leader", "transfer-leader", group, ""),
+            _ => self.run("transfer-leader", "transfer-leader", group, ""),
         }
     }
 }

@@ -1,9 +1,9 @@
 //! `scatter-churn judge`: runs the clients and the checker against an external cluster, while a script injects faults.
 
-use crate::books::Books;
 use crate::client::{Client, Shared, read_everything};
+use crate::histories::Histories;
 use crate::options::JudgeOptions;
-use crate::timeline::{Ends, Timeline};
+use crate::timeline::{OutcomeCounts, Timeline};
 use scatter_sim::random::Random;
 use serde_json::json;
 use std::io::{self, BufRead, Write};
@@ -13,25 +13,25 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 const KEYS: usize = 24;
 const TURNS_PER_KEY: u32 = 150;
-const MOST_KEPT_KEYS: usize = 2_000;
+const MAX_RETIRED_KEYS: usize = 2_000;
 const VALUE_BYTES: usize = 100;
 /// Interval for checking whether enough requests have succeeded.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Assumed length of the run. It only limits the number of timeline buckets, which this mode does not report.
-const LONGEST: Duration = Duration::from_secs(24 * 3600);
+const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
 
 /// Runs the clients until stdin closes, then checks the histories. Returns true if the run passed.
 pub(crate) fn run(options: &JudgeOptions) -> bool {
     let shared = Shared {
-        books: Books::new(KEYS, TURNS_PER_KEY, MOST_KEPT_KEYS),
-        timeline: Timeline::new(LONGEST),
+        histories: Histories::new(KEYS, TURNS_PER_KEY, MAX_RETIRED_KEYS),
+        timeline: Timeline::new(MAX_DURATION),
         stop: AtomicBool::new(false),
         gateways: options.gateways.clone(),
         prefix: prefix(),
         timeout: options.timeout,
         value_bytes: VALUE_BYTES,
         pace: options.pace,
-        odd: Mutex::default(),
+        unexpected: Mutex::default(),
     };
     let mut random = Random::new(1);
     let stalled = std::thread::scope(|scope| {
@@ -39,7 +39,7 @@ pub(crate) fn run(options: &JudgeOptions) -> bool {
             let (shared, random) = (&shared, random.fork());
             scope.spawn(move || Client::new(number, shared, random).run());
         }
-        let stalled = follow(options, &shared.timeline, io::stdin().lock());
+        let stalled = serve_checkpoints(options, &shared.timeline, io::stdin().lock());
         shared.stop.store(true, Ordering::Relaxed);
         stalled
     });
@@ -55,28 +55,28 @@ fn prefix() -> String {
 
 /// Waits for the number of reads and writes given by each input line, then prints the counts. Returns an error message
 /// if it stops early.
-fn follow(options: &JudgeOptions, timeline: &Timeline, lines: impl BufRead) -> Option<String> {
-    let mut before = Ends::default();
+fn serve_checkpoints(options: &JudgeOptions, timeline: &Timeline, lines: impl BufRead) -> Option<String> {
+    let mut before = OutcomeCounts::default();
     for line in lines.lines() {
         let Ok(wanted) = line.as_deref().unwrap_or_default().trim().parse::<u64>() else {
             return Some(format!("each input line must be a number, got {line:?}"));
         };
-        let (began, start) = (Instant::now(), timeline.ends());
+        let (began, start) = (Instant::now(), timeline.outcome_counts());
         let mut now = start;
         while now.reads < start.reads + wanted || now.writes < start.writes + wanted {
             if began.elapsed() > options.patience {
                 return Some(format!("fewer than {wanted} reads or writes succeeded within {:?}", options.patience));
             }
-            std::thread::sleep(LOOK);
-            now = timeline.ends();
+            std::thread::sleep(POLL_INTERVAL);
+            now = timeline.outcome_counts();
         }
-        let told = json!({
+        let counts = json!({
             "answered": now.reads + now.writes - before.reads - before.writes,
-            "refused": now.refused - before.refused,
-            "unheard": now.unheard - before.unheard,
+            "refused": now.rejected - before.rejected,
+            "unheard": now.unknown - before.unknown,
         });
         let mut out = io::stdout().lock();
-        if writeln!(out, "{told}").and_then(|()| out.flush()).is_err() {
+        if writeln!(out, "{counts}").and_then(|()| out.flush()).is_err() {
             return Some("standard output is closed".to_owned());
         }
         before = now;
@@ -86,23 +86,23 @@ fn follow(options: &JudgeOptions, timeline: &Timeline, lines: impl BufRead) -> O
 
 /// Prints the results. Returns true if the run passed.
 fn report(shared: &Shared, stalled: Option<String>, unread: u64) -> bool {
-    let (figures, judged) = (shared.timeline.finish(), shared.books.judged());
-    let odd = shared.odd.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut wrong: Vec<String> = judged.violations.iter().chain(odd.iter()).cloned().collect();
+    let (stats, checks) = (shared.timeline.finish(), shared.histories.checks());
+    let unexpected = shared.unexpected.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut wrong: Vec<String> = checks.violations.iter().chain(unexpected.iter()).cloned().collect();
     wrong.extend(stalled);
     if unread > 0 {
         wrong.push(format!("{unread} keys are unreadable"));
     }
-    if figures.answered() == 0 {
+    if stats.answered() == 0 {
         wrong.push("no request succeeded, so the run is inconclusive".to_owned());
     }
     let mut text = format!(
         "{} of {} requests answered; {} histories of {} operations checked, {} violations\n",
-        figures.answered(),
-        figures.asked(),
-        judged.keys,
-        judged.operations,
-        judged.violated
+        stats.answered(),
+        stats.requests(),
+        checks.keys,
+        checks.operations,
+        checks.violated
     );
     for what in &wrong {
         text.push_str(&format!("FAILED: {what}\n"));
