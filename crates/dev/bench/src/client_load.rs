@@ -1,4 +1,4 @@
-//! Load through the client library, which costs far less CPU per operation than HTTP through a gateway.
+//! Generates load through the client library, which costs far less CPU per operation than HTTP through a gateway.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;

@@ -204,7 +204,8 @@ mod tests {
     #[test]
     fn groups_and_positions_match_the_admin_api() {
         let group = Group::parse(&json!({
-            "id": "a", "range": { "start": "c0", "end": "40" }, "leader": "1", "members": [{ "node": "1" }, { "node": "2" }],
+            "id": "a", "range": { "start": "c0", "end": "40" }, "leader": "1",
+            "members": [{ "node": "1" }, { "node": "2" }],
         }));
         assert_eq!(group.span, (3 << 62, RING_SIZE + (1 << 62)));
         assert_eq!((group.leader.as_str(), group.members.len()), ("1", 2));

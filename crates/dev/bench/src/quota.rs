@@ -55,7 +55,7 @@ impl Quota {
         Ok(())
     }
 
-    /// The current quota, in percent of one core.
+    /// Returns the current quota, in percent of one core.
     pub fn percent(&self) -> u32 {
         self.percent.load(Ordering::Relaxed)
     }

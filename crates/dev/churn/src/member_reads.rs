@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 
 const ZONES: u64 = 3;
 
-/// The zone of the node with this number.
+/// Returns the zone of the node with this number.
 pub(crate) fn zone(number: u64) -> String {
     format!("zone-{}", number % ZONES)
 }

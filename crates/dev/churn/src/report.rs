@@ -252,12 +252,14 @@ pub(crate) fn json(options: &Options, results: &Results) -> Value {
         let at = |quantile| tally.latency_us.value_at_quantile(quantile);
         json!({
             "answered": tally.answered, "refused": tally.rejected, "unheard": tally.unknown,
-            "p50_us": at(0.5), "p90_us": at(0.9), "p99_us": at(0.99), "p999_us": at(0.999), "max_us": tally.latency_us.max(),
+            "p50_us": at(0.5), "p90_us": at(0.9), "p99_us": at(0.99), "p999_us": at(0.999),
+            "max_us": tally.latency_us.max(),
         })
     };
     let bucket = |(index, bucket): (usize, &timeline::Bucket)| {
         json!({
-            "second": stats.seconds(index), "asked": bucket.requests, "answered": bucket.answered, "p50_us": bucket.p50_us,
+            "second": stats.seconds(index), "asked": bucket.requests, "answered": bucket.answered,
+            "p50_us": bucket.p50_us,
             "p99_us": bucket.p99_us, "max_us": bucket.max_us, "nodes": bucket.nodes, "groups": bucket.groups,
         })
     };
@@ -277,7 +279,8 @@ pub(crate) fn json(options: &Options, results: &Results) -> Value {
         "options": {
             "seconds": results.seconds, "median_lifetime_seconds": options.median_lifetime.as_secs_f64(),
             "lifetimes": "Weibull, shape 0.6", "absence_seconds": options.absence.as_secs_f64(), "nodes": options.nodes,
-            "group_size": options.group_size, "groups": options.groups, "clients": options.clients, "keys": options.keys,
+            "group_size": options.group_size, "groups": options.groups, "clients": options.clients,
+            "keys": options.keys,
             "value_bytes": options.value_bytes, "seed": options.seed, "mercy": options.mercy,
             "replaced_by": replaced_by(options.replace),
             "replace_dead_after_seconds": options.replace_dead_after.as_secs_f64(),
@@ -291,8 +294,10 @@ pub(crate) fn json(options: &Options, results: &Results) -> Value {
         "reads": tally(&stats.reads),
         "member_reads": results.member_reads,
         "writes": tally(&stats.writes),
-        "kills": nodes.kills, "kills_of_leaders": nodes.leaders, "kills_before_ready": nodes.unready_kills, "arrivals": nodes.arrivals,
-        "kills_postponed": nodes.postponed, "postponed_seconds": nodes.waited.as_secs_f64(), "lived_seconds": nodes.lived,
+        "kills": nodes.kills, "kills_of_leaders": nodes.leaders, "kills_before_ready": nodes.unready_kills,
+            "arrivals": nodes.arrivals,
+        "kills_postponed": nodes.postponed, "postponed_seconds": nodes.waited.as_secs_f64(),
+            "lived_seconds": nodes.lived,
         "ended_by_themselves": nodes.ended,
         "orders": results.admin_ops.iter().map(order).collect::<Vec<_>>(),
         "at_rest_after_seconds": results.stable_after.as_ref().ok(),

@@ -155,7 +155,8 @@ mod tests {
 
     fn group(id: &str, voters: &[&str]) -> Value {
         let members: Vec<Value> = voters.iter().map(|node| json!({ "node": node, "role": "follower" })).collect();
-        json!({ "id": id, "range": { "start": "", "end": "" }, "leader": voters[0], "members": members, "pending": null })
+        let range = json!({ "start": "", "end": "" });
+        json!({ "id": id, "range": range, "leader": voters[0], "members": members, "pending": null })
     }
 
     fn ring(groups: Vec<Value>, problems: &[&str]) -> Ring {

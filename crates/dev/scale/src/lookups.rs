@@ -173,7 +173,7 @@ impl<'a> Cluster<'a> {
         unreachable!("every group here knows its successor, so a search ends at the owner")
     }
 
-    /// Lookups that start at a node which leads some group. The node itself is not counted.
+    /// Measures lookups that start at a node which leads some group. The node itself is not counted.
     fn hops_from_nodes(&self, rng: &mut Rng) -> Distribution {
         let leaders: Vec<usize> = (0..self.led.len()).filter(|node| !self.led[*node].is_empty()).collect();
         let hops = (0..LOOKUPS).map(|_| {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::moves::MoveResult;
 use super::{cost, moves, replace};
 use crate::host::Provenance;
-use crate::table::{Table, spread};
+use crate::table::{Table, cell, spread};
 
 /// Results of the benchmark. Parts that did not run are `None`.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]

@@ -16,7 +16,7 @@ pub fn tail(samples: &[Sample], count: usize) -> &[Sample] {
     &samples[samples.len().saturating_sub(count)..]
 }
 
-/// The duration of the samples in seconds.
+/// Returns the duration of the samples in seconds.
 pub fn seconds(samples: &[Sample]) -> f64 {
     samples.iter().map(|sample| sample.span).fold(0.0, |sum, span| sum + span)
 }
@@ -25,7 +25,7 @@ fn per_second(samples: &[Sample], amount: impl Fn(&Sample) -> f64) -> f64 {
     if samples.is_empty() { 0.0 } else { samples.iter().map(amount).sum::<f64>() / seconds(samples) }
 }
 
-/// Successful operations per second.
+/// Returns successful operations per second.
 pub fn rate(samples: &[Sample]) -> f64 {
     per_second(samples, |sample| sample.done as f64)
 }
@@ -40,7 +40,7 @@ pub fn failed(samples: &[Sample]) -> u64 {
     samples.iter().map(|sample| sample.failed).sum()
 }
 
-/// Each node's CPU use as a share of its quota.
+/// Returns each node's CPU use as a share of its quota.
 pub fn utilization(samples: &[Sample], quotas: &[u32]) -> Vec<f64> {
     let cores = |node: usize| per_second(samples, |sample| sample.node_cpu.get(node).copied().unwrap_or(0.0));
     quotas.iter().enumerate().map(|(node, quota)| cores(node) * 100.0 / f64::from(*quota)).collect()
@@ -90,7 +90,7 @@ impl Headroom {
 }
 
 impl Stage {
-    /// The number of nodes.
+    /// Returns the number of nodes.
     pub fn nodes(&self) -> usize {
         self.quotas.len()
     }
@@ -105,17 +105,17 @@ impl Stage {
         Headroom::of(self.end()).problem()
     }
 
-    /// The final rate, if the stage is valid.
+    /// Returns the final rate, if the stage is valid.
     pub fn rate(&self) -> Option<f64> {
         self.problem().is_none().then(|| rate(self.end()))
     }
 
-    /// The lowest rate over 15 seconds.
+    /// Returns the lowest rate over 15 seconds.
     pub fn worst_rate(&self) -> f64 {
         self.samples.windows(DIP_WINDOW).map(rate).reduce(f64::min).unwrap_or_else(|| rate(&self.samples))
     }
 
-    /// The time at which the rate first reaches 90 % of its final value and keeps that mean for a whole window.
+    /// Returns the time at which the rate first reaches 90 % of its final value and keeps that mean for a whole window.
     pub fn time_to_90_percent(&self) -> Option<f64> {
         let goal = 0.9 * rate(self.end());
         let holds = |window: &[Sample]| rate(&window[..1]) >= goal && rate(window) >= goal;
@@ -134,14 +134,14 @@ impl Stage {
         shares.iter().copied().fold(0.0, f64::max) * shares.len() as f64 / shares.iter().sum::<f64>()
     }
 
-    /// The nodes' CPU time per operation at the end, in microseconds.
+    /// Returns the nodes' CPU time per operation at the end, in microseconds.
     pub fn cpu_per_operation(&self) -> f64 {
         1e6 * per_second(self.end(), |sample| sample.node_cpu.iter().sum()) / rate(self.end())
     }
 }
 
 impl Run {
-    /// Failed requests of all kinds.
+    /// Returns failed requests of all kinds.
     pub fn failed(&self) -> u64 {
         self.errors.values().sum()
     }
@@ -151,7 +151,7 @@ impl Run {
         self.stages.iter().find(|stage| stage.phase == Phase::Hold)
     }
 
-    /// The stages before the hold period.
+    /// Returns the stages before the hold period.
     pub fn steps(&self) -> &[Stage] {
         &self.stages[..self.stages.iter().take_while(|stage| stage.phase != Phase::Hold).count()]
     }
@@ -162,7 +162,7 @@ impl Run {
     }
 }
 
-/// The quotient of two valid rates.
+/// Returns the quotient of two valid rates.
 pub fn ratio(rate: Option<f64>, base: Option<f64>) -> Option<f64> {
     Some(rate? / base.filter(|base| *base > 0.0)?)
 }

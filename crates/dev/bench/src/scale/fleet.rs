@@ -107,7 +107,7 @@ impl Fleet {
         nodes.filter_map(Member::quota).try_for_each(|quota| quota.set(percent))
     }
 
-    /// The time until the latest cluster is `age` old.
+    /// Returns the time until the latest cluster is `age` old.
     pub(super) fn time_until(&self, age: Duration) -> Duration {
         age.saturating_sub(self.ready.elapsed())
     }

@@ -120,7 +120,7 @@ impl Layout {
     }
 }
 
-/// The status of a node, if it answers.
+/// Returns the status of a node, if it answers.
 pub(super) fn status(node: SocketAddr) -> Option<Value> {
     let (_, body) = probe::get(node, "/v1/status", POLL_TIMEOUT).ok().filter(|(status, _)| *status == 200)?;
     serde_json::from_slice(&body).ok()
@@ -182,7 +182,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// A node's status from (group, decided slot, start, configuration version, leader).
+    /// Returns a node's status from (group, decided slot, start, configuration version, leader).
     fn node(replicas: &[(&str, u64, &str, u64, Option<&str>)]) -> Option<Value> {
         let replicas = replicas.iter().map(|(group, decided, start, version, leader)| {
             json!({

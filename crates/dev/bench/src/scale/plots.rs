@@ -19,9 +19,9 @@ pub(super) struct Plot {
     pub(super) svg: String,
 }
 
-/// Both plots, or none if no growth run has a valid stage.
+/// Returns both plots, or none if no growth run has a valid stage.
 pub(super) fn draw(results: &Results) -> Vec<Plot> {
-    // For each workload, the run with the most connections and then the most steps.
+    // For each workload, plot the run with the most connections and then the most steps.
     let mut runs: Vec<&Run> =
         results.of(&GROWTH).filter(|run| run.steps().iter().any(|stage| stage.rate().is_some())).collect();
     runs.sort_by_key(|run| (run.case.load.work, std::cmp::Reverse((run.case.load.connections, run.steps().len()))));

@@ -31,7 +31,7 @@ pub struct StageEnd {
 }
 
 impl StageEnd {
-    /// A stage of a fixed length.
+    /// Returns a stage of a fixed length.
     pub fn exactly(seconds: usize) -> Self {
         Self { min: seconds, first_move: 0, calm: seconds, groups: usize::MAX, max: seconds }
     }
@@ -202,7 +202,8 @@ fn scatter_nodes(clusters: &[Cluster]) -> Vec<Vec<SocketAddr>> {
     clusters.iter().filter(|cluster| cluster.system == System::Scatter).map(Cluster::endpoints).collect()
 }
 
-/// The idle and the total ticks in `/proc/stat`. Waiting for a disk is idle time; time stolen by the host is not.
+/// Returns the idle and the total ticks in `/proc/stat`. Waiting for a disk is idle time; time stolen by the host is
+/// not.
 fn ticks(stat: &str) -> Option<(u64, u64)> {
     let fields = stat.lines().next()?.split_whitespace().skip(1).take(8);
     let ticks: Vec<u64> = fields.map(|field| field.parse().ok()).collect::<Option<_>>()?;

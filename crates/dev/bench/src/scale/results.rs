@@ -64,7 +64,7 @@ pub enum Work {
 }
 
 impl Work {
-    /// The share of writes.
+    /// Returns the share of writes.
     pub fn put_percent(self) -> u8 {
         match self {
             Self::Put => 100,
@@ -96,7 +96,7 @@ pub enum Generator {
     Client,
 }
 
-/// The name of a value on the command line.
+/// Returns the name of a value on the command line.
 pub(super) fn name(value: impl ValueEnum) -> String {
     value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
 }
@@ -253,12 +253,12 @@ impl Results {
         }
     }
 
-    /// The runs of these parts.
+    /// Returns the runs of these parts.
     pub fn of<'a>(&'a self, parts: &'a [Part]) -> impl Iterator<Item = &'a Run> {
         self.runs.iter().filter(|run| parts.contains(&run.case.part))
     }
 
-    /// The final rate of a case, if it was measured and is valid.
+    /// Returns the final rate of a case, if it was measured and is valid.
     pub fn rate(&self, case: Case) -> Option<f64> {
         self.runs.iter().find(|run| run.case == case)?.stages.last()?.rate()
     }

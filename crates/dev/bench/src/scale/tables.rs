@@ -36,7 +36,7 @@ fn provenance(results: &Results) -> String {
     machines.into_iter().chain(commands).chain(settings).collect()
 }
 
-/// A table with a heading, or nothing if it has no rows. Columns are separated by ` | `.
+/// Returns a table with a heading, or nothing if it has no rows. Columns are separated by ` | `.
 fn table(title: &str, columns: &str, rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let rows: String = rows.into_iter().map(|row| format!("| {} |\n", row.join(" | "))).collect();
     if rows.is_empty() {
@@ -191,7 +191,7 @@ pub(super) mod tests {
     use crate::scale::analysis::tests::stage;
     use crate::scale::results::{Phase, Work};
 
-    /// A run of PUTs with one stage for each (nodes, rate).
+    /// Returns a run of PUTs with one stage for each (nodes, rate).
     pub(in crate::scale) fn run(part: Part, steps: &[(usize, u64)]) -> Run {
         let load = Load {
             work: Work::Put,
