@@ -1,4 +1,6 @@
-//! The systems under measure: how each is configured, started, asked for its leader, and started again.
+//! Starts and restarts the systems under test, and finds their leaders.
+
+mod config;
 
 use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -13,30 +15,28 @@ use crate::interrupt::{self, Interrupted};
 use crate::process::Server;
 use crate::quota::Quota;
 use crate::{etcd, probe};
+pub use config::NAME;
+use config::{GatewayFile, NodeFile, etcd_arguments};
 
-/// The name of every cluster that is measured.
-pub const NAME: &str = "bench";
-
-/// See [`Extras::everywhere`].
+/// Placeholder for the program name in [`Setup::common_settings`].
 pub const PROGRAM: &str = "{program}";
 
-/// How many nodes a replicated system has.
+/// Initial number of nodes in a replicated system.
 pub const NODES: usize = 3;
-/// How long a system may take to become ready, or to have a leader again.
-const READY_LIMIT: Duration = Duration::from_secs(60);
-const ASK_LIMIT: Duration = Duration::from_millis(500);
-const ASK_AGAIN: Duration = Duration::from_millis(50);
+/// Time limit for a system to become ready or to elect a leader.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What is measured.
+/// A system under test.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum System {
     /// Three etcd nodes.
     Etcd,
     /// Three Scatter nodes and a gateway.
-    #[value(alias = "scatter-quorum")]
     Scatter,
-    /// The same with reads under a lease, which trust clocks.
+    /// Scatter with lease reads, which depend on bounded clock drift.
     ScatterLease,
     /// The bare HTTP server.
     Floor,
@@ -53,42 +53,41 @@ impl std::fmt::Display for System {
     }
 }
 
-/// What lets leaders of a Scatter cluster answer reads by their clocks.
 const LEASE_READS: &str = "consensus.read_mode=lease";
 
-/// Why a system does not run as it should.
+/// A failure to start or run a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    /// The operating system refused a file, a port or a process.
+    /// A file, socket or process operation failed.
     #[error("{what}: {error}")]
     Io {
-        /// What was attempted.
+        /// The operation that failed.
         what: String,
-        /// What the system said.
+        /// The underlying error.
         error: std::io::Error,
     },
-    /// A configuration cannot be written down.
+    /// A configuration file could not be serialised.
     #[error("configuration: {0}")]
     Configuration(#[from] toml::ser::Error),
-    /// A server ended by itself.
-    #[error("{name} ended by itself; its last words:\n{words}")]
-    Ended {
-        /// Which.
+    /// A server exited unexpectedly.
+    #[error("{name} exited unexpectedly; its log ends with:\n{log_tail}")]
+    Exited {
+        /// Server name.
         name: String,
-        /// The end of its log.
-        words: String,
+        /// Last lines of the server's log.
+        log_tail: String,
     },
     /// A server did not become ready, or a system has no leader.
-    #[error("{name} is not ready after {} s: {why}; its last words:\n{words}", READY_LIMIT.as_secs())]
+    #[error("{name} is not ready after {} s: {reason}; its log ends with:\n{log_tail}", READY_TIMEOUT.as_secs())]
     NotReady {
-        /// Which.
+        /// Server name.
         name: String,
-        /// What is missing.
-        why: &'static str,
-        /// The end of its log.
-        words: String,
+        /// The unmet condition.
+        reason: &'static str,
+        /// Last lines of the server's log.
+        log_tail: String,
     },
-    /// The user asked the program to end.
+    /// SIGINT or SIGTERM was received.
     #[error(transparent)]
     Interrupted(#[from] Interrupted),
 }
@@ -98,7 +97,7 @@ fn io_error(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> ClusterEr
     move |error| ClusterError::Io { what, error }
 }
 
-/// How to start one server, as often as needed.
+/// The command that starts or restarts a server.
 #[derive(Clone, Debug)]
 struct Launch {
     name: String,
@@ -119,13 +118,13 @@ impl Launch {
     }
 }
 
-/// One server and where it listens to clients.
+/// A running server.
 pub struct Member {
     /// The process.
     pub server: Server,
     /// Dropped after the process, because only an empty cgroup can be removed.
     launch: Launch,
-    /// Where it serves clients.
+    /// Address for client requests.
     pub endpoint: SocketAddr,
 }
 
@@ -134,36 +133,36 @@ impl Member {
         Ok(Self { server: launch.start()?, launch, endpoint })
     }
 
-    /// Starts the server again with the same arguments, after its process has ended.
+    /// Kills the server if it is still running, then starts it with the same arguments.
     pub fn restart(&mut self) -> Result<(), ClusterError> {
-        self.server.kill().map_err(io_error("ending a server"))?;
+        self.server.kill().map_err(io_error("killing a server"))?;
         self.server = self.launch.start()?;
         Ok(())
     }
 
-    /// Its CPU quota, if it has one.
+    /// Returns the server's CPU quota, if any.
     pub fn quota(&self) -> Option<&Quota> {
         self.launch.quota.as_deref()
     }
 
-    fn not_ready(&self, why: &'static str) -> ClusterError {
-        ClusterError::NotReady { name: self.launch.name.clone(), why, words: self.server.last_words() }
+    fn not_ready(&self, reason: &'static str) -> ClusterError {
+        ClusterError::NotReady { name: self.launch.name.clone(), reason, log_tail: self.server.log_tail() }
     }
 }
 
-/// A node that does not run yet.
+/// A node that is configured but not started.
 pub struct Spare {
     launch: Launch,
     endpoint: SocketAddr,
 }
 
 impl Spare {
-    /// Its CPU quota, if it has one.
+    /// Returns the node's CPU quota, if any.
     pub fn quota(&self) -> Option<&Quota> {
         self.launch.quota.as_deref()
     }
 
-    /// Starts it; it joins by itself.
+    /// Starts the node, which joins the cluster through its seeds.
     pub fn start(self) -> Result<Member, ClusterError> {
         Member::start(self.launch, self.endpoint)
     }
@@ -171,76 +170,77 @@ impl Spare {
 
 /// A running system.
 pub struct Cluster {
-    /// Which.
+    /// The kind of system.
     pub system: System,
-    /// Its nodes.
+    /// The storage nodes.
     pub nodes: Vec<Member>,
-    /// Its gateway, if it has one.
+    /// The gateway, if any.
     pub gateway: Option<Member>,
-    /// Its admin program, if it has one.
+    /// The admin server, if any.
     pub admin: Option<Member>,
-    /// The peer addresses of its first nodes, if it is Scatter.
+    /// Peer addresses of the initial nodes. Empty for systems other than Scatter.
     pub seeds: Vec<SocketAddr>,
 }
 
-/// What a Scatter cluster has beside its defaults.
+/// Deviations of a Scatter cluster from the default setup.
 #[derive(Clone, Debug, Default)]
-pub struct Extras {
+pub struct Setup {
     /// Settings of the nodes, each as `key=value`.
     pub settings: Vec<String>,
     /// Settings of all programs, in which [`PROGRAM`] stands for `node`, `gateway` or `admin`.
-    pub everywhere: Vec<String>,
-    /// Whether there is an admin program.
+    pub common_settings: Vec<String>,
+    /// True if an admin server is started too.
     pub admin: bool,
-    /// How many more nodes are prepared, to be started later and to join then.
+    /// Number of additional nodes to configure for a later start.
     pub spare: usize,
     /// The CPU quota of each node, in percent of a core.
     pub quota: Option<u32>,
-    /// A folder with programs of another release, which supplies the first node and the gateway.
+    /// Directory with the binaries of another release, used for the first node and the gateway.
     pub older: Option<PathBuf>,
 }
 
-/// Where the programs are.
+/// Paths of the binaries.
 #[derive(Clone, Debug)]
 pub struct Programs {
-    /// etcd's server.
+    /// Path of the etcd binary.
     pub etcd: PathBuf,
-    /// The folder with Scatter's binaries.
+    /// Directory with Scatter's binaries.
     pub scatter: PathBuf,
-    /// This program, which is also the floor.
+    /// Path of `scatter-bench`, which also provides the bare HTTP server.
     pub bench: PathBuf,
 }
 
 impl Cluster {
-    /// Starts `system` with its data and logs in `folder`, and waits until it is ready.
-    pub fn start(system: System, programs: &Programs, folder: &Path) -> Result<Self, ClusterError> {
-        std::fs::create_dir_all(folder).map_err(io_error(format!("creating {}", folder.display())))?;
+    /// Starts `system` with its data and logs in `dir`, and waits until it is ready.
+    pub fn start(system: System, programs: &Programs, dir: &Path) -> Result<Self, ClusterError> {
+        std::fs::create_dir_all(dir).map_err(io_error(format!("creating {}", dir.display())))?;
         let mut cluster = match system {
-            System::Etcd => Self::start_etcd(programs, folder, NODES, None, &[])?,
-            System::Scatter => Self::start_scatter(programs, folder, &Extras::default())?.0,
+            System::Etcd => Self::start_etcd(programs, dir, NODES, None, &[])?,
+            System::Scatter => Self::start_scatter(programs, dir, &Setup::default())?.0,
             System::ScatterLease => {
-                let extras = Extras { settings: vec![LEASE_READS.to_owned()], ..Extras::default() };
-                Self { system, ..Self::start_scatter(programs, folder, &extras)?.0 }
+                let setup = Setup { settings: vec![LEASE_READS.to_owned()], ..Setup::default() };
+                Self { system, ..Self::start_scatter(programs, dir, &setup)?.0 }
             }
-            System::Floor => Self::start_floor(programs, folder)?,
+            System::Floor => Self::start_floor(programs, dir)?,
         };
         cluster.wait_ready()?;
         Ok(cluster)
     }
 
-    /// Starts Scatter with more than its defaults; gives the nodes to be started later, too.
-    pub fn start_with(extras: &Extras, programs: &Programs, folder: &Path) -> Result<(Self, Vec<Spare>), ClusterError> {
-        std::fs::create_dir_all(folder).map_err(io_error(format!("creating {}", folder.display())))?;
-        let (mut cluster, spare) = Self::start_scatter(programs, folder, extras)?;
+    /// Starts Scatter with `setup`. Returns the cluster and its spare nodes.
+    pub fn start_with(setup: &Setup, programs: &Programs, dir: &Path) -> Result<(Self, Vec<Spare>), ClusterError> {
+        std::fs::create_dir_all(dir).map_err(io_error(format!("creating {}", dir.display())))?;
+        let (mut cluster, spare) = Self::start_scatter(programs, dir, setup)?;
         cluster.wait_ready()?;
         Ok((cluster, spare))
     }
 
-    /// Starts an etcd that takes more than its 2 GiB, and keeps as few entries in memory as its later releases do.
-    pub fn start_large_etcd(programs: &Programs, folder: &Path) -> Result<Self, ClusterError> {
-        std::fs::create_dir_all(folder).map_err(io_error(format!("creating {}", folder.display())))?;
+    /// Starts etcd with a storage quota above the default 2 GiB, and with the snapshot count of etcd 3.6 to save
+    /// memory.
+    pub fn start_large_etcd(programs: &Programs, dir: &Path) -> Result<Self, ClusterError> {
+        std::fs::create_dir_all(dir).map_err(io_error(format!("creating {}", dir.display())))?;
         let more = ["--quota-backend-bytes=68719476736", "--snapshot-count=10000"];
-        let mut cluster = Self::start_etcd(programs, folder, NODES, None, &more)?;
+        let mut cluster = Self::start_etcd(programs, dir, NODES, None, &more)?;
         cluster.wait_ready()?;
         Ok(cluster)
     }
@@ -248,19 +248,19 @@ impl Cluster {
     /// Starts an etcd of `members` nodes, each with a CPU quota of `percent` of a core.
     pub fn start_etcd_under_quota(
         programs: &Programs,
-        folder: &Path,
+        dir: &Path,
         members: usize,
         percent: u32,
     ) -> Result<Self, ClusterError> {
-        std::fs::create_dir_all(folder).map_err(io_error(format!("creating {}", folder.display())))?;
-        let mut cluster = Self::start_etcd(programs, folder, members, Some(percent), &[])?;
+        std::fs::create_dir_all(dir).map_err(io_error(format!("creating {}", dir.display())))?;
+        let mut cluster = Self::start_etcd(programs, dir, members, Some(percent), &[])?;
         cluster.wait_ready()?;
         Ok(cluster)
     }
 
     fn start_etcd(
         programs: &Programs,
-        folder: &Path,
+        dir: &Path,
         members: usize,
         percent: Option<u32>,
         more: &[&str],
@@ -270,34 +270,34 @@ impl Cluster {
         let mut nodes = Vec::new();
         for (index, &client) in clients.iter().enumerate() {
             let name = format!("etcd-{}", index + 1);
-            let mut arguments = etcd_arguments(index, peers, client, &folder.join(&name));
+            let mut arguments = etcd_arguments(index, peers, client, &dir.join(&name));
             arguments.extend(more.iter().map(OsString::from));
-            let log = folder.join(format!("{name}.log"));
+            let log = dir.join(format!("{name}.log"));
             let launch = Launch { arguments, program: programs.etcd.clone(), log, name, quota: quota(percent)? };
             nodes.push(Member::start(launch, client)?);
         }
         Ok(Self { system: System::Etcd, nodes, gateway: None, admin: None, seeds: Vec::new() })
     }
 
-    fn start_scatter(programs: &Programs, folder: &Path, extras: &Extras) -> Result<(Self, Vec<Spare>), ClusterError> {
-        let count = NODES + extras.spare;
+    fn start_scatter(programs: &Programs, dir: &Path, setup: &Setup) -> Result<(Self, Vec<Spare>), ClusterError> {
+        let count = NODES + setup.spare;
         let ports = free_ports(count * 2 + 2)?;
         let (peers, https) = (&ports[..count], &ports[count..count * 2]);
         let founders = &peers[..NODES];
         let set = |program: &str, own: &[String]| -> Vec<OsString> {
-            let all = own.iter().chain(&extras.everywhere);
+            let all = own.iter().chain(&setup.common_settings);
             all.flat_map(|setting| ["--set".into(), setting.replace(PROGRAM, program).into()]).collect()
         };
-        let older = extras.older.clone().map(|scatter| Programs { scatter, ..programs.clone() });
+        let older = setup.older.clone().map(|scatter| Programs { scatter, ..programs.clone() });
         let older_if = |wanted: bool| older.as_ref().filter(|_| wanted).unwrap_or(programs);
         let mut nodes = Vec::new();
         let mut spare = Vec::new();
         for (index, &http) in https.iter().enumerate() {
             let name = format!("node-{}", index + 1);
-            let file = NodeFile::new(folder.join(&name), peers[index], founders, http, index < NODES);
-            let mut launch = configured(older_if(index == 0), "scatter-node", &name, &toml::to_string(&file)?, folder)?;
-            launch.arguments.extend(set("node", &extras.settings));
-            launch.quota = quota(extras.quota)?;
+            let file = NodeFile::new(dir.join(&name), peers[index], founders, http, index < NODES);
+            let mut launch = configured(older_if(index == 0), "scatter-node", &name, &toml::to_string(&file)?, dir)?;
+            launch.arguments.extend(set("node", &setup.settings));
+            launch.quota = quota(setup.quota)?;
             if index < NODES {
                 nodes.push(Member::start(launch, http)?);
             } else {
@@ -306,22 +306,22 @@ impl Cluster {
         }
         let start = |name: &str, port| {
             let text = toml::to_string(&GatewayFile::new(port, founders))?;
-            let mut launch = configured(older_if(name == "gateway"), &format!("scatter-{name}"), name, &text, folder)?;
+            let mut launch = configured(older_if(name == "gateway"), &format!("scatter-{name}"), name, &text, dir)?;
             launch.arguments.extend(set(name, &[]));
             Member::start(launch, port)
         };
         let gateway = Some(start("gateway", ports[count * 2])?);
-        let admin = if extras.admin { Some(start("admin", ports[count * 2 + 1])?) } else { None };
+        let admin = if setup.admin { Some(start("admin", ports[count * 2 + 1])?) } else { None };
         Ok((Self { system: System::Scatter, nodes, gateway, admin, seeds: founders.to_vec() }, spare))
     }
 
-    fn start_floor(programs: &Programs, folder: &Path) -> Result<Self, ClusterError> {
+    fn start_floor(programs: &Programs, dir: &Path) -> Result<Self, ClusterError> {
         let port = free_ports(1)?[0];
         let launch = Launch {
             name: "floor".into(),
             program: programs.bench.clone(),
             arguments: vec!["floor".into(), "--listen".into(), port.to_string().into()],
-            log: folder.join("floor.log"),
+            log: dir.join("floor.log"),
             quota: None,
         };
         let nodes = vec![Member::start(launch, port)?];
@@ -330,66 +330,60 @@ impl Cluster {
 
     /// Waits until every server is ready and there is a leader.
     pub fn wait_ready(&mut self) -> Result<(), ClusterError> {
-        let patience = Instant::now() + READY_LIMIT;
+        let deadline = Instant::now() + READY_TIMEOUT;
         let system = self.system;
         for member in self.nodes.iter_mut().chain(&mut self.gateway).chain(&mut self.admin) {
             while !is_ready(system, member.endpoint) {
-                if member.server.ended().is_some() {
-                    let (name, words) = (member.launch.name.clone(), member.server.last_words());
-                    return Err(ClusterError::Ended { name, words });
+                if member.server.exit_status().is_some() {
+                    let (name, log_tail) = (member.launch.name.clone(), member.server.log_tail());
+                    return Err(ClusterError::Exited { name, log_tail });
                 }
-                if Instant::now() >= patience {
-                    return Err(member.not_ready("it does not say it is ready"));
+                if Instant::now() >= deadline {
+                    return Err(member.not_ready("the readiness check fails"));
                 }
-                interrupt::sleep(ASK_AGAIN)?;
+                interrupt::sleep(POLL_INTERVAL)?;
             }
         }
         self.leader().map(|_| ())
     }
 
-    /// The index of the node that leads; waits for one to be elected. The floor's only server leads itself.
+    /// Waits for a leader and returns its index. Returns 0 for the bare HTTP server.
     pub fn leader(&self) -> Result<usize, ClusterError> {
         if self.system == System::Floor {
             return Ok(0);
         }
-        let patience = Instant::now() + READY_LIMIT;
+        let deadline = Instant::now() + READY_TIMEOUT;
         loop {
-            if let Some(index) = self.nodes.iter().position(|node| leads(self.system, node.endpoint)) {
+            if let Some(index) = self.nodes.iter().position(|node| is_leader(self.system, node.endpoint)) {
                 return Ok(index);
             }
-            if Instant::now() >= patience {
-                return Err(self.nodes[0].not_ready("no node leads"));
+            if Instant::now() >= deadline {
+                return Err(self.nodes[0].not_ready("there is no leader"));
             }
-            interrupt::sleep(ASK_AGAIN)?;
+            interrupt::sleep(POLL_INTERVAL)?;
         }
     }
 
-    /// Where its nodes listen.
+    /// Returns the client addresses of the nodes.
     pub fn endpoints(&self) -> Vec<SocketAddr> {
         self.nodes.iter().map(|node| node.endpoint).collect()
     }
 
-    /// The processes that serve a request: the nodes, and the gateway if it passes through that.
+    /// Returns the process IDs of the nodes, and optionally that of the gateway.
     pub fn pids(&self, with_gateway: bool) -> Vec<u32> {
         let gateway = self.gateway.iter().filter(|_| with_gateway);
         self.nodes.iter().chain(gateway).map(|member| member.server.pid()).collect()
     }
 }
 
-fn configured(
-    programs: &Programs,
-    program: &str,
-    name: &str,
-    text: &str,
-    folder: &Path,
-) -> Result<Launch, ClusterError> {
-    let file = folder.join(format!("{name}.toml"));
+fn configured(programs: &Programs, program: &str, name: &str, text: &str, dir: &Path) -> Result<Launch, ClusterError> {
+    let file = dir.join(format!("{name}.toml"));
     std::fs::write(&file, text).map_err(io_error(format!("writing {}", file.display())))?;
     Ok(Launch {
         name: name.to_owned(),
         program: programs.scatter.join(program),
         arguments: vec!["--config".into(), file.into()],
-        log: folder.join(format!("{name}.log")),
+        log: dir.join(format!("{name}.log")),
         quota: None,
     })
 }
@@ -400,25 +394,25 @@ fn quota(percent: Option<u32>) -> Result<Option<Arc<Quota>>, ClusterError> {
 
 fn is_ready(system: System, endpoint: SocketAddr) -> bool {
     match system {
-        System::Etcd => etcd::status(endpoint, ASK_LIMIT).is_ok_and(|status| status.leader != 0),
+        System::Etcd => etcd::status(endpoint, PROBE_TIMEOUT).is_ok_and(|status| status.leader != 0),
         System::Scatter | System::ScatterLease | System::Floor => {
-            probe::get(endpoint, "/readyz", ASK_LIMIT).is_ok_and(|(status, _)| status == 200)
+            probe::get(endpoint, "/readyz", PROBE_TIMEOUT).is_ok_and(|(status, _)| status == 200)
         }
     }
 }
 
-fn leads(system: System, endpoint: SocketAddr) -> bool {
+fn is_leader(system: System, endpoint: SocketAddr) -> bool {
     match system {
-        System::Etcd => etcd::status(endpoint, ASK_LIMIT).is_ok_and(|status| {
+        System::Etcd => etcd::status(endpoint, PROBE_TIMEOUT).is_ok_and(|status| {
             status.leader != 0 && status.header.is_some_and(|header| header.member_id == status.leader)
         }),
-        System::Scatter | System::ScatterLease => probe::get(endpoint, "/v1/status", ASK_LIMIT)
-            .is_ok_and(|(status, body)| status == 200 && says_leader(&body)),
+        System::Scatter | System::ScatterLease => probe::get(endpoint, "/v1/status", PROBE_TIMEOUT)
+            .is_ok_and(|(status, body)| status == 200 && reports_leader(&body)),
         System::Floor => true,
     }
 }
 
-/// What is read of a node's own status.
+/// The fields of `/v1/status` that identify a leader.
 #[derive(Deserialize)]
 struct NodeStatus {
     replicas: Vec<ReplicaStatus>,
@@ -429,161 +423,21 @@ struct ReplicaStatus {
     role: String,
 }
 
-fn says_leader(body: &[u8]) -> bool {
+fn reports_leader(body: &[u8]) -> bool {
     serde_json::from_slice::<NodeStatus>(body)
         .is_ok_and(|status| status.replicas.iter().any(|replica| replica.role == "leader"))
 }
 
-/// Ports that nobody listens on, held together so that they differ, then let go.
+/// Returns unused loopback ports. All are bound at the same time, so they are distinct.
 fn free_ports(count: usize) -> Result<Vec<SocketAddr>, ClusterError> {
     let bind = || TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).map_err(io_error("looking for a free port"));
     let listeners = (0..count).map(|_| bind()).collect::<Result<Vec<_>, _>>()?;
     listeners.iter().map(|listener| listener.local_addr().map_err(io_error("looking for a free port"))).collect()
 }
 
-fn etcd_arguments(index: usize, peers: &[SocketAddr], client: SocketAddr, data: &Path) -> Vec<OsString> {
-    let members: Vec<String> =
-        peers.iter().enumerate().map(|(index, peer)| format!("etcd-{}=http://{peer}", index + 1)).collect();
-    let mut arguments = Vec::new();
-    for (name, value) in [
-        ("name", format!("etcd-{}", index + 1).into()),
-        ("data-dir", data.as_os_str().to_owned()),
-        ("listen-peer-urls", format!("http://{}", peers[index]).into()),
-        ("initial-advertise-peer-urls", format!("http://{}", peers[index]).into()),
-        ("listen-client-urls", format!("http://{client}").into()),
-        ("advertise-client-urls", format!("http://{client}").into()),
-        ("initial-cluster", members.join(",").into()),
-        ("initial-cluster-state", "new".into()),
-        ("logger", "zap".into()),
-        ("log-outputs", "stderr".into()),
-        ("log-level", "error".into()),
-    ] {
-        arguments.push(OsString::from(format!("--{name}")));
-        arguments.push(value);
-    }
-    arguments
-}
-
-/// A storage node's configuration: addresses and identity only, everything else at its default.
-#[derive(Serialize)]
-struct NodeFile {
-    node: NodeSection,
-    peer: Listener,
-    http: Listener,
-    cluster: ClusterSection,
-}
-
-#[derive(Serialize)]
-struct NodeSection {
-    data_dir: PathBuf,
-    zone: &'static str,
-}
-
-#[derive(Serialize)]
-struct Listener {
-    listen: SocketAddr,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    advertise: Option<SocketAddr>,
-}
-
-#[derive(Serialize)]
-struct ClusterSection {
-    name: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    founders: Option<Vec<SocketAddr>>,
-    seeds: Vec<SocketAddr>,
-}
-
-impl NodeFile {
-    fn new(data_dir: PathBuf, peer: SocketAddr, founders: &[SocketAddr], http: SocketAddr, founds: bool) -> Self {
-        let listener = |address| Listener { listen: address, advertise: Some(address) };
-        Self {
-            node: NodeSection { data_dir, zone: "a" },
-            peer: listener(peer),
-            http: listener(http),
-            cluster: ClusterSection {
-                name: NAME,
-                founders: founds.then(|| founders.to_vec()),
-                seeds: founders.to_vec(),
-            },
-        }
-    }
-}
-
-/// The configuration of a gateway or of an admin program.
-#[derive(Serialize)]
-struct GatewayFile {
-    http: Listener,
-    cluster: ClusterSection,
-}
-
-impl GatewayFile {
-    fn new(http: SocketAddr, peers: &[SocketAddr]) -> Self {
-        Self {
-            http: Listener { listen: http, advertise: None },
-            cluster: ClusterSection { name: NAME, founders: None, seeds: peers.to_vec() },
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn addresses(from: u16) -> Vec<SocketAddr> {
-        (0..3).map(|index| SocketAddr::from((Ipv4Addr::LOCALHOST, from + index))).collect()
-    }
-
-    #[test]
-    fn a_node_file_has_the_documented_keys_and_no_others() {
-        let (peers, https) = (addresses(7001), addresses(7101));
-        let text = toml::to_string(&NodeFile::new("data/node-2".into(), peers[1], &peers, https[1], true)).unwrap();
-        let wanted: toml::Table = toml::from_str(
-            r#"
-            node = { data_dir = "data/node-2", zone = "a" }
-            peer = { listen = "127.0.0.1:7002", advertise = "127.0.0.1:7002" }
-            http = { listen = "127.0.0.1:7102", advertise = "127.0.0.1:7102" }
-            [cluster]
-            name = "bench"
-            founders = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"]
-            seeds = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"]
-            "#,
-        )
-        .unwrap();
-        assert_eq!(toml::from_str::<toml::Table>(&text).unwrap(), wanted);
-    }
-
-    #[test]
-    fn a_gateway_file_has_the_documented_keys_and_no_others() {
-        let text = toml::to_string(&GatewayFile::new(addresses(8080)[0], &addresses(7001))).unwrap();
-        let wanted: toml::Table = toml::from_str(
-            r#"
-            http = { listen = "127.0.0.1:8080" }
-            [cluster]
-            name = "bench"
-            seeds = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"]
-            "#,
-        )
-        .unwrap();
-        assert_eq!(toml::from_str::<toml::Table>(&text).unwrap(), wanted);
-    }
-
-    #[test]
-    fn every_etcd_node_knows_all_and_itself() {
-        let peers = addresses(2380);
-        let arguments = etcd_arguments(2, &peers, addresses(2379)[0], Path::new("/data/etcd-3"));
-        let value = |name: &str| {
-            let at = arguments.iter().position(|argument| argument == name).unwrap();
-            arguments[at + 1].to_str().unwrap()
-        };
-        assert_eq!(value("--name"), "etcd-3");
-        assert_eq!(value("--data-dir"), "/data/etcd-3");
-        assert_eq!(value("--listen-peer-urls"), "http://127.0.0.1:2382");
-        assert_eq!(
-            value("--initial-cluster"),
-            "etcd-1=http://127.0.0.1:2380,etcd-2=http://127.0.0.1:2381,etcd-3=http://127.0.0.1:2382"
-        );
-    }
 
     #[test]
     fn ports_differ() {
@@ -594,12 +448,12 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_is_known_by_its_role() {
+    fn leader_is_detected_by_role() {
         let status = |role: &str| format!(r#"{{"node":{{"id":"a"}},"replicas":[{{"group":"1","role":"{role}"}}]}}"#);
-        assert!(says_leader(status("leader").as_bytes()));
-        assert!(!says_leader(status("follower").as_bytes()));
+        assert!(reports_leader(status("leader").as_bytes()));
+        assert!(!reports_leader(status("follower").as_bytes()));
         for garbage in ["", "{}", "[]", r#"{"replicas":[{}]}"#, "\u{0}"] {
-            assert!(!says_leader(garbage.as_bytes()), "{garbage:?}");
+            assert!(!reports_leader(garbage.as_bytes()), "{garbage:?}");
         }
     }
 }

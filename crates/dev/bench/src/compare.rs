@@ -1,108 +1,74 @@
-//! The comparison: all systems up at once, each measured in turn, round after round.
+//! `scatter-bench compare`: measures all systems in interleaved rounds.
 //!
-//! Only one system has load at a time; the others run but are idle. So drift of the machine falls on all alike, and the
-//! ratios within a round are fair even when the figures are not steady.
+//! All systems run throughout, but only one is under load at a time. Changes in the host's speed thus affect all
+//! systems alike, and ratios within a round stay fair even when absolute rates vary.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::cluster::{Cluster, ClusterError, Programs, System};
-use crate::gap::{self, GapTrial, Loss};
-use crate::interrupt::{self, Interrupted};
-use crate::load::{self, Length, LoadError, Plan, Target};
+use crate::error::BoxError;
+use crate::gap::{self, Failover, LeaderFault};
+use crate::interrupt;
+use crate::load::{self, Length, Plan, Target};
 use crate::process;
-use crate::report::{Case, MemoryFigure, Route, Run};
+use crate::report::{Case, MemoryUsage, Route, Run};
 use crate::workload::{Op, Workload};
 
-/// How long servers are left alone before their idle memory is read, and after being filled.
+/// Name of the generated section in the benchmarks page.
+pub const SECTION: &str = "compare";
+
+/// Idle time before the first memory reading, and after the keys are written.
 const SETTLE: Duration = Duration::from_secs(3);
-/// How many connections write every key once.
+/// Connections used to write the initial keys.
 const FILL_CONNECTIONS: usize = 32;
 
-/// What is compared, and how long.
+/// Parameters of a comparison.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Which systems.
+    /// Systems to measure.
     pub systems: Vec<System>,
-    /// Which operations.
+    /// Operations to measure.
     pub operations: Vec<Op>,
-    /// How often everything is measured.
+    /// Number of times that each case is measured.
     pub rounds: usize,
-    /// The numbers of connections.
+    /// Connection counts to measure.
     pub connections: Vec<usize>,
-    /// Not measured, before each run.
+    /// Duration of the unmeasured load before each run.
     pub warm_up: Duration,
-    /// Measured, in each run.
+    /// Measured duration of each run.
     pub duration: Duration,
-    /// How many keys.
+    /// Number of keys.
     pub keys: u64,
-    /// How large each value is.
+    /// Size of each value, in bytes.
     pub value_bytes: usize,
-    /// How long a worker waits for an answer.
+    /// Request timeout.
     pub deadline: Duration,
-    /// How many threads generate load.
+    /// Number of load generator threads.
     pub threads: usize,
-    /// How many HTTP/2 connections to each etcd node.
+    /// HTTP/2 connections per etcd node.
     pub channels: usize,
-    /// How often each way of losing the leader is tried; zero for not at all.
+    /// Number of failovers for each kind of leader failure. Zero skips them.
     pub gap_trials: usize,
 }
 
-/// Why a comparison ended early.
-#[derive(Debug, thiserror::Error)]
-pub enum CompareError {
-    /// A system does not run.
-    #[error(transparent)]
-    Cluster(#[from] ClusterError),
-    /// The generator does not run.
-    #[error(transparent)]
-    Load(#[from] LoadError),
-    /// A process cannot be looked at or signalled.
-    #[error("looking at or signalling a server: {0}")]
-    Process(#[from] std::io::Error),
-    /// A run in which nothing succeeded.
-    #[error("{case}: no operation succeeded; failures: {failures:?}")]
-    NothingSucceeded {
-        /// Which run.
-        case: Case,
-        /// What happened instead.
-        failures: BTreeMap<String, u64>,
-    },
-    /// The keys could not be written before measuring.
-    #[error("{system}: only {written} of {keys} keys could be written; failures: {failures:?}")]
-    NotFilled {
-        /// Which system.
-        system: System,
-        /// How many keys were written.
-        written: u64,
-        /// How many there are.
-        keys: u64,
-        /// What happened instead.
-        failures: BTreeMap<String, u64>,
-    },
-    /// The user asked the program to end.
-    #[error(transparent)]
-    Interrupted(#[from] Interrupted),
-}
-
-/// Everything measured.
+/// Results of a comparison.
 #[derive(Default)]
-pub struct Findings {
-    /// Each run.
+pub struct Measurements {
+    /// All load runs.
     pub runs: Vec<Run>,
     /// Memory of each process.
-    pub memory: Vec<MemoryFigure>,
-    /// Losses of the leader.
-    pub gaps: Vec<GapTrial>,
+    pub memory: Vec<MemoryUsage>,
+    /// Failover measurements.
+    pub gaps: Vec<Failover>,
 }
 
-/// Starts the systems, measures them, and ends them.
-pub fn compare(settings: &Settings, programs: &Programs, folder: &Path) -> Result<Findings, CompareError> {
+/// Starts, measures and stops the systems.
+pub fn compare(settings: &Settings, programs: &Programs, dir: &Path) -> Result<Measurements, BoxError> {
     let mut clusters = Vec::new();
     for &system in &settings.systems {
         eprintln!("starting {system}");
-        clusters.push(Cluster::start(system, programs, &folder.join(system.to_string()))?);
+        clusters.push(Cluster::start(system, programs, &dir.join(system.to_string()))?);
     }
     interrupt::sleep(SETTLE)?;
     let mut memory = idle_memory(&clusters)?;
@@ -112,31 +78,31 @@ pub fn compare(settings: &Settings, programs: &Programs, folder: &Path) -> Resul
     }
     interrupt::sleep(SETTLE)?;
     let runs = rounds(settings, &clusters)?;
-    note_peaks(&mut memory, &clusters)?;
+    record_peaks(&mut memory, &clusters)?;
     let mut gaps = Vec::new();
-    // How reads are confirmed says nothing about how a leader is missed.
+    // The read mode does not affect failover, so the lease variant is skipped.
     for cluster in clusters.iter_mut().filter(|cluster| matches!(cluster.system, System::Etcd | System::Scatter)) {
-        for loss in [Loss::Kill, Loss::Stop] {
+        for loss in [LeaderFault::Kill, LeaderFault::Stop] {
             gaps.extend(gap::trials(cluster, loss, settings.gap_trials)?);
         }
     }
-    Ok(Findings { runs, memory, gaps })
+    Ok(Measurements { runs, memory, gaps })
 }
 
-/// Every case of one round: systems alternate within an operation and a number of connections.
+/// Returns the cases of one round. Cases that differ only in system or route are adjacent.
 pub fn cases(systems: &[System], operations: &[Op], connections: &[usize], round: usize) -> Vec<Case> {
     let mut cases = Vec::new();
     for &connections in connections {
         for &op in operations {
             let mut block = Vec::new();
-            // Its writes are those of the other Scatter.
+            // The read mode does not affect writes.
             let measured = |system: &&System| op == Op::Get || **system != System::ScatterLease;
             for &system in systems.iter().filter(measured) {
                 for &route in routes(system, connections) {
                     block.push(Case { system, route, op, connections });
                 }
             }
-            // Nobody always goes first.
+            // Each round starts with a different case, to avoid ordering bias.
             let by = round % block.len().max(1);
             block.rotate_left(by);
             cases.extend(block);
@@ -148,7 +114,7 @@ pub fn cases(systems: &[System], operations: &[Op], connections: &[usize], round
 fn routes(system: System, connections: usize) -> &'static [Route] {
     match (system, connections) {
         (System::Floor, _) => &[Route::Leader],
-        // One connection reaches one node: the leader, or it would measure a hop.
+        // A single connection goes to the leader, because a follower would add a forwarding hop.
         (System::Etcd, 1) => &[Route::Leader],
         (System::Scatter | System::ScatterLease, 1) => &[Route::Leader, Route::Gateway],
         (System::Etcd, _) => &[Route::Leader, Route::All],
@@ -156,7 +122,7 @@ fn routes(system: System, connections: usize) -> &'static [Route] {
     }
 }
 
-fn rounds(settings: &Settings, clusters: &[Cluster]) -> Result<Vec<Run>, CompareError> {
+fn rounds(settings: &Settings, clusters: &[Cluster]) -> Result<Vec<Run>, BoxError> {
     let mut runs = Vec::new();
     let started = Instant::now();
     let cases = |round| cases(&settings.systems, &settings.operations, &settings.connections, round);
@@ -193,28 +159,24 @@ fn plan(settings: &Settings, target: Target, connections: usize, put_percent: u8
         workload: Workload { keys: settings.keys, value_bytes: settings.value_bytes, put_percent },
         length,
         deadline: settings.deadline,
-        moments: false,
-        among: None,
+        keep_timings: false,
+        key_set: None,
     }
 }
 
-fn fill(settings: &Settings, cluster: &Cluster) -> Result<(), CompareError> {
+fn fill(settings: &Settings, cluster: &Cluster) -> Result<(), BoxError> {
     let target = target(settings, cluster, Route::Leader)?;
     let tally = load::start(plan(settings, target, FILL_CONNECTIONS, 100, Length::EachOnce))?.finish()?;
     interrupt::check()?;
     if tally.operations() < settings.keys {
-        return Err(CompareError::NotFilled {
-            system: cluster.system,
-            written: tally.operations(),
-            keys: settings.keys,
-            failures: tally.summary(settings.duration).errors,
-        });
+        let (written, errors) = (tally.operations(), tally.summary(settings.duration).errors);
+        return Err(format!("{}: wrote only {written} of {} keys: {errors:?}", cluster.system, settings.keys).into());
     }
     Ok(())
 }
 
-/// One run: load for the warm-up and the duration, processor time read at both ends of the duration.
-fn measure(settings: &Settings, cluster: &Cluster, case: Case, round: usize) -> Result<Run, CompareError> {
+/// Runs one case, and samples CPU time at the start and the end of the measured window.
+fn measure(settings: &Settings, cluster: &Cluster, case: Case, round: usize) -> Result<Run, BoxError> {
     let target = target(settings, cluster, case.route)?;
     let put_percent = if case.op == Op::Put { 100 } else { 0 };
     let length = Length::Timed { warm_up: settings.warm_up, duration: settings.duration };
@@ -227,7 +189,7 @@ fn measure(settings: &Settings, cluster: &Cluster, case: Case, round: usize) -> 
     let after = (process::cpu_time_of(&pids)?, process::cpu_time(own)?);
     let summary = running.finish()?.summary(settings.duration);
     let Some(latency) = summary.of(case.op).cloned() else {
-        return Err(CompareError::NothingSucceeded { case, failures: summary.errors });
+        return Err(format!("{case}: no operation succeeded: {:?}", summary.errors).into());
     };
     let each = |used: Duration| used.as_secs_f64() * 1e6 / latency.operations as f64;
     Ok(Run {
@@ -240,12 +202,12 @@ fn measure(settings: &Settings, cluster: &Cluster, case: Case, round: usize) -> 
     })
 }
 
-fn idle_memory(clusters: &[Cluster]) -> Result<Vec<MemoryFigure>, CompareError> {
-    let mut figures = Vec::new();
+fn idle_memory(clusters: &[Cluster]) -> Result<Vec<MemoryUsage>, BoxError> {
+    let mut usages = Vec::new();
     for cluster in clusters {
         for member in cluster.nodes.iter().chain(&cluster.gateway) {
             let resident = process::memory(member.server.pid())?.resident;
-            figures.push(MemoryFigure {
+            usages.push(MemoryUsage {
                 system: cluster.system,
                 process: member.server.name().to_owned(),
                 idle_bytes: resident,
@@ -253,18 +215,17 @@ fn idle_memory(clusters: &[Cluster]) -> Result<Vec<MemoryFigure>, CompareError> 
             });
         }
     }
-    Ok(figures)
+    Ok(usages)
 }
 
-fn note_peaks(figures: &mut [MemoryFigure], clusters: &[Cluster]) -> Result<(), CompareError> {
+fn record_peaks(usages: &mut [MemoryUsage], clusters: &[Cluster]) -> Result<(), BoxError> {
     for cluster in clusters {
         for member in cluster.nodes.iter().chain(&cluster.gateway) {
             let peak = process::memory(member.server.pid())?.peak;
             let name = member.server.name();
-            if let Some(figure) =
-                figures.iter_mut().find(|figure| figure.system == cluster.system && figure.process == name)
+            if let Some(usage) = usages.iter_mut().find(|usage| usage.system == cluster.system && usage.process == name)
             {
-                figure.peak_bytes = peak;
+                usage.peak_bytes = peak;
             }
         }
     }
@@ -279,7 +240,7 @@ mod tests {
     const BOTH: [Op; 2] = [Op::Put, Op::Get];
 
     #[test]
-    fn every_round_holds_the_same_cases_in_another_order() {
+    fn rounds_reorder_the_same_cases() {
         let (first, second) = (cases(&ALL, &BOTH, &[64, 1], 0), cases(&ALL, &BOTH, &[64, 1], 1));
         assert_ne!(first, second);
         let sorted = |mut cases: Vec<Case>| {

@@ -1,137 +1,97 @@
-//! Stores with more data than their caches hold: Scatter beside etcd with the same keys, and beside a fresh store of
-//! its own.
+//! `scatter-bench full`: compares Scatter and etcd with data sets larger than their caches.
 //!
-//! All but the one under load are stopped (SIGSTOP): none catches up with its compactions in another's time.
+//! A nearly empty ("fresh") Scatter cluster serves as the baseline. Clusters without load are suspended with SIGSTOP,
+//! so that none can compact while another is measured.
 
 mod contender;
 mod tables;
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
-use rand::Rng as _;
-
-use crate::cluster::{Cluster, Extras, NODES, Programs, System};
+use crate::cluster::{Cluster, NODES, Programs, Setup, System};
+use crate::error::BoxError;
 use crate::options::FullOptions;
-use crate::scans::Failure;
-use crate::workload::Op;
-use contender::{Contender, Run};
+use crate::workload::{Op, zipf};
+use contender::{Comparison, Contender, Distribution, Run};
 
-/// Keys of the fresh store.
+/// Number of keys in the baseline cluster.
 const FRESH_KEYS: u64 = 10_000;
-/// Reads that fill the caches before anything is measured.
-const WARMING: Duration = Duration::from_secs(20);
-/// How many keys are drawn by Zipf's law for a run to choose among: more than it asks for.
-const DRAWN: usize = 4_000_000;
+/// Duration of the reads that warm the caches.
+const CACHE_WARM_UP: Duration = Duration::from_secs(20);
+/// Number of Zipf-distributed keys drawn in advance. This exceeds the number of requests in a run.
+const ZIPF_DRAWS: usize = 4_000_000;
 
-/// How keys are chosen.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Choice {
-    Even,
-    Zipf,
-}
+/// Reads come first, while the written data is still in the page cache.
+const CASES: [(Op, Distribution); 4] = [
+    (Op::Get, Distribution::Uniform),
+    (Op::Get, Distribution::Zipf),
+    (Op::Put, Distribution::Zipf),
+    (Op::Put, Distribution::Uniform),
+];
 
-/// Reads come first, while what was written is still in the system's page cache as far as it fits.
-const CASES: [(Op, Choice); 4] =
-    [(Op::Get, Choice::Even), (Op::Get, Choice::Zipf), (Op::Put, Choice::Zipf), (Op::Put, Choice::Even)];
-
-/// The runs of one case: Scatter's and etcd's, round by round.
-struct Compared {
-    op: Op,
-    choice: Choice,
-    runs: [Vec<Run>; 2],
-}
-
-/// The name of its part of the document.
+/// Returns the name of the generated section in the benchmarks page.
 pub fn part(options: &FullOptions) -> String {
     format!("full-{}", options.value_bytes)
 }
 
-/// Fills the stores and measures them in turn. Returns tables.
-pub fn measure(options: &FullOptions, programs: &Programs, folder: &Path) -> Result<String, Failure> {
+/// Fills and measures the clusters. Returns Markdown tables.
+pub fn measure(options: &FullOptions, programs: &Programs, dir: &Path) -> Result<String, BoxError> {
     let servers = if options.apart { NODES } else { 2 * NODES } as u64;
-    let memory = options.memory_mib.map_or_else(|| crate::machine::memory_bytes() / servers, |mib| mib << 20);
-    let extras = Extras { settings: vec![format!("node.memory_bytes={memory}")], ..Extras::default() };
-    let scatter = |name: &str, keys| -> Result<Contender, Failure> {
-        let (cluster, _) = Cluster::start_with(&extras, programs, &folder.join(name))?;
-        Contender::fill(cluster, folder.join(name), keys, options.value_bytes)
+    let memory = options.memory_mib.map_or_else(|| crate::host::memory_bytes() / servers, |mib| mib << 20);
+    let setup = Setup { settings: vec![format!("node.memory_bytes={memory}")], ..Setup::default() };
+    let scatter = |name: &str, keys| -> Result<Contender, BoxError> {
+        let (cluster, _) = Cluster::start_with(&setup, programs, &dir.join(name))?;
+        Contender::fill(cluster, dir.join(name), keys, options.value_bytes)
     };
-    let peer = Cluster::start_large_etcd(programs, &folder.join("etcd"))?;
-    let mut peer = Contender::fill(peer, folder.join("etcd"), options.keys, options.value_bytes)?;
+    let peer = Cluster::start_large_etcd(programs, &dir.join("etcd"))?;
+    let mut peer = Contender::fill(peer, dir.join("etcd"), options.keys, options.value_bytes)?;
     let mut fresh = scatter("fresh", FRESH_KEYS)?;
     let mut text = format!("- Memory: `node.memory_bytes` is {} MiB.\n", memory >> 20);
-    let mut compared = CASES.map(|(op, choice)| Compared { op, choice, runs: Default::default() });
+    let mut compared = CASES.map(|(op, distribution)| Comparison { op, distribution, runs: Default::default() });
     let (mut full, fresh_runs, peer_costs);
     if options.apart {
-        let beside_peer = take_turns(options, &mut [&mut peer], &mut fresh, &mut compared)?;
+        let beside_peer = run_cases(options, &mut [&mut peer], &mut fresh, &mut compared)?;
         peer_costs = tables::costs(&peer)?;
         drop(peer);
         full = scatter("full", options.keys)?;
-        fresh_runs = take_turns(options, &mut [&mut full], &mut fresh, &mut compared)?;
+        fresh_runs = run_cases(options, &mut [&mut full], &mut fresh, &mut compared)?;
         text += &tables::drift(&beside_peer, &fresh_runs)?;
     } else {
         full = scatter("full", options.keys)?;
-        fresh_runs = take_turns(options, &mut [&mut full, &mut peer], &mut fresh, &mut compared)?;
+        fresh_runs = run_cases(options, &mut [&mut full, &mut peer], &mut fresh, &mut compared)?;
         peer_costs = tables::costs(&peer)?;
     }
     let steady = full.run(Op::Put, None, options.steady.max(Duration::from_secs(1)))?;
-    text += &tables::bars(&compared, &fresh_runs, &steady, &full)?;
-    text += &tables::cases(&compared, &fresh_runs)?;
-    text += &tables::steady(&steady, full.pair_bytes())?;
-    text += &tables::threads(&compared, &fresh_runs, &steady)?;
-    Ok(text + tables::COSTS + &tables::costs(&full)? + &peer_costs + &tables::filling(&full.filled))
+    text += &tables::cases(&compared)?;
+    text += &tables::steady(&compared, &fresh_runs, &steady, full.pair_bytes())?;
+    Ok(text + &tables::costs_table([tables::costs(&full)?, peer_costs]))
 }
 
-/// Adds the runs of these contenders to each case. Returns those of the fresh store.
-fn take_turns(
+/// Measures each case on `contenders` and appends the runs to `compared`. Returns the runs of the baseline cluster.
+fn run_cases(
     options: &FullOptions,
     contenders: &mut [&mut Contender],
     fresh: &mut Contender,
-    compared: &mut [Compared],
-) -> Result<Vec<Run>, Failure> {
+    compared: &mut [Comparison],
+) -> Result<Vec<Run>, BoxError> {
     for contender in &mut *contenders {
-        contender.run(Op::Get, None, WARMING)?;
+        contender.run(Op::Get, None, CACHE_WARM_UP)?;
     }
     let mut fresh_runs = Vec::new();
     for case in compared {
-        let among = (case.choice == Choice::Zipf).then(|| zipf(options.keys, DRAWN));
-        contenders.iter_mut().try_for_each(|contender| contender.rest())?;
+        let key_set = (case.distribution == Distribution::Zipf).then(|| zipf(options.keys, ZIPF_DRAWS));
+        contenders.iter_mut().try_for_each(|contender| contender.finish_background_work())?;
         for _ in 0..options.rounds {
             for contender in &mut *contenders {
                 let runs = &mut case.runs[usize::from(contender.cluster.system == System::Etcd)];
-                runs.push(contender.run(case.op, among.clone(), options.duration)?);
+                runs.push(contender.run(case.op, key_set.clone(), options.duration)?);
             }
             contenders.reverse();
-            if (case.op, case.choice) == (Op::Put, Choice::Even) {
+            if (case.op, case.distribution) == (Op::Put, Distribution::Uniform) {
                 fresh_runs.push(fresh.run(case.op, None, options.duration)?);
             }
         }
     }
     Ok(fresh_runs)
-}
-
-/// Numbers below `keys`, of which the k-th comes about as often as 1/k.
-pub(crate) fn zipf(keys: u64, count: usize) -> Arc<[u64]> {
-    let draw = |_| ((keys + 1) as f64).powf(rand::rng().random()) as u64;
-    // Popular keys are no neighbours, which would share blocks in etcd. The factor is a prime above the most keys.
-    (0..count).map(draw).map(|rank| rank * 2_147_483_647 % keys).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::collections::BTreeMap;
-
-    #[test]
-    fn by_zipfs_law_the_square_root_of_the_keys_takes_half_of_the_requests() {
-        let mut counts = BTreeMap::new();
-        for key in zipf(10_000, 200_000).iter() {
-            *counts.entry(*key).or_insert(0) += 1;
-        }
-        assert!(counts.len() > 9_000 && counts.keys().all(|key| *key < 10_000));
-        let mut counts: Vec<u32> = counts.into_values().collect();
-        counts.sort_unstable();
-        assert!((97_000..103_000).contains(&counts.iter().rev().take(100).sum::<u32>()));
-    }
 }

@@ -1,4 +1,4 @@
-//! One run of load: what is asked of whom, by how many, for how long.
+//! Describes, starts and finishes a load run, independently of the protocol.
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -9,142 +9,142 @@ use std::time::{Duration, Instant};
 
 use crate::interrupt;
 use crate::measure::{Tally, Window};
-use crate::socket::Proof;
-use crate::workload::{Order, Workload};
+use crate::socket::Credentials;
+use crate::workload::{KeyOrder, Workload};
 use crate::{client_load, etcd, http_load};
 
-/// How long a worker rests after a failure, so that a refusing server is not flooded.
+/// Pause after a failed request, so that a failing server is not flooded.
 pub const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(5);
-/// How long writing every key once may take.
-const FILL_LIMIT: Duration = Duration::from_secs(600);
+/// Time limit for writing every key once.
+const FILL_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Who is asked, and in which protocol. Workers are dealt to the endpoints in turn.
+/// The servers to load, and their protocol. Workers are assigned to endpoints round-robin.
 #[derive(Clone, Debug)]
 pub enum Target {
     /// Scatter's REST interface, one keep-alive connection per worker.
     Http(Vec<SocketAddr>),
-    /// The same by TLS, with a token, or both.
-    Proven(Vec<SocketAddr>, Proof),
+    /// Scatter's REST interface with TLS, a token, or both.
+    SecureHttp(Vec<SocketAddr>, Credentials),
     /// Scatter's peer ports, through the client library.
     Client {
         /// Peer addresses of some nodes.
         seeds: Vec<SocketAddr>,
-        /// How many clients share the workers of each thread.
+        /// Number of clients that the workers of each thread share.
         clients: usize,
     },
     /// etcd's native gRPC interface.
     Etcd {
-        /// The nodes.
+        /// Client addresses of the nodes.
         endpoints: Vec<SocketAddr>,
-        /// How many HTTP/2 connections to each, shared by the workers.
+        /// HTTP/2 connections per node, shared by the workers.
         channels: usize,
     },
 }
 
-/// How long a run takes.
+/// The length of a run.
 #[derive(Clone, Copy, Debug)]
 pub enum Length {
-    /// Until every key has been written once.
+    /// The run ends when every key has been written once.
     EachOnce,
-    /// For a time.
+    /// The run has a fixed duration.
     Timed {
-        /// Not measured.
+        /// Duration of the unmeasured load at the start.
         warm_up: Duration,
-        /// Measured.
+        /// Measured duration.
         duration: Duration,
     },
 }
 
-/// A run, fully described.
+/// Parameters of a load run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Who is asked.
+    /// The servers to load.
     pub target: Target,
-    /// How many workers, each with one request under way at a time.
+    /// Number of workers. Each has one request in flight at a time.
     pub connections: usize,
-    /// How many threads generate load.
+    /// Number of load generator threads.
     pub threads: usize,
-    /// What is asked.
+    /// Keys, value size and operation mix.
     pub workload: Workload,
-    /// For how long.
+    /// The length of the run.
     pub length: Length,
-    /// How long a worker waits for an answer.
+    /// Request timeout.
     pub deadline: Duration,
-    /// Whether the moment of every success is kept.
-    pub moments: bool,
-    /// The keys to choose among, if not all are.
-    pub among: Option<Arc<[u64]>>,
+    /// True if the start and end time of every successful request is recorded.
+    pub keep_timings: bool,
+    /// Key numbers to choose from. `None` means all keys.
+    pub key_set: Option<Arc<[u64]>>,
 }
 
-/// What the threads of a run share.
+/// State shared by the threads of a run.
 pub struct Shared {
-    /// The run.
+    /// Parameters of the run.
     pub plan: Plan,
-    /// Where operations come from.
-    pub order: Order,
-    /// When operations count.
+    /// The rule for choosing the next key.
+    pub order: KeyOrder,
+    /// The measured window.
     pub window: Window,
-    /// Successes so far, the warm-up included.
+    /// Successful requests so far, including the warm-up.
     pub progress: AtomicU64,
-    /// Failed attempts so far, the warm-up included.
+    /// Failed requests so far, including the warm-up.
     pub failed: AtomicU64,
     cancelled: AtomicBool,
 }
 
 impl Shared {
-    /// Whether workers may still begin operations.
-    pub fn open(&self, now: Instant) -> bool {
+    /// Returns true if workers may still start operations.
+    pub fn is_open(&self, now: Instant) -> bool {
         now < self.window.until && !self.cancelled.load(Ordering::Relaxed) && !interrupt::requested()
     }
 
-    /// Whether a failed operation must be tried again, because every key counts.
-    pub fn insists(&self) -> bool {
-        matches!(self.order, Order::EachOnce(_))
+    /// Returns true if failed operations must be retried, because the run must write every key.
+    pub fn must_retry(&self) -> bool {
+        matches!(self.order, KeyOrder::EachOnce(_))
     }
 }
 
-/// Why a run could not be made. Failing operations are counted, not errors.
+/// A failure of the load generator itself. Failed requests are counted instead.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// The operating system refused something the generator needs.
+    /// A system call failed.
     #[error("load generator: {0}")]
     Io(#[from] std::io::Error),
-    /// The plan cannot be carried out.
+    /// The plan is invalid or cannot be run.
     #[error("load generator: {0}")]
     Plan(&'static str),
     /// The client library did not reach the cluster.
     #[error("load generator: {0}")]
     Client(#[from] scatter_client::StartError),
-    /// A thread of the generator ended in a panic.
+    /// A generator thread panicked.
     #[error("load generator: a thread panicked")]
     Panicked,
 }
 
-/// A run under way.
-pub struct Running {
+/// Handle of a run in progress.
+pub struct LoadHandle {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<Result<Tally, LoadError>>>,
 }
 
 /// Starts a run; the warm-up begins at once.
-pub fn start(plan: Plan) -> Result<Running, LoadError> {
+pub fn start(plan: Plan) -> Result<LoadHandle, LoadError> {
     let endpoints = match &plan.target {
-        Target::Http(endpoints) | Target::Proven(endpoints, _) | Target::Etcd { endpoints, .. } => endpoints.len(),
+        Target::Http(endpoints) | Target::SecureHttp(endpoints, _) | Target::Etcd { endpoints, .. } => endpoints.len(),
         Target::Client { seeds, .. } => seeds.len(),
     };
     if endpoints == 0
         || plan.connections == 0
         || plan.threads == 0
         || plan.workload.keys == 0
-        || plan.among.as_ref().is_some_and(|keys| keys.is_empty())
+        || plan.key_set.as_ref().is_some_and(|keys| keys.is_empty())
     {
         return Err(LoadError::Plan("endpoints, connections, threads and keys must each be at least one"));
     }
     let now = Instant::now();
     let (order, window) = match plan.length {
-        Length::EachOnce => (Order::EachOnce(AtomicU64::new(0)), Window { from: now, until: now + FILL_LIMIT }),
+        Length::EachOnce => (KeyOrder::EachOnce(AtomicU64::new(0)), Window { from: now, until: now + FILL_TIMEOUT }),
         Length::Timed { warm_up, duration } => {
-            let order = plan.among.clone().map_or(Order::Random, Order::Among);
+            let order = plan.key_set.clone().map_or(KeyOrder::Random, KeyOrder::FromSet);
             (order, Window { from: now + warm_up, until: now + warm_up + duration })
         }
     };
@@ -157,53 +157,53 @@ pub fn start(plan: Plan) -> Result<Running, LoadError> {
         cancelled: AtomicBool::new(false),
     });
     let mut threads = Vec::new();
-    for workers in deal(shared.plan.connections, shared.plan.threads) {
+    for workers in partition(shared.plan.connections, shared.plan.threads) {
         let shared = Arc::clone(&shared);
         threads.push(std::thread::Builder::new().name("load".into()).spawn(move || match &shared.plan.target {
-            Target::Http(endpoints) => http_load::run(&shared, endpoints, &Proof::default(), workers),
-            Target::Proven(endpoints, proof) => http_load::run(&shared, endpoints, proof, workers),
+            Target::Http(endpoints) => http_load::run(&shared, endpoints, &Credentials::default(), workers),
+            Target::SecureHttp(endpoints, credentials) => http_load::run(&shared, endpoints, credentials, workers),
             Target::Client { seeds, clients } => client_load::run(&shared, seeds, *clients, workers),
             Target::Etcd { endpoints, channels } => etcd::run(&shared, endpoints, *channels, workers),
         })?);
     }
-    Ok(Running { shared, threads })
+    Ok(LoadHandle { shared, threads })
 }
 
 /// Splits worker numbers `0..count` into at most `parts` ranges of nearly equal size, none empty.
-fn deal(count: usize, parts: usize) -> Vec<Range<usize>> {
+fn partition(count: usize, parts: usize) -> Vec<Range<usize>> {
     let parts = parts.min(count);
     (0..parts).map(|part| count * part / parts..count * (part + 1) / parts).collect()
 }
 
-impl Running {
-    /// When operations count.
+impl LoadHandle {
+    /// Returns the measured window.
     pub fn window(&self) -> Window {
         self.shared.window
     }
 
-    /// Successes so far, the warm-up included.
+    /// Returns the number of successful requests so far, including the warm-up.
     pub fn progress(&self) -> u64 {
         self.shared.progress.load(Ordering::Relaxed)
     }
 
-    /// Failed attempts so far, the warm-up included.
+    /// Returns the number of failed requests so far, including the warm-up.
     pub fn failed(&self) -> u64 {
         self.shared.failed.load(Ordering::Relaxed)
     }
 
-    /// Ends the run early; what is under way is still waited for.
+    /// Ends the run early. Requests in flight still complete.
     pub fn cancel(&self) {
         self.shared.cancelled.store(true, Ordering::Relaxed);
     }
 
-    /// Whether every thread is through.
+    /// Returns true if all threads have finished.
     pub fn is_finished(&self) -> bool {
         self.threads.iter().all(JoinHandle::is_finished)
     }
 
-    /// Waits for the end and gathers the figures.
+    /// Waits for all threads and merges their results.
     pub fn finish(self) -> Result<Tally, LoadError> {
-        let mut tally = Tally::new(self.shared.window, self.shared.plan.moments);
+        let mut tally = Tally::new(self.shared.window, self.shared.plan.keep_timings);
         for thread in self.threads {
             tally.merge(thread.join().map_err(|_| LoadError::Panicked)??);
         }
@@ -216,16 +216,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_worker_is_dealt_to_exactly_one_thread() {
+    fn each_worker_gets_exactly_one_thread() {
         for (count, parts) in [(64, 1), (64, 3), (1, 4), (5, 5)] {
-            let ranges = deal(count, parts);
+            let ranges = partition(count, parts);
             assert!(ranges.iter().all(|range| !range.is_empty()));
             assert_eq!(ranges.into_iter().flatten().collect::<Vec<_>>(), (0..count).collect::<Vec<_>>());
         }
     }
 
     #[test]
-    fn an_empty_plan_is_refused() {
+    fn empty_plan_is_rejected() {
         let plan = Plan {
             target: Target::Http(Vec::new()),
             connections: 1,
@@ -233,8 +233,8 @@ mod tests {
             workload: Workload { keys: 1, value_bytes: 1, put_percent: 0 },
             length: Length::EachOnce,
             deadline: Duration::from_secs(1),
-            moments: false,
-            among: None,
+            keep_timings: false,
+            key_set: None,
         };
         assert!(matches!(start(plan), Err(LoadError::Plan(_))));
     }

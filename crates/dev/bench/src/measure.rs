@@ -1,4 +1,4 @@
-//! What a run found: latencies per operation, errors by kind, moments of success.
+//! Statistics of a load run: latency histograms, errors by kind and request timings.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,29 +9,29 @@ use serde::{Deserialize, Serialize};
 use crate::response::Malformed;
 use crate::workload::Op;
 
-/// The longest latency told apart from longer ones.
-const LONGEST_NS: u64 = 120_000_000_000;
-/// How many moments of success one run keeps at most (some minutes at any rate this program reaches).
-const MOMENTS_LIMIT: usize = 20_000_000;
+/// Upper bound of the histograms. Longer latencies are clamped.
+const MAX_LATENCY_NS: u64 = 120_000_000_000;
+/// Maximum number of recorded request timings. This covers several minutes at the highest rates.
+const MAX_TIMINGS: usize = 20_000_000;
 
-/// Why an attempt is not an operation.
+/// The reason why a request failed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Failure {
-    /// An HTTP status that does not mean success.
+    /// An HTTP error status.
     Status(u16),
-    /// A gRPC status that does not mean success.
+    /// A gRPC error status.
     Grpc(i32),
     /// An error from the client library.
     Client,
-    /// The connection was not made.
+    /// The connection could not be established.
     Connect,
-    /// The connection ended before the answer.
+    /// The connection closed before the response.
     Closed,
-    /// No answer within the deadline.
+    /// The request timed out.
     Deadline,
-    /// An answer that cannot be read.
+    /// The response could not be parsed.
     Malformed,
-    /// A read that gave a value of another size.
+    /// A read returned no value, or a value of the wrong size.
     WrongValue,
 }
 
@@ -56,16 +56,16 @@ impl std::fmt::Display for Failure {
     }
 }
 
-/// One success.
+/// Start and end time of a successful request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Moment {
-    /// When the answer was in.
+pub struct Timing {
+    /// Time at which the response was complete.
     pub done: Instant,
-    /// When it was asked for.
-    pub asked: Instant,
+    /// Time at which the request was sent.
+    pub sent_at: Instant,
 }
 
-/// When operations count: those that end inside it.
+/// The measured period. An operation counts if it completes within this period.
 #[derive(Clone, Copy, Debug)]
 pub struct Window {
     /// The end of the warm-up.
@@ -74,99 +74,105 @@ pub struct Window {
     pub until: Instant,
 }
 
-/// Everything one run, or one thread of it, has counted.
+/// Accumulated results of a run, or of one of its threads.
 pub struct Tally {
     window: Window,
     puts: Histogram<u64>,
     gets: Histogram<u64>,
     errors: BTreeMap<Failure, u64>,
-    moments: Option<Vec<Moment>>,
+    timings: Option<Vec<Timing>>,
 }
 
 fn histogram() -> Histogram<u64> {
-    // Three digits from a microsecond to two minutes: constants the library accepts.
-    match Histogram::new_with_bounds(1_000, LONGEST_NS, 3) {
+    // Three significant digits from 1 µs to 2 minutes. These constant bounds are always valid.
+    match Histogram::new_with_bounds(1_000, MAX_LATENCY_NS, 3) {
         Ok(histogram) => histogram,
         Err(error) => unreachable!("constant bounds: {error}"),
     }
 }
 
 impl Tally {
-    /// An empty tally; with `moments`, the time of each success is kept too.
-    pub fn new(window: Window, moments: bool) -> Self {
-        Self { window, puts: histogram(), gets: histogram(), errors: BTreeMap::new(), moments: moments.then(Vec::new) }
+    /// Creates an empty tally. If `keep_timings` is true, it also records the timing of each successful request.
+    pub fn new(window: Window, keep_timings: bool) -> Self {
+        Self {
+            window,
+            puts: histogram(),
+            gets: histogram(),
+            errors: BTreeMap::new(),
+            timings: keep_timings.then(Vec::new),
+        }
     }
 
-    /// Counts a success that was asked for at `asked` and arrived at `done`.
-    pub fn success(&mut self, op: Op, asked: Instant, done: Instant) {
+    /// Records a successful request that was sent at `sent_at` and completed at `done`.
+    pub fn success(&mut self, op: Op, sent_at: Instant, done: Instant) {
         if done < self.window.from || done >= self.window.until {
             return;
         }
-        let nanos = done.duration_since(asked).as_nanos().min(u128::from(LONGEST_NS)) as u64;
+        let nanos = done.duration_since(sent_at).as_nanos().min(u128::from(MAX_LATENCY_NS)) as u64;
         match op {
             Op::Put => self.puts.saturating_record(nanos),
             Op::Get => self.gets.saturating_record(nanos),
         }
-        if let Some(moments) = &mut self.moments
-            && moments.len() < MOMENTS_LIMIT
+        if let Some(timings) = &mut self.timings
+            && timings.len() < MAX_TIMINGS
         {
-            moments.push(Moment { done, asked });
+            timings.push(Timing { done, sent_at });
         }
     }
 
     /// Counts an attempt that failed at `done`.
-    pub fn failure(&mut self, why: Failure, done: Instant) {
+    pub fn failure(&mut self, reason: Failure, done: Instant) {
         if done >= self.window.from && done < self.window.until {
-            *self.errors.entry(why).or_default() += 1;
+            *self.errors.entry(reason).or_default() += 1;
         }
     }
 
     /// Adds another thread's tally of the same run.
     pub fn merge(&mut self, other: Self) {
-        // Both have the same bounds, so nothing can fall outside.
+        // The histograms have equal bounds, so adding them cannot fail.
         let added = self.puts.add(&other.puts).and_then(|()| self.gets.add(&other.gets));
         debug_assert!(added.is_ok());
-        for (why, count) in other.errors {
-            *self.errors.entry(why).or_default() += count;
+        for (reason, count) in other.errors {
+            *self.errors.entry(reason).or_default() += count;
         }
-        if let (Some(mine), Some(theirs)) = (&mut self.moments, other.moments) {
+        if let (Some(mine), Some(theirs)) = (&mut self.timings, other.timings) {
             mine.extend(theirs);
             mine.sort_unstable();
         }
     }
 
-    /// How many operations succeeded.
+    /// Returns the number of successful operations.
     pub fn operations(&self) -> u64 {
         self.puts.len() + self.gets.len()
     }
 
-    /// How many attempts failed.
+    /// Returns the number of failed requests.
     pub fn failures(&self) -> u64 {
         self.errors.values().sum()
     }
 
-    /// Each success in the order of their ends, if that was asked for.
-    pub fn moments(&self) -> &[Moment] {
-        self.moments.as_deref().unwrap_or_default()
+    /// Returns the recorded request timings, ordered by completion time.
+    pub fn timings(&self) -> &[Timing] {
+        self.timings.as_deref().unwrap_or_default()
     }
 
-    /// The figures, for `elapsed` of measuring.
+    /// Computes the statistics for a measured duration of `elapsed`.
     pub fn summary(&self, elapsed: Duration) -> Summary {
         Summary {
             seconds: elapsed.as_secs_f64(),
             put: Latency::of(&self.puts, elapsed),
             get: Latency::of(&self.gets, elapsed),
-            errors: self.errors.iter().map(|(why, count)| (why.to_string(), *count)).collect(),
+            errors: self.errors.iter().map(|(reason, count)| (reason.to_string(), *count)).collect(),
         }
     }
 }
 
-/// One kind of operation's figures. Latencies are in microseconds.
+/// Statistics of one kind of operation. Latencies are in microseconds.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Latency {
-    /// How many.
+    /// Number of successful operations.
     pub operations: u64,
-    /// How many a second.
+    /// Throughput.
     pub operations_per_second: f64,
     /// The median.
     pub p50_us: f64,
@@ -176,7 +182,7 @@ pub struct Latency {
     pub p99_us: f64,
     /// The 99.9th percentile.
     pub p999_us: f64,
-    /// The longest.
+    /// The maximum.
     pub max_us: f64,
 }
 
@@ -195,21 +201,21 @@ impl Latency {
     }
 }
 
-/// The figures of one run.
+/// Statistics of one run.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Summary {
-    /// How long was measured, the warm-up left out.
+    /// Measured duration, excluding the warm-up.
     pub seconds: f64,
     /// Writes, if any succeeded.
     pub put: Option<Latency>,
     /// Reads, if any succeeded.
     pub get: Option<Latency>,
-    /// Failed attempts by kind; they are no operations.
+    /// Failed requests by kind. They do not count as operations.
     pub errors: BTreeMap<String, u64>,
 }
 
 impl Summary {
-    /// The figures of one kind of operation.
+    /// Returns the statistics of one kind of operation.
     pub fn of(&self, op: Op) -> Option<&Latency> {
         match op {
             Op::Put => self.put.as_ref(),
@@ -217,44 +223,45 @@ impl Summary {
         }
     }
 
-    /// All operations together.
+    /// Returns the number of successful operations.
     pub fn operations(&self) -> u64 {
         self.put.iter().chain(&self.get).map(|latency| latency.operations).sum()
     }
 
-    /// All failed attempts together.
+    /// Returns the number of failed requests.
     pub fn failures(&self) -> u64 {
         self.errors.values().sum()
     }
 }
 
-/// The longest stretch without a success that ends after `event`; the end of the run ends the last one.
+/// Returns the longest interval without a successful request, among the intervals that end after `event`.
 ///
-/// `moments` are in order. The stretch in which the event falls begins at the last success before it.
-pub fn longest_gap(moments: &[Moment], event: Instant, end: Instant) -> Duration {
-    let before = moments.partition_point(|moment| moment.done <= event);
-    let mut last = if before > 0 { moments[before - 1].done } else { event };
+/// The first interval starts at the last success before `event`, and the last interval ends at `end`. `timings` must be
+/// sorted.
+pub fn longest_gap(timings: &[Timing], event: Instant, end: Instant) -> Duration {
+    let before = timings.partition_point(|moment| moment.done <= event);
+    let mut last = if before > 0 { timings[before - 1].done } else { event };
     let mut longest = Duration::ZERO;
-    for done in moments[before..].iter().map(|moment| moment.done).chain([end]) {
+    for done in timings[before..].iter().map(|moment| moment.done).chain([end]) {
         longest = longest.max(done.duration_since(last));
         last = done;
     }
     longest
 }
 
-/// A quantile of the latencies of what was answered from `from` to `until`; zero if nothing was.
-pub fn quantile(moments: &[Moment], from: Instant, until: Instant, quantile: f64) -> Duration {
-    let answered = moments.iter().filter(|moment| moment.done >= from && moment.done < until);
-    let mut latencies: Vec<Duration> = answered.map(|moment| moment.done.duration_since(moment.asked)).collect();
+/// Returns a latency quantile of the requests that completed in `from..until`, or zero if there are none.
+pub fn quantile(timings: &[Timing], from: Instant, until: Instant, quantile: f64) -> Duration {
+    let answered = timings.iter().filter(|moment| moment.done >= from && moment.done < until);
+    let mut latencies: Vec<Duration> = answered.map(|moment| moment.done.duration_since(moment.sent_at)).collect();
     latencies.sort_unstable();
     let rank = (latencies.len() as f64 * quantile).ceil() as usize;
     latencies.get(rank.saturating_sub(1)).copied().unwrap_or_default()
 }
 
-/// The longest that anybody waited for an answer which was awaited at some time from `from` to `until`.
-pub fn longest_wait(moments: &[Moment], from: Instant, until: Instant) -> Duration {
-    let awaited = moments.iter().filter(|moment| moment.done >= from && moment.asked <= until);
-    awaited.map(|moment| moment.done.duration_since(moment.asked)).max().unwrap_or_default()
+/// Returns the maximum latency of the requests that were in flight at any time in `from..=until`.
+pub fn longest_wait(timings: &[Timing], from: Instant, until: Instant) -> Duration {
+    let awaited = timings.iter().filter(|moment| moment.done >= from && moment.sent_at <= until);
+    awaited.map(|moment| moment.done.duration_since(moment.sent_at)).max().unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -267,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_ends_inside_the_window_counts() {
+    fn only_requests_completed_in_the_window_count() {
         let (zero, window) = window();
         let mut tally = Tally::new(window, true);
         for tenth in 0..30 {
@@ -275,33 +282,33 @@ mod tests {
             tally.success(Op::Put, done, done);
             tally.failure(Failure::Deadline, done);
         }
-        assert_eq!((tally.operations(), tally.failures(), tally.moments().len()), (10, 10, 10));
+        assert_eq!((tally.operations(), tally.failures(), tally.timings().len()), (10, 10, 10));
     }
 
     #[test]
-    fn merged_threads_give_the_figures_of_one() {
+    fn merged_tallies_equal_a_single_tally() {
         let (_, window) = window();
         let mut one = Tally::new(window, true);
         let (mut left, mut right) = (Tally::new(window, true), Tally::new(window, true));
         for index in 0..1_000u64 {
-            let asked = window.from;
+            let sent_at = window.from;
             let done = window.from + Duration::from_micros(index * 7 + 3);
             let op = if index % 3 == 0 { Op::Get } else { Op::Put };
-            one.success(op, asked, done);
-            if index % 2 == 0 { &mut left } else { &mut right }.success(op, asked, done);
+            one.success(op, sent_at, done);
+            if index % 2 == 0 { &mut left } else { &mut right }.success(op, sent_at, done);
         }
         right.failure(Failure::Status(503), window.from);
         one.failure(Failure::Status(503), window.from);
         left.merge(right);
         let second = Duration::from_secs(1);
         assert_eq!(left.summary(second), one.summary(second));
-        assert_eq!(left.moments(), one.moments());
+        assert_eq!(left.timings(), one.timings());
         assert_eq!(left.summary(second).errors["status 503"], 1);
         assert_eq!(left.summary(second).operations(), 1_000);
     }
 
     #[test]
-    fn percentiles_are_those_of_what_was_recorded() {
+    fn percentiles_match_recorded_latencies() {
         let (_, window) = window();
         let mut tally = Tally::new(window, false);
         for micros in 1..=1_000u64 {
@@ -319,25 +326,25 @@ mod tests {
     fn the_gap_spans_the_event_and_the_end() {
         let zero = Instant::now();
         let at = |millis: u64| zero + Duration::from_millis(millis);
-        let gap = |moments: &[u64], event, end| {
-            let moment = |&millis: &u64| Moment { done: at(millis), asked: at(millis) };
-            longest_gap(&moments.iter().map(moment).collect::<Vec<_>>(), at(event), at(end)).as_millis()
+        let gap = |timings: &[u64], event, end| {
+            let moment = |&millis: &u64| Timing { done: at(millis), sent_at: at(millis) };
+            longest_gap(&timings.iter().map(moment).collect::<Vec<_>>(), at(event), at(end)).as_millis()
         };
-        assert_eq!(gap(&[10, 20, 900, 910, 1_000], 500, 1_010), 880, "it began before the event");
-        assert_eq!(gap(&[0, 700, 710, 720], 705, 730), 10, "an earlier pause is not its doing");
+        assert_eq!(gap(&[10, 20, 900, 910, 1_000], 500, 1_010), 880, "the gap starts before the event");
+        assert_eq!(gap(&[0, 700, 710, 720], 705, 730), 10, "a gap that ends before the event is ignored");
         assert_eq!(gap(&[10, 20], 500, 2_000), 1_980, "never resumed");
         assert_eq!(gap(&[], 500, 2_000), 1_500);
         assert_eq!(gap(&[600, 800], 500, 810), 200);
     }
 
     #[test]
-    fn the_longest_wait_is_that_of_those_who_waited_then() {
+    fn longest_wait_covers_only_overlapping_requests() {
         let zero = Instant::now();
         let at = |millis: u64| zero + Duration::from_millis(millis);
-        let moments: Vec<Moment> = [(0, 90), (90, 100), (95, 130), (300, 900)]
-            .map(|(asked, done)| Moment { asked: at(asked), done: at(done) })
+        let timings: Vec<Timing> = [(0, 90), (90, 100), (95, 130), (300, 900)]
+            .map(|(sent_at, done)| Timing { sent_at: at(sent_at), done: at(done) })
             .into();
-        assert_eq!(longest_wait(&moments, at(100), at(200)), Duration::from_millis(35));
-        assert_eq!(longest_wait(&moments, at(140), at(200)), Duration::ZERO);
+        assert_eq!(longest_wait(&timings, at(100), at(200)), Duration::from_millis(35));
+        assert_eq!(longest_wait(&timings, at(140), at(200)), Duration::ZERO);
     }
 }

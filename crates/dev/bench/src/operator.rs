@@ -1,4 +1,4 @@
-//! An operator at the admin program: sees the ring, gives orders to groups.
+//! A client of the admin API that reads the ring and runs admin operations on groups.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -8,163 +8,165 @@ use serde_json::{Value, json};
 use crate::interrupt::{self, Interrupted};
 use crate::probe;
 
-/// How long an order may take: longer than the admin program waits for it.
-const ORDER_LIMIT: Duration = Duration::from_secs(90);
-/// How long the ring may take to be as it shall be.
-const SETTLE_LIMIT: Duration = Duration::from_secs(120);
-/// How long an order that found its group busy is repeated.
-const REPEAT_LIMIT: Duration = Duration::from_secs(30);
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
-/// So many beginnings of positions there are, eight bytes each.
-const AROUND: u128 = 1 << 64;
+/// Request timeout. It exceeds the admin server's own timeout for an operation.
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(90);
+/// Time limit for the ring to become stable.
+const STABLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Time limit for retrying an operation on a busy group.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Number of distinct 8-byte position prefixes.
+const RING_SIZE: u128 = 1 << 64;
 
-/// Why something could not be ordered.
+/// A failure of an admin request.
 #[derive(Debug, thiserror::Error)]
-pub enum OrderError {
-    /// The admin program was not reached.
-    #[error("the admin program: {0}")]
+pub enum AdminError {
+    /// The admin server is unreachable.
+    #[error("admin request failed: {0}")]
     Io(#[from] std::io::Error),
-    /// The order was not carried out.
+    /// The admin server returned an error.
     #[error("{what}: status {status}: {text}")]
-    Refused {
-        /// The order.
+    Rejected {
+        /// Description of the request.
         what: String,
         /// The HTTP status.
         status: u16,
-        /// What was said.
+        /// Start of the response body.
         text: String,
     },
-    /// The ring does not become what it should.
-    #[error("the ring has not come to rest with {wanted} groups in time: {found}")]
+    /// The ring did not become stable in time.
+    #[error("the ring did not become stable with {wanted} groups in time: {found}")]
     Unsettled {
-        /// How many groups there should be.
+        /// Expected number of groups.
         wanted: usize,
-        /// What there is.
+        /// Description of the last observed state.
         found: String,
     },
-    /// The user asked the program to end.
+    /// SIGINT or SIGTERM was received.
     #[error(transparent)]
     Interrupted(#[from] Interrupted),
 }
 
-/// One group as the ring shows it.
+/// A group as reported by `/v1/ring`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Group {
-    /// Its id.
+    /// Group ID.
     pub id: String,
-    /// Where its range begins, and where it ends; past the last position it goes on from the first.
+    /// Start and end of the key range, as 8-byte prefixes. If the range wraps around, 2^64 is added to the end.
     pub span: (u128, u128),
-    /// The id of the node that leads it; empty if nobody does.
+    /// Node ID of the leader. Empty if the group has no leader.
     pub leader: String,
-    /// The ids of its members.
+    /// Node IDs of the members.
     pub members: Vec<String>,
 }
 
-/// An operator at one admin program.
+/// A client of one admin server.
 #[derive(Clone, Copy, Debug)]
-pub struct Operator {
-    /// Where the admin program serves.
+pub struct AdminClient {
+    /// HTTP address of the admin server.
     pub admin: SocketAddr,
 }
 
-impl Operator {
-    fn ring(&self) -> Result<Value, OrderError> {
-        let (status, body) = probe::get(self.admin, "/v1/ring", ORDER_LIMIT)?;
-        judged("the ring", status, &body)
+impl AdminClient {
+    fn ring(&self) -> Result<Value, AdminError> {
+        let (status, body) = probe::get(self.admin, "/v1/ring", OPERATION_TIMEOUT)?;
+        parse_response("the ring", status, &body)
     }
 
-    /// Waits until the ring is whole and at rest with `count` groups; gives them in ring order.
-    pub fn settled(&self, count: usize) -> Result<Vec<Group>, OrderError> {
-        let patience = Instant::now() + SETTLE_LIMIT;
+    /// Waits until the ring has `count` groups with leaders, no pending operation and no problems. Returns the groups
+    /// in ring order.
+    pub fn wait_stable(&self, count: usize) -> Result<Vec<Group>, AdminError> {
+        let deadline = Instant::now() + STABLE_TIMEOUT;
         loop {
             let ring = self.ring()?;
             let groups = ring["groups"].as_array().cloned().unwrap_or_default();
-            let at_rest = groups.iter().all(|group| group["pending"].is_null() && group["leader"].is_string());
+            let is_stable = groups.iter().all(|group| group["pending"].is_null() && group["leader"].is_string());
             let problems = ring["problems"].to_string();
-            if groups.len() == count && at_rest && problems == "[]" {
+            if groups.len() == count && is_stable && problems == "[]" {
                 return Ok(groups.iter().map(Group::parse).collect());
             }
-            if Instant::now() >= patience {
+            if Instant::now() >= deadline {
                 let problems: String = problems.chars().take(400).collect();
-                let found = format!("{} groups, at rest: {at_rest}, problems: {problems}", groups.len());
-                return Err(OrderError::Unsettled { wanted: count, found });
+                let found = format!("{} groups, stable: {is_stable}, problems: {problems}", groups.len());
+                return Err(AdminError::Unsettled { wanted: count, found });
             }
-            interrupt::sleep(LOOK_AGAIN)?;
+            interrupt::sleep(POLL_INTERVAL)?;
         }
     }
 
-    /// Gives an order and waits until it is carried out.
-    pub fn order(&self, group: &Group, what: &str, body: &Value) -> Result<Value, OrderError> {
+    /// Runs an admin operation on `group` and waits for it to complete.
+    pub fn run_operation(&self, group: &Group, what: &str, body: &Value) -> Result<Value, AdminError> {
         let path = format!("/v1/groups/{}/{what}", group.id);
-        let (status, answer) = probe::post(self.admin, &path, &body.to_string(), ORDER_LIMIT)?;
-        judged(&format!("{what} of {} with {body}", group.id), status, &answer)
+        let (status, response) = probe::post(self.admin, &path, &body.to_string(), OPERATION_TIMEOUT)?;
+        parse_response(&format!("{what} of {} with {body}", group.id), status, &response)
     }
 
-    /// The same, again and again while it is refused for now.
-    fn insist(&self, group: &Group, what: &str, body: &Value) -> Result<Value, OrderError> {
-        let patience = Instant::now() + REPEAT_LIMIT;
+    /// Runs an admin operation, and retries after temporary errors.
+    fn run_with_retries(&self, group: &Group, what: &str, body: &Value) -> Result<Value, AdminError> {
+        let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {
-            match self.order(group, what, body) {
-                // Not found: the node that knows it was too slow to be in the picture.
-                Err(OrderError::Refused { status: 404 | 409 | 503, .. }) if Instant::now() < patience => {
-                    interrupt::sleep(LOOK_AGAIN)?;
+            match self.run_operation(group, what, body) {
+                // A 404 is temporary if the group's node replied too late for the admin server's cluster view.
+                Err(AdminError::Rejected { status: 404 | 409 | 503, .. }) if Instant::now() < deadline => {
+                    interrupt::sleep(POLL_INTERVAL)?;
                 }
-                said => return said,
+                result => return result,
             }
         }
     }
 
-    /// Makes one group into `count` of the same size, led by `nodes` in turn (the first of them by the first node, and so on,
-    /// in so many runs of neighbours as there are nodes).
-    pub fn split_evenly(&self, count: usize, nodes: &[String]) -> Result<(), OrderError> {
+    /// Splits a single group into `count` groups of equal size. Each of `nodes` leads an equal share of adjacent
+    /// groups.
+    pub fn split_evenly(&self, count: usize, nodes: &[String]) -> Result<(), AdminError> {
         let runs = nodes.len().min(count);
-        let boundary = |part: usize, parts: usize| AROUND * part as u128 / parts as u128;
+        let boundary = |part: usize, parts: usize| RING_SIZE * part as u128 / parts as u128;
         let starts: Vec<u128> = (0..count).map(|part| boundary(part, count)).collect();
-        // First as many as there are leaders: whoever splits off is led where it came from.
+        // First create one group per node and place the leaders. A child of a later split is led by the same node as
+        // its parent.
         let firsts: Vec<u128> = (0..runs).map(|run| starts[run * count / runs]).collect();
         self.split_at(&firsts)?;
-        for (group, node) in self.settled(runs)?.iter().zip(nodes) {
+        for (group, node) in self.wait_stable(runs)?.iter().zip(nodes) {
             if group.leader != *node {
-                self.insist(group, "transfer-leader", &json!({ "to": node }))?;
+                self.run_with_retries(group, "transfer-leader", &json!({ "to": node }))?;
             }
         }
         self.split_at(&starts)
     }
 
-    /// Splits until groups begin at all of `starts`, in halves.
-    fn split_at(&self, starts: &[u128]) -> Result<(), OrderError> {
-        let mut told = Instant::now();
-        let mut groups = self.settled(self.count()?)?;
+    /// Bisects groups until a group begins at each of `starts`.
+    fn split_at(&self, starts: &[u128]) -> Result<(), AdminError> {
+        let mut last_progress = Instant::now();
+        let mut groups = self.wait_stable(self.count()?)?;
         while groups.len() < starts.len() {
             for group in &groups {
                 let inside: Vec<u128> =
                     starts.iter().copied().filter(|at| *at > group.span.0 && *at < group.span.1).collect();
                 if let Some(at) = inside.get(inside.len() / 2) {
-                    self.insist(group, "split", &json!({ "at": position(*at) }))?;
+                    self.run_with_retries(group, "split", &json!({ "at": position(*at) }))?;
                 }
-                if told.elapsed() > Duration::from_secs(10) {
-                    eprintln!("splitting: {} groups and more of {}", groups.len(), starts.len());
-                    told = Instant::now();
+                if last_progress.elapsed() > Duration::from_secs(10) {
+                    eprintln!("splitting: at least {} of {} groups", groups.len(), starts.len());
+                    last_progress = Instant::now();
                 }
             }
-            groups = self.settled(self.count()?)?;
+            groups = self.wait_stable(self.count()?)?;
         }
         Ok(())
     }
 
-    fn count(&self) -> Result<usize, OrderError> {
+    fn count(&self) -> Result<usize, AdminError> {
         Ok(self.ring()?["groups"].as_array().map_or(0, Vec::len))
     }
 }
 
-fn judged(what: &str, status: u16, body: &[u8]) -> Result<Value, OrderError> {
+fn parse_response(what: &str, status: u16, body: &[u8]) -> Result<Value, AdminError> {
     if status == 200
         && let Ok(value) = serde_json::from_slice(body)
     {
         return Ok(value);
     }
     let text = String::from_utf8_lossy(body).chars().take(400).collect();
-    Err(OrderError::Refused { what: what.to_owned(), status, text })
+    Err(AdminError::Rejected { what: what.to_owned(), status, text })
 }
 
 impl Group {
@@ -178,16 +180,16 @@ impl Group {
         let members = group["members"].as_array().cloned().unwrap_or_default();
         Self {
             id: text(&group["id"]),
-            span: (start, if end > start { end } else { end + AROUND }),
+            span: (start, if end > start { end } else { end + RING_SIZE }),
             leader: text(&group["leader"]),
             members: members.iter().map(|member| text(&member["node"])).collect(),
         }
     }
 }
 
-/// The position that begins with these eight bytes, without zeroes at its end: such are no boundaries.
+/// Formats an 8-byte prefix as a position. Trailing zero bytes are removed, because a boundary must not end in one.
 fn position(number: u128) -> String {
-    let digits = format!("{:016x}", number % AROUND);
+    let digits = format!("{:016x}", number % RING_SIZE);
     let mut digits = digits.as_str();
     while let Some(shorter) = digits.strip_suffix("00") {
         digits = shorter;
@@ -200,13 +202,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn groups_and_positions_are_read_as_the_ring_shows_them() {
+    fn groups_and_positions_match_the_admin_api() {
         let group = Group::parse(&json!({
-            "id": "a", "range": { "start": "c0", "end": "40" }, "leader": "1", "members": [{ "node": "1" }, { "node": "2" }],
+            "id": "a", "range": { "start": "c0", "end": "40" }, "leader": "1",
+            "members": [{ "node": "1" }, { "node": "2" }],
         }));
-        assert_eq!(group.span, (3 << 62, AROUND + (1 << 62)));
+        assert_eq!(group.span, (3 << 62, RING_SIZE + (1 << 62)));
         assert_eq!((group.leader.as_str(), group.members.len()), ("1", 2));
         assert_eq!(position(1 << 63), "80");
-        assert_eq!(position(AROUND / 3), "5555555555555555");
+        assert_eq!(position(RING_SIZE / 3), "5555555555555555");
     }
 }

@@ -1,4 +1,4 @@
-//! Server processes that this program starts, measures and ends; never any other.
+//! Starts and stops server processes, and reads their resource usage. Only child processes are ever signalled.
 
 use std::fs::File;
 use std::io;
@@ -7,24 +7,24 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-/// How long a server may take to end when asked.
-const END_LIMIT: Duration = Duration::from_secs(5);
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+/// Time between SIGTERM and SIGKILL.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A signal this program sends.
+/// A signal for a server process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Signal {
-    /// Ends the process at once.
+    /// SIGKILL.
     Kill,
-    /// Stops it where it stands, as a lost host seems to its peers.
+    /// SIGSTOP. To its peers, a stopped process looks like a failed host.
     Stop,
-    /// Lets a stopped process go on.
+    /// SIGCONT.
     Continue,
-    /// Asks it to end.
+    /// SIGTERM.
     Terminate,
 }
 
-/// A server process; ended when dropped.
+/// A server process that is terminated on drop.
 pub struct Server {
     name: String,
     child: Child,
@@ -32,13 +32,14 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts `command` with its output in `log` (appended). The process ends with this one, however this one ends.
+    /// Starts `command` and appends its output to `log`.
     ///
-    /// Must be called on the main thread: the kernel ties the child to the thread that started it.
+    /// The kernel kills the child when the calling thread exits, even after a crash. That thread must therefore outlive
+    /// the server.
     pub fn start(name: &str, mut command: Command, log: &Path) -> io::Result<Self> {
         let output = File::options().create(true).append(true).open(log)?;
         command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
-        // A group of its own, so that Ctrl-C at the terminal reaches only this program, which then ends it in order.
+        // With a separate process group, Ctrl-C reaches only this program, which then shuts the server down cleanly.
         command.process_group(0);
         let me = std::process::id();
         // SAFETY: between fork and exec only two async-signal-safe calls are made, and no memory is allocated.
@@ -47,7 +48,7 @@ impl Server {
                 if libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) != 0 {
                     return Err(io::Error::last_os_error());
                 }
-                // The parent may have ended before the call above took effect.
+                // The parent may have exited before `prctl` took effect.
                 if libc::getppid() as u32 != me {
                     return Err(io::ErrorKind::NotConnected.into());
                 }
@@ -57,23 +58,23 @@ impl Server {
         Ok(Self { name: name.to_owned(), child: command.spawn()?, log: log.to_owned() })
     }
 
-    /// What it is called in reports.
+    /// Returns the server's name in reports.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Its process id.
+    /// Returns the process ID.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// How it ended, if it has.
-    pub fn ended(&mut self) -> Option<ExitStatus> {
+    /// Returns the exit status, or `None` if the process is still running.
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().ok().flatten()
     }
 
-    /// The end of what it has written, for error messages.
-    pub fn last_words(&self) -> String {
+    /// Returns the last lines of the server's log, for error messages.
+    pub fn log_tail(&self) -> String {
         let text = std::fs::read(&self.log).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
         let lines: Vec<&str> = text.lines().collect();
@@ -89,13 +90,13 @@ impl Server {
             Signal::Terminate => libc::SIGTERM,
         };
         let pid = libc::pid_t::try_from(self.pid()).map_err(io::Error::other)?;
-        // SAFETY: kill takes two numbers. The pid is that of a child not yet waited for, so it cannot be another's.
+        // SAFETY: `kill` takes no pointers. The child has not been reaped, so its pid cannot have been reused.
         if unsafe { libc::kill(pid, number) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
     }
 
-    /// Kills it at once and waits for its end.
+    /// Kills the process and waits for it to exit.
     pub fn kill(&mut self) -> io::Result<()> {
-        if self.ended().is_none() {
+        if self.exit_status().is_none() {
             self.signal(Signal::Kill)?;
             self.child.wait()?;
         }
@@ -103,17 +104,17 @@ impl Server {
     }
 
     fn end(&mut self) -> io::Result<()> {
-        if self.ended().is_some() {
+        if self.exit_status().is_some() {
             return Ok(());
         }
         self.signal(Signal::Continue)?;
         self.signal(Signal::Terminate)?;
-        let patience = Instant::now() + END_LIMIT;
-        while Instant::now() < patience {
-            if self.ended().is_some() {
+        let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
+        while Instant::now() < deadline {
+            if self.exit_status().is_some() {
                 return Ok(());
             }
-            std::thread::sleep(LOOK_AGAIN);
+            std::thread::sleep(POLL_INTERVAL);
         }
         self.kill()
     }
@@ -122,16 +123,17 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         if let Err(error) = self.end() {
-            eprintln!("{} (pid {}) could not be ended: {error}", self.name, self.pid());
+            eprintln!("{} (pid {}) could not be terminated: {error}", self.name, self.pid());
         }
     }
 }
 
-/// User and system time a process has used since it began, its finished threads included.
+/// Returns the user and system CPU time of a process, including threads that have exited.
 pub fn cpu_time(pid: u32) -> io::Result<Duration> {
     let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
     let pid = libc::pid_t::try_from(pid).map_err(io::Error::other)?;
-    // SAFETY: both calls fill in what they are pointed to. The clock counts nanoseconds, where /proc has hundredths of a second.
+    // SAFETY: both calls write only to the given variables. This clock has nanosecond resolution, whereas /proc has 10
+    // ms.
     let failed = unsafe {
         libc::clock_getcpuclockid(pid, &raw mut clock) != 0 || libc::clock_gettime(clock, &raw mut time) != 0
     };
@@ -141,12 +143,12 @@ pub fn cpu_time(pid: u32) -> io::Result<Duration> {
     Ok(Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0)))
 }
 
-/// User and system time of several processes together.
+/// Returns the total CPU time of several processes.
 pub fn cpu_time_of(pids: &[u32]) -> io::Result<Duration> {
     pids.iter().map(|&pid| cpu_time(pid)).sum()
 }
 
-/// Processor time of a process's living threads, chosen by their names.
+/// Returns the CPU time of the live threads whose names satisfy `counts`.
 pub fn thread_time(pid: u32, counts: impl Fn(&str) -> bool) -> io::Result<Duration> {
     let time = |thread: PathBuf| {
         let read = |file| std::fs::read_to_string(thread.join(file)).ok();
@@ -156,7 +158,7 @@ pub fn thread_time(pid: u32, counts: impl Fn(&str) -> bool) -> io::Result<Durati
     Ok(std::fs::read_dir(format!("/proc/{pid}/task"))?.flatten().filter_map(|thread| time(thread.path())).sum())
 }
 
-/// Bytes that a process has had written to disks.
+/// Returns the bytes that a process has written to disk.
 pub fn written_bytes(pid: u32) -> io::Result<u64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/io"))?;
     let bytes = text.lines().find_map(|line| line.strip_prefix("write_bytes:")?.trim().parse().ok());
@@ -166,13 +168,13 @@ pub fn written_bytes(pid: u32) -> io::Result<u64> {
 /// Memory of a process, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Memory {
-    /// Resident at this moment.
+    /// Current resident set size.
     pub resident: u64,
-    /// The most that was ever resident.
+    /// Peak resident set size.
     pub peak: u64,
 }
 
-/// Looks at the memory of a process.
+/// Reads the memory usage of a process.
 pub fn memory(pid: u32) -> io::Result<Memory> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     memory_of(&status).ok_or_else(|| io::ErrorKind::InvalidData.into())
@@ -187,6 +189,27 @@ fn memory_of(status: &str) -> Option<Memory> {
     Some(Memory { resident: field("VmRSS:")?, peak: field("VmHWM:")? })
 }
 
+/// Returns the disk usage of a directory, in bytes. Hard-linked files count once.
+pub(crate) fn disk_bytes(dir: &Path) -> io::Result<u64> {
+    fn walk(dir: &Path, seen: &mut std::collections::BTreeMap<u64, u64>) -> io::Result<()> {
+        use std::os::unix::fs::MetadataExt;
+        for entry in std::fs::read_dir(dir)? {
+            let path = entry?.path();
+            match std::fs::symlink_metadata(&path) {
+                Ok(data) if data.is_dir() => walk(&path, seen)?,
+                Ok(data) => _ = seen.insert(data.ino(), data.blocks() * 512),
+                // A running server can delete files during the walk.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+    let mut seen = std::collections::BTreeMap::new();
+    walk(dir, &mut seen)?;
+    Ok(seen.values().sum())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -199,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn this_process_can_be_looked_at() {
+    fn own_memory_and_cpu_time_are_readable() {
         let pid = std::process::id();
         assert!(memory(pid).unwrap().resident > 0);
         let before = cpu_time(pid).unwrap();
@@ -211,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn threads_are_told_apart_by_their_names() {
+    fn thread_time_filters_by_name() {
         let time = |wanted: &str| thread_time(std::process::id(), |name| name == wanted).unwrap();
         let spinning = std::thread::Builder::new().name("spinning".to_owned());
         let spins = move || {
@@ -222,26 +245,26 @@ mod tests {
     }
 
     #[test]
-    fn a_stopped_server_is_still_ended() {
-        let folder = tempfile::tempdir().unwrap();
+    fn drop_terminates_a_stopped_server() {
+        let dir = tempfile::tempdir().unwrap();
         let mut command = Command::new("sleep");
         command.arg("600");
-        let server = Server::start("sleep", command, &folder.path().join("log")).unwrap();
+        let server = Server::start("sleep", command, &dir.path().join("log")).unwrap();
         let pid = server.pid();
         server.signal(Signal::Stop).unwrap();
         drop(server);
-        assert!(cpu_time(pid).is_err(), "pid {pid} is still there");
+        assert!(cpu_time(pid).is_err(), "pid {pid} is still running");
     }
 
     #[test]
-    fn a_server_that_ends_leaves_its_words() {
-        let folder = tempfile::tempdir().unwrap();
+    fn log_tail_is_available_after_exit() {
+        let dir = tempfile::tempdir().unwrap();
         let mut command = Command::new("sh");
         command.args(["-c", "echo one; echo two >&2; exit 3"]);
-        let mut server = Server::start("sh", command, &folder.path().join("log")).unwrap();
+        let mut server = Server::start("sh", command, &dir.path().join("log")).unwrap();
         let status = server.child.wait().unwrap();
         assert_eq!(status.code(), Some(3));
-        assert_eq!(server.last_words(), "one\ntwo");
+        assert_eq!(server.log_tail(), "one\ntwo");
         server.kill().unwrap();
     }
 }

@@ -1,4 +1,4 @@
-//! CPU quotas through cgroups, version 1 or 2. They let one machine stand in for many small ones.
+//! CPU quotas through cgroups v1 or v2. They let one host emulate many small hosts.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -18,7 +18,7 @@ static NEXT: AtomicU32 = AtomicU32::new(0);
 /// A cgroup for one server. Dropping it removes the cgroup, so the server must have exited by then.
 #[derive(Debug)]
 pub struct Quota {
-    folder: PathBuf,
+    dir: PathBuf,
     version_1: bool,
     percent: AtomicU32,
 }
@@ -29,22 +29,22 @@ impl Quota {
         let controller = Path::new(ROOT).join("cpu");
         let version_1 = controller.join("cpu.cfs_quota_us").exists();
         let name = format!("scatter-bench-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-        let folder = if version_1 { controller.join(name) } else { Path::new(ROOT).join(name) };
+        let dir = if version_1 { controller.join(name) } else { Path::new(ROOT).join(name) };
         let explain = |error: io::Error| {
             let text = format!("CPU quotas need root and a writable cpu controller in {ROOT}: {error}");
             io::Error::new(error.kind(), text)
         };
-        fs::create_dir(&folder).map_err(explain)?;
-        let quota = Self { folder, version_1, percent: AtomicU32::new(percent) };
+        fs::create_dir(&dir).map_err(explain)?;
+        let quota = Self { dir, version_1, percent: AtomicU32::new(percent) };
         quota.set(percent).map_err(explain)?;
         Ok(quota)
     }
 
-    /// Changes the quota, also while the server runs.
+    /// Changes the quota. The server may be running.
     pub fn set(&self, percent: u32) -> io::Result<()> {
         let (quota, period) = bandwidth(percent);
         let write =
-            |file, text: String| File::options().write(true).open(self.folder.join(file))?.write_all(text.as_bytes());
+            |file, text: String| File::options().write(true).open(self.dir.join(file))?.write_all(text.as_bytes());
         if self.version_1 {
             write("cpu.cfs_period_us", period.to_string())?;
             write("cpu.cfs_quota_us", quota.to_string())?;
@@ -55,15 +55,16 @@ impl Quota {
         Ok(())
     }
 
-    /// The current quota, in percent of one core.
+    /// Returns the current quota, in percent of one core.
     pub fn percent(&self) -> u32 {
         self.percent.load(Ordering::Relaxed)
     }
 
     /// Makes the process of `command` join the cgroup before its program starts.
     pub fn confine(&self, command: &mut Command) -> io::Result<()> {
-        let mut members = File::options().write(true).open(self.folder.join("cgroup.procs"))?;
-        // SAFETY: between fork and exec the closure only calls write, and allocates nothing. "0" names the writer.
+        let mut members = File::options().write(true).open(self.dir.join("cgroup.procs"))?;
+        // SAFETY: between fork and exec the closure only calls write, and allocates nothing. "0" means the calling
+        // process.
         unsafe { command.pre_exec(move || members.write_all(b"0")) };
         Ok(())
     }
@@ -71,13 +72,13 @@ impl Quota {
 
 impl Drop for Quota {
     fn drop(&mut self) {
-        if let Err(error) = fs::remove_dir(&self.folder) {
-            eprintln!("the cgroup {} could not be removed: {error}", self.folder.display());
+        if let Err(error) = fs::remove_dir(&self.dir) {
+            eprintln!("the cgroup {} could not be removed: {error}", self.dir.display());
         }
     }
 }
 
-/// The quota and the period for a share of a core, in microseconds.
+/// Returns the cgroup quota and period for `percent` of a core, in microseconds.
 fn bandwidth(percent: u32) -> (u32, u32) {
     let quota = PERIOD_US * percent / 100;
     if quota >= MINIMUM_QUOTA_US {

@@ -1,17 +1,19 @@
-//! What a run asks for: which keys, which operations, what values.
+//! Generates the keys, values and operations of a load.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::Bytes;
+use rand::distr::Alphanumeric;
 use rand::rngs::SmallRng;
 use rand::{Rng, RngCore, SeedableRng};
 
-/// How many digits a key number is written with, so that every request of a kind has the same length.
+/// Digits in a key number. The fixed width gives all requests of one kind the same length.
 pub const KEY_DIGITS: usize = 8;
-/// What stands before the digits.
+/// Prefix of every key.
 pub const KEY_PREFIX: &str = "bench-";
-/// The largest number of keys that [`KEY_DIGITS`] can tell apart.
-pub const KEYS_LIMIT: u64 = 100_000_000;
+/// Maximum number of keys that [`KEY_DIGITS`] digits can represent.
+pub const MAX_KEYS: u64 = 100_000_000;
 
 /// The two operations measured.
 #[derive(
@@ -34,46 +36,46 @@ impl std::fmt::Display for Op {
     }
 }
 
-/// The shape of a load.
+/// Key count, value size and operation mix of a load.
 #[derive(Clone, Copy, Debug)]
 pub struct Workload {
-    /// How many different keys, chosen evenly.
+    /// Number of distinct keys, which are chosen uniformly.
     pub keys: u64,
     /// The size of every value, in bytes.
     pub value_bytes: usize,
-    /// How many of a hundred operations are writes.
+    /// Percentage of operations that are writes.
     pub put_percent: u8,
 }
 
-/// How a run chooses its next operation and when it has no more.
+/// The rule for choosing the next key.
 #[derive(Debug)]
-pub enum Order {
-    /// Random keys and operations, until the time is up.
+pub enum KeyOrder {
+    /// Chooses uniformly from all keys.
     Random,
-    /// The same among these keys.
-    Among(Arc<[u64]>),
-    /// Writes every key once; the number is that of the next key nobody has taken.
+    /// Chooses uniformly from the listed keys.
+    FromSet(Arc<[u64]>),
+    /// Writes every key once. The counter holds the next unclaimed key.
     EachOnce(AtomicU64),
 }
 
 /// One worker's source of operations.
-pub struct Chooser {
+pub struct OpSource {
     rng: SmallRng,
     workload: Workload,
 }
 
-impl Chooser {
-    /// A source of its own: no run finds the keys of the one before in a cache.
+impl OpSource {
+    /// Creates a randomly seeded source, so that a run does not repeat the cached keys of the previous run.
     pub fn new(workload: Workload) -> Self {
         Self { rng: SmallRng::from_rng(&mut rand::rng()), workload }
     }
 
-    /// The next operation and key; `None` when an [`Order::EachOnce`] is through.
-    pub fn next(&mut self, order: &Order) -> Option<(Op, u64)> {
+    /// Returns the next operation and key, or `None` when [`KeyOrder::EachOnce`] has no keys left.
+    pub fn next(&mut self, order: &KeyOrder) -> Option<(Op, u64)> {
         match order {
-            Order::Random => Some((self.op(), self.rng.random_range(0..self.workload.keys))),
-            Order::Among(keys) => Some((self.op(), keys[self.rng.random_range(0..keys.len())])),
-            Order::EachOnce(next) => {
+            KeyOrder::Random => Some((self.op(), self.rng.random_range(0..self.workload.keys))),
+            KeyOrder::FromSet(keys) => Some((self.op(), keys[self.rng.random_range(0..keys.len())])),
+            KeyOrder::EachOnce(next) => {
                 let key = next.fetch_add(1, Ordering::Relaxed);
                 (key < self.workload.keys).then_some((Op::Put, key))
             }
@@ -84,20 +86,20 @@ impl Chooser {
         if self.rng.random_range(0..100) < self.workload.put_percent { Op::Put } else { Op::Get }
     }
 
-    /// A value that does not compress.
+    /// Returns an incompressible value.
     pub fn value(&mut self) -> Vec<u8> {
         let mut value = vec![0; self.workload.value_bytes];
         self.rng.fill_bytes(&mut value);
         value
     }
 
-    /// Makes `value` another, so that values do not compress together either.
+    /// Refills `value` with random bytes, so that successive values do not compress together.
     pub fn vary(&mut self, value: &mut [u8]) {
         self.rng.fill_bytes(value);
     }
 }
 
-/// Writes key number `key` as exactly [`KEY_DIGITS`] digits over `digits`.
+/// Writes `key` into `digits` as a zero-padded decimal number.
 pub fn write_digits(digits: &mut [u8], mut key: u64) {
     for digit in digits.iter_mut().rev() {
         *digit = b'0' + (key % 10) as u8;
@@ -105,9 +107,50 @@ pub fn write_digits(digits: &mut [u8], mut key: u64) {
     }
 }
 
-/// The text of key number `key`.
+/// Returns the key for a key number.
 pub fn key_text(key: u64) -> String {
     format!("{KEY_PREFIX}{key:0KEY_DIGITS$}")
+}
+
+/// The content of generated values. JSON responses carry text verbatim and binary values as base64.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Values {
+    /// Random letters and digits.
+    Text,
+    /// Random bytes.
+    Binary,
+}
+
+impl Values {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Text => "text",
+            Self::Binary => "binary",
+        }
+    }
+
+    /// Returns a key for the scan benchmarks. Each kind of value has its own partition.
+    pub(crate) fn key(self, number: u64) -> String {
+        format!("{}/{number:08}", self.name())
+    }
+
+    /// Generates a random value of the given size.
+    pub fn value(self, bytes: usize) -> Bytes {
+        let mut value = vec![0; bytes];
+        match self {
+            Self::Text => value.fill_with(|| rand::rng().sample(Alphanumeric)),
+            Self::Binary => rand::rng().fill_bytes(&mut value),
+        }
+        value.into()
+    }
+}
+
+/// Draws `count` key numbers below `keys`. The frequency of the k-th most popular key is roughly proportional to 1/k.
+pub(crate) fn zipf(keys: u64, count: usize) -> Arc<[u64]> {
+    let draw = |_| ((keys + 1) as f64).powf(rand::rng().random()) as u64;
+    // Spread the popular keys, because adjacent keys would share pages in etcd. The factor is a prime above the maximum
+    // key count.
+    (0..count).map(draw).map(|rank| rank * 2_147_483_647 % keys).collect()
 }
 
 #[cfg(test)]
@@ -117,12 +160,12 @@ mod tests {
     const WORKLOAD: Workload = Workload { keys: 100, value_bytes: 256, put_percent: 30 };
 
     #[test]
-    fn the_mix_and_the_keys_are_those_asked_for() {
-        let mut chooser = Chooser::new(WORKLOAD);
+    fn operations_match_the_workload() {
+        let mut source = OpSource::new(WORKLOAD);
         let mut seen = [false; 100];
         let mut puts = 0;
         for _ in 0..10_000 {
-            let (op, key) = chooser.next(&Order::Random).unwrap();
+            let (op, key) = source.next(&KeyOrder::Random).unwrap();
             puts += i32::from(op == Op::Put);
             seen[key as usize] = true;
         }
@@ -132,8 +175,8 @@ mod tests {
 
     #[test]
     fn each_once_gives_every_key_to_exactly_one_worker() {
-        let order = Order::EachOnce(AtomicU64::new(0));
-        let mut workers = [Chooser::new(WORKLOAD), Chooser::new(WORKLOAD)];
+        let order = KeyOrder::EachOnce(AtomicU64::new(0));
+        let mut workers = [OpSource::new(WORKLOAD), OpSource::new(WORKLOAD)];
         let mut keys: Vec<u64> = Vec::new();
         while let Some((op, key)) = workers[keys.len() % 2].next(&order) {
             assert_eq!(op, Op::Put);
@@ -143,11 +186,11 @@ mod tests {
     }
 
     #[test]
-    fn chosen_keys_are_the_only_ones() {
-        let order = Order::Among([7, 1_000].into());
-        let mut chooser = Chooser::new(WORKLOAD);
+    fn key_set_restricts_the_keys() {
+        let order = KeyOrder::FromSet([7, 1_000].into());
+        let mut source = OpSource::new(WORKLOAD);
         let seen: std::collections::BTreeSet<u64> =
-            (0..100).filter_map(|_| chooser.next(&order)).map(|(_, key)| key).collect();
+            (0..100).filter_map(|_| source.next(&order)).map(|(_, key)| key).collect();
         assert_eq!(seen.into_iter().collect::<Vec<_>>(), [7, 1_000]);
     }
 
@@ -160,7 +203,7 @@ mod tests {
 
     #[test]
     fn workers_differ_and_values_vary() {
-        let (mut one, mut two) = (Chooser::new(WORKLOAD), Chooser::new(WORKLOAD));
+        let (mut one, mut two) = (OpSource::new(WORKLOAD), OpSource::new(WORKLOAD));
         let mut value = one.value();
         assert_eq!(value.len(), 256);
         assert_ne!(value, two.value());
@@ -168,5 +211,17 @@ mod tests {
         one.vary(&mut value);
         assert_ne!(value, before);
         one.vary(&mut []);
+    }
+
+    #[test]
+    fn zipf_top_square_root_gets_half_of_the_requests() {
+        let mut counts = std::collections::BTreeMap::new();
+        for key in zipf(10_000, 200_000).iter() {
+            *counts.entry(*key).or_insert(0) += 1;
+        }
+        assert!(counts.len() > 9_000 && counts.keys().all(|key| *key < 10_000));
+        let mut counts: Vec<u32> = counts.into_values().collect();
+        counts.sort_unstable();
+        assert!((97_000..103_000).contains(&counts.iter().rev().take(100).sum::<u32>()));
     }
 }

@@ -1,10 +1,10 @@
-//! One client: it asks one thing after the other through the gateway, within a time limit of its own.
+//! A test client that sends one request at a time through a gateway, and records each outcome.
 
-use crate::books::{Books, Turn};
-use crate::timeline::{Heard, Kind, Timeline};
+use crate::histories::{Histories, Turn};
+use crate::timeline::{Kind, Outcome, Timeline};
 use scatter_e2e::http::{Connection, Failed, Reply, Request};
 use scatter_sim::history::{
-    Change, End, Guard, KeyIndex, Operation, Request as Asked, Response, ValueId, VersionNumber,
+    Change, End, Guard, KeyIndex, Operation, Request as HistoryRequest, Response, ValueId, VersionNumber,
 };
 use scatter_sim::random::Random;
 use std::net::SocketAddr;
@@ -13,35 +13,35 @@ use std::sync::PoisonError;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// The shortest and longest time limits of clients, in milliseconds. The shortest is below the time in which a dead leader is
-/// missed, so that some writes end with an unknown outcome.
+/// Range of the clients' timeouts, in milliseconds. The minimum is shorter than a failover, so that some writes have an
+/// unknown outcome.
 pub(crate) const TIMEOUT_MS: (u64, u64) = (100, 3_000);
-/// One of so many keys is hot; half of all turns go to these.
+/// One key in `HOT` is hot. Half of all turns choose only among the hot keys.
 const HOT: usize = 8;
-/// How much longer than its time limit a client waits for the word that it was over.
+/// Extra time for which a client waits for the gateway's timeout response.
 const GRACE: Duration = Duration::from_secs(2);
-/// The pause after something that was not answered.
+/// Pause after a failed request.
 const PAUSE: Duration = Duration::from_millis(50);
-/// How many odd replies are told in full.
-const MOST_ODD: usize = 20;
+/// Maximum number of unexpected replies that are reported.
+const MAX_UNEXPECTED: usize = 20;
 
-/// What all clients share.
+/// State shared by all clients.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    pub books: Books,
+    pub histories: Histories,
     pub timeline: Timeline,
-    /// Set when the clients are to end.
+    /// Set to stop the clients.
     pub stop: AtomicBool,
-    /// Where clients ask, in turns: each one keeps to its own.
+    /// Gateway addresses. Clients are assigned round-robin and never switch.
     pub gateways: Vec<SocketAddr>,
-    /// What the names of all keys begin with.
+    /// Prefix of all keys.
     pub prefix: String,
-    /// The time limit of all requests; without it each client draws its own.
+    /// Timeout of all requests. If `None`, each client draws its own timeout.
     pub timeout: Option<Duration>,
     pub value_bytes: usize,
     pub pace: Duration,
-    /// Replies that make no sense.
-    pub odd: Mutex<Vec<String>>,
+    /// Descriptions of unexpected replies.
+    pub unexpected: Mutex<Vec<String>>,
 }
 
 impl Shared {
@@ -49,27 +49,26 @@ impl Shared {
         self.stop.load(Ordering::Relaxed)
     }
 
-    fn note_odd(&self, text: String) {
-        let mut odd = self.odd.lock().unwrap_or_else(PoisonError::into_inner);
-        if odd.len() < MOST_ODD {
-            odd.push(text);
+    fn record_unexpected(&self, text: String) {
+        let mut unexpected = self.unexpected.lock().unwrap_or_else(PoisonError::into_inner);
+        if unexpected.len() < MAX_UNEXPECTED {
+            unexpected.push(text);
         }
     }
 }
 
-/// The client.
 pub(crate) struct Client<'a> {
     number: u32,
     shared: &'a Shared,
     connection: Connection,
     timeout: Duration,
-    /// Whether what it asks counts for the figures.
+    /// True if this client's reads are included in the statistics.
     counts: bool,
     random: Random,
 }
 
 impl<'a> Client<'a> {
-    /// One of many.
+    /// Creates a client for the main load.
     pub(crate) fn new(number: u32, shared: &'a Shared, mut random: Random) -> Self {
         let drawn = Duration::from_millis(random.spread(TIMEOUT_MS.0, TIMEOUT_MS.1));
         let timeout = shared.timeout.unwrap_or(drawn);
@@ -77,22 +76,22 @@ impl<'a> Client<'a> {
         Self { number, shared, connection, timeout, counts: true, random }
     }
 
-    /// The one who reads everything when all others have ended.
+    /// Creates the client that reads all keys after the load has stopped.
     pub(crate) fn last(shared: &'a Shared) -> Self {
         let random = Random::new(0);
         Self { timeout: Duration::from_secs(1), counts: false, ..Self::new(u32::MAX, shared, random) }
     }
 
-    /// Asks until it is told to stop.
+    /// Sends requests until `Shared::stop` is set.
     pub(crate) fn run(&mut self) {
         while !self.shared.stopped() {
-            let all = self.shared.books.slots();
+            let all = self.shared.histories.slots();
             let few = if self.random.permille(500) { all.div_ceil(HOT) } else { all };
             let slot = self.random.index(few);
-            match self.shared.books.begin(slot) {
+            match self.shared.histories.begin(slot) {
                 Turn::Use(key, latest) => {
                     self.take_turn(slot, key, latest);
-                    self.shared.books.end(slot);
+                    self.shared.histories.end(slot);
                 }
                 Turn::Close(key) => self.close(slot, key),
                 Turn::Wait => {}
@@ -102,10 +101,10 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// One turn: mostly one operation.
+    /// Performs one random operation, or a read followed by a conditional write.
     fn take_turn(&mut self, slot: usize, key: KeyIndex, latest: Option<VersionNumber>) {
         let known = latest.map_or(Guard::Absent, Guard::VersionIs);
-        let put = Change::Put { value: self.shared.books.value(), expires: false };
+        let put = Change::Put { value: self.shared.histories.value(), expires: false };
         match self.random.below(100) {
             0..35 => drop(self.read(slot, key)),
             35..60 => self.write(slot, key, Guard::Always, put),
@@ -114,7 +113,7 @@ impl<'a> Client<'a> {
             77..80 => self.write(slot, key, Guard::Exists, put),
             80..87 => self.write(slot, key, Guard::Always, Change::Delete),
             87..90 => self.write(slot, key, latest.map_or(Guard::Exists, Guard::VersionIs), Change::Delete),
-            // As a counter is raised: read, and write if nothing has changed since.
+            // Read-modify-write with compare-and-swap, as for a counter.
             _ => match self.read(slot, key) {
                 Some(Response::Value { version, .. }) => self.write(slot, key, Guard::VersionIs(version), put),
                 Some(_) => self.write(slot, key, Guard::Absent, put),
@@ -123,28 +122,28 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// Reads a key for the last time, and then perhaps another that was kept for long enough.
+    /// Reads and retires an active key. If there are too many retired keys, also checks and deletes the oldest.
     fn close(&mut self, slot: usize, key: KeyIndex) {
-        let books = &self.shared.books;
+        let histories = &self.shared.histories;
         match self.read_until_answered(key, |client| client.shared.stopped()) {
-            Some(read) => books.close(slot, read),
-            None => books.give_up(slot),
+            Some(read) => histories.close(slot, read),
+            None => histories.give_up(slot),
         }
-        if let Some(kept) = books.overdue() {
-            match self.read_until_answered(kept.key, |client| client.shared.stopped()) {
+        if let Some(retired) = histories.overdue() {
+            match self.read_until_answered(retired.key, |client| client.shared.stopped()) {
                 Some(read) => {
-                    let mut history = kept.operations;
+                    let mut history = retired.operations;
                     history.push(read);
-                    books.judge(kept.key, &history);
-                    // Nobody will look there again, whatever comes of it.
-                    self.ask("DELETE", kept.key, &[], &[]).ok();
+                    histories.check(retired.key, &history);
+                    // The key is never read again, so the outcome does not matter.
+                    self.send("DELETE", retired.key, &[], &[]).ok();
                 }
-                None => books.put_back(kept),
+                None => histories.put_back(retired),
             }
         }
     }
 
-    /// Reads a key until there is an answer; nothing if `enough` is true before.
+    /// Retries a read until it succeeds. Returns `None` if `enough` is true after a failure.
     pub(crate) fn read_until_answered(&mut self, key: KeyIndex, enough: impl Fn(&Self) -> bool) -> Option<Operation> {
         loop {
             let read = self.try_read(key);
@@ -161,7 +160,7 @@ impl<'a> Client<'a> {
     fn read(&mut self, slot: usize, key: KeyIndex) -> Option<Response> {
         let read = self.try_read(key);
         let response = read.response().cloned();
-        self.shared.books.note(slot, read);
+        self.shared.histories.record(slot, read);
         if response.is_none() {
             std::thread::sleep(PAUSE);
         }
@@ -169,32 +168,39 @@ impl<'a> Client<'a> {
     }
 
     fn try_read(&mut self, key: KeyIndex) -> Operation {
-        let (began, invoked) = (Instant::now(), self.shared.books.now());
-        let result = self.ask("GET", key, &[], &[]);
-        let answered = self.shared.books.now();
+        let (began, invoked) = (Instant::now(), self.shared.histories.now());
+        let result = self.send("GET", key, &[], &[]);
+        let answered = self.shared.histories.now();
         let response = result.ok().and_then(|reply| match reply.status {
             200 => self.found(key, &reply),
             404 => Some(Response::Absent),
             status => {
                 if status < 500 {
-                    self.shared.note_odd(format!("a read of {} met {status}: {}", self.path(key), reply.text()));
+                    self.shared.record_unexpected(format!(
+                        "a read of {} returned {status}: {}",
+                        self.path(key),
+                        reply.text()
+                    ));
                 }
                 None
             }
         });
-        let heard = if response.is_some() { Heard::Answer } else { Heard::Nothing };
+        let outcome = if response.is_some() { Outcome::Success } else { Outcome::Unknown };
         if self.counts {
-            self.shared.timeline.heard(Kind::Read, began, heard);
+            self.shared.timeline.record(Kind::Read, began, outcome);
         }
         let end = response.map_or(End::Unknown, |response| End::Answered(answered, response));
-        Operation { client: self.number, invoked, request: Asked::Read(key), end }
+        Operation { client: self.number, invoked, request: HistoryRequest::Read(key), end }
     }
 
     fn found(&self, key: KeyIndex, reply: &Reply) -> Option<Response> {
         match (value_of(&reply.body, self.shared.value_bytes), reply.version()) {
             (Some(value), Some(version)) => Some(Response::Value { version, value }),
             _ => {
-                self.shared.note_odd(format!("a read of {} found what nobody wrote: {reply:?}", self.path(key)));
+                self.shared.record_unexpected(format!(
+                    "a read of {} returned a value that was never written: {reply:?}",
+                    self.path(key)
+                ));
                 None
             }
         }
@@ -206,41 +212,41 @@ impl<'a> Client<'a> {
             Change::Delete => ("DELETE", Vec::new()),
         };
         let condition = condition(guard);
-        let (began, invoked) = (Instant::now(), self.shared.books.now());
-        let result = self.ask(method, key, condition.as_deref().as_slice(), &body);
+        let (began, invoked) = (Instant::now(), self.shared.histories.now());
+        let result = self.send(method, key, condition.as_deref().as_slice(), &body);
         let end = match result {
             Ok(reply) => self.outcome(key, change, &reply),
             Err(Failed::NotSent(_)) => End::NotApplied,
             Err(Failed::Lost(_)) => End::Unknown,
         };
-        let heard = match end {
-            End::Answered(..) => Heard::Answer,
-            End::NotApplied => Heard::Refusal,
-            End::Unknown => Heard::Nothing,
+        let outcome = match end {
+            End::Answered(..) => Outcome::Success,
+            End::NotApplied => Outcome::NotApplied,
+            End::Unknown => Outcome::Unknown,
         };
-        self.shared.timeline.heard(Kind::Write, began, heard);
-        let request = Asked::Single(key, guard, change);
-        self.shared.books.note(slot, Operation { client: self.number, invoked, request, end });
-        if heard != Heard::Answer {
+        self.shared.timeline.record(Kind::Write, began, outcome);
+        let request = HistoryRequest::Single(key, guard, change);
+        self.shared.histories.record(slot, Operation { client: self.number, invoked, request, end });
+        if outcome != Outcome::Success {
             std::thread::sleep(PAUSE);
         }
     }
 
-    /// How a write ended, by the reply.
+    /// Derives the outcome of a write from its reply.
     fn outcome(&self, key: KeyIndex, change: Change, reply: &Reply) -> End {
-        let answered = |response| End::Answered(self.shared.books.now(), response);
+        let answered = |response| End::Answered(self.shared.histories.now(), response);
         match (reply.status, change, reply.version()) {
             (200 | 201, Change::Put { .. }, Some(version)) => {
                 answered(Response::Written { version, created: reply.status == 201 })
             }
-            // The reply does not tell the delete's version.
+            // The reply to a delete has no version.
             (204, Change::Delete, _) => answered(Response::Deleted { version: 0 }),
             (404, Change::Delete, _) => answered(Response::Absent),
             (412, _, current) => answered(Response::ConditionFailed { index: 0, current }),
             _ => {
                 if reply.status < 500 {
-                    self.shared.note_odd(format!(
-                        "a write of {} met {}: {}",
+                    self.shared.record_unexpected(format!(
+                        "a write of {} returned {}: {}",
                         self.path(key),
                         reply.status,
                         reply.text()
@@ -255,7 +261,7 @@ impl<'a> Client<'a> {
         format!("/v1/kv/{}-{key}", self.shared.prefix)
     }
 
-    fn ask(&mut self, method: &str, key: KeyIndex, headers: &[&str], body: &[u8]) -> Result<Reply, Failed> {
+    fn send(&mut self, method: &str, key: KeyIndex, headers: &[&str], body: &[u8]) -> Result<Reply, Failed> {
         let timeout = format!("Request-Timeout: {}ms", self.timeout.as_millis());
         let headers: Vec<&str> = headers.iter().copied().chain([timeout.as_str()]).collect();
         let path = self.path(key);
@@ -264,26 +270,26 @@ impl<'a> Client<'a> {
     }
 }
 
-/// Reads every key that is left once more when all clients have ended, and judges. Returns how many were not answered for.
-pub(crate) fn read_everything(shared: &Shared, patience: Duration, mut meanwhile: impl FnMut()) -> u64 {
+/// Reads and checks every remaining key after the clients have stopped. Returns the number of unreadable keys.
+pub(crate) fn read_everything(shared: &Shared, timeout: Duration, mut meanwhile: impl FnMut()) -> u64 {
     let began = Instant::now();
     let mut client = Client::last(shared);
-    let mut left = shared.books.drain();
-    // Those without an answer wait for the others: a group that cannot serve must not hide that the rest can.
-    while !left.is_empty() && began.elapsed() < patience {
-        left.retain(|kept| {
-            if began.elapsed() >= patience {
+    let mut left = shared.histories.drain();
+    // Retry failed keys only after trying all others, so that one unavailable group cannot use up the time limit.
+    while !left.is_empty() && began.elapsed() < timeout {
+        left.retain(|retired| {
+            if began.elapsed() >= timeout {
                 return true;
             }
-            let Some(read) = client.read_until_answered(kept.key, |_| true) else { return true };
-            let mut history = kept.operations.clone();
+            let Some(read) = client.read_until_answered(retired.key, |_| true) else { return true };
+            let mut history = retired.operations.clone();
             history.push(read);
-            shared.books.judge(kept.key, &history);
+            shared.histories.check(retired.key, &history);
             false
         });
         meanwhile();
     }
-    left.iter().for_each(|kept| shared.books.judge(kept.key, &kept.operations));
+    left.iter().for_each(|retired| shared.histories.check(retired.key, &retired.operations));
     left.len() as u64
 }
 
@@ -296,7 +302,7 @@ fn condition(guard: Guard) -> Option<String> {
     }
 }
 
-/// The value's number, and that again until it is long enough: a piece of another value would show.
+/// Repeats the value's number up to `bytes` bytes, so that a torn value is detectable.
 fn body_of(value: ValueId, bytes: usize) -> Vec<u8> {
     let word = format!("{value} ");
     let length = bytes.max(word.len());

@@ -1,11 +1,12 @@
-//! The nodes: they are killed when their time is over, and others with empty disks come in their place.
+//! Kills nodes at the end of their lifetimes, and starts replacements with empty disks.
 //!
-//! All of this happens on one thread, the one that began the run: the kernel ends every process with it.
+//! All processes are started from the main thread, because the kernel kills a child when the thread that started it
+//! exits.
 
+use crate::dead_voters::DeadVoters;
 use crate::events::Events;
 use crate::lifetime;
 use crate::member_reads;
-use crate::missing::Missing;
 use crate::options::{Options, Replace};
 use crate::ring::Ring;
 use crate::timeline::{Mark, Timeline};
@@ -17,80 +18,80 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// How long a node that was spared is left alone before its turn comes again.
-const SPARED: Duration = Duration::from_millis(500);
-/// How long somebody may take to say something about itself.
-const WORD: Duration = Duration::from_millis(300);
-/// How long the admin program may take to show the ring.
-const RING: Duration = Duration::from_secs(5);
-/// The logs of so many dead nodes are kept, and so long nobody gets their ports.
-const MOST_DEAD: usize = 200;
-/// How much of the log of a node that ended by itself is told.
-const LAST_BYTES: usize = 3_000;
+/// Delay before a postponed kill is tried again.
+const KILL_RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Timeout of a status or readiness request.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
+/// Timeout of a `/v1/ring` request.
+const RING_TIMEOUT: Duration = Duration::from_secs(5);
+/// Number of dead nodes whose logs are kept and whose ports stay reserved.
+const MAX_DEAD: usize = 200;
+/// Number of log bytes reported for a process that exited unexpectedly.
+const LOG_TAIL_BYTES: usize = 3_000;
 
-/// The fleet.
+/// The running cluster and its schedule of kills and starts.
 pub(crate) struct Fleet<'a> {
     pub cluster: Cluster,
     options: &'a Options,
     events: &'a Events,
-    /// One for each node of the cluster, in its order.
-    lives: Vec<Life>,
-    /// When the next nodes come.
+    /// State of each node, in the order of `cluster.nodes`.
+    states: Vec<NodeState>,
+    /// Scheduled start times of replacement nodes.
     arrivals: Vec<Instant>,
     dead: VecDeque<Member>,
     random: Random,
     pub counts: Counts,
 }
 
-/// One node's life.
+/// Identity and lifetime of one node.
 #[derive(Clone, Debug)]
-struct Life {
-    /// Its id, once it has told it.
+struct NodeState {
+    /// Node ID, once the node has reported it.
     id: Option<String>,
-    /// Whether it has said that it can serve.
+    /// True once `/readyz` has succeeded.
     ready: bool,
     began: Instant,
     ends: Option<Instant>,
-    /// Since when it lives on by mercy.
-    spared: Option<Instant>,
+    /// Time at which `--mercy` first postponed the kill.
+    postponed: Option<Instant>,
 }
 
-/// What was done to nodes.
+/// Statistics of node kills and starts.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Counts {
     pub kills: u64,
-    /// Of these, nodes that led a group.
+    /// Killed nodes that led a group.
     pub leaders: u64,
-    /// Nodes that had not become ready.
+    /// Killed nodes that were not ready yet.
     pub unready_kills: u64,
-    /// Nodes that came later.
+    /// Replacement nodes started.
     pub arrivals: u64,
-    /// Kills that had to wait.
+    /// Kills that `--mercy` postponed.
     pub postponed: u64,
-    /// How long they waited, together.
+    /// Total delay of the postponed kills.
     pub waited: Duration,
-    /// Seconds that the killed had lived, rising only when sorted.
+    /// Lifetimes of the killed nodes in seconds, unsorted.
     pub lived: Vec<f64>,
-    /// Processes that ended by themselves, with their last words.
+    /// Reports of unexpected process exits, each with the end of the log.
     pub ended: Vec<String>,
-    /// Voters that are dead.
-    pub missing: Missing,
-    /// How often the ring was looked at.
-    pub looks: u64,
-    /// Of these, looks that showed a group without a living majority.
-    pub broken_looks: u64,
+    /// Dead voters and their replacement times.
+    pub dead_voters: DeadVoters,
+    /// Number of ring polls.
+    pub polls: u64,
+    /// Number of ring polls that showed a group without a live majority.
+    pub polls_without_majority: u64,
 }
 
 impl<'a> Fleet<'a> {
-    /// Starts nodes, gateway and admin program, and waits until all are ready.
+    /// Starts the nodes, the gateway and the admin server, and waits until all are ready.
     ///
     /// # Panics
-    /// If they are not ready in time.
+    /// If a process is not ready in time.
     pub(crate) fn start(options: &'a Options, events: &'a Events, random: Random) -> Self {
         let settings = settings(options);
         let settings: Vec<(&str, &str)> = settings.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
         let mut cluster = Cluster::prepare(options.group_size, &settings);
-        // Until it is known that all went well.
+        // Keep data and logs until the run is known to have passed.
         cluster.keep_folder(true);
         for _ in options.group_size..options.nodes {
             cluster.push_node(&settings);
@@ -108,125 +109,118 @@ impl<'a> Fleet<'a> {
         }
         gateway.start();
         gateway.wait_ready();
-        // An order that cannot be carried out soon is of no use: the members may be dead by then.
+        // Use a short timeout for admin operations, because their target nodes may soon be dead.
         cluster.start_admin_with(&[("admin.order_ms", "10000"), ("admin.survey_ms", "1000")]);
         let began = Instant::now();
-        let life = |id: String| Life { id: Some(id), ready: true, began, ends: None, spared: None };
-        let lives: Vec<Life> = cluster.nodes.iter().map(|node| life(node.id())).collect();
-        lives.iter().filter_map(|life| life.id.as_ref()).for_each(|id| events.is_born(id));
-        for (node, life) in cluster.nodes.iter().zip(&lives) {
-            events.tell(&format!("{} is node {}", node.name, life.id.as_deref().unwrap_or_default()));
+        let state = |id: String| NodeState { id: Some(id), ready: true, began, ends: None, postponed: None };
+        let states: Vec<NodeState> = cluster.nodes.iter().map(|node| state(node.id())).collect();
+        states.iter().filter_map(|state| state.id.as_ref()).for_each(|id| events.record_start(id));
+        for (node, state) in cluster.nodes.iter().zip(&states) {
+            events.log(&format!("{} is node {}", node.name, state.id.as_deref().unwrap_or_default()));
         }
         let (arrivals, dead, counts) = (Vec::new(), VecDeque::new(), Counts::default());
-        Self { cluster, options, events, lives, arrivals, dead, random, counts }
+        Self { cluster, options, events, states, arrivals, dead, random, counts }
     }
 
-    /// Where the gateway serves.
-    ///
-    /// # Panics
-    /// Never: it was started.
+    /// Returns the gateway's HTTP address.
     pub(crate) fn gateway(&self) -> SocketAddr {
-        self.cluster.gateway.as_ref().expect("it was started").http
+        self.cluster.gateway.as_ref().expect("started by Fleet::start").http
     }
 
-    /// Somebody at the admin program.
-    ///
-    /// # Panics
-    /// Never: it was started.
+    /// Returns a client of the admin server.
     pub(crate) fn operator(&self) -> Operator {
-        Operator { admin: self.cluster.admin.as_ref().expect("it was started").http }
+        Operator { admin: self.cluster.admin.as_ref().expect("started by Fleet::start").http }
     }
 
-    /// The ring, if it is shown.
+    /// Fetches the ring from the admin server. Returns `None` on failure.
     pub(crate) fn ring(&self) -> Option<Ring> {
-        self.operator().try_ring(RING).map(|document| Ring::parse(&document))
+        self.operator().try_ring(RING_TIMEOUT).map(|document| Ring::parse(&document))
     }
 
-    /// The ring, if it is shown; to be called once a second. Notes whether one of its groups cannot decide anything, as too many of its
-    /// voters are dead, and which of the dead are voters no more.
-    pub(crate) fn look(&mut self) -> Option<Ring> {
+    /// Fetches the ring, and records replaced voters and groups without a live majority. Call this once a second.
+    pub(crate) fn observe(&mut self) -> Option<Ring> {
         let ring = self.ring()?;
-        self.counts.missing.look(&ring);
+        self.counts.dead_voters.observe(&ring);
         let broken = ring.without_majority(&self.events.alive());
-        self.counts.looks += 1;
-        self.counts.broken_looks += u64::from(!broken.is_empty());
+        self.counts.polls += 1;
+        self.counts.polls_without_majority += u64::from(!broken.is_empty());
         if !broken.is_empty() {
-            self.events.tell(&format!("groups without a living majority: {}", broken.join(", ")));
+            self.events.log(&format!("groups without a live majority: {}", broken.join(", ")));
         }
         Some(ring)
     }
 
-    /// Draws when each of the nodes dies.
-    pub(crate) fn let_die(&mut self) {
+    /// Draws a lifetime for each node, starting now.
+    pub(crate) fn schedule_kills(&mut self) {
         let now = Instant::now();
-        for life in &mut self.lives {
-            life.began = now;
-            life.ends = Some(now + lifetime::draw(self.options.median_lifetime, &mut self.random));
+        for state in &mut self.states {
+            state.began = now;
+            state.ends = Some(now + lifetime::draw(self.options.median_lifetime, &mut self.random));
         }
     }
 
-    /// Kills nobody any more; who was to come still does.
-    pub(crate) fn let_live(&mut self) {
-        self.lives.iter_mut().for_each(|life| life.ends = None);
+    /// Cancels the scheduled kills, and makes all pending node starts due immediately.
+    pub(crate) fn cancel_kills(&mut self) {
+        self.states.iter_mut().for_each(|state| state.ends = None);
         self.arrivals.iter_mut().for_each(|arrival| *arrival = Instant::now());
     }
 
-    /// How many nodes run.
+    /// Returns the number of running nodes.
     pub(crate) fn len(&self) -> usize {
-        self.lives.len()
+        self.states.len()
     }
 
-    /// Whether all nodes are there and ready.
+    /// Returns true if all nodes have started and are ready.
     pub(crate) fn is_complete(&self) -> bool {
-        self.arrivals.is_empty() && self.lives.iter().all(|life| life.ready)
+        self.arrivals.is_empty() && self.states.iter().all(|state| state.ready)
     }
 
-    /// Does what is due.
+    /// Polls the processes, and performs the starts and kills that are due.
     pub(crate) fn tick(&mut self, timeline: &Timeline) {
-        self.notice_ends();
-        self.learn();
+        self.detect_exits();
+        self.poll_new_nodes();
         self.start_due(timeline);
         self.kill_due(timeline);
     }
 
-    /// Processes that ended by themselves: each is a finding. A node is replaced like one that was killed.
-    pub(crate) fn notice_ends(&mut self) {
-        for index in (0..self.lives.len()).rev() {
-            let Some(last_words) = last_words(&mut self.cluster.nodes[index]) else { continue };
-            self.note_end(last_words);
-            self.bury(index);
+    /// Records unexpected process exits, which fail the run. Nodes are replaced, and other servers are restarted.
+    pub(crate) fn detect_exits(&mut self) {
+        for index in (0..self.states.len()).rev() {
+            let Some(exit_report) = exit_report(&mut self.cluster.nodes[index]) else { continue };
+            self.record_exit(exit_report);
+            self.remove_node(index);
         }
         let mut ended = Vec::new();
         for member in self.cluster.gateway.iter_mut().chain(&mut self.cluster.admin) {
-            if let Some(last_words) = last_words(member) {
-                ended.push(last_words);
+            if let Some(exit_report) = exit_report(member) {
+                ended.push(exit_report);
                 member.restart();
             }
         }
-        ended.into_iter().for_each(|last_words| self.note_end(last_words));
+        ended.into_iter().for_each(|exit_report| self.record_exit(exit_report));
     }
 
-    fn note_end(&mut self, last_words: String) {
-        self.events.show(last_words.lines().next().unwrap_or_default());
-        self.counts.ended.push(last_words);
+    fn record_exit(&mut self, exit_report: String) {
+        self.events.show(exit_report.lines().next().unwrap_or_default());
+        self.counts.ended.push(exit_report);
     }
 
-    /// Asks those that are new for their ids, and whether they are ready.
-    fn learn(&mut self) {
-        for (node, life) in self.cluster.nodes.iter().zip(&mut self.lives).filter(|(_, life)| !life.ready) {
-            let ask = |path| Request { limit: WORD, ..Request::new("GET", path) }.ask(node.http).ok();
-            if life.id.is_none() {
+    /// Polls new nodes for their IDs and readiness.
+    fn poll_new_nodes(&mut self) {
+        for (node, state) in self.cluster.nodes.iter().zip(&mut self.states).filter(|(_, state)| !state.ready) {
+            let ask = |path| Request { limit: PROBE_TIMEOUT, ..Request::new("GET", path) }.ask(node.http).ok();
+            if state.id.is_none() {
                 let status = ask("/v1/status").map(|reply| reply.json()).unwrap_or_default();
                 if let Some(id) = status["node"]["id"].as_str() {
-                    life.id = Some(id.to_owned());
-                    self.events.is_born(id);
-                    self.events.tell(&format!("{} is node {id}", node.name));
+                    state.id = Some(id.to_owned());
+                    self.events.record_start(id);
+                    self.events.log(&format!("{} is node {id}", node.name));
                 }
             }
-            if life.id.is_some() && ask("/readyz").is_some_and(|reply| reply.status == 200) {
-                life.ready = true;
-                let seconds = life.began.elapsed().as_secs_f64();
-                self.events.tell(&format!("{} is ready after {seconds:.1} s", node.name));
+            if state.id.is_some() && ask("/readyz").is_some_and(|reply| reply.status == 200) {
+                state.ready = true;
+                let seconds = state.began.elapsed().as_secs_f64();
+                self.events.log(&format!("{} is ready after {seconds:.1} s", node.name));
             }
         }
     }
@@ -244,80 +238,83 @@ impl<'a> Fleet<'a> {
                 member_reads::assign_zone(node, self.counts.arrivals, self.options);
             }
             node.start();
-            self.events.tell(&format!("{} comes", node.name));
+            self.events.log(&format!("{} starts", node.name));
             let ends = now + lifetime::draw(self.options.median_lifetime, &mut self.random);
-            self.lives.push(Life { id: None, ready: false, began: now, ends: Some(ends), spared: None });
+            self.states.push(NodeState { id: None, ready: false, began: now, ends: Some(ends), postponed: None });
             self.counts.arrivals += 1;
             timeline.mark(Mark::Start);
         }
     }
 
-    /// Kills at most one: what its death does to the ring must be known before the next one's is judged.
+    /// Kills at most one node, because each kill changes whether the next kill is safe.
     fn kill_due(&mut self, timeline: &Timeline) {
         let now = Instant::now();
-        let Some(index) = self.lives.iter().position(|life| life.ends.is_some_and(|ends| ends <= now)) else { return };
+        let Some(index) = self.states.iter().position(|state| state.ends.is_some_and(|ends| ends <= now)) else {
+            return;
+        };
         let ring = self.ring();
-        // Also the last node of all is needed, to tell the next one where the cluster is.
-        let spared = self.options.mercy && (self.lives.len() < 2 || !self.can_be_spared(index, ring.as_ref()));
-        let life = &mut self.lives[index];
-        if spared {
-            life.ends = Some(now + SPARED);
-            if life.spared.is_none() {
-                life.spared = Some(now);
+        // The last node must survive too, as the seed for the next node.
+        let postponed = self.options.mercy && (self.states.len() < 2 || !self.is_safe_to_kill(index, ring.as_ref()));
+        let state = &mut self.states[index];
+        if postponed {
+            state.ends = Some(now + KILL_RETRY_DELAY);
+            if state.postponed.is_none() {
+                state.postponed = Some(now);
                 self.counts.postponed += 1;
-                self.events.tell(&format!("{} is spared for the time being", self.cluster.nodes[index].name));
+                self.events.log(&format!("killing {} is postponed", self.cluster.nodes[index].name));
             }
             return;
         }
-        self.counts.waited += life.spared.map_or(Duration::ZERO, |since| since.elapsed());
+        self.counts.waited += state.postponed.map_or(Duration::ZERO, |since| since.elapsed());
         self.counts.kills += 1;
-        self.counts.unready_kills += u64::from(!life.ready);
-        let lived = life.began.elapsed().as_secs_f64();
+        self.counts.unready_kills += u64::from(!state.ready);
+        let lived = state.began.elapsed().as_secs_f64();
         self.counts.lived.push(lived);
-        let led = match (&life.id, &ring) {
+        let led = match (&state.id, &ring) {
             (Some(id), Some(ring)) => ring.groups.iter().filter(|group| group.leader.as_ref() == Some(id)).count(),
             _ => 0,
         };
         self.counts.leaders += u64::from(led > 0);
-        self.events.tell(&format!("{}, leader of {led}, is killed after {lived:.1} s", self.cluster.nodes[index].name));
+        self.events
+            .log(&format!("{}, leader of {led} groups, is killed after {lived:.1} s", self.cluster.nodes[index].name));
         timeline.mark(Mark::Kill);
-        self.bury(index);
+        self.remove_node(index);
     }
 
-    fn can_be_spared(&self, index: usize, ring: Option<&Ring>) -> bool {
-        // Who has not told its id is a member of nothing.
-        let Some(id) = &self.lives[index].id else { return true };
-        ring.is_some_and(|ring| ring.can_spare(id, &self.events.alive()))
+    fn is_safe_to_kill(&self, index: usize, ring: Option<&Ring>) -> bool {
+        // A node that has not reported its ID is not a member of any group.
+        let Some(id) = &self.states[index].id else { return true };
+        ring.is_some_and(|ring| ring.survives_loss_of(id, &self.events.alive()))
     }
 
-    /// Kills a node if it still runs, removes its data, and has another one come later.
-    fn bury(&mut self, index: usize) {
-        let life = self.lives.remove(index);
+    /// Kills a node if it is still running, deletes its data, and schedules a replacement.
+    fn remove_node(&mut self, index: usize) {
+        let state = self.states.remove(index);
         let dead = self.cluster.remove_node(index);
-        if let Some(id) = &life.id {
-            self.events.has_died(id);
-            self.counts.missing.has_died(id);
+        if let Some(id) = &state.id {
+            self.events.record_death(id);
+            self.counts.dead_voters.record_death(id);
         }
         self.arrivals.push(Instant::now() + lifetime::wait(self.options.absence, &mut self.random));
         self.dead.push_back(dead);
-        if self.dead.len() > MOST_DEAD
+        if self.dead.len() > MAX_DEAD
             && let Some(oldest) = self.dead.pop_front()
         {
-            // A log that stays does no harm.
+            // A leftover log is harmless.
             let _ = std::fs::remove_file(self.cluster.folder().join(format!("{}.log", oldest.name)));
         }
     }
 }
 
-/// That a process ended by itself, how, and what it said at last; nothing if it runs.
-fn last_words(member: &mut Member) -> Option<String> {
+/// Returns the exit status and the end of the log, or `None` if the process is still running.
+fn exit_report(member: &mut Member) -> Option<String> {
     let status = member.process().ended()?;
-    let said = member.said();
-    let last = String::from_utf8_lossy(&said.as_bytes()[said.len().saturating_sub(LAST_BYTES)..]).into_owned();
-    Some(format!("{} ended by itself: {status}; its last words:\n{last}", member.name))
+    let log = member.said();
+    let last = String::from_utf8_lossy(&log.as_bytes()[log.len().saturating_sub(LOG_TAIL_BYTES)..]).into_owned();
+    Some(format!("{} exited unexpectedly: {status}; its log ends with:\n{last}", member.name))
 }
 
-/// What each node is told beside its addresses.
+/// Returns the node settings other than addresses.
 fn settings(options: &Options) -> Vec<(String, String)> {
     let size = options.group_size;
     let sizes = [("target", size), ("min", size.min(3)), ("max", size.max(7))];

@@ -1,39 +1,38 @@
-//! The ring as the admin program shows it, and what the death of a node would mean to it.
+//! The admin server's view of the ring, and checks of whether a node can be killed safely.
 
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// So many beginnings of positions there are, eight bytes each.
-pub(crate) const AROUND: u128 = 1 << 64;
+/// Number of distinct 8-byte position prefixes.
+pub(crate) const RING_SIZE: u128 = 1 << 64;
 
-/// Ids of nodes, as the admin program writes them.
+/// A set of node IDs, in the admin API's format.
 pub(crate) type Nodes = BTreeSet<String>;
 
-/// The ring.
+/// A parsed response of `/v1/ring`.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Ring {
-    /// In ring order.
+    /// The groups, in ring order.
     pub groups: Vec<Group>,
-    /// Kinds of what is wrong, but for nodes that do not answer.
+    /// The kinds of reported problems, except `unreachable`.
     pub problems: Vec<String>,
 }
 
-/// A group.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Group {
     pub id: String,
-    /// Where its range begins and ends, in hexadecimal.
+    /// Start of the key range, in hexadecimal.
     pub start: String,
     pub end: String,
     pub leader: Option<String>,
     pub voters: Vec<String>,
     pub learners: Vec<String>,
-    /// Whether an operation holds it.
+    /// True if the group has a pending operation.
     pub pending: bool,
 }
 
 impl Ring {
-    /// Reads the document of `/v1/ring`.
+    /// Parses the response of `/v1/ring`.
     pub(crate) fn parse(document: &Value) -> Self {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
@@ -54,27 +53,27 @@ impl Ring {
         let problems = list(&document["problems"]).iter().map(|problem| text(&problem["kind"])).collect::<Vec<_>>();
         Self {
             groups: list(&document["groups"]).iter().map(group).collect(),
-            // Dead nodes are remembered for long.
+            // Killed nodes are reported as unreachable for a long time.
             problems: problems.into_iter().filter(|kind| kind != "unreachable").collect(),
         }
     }
 
-    /// Whether every position has one owner, and so every group is seen.
-    pub(crate) fn is_whole(&self) -> bool {
+    /// Returns true if every position has exactly one owner, so that no group is missing from the view.
+    pub(crate) fn is_complete(&self) -> bool {
         let holes = ["gap", "overlap", "no_ring", "incomplete"];
         !self.groups.is_empty() && !self.problems.iter().any(|kind| holes.contains(&kind.as_str()))
     }
 
-    /// Whether every group keeps a majority of living voters without `node`.
-    pub(crate) fn can_spare(&self, node: &str, alive: &Nodes) -> bool {
-        self.is_whole()
+    /// Returns true if every group keeps a majority of live voters without `node`.
+    pub(crate) fn survives_loss_of(&self, node: &str, alive: &Nodes) -> bool {
+        self.is_complete()
             && self.groups.iter().all(|group| {
                 let left = group.voters.iter().filter(|voter| *voter != node && alive.contains(*voter)).count();
                 !group.has(node) || left > group.voters.len() / 2
             })
     }
 
-    /// Ids of the groups of which no majority of the voters lives.
+    /// Returns the IDs of the groups without a majority of live voters.
     pub(crate) fn without_majority(&self, alive: &Nodes) -> Vec<String> {
         let is_broken = |group: &&Group| {
             let living = group.voters.iter().filter(|voter| alive.contains(*voter)).count();
@@ -83,15 +82,15 @@ impl Ring {
         self.groups.iter().filter(is_broken).map(|group| group.id.clone()).collect()
     }
 
-    /// What is still to be done; nothing if the ring is at rest.
-    pub(crate) fn unrest(&self, alive: &Nodes, size: usize) -> Option<String> {
-        if !self.is_whole() || !self.problems.is_empty() {
+    /// Returns a reason why the ring is not stable yet, if any.
+    pub(crate) fn instability(&self, alive: &Nodes, size: usize) -> Option<String> {
+        if !self.is_complete() || !self.problems.is_empty() {
             return Some(format!("problems: {:?}", self.problems));
         }
         self.groups.iter().find_map(|group| {
             let dead = group.members().find(|member| !alive.contains(*member));
             dead.map(|dead| format!("group {} has the dead member {dead}", group.id))
-                .or_else(|| group.pending.then(|| format!("group {} is held by an operation", group.id)))
+                .or_else(|| group.pending.then(|| format!("group {} has a pending operation", group.id)))
                 .or_else(|| group.leader.is_none().then(|| format!("group {} has no leader", group.id)))
                 .or_else(|| (!group.learners.is_empty()).then(|| format!("group {} has learners", group.id)))
                 .or_else(|| {
@@ -101,7 +100,7 @@ impl Ring {
         })
     }
 
-    /// The living nodes that are no members of `group`, those with the fewest replicas first.
+    /// Returns the live nodes outside `group`, ordered by ascending replica count.
     pub(crate) fn candidates(&self, group: &Group, alive: &Nodes) -> Vec<String> {
         let mut replicas: BTreeMap<&str, usize> = BTreeMap::new();
         for member in self.groups.iter().flat_map(Group::members) {
@@ -114,33 +113,34 @@ impl Ring {
 }
 
 impl Group {
-    /// Voters and learners.
+    /// Returns the voters and the learners.
     pub(crate) fn members(&self) -> impl Iterator<Item = &String> {
         self.voters.iter().chain(&self.learners)
     }
 
-    /// Whether a node is a member.
+    /// Returns true if `node` is a member.
     pub(crate) fn has(&self, node: &str) -> bool {
         self.members().any(|member| member == node)
     }
 
-    /// The ends of its range as numbers: the first eight bytes of each. A range may go past the last position and on from
-    /// the first one; its end is then once around.
+    /// Returns the start and end of the key range, as 8-byte prefixes. If the range wraps around, 2^64 is added to the
+    /// end.
     pub(crate) fn span(&self) -> (u128, u128) {
         let (start, end) = (number(&self.start), number(&self.end));
-        (start, if end > start { end } else { end + AROUND })
+        (start, if end > start { end } else { end + RING_SIZE })
     }
 }
 
-/// The first eight bytes of a position.
+/// Parses the first eight bytes of a hexadecimal position.
 fn number(position: &str) -> u128 {
     let digits = format!("{position:0<16}");
     u128::from_str_radix(&digits[..16], 16).unwrap_or(0)
 }
 
-/// The position that begins with these eight bytes, once around or not, without zeroes at its end: such are no boundaries.
+/// Formats an 8-byte prefix, modulo 2^64, as a position. Trailing zero bytes are removed, because a boundary must not
+/// end in one.
 pub(crate) fn position(number: u128) -> String {
-    let digits = format!("{:016x}", number % AROUND);
+    let digits = format!("{:016x}", number % RING_SIZE);
     let mut digits = digits.as_str();
     while let Some(shorter) = digits.strip_suffix("00") {
         digits = shorter;
@@ -155,7 +155,8 @@ mod tests {
 
     fn group(id: &str, voters: &[&str]) -> Value {
         let members: Vec<Value> = voters.iter().map(|node| json!({ "node": node, "role": "follower" })).collect();
-        json!({ "id": id, "range": { "start": "", "end": "" }, "leader": voters[0], "members": members, "pending": null })
+        let range = json!({ "start": "", "end": "" });
+        json!({ "id": id, "range": range, "leader": voters[0], "members": members, "pending": null })
     }
 
     fn ring(groups: Vec<Value>, problems: &[&str]) -> Ring {
@@ -168,52 +169,52 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_spared_while_a_group_needs_it() {
+    fn kill_is_unsafe_if_a_group_would_lose_its_majority() {
         let ring = ring(vec![group("1", &["a", "b", "c"]), group("2", &["c", "d", "e"])], &["unreachable"]);
         let all = nodes(&["a", "b", "c", "d", "e", "f"]);
-        assert!(all.iter().all(|node| ring.can_spare(node, &all)));
+        assert!(all.iter().all(|node| ring.survives_loss_of(node, &all)));
         let without_a = nodes(&["b", "c", "d", "e", "f"]);
-        for (node, spared) in [("b", false), ("c", false), ("d", true), ("e", true), ("f", true)] {
-            assert_eq!(ring.can_spare(node, &without_a), spared, "{node}");
+        for (node, survives) in [("b", false), ("c", false), ("d", true), ("e", true), ("f", true)] {
+            assert_eq!(ring.survives_loss_of(node, &without_a), survives, "{node}");
         }
-        assert_eq!(ring.unrest(&all, 3), None);
-        assert!(ring.unrest(&all, 5).is_some_and(|what| what.contains("3 voters")));
-        assert!(ring.unrest(&without_a, 3).is_some_and(|what| what.contains("dead member a")));
+        assert_eq!(ring.instability(&all, 3), None);
+        assert!(ring.instability(&all, 5).is_some_and(|what| what.contains("3 voters")));
+        assert!(ring.instability(&without_a, 3).is_some_and(|what| what.contains("dead member a")));
         assert_eq!(ring.candidates(&ring.groups[0], &all), ["f", "d", "e"]);
         assert_eq!(ring.without_majority(&without_a), [""; 0]);
         assert_eq!(ring.without_majority(&nodes(&["b", "d", "e", "f"])), ["1"]);
     }
 
     #[test]
-    fn nobody_is_killed_while_the_ring_is_not_seen_whole() {
+    fn kill_is_unsafe_with_an_incomplete_view() {
         let all = nodes(&["a", "b", "c"]);
-        assert!(!ring(vec![group("1", &["a", "b", "c"])], &["incomplete"]).can_spare("a", &all));
-        assert!(!Ring::default().can_spare("a", &all));
-        assert!(ring(vec![group("1", &["a", "b", "c"])], &["lagging"]).can_spare("a", &all));
+        assert!(!ring(vec![group("1", &["a", "b", "c"])], &["incomplete"]).survives_loss_of("a", &all));
+        assert!(!Ring::default().survives_loss_of("a", &all));
+        assert!(ring(vec![group("1", &["a", "b", "c"])], &["lagging"]).survives_loss_of("a", &all));
     }
 
     #[test]
-    fn a_learner_is_no_voter() {
+    fn learners_do_not_count_towards_a_majority() {
         let mut document = group("1", &["a", "b", "c"]);
         document["members"][2]["role"] = json!("learner");
         let ring = ring(vec![document], &[]);
         assert_eq!(ring.groups[0].voters, ["a", "b"]);
-        assert!(!ring.can_spare("a", &nodes(&["a", "b", "c"])), "the learner does not count");
-        assert!(!ring.can_spare("c", &nodes(&["a", "c"])), "one of two is no majority");
-        assert!(ring.can_spare("c", &nodes(&["a", "b", "c"])));
+        assert!(!ring.survives_loss_of("a", &nodes(&["a", "b", "c"])), "the learner does not count");
+        assert!(!ring.survives_loss_of("c", &nodes(&["a", "c"])), "one of two voters is not a majority");
+        assert!(ring.survives_loss_of("c", &nodes(&["a", "b", "c"])));
     }
 
     #[test]
-    fn positions_are_numbers_and_back() {
+    fn positions_round_trip() {
         for (text, value) in [("80", 1_u128 << 63), ("", 0), ("0123456789abcdef", 0x0123_4567_89ab_cdef)] {
             assert_eq!(number(text), value);
             assert_eq!(position(value), text);
         }
         assert_eq!(number("0123456789abcdef6162"), 0x0123_4567_89ab_cdef);
         let group = |start: &str, end: &str| Group { start: start.into(), end: end.into(), ..Group::default() };
-        assert_eq!(group("c0", "").span(), (3 << 62, AROUND));
-        assert_eq!(group("c0", "40").span(), (3 << 62, AROUND + (1 << 62)));
-        assert_eq!(group("", "").span(), (0, AROUND));
-        assert_eq!(position(AROUND + (1 << 62)), "40");
+        assert_eq!(group("c0", "").span(), (3 << 62, RING_SIZE));
+        assert_eq!(group("c0", "40").span(), (3 << 62, RING_SIZE + (1 << 62)));
+        assert_eq!(group("", "").span(), (0, RING_SIZE));
+        assert_eq!(position(RING_SIZE + (1 << 62)), "40");
     }
 }

@@ -1,9 +1,10 @@
-//! How many nodes a client asks until it reaches the leader of a position's owner.
+//! Counts the nodes that a client contacts until it reaches the leader of the group that owns a position.
 //!
-//! The client drives the core's [`Search`] and the nodes answer with [`best_hints`], as the shipped programs do. The
+//! The client drives the core's [`Search`] and the nodes reply with [`best_hints`], as the shipped programs do. The
 //! routes of a modelled node are only the far links of the groups that it leads. A real node also has routes from
 //! gossip, which shorten a lookup further.
 
+use crate::distribution::Distribution;
 use crate::world::{Shape, below, index, led, position, ring};
 use scatter_core::group::Descriptor;
 use scatter_core::ring::routing::{FarLinks, HINTS_ASIDE, RoutingTable, Search, around, best_hints, closeness};
@@ -15,54 +16,37 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 const LOOKUPS: usize = 20_000;
-/// How many look-ups warm a table, for each group of the ring.
+/// Warm-up lookups per group of the ring.
 const WARM_LOOKUPS: usize = 10;
 
-/// Hops of many look-ups.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Hops {
-    pub(crate) mean: f64,
-    pub(crate) p99: usize,
-    pub(crate) most: usize,
-}
-
-impl Hops {
-    pub(crate) fn of(mut hops: Vec<usize>) -> Self {
-        hops.sort_unstable();
-        let at = |permille: usize| hops[(hops.len() - 1) * permille / 1000];
-        let mean = hops.iter().sum::<usize>() as f64 / hops.len() as f64;
-        Self { mean, p99: at(990), most: at(1000) }
-    }
-}
-
-/// One ring of the curve.
+/// Lookup results for one ring size.
 #[derive(Clone, Debug)]
 pub(crate) struct Ring {
     pub(crate) groups: usize,
-    /// In how many rounds of one question each all links were known.
+    /// Rounds until all far links were known. Each group sends one probe per round.
     pub(crate) rounds: usize,
     pub(crate) links_per_group: f64,
-    /// From somebody who knows a single group.
-    pub(crate) stranger: Hops,
-    /// From a node that has the far links of the groups it leads.
-    pub(crate) node: Hops,
-    /// The same after one group in ten has split, before any link was asked for again.
-    pub(crate) stale: Hops,
+    /// Hops from a client that knows a single group.
+    pub(crate) new_client: Distribution,
+    /// Hops from a node that has the far links of the groups it leads.
+    pub(crate) node: Distribution,
+    /// Hops from a node after one group in ten has split, before any link is refreshed.
+    pub(crate) stale: Distribution,
 }
 
-/// Look-ups through a table of bounded size.
+/// Lookup results with a routing cache of bounded size.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Cached {
+pub(crate) struct CacheResult {
     pub(crate) name: &'static str,
     pub(crate) hit_permille: f64,
-    pub(crate) hops: Hops,
+    pub(crate) hops: Distribution,
 }
 
-/// All look-ups.
+/// All lookup results.
 #[derive(Clone, Debug)]
 pub(crate) struct Lookups {
     pub(crate) rings: Vec<Ring>,
-    pub(crate) cached: Vec<Cached>,
+    pub(crate) cached: Vec<CacheResult>,
 }
 
 pub(crate) fn run(shape: &Shape, largest: usize) -> Lookups {
@@ -80,7 +64,7 @@ fn successors(groups: &[Arc<Descriptor>], links: &mut [FarLinks]) {
     }
 }
 
-/// Lets every group's leader ask one question a round until nobody learns a new level.
+/// Builds the far links. Each leader sends one probe per round, until no leader learns a new link.
 fn fill(groups: &[Arc<Descriptor>]) -> (Vec<FarLinks>, usize) {
     let mut links = vec![FarLinks::default(); groups.len()];
     successors(groups, &mut links);
@@ -111,14 +95,14 @@ fn fill(groups: &[Arc<Descriptor>]) -> (Vec<FarLinks>, usize) {
     }
 }
 
-/// The nodes of a ring, as far as they answer lookups.
+/// The state that the nodes of a ring need to answer lookups.
 struct Cluster<'a> {
-    /// The groups as they are, and their far links, by id.
+    /// The current descriptors and far links, indexed by group ID.
     groups: &'a [Arc<Descriptor>],
     links: &'a [FarLinks],
     /// The groups in ring order.
     order: Vec<usize>,
-    /// For each node, the places in `order` of the groups that it hosts, ascending.
+    /// For each node, the ascending indices into `order` of the groups that it hosts.
     hosted: Vec<Vec<usize>>,
     /// For each node, the groups that it leads.
     led: Vec<Vec<usize>>,
@@ -137,7 +121,7 @@ impl<'a> Cluster<'a> {
         Self { groups, links, order, hosted, led: led(shape, groups) }
     }
 
-    /// The group at a place in ring order, which wraps.
+    /// Returns the group at an index in ring order. The index wraps around.
     fn at(&self, place: usize) -> &'a Descriptor {
         &self.groups[self.order[place % self.order.len()]]
     }
@@ -147,7 +131,7 @@ impl<'a> Cluster<'a> {
         self.at(after + self.order.len() - 1)
     }
 
-    /// Adds the answer of `node` about `goal` to a client's table.
+    /// Adds the hints that `node` returns for `goal` to a client's routing table.
     fn answer(&self, node: NodeId, goal: &Position, table: &mut RoutingTable) {
         // The replicated link to a neighbour names no leader.
         let link = |place| Cow::Owned(Descriptor { leader: None, ballot: Ballot::ZERO, ..self.at(place).clone() });
@@ -173,7 +157,8 @@ impl<'a> Cluster<'a> {
     /// Counts the nodes that a client with `table` asks, up to and including the leader of the owner of `goal`.
     fn hops(&self, table: &mut RoutingTable, goal: &Position) -> usize {
         let (owner, mut hops) = (self.owner(goal), 0);
-        // A client starts another search when one reaches its bounds. Each gets at least one group further.
+        // A client starts a new search when the current search reaches its limits. Each search advances by at least one
+        // group.
         for _ in 0..self.groups.len() {
             let mut search = Search::new(goal.clone());
             while let Some(node) = search.ask(table.closest_before(goal).map(Arc::as_ref)) {
@@ -188,8 +173,8 @@ impl<'a> Cluster<'a> {
         unreachable!("every group here knows its successor, so a search ends at the owner")
     }
 
-    /// Lookups that start at a node which leads some group. The node itself is not counted.
-    fn hops_from_nodes(&self, rng: &mut Rng) -> Hops {
+    /// Measures lookups that start at a node which leads some group. The node itself is not counted.
+    fn hops_from_nodes(&self, rng: &mut Rng) -> Distribution {
         let leaders: Vec<usize> = (0..self.led.len()).filter(|node| !self.led[*node].is_empty()).collect();
         let hops = (0..LOOKUPS).map(|_| {
             let (node, goal) = (NodeId(leaders[below(rng, leaders.len())] as u64), position(rng.next()));
@@ -200,7 +185,7 @@ impl<'a> Cluster<'a> {
             self.answer(node, &goal, &mut table);
             self.hops(&mut table, &goal)
         });
-        Hops::of(hops.collect())
+        Distribution::of(hops.collect())
     }
 }
 
@@ -210,20 +195,20 @@ fn one_ring(shape: &Shape, count: usize) -> Ring {
     let mut rng = Rng::new(shape.seed ^ 1);
     let links_per_group = links.iter().map(|links| links.links().count()).sum::<usize>() as f64 / groups.len() as f64;
     let cluster = Cluster::new(shape, &groups, &links);
-    let stranger = (0..LOOKUPS).map(|_| {
+    let new_client = (0..LOOKUPS).map(|_| {
         let mut table = RoutingTable::new(TABLE);
         table.learn(&groups[below(&mut rng, groups.len())]);
         cluster.hops(&mut table, &position(rng.next()))
     });
-    let stranger = Hops::of(stranger.collect());
+    let new_client = Distribution::of(new_client.collect());
     let node = cluster.hops_from_nodes(&mut rng);
     let split = split_some(&groups, &mut links);
     let stale = Cluster::new(shape, &split, &links).hops_from_nodes(&mut rng);
-    Ring { groups: groups.len(), rounds, links_per_group, stranger, node, stale }
+    Ring { groups: groups.len(), rounds, links_per_group, new_client, node, stale }
 }
 
-/// Splits one group in ten in the middle. Only the two halves and their neighbours know. Ids stay places in the result, so
-/// the upper half of a split is put behind everybody's old place.
+/// Splits one group in ten in the middle, and updates only the successor links. The children are appended, so that
+/// group IDs remain indices.
 fn split_some(groups: &[Arc<Descriptor>], links: &mut Vec<FarLinks>) -> Vec<Arc<Descriptor>> {
     let mut truth = groups.to_vec();
     for i in (0..groups.len()).step_by(10) {
@@ -251,11 +236,11 @@ fn middle(range: &KeyRange) -> Option<Position> {
     (middle != start).then(|| position(middle))
 }
 
-/// Lookups of a gateway with a ring cache of bounded size, over the ring of the shape.
+/// Measures the lookups of a gateway whose routing cache has a bounded size.
 ///
 /// The shipped cache evicts at random. The table here evicts the oldest entry, which has the same hit rate for
 /// independent requests.
-fn cached(shape: &Shape) -> Vec<Cached> {
+fn cached(shape: &Shape) -> Vec<CacheResult> {
     let groups = ring(shape, shape.groups, shape.size.min(3));
     let (links, _) = fill(&groups);
     let cluster = Cluster::new(shape, &groups, &links);
@@ -267,35 +252,36 @@ fn cached(shape: &Shape) -> Vec<Cached> {
     let zipf = Zipf::new(groups.len(), shape.seed);
     let uniform = |rng: &mut Rng| position(rng.next());
     let skewed = |rng: &mut Rng| groups[zipf.draw(rng)].range.start.clone();
-    let mut cold =
-        |name, draw: &dyn Fn(&mut Rng) -> Position| through(name, &cluster, &mut full.clone(), LOOKUPS, &mut rng, draw);
-    let mut found = vec![cold("cold, a table full of random groups", &uniform)];
+    let mut cold = |name, draw: &dyn Fn(&mut Rng) -> Position| {
+        measure_cache(name, &cluster, &mut full.clone(), LOOKUPS, &mut rng, draw)
+    };
+    let mut found = vec![cold("prefilled with random groups", &uniform)];
     let mut warm = |name, draw: &dyn Fn(&mut Rng) -> Position| {
         let mut table = RoutingTable::new(TABLE);
         table.learn(&groups[0]);
-        through(name, &cluster, &mut table, WARM_LOOKUPS * groups.len(), &mut rng, draw);
-        through(name, &cluster, &mut table, LOOKUPS, &mut rng, draw)
+        measure_cache(name, &cluster, &mut table, WARM_LOOKUPS * groups.len(), &mut rng, draw);
+        measure_cache(name, &cluster, &mut table, LOOKUPS, &mut rng, draw)
     };
-    found.push(warm("warm, positions alike", &uniform));
-    found.push(warm("warm, popularity by Zipf's law", &skewed));
+    found.push(warm("warm, uniform keys", &uniform));
+    found.push(warm("warm, Zipf keys", &skewed));
     found
 }
 
-fn through(
+fn measure_cache(
     name: &'static str,
     cluster: &Cluster<'_>,
     table: &mut RoutingTable,
     lookups: usize,
     rng: &mut Rng,
     draw: &dyn Fn(&mut Rng) -> Position,
-) -> Cached {
+) -> CacheResult {
     let (mut hits, mut hops) = (0, Vec::with_capacity(lookups));
     for _ in 0..lookups {
         let goal = draw(rng);
         hits += usize::from(table.owner(&goal).is_some());
         hops.push(cluster.hops(table, &goal));
     }
-    Cached { name, hit_permille: hits as f64 * 1000.0 / lookups as f64, hops: Hops::of(hops) }
+    CacheResult { name, hit_permille: hits as f64 * 1000.0 / lookups as f64, hops: Distribution::of(hops) }
 }
 
 fn shuffled(count: usize, rng: &mut Rng) -> Vec<usize> {
@@ -306,7 +292,7 @@ fn shuffled(count: usize, rng: &mut Rng) -> Vec<usize> {
     all
 }
 
-/// Groups by popularity: the one of rank `r` is asked for as often as `1 / r`. Which group has which rank is chance.
+/// Draws the group of rank `r` with a probability proportional to `1 / r`. Ranks are assigned at random.
 struct Zipf {
     sums: Vec<f64>,
     groups: Vec<usize>,

@@ -1,52 +1,25 @@
-//! Bytes that routing and policies take on a node, counted by the allocator around the structures themselves.
+//! Measures the memory that routing and policies use on one node.
 
 use crate::allocator::measured;
-use crate::world::{Shape, address, position, ring, zone_name};
+use crate::world::{Shape, hint, position, ring};
 use scatter_core::group::Descriptor;
-use scatter_core::policy::{Health, Memory, NodeHint, Nodes, SAMPLES, Sampler};
+use scatter_core::policy::{Memory, Nodes, SAMPLES, Sampler};
 use scatter_core::ring::routing::{FarLinks, MAX_NODE_ROUTES, RoutingTable};
 use scatter_core::rng::Rng;
-use scatter_core::time::Instant;
-use scatter_core::types::NodeId;
 use std::sync::Arc;
-use std::time::Duration;
 
-/// One structure.
+/// Memory usage of one data structure.
 #[derive(Clone, Debug)]
 pub(crate) struct Part {
     pub(crate) name: String,
     pub(crate) bytes: usize,
 }
 
-/// What a hint of a node looks like that hosts `replicas` and leads `leaders`.
-pub(crate) fn hint(shape: &Shape, node: usize, replicas: u32, leaders: u32) -> NodeHint {
-    NodeHint {
-        node: NodeId(node as u64),
-        address: address(node),
-        zone: zone_name(node, shape.zones),
-        round_trips: Vec::new(),
-        health: Health::Alive,
-        is_first_boot: false,
-        // The older the lower its number, as if they had joined one after the other.
-        age: Duration::from_secs(86_400 + 60 * (shape.nodes - node) as u64),
-        load_permille: 100,
-        usage: None,
-        operations_per_second: 1000,
-        bytes: u64::from(replicas) * crate::repair::GROUP_BYTES,
-        replicas,
-        incoming: 0,
-        leaders,
-        draining: false,
-        free_disk_bytes: 1 << 40,
-        told: Instant(0),
-    }
-}
-
 pub(crate) fn run(shape: &Shape) -> Vec<Part> {
     let groups = ring(shape, shape.groups, shape.size);
     let led = shape.groups.div_ceil(shape.nodes);
     let levels = groups.len().next_power_of_two().ilog2() as usize;
-    // Descriptors that come over the network share nothing with those that are there already.
+    // Copy each descriptor, because descriptors received from the network share no memory.
     let own_copy = |index: usize| Arc::new(Descriptor::clone(&groups[index % groups.len()]));
     let (_far_links, far_bytes) = measured(|| {
         (0..led)
@@ -84,9 +57,9 @@ pub(crate) fn run(shape: &Shape) -> Vec<Part> {
             .collect::<Vec<_>>()
     });
     vec![
-        Part { name: format!("far links of the {led} groups it leads, {levels} levels each"), bytes: far_bytes },
+        Part { name: format!("far links of {led} led groups, {levels} levels each"), bytes: far_bytes },
         Part { name: format!("routing table, {known} groups of {} members", shape.size), bytes: table_bytes },
         Part { name: format!("hints about {} nodes", shape.nodes), bytes: nodes_bytes },
-        Part { name: format!("damping, and {SAMPLES} sampled positions, of {led} groups"), bytes: policy_bytes },
+        Part { name: format!("policy state of {led} groups, {SAMPLES} samples each"), bytes: policy_bytes },
     ]
 }

@@ -1,4 +1,4 @@
-//! One filled system, which runs only while it is measured.
+//! A filled cluster that is suspended except while it is measured.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -7,92 +7,78 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::cluster::{Cluster, NODES, System};
+use crate::error::BoxError;
 use crate::load::{self, Length, Plan, Target};
 use crate::measure::Latency;
 use crate::process::Signal;
-use crate::scans::{Failure, Values};
-use crate::workload::{Op, Workload, key_text};
-use crate::{batches, etcd, groups, interrupt, process};
+use crate::workload::{Op, Values, Workload, key_text};
+use crate::{batches, etcd, interrupt, probe, process};
 
 const CONNECTIONS: usize = 64;
-/// After a stop, members may elect anew.
-const ELECTION: Duration = Duration::from_millis(500);
+/// Time allowed for an election after the nodes resume.
+const ELECTION_WAIT: Duration = Duration::from_millis(500);
 const WARM_UP: Duration = Duration::from_secs(1);
-/// Nodes that take less processor time than this in a second have done what a load left them: applying, flushes, compactions.
-const AT_REST: Duration = Duration::from_millis(150);
-const MOST_SETTLING: Duration = Duration::from_secs(600);
-/// The metrics that count what the data store writes.
+/// CPU time per second below which the nodes count as idle, with no applying, flushing or compacting left.
+const MAX_IDLE_CPU: Duration = Duration::from_millis(150);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+/// Metrics that count the bytes written by RocksDB.
 const STORE_WRITES: [&str; 2] = ["scatter_rocksdb_flush_bytes_total", "scatter_rocksdb_compaction_written_bytes_total"];
 
-/// Threads of a node whose time is told apart, with their work.
-pub(super) const THREADS: [(&str, &str); 5] = [
-    ("consensus", "consensus"),
-    ("log", "log"),
-    ("apply", "apply"),
-    ("rocksdb:high", "flushes"),
-    ("rocksdb:low", "compactions"),
-];
-
-/// What the nodes have used, all together.
+/// Resource usage, summed over the nodes.
 #[derive(Clone, Copy, Default, Debug)]
-pub(super) struct Used {
+pub(super) struct Usage {
     pub(super) cpu_seconds: f64,
-    /// The part of each of [`THREADS`].
-    pub(super) thread_seconds: [f64; THREADS.len()],
-    /// Bytes that went to the disk.
+    /// Bytes written to disk.
     pub(super) written: f64,
-    /// Those of Scatter's data store among them.
+    /// The part of `written` that comes from RocksDB flushes and compactions.
     pub(super) stored: f64,
 }
 
-impl Used {
+impl Usage {
     fn since(self, before: Self) -> Self {
         Self {
             cpu_seconds: self.cpu_seconds - before.cpu_seconds,
-            thread_seconds: std::array::from_fn(|nth| self.thread_seconds[nth] - before.thread_seconds[nth]),
             written: self.written - before.written,
             stored: self.stored - before.stored,
         }
     }
 }
 
-/// One run of load.
+/// Results of one load run.
 pub(super) struct Run {
     pub(super) latency: Latency,
     pub(super) failures: u64,
-    /// Operations in each whole second.
+    /// Operations completed in each full second.
     pub(super) seconds: Vec<u64>,
-    pub(super) used: Used,
-    /// Groups at its end.
+    pub(super) used: Usage,
+    /// Number of groups at the end of the run.
     pub(super) groups: f64,
 }
 
-/// What it took to write every key once.
+/// Measurements of the initial bulk load.
 #[derive(Default)]
 pub(super) struct Fill {
     pub(super) took: Duration,
-    /// Keys in each whole second.
+    /// Keys written in each full second.
     pub(super) seconds: Vec<u64>,
-    /// From its end until the nodes were at rest.
-    pub(super) settling: Duration,
-    /// In both times.
-    pub(super) used: Used,
+    /// Resource usage from the first write until the nodes were idle.
+    pub(super) used: Usage,
 }
 
 pub(super) struct Contender {
     pub(super) cluster: Cluster,
-    pub(super) folder: PathBuf,
+    pub(super) dir: PathBuf,
     pub(super) workload: Workload,
     pub(super) filled: Fill,
 }
 
 impl Contender {
-    /// Writes every key once, and waits until the nodes are at rest.
-    pub(super) fn fill(mut cluster: Cluster, folder: PathBuf, keys: u64, value_bytes: usize) -> Result<Self, Failure> {
+    /// Writes every key once, and waits until the nodes are idle.
+    pub(super) fn fill(mut cluster: Cluster, dir: PathBuf, keys: u64, value_bytes: usize) -> Result<Self, BoxError> {
         eprintln!("writing {keys} keys to {}", cluster.system);
         cluster.gateway = None;
         let workload = Workload { keys, value_bytes, put_percent: 100 };
-        let mut this = Self { cluster, folder, workload, filled: Fill::default() };
+        let mut this = Self { cluster, dir, workload, filled: Fill::default() };
         let (leader, before, begun) = (this.leader()?, this.used()?, Instant::now());
         let seconds = RefCell::new(Vec::new());
         let pair = |number| {
@@ -108,45 +94,45 @@ impl Contender {
             batches::fill(leader, keys, pair)?;
         }
         let (took, mut seconds) = (begun.elapsed(), seconds.into_inner());
-        // The last one is not whole.
+        // The last second is incomplete.
         seconds.pop();
-        eprintln!("that took {:.0} s; keys in each second: {seconds:?}", took.as_secs_f64());
-        let settling = this.settle()?;
-        this.filled = Fill { took, seconds, settling, used: this.used()?.since(before) };
+        eprintln!("filled in {:.0} s; keys per second: {seconds:?}", took.as_secs_f64());
+        this.settle()?;
+        this.filled = Fill { took, seconds, used: this.used()?.since(before) };
         this.signal(Signal::Stop)?;
         Ok(this)
     }
 
-    /// Lets it finish what the last load has begun: a group that has split counts its keys.
-    pub(super) fn rest(&mut self) -> Result<(), Failure> {
+    /// Resumes the cluster until its background work is done, such as recounting keys after a split.
+    pub(super) fn finish_background_work(&mut self) -> Result<(), BoxError> {
         self.signal(Signal::Continue)?;
-        interrupt::sleep(ELECTION)?;
-        eprintln!("{} is at rest after {:.0?}", self.cluster.system, self.settle()?);
+        interrupt::sleep(ELECTION_WAIT)?;
+        eprintln!("{} is idle after {:.0?}", self.cluster.system, self.settle()?);
         Ok(self.signal(Signal::Stop)?)
     }
 
-    /// Waits for a second in which the nodes are at rest. Returns how long it was until that began.
-    fn settle(&self) -> Result<Duration, Failure> {
+    /// Waits until the nodes are idle for one second. Returns the time until that second began.
+    fn settle(&self) -> Result<Duration, BoxError> {
         let (pids, begun) = (self.cluster.pids(false), Instant::now());
-        while begun.elapsed() < MOST_SETTLING {
+        while begun.elapsed() < IDLE_TIMEOUT {
             let (waited, before) = (begun.elapsed(), process::cpu_time_of(&pids)?);
             interrupt::sleep(Duration::from_secs(1))?;
-            if process::cpu_time_of(&pids)?.saturating_sub(before) < AT_REST {
+            if process::cpu_time_of(&pids)?.saturating_sub(before) < MAX_IDLE_CPU {
                 return Ok(waited);
             }
         }
-        Err(format!("{} is still at work {MOST_SETTLING:?} after its load", self.cluster.system).into())
+        Err(format!("{} is still busy {IDLE_TIMEOUT:?} after its load", self.cluster.system).into())
     }
 
-    /// Bytes of one key and its value, on all nodes together.
+    /// Returns the size of one key and value, multiplied by the number of replicas.
     pub(super) fn pair_bytes(&self) -> f64 {
         (NODES * (key_text(0).len() + self.workload.value_bytes)) as f64
     }
 
-    /// Lets it run, loads its leader, and stops it again.
-    pub(super) fn run(&mut self, op: Op, among: Option<Arc<[u64]>>, duration: Duration) -> Result<Run, Failure> {
+    /// Resumes the cluster, runs a load against its leader, and suspends the cluster again.
+    pub(super) fn run(&mut self, op: Op, key_set: Option<Arc<[u64]>>, duration: Duration) -> Result<Run, BoxError> {
         self.signal(Signal::Continue)?;
-        interrupt::sleep(ELECTION)?;
+        interrupt::sleep(ELECTION_WAIT)?;
         self.cluster.wait_ready()?;
         let (endpoints, is_etcd) = (vec![self.leader()?], self.cluster.system == System::Etcd);
         let running = load::start(Plan {
@@ -156,8 +142,8 @@ impl Contender {
             workload: Workload { put_percent: if op == Op::Put { 100 } else { 0 }, ..self.workload },
             length: Length::Timed { warm_up: WARM_UP, duration },
             deadline: Duration::from_secs(5),
-            moments: false,
-            among,
+            keep_timings: false,
+            key_set,
         })?;
         let window = running.window();
         interrupt::sleep_until(window.from)?;
@@ -169,16 +155,16 @@ impl Contender {
         interrupt::sleep_until(window.until)?;
         let used = self.used()?.since(before);
         let summary = running.finish()?.summary(duration);
-        let groups = if is_etcd { 1.0 } else { groups::metric(self.cluster.nodes[0].endpoint, "scatter_replicas")? };
+        let groups = if is_etcd { 1.0 } else { probe::metric(self.cluster.nodes[0].endpoint, "scatter_replicas")? };
         self.signal(Signal::Stop)?;
         let latency = summary.of(op).cloned().ok_or_else(|| format!("no {op} succeeded: {:?}", summary.errors))?;
         eprintln!("{}, {} keys, {op}: {:.0}/s", self.cluster.system, self.workload.keys, latency.operations_per_second);
         let seconds: Vec<u64> = marks.windows(2).map(|pair| pair[1] - pair[0]).collect();
-        eprintln!("in each second: {seconds:?}");
+        eprintln!("operations per second: {seconds:?}");
         Ok(Run { latency, failures: summary.failures(), seconds, used, groups })
     }
 
-    fn leader(&self) -> Result<SocketAddr, Failure> {
+    fn leader(&self) -> Result<SocketAddr, BoxError> {
         Ok(self.cluster.nodes[self.cluster.leader()?].endpoint)
     }
 
@@ -186,18 +172,29 @@ impl Contender {
         self.cluster.nodes.iter().try_for_each(|node| node.server.signal(signal))
     }
 
-    fn used(&self) -> Result<Used, Failure> {
+    fn used(&self) -> Result<Usage, BoxError> {
         let pids = self.cluster.pids(false);
-        let mut used = Used { cpu_seconds: process::cpu_time_of(&pids)?.as_secs_f64(), ..Used::default() };
+        let mut used = Usage { cpu_seconds: process::cpu_time_of(&pids)?.as_secs_f64(), ..Usage::default() };
         for node in &self.cluster.nodes {
             used.written += process::written_bytes(node.server.pid())? as f64;
-            for ((name, _), seconds) in THREADS.iter().zip(&mut used.thread_seconds) {
-                *seconds += process::thread_time(node.server.pid(), |found| found == *name)?.as_secs_f64();
-            }
             for name in STORE_WRITES.into_iter().filter(|_| self.cluster.system != System::Etcd) {
-                used.stored += groups::metric(node.endpoint, name)?;
+                used.stored += probe::metric(node.endpoint, name)?;
             }
         }
         Ok(used)
     }
+}
+
+/// Distribution of the requested keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Distribution {
+    Uniform,
+    Zipf,
+}
+
+/// The runs of one case: Scatter's at index 0 and etcd's at index 1, each ordered by round.
+pub(super) struct Comparison {
+    pub(super) op: Op,
+    pub(super) distribution: Distribution,
+    pub(super) runs: [Vec<Run>; 2],
 }

@@ -1,4 +1,4 @@
-//! A member dies for good and a fresh node takes its place, under load.
+//! Measures the replacement of a permanently failed member by a new node, under load.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -7,110 +7,112 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use super::{GroupsError, Settings, fill, node_ids, operator, plan, status};
+use super::setup::{Settings, fill, keys_in_upper_half, node_ids, operator, plan};
 use crate::cluster::{Cluster, Programs};
+use crate::error::BoxError;
 use crate::interrupt;
 use crate::load::{self, Length};
 use crate::measure::quantile;
+use crate::probe::status;
 use crate::workload::Workload;
 
 const VALUE_BYTES: usize = 16 * 1024;
-/// How many use the group meanwhile, half of what they do writes.
+/// Number of concurrent writers.
 const CONNECTIONS: usize = 4;
-/// How long the group is used undisturbed.
-const UNDISTURBED: Duration = Duration::from_secs(10);
-/// How long the newcomer may take, beyond the time that is set.
-const LIMIT: Duration = Duration::from_secs(180);
-/// How long a full group is left alone, for its store to come to rest.
+/// Duration of the load before the member is killed.
+const BASELINE: Duration = Duration::from_secs(10);
+/// Time limit for the replacement, in addition to the configured delay.
+const REPLACE_TIMEOUT: Duration = Duration::from_secs(180);
+/// Pause after the bulk load, so that compactions can finish.
 const SETTLE: Duration = Duration::from_secs(15);
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
-/// How much is moved to find how fast disk and loopback are.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Bytes transferred to measure disk and loopback throughput.
 const PROBED_BYTES: usize = 512 << 20;
 
-/// A replacement.
+/// Results of one replacement.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Replacement {
-    /// How many bytes the group holds.
+    /// Size of the group, in bytes.
     pub bytes: u64,
-    /// The time that is set, in seconds.
+    /// Configured delay before a dead member is replaced, in seconds.
     pub set_s: f64,
-    /// How long after the death the newcomer held a first piece of the group, in seconds.
+    /// Time from the kill until the new node had a replica, in seconds.
     pub started_s: f64,
-    /// How long it took from there until it was a voter, in seconds.
+    /// Time that the new replica needed to become a voter, in seconds.
     pub caught_up_s: f64,
-    /// What the disk takes, written and synced, in bytes a second.
+    /// Disk write throughput including fsync, in bytes per second.
     pub disk_rate: f64,
-    /// What goes through the loopback, in bytes a second.
+    /// Loopback throughput, in bytes per second.
     pub loopback_rate: f64,
-    /// 99th percentile of all requests before, in milliseconds.
+    /// p99 latency before the kill, in milliseconds.
     pub before_p99_ms: f64,
-    /// The same while the newcomer catches up.
+    /// p99 latency while the new replica catches up, in milliseconds.
     pub meanwhile_p99_ms: f64,
-    /// The same with a member dead and nobody in its place yet.
+    /// p99 latency between the kill and the start of the replacement, in milliseconds.
     pub dead_p99_ms: f64,
-    /// How many requests succeeded, and how many failed.
+    /// Numbers of successful and failed requests.
     pub requests: (u64, u64),
 }
 
 impl Replacement {
-    /// Bytes a second that the newcomer took in.
+    /// Returns the catch-up rate, in bytes per second.
     pub fn rate(&self) -> f64 {
         self.bytes as f64 / self.caught_up_s
     }
 }
 
-/// Kills a member that does not lead and waits until a fresh node is in its place.
-pub fn replace(settings: &Settings, programs: &Programs, folder: &Path) -> Result<Replacement, GroupsError> {
+/// Kills a follower and waits until a new node has replaced it.
+pub fn replace(settings: &Settings, programs: &Programs, dir: &Path) -> Result<Replacement, BoxError> {
     eprintln!("replacing a dead member with {} MiB", settings.data_bytes >> 20);
-    // One group all the time, so that what is copied is what it holds.
+    // Prevent splits, so that the new replica must copy all data.
     let set = [
         "policy.split=false".to_owned(),
         format!("policy.replace_dead_after_ms={}", settings.replace_after.as_millis()),
     ];
-    let (mut cluster, spare) = Cluster::start_with(&settings.extras(set, 1), programs, folder)?;
-    let (disk_rate, loopback_rate) = (disk_rate(folder)?, loopback_rate()?);
+    let (mut cluster, spare) = Cluster::start_with(&settings.setup(set, 1), programs, dir)?;
+    let (disk_rate, loopback_rate) = (disk_rate(dir)?, loopback_rate()?);
     let workload =
         Workload { keys: settings.data_bytes / VALUE_BYTES as u64, value_bytes: VALUE_BYTES, put_percent: 100 };
     fill(&cluster, workload)?;
-    let groups = operator(&cluster)?.settled(1)?;
+    let groups = operator(&cluster)?.wait_stable(1)?;
     let ids = node_ids(&cluster)?;
     let victim = ids.iter().position(|id| groups[0].leader != *id).unwrap_or(0);
     interrupt::sleep(SETTLE)?;
 
-    let duration = UNDISTURBED + settings.replace_after + LIMIT;
+    let duration = BASELINE + settings.replace_after + REPLACE_TIMEOUT;
     let length = Length::Timed { warm_up: Duration::ZERO, duration };
     let gateway = cluster.gateway.iter().map(|gateway| gateway.endpoint).collect();
-    // Small values in other keys: what is copied does not change.
+    // Write small values to separate keys, so that the amount to copy stays nearly constant.
     let small = Workload { keys: 10_000, value_bytes: 256, put_percent: 100 };
     let mut plan = plan(gateway, CONNECTIONS, small, length);
-    plan.moments = true;
-    plan.among = Some(super::keys_in_upper_half(10_000)?);
+    plan.keep_timings = true;
+    plan.key_set = Some(keys_in_upper_half(10_000)?);
     let running = load::start(plan)?;
     let begun = Instant::now();
-    interrupt::sleep(UNDISTURBED)?;
+    interrupt::sleep(BASELINE)?;
     cluster.nodes[victim].server.kill()?;
     let died = Instant::now();
-    let spare = spare.into_iter().next().ok_or_else(|| GroupsError::Failed("there is no spare node".to_owned()))?;
+    let spare = spare.into_iter().next().ok_or("there is no spare node")?;
     let fresh = spare.start()?;
-    let patience = died + settings.replace_after + LIMIT;
-    let wait = |wanted: &[&str]| -> Result<Instant, GroupsError> {
+    let deadline = died + settings.replace_after + REPLACE_TIMEOUT;
+    let wait = |wanted: &[&str]| -> Result<Instant, BoxError> {
         loop {
             let role =
                 status(fresh.endpoint).ok().and_then(|status| Some(status["replicas"][0]["role"].as_str()?.to_owned()));
             if role.is_some_and(|role| wanted.contains(&role.as_str())) {
                 return Ok(Instant::now());
             }
-            if Instant::now() >= patience {
-                return Err(GroupsError::Failed("nobody took the place of the dead member in time".to_owned()));
+            if Instant::now() >= deadline {
+                return Err(BoxError::from("the dead member was not replaced in time"));
             }
-            interrupt::sleep(LOOK_AGAIN)?;
+            interrupt::sleep(POLL_INTERVAL)?;
         }
     };
     let started = wait(&["joining", "learner", "follower"])?;
     let caught_up = wait(&["follower", "leader"])?;
     running.cancel();
     let tally = running.finish()?;
-    let p99 = |from, until| quantile(tally.moments(), from, until, 0.99).as_secs_f64() * 1e3;
+    let p99 = |from, until| quantile(tally.timings(), from, until, 0.99).as_secs_f64() * 1e3;
     let found = Replacement {
         bytes: settings.data_bytes,
         set_s: settings.replace_after.as_secs_f64(),
@@ -127,9 +129,9 @@ pub fn replace(settings: &Settings, programs: &Programs, folder: &Path) -> Resul
     Ok(found)
 }
 
-/// Bytes a second that a file takes, with what it takes to sync them.
-fn disk_rate(folder: &Path) -> io::Result<f64> {
-    let path = folder.join("written");
+/// Measures the write throughput of one file including fsync, in bytes per second.
+fn disk_rate(dir: &Path) -> io::Result<f64> {
+    let path = dir.join("written");
     let mut file = std::fs::File::create(&path)?;
     let piece = vec![7; 1 << 20];
     let begun = Instant::now();
@@ -142,7 +144,7 @@ fn disk_rate(folder: &Path) -> io::Result<f64> {
     Ok(PROBED_BYTES as f64 / took.as_secs_f64())
 }
 
-/// Bytes a second that one connection on this machine carries.
+/// Measures the throughput of one loopback connection, in bytes per second.
 fn loopback_rate() -> io::Result<f64> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let address = listener.local_addr()?;

@@ -1,23 +1,23 @@
-//! The clusters of one experiment: starts, fills, grows and removes them.
+//! Starts, fills, grows and removes the clusters of one experiment.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use super::layout;
 use super::results::{Generator, Load, Work};
-use crate::cluster::{Cluster, Extras, Member, NODES, Programs, Spare, System};
+use crate::cluster::{Cluster, Member, NODES, Programs, Setup, Spare, System};
+use crate::error::BoxError;
 use crate::load::{self, Length, Plan, Target};
-use crate::scans::{Failure, Values};
-use crate::workload::{Workload, key_text};
-use crate::{etcd, full, interrupt};
+use crate::workload::{Values, Workload, key_text, zipf};
+use crate::{etcd, interrupt};
 
 pub(super) const VALUE_BYTES: usize = 256;
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// The nodes share one machine, so each must be told its part of the memory.
+/// The nodes share one host, so each needs an explicit memory budget.
 const MEMORY: &str = "node.memory_bytes=1073741824";
-/// A whole core: the quota while nothing is measured.
+/// The quota outside measurements: one full core.
 const UNTHROTTLED: u32 = 100;
-/// Longer than any run; the recorder stops the load.
+/// A load duration longer than any run. The recorder stops the load.
 const LOAD_LIMIT: Duration = Duration::from_secs(7 * 86_400);
 const ZIPF_DRAWS: usize = 200_000;
 const FILL_CONNECTIONS: usize = 256;
@@ -30,25 +30,25 @@ pub(super) struct Fleet {
     pub(super) spare: Vec<Spare>,
     /// The time at which the latest cluster became ready.
     ready: Instant,
-    folder: PathBuf,
+    dir: PathBuf,
     keep_logs: Option<PathBuf>,
 }
 
 impl Fleet {
-    pub(super) fn new(name: &str, folder: &Path, keep_logs: Option<&Path>) -> Self {
+    pub(super) fn new(name: &str, dir: &Path, keep_logs: Option<&Path>) -> Self {
         eprintln!("{name}: starting");
         let keep_logs = keep_logs.map(|logs| logs.join(name));
-        Self { clusters: Vec::new(), spare: Vec::new(), ready: Instant::now(), folder: folder.join(name), keep_logs }
+        Self { clusters: Vec::new(), spare: Vec::new(), ready: Instant::now(), dir: dir.join(name), keep_logs }
     }
 
-    fn next_folder(&self) -> PathBuf {
-        self.folder.join(format!("cluster-{}", self.clusters.len() + 1))
+    fn next_dir(&self) -> PathBuf {
+        self.dir.join(format!("cluster-{}", self.clusters.len() + 1))
     }
 
     /// Starts three nodes and a gateway, and writes `keys` keys.
-    pub(super) fn add_scatter(&mut self, programs: &Programs, mut extras: Extras, keys: u64) -> Result<(), Failure> {
-        extras.settings.insert(0, MEMORY.to_owned());
-        let (cluster, spare) = Cluster::start_with(&extras, programs, &self.next_folder())?;
+    pub(super) fn add_scatter(&mut self, programs: &Programs, mut setup: Setup, keys: u64) -> Result<(), BoxError> {
+        setup.settings.insert(0, MEMORY.to_owned());
+        let (cluster, spare) = Cluster::start_with(&setup, programs, &self.next_dir())?;
         let plan = Plan {
             target: gateway(&cluster),
             connections: FILL_CONNECTIONS,
@@ -56,8 +56,8 @@ impl Fleet {
             workload: Workload { keys, value_bytes: VALUE_BYTES, put_percent: 100 },
             length: Length::EachOnce,
             deadline: REQUEST_TIMEOUT,
-            moments: false,
-            among: None,
+            keep_timings: false,
+            key_set: None,
         };
         self.clusters.push(cluster);
         (self.spare, self.ready) = (spare, Instant::now());
@@ -67,15 +67,16 @@ impl Fleet {
     }
 
     /// Starts etcd and writes `keys` keys, both unthrottled.
-    pub(super) fn add_etcd(&mut self, programs: &Programs, members: usize, keys: u64) -> Result<(), Failure> {
-        let cluster = Cluster::start_etcd_under_quota(programs, &self.next_folder(), members, UNTHROTTLED)?;
+    pub(super) fn add_etcd(&mut self, programs: &Programs, members: usize, keys: u64) -> Result<(), BoxError> {
+        let cluster = Cluster::start_etcd_under_quota(programs, &self.next_dir(), members, UNTHROTTLED)?;
         let leader = cluster.nodes[cluster.leader()?].endpoint;
         self.clusters.push(cluster);
         etcd::fill(leader, (0..keys).map(|key| (key_text(key), Values::Binary.value(VALUE_BYTES))))
     }
 
-    /// Starts spare nodes until the latest cluster has `nodes`. They know only the seeds, and get no order.
-    pub(super) fn grow(&mut self, nodes: usize) -> Result<(), Failure> {
+    /// Starts spare nodes until the latest cluster has `nodes` nodes. They join through the seeds, without an admin
+    /// operation.
+    pub(super) fn grow(&mut self, nodes: usize) -> Result<(), BoxError> {
         let cluster = self.clusters.last_mut().ok_or("there is no cluster to grow")?;
         for spare in self.spare.drain(..nodes - cluster.nodes.len()) {
             cluster.nodes.push(spare.start()?);
@@ -84,7 +85,7 @@ impl Fleet {
     }
 
     /// Waits until every node of a cluster votes in all groups of its first node.
-    pub(super) fn wait_for_voters(&self, cluster: usize) -> Result<(), Failure> {
+    pub(super) fn wait_for_voters(&self, cluster: usize) -> Result<(), BoxError> {
         let nodes = &self.clusters[cluster].nodes;
         let all_vote = |replica: &serde_json::Value| {
             let members = replica["configuration"]["members"].as_array().into_iter().flatten();
@@ -106,13 +107,13 @@ impl Fleet {
         nodes.filter_map(Member::quota).try_for_each(|quota| quota.set(percent))
     }
 
-    /// The time until the latest cluster is `age` old.
+    /// Returns the time until the latest cluster is `age` old.
     pub(super) fn time_until(&self, age: Duration) -> Duration {
         age.saturating_sub(self.ready.elapsed())
     }
 
     fn copy_logs(&self, into: &Path) -> std::io::Result<()> {
-        for cluster in std::fs::read_dir(&self.folder)? {
+        for cluster in std::fs::read_dir(&self.dir)? {
             let cluster = cluster?;
             let into = into.join(cluster.file_name());
             std::fs::create_dir_all(&into)?;
@@ -132,27 +133,28 @@ impl Drop for Fleet {
         if let Some(Err(error)) = self.keep_logs.as_ref().map(|into| self.copy_logs(into)) {
             eprintln!("the logs could not be kept: {error}");
         }
-        // Both only save time: a throttled process exits slowly. Dropping a server ends it anyway, and reports errors.
+        // Raising the quota and killing only save time, because a throttled process exits slowly. Dropping a server
+        // terminates it anyway, and reports errors.
         let _ = self.set_quota(UNTHROTTLED);
         for member in self.clusters.iter_mut().flat_map(|cluster| cluster.nodes.iter_mut().chain(&mut cluster.gateway))
         {
             let _ = member.server.kill();
         }
-        // Anything left here is removed with the work folder.
-        let _ = std::fs::remove_dir_all(&self.folder);
+        // Anything left here is removed with the work directory.
+        let _ = std::fs::remove_dir_all(&self.dir);
     }
 }
 
-/// The extras of a cluster that can grow to `nodes`.
-pub(super) fn extras(nodes: usize, quota: u32, settings: &[String]) -> Extras {
-    Extras { settings: settings.to_vec(), spare: nodes - NODES, quota: Some(quota), ..Extras::default() }
+/// Returns the setup of a cluster that can grow to `nodes` nodes.
+pub(super) fn setup(nodes: usize, quota: u32, settings: &[String]) -> Setup {
+    Setup { settings: settings.to_vec(), spare: nodes - NODES, quota: Some(quota), ..Setup::default() }
 }
 
 fn gateway(cluster: &Cluster) -> Target {
     Target::Http(cluster.gateway.iter().map(|gateway| gateway.endpoint).collect())
 }
 
-/// One plan for each cluster; they divide the connections and the keys.
+/// Returns one load plan per cluster. Connections and keys are divided among the clusters.
 pub(super) fn plans(clusters: &[Cluster], load: Load) -> Vec<Plan> {
     let (count, connections) = (clusters.len(), usize::from(load.connections));
     let keys = load.keys.div_ceil(count as u64);
@@ -167,10 +169,10 @@ pub(super) fn plans(clusters: &[Cluster], load: Load) -> Vec<Plan> {
         workload: Workload { keys, value_bytes: VALUE_BYTES, put_percent: load.work.put_percent() },
         length: Length::Timed { warm_up: Duration::ZERO, duration: LOAD_LIMIT },
         deadline: REQUEST_TIMEOUT,
-        moments: false,
-        among: match load.work {
+        keep_timings: false,
+        key_set: match load.work {
             Work::Put | Work::Get => None,
-            Work::Mix => Some(full::zipf(keys, ZIPF_DRAWS)),
+            Work::Mix => Some(zipf(keys, ZIPF_DRAWS)),
             Work::HotGet | Work::HotMix => Some([0].into()),
         },
     };

@@ -1,18 +1,18 @@
-//! The experiments.
+//! Runs the experiments that `--parts` selects.
 
 use std::path::Path;
 use std::time::Duration;
 
 use super::ScaleOptions;
-use super::fleet::{Fleet, extras, plans};
+use super::fleet::{Fleet, plans, setup};
 use super::read_back::Writer;
-use super::recorder::{Recorder, Until};
+use super::recorder::{Recorder, StageEnd};
 use super::results::{Case, Generator, Load, Part, Phase, Results, Run, Work, name};
-use crate::cluster::{Cluster, Extras, NODES, Programs};
+use crate::cluster::{Cluster, NODES, Programs, Setup};
+use crate::error::BoxError;
+use crate::host::Provenance;
 use crate::interrupt;
-use crate::machine::Facts;
 use crate::quota::Quota;
-use crate::scans::Failure;
 
 const SCENARIO_NODES: usize = 6;
 const SCENARIO_HOLD: Duration = Duration::from_secs(30);
@@ -28,19 +28,19 @@ const QUICK_MERGES: [&str; 2] = ["policy.merge_damping_ms=10000", "policy.cool_d
 pub(super) fn measure(
     options: &ScaleOptions,
     programs: &Programs,
-    folder: &Path,
+    dir: &Path,
     results: &mut Results,
-) -> Result<(), Failure> {
-    // Missing rights and an unwritable file are reported before anything starts.
+) -> Result<(), BoxError> {
+    // Report missing permissions or an unwritable file before anything starts.
     drop(Quota::new(100)?);
     options.json.iter().try_for_each(|path| results.save(path))?;
     rlimit::increase_nofile_limit(OPEN_FILES)?;
     let etcd = options.parts.contains(&Part::Etcd).then_some(programs.etcd.as_path());
-    let facts = Facts::gather(options.tables.maker(), String::new(), etcd, folder)?;
+    let facts = Provenance::gather(options.tables.command(), String::new(), etcd, dir)?;
     if facts.etcd.as_deref() == Some("unknown") {
         return Err(format!("{} does not run; pass --etcd \"$(scripts/etcd.sh)\"", programs.etcd.display()).into());
     }
-    let mut bench = Bench { options, programs, folder, facts, results };
+    let mut bench = Bench { options, programs, dir, facts, results };
     for &part in &options.parts {
         let mut each_workload =
             |counts: &[usize]| options.workloads.iter().try_for_each(|work| bench.growth(part, *work, counts));
@@ -50,7 +50,6 @@ pub(super) fn measure(
             Part::Control => bench.control()?,
             Part::Etcd => bench.etcd()?,
             Part::Hot => bench.hot()?,
-            Part::Share => bench.share()?,
             Part::OneKey => bench.growth(part, Work::HotMix, &[NODES, SCENARIO_NODES])?,
             Part::Unequal | Part::Requota | Part::Mixed | Part::Stop => {
                 bench.growth(part, Work::Put, &[NODES, SCENARIO_NODES])?
@@ -63,8 +62,8 @@ pub(super) fn measure(
 struct Bench<'a> {
     options: &'a ScaleOptions,
     programs: &'a Programs,
-    folder: &'a Path,
-    facts: Facts,
+    dir: &'a Path,
+    facts: Provenance,
     results: &'a mut Results,
 }
 
@@ -74,7 +73,7 @@ fn seconds(time: Duration) -> usize {
 
 impl Bench<'_> {
     /// Saturates three nodes, then starts more under the same load. Scenarios add one disturbance to this.
-    fn growth(&mut self, part: Part, work: Work, counts: &[usize]) -> Result<(), Failure> {
+    fn growth(&mut self, part: Part, work: Work, counts: &[usize]) -> Result<(), BoxError> {
         let options = self.options;
         let case = self.case(part, work, counts.last().copied().unwrap_or(NODES));
         let settings = self.settings(if part == Part::Stop { &QUICK_MERGES } else { &[] });
@@ -82,7 +81,7 @@ impl Bench<'_> {
         let mut fleet = self.fleet(&case.to_string());
         fleet.add_scatter(
             self.programs,
-            Extras { older, ..extras(case.nodes, case.load.quota, &settings) },
+            Setup { older, ..setup(case.nodes, case.load.quota, &settings) },
             options.keys,
         )?;
         let halve = |quota: Option<&Quota>| quota.map_or(Ok(()), |quota| quota.set(case.load.quota / 2));
@@ -93,9 +92,10 @@ impl Bench<'_> {
         let gateway = fleet.clusters[0].gateway.as_ref().filter(|_| work.put_percent() > 0);
         let writer = gateway.map(|gateway| Writer::start(gateway.endpoint));
         let mut recorder = self.recorder(case, &fleet.clusters)?;
-        // The window of the first rate lies after the warm-up. A scenario is not about that rate.
+        // The initial rate is measured after the warm-up. Scenarios do not depend on that rate, so they skip the
+        // warm-up.
         let warm_up = if part.is_scenario() { Duration::ZERO } else { fleet.time_until(options.warm_up) };
-        recorder.stage(&mut fleet.clusters, Phase::Base, self.until_level(seconds(warm_up)))?;
+        recorder.stage(&mut fleet.clusters, Phase::Base, self.until_steady(seconds(warm_up)))?;
         for &nodes in &counts[1..] {
             fleet.grow(nodes)?;
             recorder.stage(&mut fleet.clusters, Phase::Grow, self.until_settled())?;
@@ -105,7 +105,7 @@ impl Bench<'_> {
             recorder.stage(&mut fleet.clusters, Phase::Change, self.until_settled())?;
         } else if part == Part::Stop {
             recorder.stop_load()?;
-            recorder.stage(&mut fleet.clusters, Phase::Change, Until { groups: 1, ..self.until_settled() })?;
+            recorder.stage(&mut fleet.clusters, Phase::Change, StageEnd { groups: 1, ..self.until_settled() })?;
         }
         self.hold(&mut recorder, &mut fleet.clusters, part)?;
         let mut run = self.finish(case, &settings, recorder)?;
@@ -118,27 +118,31 @@ impl Bench<'_> {
     }
 
     /// All clusters start together and serve all workloads, so that they warm up only once.
-    fn control(&mut self) -> Result<(), Failure> {
+    fn control(&mut self) -> Result<(), BoxError> {
         let options = self.options;
         let settings = self.settings(&[NO_SPLITS]);
         let mut fleet = self.fleet(&name(Part::Control));
         let quota = options.workloads.iter().map(|work| options.quota_for(*work)).max().unwrap_or(100);
         for index in 0..options.nodes.last().map_or(0, |nodes| nodes / NODES) {
-            // A cluster is only ever loaded together with all earlier ones, which divide the keys with it.
+            // Cluster n is always loaded together with all earlier clusters, so it needs at most 1/n of the keys.
             let keys = options.keys.div_ceil(index as u64 + 1);
-            fleet.add_scatter(self.programs, extras(NODES, quota, &settings), keys)?;
+            fleet.add_scatter(self.programs, setup(NODES, quota, &settings), keys)?;
         }
         interrupt::sleep(fleet.time_until(options.warm_up))?;
         for &work in &options.workloads {
             fleet.set_quota(options.quota_for(work))?;
             for &nodes in &options.nodes {
-                self.level(self.case(Part::Control, work, nodes), &settings, &mut fleet.clusters[..nodes / NODES])?;
+                self.single_stage(
+                    self.case(Part::Control, work, nodes),
+                    &settings,
+                    &mut fleet.clusters[..nodes / NODES],
+                )?;
             }
         }
         Ok(())
     }
 
-    fn etcd(&mut self) -> Result<(), Failure> {
+    fn etcd(&mut self) -> Result<(), BoxError> {
         let options = self.options;
         for &members in &options.etcd_members {
             for &work in &options.workloads {
@@ -147,99 +151,66 @@ impl Bench<'_> {
                 let mut fleet = self.fleet(&case.to_string());
                 fleet.add_etcd(self.programs, members, options.keys)?;
                 fleet.set_quota(case.load.quota)?;
-                self.level(case, &[], &mut fleet.clusters)?;
+                self.single_stage(case, &[], &mut fleet.clusters)?;
             }
         }
         Ok(())
     }
 
-    fn hot(&mut self) -> Result<(), Failure> {
+    fn hot(&mut self) -> Result<(), BoxError> {
         let mut fleet = self.fleet(&name(Part::Hot));
         let mut started = Vec::new();
         for voters in [3, 5] {
-            for (before, programs, mut settings) in self.releases() {
-                settings.extend((voters != NODES).then(|| format!("policy.target_size={voters}")));
-                fleet.add_scatter(&programs, extras(voters, self.options.quota_for(Work::HotGet), &settings), 1)?;
-                fleet.grow(voters)?;
-                started.push((voters, before, settings));
-            }
+            let mut settings = self.settings(&[]);
+            settings.extend((voters != NODES).then(|| format!("policy.target_size={voters}")));
+            fleet.add_scatter(self.programs, setup(voters, self.options.quota_for(Work::HotGet), &settings), 1)?;
+            fleet.grow(voters)?;
+            started.push((voters, settings));
         }
         (0..started.len()).try_for_each(|cluster| fleet.wait_for_voters(cluster))?;
         interrupt::sleep(fleet.time_until(self.options.warm_up))?;
         for work in [Work::HotGet, Work::HotMix] {
             for clients in [1, SMALL_CLIENTS] {
-                for (index, (voters, before, settings)) in started.iter().enumerate() {
+                for (index, (voters, settings)) in started.iter().enumerate() {
                     let case = self.case(Part::Hot, work, *voters);
                     let load = Load { generator: Generator::Client, clients, ..case.load };
-                    self.level(Case { load, before: *before, ..case }, settings, &mut fleet.clusters[index..=index])?;
+                    self.single_stage(Case { load, ..case }, settings, &mut fleet.clusters[index..=index])?;
                 }
             }
         }
         Ok(())
     }
 
-    /// The cluster warms up without load, so that the first window shows it before the policies act.
-    fn share(&mut self) -> Result<(), Failure> {
-        for (before, programs, settings) in self.releases() {
-            let case = Case { before, ..self.case(Part::Share, Work::Put, NODES) };
-            let mut fleet = self.fleet(&case.to_string());
-            // Writing all keys would already be a load that the policies act on.
-            fleet.add_scatter(&programs, extras(NODES, case.load.quota, &settings), 1)?;
-            interrupt::sleep(fleet.time_until(self.options.warm_up))?;
-            let mut recorder = self.recorder(case, &fleet.clusters)?;
-            // Opening the connections would lower the first rate, and so overstate the gain.
-            interrupt::sleep(Duration::from_secs(RAMP as u64))?;
-            recorder.stage(&mut fleet.clusters, Phase::Base, Until::exactly(seconds(self.options.window) / 2))?;
-            recorder.stage(&mut fleet.clusters, Phase::Change, self.until_settled())?;
-            if !before {
-                self.hold(&mut recorder, &mut fleet.clusters, Part::Share)?;
-            }
-            let run = self.finish(case, &settings, recorder)?;
-            self.keep(run)?;
-        }
-        Ok(())
-    }
-
-    /// A run of one stage, which lasts until its rate is level.
-    fn level(&mut self, case: Case, settings: &[String], clusters: &mut [Cluster]) -> Result<(), Failure> {
+    /// Runs a single stage until its rate is steady.
+    fn single_stage(&mut self, case: Case, settings: &[String], clusters: &mut [Cluster]) -> Result<(), BoxError> {
         let mut recorder = self.recorder(case, clusters)?;
-        recorder.stage(clusters, Phase::Base, self.until_level(0))?;
+        recorder.stage(clusters, Phase::Base, self.until_steady(0))?;
         let run = self.finish(case, settings, recorder)?;
         self.keep(run)
     }
 
-    fn hold(&self, recorder: &mut Recorder, clusters: &mut [Cluster], part: Part) -> Result<(), Failure> {
+    fn hold(&self, recorder: &mut Recorder, clusters: &mut [Cluster], part: Part) -> Result<(), BoxError> {
         match self.options.hold.or(part.is_scenario().then_some(SCENARIO_HOLD)).map_or(0, seconds) {
             0 => Ok(()),
-            length => recorder.stage(clusters, Phase::Hold, Until::exactly(length)),
+            length => recorder.stage(clusters, Phase::Hold, StageEnd::exactly(length)),
         }
     }
 
-    fn until_level(&self, warm_up: usize) -> Until {
+    fn until_steady(&self, warm_up: usize) -> StageEnd {
         let window = seconds(self.options.window);
-        let least = warm_up.max(RAMP) + window;
-        Until { least, first_move: 0, calm: window, groups: usize::MAX, most: least + 2 * window }
+        let min = warm_up.max(RAMP) + window;
+        StageEnd { min, first_move: 0, calm: window, groups: usize::MAX, max: min + 2 * window }
     }
 
-    fn until_settled(&self) -> Until {
+    fn until_settled(&self) -> StageEnd {
         let ScaleOptions { window, first_move, calm, step, .. } = *self.options;
-        Until {
-            least: seconds(window),
+        StageEnd {
+            min: seconds(window),
             first_move: seconds(first_move),
             calm: seconds(calm),
             groups: usize::MAX,
-            most: seconds(step),
+            max: seconds(step),
         }
-    }
-
-    /// For the current programs and those of `--before`: whether they are the latter, their folder and their settings.
-    fn releases(&self) -> Vec<(bool, Programs, Vec<String>)> {
-        let older = self
-            .options
-            .before
-            .clone()
-            .map(|scatter| (true, Programs { scatter, ..self.programs.clone() }, Vec::new()));
-        [(false, self.programs.clone(), self.settings(&[]))].into_iter().chain(older).collect()
     }
 
     fn settings(&self, own: &[&str]) -> Vec<String> {
@@ -250,25 +221,32 @@ impl Bench<'_> {
         let ScaleOptions { connections, keys, .. } = *self.options;
         let quota = self.options.quota_for(work);
         let generator = if part == Part::Mixed { Generator::Gateway } else { self.options.generator };
-        Case { part, load: Load { work, connections, quota, keys, generator, clients: 1 }, nodes, before: false }
+        Case { part, load: Load { work, connections, quota, keys, generator, clients: 1 }, nodes }
     }
 
     fn fleet(&self, name: &str) -> Fleet {
-        Fleet::new(name, self.folder, self.options.keep_logs.as_deref())
+        Fleet::new(name, self.dir, self.options.keep_logs.as_deref())
     }
 
-    fn recorder(&self, case: Case, clusters: &[Cluster]) -> Result<Recorder, Failure> {
+    fn recorder(&self, case: Case, clusters: &[Cluster]) -> Result<Recorder, BoxError> {
         Recorder::start(case.to_string(), seconds(self.options.window), clusters, plans(clusters, case.load))
     }
 
-    fn finish(&self, case: Case, settings: &[String], recorder: Recorder) -> Result<Run, Failure> {
+    fn finish(&self, case: Case, settings: &[String], recorder: Recorder) -> Result<Run, BoxError> {
         let (stages, errors) = recorder.finish()?;
         Ok(Run { case, facts: self.facts.clone(), settings: settings.to_vec(), stages, errors, read_back: None })
     }
 
-    fn keep(&mut self, run: Run) -> Result<(), Failure> {
+    fn keep(&mut self, run: Run) -> Result<(), BoxError> {
         if run.failed() > 0 {
             eprintln!("{}: failed requests: {:?}", run.case, run.errors);
+        }
+        if let Some(read_back) = run.read_back {
+            eprintln!("{}: {} of {} keys were wrong on read-back", run.case, read_back.wrong, read_back.keys);
+        }
+        let groups = run.stages.last().map_or(0, |stage| stage.groups());
+        if run.case.part == Part::Control && groups * NODES != run.case.nodes {
+            eprintln!("{}: the control has {groups} groups, but needs exactly one per cluster", run.case);
         }
         self.results.add(run);
         self.options.json.iter().try_for_each(|path| self.results.save(path))

@@ -1,6 +1,6 @@
 //! Checks that no acknowledged write is lost while groups move.
 //!
-//! The load's values are random, so they can be checked only by size. A slow writer beside it writes known values.
+//! The load's values are random, so only their size can be checked. A separate slow writer therefore adds known values.
 
 use std::net::SocketAddr;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
@@ -12,7 +12,7 @@ use scatter_client::{Key, ReadOptions};
 
 use super::fleet::{REQUEST_TIMEOUT, VALUE_BYTES};
 use super::results::ReadBack;
-use crate::scans::Failure;
+use crate::error::BoxError;
 use crate::workload::key_text;
 use crate::{client_load, interrupt, probe};
 
@@ -43,14 +43,15 @@ impl Writer {
         Self { stop, thread }
     }
 
-    /// Stops writing, then reads its own keys and the first `keys` keys of the load. Also returns its failed writes.
-    pub(super) fn verify(self, seeds: &[SocketAddr], keys: u64) -> Result<(ReadBack, u64), Failure> {
+    /// Stops writing, then reads back the written keys and the first `keys` keys of the load. Also returns the number
+    /// of failed writes.
+    pub(super) fn verify(self, seeds: &[SocketAddr], keys: u64) -> Result<(ReadBack, u64), BoxError> {
         drop(self.stop);
         let (known, failed) = self.thread.join().map_err(|_| "the writer of known values panicked")?;
         let all = known.into_iter().map(|key| (key, true)).chain((0..keys).map(|key| (key_text(key), false)));
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
             let client = client_load::connect(seeds, REQUEST_TIMEOUT).await?;
-            let is_right = async |(name, known): (String, bool)| -> Result<bool, Failure> {
+            let is_right = async |(name, known): (String, bool)| -> Result<bool, BoxError> {
                 interrupt::check()?;
                 let reply = client.get(&Key::new(name.clone())?, ReadOptions::default()).await;
                 let value = reply.ok().and_then(|reply| reply.found).map(|found| found.value);

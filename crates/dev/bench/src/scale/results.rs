@@ -8,8 +8,8 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
 pub use super::layout::Moves;
-use crate::machine::Facts;
-use crate::scans::Failure;
+use crate::error::BoxError;
+use crate::host::Provenance;
 
 /// An experiment.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, ValueEnum)]
@@ -25,8 +25,6 @@ pub enum Part {
     Etcd,
     /// Reads of one key, with 3 and 5 voters.
     Hot,
-    /// Writes to three nodes, before and after the policies act.
-    Share,
     /// Scenario: one of six nodes has half the quota.
     Unequal,
     /// Scenario: the quota of one of six nodes is halved under load.
@@ -39,8 +37,11 @@ pub enum Part {
     Stop,
 }
 
+/// The parts that measure the throughput of a growing cluster.
+pub(super) const GROWTH: [Part; 2] = [Part::Steps, Part::Direct];
+
 impl Part {
-    /// Whether it must end calm and correct, whatever its rate.
+    /// Returns true if the part checks stability and correctness under a disturbance, rather than throughput.
     pub fn is_scenario(self) -> bool {
         matches!(self, Self::Unequal | Self::Requota | Self::Mixed | Self::OneKey | Self::Stop)
     }
@@ -63,7 +64,7 @@ pub enum Work {
 }
 
 impl Work {
-    /// The share of writes.
+    /// Returns the share of writes.
     pub fn put_percent(self) -> u8 {
         match self {
             Self::Put => 100,
@@ -73,7 +74,7 @@ impl Work {
         }
     }
 
-    /// Its name in tables and plots.
+    /// Returns the workload's name in tables and plots.
     pub fn title(self) -> &'static str {
         match self {
             Self::Put => "PUT",
@@ -85,7 +86,7 @@ impl Work {
     }
 }
 
-/// The way in which load reaches Scatter.
+/// The load generator for Scatter.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Generator {
@@ -95,7 +96,7 @@ pub enum Generator {
     Client,
 }
 
-/// The name of a value on the command line.
+/// Returns the name of a value on the command line.
 pub(super) fn name(value: impl ValueEnum) -> String {
     value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
 }
@@ -111,7 +112,8 @@ pub struct Load {
     pub quota: u32,
     /// The number of keys.
     pub keys: u64,
-    /// Scatter's generator. For etcd, which always gets gRPC, it is that of the run to compare with.
+    /// Scatter's generator. etcd always uses gRPC, so an etcd run records the generator of the Scatter run that it is
+    /// compared with.
     pub generator: Generator,
     /// Instances of the client library, if that is the generator.
     pub clients: usize,
@@ -119,6 +121,7 @@ pub struct Load {
 
 /// The identity of a run: a later run of the same case replaces it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Case {
     /// The experiment.
     pub part: Part,
@@ -126,8 +129,6 @@ pub struct Case {
     pub load: Load,
     /// The node count at the end.
     pub nodes: usize,
-    /// Whether the servers are those of `--before`.
-    pub before: bool,
 }
 
 impl std::fmt::Display for Case {
@@ -136,14 +137,14 @@ impl std::fmt::Display for Case {
         if self.load.clients > 1 {
             write!(out, "-{}clients", self.load.clients)?;
         }
-        out.write_str(if self.before { "-before" } else { "" })
+        Ok(())
     }
 }
 
 /// One sample, about a second long. CPU times are in seconds.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Sample {
-    /// Its exact length in seconds.
+    /// Exact duration, in seconds.
     pub span: f64,
     /// Successful operations.
     pub done: u64,
@@ -155,11 +156,11 @@ pub struct Sample {
     pub gateway_cpu: f64,
     /// The CPU time of this program.
     pub generator_cpu: f64,
-    /// The share of the machine that was idle.
+    /// The share of the host that was idle.
     pub idle: f64,
     /// The number of groups at the latest poll.
     pub groups: usize,
-    /// The moves that were first seen in this sample.
+    /// Layout changes first observed in this sample.
     pub moves: Moves,
 }
 
@@ -167,28 +168,28 @@ pub struct Sample {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Phase {
-    /// The cluster as it started.
+    /// The cluster has its initial nodes.
     Base,
     /// Nodes have just started.
     Grow,
     /// A quota has just changed, or the load has just stopped.
     Change,
-    /// The cluster should stay as it is.
+    /// The load continues, and the layout should not change.
     Hold,
 }
 
-/// A stretch of a run with a fixed set of nodes.
+/// A period of a run with a fixed set of nodes.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Stage {
-    /// Its purpose.
+    /// Purpose of the stage.
     pub phase: Phase,
     /// Each node's quota, in percent of a core.
     pub quotas: Vec<u32>,
-    /// The number of samples over which its rates are averaged.
+    /// Number of samples over which rates are averaged.
     pub window: usize,
-    /// Whether rate and layout were steady at its end.
+    /// True if rate and layout were steady at the end of the stage.
     pub settled: bool,
-    /// Its samples.
+    /// The samples, in time order.
     pub samples: Vec<Sample>,
 }
 
@@ -201,20 +202,20 @@ pub struct ReadBack {
     pub wrong: usize,
 }
 
-/// One run.
+/// Results of one run.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Run {
-    /// Its identity.
+    /// The measured case.
     pub case: Case,
-    /// The invocation that made it.
-    pub facts: Facts,
+    /// Command, commit and hardware.
+    pub facts: Provenance,
     /// Node settings that are not defaults.
     pub settings: Vec<String>,
-    /// Its stages, in order.
+    /// The stages, in time order.
     pub stages: Vec<Stage>,
     /// Failed requests by kind.
     pub errors: BTreeMap<String, u64>,
-    /// The final read-back, if it had one.
+    /// Result of the final read-back, if any.
     pub read_back: Option<ReadBack>,
 }
 
@@ -226,25 +227,25 @@ pub struct Results {
 }
 
 impl Results {
-    /// Reads the file; a missing one holds no runs.
-    pub fn load(path: Option<&Path>) -> Result<Self, Failure> {
+    /// Reads the results file. A missing file yields empty results.
+    pub fn load(path: Option<&Path>) -> Result<Self, BoxError> {
         let Some(path) = path else { return Ok(Self::default()) };
         let parsed = match std::fs::read(path) {
-            Ok(bytes) => serde_json::from_slice(&bytes).map_err(Failure::from),
+            Ok(bytes) => serde_json::from_slice(&bytes).map_err(BoxError::from),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::default()),
             Err(error) => Err(error.into()),
         };
-        parsed.map_err(|error| format!("{} is not a file of results: {error}", path.display()).into())
+        parsed.map_err(|error| format!("{} is not a valid results file: {error}", path.display()).into())
     }
 
     /// Replaces the file atomically.
-    pub fn save(&self, path: &Path) -> Result<(), Failure> {
+    pub fn save(&self, path: &Path) -> Result<(), BoxError> {
         let fresh = path.with_extension("new");
         let written = std::fs::write(&fresh, serde_json::to_vec(self)?).and_then(|()| std::fs::rename(fresh, path));
         written.map_err(|error| format!("writing {}: {error}", path.display()).into())
     }
 
-    /// Adds a run in place of an earlier one of the same case.
+    /// Adds a run, replacing any earlier run of the same case.
     pub fn add(&mut self, run: Run) {
         match self.runs.binary_search_by_key(&run.case, |run| run.case) {
             Ok(at) => self.runs[at] = run,
@@ -252,12 +253,12 @@ impl Results {
         }
     }
 
-    /// The runs of these parts.
+    /// Returns the runs of these parts.
     pub fn of<'a>(&'a self, parts: &'a [Part]) -> impl Iterator<Item = &'a Run> {
         self.runs.iter().filter(|run| parts.contains(&run.case.part))
     }
 
-    /// The final rate of a case, if it was measured and is valid.
+    /// Returns the final rate of a case, if it was measured and is valid.
     pub fn rate(&self, case: Case) -> Option<f64> {
         self.runs.iter().find(|run| run.case == case)?.stages.last()?.rate()
     }

@@ -1,4 +1,4 @@
-//! One scan of very many keys through a gateway, as JSON lines, while others read and write single keys there.
+//! Streams one long scan through a gateway, and measures its effect on memory and on single-key requests.
 
 use std::fmt::Write as _;
 use std::io::{BufRead, BufReader, Write};
@@ -6,34 +6,37 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::{Failure, Values, fill};
+use scatter_figure::with_commas;
+
 use crate::cluster::{Cluster, Programs, System};
+use crate::error::BoxError;
 use crate::load::{self, Length, Plan, Target};
 use crate::measure::Summary;
-use crate::report::spread;
-use crate::workload::{Op, Workload};
-use crate::{interrupt, process};
+use crate::table::spread;
+use crate::workload::{Op, Values, Workload};
+use crate::{batches, interrupt, process};
 
 const VALUE_BYTES: usize = 64;
-/// How long each run of single keys is.
+/// Duration of each run of single-key requests.
 const RUN: Duration = Duration::from_secs(2);
-/// How many runs there are before the scan, and after it.
+/// Number of baseline runs before the scan, and again after it.
 const RUNS_ALONE: usize = 6;
-/// How often memory is looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// How long compactions of what was written get to end.
+/// Interval between memory samples.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+/// Pause after the bulk load, so that compactions can finish.
 const SETTLE: Duration = Duration::from_secs(20);
 
-/// Starts Scatter, writes so many keys and scans them. Returns tables.
-pub fn measure(programs: &Programs, folder: &Path, keys: u64) -> Result<String, Failure> {
-    let cluster = Cluster::start(System::Scatter, programs, &folder.join("long"))?;
+/// Starts Scatter, writes `keys` keys and scans them. Returns Markdown tables.
+pub fn measure(programs: &Programs, dir: &Path, keys: u64) -> Result<String, BoxError> {
+    let cluster = Cluster::start(System::Scatter, programs, &dir.join("long"))?;
     let gateway = cluster.gateway.as_ref().ok_or("there is no gateway")?.endpoint;
     eprintln!("writing {keys} keys");
-    fill(cluster.nodes[0].endpoint, Values::Text, keys, VALUE_BYTES)?;
+    let pair = |number| (Values::Text.key(number), Values::Text.value(VALUE_BYTES));
+    batches::fill(cluster.nodes[0].endpoint, keys, pair)?;
     load::start(plan(gateway, Length::EachOnce))?.finish()?;
     interrupt::sleep(SETTLE)?;
     let memory = watch_memory(&cluster, gateway, keys)?;
-    let run = || -> Result<Summary, Failure> {
+    let run = || -> Result<Summary, BoxError> {
         interrupt::check()?;
         let length = Length::Timed { warm_up: RUN / 10, duration: RUN };
         Ok(load::start(plan(gateway, length))?.finish()?.summary(RUN))
@@ -48,39 +51,43 @@ pub fn measure(programs: &Programs, folder: &Path, keys: u64) -> Result<String, 
     for _ in 0..RUNS_ALONE {
         alone.push(run()?);
     }
-    let mut text = format!("{keys} keys with values of {VALUE_BYTES} bytes came in {:.0} s.\n\n", took.as_secs_f64());
-    text += "| single keys, median of the runs | alone | beside the scan | ratio | bar | met |\n| --- | --- | --- | --- | --- | --- |\n";
+    let mut text = format!(
+        "Under load, the scan of {} keys with {VALUE_BYTES}-byte values took {:.0} s.\n\n",
+        with_commas(keys as f64),
+        took.as_secs_f64()
+    );
+    text += "| single-key requests | p99 alone, ms | p99 during the scan, ms |\n| --- | --- | --- |\n";
     for op in [Op::Get, Op::Put] {
         let [without, with] =
             [&alone, &beside].map(|runs| spread(runs.iter().filter_map(|run| Some(run.of(op)?.p99_us / 1e3))));
         let (without, with) = without.zip(with).map(|(a, b)| (a.median, b.median)).ok_or("no operation succeeded")?;
-        let met = if with < 1.5 * without { "yes" } else { "**no**" };
-        writeln!(text, "| {op}, p99 in ms | {without:.2} | {with:.2} | {:.2} | < 1.5 | {met} |", with / without)?;
+        writeln!(text, "| {op} | {without:.2} | {with:.2} |")?;
     }
     let failures: u64 = alone.iter().chain(&beside).map(Summary::failures).sum();
-    writeln!(text, "\n{failures} of them failed.\n")?;
+    writeln!(text, "\nFailed requests: {failures}.")?;
     Ok(text + &memory)
 }
 
-/// The resident memory of every process during a scan by itself: single keys beside it would fill the nodes' caches.
-fn watch_memory(cluster: &Cluster, gateway: SocketAddr, keys: u64) -> Result<String, Failure> {
+/// Samples the resident memory of every process during a scan. No other load runs, because it would fill the nodes'
+/// caches.
+fn watch_memory(cluster: &Cluster, gateway: SocketAddr, keys: u64) -> Result<String, BoxError> {
     let members: Vec<_> = cluster.nodes.iter().chain(&cluster.gateway).collect();
-    let look = || -> Result<Vec<u64>, Failure> {
+    let sample = || -> Result<Vec<u64>, BoxError> {
         members.iter().map(|member| Ok(process::memory(member.server.pid())?.resident >> 20)).collect()
     };
-    let mut looks = vec![look()?];
+    let mut samples = vec![sample()?];
     let scanning = std::thread::spawn(move || stream(gateway, keys));
     while !scanning.is_finished() {
-        interrupt::sleep(LOOK_EVERY)?;
-        looks.push(look()?);
+        interrupt::sleep(SAMPLE_INTERVAL)?;
+        samples.push(sample()?);
     }
     let took = scanning.join().map_err(|_| "the scan panicked")??;
-    let mut text = format!("The same scan by itself took {:.0} s.\n\n", took.as_secs_f64());
-    text += "| resident MiB | before it | after a tenth | half-way | at its end | at most |\n| --- | --- | --- | --- | --- | --- |\n";
+    let mut text = format!("Without other load, the scan took {:.0} s.\n\n", took.as_secs_f64());
+    text += "| resident MiB | before the scan | peak |\n| --- | --- | --- |\n";
     for (index, member) in members.iter().enumerate() {
-        let [before, early, half, end] = [0, 1, 5, 10].map(|tenths| looks[(looks.len() - 1) * tenths / 10][index]);
-        let most = looks.iter().map(|look| look[index]).max().unwrap_or_default();
-        writeln!(text, "| {} | {before} | {early} | {half} | {end} | {most} |", member.server.name())?;
+        let before = samples[0][index];
+        let max = samples.iter().map(|sample| sample[index]).max().unwrap_or_default();
+        writeln!(text, "| {} | {before} | {max} |", member.server.name())?;
     }
     Ok(text)
 }
@@ -93,19 +100,19 @@ fn plan(gateway: SocketAddr, length: Length) -> Plan {
         workload: Workload { keys: 10_000, value_bytes: 256, put_percent: 50 },
         length,
         deadline: Duration::from_secs(5),
-        moments: false,
-        among: None,
+        keep_timings: false,
+        key_set: None,
     }
 }
 
-/// Takes the whole partition as fast as it comes. How long that took, if it had so many keys.
-fn stream(gateway: SocketAddr, written: u64) -> Result<Duration, Failure> {
+/// Streams the whole partition and returns the elapsed time. Fails unless exactly `written` keys arrive.
+fn stream(gateway: SocketAddr, written: u64) -> Result<Duration, BoxError> {
     let (mut stream, begun) = (TcpStream::connect(gateway)?, Instant::now());
     stream.write_all(
         b"GET /v1/kv?prefix=text/ HTTP/1.1\r\nhost: bench\r\naccept: application/x-ndjson\r\nconnection: close\r\n\r\n",
     )?;
     let (mut reader, mut line, mut keys) = (BufReader::with_capacity(1 << 18, stream), Vec::new(), 0);
-    // Chunks end where lines do, so the lengths between them are lines of their own.
+    // HTTP chunks end at line boundaries, so chunk headers are separate lines and need no decoding.
     while reader.read_until(b'\n', &mut line)? > 0 {
         keys += u64::from(line.starts_with(br#"{"key":"#));
         line.clear();

@@ -1,4 +1,4 @@
-//! Pages of 1,000 keys from a random place, beside etcd's `Range` over the same keys.
+//! Compares scan pages of 1,000 keys from a random start key with etcd's `Range` over the same keys.
 
 use std::fmt::Write as _;
 use std::io::{Read, Write};
@@ -10,143 +10,110 @@ use bytes::{Bytes, BytesMut};
 use prost::Message as _;
 use serde::Deserialize;
 
-use super::{Failure, Values, fill};
 use crate::cluster::{Cluster, Programs, System};
+use crate::error::BoxError;
 use crate::options::ScansOptions;
-use crate::processors::Processors;
-use crate::report::spread;
 use crate::response::parse_head;
-use crate::{etcd, interrupt, process};
+use crate::table::{Table, spread};
+use crate::workload::Values;
+use crate::{batches, etcd, interrupt, process};
 
-/// Keys of a page.
+/// Keys per page.
 const PAGE: u64 = 1_000;
-/// Keys of each kind of value.
+/// Number of keys for each kind of value.
 const KEYS: u64 = 50_000;
 const VALUE_BYTES: usize = 256;
 
-/// Who is asked.
+/// The server that receives the requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Way {
+enum Route {
     Etcd,
-    Leader(Form),
-    Gateway(Form),
+    Leader(Format),
+    Gateway(Format),
 }
 
-/// The form of Scatter's answer.
+/// Scatter's response format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Form {
+enum Format {
     Protobuf,
     Json,
 }
 
-/// Each with its name and its bar.
-const WAYS: [(Way, &str, f64); 5] = [
-    (Way::Etcd, "etcd, leader | protobuf", 0.0),
-    (Way::Leader(Form::Protobuf), "scatter, leader | protobuf", 4.0),
-    (Way::Gateway(Form::Protobuf), "scatter, gateway | protobuf", 3.0),
-    (Way::Leader(Form::Json), "scatter, leader | JSON", 4.0),
-    (Way::Gateway(Form::Json), "scatter, gateway | JSON", 3.0),
+/// The measured routes and their table cells. etcd comes first, as the base of the ratios.
+const ROUTES: [(Route, &str); 5] = [
+    (Route::Etcd, "etcd, leader | protobuf"),
+    (Route::Leader(Format::Protobuf), "scatter, leader | protobuf"),
+    (Route::Gateway(Format::Protobuf), "scatter, gateway | protobuf"),
+    (Route::Leader(Format::Json), "scatter, leader | JSON"),
+    (Route::Gateway(Format::Json), "scatter, gateway | JSON"),
 ];
 
-/// Measures both systems with clients that share the servers' processors, then with clients that have their own. Returns tables.
-pub fn measure(options: &ScansOptions, programs: &Programs, folder: &Path) -> Result<String, Failure> {
-    let all = Processors::own()?;
-    let shared = Seating { servers: all.clone(), clients: all.clone() };
-    let mut text = "Clients and servers on the same processors:\n\n".to_owned();
-    text += &table(options, programs, &folder.join("shared"), &shared)?;
-    if let Some((servers, clients)) = all.halves() {
-        let apart = Seating { servers, clients };
-        text += "\nThe servers on one half of the processors, the clients on the other:\n\n";
-        text += &table(options, programs, &folder.join("apart"), &apart)?;
-    }
-    all.enter()?;
-    Ok(text)
-}
-
-/// Who runs where.
-struct Seating {
-    servers: Processors,
-    clients: Processors,
-}
-
-/// Starts both systems, which size their threads by the processors that they find, and measures them in turn.
-fn table(options: &ScansOptions, programs: &Programs, folder: &Path, seating: &Seating) -> Result<String, Failure> {
-    seating.servers.enter()?;
-    let peer = Cluster::start(System::Etcd, programs, &folder.join("etcd"))?;
-    let scatter = Cluster::start(System::Scatter, programs, &folder.join("scatter"))?;
-    seating.clients.enter()?;
+/// Starts, fills and measures both systems. Returns a Markdown table.
+pub fn measure(options: &ScansOptions, programs: &Programs, dir: &Path) -> Result<String, BoxError> {
+    let peer = Cluster::start(System::Etcd, programs, &dir.join("etcd"))?;
+    let scatter = Cluster::start(System::Scatter, programs, &dir.join("scatter"))?;
     let mut table =
-        "| values | asked | answer | million keys/s | server CPU, µs per key | ratio to etcd (min – max) | bar | met |\n"
-            .to_owned();
-    table += "| --- | --- | --- | --- | --- | --- | --- | --- |\n";
+        Table::new(&["values", "server", "format", "million keys/s", "server CPU µs/key", "ratio to etcd"]).text();
     for values in [Values::Text, Values::Binary] {
         eprintln!("writing {KEYS} keys of {} to both", values.name());
-        fill(scatter.nodes[0].endpoint, values, KEYS, VALUE_BYTES)?;
-        etcd::fill(
-            peer.nodes[peer.leader()?].endpoint,
-            (0..KEYS).map(|number| (values.key(number), values.value(VALUE_BYTES))),
-        )?;
+        let pair = |number| (values.key(number), values.value(VALUE_BYTES));
+        batches::fill(scatter.nodes[0].endpoint, KEYS, pair)?;
+        etcd::fill(peer.nodes[peer.leader()?].endpoint, (0..KEYS).map(pair))?;
         table += &compare(options, (&peer, &scatter), values)?;
     }
     Ok(table)
 }
 
-/// Measures all ways in turn. Returns a row of the table for each.
-fn compare(options: &ScansOptions, (peer, scatter): (&Cluster, &Cluster), values: Values) -> Result<String, Failure> {
+/// Measures all routes in interleaved rounds. Returns one table row per route.
+fn compare(options: &ScansOptions, (peer, scatter): (&Cluster, &Cluster), values: Values) -> Result<String, BoxError> {
     let ScansOptions { connections, rounds, duration, .. } = *options;
     let mut table = String::new();
-    let mut found = [const { Vec::new() }; WAYS.len()];
-    for index in (0..rounds).flat_map(|round| (0..WAYS.len()).map(move |turn| (round + turn) % WAYS.len())) {
-        let way = WAYS[index].0;
-        let cluster = if way == Way::Etcd { peer } else { scatter };
-        let gateway = cluster.gateway.as_ref().filter(|_| matches!(way, Way::Gateway(_)));
+    let mut found = [const { Vec::new() }; ROUTES.len()];
+    for index in (0..rounds).flat_map(|round| (0..ROUTES.len()).map(move |turn| (round + turn) % ROUTES.len())) {
+        let route = ROUTES[index].0;
+        let cluster = if route == Route::Etcd { peer } else { scatter };
+        let gateway = cluster.gateway.as_ref().filter(|_| matches!(route, Route::Gateway(_)));
         let endpoint = gateway.unwrap_or(&cluster.nodes[cluster.leader()?]).endpoint;
         let pids = cluster.pids(gateway.is_some());
-        read_for(way, endpoint, values, connections, duration / 5)?;
+        read_for(route, endpoint, values, connections, duration / 5)?;
         let (before, begun) = (process::cpu_time_of(&pids)?, Instant::now());
-        let keys = read_for(way, endpoint, values, connections, duration)? as f64;
+        let keys = read_for(route, endpoint, values, connections, duration)? as f64;
         let (rate, used) = (keys / begun.elapsed().as_secs_f64(), process::cpu_time_of(&pids)? - before);
-        eprintln!("{}, {}: {rate:.0} keys/s", values.name(), WAYS[index].1);
+        eprintln!("{}, {}: {rate:.0} keys/s", values.name(), ROUTES[index].1);
         found[index].push((rate, used.as_secs_f64() * 1e6 / keys));
     }
-    for ((way, name, bar), runs) in WAYS.into_iter().zip(&found) {
-        let rate = spread(runs.iter().map(|run| run.0)).ok_or("no round")?.median;
-        let cpu = spread(runs.iter().map(|run| run.1)).ok_or("no round")?.median;
-        let ratio = spread(runs.iter().zip(&found[0]).map(|(run, etcd)| run.0 / etcd.0)).ok_or("no round")?;
-        let verdict = match way {
-            Way::Etcd => "| | ".to_owned(),
-            Way::Leader(_) | Way::Gateway(_) => {
-                let met = if ratio.median >= bar { "yes" } else { "**no**" };
-                format!("{:.2} ({:.2} – {:.2}) | ≥ {bar} | {met} ", ratio.median, ratio.min, ratio.max)
-            }
-        };
-        writeln!(table, "| {} | {name} | {:.2} | {cpu:.2} | {verdict}|", values.name(), rate / 1e6)?;
+    for ((_, name), runs) in ROUTES.into_iter().zip(&found) {
+        let rate = spread(runs.iter().map(|run| run.0)).ok_or("no round was measured")?.median;
+        let cpu = spread(runs.iter().map(|run| run.1)).ok_or("no round was measured")?.median;
+        let ratio =
+            spread(runs.iter().zip(&found[0]).map(|(run, etcd)| run.0 / etcd.0)).ok_or("no round was measured")?;
+        writeln!(table, "| {} | {name} | {:.2} | {cpu:.2} | {:.2} |", values.name(), rate / 1e6, ratio.median)?;
     }
     Ok(table)
 }
 
-/// Reads pages for so long on every connection. How many keys that were; a wrong answer is an error.
+/// Reads pages on every connection for `duration`, and returns the number of keys read. A wrong response is an error.
 fn read_for(
-    way: Way,
+    route: Route,
     endpoint: SocketAddr,
     values: Values,
     connections: u16,
     duration: Duration,
-) -> Result<u64, Failure> {
+) -> Result<u64, BoxError> {
     let until = Instant::now() + duration;
-    let work = || -> Result<u64, Failure> {
-        // Gives the length of each value.
-        type Pager = Box<dyn FnMut(&str, &str) -> Result<Vec<usize>, Failure>>;
+    let work = || -> Result<u64, BoxError> {
+        // Reads one page and returns the length of each value.
+        type Pager = Box<dyn FnMut(&str, &str) -> Result<Vec<usize>, BoxError>>;
         let expected = [VALUE_BYTES; PAGE as usize];
-        let mut page: Pager = match way {
-            Way::Etcd => {
-                let mut ranges = etcd::Ranges::new(endpoint)?;
+        let mut page: Pager = match route {
+            Route::Etcd => {
+                let mut ranges = etcd::RangeReader::new(endpoint)?;
                 Box::new(move |start, end| ranges.read(start, end))
             }
-            Way::Leader(form) | Way::Gateway(form) => {
+            Route::Leader(format) | Route::Gateway(format) => {
                 let (mut stream, mut buffer) = (TcpStream::connect(endpoint)?, Bytes::from(vec![0; 2 << 20]));
                 stream.set_nodelay(true)?;
-                Box::new(move |start, end| form.lengths(scan(&mut stream, &mut buffer, form, start, end)?))
+                Box::new(move |start, end| format.lengths(scan(&mut stream, &mut buffer, format, start, end)?))
             }
         };
         let mut keys = 0;
@@ -154,7 +121,7 @@ fn read_for(
             interrupt::check()?;
             let first = rand::random_range(0..=KEYS - PAGE);
             if page(&values.key(first), &values.key(first + PAGE))? != expected {
-                return Err(format!("{way:?} gives other keys than were written").into());
+                return Err(format!("{route:?} returned a page that differs from the written data").into());
             }
             keys += PAGE;
         }
@@ -178,7 +145,7 @@ struct JsonRow<'a> {
     value_base64: Option<&'a str>,
 }
 
-/// `scatter.v1.Page`, as far as etcd's answer is looked at.
+/// A subset of `scatter.v1.Page`. As for etcd, only the values are decoded.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Page {
     #[prost(message, repeated, tag = "1")]
@@ -191,7 +158,7 @@ struct Row {
     value: Bytes,
 }
 
-impl Form {
+impl Format {
     const fn media_type(self) -> &'static str {
         match self {
             Self::Protobuf => "application/x-protobuf",
@@ -199,8 +166,8 @@ impl Form {
         }
     }
 
-    /// The length of each value of a page.
-    fn lengths(self, body: Bytes) -> Result<Vec<usize>, Failure> {
+    /// Decodes a page and returns the length of each value.
+    fn lengths(self, body: Bytes) -> Result<Vec<usize>, BoxError> {
         if self == Self::Protobuf {
             return Ok(Page::decode(body)?.keys.iter().map(|row| row.value.len()).collect());
         }
@@ -212,22 +179,22 @@ impl Form {
     }
 }
 
-/// Asks for one page, and gives the answer's body. `buffer` gets its memory back once that is dropped.
-fn scan(stream: &mut TcpStream, buffer: &mut Bytes, form: Form, start: &str, end: &str) -> Result<Bytes, Failure> {
-    let (query, accept) = (format!("start={start}&end={end}&limit={PAGE}"), form.media_type());
+/// Requests one page and returns the response body. The next call reuses `buffer` if that body has been dropped.
+fn scan(stream: &mut TcpStream, buffer: &mut Bytes, format: Format, start: &str, end: &str) -> Result<Bytes, BoxError> {
+    let (query, accept) = (format!("start={start}&end={end}&limit={PAGE}"), format.media_type());
     stream.write_all(format!("GET /v1/kv?{query} HTTP/1.1\r\nhost: bench\r\naccept: {accept}\r\n\r\n").as_bytes())?;
-    let (mut room, mut filled) = (BytesMut::from(std::mem::take(buffer)), 0);
+    let (mut space, mut filled) = (BytesMut::from(std::mem::take(buffer)), 0);
     let head = loop {
-        match stream.read(&mut room[filled..])? {
-            0 => return Err("the connection ends inside an answer".into()),
+        match stream.read(&mut space[filled..])? {
+            0 => return Err("the connection closed in the middle of a response".into()),
             read => filled += read,
         }
-        if let Some(head) = parse_head(&room[..filled])? {
+        if let Some(head) = parse_head(&space[..filled])? {
             break head;
         }
     };
     let whole = head.head_bytes + usize::try_from(head.body_bytes)?;
-    stream.read_exact(room.get_mut(filled..whole).ok_or("the answer is too large, or bytes come after it")?)?;
-    *buffer = room.freeze();
+    stream.read_exact(space.get_mut(filled..whole).ok_or("the response is too large or has trailing bytes")?)?;
+    *buffer = space.freeze();
     Ok(buffer.slice(head.head_bytes..whole))
 }

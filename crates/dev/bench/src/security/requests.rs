@@ -1,82 +1,82 @@
-//! The servers' processor time for a request, each case beside a cluster with all modes off.
+//! Measures the server CPU time per request with each security feature, relative to a cluster without security.
 //!
-//! A machine's speed changes from one moment to the next by more than the cases differ, and so does the cost of waking a thread on another processor.
-//! So two new clusters are under load at once, on one processor.
+//! The host's speed and the cost of cross-CPU wake-ups fluctuate by more than the cases differ. Both clusters are
+//! therefore loaded at the same time and pinned to the same CPU.
 
 use std::path::Path;
 use std::sync::{Barrier, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::{gateway, median, plan};
-use crate::cluster::{Cluster, Extras, Programs};
+use crate::affinity::CpuSet;
+use crate::cluster::{Cluster, Programs, Setup};
+use crate::error::BoxError;
 use crate::load::{self, Length, Plan};
-use crate::processors::Processors;
-use crate::scans::Failure;
-use crate::socket::Proof;
+use crate::socket::Credentials;
 use crate::{interrupt, process};
 
 const CONNECTIONS: usize = 64;
-/// Few, for each pair of clusters is filled anew.
+/// The key count is small, because every pair of clusters must be filled.
 const KEYS: u64 = 2_000;
-/// Long enough for all handshakes, and for reading the keys into the cache.
+/// The warm-up covers all handshakes and loads the keys into the cache.
 const WARM_UP: Duration = Duration::from_millis(400);
-/// How many pairs are measured at a time, if there are processors for them: they share the disk.
-const MOST_PAIRS: usize = 2;
+/// Maximum number of cluster pairs measured in parallel. Each pair needs a CPU, and all pairs share the disk.
+const MAX_PAIRS: usize = 2;
 
-/// Each column's name, share of PUTs, and whether it goes through the gateway.
+/// Each column's name, its percentage of PUTs, and whether its requests go through the gateway.
 const COLUMNS: [(&str, u8, bool); 4] =
     [("GET, leader", 0, false), ("PUT, leader", 100, false), ("GET, gateway", 0, true), ("PUT, gateway", 100, true)];
 
-/// A kind of cluster, and how requests to it prove who sends them.
+/// A cluster setup and the credentials of its clients.
 pub(super) struct Case {
     pub(super) name: String,
-    pub(super) programs: Programs,
-    pub(super) extras: Extras,
-    pub(super) proof: Proof,
+    pub(super) setup: Setup,
+    pub(super) credentials: Credentials,
 }
 
-/// Microseconds for a request of two clusters, for each column.
+/// CPU microseconds per request, by column and cluster.
 type Costs = [[f64; 2]; COLUMNS.len()];
 
-/// Holds each of `cases` against `plain`, once in each round.
+/// Compares each of `cases` with `plain`, once per round.
 pub(super) fn measure(
+    programs: &Programs,
     plain: &Case,
     cases: &[Case],
-    folder: &Path,
+    dir: &Path,
     rounds: usize,
     duration: Duration,
-) -> Result<String, Failure> {
+) -> Result<String, BoxError> {
     let turns = Mutex::new((0..rounds).flat_map(|round| (0..cases.len()).map(move |case| (round, case))));
-    let work = |processor: Processors| -> Result<Vec<(usize, Costs)>, Failure> {
-        processor.enter()?;
+    let work = |cpu: CpuSet| -> Result<Vec<(usize, Costs)>, BoxError> {
+        cpu.pin_thread()?;
         let mut found = Vec::new();
         loop {
             // Clusters start one after the other, so that they choose different ports.
             let mut turns = turns.lock().unwrap_or_else(PoisonError::into_inner);
             let Some((round, case)) = turns.next() else { return Ok(found) };
-            let folder = folder.join(format!("{round}-{case}"));
-            // Neither is always the first.
+            let dir = dir.join(format!("{round}-{case}"));
+            // Alternate which cluster starts first, to avoid ordering bias.
             let mut both = [plain, &cases[case]];
             both.rotate_left(round % 2);
-            let start =
-                |nth: usize| Cluster::start_with(&both[nth].extras, &both[nth].programs, &folder.join(nth.to_string()));
+            let start = |nth: usize| Cluster::start_with(&both[nth].setup, programs, &dir.join(nth.to_string()));
             let clusters = [start(0)?.0, start(1)?.0];
             drop(turns);
-            let mut costs = compare([(&clusters[0], &both[0].proof), (&clusters[1], &both[1].proof)], duration)?;
+            let mut costs =
+                compare([(&clusters[0], &both[0].credentials), (&clusters[1], &both[1].credentials)], duration)?;
             costs.iter_mut().for_each(|pair| pair.rotate_left(round % 2));
             eprintln!("round {}, {}: {:?}", round + 1, cases[case].name, costs.map(|pair| difference(&[pair])));
             found.push((case, costs));
             drop(clusters);
-            std::fs::remove_dir_all(folder)?;
+            std::fs::remove_dir_all(dir)?;
         }
     };
-    let found = at_once(Processors::own()?.each().take(MOST_PAIRS), work)?.concat();
+    let found = in_parallel(CpuSet::current()?.each().take(MAX_PAIRS), work)?.concat();
     Ok(table(plain, cases, &found))
 }
 
 fn table(plain: &Case, cases: &[Case], found: &[(usize, Costs)]) -> String {
     let row = |name: &str, cells: [String; COLUMNS.len()]| format!("| {name} | {} |\n", cells.join(" | "));
-    let mut text = format!("\n{}", row("server CPU for a request", COLUMNS.map(|(name, ..)| name.to_owned())));
+    let mut text = format!("\n{}", row("server CPU per request", COLUMNS.map(|(name, ..)| name.to_owned())));
     text += &row("---", COLUMNS.map(|_| "---:".to_owned()));
     let of_plain = |column: usize| found.iter().map(|(_, costs)| costs[column][0]).collect();
     text += &row(&plain.name, std::array::from_fn(|column| format!("{:.1} µs", median(of_plain(column)))));
@@ -88,7 +88,8 @@ fn table(plain: &Case, cases: &[Case], found: &[(usize, Costs)]) -> String {
     text
 }
 
-/// By how much the second of each pair is larger: the geometric mean, and twice its standard error.
+/// Formats the relative increase from the first to the second value of the pairs: the geometric mean, and twice its
+/// standard error.
 fn difference(pairs: &[[f64; 2]]) -> String {
     let logarithms = Vec::from_iter(pairs.iter().map(|[first, second]| (second / first).ln()));
     let count = logarithms.len() as f64;
@@ -98,22 +99,25 @@ fn difference(pairs: &[[f64; 2]]) -> String {
         return format!("{more:+.1} %");
     }
     let variance = logarithms.iter().map(|logarithm| (logarithm - mean).powi(2)).sum::<f64>() / (count - 1.0);
-    format!("{more:+.1} ± {:.1} %", 200.0 * (variance / count).sqrt())
+    format!("{more:+.1}±{:.1} %", 200.0 * (variance / count).sqrt())
 }
 
-fn compare(both: [(&Cluster, &Proof); 2], duration: Duration) -> Result<Costs, Failure> {
-    at_once(both, |(cluster, proof)| {
-        Ok(load::start(few_keys(plan(gateway(cluster), proof, CONNECTIONS, 100, Length::EachOnce)))?.finish()?)
+fn compare(both: [(&Cluster, &Credentials); 2], duration: Duration) -> Result<Costs, BoxError> {
+    in_parallel(both, |(cluster, credentials)| {
+        Ok(load::start(few_keys(plan(gateway(cluster), credentials, CONNECTIONS, 100, Length::EachOnce)))?.finish()?)
     })?;
     let mut costs = Costs::default();
     for ((_, put_percent, through_gateway), costs) in COLUMNS.into_iter().zip(&mut costs) {
         let begin = Barrier::new(both.len());
-        costs.copy_from_slice(&at_once(both, |(cluster, proof)| {
+        costs.copy_from_slice(&in_parallel(both, |(cluster, credentials)| {
             let leader = cluster.leader();
             begin.wait();
             let endpoints = if through_gateway { gateway(cluster) } else { vec![cluster.nodes[leader?].endpoint] };
             let length = Length::Timed { warm_up: WARM_UP, duration };
-            cost(few_keys(plan(endpoints, proof, CONNECTIONS, put_percent, length)), &cluster.pids(through_gateway))
+            cost(
+                few_keys(plan(endpoints, credentials, CONNECTIONS, put_percent, length)),
+                &cluster.pids(through_gateway),
+            )
         })?);
     }
     Ok(costs)
@@ -124,10 +128,11 @@ fn few_keys(mut plan: Plan) -> Plan {
     plan
 }
 
-/// Flushes and compactions are left out: they come in bursts, and are the same in all cases.
-fn cost(plan: Plan, pids: &[u32]) -> Result<f64, Failure> {
+/// Returns CPU microseconds per request. Flushes and compactions are excluded, because they are bursty and equal in all
+/// cases.
+fn cost(plan: Plan, pids: &[u32]) -> Result<f64, BoxError> {
     let running = load::start(plan)?;
-    let used_at = |moment: Instant| -> Result<(Duration, u64), Failure> {
+    let used_at = |moment: Instant| -> Result<(Duration, u64), BoxError> {
         interrupt::sleep_until(moment)?;
         let (all, requests) = (process::cpu_time_of(pids)?, running.progress());
         let background = pids.iter().map(|pid| process::thread_time(*pid, |name| name.starts_with("rocksdb")));
@@ -142,11 +147,11 @@ fn cost(plan: Plan, pids: &[u32]) -> Result<f64, Failure> {
     Ok(after.0.saturating_sub(before.0).as_secs_f64() * 1e6 / (after.1 - before.1) as f64)
 }
 
-/// Does the work for each of `all` on a thread of its own.
-fn at_once<T: Send, R: Send>(
+/// Runs `work` on every item, each on its own thread.
+fn in_parallel<T: Send, R: Send>(
     all: impl IntoIterator<Item = T>,
-    work: impl Fn(T) -> Result<R, Failure> + Sync,
-) -> Result<Vec<R>, Failure> {
+    work: impl Fn(T) -> Result<R, BoxError> + Sync,
+) -> Result<Vec<R>, BoxError> {
     std::thread::scope(|scope| {
         let threads = Vec::from_iter(all.into_iter().map(|one| scope.spawn(|| work(one))));
         threads
@@ -161,9 +166,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_difference_does_not_depend_on_the_speed_of_a_round_or_lean_to_one_side() {
-        assert_eq!(difference(&[[10.0, 11.0], [50.0, 55.0]]), "+10.0 ± 0.0 %");
-        assert_eq!(difference(&[[1.0, 2.0], [2.0, 1.0]]), "+0.0 ± 138.6 %");
+    fn difference_is_scale_invariant_and_symmetric() {
+        assert_eq!(difference(&[[10.0, 11.0], [50.0, 55.0]]), "+10.0±0.0 %");
+        assert_eq!(difference(&[[1.0, 2.0], [2.0, 1.0]]), "+0.0±138.6 %");
         assert_eq!(difference(&[[4.0, 3.0]]), "-25.0 %");
     }
 }
