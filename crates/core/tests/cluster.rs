@@ -1,4 +1,4 @@
-//! Three nodes over a perfect network: birth, election, writes, reads, hand-over, the loss of a leader.
+//! Tests of a small cluster on a reliable network: elections, writes, membership changes and admin operations.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -53,7 +53,7 @@ fn three_founders_elect_a_leader_and_decide() {
     assert!(written(&cluster, request));
 }
 
-/// Reads that allow for some age are answered where the leader was, too.
+/// A former leader must still be able to serve bounded-staleness reads.
 #[test]
 fn a_former_leader_knows_how_old_its_data_is() {
     let mut cluster = Cluster::founded_by("ABC");
@@ -74,8 +74,8 @@ fn a_former_leader_knows_how_old_its_data_is() {
     assert!(fresh.after(lease) >= left && fresh <= left.after(lease), "{fresh:?} {left:?}");
 }
 
-/// Two who saw the same five members each take out another one, and name what they saw: only the first is heard, so that no four are
-/// left three by one and two by both.
+/// Two operators each remove a different voter, and name the same configuration version. Only the first request may
+/// succeed, because the second is based on an outdated member list.
 #[test]
 fn of_two_orders_for_the_same_members_one_is_heard() {
     let mut cluster = Cluster::founded_by("ABCDE");
@@ -100,8 +100,8 @@ fn of_two_orders_for_the_same_members_one_is_heard() {
     assert_eq!(now.voters().count(), 4);
 }
 
-/// A group whose log has been cut, of three, to which a fourth node comes that takes long to copy it: a second, where changes of members
-/// are given up after a quarter of that without progress.
+/// Returns a cluster with a truncated log, and its leader. The spare node D needs about 1 s to fetch a snapshot. A
+/// membership change times out after 250 ms without progress.
 fn with_a_slow_copy() -> (Cluster, char) {
     let mut cluster = Cluster::empty();
     for letter in "ABCD".chars() {
@@ -141,7 +141,7 @@ fn a_newcomer_that_stands_still_is_given_up() {
     let request = cluster.change(leader, "D", "");
     cluster.run(300);
     assert_eq!(cluster.replies.get(&request), None);
-    // It answers, but its machine stores nothing any more.
+    // D still replies, but stops storing snapshot chunks.
     cluster.hold_machines('D', true);
     cluster.run(450);
     let given_up =
@@ -149,8 +149,8 @@ fn a_newcomer_that_stands_still_is_given_up() {
     assert!(cluster.replies.get(&request).is_some_and(given_up), "{:?}", cluster.replies.get(&request));
 }
 
-/// Somebody asks about an operation that nobody knows of: it was aborted and is forgotten. A leader without a lease may be one of the
-/// past, which does not know of it yet: it first makes sure that it leads.
+/// An operation without a record counts as aborted. A leader without a lease must confirm its leadership before it
+/// reports the abort, because a newer leader may know the operation.
 #[test]
 fn a_forgotten_operation_was_aborted_without_a_lease_too() {
     let mut cluster = Cluster::empty();
@@ -176,14 +176,14 @@ fn a_forgotten_operation_was_aborted_without_a_lease_too() {
     assert!(!answers(&mut cluster).contains("Answer"));
     let told = answers(&mut cluster);
     assert!(told.contains("Answer") && told.contains("aborted"), "{told}");
-    // One that a majority does not answer does not know.
+    // Without a majority, the leader cannot confirm its leadership and must not reply.
     "ABC".chars().filter(|letter| *letter != leader).for_each(|letter| cluster.crash(letter));
     for _ in 0..3 {
         assert!(!answers(&mut cluster).contains("Answer"));
     }
 }
 
-/// Gives a dead node's replica a state whose counters are estimates, with nothing in its tablet.
+/// Gives a stopped node's replica an empty tablet and wrong estimates of its key and byte counts.
 fn misjudge(cluster: &mut Cluster, letter: char, group: GroupId) {
     let store = &cluster.host(letter).store;
     let machine = Machine::open(store.clone(), group).unwrap().unwrap();
@@ -225,8 +225,8 @@ fn a_leader_has_estimates_counted_and_corrects_them() {
     }
 }
 
-/// Two members of three hold large entries that neither knows to be decided, and each has to tell the other of all of them before anybody
-/// leads.
+/// The two running voters hold large undecided entries. An election succeeds only if all those entries fit into one
+/// `Promise` message.
 #[test]
 fn what_is_undecided_fits_one_promise() {
     let mut cluster = Cluster::founded_by("ABC");
@@ -240,7 +240,7 @@ fn what_is_undecided_fits_one_promise() {
         cluster.put(leader, &format!("large-{index}"), &"x".repeat(12 << 20));
     }
     cluster.run(30);
-    // Its disk has them all, and it dies before it has told anybody.
+    // The leader fsyncs the entries, and crashes before it announces a decision.
     cluster.hold_sync(leader, false);
     cluster.run(2);
     cluster.crash(leader);
@@ -249,7 +249,7 @@ fn what_is_undecided_fits_one_promise() {
     assert!(cluster.leader().is_some(), "two of three live and can talk");
 }
 
-/// Its store lags so far behind that nobody can tell when a new leader will have applied its first entry.
+/// All stores hang, so the new leader never applies its barrier.
 #[test]
 fn a_change_that_a_leader_cannot_begin_is_given_up() {
     let mut cluster = Cluster::founded_by("ABC");
@@ -260,7 +260,7 @@ fn a_change_that_a_leader_cannot_begin_is_given_up() {
     cluster.crash(former);
     cluster.run(2000);
     let leader = cluster.leader().unwrap();
-    // Else it would give way to a voter that it does not hear.
+    // Restart the former leader: a leader with a hung store steps down if a voter is unreachable.
     cluster.start(former);
     let request = cluster.change_in(leader, cluster.group(), "", &former.to_string());
     cluster.run(1000);
@@ -312,7 +312,7 @@ fn a_merge_is_with_the_neighbour_that_was_shown() {
     assert_eq!(merge(&mut cluster, (loser, version)), Some(Reply::Done));
 }
 
-/// Else a group whose snapshot has to wait would keep all that is written meanwhile.
+/// If older snapshots pinned the log too, the log would grow without limit while a transfer keeps restarting.
 #[test]
 fn the_log_is_kept_from_the_last_snapshot_on_that_somebody_asked_for() {
     let (mut cluster, leader) = with_a_slow_copy();
@@ -339,7 +339,7 @@ fn the_log_is_kept_from_the_last_snapshot_on_that_somebody_asked_for() {
     let second = pull(&mut cluster, 0);
     assert!(second > first);
     assert_eq!(kept_from(&mut cluster), second);
-    // There is none of this number, and so nothing to keep the log for.
+    // Snapshot 7 does not exist, so the request pins no log entries.
     pull(&mut cluster, 7);
     assert!(kept_from(&mut cluster) > second);
 }

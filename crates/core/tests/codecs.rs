@@ -1,4 +1,4 @@
-//! Bytes on wire and disk: what is written reads back, and nothing else does harm.
+//! Property tests of the wire and disk formats: values round-trip, and invalid input never causes a panic.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -55,7 +55,7 @@ fn refusal() -> impl Strategy<Value = Refusal> {
     prop_oneof![Just(Refusal::Promised), Just(Refusal::Lease), Just(Refusal::Configuration), Just(Refusal::NoRoom)]
 }
 
-/// Each kind with a body that it takes, or with bytes.
+/// Generates entries of every kind, with valid or random bodies.
 fn entry() -> impl Strategy<Value = Entry> {
     let body = prop_oneof![
         (prop_oneof![Just(EntryKind::Noop), Just(EntryKind::Commands), Just(EntryKind::Expire)], bytes()),
@@ -79,7 +79,7 @@ fn entry() -> impl Strategy<Value = Entry> {
     )
 }
 
-/// Sorted by node, no node twice, at least one voter.
+/// Generates valid configurations: sorted by node, without duplicates, and with at least one voter.
 fn configuration() -> impl Strategy<Value = Configuration> {
     let member = (any::<u64>(), any::<bool>(), "[a-z]{0,8}:[0-9]{1,5}");
     let members = proptest::collection::btree_map(any::<u64>(), member, 1..6);
@@ -294,7 +294,7 @@ fn hello() -> impl Strategy<Value = Hello> {
     )
 }
 
-/// A value reads back as itself; cut short it does not read at all; with more behind it, neither.
+/// Checks that a value round-trips, and that decoding rejects truncated input and trailing bytes.
 fn reads_back<T: Encode + Decode + PartialEq + Debug>(value: &T) -> Result<(), TestCaseError> {
     let bytes = value.to_bytes();
     prop_assert_eq!(&T::from_all(bytes.clone()), &Ok(T::decode(&mut bytes.clone()).unwrap()));
@@ -308,7 +308,7 @@ fn reads_back<T: Encode + Decode + PartialEq + Debug>(value: &T) -> Result<(), T
     Ok(())
 }
 
-/// Bytes either do not read, or are the only form of what they read as.
+/// Checks that the bytes either fail to decode or are the canonical encoding of their value.
 fn harmless<T: Encode + Decode>(bytes: &Bytes) -> Result<(), TestCaseError> {
     if let Ok(value) = T::from_all(bytes.clone()) {
         prop_assert_eq!(&value.to_bytes(), bytes);
@@ -327,7 +327,7 @@ fn all_harmless(bytes: &Bytes) -> Result<(), TestCaseError> {
     all_bodies_harmless(bytes)
 }
 
-/// The same for what lies inside entries and records.
+/// Runs `check_canonical` for the types that are nested in entries and records.
 fn all_bodies_harmless(bytes: &Bytes) -> Result<(), TestCaseError> {
     harmless::<Vec<Link>>(bytes)?;
     harmless::<Split>(bytes)?;
@@ -344,7 +344,7 @@ fn all_bodies_harmless(bytes: &Bytes) -> Result<(), TestCaseError> {
     harmless::<GroupState>(bytes)
 }
 
-/// `bytes` with one byte changed.
+/// Returns `bytes` with one byte changed.
 fn damaged(bytes: &Bytes, at: usize, by: u8) -> Bytes {
     let mut damaged = BytesMut::from(&bytes[..]);
     let at = at % damaged.len().max(1);
@@ -412,7 +412,7 @@ proptest! {
         reads_back(&prepare)?;
         reads_back(&decide)?;
         reads_back(&resolve)?;
-        // Without its last byte one that keeps the version is one that does not.
+        // `keeps_version` is an optional last byte, so a `Split` that sets it still decodes without that byte.
         prop_assert_eq!(&Split::from_all(split.to_bytes()).unwrap(), &split);
         reads_back(&Split { keeps_version: false, ..split })?;
         reads_back(&links)?;
@@ -446,7 +446,7 @@ proptest! {
     ) {
         let tail = [&[inner][..], &rest].concat();
         all_harmless(&Bytes::from([&[outer][..], &names, &tail].concat()))?;
-        // Two names of groups stand before what groups say to each other.
+        // A message between groups starts with two group ids (16 bytes).
         all_harmless(&Bytes::from([&[4][..], &names[..16], &tail].concat()))?;
         all_harmless(&Bytes::from(tail))?;
     }
@@ -459,7 +459,7 @@ proptest! {
         all_harmless(&damaged(&write.to_bytes(), at, by))?;
     }
 
-    /// A length that is a lie costs nothing: there is an error, not an allocation.
+    /// A length prefix that exceeds the input must cause an error, not an allocation.
     #[test]
     fn hostile_lengths_are_refused(length in 1u32.., rest in vec(any::<u8>(), 0..8)) {
         prop_assume!(length as usize > rest.len());

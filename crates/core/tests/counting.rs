@@ -1,4 +1,4 @@
-//! The stage counts what a group holds, slice by slice, while it goes on applying.
+//! Tests that the applier counts a group's keys and bytes incrementally, while it keeps applying entries.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -20,7 +20,7 @@ use std::time::Duration;
 const GROUP: GroupId = GroupId(1);
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// A stage with replicas of so many groups, whose counters are off.
+/// Returns an applier with `groups` replicas whose counters are wrong.
 fn stage(groups: u64) -> Stage<MapStore> {
     let store = MapStore::new();
     for group in (1..=groups).map(GroupId) {
@@ -80,7 +80,7 @@ fn what_is_counted_is_what_was_there_when_counting_began() {
     let state = stage.state(GROUP).unwrap();
     assert_eq!((state.counted, state.keys), (true, u64::from(3_000 + slices - 1)));
     stage.machine(GROUP).unwrap().full_fingerprint().unwrap();
-    // There is nothing more to count.
+    // The counters are exact now, so no new count starts.
     assert_eq!(count(&mut stage, GROUP, 0, 0), (0, None));
 }
 
@@ -92,7 +92,7 @@ fn a_count_that_nobody_goes_on_with_is_let_go() {
     assert_eq!(count(&mut stage, GROUP, first + 1, 1), (0, None));
     assert_eq!(count(&mut stage, GROUP, first, 9), (first, None));
     assert_eq!(count(&mut stage, GROUP, first, 20), (0, None));
-    // Whoever begins anew takes the place of whoever began before.
+    // A new count replaces the running count of the same group.
     let (second, _) = count(&mut stage, GROUP, 0, 21);
     let (third, _) = count(&mut stage, GROUP, 0, 21);
     assert_eq!(count(&mut stage, GROUP, second, 21), (0, None));

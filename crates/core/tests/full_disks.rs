@@ -1,4 +1,5 @@
-//! Members whose disks are full: what others wait behind is pressed into their logs' reserves, or gives way.
+//! Tests with full disks. An entry that blocks a delete or a membership change must either be written into the log's
+//! reserve or be abandoned.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -18,7 +19,7 @@ fn written(cluster: &Cluster, request: RequestId) -> bool {
     matches!(cluster.outcomes.get(&request), Some(Outcome::Written { .. }))
 }
 
-/// Three nodes with two groups, all led by the first.
+/// Returns a cluster, its three nodes and its two groups. The first node leads both groups.
 fn two_groups() -> (Cluster, [char; 3], [GroupId; 2]) {
     let mut cluster = Cluster::founded_by("ABC");
     cluster.quiet = true;
@@ -33,7 +34,7 @@ fn two_groups() -> (Cluster, [char; 3], [GroupId; 2]) {
     (cluster, nodes, [group, child])
 }
 
-/// A majority runs short while a large value is under way: what removes keys behind it is decided all the same.
+/// A majority runs low on space while a large write is undecided. A later delete must still be decided.
 #[test]
 fn a_removal_presses_a_large_value_through() {
     let mut cluster = Cluster::founded_by("ABC");
@@ -59,8 +60,8 @@ fn a_removal_presses_a_large_value_through() {
     assert!(written(&cluster, large));
 }
 
-/// The same with a value that is too large for the reserve of a log. It is given up, so that its keys can be removed after all, and its client is
-/// told that nobody knows.
+/// An undecided write is too large for the log's reserve. The leader abandons it so that deletes can proceed, and
+/// reports an unknown outcome to the client.
 #[test]
 fn a_value_that_no_reserve_holds_gives_way_to_a_removal() {
     let mut cluster = Cluster::founded_by("ABC");
@@ -74,7 +75,7 @@ fn a_value_that_no_reserve_holds_gives_way_to_a_removal() {
     for other in "ABC".chars().filter(|letter| *letter != former) {
         cluster.input(other, Input::Room { room: Room::Removals });
     }
-    // Nothing waits behind it, so it may wait for room.
+    // The write blocks no other entry yet, so it may wait for free space.
     cluster.run(10_000);
     assert_eq!((cluster.leader(), cluster.replies.get(&large)), (Some(former), None));
     let removal = cluster.delete_in(former, group, "small");
@@ -88,7 +89,8 @@ fn a_value_that_no_reserve_holds_gives_way_to_a_removal() {
     assert!(matches!(outcome, Some(Outcome::Deleted { .. })), "{outcome:?}");
 }
 
-/// Of five, one that has room holds such a value beside the leader, and may tell of it whoever is elected next: the removal is decided all the same.
+/// Two of five voters have accepted an oversized write, so the next leader may adopt it. A delete must still be
+/// decided.
 #[test]
 fn a_value_that_some_hold_gives_way_too() {
     let mut cluster = Cluster::founded_by("ABCDE");
@@ -109,8 +111,8 @@ fn a_value_that_some_hold_gives_way_too() {
     assert!(cluster.outcomes.contains_key(&removal), "{:?}", cluster.replies.get(&removal));
 }
 
-/// A member with a full disk, without which two groups decide nothing, is pressed to take what was under way in both. The log has one reserve,
-/// so it takes only what fits in there, and the rest when there is room.
+/// Two groups both need a member with a full disk to accept a pending write. The node's reserve holds only one write,
+/// so the other must wait for free space.
 #[test]
 fn all_groups_of_a_node_share_the_reserve_of_its_log() {
     let (mut cluster, [leader, full, lost], [group, child]) = two_groups();
@@ -121,7 +123,7 @@ fn all_groups_of_a_node_share_the_reserve_of_its_log() {
     cluster.run(1);
     cluster.input(full, Input::Room { room: Room::Reserve });
     cluster.run(30);
-    // What has a reserve stands behind each of them now.
+    // Queue a membership change after each write, so that the writes may use the reserve.
     for group in [group, child] {
         cluster.change_in(leader, group, "", &lost.to_string());
     }
@@ -133,8 +135,8 @@ fn all_groups_of_a_node_share_the_reserve_of_its_log() {
     assert_eq!(count(&cluster), 2);
 }
 
-/// A full member lacks in two groups what fits its reserve only once. The set that needs it in the second is not proposed: it could be neither decided nor
-/// taken back.
+/// A member with a full disk lags in two groups, and its reserve suffices for only one. The second group must not
+/// propose a configuration that needs this member, because it could be neither decided nor withdrawn.
 #[test]
 fn a_set_is_not_proposed_to_a_member_without_room_for_what_it_lacks() {
     let (mut cluster, [leader, full, leaves], groups) = two_groups();
@@ -158,7 +160,7 @@ fn a_set_is_not_proposed_to_a_member_without_room_for_what_it_lacks() {
     assert!(matches!(reply, Some(Reply::Refused(_))), "{reply:?}");
 }
 
-/// The same if what it lacks is not in its leader's memory any more.
+/// Entries that the leader has evicted from its log cache still count towards a full member's backlog.
 #[test]
 fn what_a_full_member_lacks_counts_though_it_left_the_memory() {
     let mut cluster = Cluster::empty();
@@ -185,7 +187,7 @@ fn what_a_full_member_lacks_counts_though_it_left_the_memory() {
     assert!(written(&cluster, put), "two of three have room: {:?}", cluster.replies.get(&put));
 }
 
-/// Of the two that refuse a large value one has room for removals, and one for nothing.
+/// Neither follower has space for a large write. One follower still accepts deletes, and the other is full.
 #[test]
 fn a_value_gives_way_though_disks_are_not_equally_full() {
     let mut cluster = Cluster::founded_by("ABC");

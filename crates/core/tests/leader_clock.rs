@@ -1,4 +1,4 @@
-//! What a leader does by the clock: expiring keys, and giving up when nobody answers. Neither writes nor reads put it off.
+//! Tests of the leader's timers and of log time: key expiry and step-down under load, outages and range transfers.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -31,7 +31,7 @@ fn founded(read_mode: ReadMode) -> (Cluster, char, GroupId) {
     (cluster, leader, group)
 }
 
-/// Messages of this kind, or all, do not arrive.
+/// Returns a rule that drops messages of the given type, or all messages.
 fn lost(from: char, to: char, kind: Option<&str>) -> Rule {
     Rule { from, to, group: None, kind: kind.map(str::to_owned), fate: Fate::Lost }
 }
@@ -40,7 +40,7 @@ fn key(name: &str) -> Key {
     Key::new(name.as_bytes().to_vec()).unwrap()
 }
 
-/// Sets a key that is to live for a second.
+/// Writes a key with a TTL of 1 s.
 fn put_short(cluster: &mut Cluster, node: char, group: GroupId, name: &str) {
     put_for(cluster, node, group, name, 1_000);
 }
@@ -58,7 +58,7 @@ fn is_there(cluster: &mut Cluster, node: char, group: GroupId, name: &str) -> bo
     cluster.process(node).stage.read(group, &key(name)).unwrap().is_some()
 }
 
-/// A key whose position begins with at least `least`.
+/// Returns a key whose position starts with a byte of at least `min`.
 fn key_from(least: u8) -> String {
     (0..).map(|index| format!("k{index}")).find(|name| key(name).position().0[0] >= least).unwrap()
 }
@@ -103,7 +103,7 @@ fn a_leader_that_is_cut_off_gives_up_though_clients_read() {
     assert_ne!(cluster.status(leader).unwrap().role, "leader");
 }
 
-/// Two groups on three nodes, and a key that stays with the second when its lower part moves.
+/// Returns a cluster of two groups, their leader, the second group, and a key that `repartition` does not move.
 fn two_groups() -> (Cluster, char, GroupId, String) {
     let (mut cluster, leader, group) = founded(ReadMode::Lease);
     cluster.reshape(leader, group, "split", Order::Split { at: at(0x80) });
@@ -135,7 +135,7 @@ fn what_is_not_sealed_expires_although_a_takeover_does_not_end() {
     let moves = (0..).map(|index| format!("m{index}"));
     let moves = moves.into_iter().find(|name| (0x80..0xc0).contains(&key(name).position().0[0])).unwrap();
     put_short(&mut cluster, leader, loser, &moves);
-    // It dies before it has taken over, and was not silent when the boundary began to move.
+    // This member is still up when the repartition starts, and crashes before it imports the range.
     let down = "CBA".chars().find(|node| *node != leader).unwrap();
     cluster.hold_machines(down, true);
     shift(&mut cluster, leader);
@@ -179,7 +179,7 @@ fn what_moves_grows_no_older_while_nobody_can_decide_a_takeover() {
     assert!(!is_there(&mut cluster, next, gainer, &moves), "it was to live for 60 s");
 }
 
-/// Should the gainer be lost next, whoever recovers it could not tell the loser how the takeover ended.
+/// Without such a member, an unsafe recovery of the target could not report the transfer's outcome to the source.
 #[test]
 fn who_has_taken_over_stays_until_the_loser_has_heard() {
     let (mut cluster, leader, loser, _) = two_groups();
@@ -208,7 +208,8 @@ fn who_has_taken_over_stays_until_the_loser_has_heard() {
     assert!(!votes(&mut cluster, other), "{:?}", cluster.replies.get(&change));
 }
 
-/// The change is ordered before the leader hears that the member has taken over, and has waited for what was undecided then.
+/// The removal is requested before the leader learns that the member has imported the range. By then, the change has
+/// already paused writes to wait for undecided entries.
 #[test]
 fn writes_go_on_while_a_change_waits_for_the_loser() {
     let (mut cluster, leader, _, _) = two_groups();
@@ -222,7 +223,7 @@ fn writes_go_on_while_a_change_waits_for_the_loser() {
     while !taken(&mut cluster) {
         cluster.run(1);
     }
-    // It has the commit, and says so late. The third one says nothing at all.
+    // One follower has the commit, but its acknowledgement is delayed. The other follower crashes.
     cluster.crash(down);
     let held = Rule { from: other, to: leader, group: Some(gainer), kind: None, fate: Fate::Held };
     cluster.network.rules.push(held);
@@ -308,7 +309,7 @@ fn keys_expire_in_time_though_all_members_were_started_anew() {
 fn time_without_a_leader_counts_though_an_entry_was_left_undecided() {
     let (mut cluster, leader, group) = founded(ReadMode::Lease);
     put_for(&mut cluster, leader, group, "k", 60_000);
-    // The others have the next entry, and nobody knows that.
+    // The followers accept the next entry, but their acknowledgements are lost.
     cluster.network.rules.push(Rule { from: '*', to: leader, group: None, kind: None, fate: Fate::Lost });
     cluster.put(leader, "open", "x");
     cluster.run(20);
@@ -327,7 +328,7 @@ fn time_without_a_leader_counts_though_the_former_leader_alone_had_the_last_entr
     cluster.network.rules.push(Rule { from: '*', to: '*', group: None, kind: None, fate: Fate::Lost });
     cluster.put(leader, "open", "x");
     cluster.run(3_600_000);
-    // Another one is elected, by the vote of the former leader.
+    // A follower is elected with the former leader's vote.
     let [down, next]: [char; 2] = "ABC".chars().filter(|node| *node != leader).collect::<Vec<_>>().try_into().unwrap();
     cluster.crash(down);
     cluster.network.rules.clear();
@@ -338,7 +339,8 @@ fn time_without_a_leader_counts_though_the_former_leader_alone_had_the_last_entr
     assert!(!is_there(&mut cluster, next, group, "k"), "it was to live for 60 s");
 }
 
-/// The first leader after an outage is heard by nobody, and its barrier is left over behind that of the second.
+/// The first leader after an outage cannot replicate its barrier. That barrier stays in its log, at a slot after the
+/// second leader's barrier.
 #[test]
 fn time_without_a_leader_counts_once_though_two_leaders_tell_of_it() {
     let (mut cluster, first, group) = founded(ReadMode::Lease);
@@ -364,7 +366,8 @@ fn time_without_a_leader_counts_once_though_two_leaders_tell_of_it() {
     assert!(!is_there(&mut cluster, first, group, "k"));
 }
 
-/// The leader starts anew, and so loses the time since the last entry, which a member that misses all this still knows.
+/// A restart loses the time since the last entry. A partitioned member still remembers that time, and later becomes
+/// leader.
 #[test]
 fn time_that_a_restart_has_lost_does_not_count_for_keys_written_since() {
     let (mut cluster, first, group) = founded(ReadMode::Quorum);
@@ -390,7 +393,8 @@ fn time_that_a_restart_has_lost_does_not_count_for_keys_written_since() {
     assert!(!is_there(&mut cluster, absent, group, "k"));
 }
 
-/// A leader's barrier tells of an outage, and is replaced by a set of members that an earlier leader had proposed. Its write stays.
+/// A leader's barrier records an outage, and is then replaced by an earlier leader's configuration entry. The write
+/// after the barrier survives.
 #[test]
 fn time_that_a_replaced_barrier_told_of_does_not_count_for_keys_written_since() {
     let (mut cluster, first, group) = founded(ReadMode::Quorum);

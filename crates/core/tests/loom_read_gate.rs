@@ -1,8 +1,10 @@
-//! The read word under every interleaving of threads. Run by `make loom`.
+//! Loom tests of the read gate under all thread interleavings. Run them with `make loom`.
 //!
-//! A store is one number here, the value of the only key. The loop, the apply stage and another leader write it as the
-//! real ones do; readers read it by the five steps. For each promise of the read word there is a test that keeps it, and
-//! one that breaks a rule and shows that the promise hangs on it.
+//! The store is modelled as one number. Readers follow the five steps in `group/read_gate.rs`. Each guarantee has one
+//! test that checks it, and another that breaks a rule to show that the rule is necessary.
+//!
+//! A value is *revealed* once a client or another node may know it. The *floor* is the slot that must be applied before
+//! a read.
 
 #![cfg(loom)]
 
@@ -13,39 +15,39 @@ use scatter_core::group::read_gate::ReadGate;
 use scatter_core::time::Instant;
 use scatter_core::types::Slot;
 
-/// The slot and value everything begins with.
+/// The initial slot and value.
 const OLD: u64 = 4;
-/// The slot and value that come.
+/// The slot and value of the concurrent write.
 const NEW: u64 = 5;
-/// What a reader finds where data was destroyed.
+/// The value that represents deleted replica data.
 const DESTROYED: u64 = 0;
-/// Ends the first lease.
+/// The end of the first lease.
 const DEADLINE: Instant = Instant(10);
 
-/// A reader, right or wrong.
+/// A correct or deliberately broken reader.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reader {
-    /// Takes all five steps.
+    /// Follows all five steps.
     Right,
-    /// Leaves out the third: whether the floor is applied.
+    /// Skips step 3, which checks that the floor is applied.
     IgnoresFloor,
-    /// Leaves out the fifth: whether the generation is still the one noted.
+    /// Skips step 5, which checks that the generation is unchanged.
     TrustsItsFirstGlance,
-    /// Looks at the clock before it begins.
+    /// Uses a clock reading from before the read began.
     LooksAtTheClockEarly,
 }
 
 struct World {
     word: ReadGate,
     clock: AtomicU64,
-    /// Written with release and read with acquire: a real store orders at least its own accesses so.
+    /// The stored value. It uses release and acquire ordering, the minimum that a real store provides.
     data: AtomicU64,
-    /// The newest value somebody outside was told of.
+    /// The newest value that a client or another node may know.
     revealed: AtomicU64,
 }
 
 impl World {
-    /// A leader with a lease, everything applied, readers let through.
+    /// Returns a leader that holds a lease, has applied all entries, and has an open read gate.
     fn leading() -> Arc<Self> {
         let world = Self {
             word: ReadGate::default(),
@@ -62,7 +64,7 @@ impl World {
         Instant(self.clock.load(Ordering::SeqCst))
     }
 
-    /// One read: the answer, unless a step failed.
+    /// Reads the value. Returns `None` if a check fails.
     fn read(&self, reader: Reader, early: Instant) -> Option<u64> {
         let glance = match reader {
             Reader::IgnoresFloor => Some(self.word.glance()).filter(|glance| glance.holds(self.now()))?,
@@ -73,7 +75,7 @@ impl World {
         (reader == Reader::TrustsItsFirstGlance || self.word.confirms(glance)).then_some(value)
     }
 
-    /// A read that begins after `revealed` was learned: the answer must be as new as that, and data that was there.
+    /// Checks that a read returns neither destroyed data nor a value older than one revealed before it began.
     fn read_and_check(&self, reader: Reader) {
         let early = self.now();
         let revealed = self.revealed.load(Ordering::SeqCst);
@@ -83,22 +85,21 @@ impl World {
         }
     }
 
-    /// The apply stage: the store first, then the mark.
+    /// Applies an entry in the applier's order: first the store, then the applied slot.
     fn apply(&self, slot: u64) {
         self.data.store(slot, Ordering::Release);
         self.word.set_applied(Slot(slot));
     }
 }
 
-/// Runs `body` under every interleaving, but for those that need more than `preemptions` switches away from a thread that
-/// could go on.
+/// Runs `body` under every interleaving with at most `preemptions` thread preemptions.
 fn explore(preemptions: Option<usize>, body: impl Fn() + Send + Sync + 'static) {
     let mut model = loom::model::Builder::new();
     model.preemption_bound = preemptions;
     model.check(body);
 }
 
-/// The loop reveals a slot that the apply stage applies later, while a reader reads.
+/// Races a read against the event loop, which reveals a slot before it is applied.
 fn reveal(reader: Reader, floor_first: bool) {
     explore(None, move || {
         let world = World::leading();
@@ -133,7 +134,7 @@ fn a_reader_that_ignores_the_floor_misses_what_was_revealed() {
     reveal(Reader::IgnoresFloor, true);
 }
 
-/// The loop takes the data away while a reader reads.
+/// Races a read against the deletion of the replica's data.
 fn destroy(reader: Reader, withdraw_first: bool) {
     explore(None, move || {
         let world = World::leading();
@@ -167,7 +168,7 @@ fn data_destroyed_before_the_word_is_withdrawn_is_read() {
     destroy(Reader::Right, false);
 }
 
-/// The range is given away and written elsewhere; a snapshot brings it back and the word is published again.
+/// Races a read against a key range that moves away, is written elsewhere, and returns in a snapshot.
 fn give_away_and_take_back(reader: Reader) {
     explore(None, move || {
         let world = World::leading();
@@ -194,7 +195,7 @@ fn without_the_second_look_at_the_generation_a_new_one_is_mixed_with_the_old() {
     give_away_and_take_back(Reader::TrustsItsFirstGlance);
 }
 
-/// The lease runs out, and another leader decides and reveals a value that this node knows nothing of.
+/// Races a read against the end of the lease and a write by another leader.
 fn lose_the_lease(reader: Reader) {
     explore(None, move || {
         let world = World::leading();
@@ -217,7 +218,7 @@ fn a_clock_read_before_the_read_began_proves_nothing() {
     lose_the_lease(Reader::LooksAtTheClockEarly);
 }
 
-/// The apply stage moves on while two readers read; the second begins when the first has answered.
+/// While an entry is being applied, a later read must not return an older value than an earlier read.
 #[test]
 fn reads_one_after_the_other_never_go_back() {
     explore(Some(4), || {
@@ -230,7 +231,7 @@ fn reads_one_after_the_other_never_go_back() {
         });
         let second = world.clone();
         let reading_next = thread::spawn(move || second.read_and_check(Reader::Right));
-        // The loop raises the floor before it hands entries to the apply stage.
+        // The event loop raises the floor before it passes entries to the applier.
         world.word.raise_floor(Slot(NEW));
         world.apply(NEW);
         world.word.publish(Slot(NEW), DEADLINE);
@@ -239,7 +240,7 @@ fn reads_one_after_the_other_never_go_back() {
     });
 }
 
-/// Two readers and an apply stage on a thread of its own: whatever the pace of each, both see what was revealed.
+/// Two readers must both see the revealed value while the applier runs on its own thread.
 #[test]
 fn two_readers_beside_loop_and_apply_stage() {
     explore(Some(3), || {

@@ -1,4 +1,4 @@
-//! Programs of feature level N and N+1 in one group.
+//! Tests of a group whose members support different feature levels, as in a rolling upgrade.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -13,7 +13,7 @@ use std::time::Duration;
 const OLD: FeatureLevel = FeatureLevel(1);
 const NEW: FeatureLevel = FeatureLevel(2);
 
-/// Founders `A`, `B`, `C` with programs of these levels, and a leader.
+/// Bootstraps `A`, `B` and `C` with the given feature levels, and waits for a leader.
 fn founded(levels: [FeatureLevel; 3]) -> Cluster {
     let mut cluster = Cluster::empty();
     cluster.quiet = true;
@@ -33,7 +33,7 @@ fn add(cluster: &mut Cluster, letter: char, level: FeatureLevel) {
     cluster.start(letter);
 }
 
-/// Another program on the same disk.
+/// Restarts a node on the same disk with another supported feature level.
 fn replace_program(cluster: &mut Cluster, letter: char, level: FeatureLevel) {
     cluster.crash(letter);
     cluster.host(letter).config.feature_level = level;
@@ -64,7 +64,7 @@ fn the_level_rises_when_the_last_member_understands_it() {
     write(&mut cluster, "before");
     cluster.run(1000);
     assert_eq!(levels(&cluster, "ABC"), [OLD, OLD, OLD]);
-    // The new program reads what the old one left on its disk.
+    // The new release reads the data that the old release wrote.
     replace_program(&mut cluster, 'C', NEW);
     cluster.run(1000);
     assert_eq!(levels(&cluster, "ABC"), [NEW, NEW, NEW]);
@@ -81,7 +81,7 @@ fn a_leader_that_understands_less_holds_the_level_down() {
     cluster.run(1000);
     assert_eq!(levels(&cluster, "ABC"), [OLD, OLD, OLD]);
     applied_alike(&mut cluster, "ABC");
-    // A silent member counts as one that understands nothing.
+    // A member that has not replied to the leader prevents a higher level.
     cluster.crash('A');
     cluster.run(1000);
     assert_ne!(cluster.leader(), None);
@@ -162,7 +162,7 @@ fn an_older_program_does_not_serve_a_group_it_may_misunderstand() {
     "ABC".chars().for_each(|letter| cluster.flush(letter));
     replace_program(&mut cluster, 'C', OLD);
     assert!(cluster.host('C').process.is_none(), "it refuses to start");
-    // Its data stays good: the newer program goes on from there.
+    // The failed start leaves the data intact for the newer release.
     cluster.host('C').config.feature_level = NEW;
     cluster.start('C');
     cluster.run(500);

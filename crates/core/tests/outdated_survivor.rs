@@ -1,5 +1,7 @@
-//! Groups are reshaped and move away while one node is down; then the others of its groups are lost for good, and it goes on alone with what
-//! it knows. Whoever lives on keeps what it has, and nobody owns a position that another group owns.
+//! Property test of unsafe recovery from an outdated replica.
+//!
+//! Groups split, merge and move while one node is down. The other initial members are then lost, and the outdated node
+//! recovers its groups alone. Healthy groups must survive, and no key ranges may overlap.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -14,13 +16,13 @@ use scatter_core::ring::Position;
 use scatter_core::types::GroupId;
 use std::collections::BTreeMap;
 
-/// What happens while the node is down, to the group of this number.
+/// An operation on a group while the node is down.
 #[derive(Clone, Debug)]
 enum Step {
     Split(u8),
     Shift(Side, u8),
     Merge(Side),
-    /// To nodes that live on.
+    /// Moves the group to nodes that will not be lost.
     MoveAway,
 }
 
@@ -38,7 +40,8 @@ fn position(at: u8) -> Position {
     Position(Bytes::copy_from_slice(&[at]))
 }
 
-/// Each group that is led, as its leader's machine has it. Whoever leads without a majority only tries to recover the group, and serves nothing.
+/// Returns the leader's state of each group that has a leader and a running majority. A leader without a majority is
+/// only attempting a recovery, and serves no requests.
 fn led(cluster: &Cluster) -> BTreeMap<GroupId, GroupState> {
     let running = || cluster.hosts.iter().filter_map(|(letter, host)| Some((*letter, host.process.as_ref()?)));
     let lives = |state: &GroupState| {
@@ -101,11 +104,11 @@ proptest! {
         }
         cluster.run(50);
         let known: Vec<GroupState> = cluster.statuses(outdated).into_iter()
-            // What goes on elsewhere is not recovered here.
+            // Groups that are healthy on other nodes need no recovery.
             .filter(|status| !living.contains_key(&status.replica.group))
             .filter_map(|status| cluster.process(outdated).stage.state(status.replica.group).cloned())
             .collect();
-        // In any order, and again: one may have to wait for another. Nobody orders it for a group that has a leader.
+        // Make several passes, because one recovery may have to wait for another.
         for _ in 0..3 {
             for status in cluster.statuses(outdated) {
                 if !led(&cluster).contains_key(&status.replica.group) {
@@ -124,7 +127,7 @@ proptest! {
                 prop_assert!(!state.range.overlaps(&theirs.range), "{} {:?} {} {:?}", group, state.range, other, theirs.range);
             }
         }
-        // What is left of positions that nobody else owns is not given up.
+        // Every position that the survivor has data for must have an owner again.
         let owned = |groups: &BTreeMap<GroupId, GroupState>, at| groups.values().any(|state| state.range.contains(&position(at)));
         for at in (0..=255).filter(|at| known.iter().any(|state| state.range.contains(&position(*at)))) {
             prop_assert!(owned(&now, at), "nobody owns {:02x}, of which {:?} has data", at, known);

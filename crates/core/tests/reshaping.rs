@@ -1,6 +1,7 @@
-//! Two nodes with replicas of the same groups, which split, merge and shift their boundaries. One applies every entry when it
-//! is made. The other gets there by other ways: groups ahead of and behind each other, snapshots, crashes, a store that
-//! fails, replicas lost. At equal slots both hold the same, and in the end there is nothing else.
+//! Property test that replicas converge through splits, merges and repartitions.
+//!
+//! A reference node applies every entry at once. A lagging node applies its groups in random order, with snapshots,
+//! crashes, store failures and lost replicas. Both nodes must have equal data at equal slots, and no records may leak.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -27,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const FIRST: GroupId = GroupId(1);
-/// For how long a snapshot that nobody pulls is kept.
+/// The time after which the sender releases an idle snapshot.
 const PATIENCE: Duration = Duration::from_secs(10);
 const KEYS: u32 = 24;
 
@@ -53,7 +54,7 @@ fn name(group: GroupId, incarnation: u64) -> ReplicaName {
 
 #[derive(Clone, Debug)]
 enum Step {
-    // What happens to the groups.
+    // Steps that append log entries.
     Write { group: usize, keys: Vec<(u32, Option<u64>, bool)>, advance_micros: u64 },
     Expire { group: usize, advance_micros: u64 },
     Split { group: usize, at: u8 },
@@ -63,7 +64,7 @@ enum Step {
     Settle,
     Count { group: usize },
     Raise { group: usize },
-    // What happens to the node that lags.
+    // Steps of the lagging node.
     Deliver { group: usize, count: usize },
     FailThenDeliver { group: usize, count: usize },
     DeliverAll,
@@ -101,22 +102,22 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![3 => ops, 2 => laggard]
 }
 
-/// An operation that is not settled.
+/// A range transfer that is not settled yet.
 #[derive(Clone, Debug)]
 struct UnderWay {
     operation: OperationId,
     takeover: Takeover,
     surrender: Surrender,
-    /// The slot that committed it; inside `None` if it was aborted.
+    /// `None` while undecided, `Some(None)` after an abort, and otherwise the slot of the commit.
     outcome: Option<Option<Slot>>,
     resolved: bool,
 }
 
 struct World {
     ahead: Stage<MapStore>,
-    /// The entries of every group that ever was, from slot 2 on.
+    /// The log of every past and present group, from slot 2 on.
     logs: BTreeMap<GroupId, Vec<Entry>>,
-    /// What a replica holds after each slot.
+    /// The expected fingerprints after each slot.
     prints: BTreeMap<(GroupId, Slot), (u64, u64)>,
     under_way: Vec<UnderWay>,
     next_group: u64,
@@ -125,11 +126,11 @@ struct World {
     store: MapStore,
     boots: u64,
     now: Instant,
-    /// How often what is hoped for came about: births, mergers, stalls, snapshots.
+    /// The numbers of splits, merges, stalls and installed snapshots.
     turns: [usize; 4],
 }
 
-/// What a machine has gone through, and what it holds.
+/// Returns the fingerprints of a state machine's history and of its data.
 fn prints(machine: &Machine<MapStore>) -> (u64, u64) {
     (machine.fingerprint(), machine.full_fingerprint().unwrap())
 }
@@ -179,15 +180,15 @@ impl World {
         self.ahead.state(group).unwrap()
     }
 
-    /// Remembers what a replica of a group holds now.
+    /// Records the reference node's current fingerprints for a group.
     fn print(&mut self, group: GroupId) {
         let machine = self.ahead.machine(group).unwrap();
         self.prints.insert((group, machine.state().applied), prints(machine));
     }
 
-    // ---- what happens to the groups ----
+    // ---- Steps that append log entries ----
 
-    /// Appends an entry to a group's log; the node that is ahead applies it.
+    /// Appends an entry to a group's log, and applies it on the reference node.
     fn append(&mut self, group: GroupId, kind: EntryKind, advance_micros: u64, body: Bytes) -> Slot {
         let entry = Entry { kind, clock: EntryClock { stamp: Version(0), advance_micros }, body };
         self.logs.get_mut(&group).unwrap().push(entry.clone());
@@ -230,12 +231,12 @@ impl World {
         self.append(group, EntryKind::Expire, advance_micros, body);
     }
 
-    /// All members understand what the newest release does.
+    /// Raises the group to `FeatureLevel::CORRECTED`.
     fn raise(&mut self, group: GroupId) {
         self.append(group, EntryKind::FeatureLevel, 0, FeatureLevel::CORRECTED.to_bytes());
     }
 
-    /// A client's write under a lane, with the stamp that it held before.
+    /// Writes a key with the given deduplication lane.
     fn write_laned(&mut self, group: GroupId, index: u32, value: &str, lane: LaneUse) {
         let (key, value) = (key(index), Bytes::copy_from_slice(value.as_bytes()));
         let operation = Operation::Put { key, value, ttl_ms: None, condition: Condition::Always };
@@ -263,7 +264,7 @@ impl World {
         }
     }
 
-    /// Locks both sides of a takeover, if they can be.
+    /// Begins a range transfer and seals the source, if both groups allow it.
     fn begin(&mut self, group: GroupId, successor: bool, boundary: Option<u8>) {
         let own = self.state(group).clone();
         let adjacent = |other: &GroupState| {
@@ -350,14 +351,14 @@ impl World {
         }
     }
 
-    // ---- what happens to the node that lags ----
+    // ---- Steps of the lagging node ----
 
     fn take_note(&mut self, done: Done) {
         self.turns[2] += done.inputs.iter().filter(|input| matches!(input, Input::Stalled { .. })).count();
         done.moved.iter().for_each(|group| self.behind.published(*group));
     }
 
-    /// Hands a group's next entries over. True if any machine moved.
+    /// Passes a group's next entries to the applier. Returns true if any entry was applied.
     fn deliver(&mut self, group: GroupId, count: usize, fails: bool) -> bool {
         let Some(applied) = self.behind.state(group).map(|state| state.applied) else { return false };
         let log = self.logs[&group].iter().enumerate().map(|(index, entry)| (Slot(index as u64 + 2), entry.clone()));
@@ -366,7 +367,7 @@ impl World {
         if fails {
             for fault in [Fault::Writes(StoreError::NoSpace), Fault::All(StoreError::Failed("gone".into()))] {
                 self.store.set_fault(fault);
-                // If all of it has to wait for another machine, nothing is written that could fail.
+                // The call succeeds only if all entries wait for another state machine, so that nothing is written.
                 if let Ok(done) = self.behind.apply(&apply) {
                     assert!(done.results.is_empty());
                     self.take_note(done);
@@ -380,7 +381,7 @@ impl World {
         moved
     }
 
-    /// Everything in the logs that can be applied.
+    /// Applies entries until no group can make progress.
     fn deliver_all(&mut self) {
         loop {
             let groups: Vec<GroupId> = self.behind.marks().into_iter().map(|(group, _)| group).collect();
@@ -390,14 +391,15 @@ impl World {
         }
     }
 
-    /// Fetches a snapshot of a group, or only its first piece, if it is behind. False if a gainer needs what it leaves out.
+    /// Fetches a snapshot of a lagging group, or only its first chunk. Returns false if the snapshot is rejected
+    /// because it omits data that a local target group needs.
     fn snapshot(&mut self, group: GroupId, whole: bool) -> bool {
         let to = self.behind.machine(group).map_or(name(group, 1), |machine| machine.name());
         let here = self.behind.state(group).map(|state| state.applied);
         if here.is_some_and(|here| here >= self.state(group).applied) {
             return true;
         }
-        // Those that were left after their first piece are let go by now: the sender keeps but a few at once.
+        // Let abandoned snapshots time out, because the sender limits the number of open snapshots.
         self.now = self.now.after(2 * PATIENCE);
         let (mut number, mut from) = (0, None);
         loop {
@@ -469,7 +471,7 @@ impl World {
         }
     }
 
-    /// Whatever slots the machines have reached, they hold what a replica holds there.
+    /// Checks that each lagging state machine matches the reference node at the same slot.
     fn check(&self) {
         for (group, slot) in self.behind.marks() {
             let machine = self.behind.machine(group).unwrap();
@@ -477,7 +479,7 @@ impl World {
         }
     }
 
-    /// The node catches up: from the logs, and where a machine stands still or is not there, by a snapshot.
+    /// Brings the lagging node up to date. Stalled or missing state machines get a snapshot.
     fn heal(&mut self) {
         while !self.under_way.is_empty() {
             self.decide(true);
@@ -498,7 +500,8 @@ impl World {
             assert!(lagging.into_iter().any(|group| self.snapshot(group, true)), "each waits for another");
         }
         self.check();
-        // A group that was born here after its gainer had come by a snapshot is told by others that it is gone.
+        // A replayed split may have created a group that has since been merged. A real node would remove that replica
+        // on a `Gone` message.
         for (group, _) in self.behind.marks() {
             if self.ahead.state(group).is_none() {
                 self.lose(group);
@@ -514,7 +517,7 @@ impl World {
         self.check();
     }
 
-    /// Without its replicas the store holds nothing.
+    /// Destroys all replicas, and checks that no records leak.
     fn bury(&mut self) {
         let machines = self.behind.reports();
         let live = machines.live.iter().map(|(name, _)| *name);
@@ -522,10 +525,10 @@ impl World {
             self.behind.order(&MachineOrder::Destroy { replica }, Instant(0)).unwrap();
         }
         for group in self.logs.keys().copied().collect::<Vec<_>>() {
-            // Half a snapshot may be left of a group that is no more.
+            // A merged group may have left a partial snapshot.
             self.behind.order(&MachineOrder::Destroy { replica: name(group, 1) }, Instant(0)).unwrap();
         }
-        // What numbers were given out stays known.
+        // Only the record of allocated tablet ids remains.
         assert_eq!(self.store.len(), 1, "records are left");
     }
 }
@@ -548,7 +551,7 @@ proptest! {
     }
 }
 
-/// The property above is about something.
+/// Checks that the generated steps produce enough splits, merges, stalls and snapshots.
 #[test]
 fn every_turn_is_taken() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
@@ -563,7 +566,6 @@ fn every_turn_is_taken() {
     assert!(turns.iter().all(|turn| *turn > 10), "births, mergers, stalls, snapshots: {turns:?}");
 }
 
-/// Bodies that mean nothing do nothing, wherever they come.
 #[test]
 fn garbage_reshapes_nothing() {
     let mut world = World::new();
@@ -579,8 +581,8 @@ fn garbage_reshapes_nothing() {
     world.bury();
 }
 
-/// A snapshot of a loser that does not know yet that it has lost shows what the gainer beside the sender has written since. A
-/// gainer that assembles from it differs from all others for good.
+/// Source and target share the transferred data on the sender's node. A snapshot of the source must omit the target's
+/// later writes, or a replica that imports from it would diverge permanently.
 #[test]
 fn a_snapshot_of_a_loser_shows_nothing_of_what_the_gainer_did() {
     let mut world = World::new();
@@ -591,11 +593,11 @@ fn a_snapshot_of_a_loser_shows_nothing_of_what_the_gainer_did() {
     world.begin(gainer, true, Some(0xc0));
     world.deliver_all();
     world.check();
-    // The node's replica of the loser is lost, or so far behind that it needs a snapshot.
+    // The lagging node loses its source replica, and so needs a snapshot.
     world.lose(loser);
     world.decide(true);
     world.write(gainer, &all, 0);
-    // While the gainer here needs what moved, a snapshot that leaves it out is not taken. The gainer's own holds it.
+    // The source's snapshot omits the transferred range, so it is rejected until the local target has that range.
     assert!(!world.snapshot(loser, true));
     assert!(world.snapshot(gainer, true));
     assert!(world.snapshot(loser, true));
@@ -604,7 +606,8 @@ fn a_snapshot_of_a_loser_shows_nothing_of_what_the_gainer_did() {
     world.heal();
 }
 
-/// Estimates may sink below zero after a split. Halved as if they were huge, they would have the gainer drop records that it needs.
+/// Size estimates can become negative after a split. Halving them as unsigned numbers would give huge values, and the
+/// target would evict idempotency records that it needs.
 #[test]
 fn an_estimate_below_zero_stays_one_when_a_boundary_moves() {
     let mut world = World::new();
@@ -622,8 +625,8 @@ fn an_estimate_below_zero_stays_one_when_a_boundary_moves() {
     assert!(world.state(gainer).shown_bytes() < 1 << 30, "{} bytes", world.state(gainer).shown_bytes());
 }
 
-/// A takeover brings back an earlier state of a lane that the gainer has forgotten. A write that came after that one, and was applied, must
-/// not look new when a copy of it arrives late. At the first level it does, on all replicas alike.
+/// A merge can restore an old state of a lane that the target has evicted. A delayed duplicate of a later write must
+/// not be applied again. Feature level 1 keeps this bug, so that all replicas behave alike.
 #[test]
 fn a_late_copy_of_a_write_is_not_applied_again_after_a_takeover() {
     for (level, holds) in [(FeatureLevel::FIRST, "second"), (FeatureLevel::CORRECTED, "later")] {
@@ -641,12 +644,12 @@ fn a_late_copy_of_a_write_is_not_applied_again_after_a_takeover() {
             sequence,
             stamp: Version(stamp),
         };
-        // The loser's stamps run ahead, so that of all lanes this one was used last.
+        // Advance the source's revision, so that client 1's lane counts as the most recently used.
         world.write_laned(loser, high, "ahead", lane(99, 1, 1 << 40));
         world.write_laned(loser, high, "first", lane(1, 1, 10));
         let twin = lane(1, 2, 20);
         world.write_laned(gainer, low, "second", twin);
-        // Others use more lanes than are remembered.
+        // Other clients evict client 1's lane from the target.
         for session in 2..10 {
             world.write_laned(gainer, low, "later", lane(session, 1, 30));
         }

@@ -1,4 +1,4 @@
-//! Snapshots that are abandoned, mixed up or damaged, deadlines, and several replicas over one store.
+//! Tests of snapshot transfer (abandoned, reordered and corrupt chunks), key expiry, and replicas that share a store.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -28,7 +28,7 @@ use std::time::Duration;
 
 const START: u64 = 1_000_000;
 
-/// Of everything in a store only the record of the tablet numbers given out is left.
+/// Asserts that the store holds only the record of allocated tablet ids.
 fn check_bare(store: &MapStore) {
     assert_eq!(store.len(), 1, "records are left");
 }
@@ -66,7 +66,7 @@ fn run(machine: &mut Machine<MapStore>, commands: &[Command]) -> Vec<Outcome> {
     apply(machine, EntryKind::Commands, 0, commands.to_bytes())
 }
 
-/// Some keys, lanes and an idempotency record.
+/// Writes some keys, lanes and an idempotency record.
 fn fill(machine: &mut Machine<MapStore>) {
     for index in 0..20u32 {
         let mut command = put(&format!("k{index}"), &[7; 30], index.is_multiple_of(3).then_some(5));
@@ -112,12 +112,12 @@ fn deadlines_are_named_in_order_and_the_next_is_known() {
     let due = machine.expired(10).unwrap();
     assert_eq!(named(&due), ["b", "d"]);
     assert_eq!(named(&machine.expired(1).unwrap()), ["b"]);
-    // A key is there until its expiry is applied.
+    // A key stays readable until its expiry entry is applied.
     assert!(read(&store, machine.tablets(), &key("b")).unwrap().is_some());
     apply(&mut machine, EntryKind::Expire, 0, due.to_bytes());
     assert!(read(&store, machine.tablets(), &key("b")).unwrap().is_none());
     assert_eq!(machine.next_expiry(), Some(LogTime(START + 9_000)));
-    // The last deadline goes away by a write; that is noticed when it would have come.
+    // A write removes the last TTL. `next_expiry` is updated only when that deadline passes.
     run(&mut machine, &[put("a", b"2", None)]);
     apply(&mut machine, EntryKind::Noop, 50_000, Bytes::new());
     assert_eq!(machine.expired(10).unwrap(), []);
@@ -149,7 +149,7 @@ fn only_whole_snapshots_of_the_right_group_are_taken() {
     assert_eq!(store.written(), before, "what was refused changed the store");
     assert!(matches!(sink.finish(), Err(SnapshotError::Incomplete)));
     assert!(Machine::open(store.clone(), GroupId(1)).unwrap().is_none());
-    // Beginning again leaves nothing of the first attempt.
+    // A new attempt deletes the data of the first attempt.
     let mut sink = SnapshotSink::begin(store.clone(), name(1), TabletId(4)).unwrap();
     for chunk in &new {
         sink.add(chunk).unwrap();
@@ -158,7 +158,7 @@ fn only_whole_snapshots_of_the_right_group_are_taken() {
     assert_eq!(copy.full_fingerprint().unwrap(), machine.full_fingerprint().unwrap());
     copy.destroy().unwrap();
     check_bare(&store);
-    // A snapshot for another group than the sink's.
+    // The sink rejects a snapshot of another group.
     let mut sink = SnapshotSink::begin(store.clone(), name(2), TabletId(4)).unwrap();
     assert_eq!(sink.add(&new[0]), Err(SnapshotError::Other));
     sink.abandon().unwrap();
@@ -215,7 +215,7 @@ fn a_snapshot_leaves_the_replicas_beside_it_alone() {
 fn a_number_is_given_out_once_and_what_nobody_refers_to_is_found() {
     let store = MapStore::new();
     let spans = || {
-        // The letter and the lowest byte of the number tell one from the other.
+        // Shorten each key to the lowest byte of its tablet id and its length.
         let short = |key: Vec<u8>| (key[8], key.len());
         unused_spans(&store).unwrap().into_iter().map(|(start, end)| (short(start), short(end))).collect::<Vec<_>>()
     };
@@ -226,7 +226,7 @@ fn a_number_is_given_out_once_and_what_nobody_refers_to_is_found() {
     let sink = SnapshotSink::begin(store.clone(), name(4), TabletId(8)).unwrap();
     assert_eq!(spans(), [((0, 9), (3, 9)), ((4, 9), (8, 9))]);
     sink.abandon().unwrap();
-    // Nobody refers to these, yet they are not to be given out again: what was dropped may still lie there.
+    // Unreferenced tablet ids must not be reused, because their dropped data may still be in the store.
     assert_eq!(highest_tablet(&store).unwrap(), TabletId(8));
     assert_eq!(spans(), [((0, 9), (3, 9)), ((4, 9), (9, 9))]);
     for (start, end) in unused_spans(&store).unwrap() {
@@ -242,7 +242,7 @@ fn what_is_held_is_loaded_and_a_crash_resumes_at_the_record() {
     let chunks = chunks(&machine, 100);
     assert!(chunks.len() > 12);
     for least in [0, 1000] {
-        // After each number of chunks a crash that loses all that was not flushed.
+        // Crash after every possible number of chunks, losing all unflushed writes.
         for crash_after in 0..chunks.len() {
             let holding = Holding { most: 300, least };
             let store = MapStore::new();
@@ -277,7 +277,7 @@ fn what_is_held_is_loaded_and_a_crash_resumes_at_the_record() {
     }
 }
 
-/// A store whose loads go on until it is told that they have ended, or somebody waits for them.
+/// A store whose bulk loads finish only when the test sets `has_ended` or the caller waits for them.
 #[derive(Clone, Default)]
 struct SlowStore {
     store: MapStore,
@@ -321,7 +321,7 @@ impl Store for SlowStore {
     }
 }
 
-/// A stage that takes in a snapshot of group 1, and the pieces as orders.
+/// Returns a sender's state machine, a receiver's store and applier, and one task for each snapshot chunk.
 fn taking_in() -> (Machine<MapStore>, SlowStore, Stage<SlowStore>, Vec<MachineOrder>) {
     let mut machine = create(&MapStore::new(), 1, 1);
     fill(&mut machine);
@@ -366,7 +366,7 @@ fn a_snapshot_that_does_not_fit_is_given_up_and_cleared_away() {
     let refused = |input: &Input| matches!(input, Input::SnapshotStored { cursor: None, snapshot: 7, .. });
     assert!(done.inputs.iter().all(refused) && done.inputs.len() == 1, "{:?}", done.inputs);
     assert_eq!(SnapshotSink::<SlowStore>::list(&store).unwrap(), []);
-    // It comes again, whole.
+    // A second transfer succeeds.
     take_in(&mut stage, &store, &orders);
     let here = stage.machine(GroupId(1)).unwrap();
     assert_eq!(here.full_fingerprint().unwrap(), machine.full_fingerprint().unwrap());
@@ -479,7 +479,7 @@ fn who_reads_a_snapshot_does_not_lose_it_to_those_who_wait() {
     assert_ne!(read(5, 0, None, idle).0, 0, "the first is not read any more");
     assert_eq!(read(6, 0, None, idle).0, 0);
     assert_eq!(read(1, begun[0].0, begun[0].1.clone(), idle).0, 0);
-    // All are idle by then, but for one that waits and asks again and again.
+    // Group 5's transfer becomes idle, while groups 6 and 1 keep requesting a snapshot.
     let (soon, late) = (Duration::from_millis(1_900), Duration::from_millis(2_800));
     for (group, (snapshot, after)) in (1..).zip(&begun).skip(1) {
         assert_eq!(read(group, *snapshot, after.clone(), soon).0, *snapshot);
@@ -526,7 +526,7 @@ proptest! {
         cursor in proptest::collection::vec(0u8..5, 0..30),
     ) {
         prop_assert!(Chunk::from_bytes(&Bytes::from(bytes.clone())).is_err());
-        // The same with an end that promises much, or as much as there is, and a checksum that fits.
+        // Add a trailer with a valid checksum, and a length that is either huge or covers the whole input.
         for promised in [u32::MAX, bytes.len() as u32] {
             let mut fitting = bytes.clone();
             fitting.extend_from_slice(&promised.to_le_bytes());
@@ -541,7 +541,7 @@ proptest! {
         let store = MapStore::new();
         let mut machine = create(&store, 1, 1);
         run(&mut machine, &[put("a", b"1", None)]);
-        // Whatever comes back, nothing panics and nothing is sent twice or for ever.
+        // A random cursor must neither cause a panic nor restart the snapshot.
         if let Some(chunk) = machine.snapshot().chunk(Some(&Bytes::from(cursor)), 10).unwrap() {
             prop_assert!(chunk.header.is_none());
         }

@@ -1,5 +1,8 @@
-//! The state machine against a plain model of it: random entries, reopened after every batch, with failing stores,
-//! crashes and snapshots in between. The group gives up parts of its range, to a child or a neighbour that live elsewhere.
+//! Model-based property test of a group's state machine.
+//!
+//! Random entries are applied to the state machine and to a simple model, with store failures, crashes and snapshots in
+//! between. The state machine is reopened and compared after every step. Children and neighbours have no local
+//! replicas.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -26,16 +29,16 @@ use std::collections::BTreeMap;
 const GROUP: GroupId = GroupId(7);
 const START: u64 = 1_000_000;
 const KEYS: usize = 14;
-/// The only other group that there is an operation with, and the child of a split.
+/// The other group in every range transfer.
 const OTHER: GroupId = GroupId(50);
 const CHILD: GroupId = GroupId(60);
 
-/// Of everything in a store only the record of the tablet numbers given out is left.
+/// Asserts that the store holds only the record of allocated tablet ids.
 fn check_bare(store: &MapStore) {
     assert_eq!(store.len(), 1, "records are left");
 }
 
-/// Counters may sink below zero, as signed numbers do.
+/// Halves a counter as a signed number, because estimates can be negative.
 fn half(counter: u64) -> u64 {
     ((counter as i64) / 2) as u64
 }
@@ -67,7 +70,7 @@ fn state(range: KeyRange) -> GroupState {
     GroupState { range, ..GroupState::genesis(ClusterId(1), GROUP, configuration(1), LogTime(START)) }
 }
 
-/// Two partitions, so that some keys lie side by side; one key holds a zero byte.
+/// Returns a test key. Some keys share a partition and so are adjacent; one key contains a zero byte.
 fn key(index: usize) -> Key {
     let text = match index % KEYS {
         0 => "a\0b".to_owned(),
@@ -112,9 +115,9 @@ enum WhatOperation {
 
 #[derive(Clone, Debug)]
 struct WhatCommand {
-    /// Session, and the sequence relative to the one known.
+    /// The client id, and the sequence number relative to the lane's last one.
     lane: Option<(u8, i64)>,
-    /// Relative to the group's stamp, or to what it has forgotten.
+    /// An offset from the group's revision (true) or from its `forgotten` revision (false).
     stamp: (bool, i64),
     idempotency: Option<(u8, u8)>,
     operation: WhatOperation,
@@ -134,20 +137,20 @@ struct WhatLink {
 enum What {
     Noop,
     Commands(Vec<WhatCommand>),
-    /// What is due, so much later, and something that is not.
+    /// Expires the due keys. With a key index, the entry also names items that must not expire.
     Expire(Option<usize>),
     Configuration(u64),
     FeatureLevel(u16),
     Links(Vec<WhatLink>),
-    /// At this boundary; as of the range's version, or of another.
+    /// The split position, and whether the range version is current.
     Split(u8, bool),
-    /// A neighbour behind (or before) asks for the part from (or up to) this boundary; with the right counter, or not.
+    /// The new boundary, whether the target is the successor, and whether the operation counter is current.
     Prepare(u8, bool, bool),
-    /// What became of the pending operation, or of one never heard of.
+    /// Whether the transfer committed, and whether the entry names the pending operation.
     Resolve(bool, bool),
-    /// The group begins a merge.
+    /// Begins a merge with the successor (true) or the predecessor (false).
     Begin(bool),
-    /// The pending operation is aborted, or one that is not.
+    /// Aborts the pending operation (true) or an unknown operation (false).
     Abort(bool),
     Settle(bool),
     Correct,
@@ -268,7 +271,7 @@ struct Stored {
 type RecordName = (Vec<u8>, u8, Vec<u8>);
 type Record = (Version, LogTime, u128, Outcome);
 
-/// The operation that holds the group, and what of the range it has sealed.
+/// The group's pending operation, and the key range that it has sealed.
 #[derive(Clone, Debug)]
 struct Lock {
     operation: OperationId,
@@ -291,7 +294,7 @@ struct Model {
     pending: Option<Lock>,
     operations: u64,
     owes: Vec<OperationId>,
-    /// Estimates, until they are corrected.
+    /// True if the counters are exact rather than estimated.
     counted: bool,
     key_count: u64,
     byte_count: u64,
@@ -338,7 +341,6 @@ impl Model {
         self.range.contains(&position) && sealed.is_none_or(|sealed| !sealed.contains(&position))
     }
 
-    /// How the group describes itself.
     fn own_link(&self) -> Link {
         Link {
             group: GROUP,
@@ -349,7 +351,7 @@ impl Model {
         }
     }
 
-    /// Gives up all but `range`; half of what is counted is thought to go.
+    /// Shrinks the group to `range`, and estimates that half of its data remains.
     fn narrow(&mut self, range: KeyRange, range_version: u64) {
         self.range = range;
         self.range_version = range_version;
@@ -363,7 +365,7 @@ impl Model {
         self.links.version.0 += 1;
     }
 
-    /// An entry of a group operation.
+    /// Applies an entry of a group operation.
     fn operate_group(&mut self, entry: &Entry) {
         let body = entry.body.clone();
         match entry.kind {
@@ -493,7 +495,7 @@ impl Model {
         self.links.version.0 += u64::from(self.links != before);
     }
 
-    /// Makes the counters right, if they are not.
+    /// Corrects the counters if they are estimates.
     fn correct(&mut self, correction: &Correction) {
         if self.counted || correction.range_version.0 != self.range_version {
             return;
@@ -777,12 +779,12 @@ impl Model {
             What::Expire(wrong) => {
                 let mut due = due;
                 due.extend(wrong.map(|index| Expiry::Key { key: key(index), version: Version(START) }));
-                // A key that has no deadline, or whose time has not come.
+                // Add a key that may have no TTL or may not be due yet.
                 due.extend(wrong.and_then(|index| {
                     let version = self.keys.get(&key(index).bytes()[..])?.version;
                     Some(Expiry::Key { key: key(index), version })
                 }));
-                // The same of an idempotency record, and one under the version of another.
+                // Add all idempotency records, due or not. Every second record gets a wrong version.
                 for (index, record) in wrong.iter().flat_map(|_| self.records.iter()).enumerate() {
                     let ((at, method, idempotency_key), (version, ..)) = record;
                     due.push(Expiry::Idempotency {
@@ -831,13 +833,13 @@ impl Model {
         }
     }
 
-    /// The other group, as the neighbour behind or before this one.
+    /// Returns a link to the other group as the successor or the predecessor.
     fn neighbour(&self, behind: bool) -> Link {
         let (start, end) = (self.range.end.clone(), self.range.start.clone());
         let (start, end) = if self.range.is_whole() {
             (start, Position(Bytes::from_static(&[0x44])))
         } else if behind {
-            // The two need not be the whole ring.
+            // The two groups need not cover the whole ring.
             (start.clone(), Position([&start.0[..], &[1]].concat().into()))
         } else {
             (Position([&self.range.end.0[..], &[1]].concat().into()), end)
@@ -905,16 +907,16 @@ struct World {
     store: MapStore,
     machine: Machine<MapStore>,
     model: Model,
-    /// Every entry so far with the outcomes it had, and the fingerprint after it.
+    /// Every entry so far, with its expected outcomes.
     log: Vec<(Entry, Vec<Outcome>)>,
-    /// The store's batches since the last flush: the slot each leads to.
+    /// The applied slot after each store batch since the last flush.
     unflushed: Vec<u64>,
     flushed: u64,
-    /// The model as of each slot, from slot 1.
+    /// The model's state at each slot, from slot 1.
     history: Vec<Model>,
     fingerprints: Vec<u64>,
     next_tablet: u64,
-    /// The range at the beginning.
+    /// The initial key range.
     first: KeyRange,
 }
 
@@ -943,11 +945,11 @@ impl World {
         Machine::open(self.store.clone(), GROUP).unwrap().unwrap().with_limits(limits())
     }
 
-    /// Makes entries of what happens; the model moves along, so that each sees what the earlier ones did.
+    /// Builds entries and applies them to the model, so that each entry can depend on the earlier ones.
     fn build(&mut self, whats: &[(What, u64, u64)]) -> Vec<(Slot, Entry)> {
         let mut entries = Vec::new();
         for (what, clock, advance) in whats {
-            // What is due is named as of the state before the batch, like a leader that runs ahead of its applying.
+            // Select due keys from the state before the batch, like a leader that proposes ahead of its applied slot.
             let due = match what {
                 What::Expire(_) => self.machine.expired_at(LogTime(self.model.log_time + advance), 5).unwrap(),
                 _ => Vec::new(),
@@ -965,7 +967,7 @@ impl World {
     }
 
     fn apply(&mut self, whats: &[(What, u64, u64)], fail: bool) {
-        // What moves positions shares its batch with nothing.
+        // An entry that changes the key range needs its own batch.
         let alone = |entry: &Entry| entry.kind.moves_positions();
         let entries = self.build(whats);
         for run in entries.chunk_by(|(_, one), (_, next)| !alone(one) && !alone(next)) {
@@ -982,7 +984,7 @@ impl World {
                 assert!(self.machine.apply(entries).is_err());
                 assert_eq!(*self.machine.state(), before);
             }
-            // Reading works again before writing does.
+            // Reads recover while writes still fail.
             self.store.set_fault(Fault::Writes(StoreError::NoSpace));
             assert_eq!(self.machine.apply(entries), Err(StoreError::NoSpace));
             self.store.set_fault(Fault::None);
@@ -1039,7 +1041,7 @@ impl World {
         assert_eq!(again.full_fingerprint().unwrap(), self.machine.full_fingerprint().unwrap());
     }
 
-    /// The process dies with the batches after the first `keep` unflushed ones, and applies the log again.
+    /// Simulates a crash that keeps only the first `keep` unflushed batches, and replays the log.
     fn crash(&mut self, keep: usize) {
         let lost_fingerprint = self.machine.fingerprint();
         assert_eq!(self.store.unflushed(), self.unflushed.len());
@@ -1051,7 +1053,7 @@ impl World {
         let model = std::mem::replace(&mut self.model, self.history[slot as usize - 1].clone());
         self.check();
         self.model = model;
-        // One entry in a batch, whatever shared one before: the outcome is the same.
+        // Replay one entry per batch: batching must not affect the outcomes.
         for (index, (entry, outcomes)) in self.log.iter().enumerate().skip(slot as usize - 1) {
             let slot = Slot(index as u64 + 2);
             let applied = self.machine.apply(&[(slot, entry.clone())]).unwrap();
@@ -1067,7 +1069,7 @@ impl World {
         self.flushed = self.model.applied;
     }
 
-    /// Sends a snapshot into another store that holds an older state of the group, and carries on there.
+    /// Installs a snapshot in another store that holds an older state of the group, and continues with that store.
     fn snapshot(&mut self, max_bytes: usize, restart_every: usize) {
         let store = MapStore::new();
         let old = Machine::create(store.clone(), name(), state(self.first.clone()), TabletId(1)).unwrap();
@@ -1081,7 +1083,7 @@ impl World {
         self.next_tablet += 1;
         let mut sink = SnapshotSink::begin(store.clone(), name(), tablet).unwrap();
         let old_fingerprint = old.full_fingerprint().unwrap();
-        // What is held has to be settled, and what is loaded recorded, before the next restart, or there is no end.
+        // Buffered chunks must be persisted between restarts, or the transfer would never finish.
         let holding = match restart_every {
             ..5 => Holding { most: 0, least: usize::MAX },
             _ => Holding { most: max_bytes, least: max_bytes },
@@ -1103,7 +1105,7 @@ impl World {
                 store.flush().unwrap();
                 drop(sink);
                 sink = SnapshotSink::resume(store.clone(), GROUP).unwrap().unwrap();
-                // The sender may be another process, too, or another replica at the same slot.
+                // The sender may also restart, or be replaced by another replica at the same slot.
                 source = self.open().snapshot();
             }
         }
@@ -1126,7 +1128,7 @@ impl World {
     }
 }
 
-/// What corrects a machine's counters.
+/// Counts a state machine's data, and returns the correction for its counters.
 fn count(machine: &Machine<MapStore>) -> Correction {
     let mut counting = machine.counting();
     loop {
@@ -1136,7 +1138,7 @@ fn count(machine: &Machine<MapStore>) -> Correction {
     }
 }
 
-/// A damaged byte anywhere is found.
+/// Asserts that a chunk is rejected after a bit flip and after truncation.
 fn refuse_damage(bytes: &Bytes, seed: usize) {
     let mut damaged = bytes.to_vec();
     let at = seed.wrapping_mul(7919) % damaged.len();
@@ -1158,7 +1160,7 @@ fn run(range: KeyRange, steps: Vec<Step>) {
         world.fingerprints.push(world.machine.fingerprint());
         world.check();
     }
-    // A replica that applied everything one entry at a time is the same.
+    // A replica that applies one entry at a time must reach the same state.
     let other = Machine::create(MapStore::new(), name(), state(world.first.clone()), TabletId(99)).unwrap();
     let mut other = other.with_limits(limits());
     for (index, (entry, _)) in world.log.iter().enumerate() {

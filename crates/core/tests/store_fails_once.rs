@@ -1,8 +1,7 @@
-//! A store that fails for a moment: whatever it refused is handed in again until it goes through, and comes to the same as on a
-//! store that never fails.
+//! Tests that retrying after a transient store failure gives the same result as a store that never fails.
 //!
-//! One node applies every entry when it is made. Two others are handed the same work in the same order, with delays, snapshots
-//! and losses; the store of one of them fails now and then, and it must not show.
+//! A reference node produces the entries and snapshots. Two other nodes receive identical work, and one of them has a
+//! flaky store. Their outputs and final states must be equal.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -33,14 +32,14 @@ const FIRST: GroupId = GroupId(1);
 const CHILD: GroupId = GroupId(2);
 const SECOND_CHILD: GroupId = GroupId(3);
 const SURVIVORS: GroupId = GroupId(4);
-/// Its survivors, who leave a part to others.
+/// The group that a second recovery creates from a part of the range of `SURVIVORS`.
 const OUTDATED: GroupId = GroupId(5);
 const GROUPS: [GroupId; 5] = [FIRST, CHILD, SECOND_CHILD, SURVIVORS, OUTDATED];
 const PATIENCE: Duration = Duration::from_secs(10);
-/// More than any plan of failures takes.
+/// A retry limit above the number of failures in any plan.
 const MOST_ATTEMPTS: usize = 1_000;
 
-/// How many calls go through, and how many fail after them; then the next pair. In the end all go through.
+/// A failure schedule as pairs of (successful calls, failing calls). All later calls succeed.
 type Plan = VecDeque<(u32, u32)>;
 
 #[derive(Default)]
@@ -49,7 +48,7 @@ struct Calls {
     plan: Plan,
 }
 
-/// A store some of whose calls fail.
+/// A store whose calls fail according to a `Plan`.
 #[derive(Clone, Default)]
 struct Flaky {
     store: MapStore,
@@ -133,7 +132,7 @@ fn name(group: GroupId) -> ReplicaName {
 }
 
 fn open<S: Store>(store: S) -> Stage<S> {
-    // Some pieces of a snapshot are held, and then loaded together.
+    // Use small limits, so that a few snapshot chunks are buffered and then bulk-loaded together.
     let limits = Limits { holding: Holding { most: 600, least: 300 }, ..Limits::default() };
     Stage::open(store, limits, &BTreeSet::new(), 1, PATIENCE).unwrap()
 }
@@ -145,25 +144,25 @@ fn genesis() -> MachineOrder {
     MachineOrder::Create { replica: name(FIRST), state: Box::new(state) }
 }
 
-/// What a node was told and told others, but for how far its machines are.
+/// The applier's outputs, without progress reports.
 #[derive(PartialEq, Debug, Default)]
 struct Told {
     inputs: Vec<String>,
     answers: Vec<Answered>,
 }
 
-/// An input, but for how far machines are.
+/// Formats an input for comparison. Returns `None` for a progress report.
 fn told(mut input: Input) -> Option<String> {
     match &mut input {
         Input::Applied { .. } | Input::Stalled { .. } => return None,
-        // A bound, which is nearer to the truth after the machine was read back.
+        // `next_expiry` is only a lower bound, which becomes tighter when a failure reloads the state machine.
         Input::Born { report, .. } | Input::Installed { report, .. } => report.next_expiry = None,
         _ => {}
     }
     Some(format!("{input:?}"))
 }
 
-/// A node that is handed work.
+/// An applier under test, with its store and recorded outputs.
 struct Node {
     store: Flaky,
     stage: Stage<Flaky>,
@@ -179,7 +178,7 @@ impl Node {
         Self { store, stage, words: BTreeMap::new(), told: Told::default() }
     }
 
-    /// Repeats until the store takes it, as the shell does.
+    /// Retries until the store call succeeds, as the I/O layer does.
     fn until_done(&mut self, mut attempt: impl FnMut(&mut Stage<Flaky>) -> Result<Done, StoreError>) {
         let done = (0..MOST_ATTEMPTS).find_map(|_| attempt(&mut self.stage).ok()).expect("it goes through in the end");
         for group in &done.moved {
@@ -199,7 +198,7 @@ impl Node {
         self.until_done(|stage| stage.apply(apply));
     }
 
-    /// All that it holds. What its records refer to may have other numbers.
+    /// Returns the node's state for comparison. Tablet ids are omitted, because they may differ.
     fn summary(&mut self) -> (Vec<(GroupState, u64)>, usize, Vec<bool>) {
         self.store.calls.lock().unwrap().plan.clear();
         let groups = self.stage.marks().into_iter().map(|(group, _)| self.stage.machine(group).unwrap());
@@ -211,13 +210,13 @@ impl Node {
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
-    /// The next chapter of the story is written.
+    /// Runs the next phase of the scenario on the reference node.
     Advance,
-    /// A group's next entries are handed over.
+    /// Applies a group's next entries.
     Deliver { group: u64, count: usize },
-    /// A snapshot of a group comes in, or only its first piece.
+    /// Transfers a group's snapshot, or only its first chunk.
     Snapshot { group: u64, whole: bool },
-    /// A replica goes.
+    /// Destroys a replica.
     Lose { group: u64 },
 }
 
@@ -280,7 +279,7 @@ impl World {
         );
     }
 
-    /// The first group takes over another, or what lies in it before `end`.
+    /// Transfers the source's key range to the first group, either completely or up to `end`.
     fn take_over(&mut self, loser: GroupId, end: Option<u8>) {
         let (own, other) = (self.state(FIRST).clone(), self.state(loser).clone());
         let end = end.map_or(other.range.end.clone(), |end| Position(Bytes::copy_from_slice(&[end])));
@@ -309,7 +308,7 @@ impl World {
         self.append(FIRST, EntryKind::Settle, operation.to_bytes());
     }
 
-    /// The survivors of a group go on, with what lies in it before `end`.
+    /// Recovers the group `lost` as `child`, optionally keeping only the key range before `end`.
     fn recover(&mut self, lost: GroupId, child: GroupId, end: Option<u8>) {
         let KeyRange { start, .. } = self.state(lost).range.clone();
         let (leader, range_version) = (NodeId(1), self.state(lost).range_version);
@@ -339,7 +338,8 @@ impl World {
         self.chapter += 1;
     }
 
-    /// Somebody waits for the last entry.
+    /// Applies a group's next entries on both nodes, with a client waiting for the last entry. Returns true on
+    /// progress.
     fn deliver(&mut self, group: GroupId, count: usize) -> bool {
         let Some(applied) = self.steady.stage.state(group).map(|state| state.applied) else { return false };
         let log = self.logs[&group].iter().enumerate().map(|(index, entry)| (Slot(index as u64 + 2), entry.clone()));
@@ -357,7 +357,7 @@ impl World {
         if self.ahead.state(group).is_none() {
             return;
         }
-        // The sender keeps but a few at once.
+        // Let abandoned snapshots time out, because the sender limits the number of open snapshots.
         self.now = self.now.after(2 * PATIENCE);
         let (to, mut number, mut from) = (name(group), 0, None);
         loop {
@@ -386,7 +386,7 @@ impl World {
         }
     }
 
-    /// Everything is handed over that can be, and compared.
+    /// Applies all remaining entries and compares the nodes. Returns the number of store calls.
     fn end(mut self) -> u32 {
         while self.chapter < 12 {
             self.advance();
@@ -399,8 +399,8 @@ impl World {
     }
 }
 
-/// Something of everything: half a snapshot of a child that is then born, a gainer that waits for the loser, snapshots of groups
-/// that have taken over others or are replaced, and a replica that goes.
+/// Returns steps that cover a partial snapshot of a child, a target that waits for its source, snapshots after
+/// transfers and recoveries, and a destroyed replica.
 fn everything() -> Vec<Step> {
     let deliver = |group| Step::Deliver { group, count: usize::MAX };
     vec![
@@ -446,7 +446,7 @@ fn any_call_may_fail_once_or_twice() {
     }
 }
 
-/// Readers beside the loop are turned back before data moves, and let in again though it did not.
+/// The read gate closes before a snapshot is installed. It must reopen if the snapshot turns out to be stale.
 #[test]
 fn a_snapshot_that_comes_too_late_shuts_nobody_out() {
     let mut world = World::new(Plan::new());

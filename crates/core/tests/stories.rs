@@ -1,46 +1,65 @@
-//! Protocol stories: golden scripts in `testscripts/`.
+//! Golden tests of the protocol. Each file in `testscripts/` is one test.
 //!
-//! A story is prose, commands behind `> `, and, indented by two spaces, what happened: messages, what reached a disk,
-//! what was decided and applied, replies. It must happen exactly so. `UPDATE_STORIES=1` writes down what happens instead;
-//! read the difference before you keep it. `harness/render.rs` tells how to read the lines. `STORY` chooses by a part of the
-//! name, `STORIES` names another folder.
+//! A script has comments (`#`), commands (`> `) and the expected trace (indented). `harness/render.rs` explains the
+//! trace's notation. In comments, "C's g2" means node C's replica of group g2. A range transfer (merge or repartition)
+//! moves keys from a *source* group to a *target* group.
+//!
+//! `UPDATE_GOLDEN=1` rewrites the expected traces; review the diff before you commit it. `GOLDEN_FILTER` selects
+//! scripts by a part of their path. `GOLDEN_DIR` names another directory of scripts.
 //!
 //! ```text
-//! set [NODE] SETTING VALUE     for nodes set up or started from here on
-//! found A B C                  sets up and starts founders
-//! add D [at C] [founders ..]   sets up and starts a node, at another's address; seeds are the founders of `found`
-//! crash A, start A, lose A     a process dies or starts; its disk is lost with it
-//! save A, restore A            copies log and store; puts the copy back
-//! pause A, resume A            a process stands still
-//! run MS, quiet MS             time passes; quietly
-//! propose A [G] x=1 y=2, read A [G] x  clients, all at once, at the group G
-//! member-read A [G] x          a linearizable read at any voter
-//! reported A [G]               how many reads members have reported to A
-//! fill A [G] x BYTES           a client writes a value of that size
-//! hand-over A [G] B, change A [G] +D -B    an operator's orders to the leader A of G
-//! split A [G] POSITION         gives the part of G from there on to a new group
-//! merge A [G] before|after, shift A [G] before|after POSITION  G takes all its neighbour has, or up to there
-//! condemn D A B, recover D [G] D E         nobody listens to A and B again; G goes on with D and E alone
-//! cut A [B], heal              no message passes; everything passes
-//! drop A>B [G] [KIND], hold A>B [G] [KIND], release A>B, damage A>B [KIND], pass A>B
-//! double A>B [G] [KIND]        passes, and a copy is held for `release`
-//! hold-sync A, sync A          the disk stops answering; answers
-//! full A, room A, flush A      the log's disk is full or not; the store becomes durable
-//! short A                      the log's disk has room for removals alone
-//! hold-machines A, let-machines A          nothing is applied; it is again
-//! syncs-take MS, ways-take MS  how long every sync, and every message, takes
-//! bounded A [G] x              a read that may be stale within a bound
-//! congested A                  much waits for A's machines that stand still
-//! wall A MS                    the date is off by so much
-//! load A [G] BYTES RATE        A's shell tells it how much G holds and does in a second
-//! far A B                      leaders on these nodes look for links to groups far ahead
-//! around A [G]                 what G's leader A has heard of other groups
-//! tell all, tell news          with or without messages that repeat the last
-//! gossip                       a node that misses somebody asks one after the other who lives, not the founders alone
-//! status                       how everybody stands
+//! set [NODE] SETTING VALUE        changes a setting for nodes that start later
+//! bootstrap A B C                 starts the initial members, which are also the seeds
+//! add D [at C] [founders ..]      starts a new node, optionally at C's address or as an initial member
+//! crash A, start A                kills or starts a process
+//! lose A                          kills a process and deletes its disk
+//! save A, restore A               backs up or restores the log and the store
+//! pause A, resume A               suspends or resumes a process
+//! run MS, quiet MS                advances time with or without a trace
+//!
+//! propose A [G] x=1 y             writes x and deletes y
+//! fill A [G] x BYTES              writes a value of the given size
+//! read A [G] x                    reads linearizably at the leader
+//! member-read A [G] x             reads linearizably at any voter
+//! bounded A [G] x                 reads with bounded staleness
+//!
+//! transfer-leader A [G] B         transfers leadership from A to B
+//! change A [G] +D -B              adds D and removes B
+//! split A [G] POSITION            moves G's range from POSITION on to a new group
+//! merge A [G] SIDE                merges a neighbour into G
+//! repartition A [G] SIDE POSITION extends G into a neighbour's range, up to POSITION
+//! fence D A B                     makes D reject A and B permanently
+//! recover D [G] D E               runs an unsafe recovery with the survivors D and E
+//!
+//! cut A [B]                       partitions A from B, or from all nodes
+//! drop A>B [G] [TYPE]             drops matching messages
+//! hold A>B [G] [TYPE]             delays matching messages until `release A>B`
+//! duplicate A>B [G] [TYPE]        delivers matching messages, and holds a copy
+//! corrupt A>B [G] [TYPE]          flips a bit in snapshot chunks
+//! pass A>B, heal                  removes the rules for A>B, or all rules
+//! network-latency MS              sets the latency of every message
+//!
+//! hold-fsync A, release-fsync A   suspends or resumes the log's fsyncs
+//! hold-apply A, release-apply A   suspends or resumes the applier
+//! fsync-latency MS                sets the duration of every fsync
+//! flush A                         makes the store durable
+//! disk-full A, disk-ok A          reports that the disk is full, or has space again
+//! disk-low A                      reports that the disk has space only for deletes
+//! congested A                     reports a large backlog for stalled state machines
+//! clock-skew A MS                 sets the wall clock ahead
+//!
+//! load A [G] BYTES RATE           reports G's size and operations per second
+//! far-links A B                   enables far links on these nodes
+//! gossip                          lets peer discovery find all nodes, not only the seeds
+//! hint A G [G ..]                 gives the first group routing hints about the others
+//! trace all, trace changes        includes or omits repeated messages
+//! neighbours A [G]                prints the known neighbour loads and far links
+//! reported A [G]                  prints the number of member reads reported to A
+//! status                          prints the state of every replica
 //! ```
 //!
-//! G is `g1`, `g2`, .., by default `g1`. A position is hexadecimal; `at:x` is that of the key x.
+//! G is a group such as `g2`, and defaults to `g1`. SIDE is `before` or `after`. POSITION is hexadecimal, or `at:x` for
+//! the position of key x. In a network rule, `*` matches every node.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -60,7 +79,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// One story being told.
+/// The interpreter for one script.
 struct Story {
     cluster: Cluster,
     founders: String,
@@ -248,7 +267,7 @@ impl Story {
         }
     }
 
-    /// Asks a group's replica on a node for something.
+    /// Runs a command that addresses a node's replica of a group.
     fn ask(&mut self, what: &str, node: char, group: GroupId, words: &[&str]) {
         let cluster = &mut self.cluster;
         let label = || format!("{what} {}", words.join(" "));
@@ -377,7 +396,7 @@ impl Story {
     }
 }
 
-/// The script as it reads with what happens today.
+/// Runs a script, and returns its text with the actual trace in place of the expected trace.
 fn told(script: &str) -> String {
     let mut story = Story::new();
     let mut text = String::new();

@@ -1,7 +1,7 @@
-//! Groups as bare states, and the operations between them, in any order: entries are applied on either side as leaders would
-//! have them applied, messages come late, again or never, and what anybody knows of another may be long outdated.
+//! Property test of group operations on a ring of unreplicated `GroupState` values.
 //!
-//! Nothing here is replicated. What must hold is what the entries themselves see to.
+//! Messages are delayed, duplicated and lost, and groups act on stale views of their neighbours. The validation of the
+//! entries alone must preserve the ring's invariants.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -18,14 +18,14 @@ use scatter_core::types::{
 };
 use std::collections::BTreeMap;
 
-/// Boundaries are at even numbers, and probes at all of them.
+/// The number of ring positions. All positions are checked, and the even ones can be boundaries.
 const POSITIONS: u8 = 24;
 
 fn position(index: u8) -> Position {
     if index == 0 { Position::first() } else { Position(Bytes::copy_from_slice(&[index])) }
 }
 
-/// For most numbers a boundary inside an arc, if it has one; for the others any.
+/// Maps most numbers to a boundary inside `range`, and the rest to an arbitrary position.
 fn inside(range: &KeyRange, number: u8) -> Position {
     let boundaries = (0..POSITIONS).step_by(2).map(position);
     let within: Vec<Position> = boundaries.filter(|at| range.contains(at) && *at != range.start).collect();
@@ -41,40 +41,40 @@ enum Step {
         group: usize,
         at: u8,
     },
-    /// Begins a takeover; of the neighbour it uses what was inspected so many inspections ago.
+    /// Begins a range transfer, based on a view of the neighbour that is `age` inspections old.
     Begin {
         group: usize,
         successor: bool,
         boundary: Option<u8>,
         age: usize,
     },
-    /// A Prepare that was ever sent arrives.
+    /// Delivers the `Prepare` of a current or past operation.
     Prepare {
         operation: usize,
     },
-    /// A coordinator decides: commits, if it has heard a yes and wants to.
+    /// Decides an operation. It commits if `commit` is set and the source voted yes.
     Decide {
         operation: usize,
         commit: bool,
     },
-    /// An outcome that was ever sent arrives.
+    /// Delivers the outcome of a current or past operation.
     Resolve {
         operation: usize,
     },
-    /// What is acknowledged is forgotten.
+    /// Removes an acknowledged outcome from the coordinator's outbox.
     Settle {
         operation: usize,
     },
-    /// Nothing stands in the way of an operation.
+    /// Runs all remaining steps of an operation.
     Finish {
         operation: usize,
     },
-    /// A group tells its neighbours what it is; its word is lost on the way to one side, or to none.
+    /// Sends a group's link to both neighbours. `lost` drops the message to one side.
     Tell {
         group: usize,
         lost: Option<bool>,
     },
-    /// Members change, if nothing forbids it.
+    /// Changes the membership, unless an operation is pending.
     Configure {
         group: usize,
     },
@@ -100,16 +100,16 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A coordinator's operation, with all that was ever said of it.
+/// A range transfer with its messages, which are kept for redelivery.
 #[derive(Clone, Debug)]
 struct Operation {
     id: OperationId,
     prepare: Prepare,
     vote: Option<Option<Surrender>>,
-    /// The outcome, once decided, and whether the loser has acknowledged it.
+    /// `None` while undecided, `Some(None)` after an abort, and otherwise the slot of the commit.
     outcome: Option<Option<Slot>>,
     acknowledged: bool,
-    /// As both sides were before.
+    /// The states of target and source before the operation.
     before: (GroupState, GroupState),
     loser: GroupId,
 }
@@ -117,11 +117,11 @@ struct Operation {
 #[derive(Default)]
 struct Ring {
     groups: BTreeMap<GroupId, GroupState>,
-    /// Who has what a group had that was merged away.
+    /// The merge target of each merged group.
     heirs: BTreeMap<GroupId, GroupId>,
     operations: Vec<Operation>,
     inspections: Vec<(Link, OperationCounter)>,
-    /// For each probe who served it last, under which version of its range.
+    /// The group that last served each position, with its range version.
     served: BTreeMap<u8, (GroupId, RangeVersion)>,
     next_group: u64,
     healing: bool,
@@ -156,12 +156,12 @@ impl Ring {
         Self { groups, next_group: 2, ..Self::default() }
     }
 
-    /// Of any number the group.
+    /// Maps any index to an existing group.
     fn pick(&self, index: usize) -> GroupId {
         *self.groups.keys().nth(index % self.groups.len()).unwrap()
     }
 
-    /// The slot of the next entry of a group, which is then applied.
+    /// Advances a group by one slot, and returns its state and the new slot.
     fn slot(&mut self, group: GroupId) -> (&mut GroupState, Slot) {
         let state = self.groups.get_mut(&group).unwrap();
         state.applied = state.applied.next();
@@ -170,7 +170,7 @@ impl Ring {
         (state, slot)
     }
 
-    /// The living group that answers for `group`.
+    /// Follows merges from `group` to a group that still exists.
     fn heir(&self, mut group: GroupId) -> GroupId {
         while let Some(heir) = self.heirs.get(&group) {
             group = *heir;
@@ -258,7 +258,7 @@ impl Ring {
         self.operations.push(Operation { id, prepare, vote, outcome, acknowledged, before, loser });
     }
 
-    /// Operations, the latest first.
+    /// Converts an index counted from the newest operation into an index of `operations`.
     fn operation(&self, index: usize) -> Option<usize> {
         self.operations.len().checked_sub(1 + index)
     }
@@ -266,7 +266,7 @@ impl Ring {
     fn prepare(&mut self, index: usize) {
         let Some(index) = self.operation(index) else { return };
         let Operation { prepare, loser, outcome, acknowledged, .. } = self.operations[index].clone();
-        // What is meant for a group that was merged away reaches its heir.
+        // A message for a merged group reaches its merge target.
         let hearer = self.heir(loser);
         let held = self.groups[&hearer].pending.clone();
         if let Some(Pending::Loses { operation, surrender, .. }) =
@@ -293,7 +293,7 @@ impl Ring {
         self.voted(index, vote);
     }
 
-    /// The first vote that counts stays.
+    /// Records a vote, unless the operation already has one.
     fn voted(&mut self, index: usize, vote: Option<Surrender>) {
         let known = &mut self.operations[index].vote;
         if known.is_none() {
@@ -306,7 +306,7 @@ impl Ring {
         let Operation { id, vote, loser, before, .. } = self.operations[index].clone();
         let coordinator = self.heir(id.coordinator);
         if commit && vote.is_none() && !self.healing {
-            // It waits.
+            // The coordinator is still waiting for the vote.
             return;
         }
         let (state, slot) = self.slot(coordinator);
@@ -330,7 +330,7 @@ impl Ring {
         if let Some(Reshaped::Gained { takeover, .. }) = gained
             && takeover.merge
         {
-            // Each member's replica of the loser ends with its replica of the gainer.
+            // The source ends when the target applies the merge.
             let ended = self.groups.remove(&loser).unwrap();
             assert!(ended.outbox.is_empty() && ended.served().is_none());
             self.heirs.insert(loser, coordinator);
@@ -347,14 +347,14 @@ impl Ring {
         let hearer = self.heir(loser);
         let (state, slot) = self.slot(hearer);
         let held = state.pending.as_ref().is_some_and(|pending| pending.operation() == id);
-        // A commit that holds no lock was applied before; an abort of what was never heard of raises the counter.
+        // A commit without a pending operation is a duplicate. An abort always increments the operation counter.
         if held || committed.is_none() {
             let (operations, unchanged) = (state.operations, state.clone());
             let lost = state.resolve(&Resolve { operation: id, committed }, slot);
             assert_eq!(lost.is_some(), held && committed.is_some());
             assert_eq!(state.operations, operations.next());
             if committed.is_none() {
-                // All but the lock and the counter is as it was; of a group that nothing else happened to, since the start.
+                // An abort changes only the pending operation and the counter.
                 let pending = unchanged.pending.clone().filter(|_| !held);
                 assert_eq!(*state, GroupState { pending, operations: operations.next(), ..unchanged });
                 assert!(!held || (&state.range, state.range_version) == (&before.1.range, before.1.range_version));
@@ -374,7 +374,7 @@ impl Ring {
         }
     }
 
-    /// A group tells the neighbour on one side, which answers.
+    /// Exchanges links between a group and one neighbour.
     fn tell(&mut self, group: GroupId, successor: bool) {
         let state = &self.groups[&group];
         let to = if successor { &state.links.successor } else { &state.links.predecessor }.group;
@@ -392,7 +392,7 @@ impl Ring {
         self.hear(group, &answer);
     }
 
-    /// Takes a link if it is news, which must then be so, and not be again.
+    /// Applies a link. Checks that the predicted update happens, and that a duplicate would change nothing.
     fn hear(&mut self, group: GroupId, link: &Link) {
         let state = &self.groups[&group];
         let news = state.is_news(link, false) || state.is_news(link, true);
@@ -401,7 +401,7 @@ impl Ring {
         assert!(!state.is_news(link, false) && !state.is_news(link, true));
     }
 
-    /// Nobody answers for what another answers for, and who does later has a higher version.
+    /// Checks that at most one group serves each position, and that a new owner has a higher range version.
     fn check(&mut self) {
         for probe in 0..POSITIONS {
             let at = position(probe);
@@ -427,7 +427,7 @@ impl Ring {
         }
     }
 
-    /// Everything under way comes to its end, and everybody hears what there is to hear.
+    /// Finishes all operations, and exchanges links until they have propagated.
     fn heal(&mut self) {
         self.healing = true;
         for index in 0..self.operations.len() {
@@ -451,7 +451,7 @@ impl Ring {
         }
     }
 
-    /// Everybody knows its neighbours as they are.
+    /// Checks that every group's links match its actual neighbours.
     fn check_links(&self) {
         for state in self.groups.values() {
             let before = self.groups.values().find(|other| other.range.end == state.range.start).unwrap();
@@ -481,7 +481,7 @@ proptest! {
     }
 }
 
-/// The property above is about something: with the steps of a plain generator all that can happen happens.
+/// Checks that the generated steps produce enough splits, repartitions, merges, aborts and late votes.
 #[test]
 fn every_turn_is_taken() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();

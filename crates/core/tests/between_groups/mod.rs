@@ -1,4 +1,4 @@
-//! Strategies for everything that groups say to each other, log of it and keep of it.
+//! Proptest strategies for the messages, log entries and replicated state of group operations.
 
 use super::{ballot, bytes, configuration, slot};
 use proptest::collection::vec;

@@ -1,4 +1,4 @@
-//! A log in memory: what a node finds again after its process died.
+//! An in-memory log that survives a simulated process crash.
 
 use bytes::Bytes;
 use scatter_core::durable::{HardState, NodeRecord, PeerRecord, Recovered, RecoveredReplica, Tombstone, Write};
@@ -17,7 +17,7 @@ struct ReplicaLog {
     entries: BTreeMap<Slot, (Ballot, Entry)>,
 }
 
-/// Everything that was synced.
+/// The fsynced log records of one node.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Disk {
     node: Option<NodeRecord>,
@@ -70,7 +70,7 @@ impl Disk {
         }
     }
 
-    /// What a start finds.
+    /// Returns the state that a restart recovers.
     pub(crate) fn recovered(&self) -> Recovered {
         let replica = |log: &ReplicaLog| RecoveredReplica {
             replica: log.replica,
@@ -87,7 +87,7 @@ impl Disk {
         }
     }
 
-    /// Entries from `first` on, without a gap.
+    /// Returns the entries from `first` to `last`, stopping at the first gap.
     pub(crate) fn entries(&self, group: GroupId, first: Slot, last: Slot) -> Vec<Entry> {
         let Some(log) = self.replicas.get(&group) else { return Vec::new() };
         let slots = (first.0..=last.0).map(Slot);
@@ -95,7 +95,7 @@ impl Disk {
     }
 }
 
-/// A copy of everything a store holds, as a backup would make it.
+/// Returns a full copy of a store, like a backup.
 pub(crate) fn copy_store(from: &MapStore) -> MapStore {
     let mut batch = MapBatch::default();
     from.scan(&[], &[0xff; 16], &mut |key, value| {

@@ -1,8 +1,8 @@
-//! Several nodes in one process, in virtual time: the real node, the real apply stage, a store, log and network in
-//! memory.
+//! A deterministic test cluster in virtual time. It runs the real `Node` and applier on an in-memory store, log and
+//! network.
 //!
-//! A message and a sync take a millisecond each; applying takes no time. Nodes are named by letters, and stand for
-//! election one after the other: `A` is always the least patient. A node may have replicas of several groups.
+//! By default, a message and an fsync take 1 ms each, and applying takes no time. Nodes are named by letters. Election
+//! timeouts increase in alphabetical order, so `A` campaigns first.
 
 #![allow(dead_code, unused_imports, reason = "each test takes what it needs")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
@@ -34,30 +34,30 @@ use scatter_core::{Config, Effects, Input, Node, Origin, ReadMode};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// The date at which every story begins, in microseconds.
+/// The wall-clock time at the start of every test, in microseconds since the Unix epoch.
 const DATE: u64 = 1_700_000_000_000_000;
 
-/// What one host is, whether its process lives or not.
+/// A host with its settings and storage, which outlive its process.
 pub(crate) struct Host {
     pub(crate) address: String,
     pub(crate) config: Config,
     pub(crate) origin: Origin,
     pub(crate) disk: Disk,
     pub(crate) store: MapStore,
-    /// Added to the date.
+    /// The offset of this host's wall clock.
     pub(crate) wall_skew_micros: u64,
-    /// Its machines do nothing for now.
+    /// True while the applier is suspended.
     machines_held: bool,
     pub(crate) process: Option<Process>,
 }
 
-/// What a machine is to do.
+/// An item in the applier's queue.
 enum Work {
     Apply(Apply),
     Order(MachineOrder),
 }
 
-/// A living process.
+/// A running node process.
 pub(crate) struct Process {
     pub(crate) node: Node,
     pub(crate) stage: Stage<MapStore>,
@@ -71,7 +71,7 @@ pub(crate) struct Process {
     seen: BTreeMap<GroupId, Seen>,
 }
 
-/// What was last shown of a replica.
+/// The replica state that the trace reports when it changes.
 #[derive(Clone, PartialEq, Eq, Default)]
 struct Seen {
     role: String,
@@ -80,16 +80,16 @@ struct Seen {
     shape: String,
 }
 
-/// All hosts and what lies between them.
+/// All hosts and the network between them.
 pub(crate) struct Cluster {
-    /// Whoever misses somebody hears who lives.
+    /// True if peer discovery can find every host, as it would through gossip.
     pub(crate) gossips: bool,
     pub(crate) hosts: BTreeMap<char, Host>,
     pub(crate) network: Network,
     pub(crate) now_ms: u64,
-    /// How long a disk takes to sync.
+    /// The duration of an fsync.
     pub(crate) sync_ms: u64,
-    /// Whether what happens is written down.
+    /// True while events are left out of the trace.
     pub(crate) quiet: bool,
     pub(crate) trace: Vec<String>,
     pub(crate) outcomes: BTreeMap<RequestId, Outcome>,
@@ -101,7 +101,7 @@ pub(crate) struct Cluster {
     boots: u64,
 }
 
-/// The id of a letter.
+/// Returns the node id for a letter; `A` is 1.
 pub(crate) fn id(letter: char) -> NodeId {
     NodeId(u64::from(u32::from(letter) - u32::from('A')) + 1)
 }
@@ -110,7 +110,7 @@ pub(crate) fn address(letter: char) -> String {
     format!("{}:7000", letter.to_lowercase())
 }
 
-/// The least patient node is the first letter.
+/// Returns a node's default settings. `A` has the shortest election timeout.
 pub(crate) fn config(letter: char) -> Config {
     let patience = Duration::from_millis(280 + 30 * id(letter).0);
     Config {
@@ -144,7 +144,7 @@ impl Cluster {
         }
     }
 
-    /// Founders that have just started.
+    /// Returns a cluster whose initial members have just started.
     pub(crate) fn founded_by(letters: &str) -> Self {
         let mut cluster = Self::empty();
         for letter in letters.chars() {
@@ -154,7 +154,7 @@ impl Cluster {
         cluster
     }
 
-    /// Sets a host up without starting it. `founders` and `seeds` are letters.
+    /// Adds a host without starting it. `founders` and `seeds` are strings of node letters.
     pub(crate) fn add(&mut self, letter: char, address_: String, founders: &str, seeds: &str, config: Config) {
         let list = |letters: &str| letters.chars().map(address).collect::<Vec<_>>();
         let origin = Origin { address: address_.clone(), founders: list(founders), seeds: list(seeds) };
@@ -177,13 +177,13 @@ impl Cluster {
         }
     }
 
-    /// Says something that is of one group.
+    /// Adds a trace line about one group.
     pub(crate) fn say_of(&mut self, letter: char, group: GroupId, what: impl std::fmt::Display) {
         let before = self.names.before(group);
         self.say(letter, format!("{before}{what}"));
     }
 
-    /// Says what a leader has heard of other groups.
+    /// Traces the neighbour loads and far links that a leader knows.
     pub(crate) fn say_around(&mut self, letter: char, group: GroupId) {
         let now = self.clock(letter).instant;
         let node = &self.hosts[&letter].process.as_ref().unwrap().node;
@@ -207,12 +207,12 @@ impl Cluster {
 
     pub(crate) fn clock(&self, letter: char) -> Now {
         let host = &self.hosts[&letter];
-        // Boot clocks of different nodes have nothing to do with each other.
+        // Give each node's monotonic clock a different origin, as on real hosts.
         let instant = Instant((id(letter).0 * 1_000_000 + self.now_ms) * 1_000_000);
         Now { instant, wall: Wall(DATE + self.now_ms * 1_000 + host.wall_skew_micros) }
     }
 
-    /// Starts a process on what the host's disk holds.
+    /// Starts a process from the host's log and store.
     pub(crate) fn start(&mut self, letter: char) {
         self.boots += 1;
         let (now, boot_number) = (self.clock(letter), self.boots);
@@ -252,7 +252,7 @@ impl Cluster {
         self.carry_out(letter, effects);
     }
 
-    /// The process dies: what was not synced to the log or flushed from the store is gone.
+    /// Kills the process. Log records without an fsync and unflushed store writes are lost.
     pub(crate) fn crash(&mut self, letter: char) {
         let host = self.host(letter);
         host.process = None;
@@ -270,7 +270,7 @@ impl Cluster {
         }
     }
 
-    /// Has a node's machines, of this process and the next, do nothing until told.
+    /// Suspends or resumes a node's applier. The setting survives a restart.
     pub(crate) fn hold_machines(&mut self, letter: char, held: bool) {
         self.host(letter).machines_held = held;
         if self.host(letter).process.is_some() {
@@ -293,17 +293,17 @@ impl Cluster {
         request
     }
 
-    /// The first group that came to be.
+    /// Returns the cluster's first group.
     pub(crate) fn group(&self) -> GroupId {
         self.names.group("g1").unwrap_or_default()
     }
 
-    /// A client sets a key of the first group at a node.
+    /// Sends a put for the first group to a node.
     pub(crate) fn put(&mut self, letter: char, key: &str, value: &str) -> RequestId {
         self.put_in(letter, self.group(), key, value)
     }
 
-    /// A client sets a key at a node.
+    /// Sends a put for the given group to a node.
     pub(crate) fn put_in(&mut self, letter: char, group: GroupId, key: &str, value: &str) -> RequestId {
         let (label, key) = (format!("{key}={value}"), Key::new(key.as_bytes().to_vec()).unwrap());
         let value = Bytes::copy_from_slice(value.as_bytes());
@@ -323,7 +323,7 @@ impl Cluster {
         request
     }
 
-    /// A client reads a key at a node: by the read word if it lets readers through, else by the loop.
+    /// Reads a key directly if the read gate is open, and through the event loop otherwise.
     pub(crate) fn read(&mut self, letter: char, group: GroupId, key: &str) {
         let now = self.clock(letter).instant;
         let request = self.request(format!("read {key}"));
@@ -339,14 +339,14 @@ impl Cluster {
         }
     }
 
-    /// A client reads a key linearizably at a node that need not lead.
+    /// Sends a linearizable read to a node that need not be the leader.
     pub(crate) fn member_read(&mut self, letter: char, group: GroupId, key: &str) {
         let request = self.request(format!("member read {key}"));
         self.reads.insert(request, Key::new(key.as_bytes().to_vec()).unwrap());
         self.input(letter, Input::MemberRead { request, group, reads: 1 });
     }
 
-    /// What a read that allows for some age sees at a node, and how old that may be, as the node says.
+    /// Traces the local value of a key, and the node's bound on its staleness.
     pub(crate) fn bounded_read(&mut self, letter: char, group: GroupId, key: &str) {
         let now = self.clock(letter).instant;
         let parsed = Key::new(key.as_bytes().to_vec()).unwrap();
@@ -389,19 +389,19 @@ impl Cluster {
         request
     }
 
-    /// An operator orders a group operation.
+    /// Requests a split, merge or repartition.
     pub(crate) fn reshape(&mut self, letter: char, group: GroupId, label: &str, order: Order) -> RequestId {
         let request = self.request(label);
         self.input(letter, Input::Reshape { request, group, order, range_version: None, loser: None });
         request
     }
 
-    /// An operator orders that a group go on with these members alone. What living nodes know goes with the order, as the admin program has it.
+    /// Requests an unsafe recovery. Like the admin service, it includes the running nodes' view of the ring.
     pub(crate) fn recover(&mut self, letter: char, group: GroupId, label: &str, survivors: Vec<NodeId>) -> RequestId {
         let request = self.request(label);
         let newest = self.links().into_iter().filter(|link| link.group == group);
         let newest = newest.max_by_key(|link| link.configuration_version);
-        // Who runs and has left the group says so.
+        // A running node without a replica has left the group.
         let left = |node: NodeId| {
             let letter = render::letter(node);
             self.hosts.get(&letter).is_some_and(|host| host.process.is_some())
@@ -426,7 +426,8 @@ impl Cluster {
         request
     }
 
-    /// A group hears of others that may lie next to it, which counts if it seeks a neighbour.
+    /// Gives a group routing hints about the groups in `of`. The group uses them only if it is searching for a
+    /// neighbour.
     pub(crate) fn hear(&mut self, letter: char, group: GroupId, of: &[GroupId]) {
         let states = self.hosts.values().filter_map(|host| Some(&host.process.as_ref()?.stage));
         let links = states.flat_map(|stage| of.iter().filter_map(|group| Some(stage.state(*group)?.link()))).collect();
@@ -436,7 +437,7 @@ impl Cluster {
         self.input(letter, Input::Found { group, links });
     }
 
-    /// What living nodes know of groups.
+    /// Returns the key range claims of all groups that running nodes know.
     fn claims(&self) -> Vec<Claim> {
         let runs = |node: NodeId| self.hosts.iter().any(|(letter, host)| id(*letter) == node && host.process.is_some());
         let lives = |link: &Link| {
@@ -454,14 +455,14 @@ impl Cluster {
         states.flat_map(links).collect()
     }
 
-    /// An operator tells a node whom not to listen to again.
+    /// Instructs a node to fence the given nodes permanently.
     pub(crate) fn condemn(&mut self, letter: char, label: &str, nodes: Vec<NodeId>) -> RequestId {
         let request = self.request(label);
         self.input(letter, Input::Condemn { request, nodes });
         request
     }
 
-    /// Makes the store durable and tells the node, which may then truncate its log.
+    /// Flushes the store and notifies the node, which may then truncate its log.
     pub(crate) fn flush(&mut self, letter: char) {
         let process = self.process(letter);
         let marks = process.stage.marks();
@@ -471,30 +472,30 @@ impl Cluster {
         self.host(letter).store.flush().unwrap();
     }
 
-    /// How the replica of the first group on a node stands, if there is one.
+    /// Returns the status of the node's replica of the first group.
     pub(crate) fn status(&self, letter: char) -> Option<ReplicaStatus> {
         self.statuses(letter).into_iter().find(|status| status.replica.group == self.group())
     }
 
-    /// How all replicas on a node stand.
+    /// Returns the status of every replica on a node.
     pub(crate) fn statuses(&self, letter: char) -> Vec<ReplicaStatus> {
         let process = self.hosts[&letter].process.as_ref();
         process.map(|process| process.node.status(self.clock(letter))).unwrap_or_default()
     }
 
-    /// What the machine of a group on a node says of its shape.
+    /// Formats the key range and pending operations of a replica.
     pub(crate) fn shape(&self, letter: char, group: GroupId) -> String {
         let process = self.hosts[&letter].process.as_ref();
         let state = process.and_then(|process| process.stage.state(group));
         state.map(|state| render::shape(&self.names, state)).unwrap_or_default()
     }
 
-    /// The node that leads the first group, if one does.
+    /// Returns the leader of the first group.
     pub(crate) fn leader(&self) -> Option<char> {
         self.leader_of(self.group())
     }
 
-    /// The node that leads a group, if one does.
+    /// Returns the first node that considers itself the group's leader.
     pub(crate) fn leader_of(&self, group: GroupId) -> Option<char> {
         let leads = |letter: &char| {
             self.statuses(*letter).iter().any(|status| status.replica.group == group && status.role == "leader")
@@ -502,20 +503,20 @@ impl Cluster {
         self.hosts.keys().copied().find(leads)
     }
 
-    /// The level of formats that a node's machine has.
+    /// Returns the feature level that a node has applied in the first group.
     pub(crate) fn level(&self, letter: char) -> Option<FeatureLevel> {
         let process = self.hosts[&letter].process.as_ref()?;
         process.stage.state(self.group()).map(|state| state.feature_level)
     }
 
-    /// Lets time pass.
+    /// Advances virtual time in steps of 1 ms.
     pub(crate) fn run(&mut self, millis: u64) {
         for _ in 0..millis {
             self.now_ms += 1;
             self.deliver();
             self.complete_syncs();
             let letters: Vec<char> = self.hosts.keys().copied().collect();
-            // Machines answer at once, so a burst may bring the next.
+            // The applier replies at once, so one iteration may produce inputs for another.
             while letters.iter().filter(|letter| self.burst(**letter)).count() > 0 {}
         }
     }
@@ -529,7 +530,7 @@ impl Cluster {
         }
     }
 
-    /// The hello of a fresh connection. False if it is refused, or the caller is dead.
+    /// Performs the handshake if the connection is new. Returns false if it fails or the receiver is down.
     fn greet(&mut self, from: char, to: char) -> bool {
         let Some(caller) = self.hosts.get(&from).and_then(|host| host.process.as_ref()) else { return true };
         let Some(answerer) = self.hosts[&to].process.as_ref() else { return false };
@@ -582,7 +583,7 @@ impl Cluster {
         }
     }
 
-    /// Lets a node take what waits for it. False if nothing does.
+    /// Runs one event loop iteration of a node. Returns false if the node had nothing to do.
     fn burst(&mut self, letter: char) -> bool {
         let (now, now_ms) = (self.clock(letter), self.now_ms);
         let Some(process) = self.host(letter).process.as_mut().filter(|process| !process.paused) else { return false };
@@ -609,7 +610,7 @@ impl Cluster {
         true
     }
 
-    /// Writes down what became of a node's replicas.
+    /// Traces the state changes of a node's replicas.
     fn show_changes(&mut self, letter: char) {
         let mut gone: Vec<GroupId> = self.process(letter).seen.keys().copied().collect();
         for status in self.statuses(letter) {
@@ -676,7 +677,7 @@ impl Cluster {
             self.dial(letter, dial);
         }
         if effects.seeks && self.gossips {
-            // One after the other.
+            // Rotate through the hosts, one per second.
             let living: Vec<String> = self.hosts.values().map(|host| host.address.clone()).collect();
             self.dial(letter, living[(self.now_ms / 1_000) as usize % living.len()].clone());
         }
@@ -774,7 +775,6 @@ impl Cluster {
     }
 }
 
-/// What is shown of a replica.
 fn seen(status: &ReplicaStatus, shape: String) -> Seen {
     let behind = status.leader.map_or("nobody".to_owned(), |leader| render::letter(leader).to_string());
     let role = match status.role {

@@ -1,4 +1,4 @@
-//! What lies between the nodes: delay, rules that lose or hold back messages, and connections that were greeted.
+//! The simulated network: latency, fault rules and handshake state.
 
 use super::render;
 use scatter_core::codec::Encode;
@@ -8,7 +8,7 @@ use scatter_core::ops::messages::GroupMessage;
 use scatter_core::types::{Ballot, ConfigurationVersion, GroupId, Slot};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// A message on its way.
+/// A message in flight.
 pub(crate) struct Flight {
     due_ms: u64,
     pub(crate) from: char,
@@ -16,28 +16,28 @@ pub(crate) struct Flight {
     pub(crate) message: PeerMessage,
 }
 
-/// From one node to another, of one group.
+/// A sender, a receiver and a group.
 type Way = (char, char, GroupId);
 
-/// What a rule does to a message.
+/// The effect of a rule on a message.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fate {
     Lost,
     Held,
-    /// It arrives, and a copy of it is held.
+    /// The message is delivered, and a copy is held back.
     Twice,
-    /// The piece of a snapshot in it arrives with one bit turned.
+    /// A snapshot chunk is delivered with one bit flipped.
     Damaged,
 }
 
-/// What is done to messages that match. `*` is every node.
+/// A fault for matching messages. `*` matches every node.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Rule {
     pub(crate) from: char,
     pub(crate) to: char,
-    /// To which group; `None`: to every.
+    /// The destination group; `None` matches all groups.
     pub(crate) group: Option<GroupId>,
-    /// Of which kind; `None`: of every.
+    /// The message type; `None` matches all types.
     pub(crate) kind: Option<String>,
     pub(crate) fate: Fate,
 }
@@ -48,11 +48,11 @@ impl Rule {
     }
 }
 
-/// What became of a message that was sent.
+/// The result of sending a message.
 pub(crate) struct Sent {
-    /// Said behind the message.
+    /// The suffix of the message's trace line, such as " (lost)".
     pub(crate) fate: &'static str,
-    /// It says something that the last of its kind did not.
+    /// True if the message should appear in the trace.
     pub(crate) worth_telling: bool,
 }
 
@@ -61,21 +61,21 @@ pub(crate) struct Network {
     flights: VecDeque<Flight>,
     held: Vec<Flight>,
     pub(crate) rules: Vec<Rule>,
-    /// How much longer than a millisecond a message takes.
+    /// The latency in addition to the default of 1 ms.
     pub(crate) slower_ms: u64,
     greeted: BTreeSet<(char, char, (u64, u64))>,
-    /// Also tell of messages that repeat what the last one said.
+    /// True if the trace includes repeated messages, such as unchanged heartbeats.
     pub(crate) tell_all: bool,
-    /// The last heartbeat, and the last answer, from one node to another.
+    /// The last `Accept` on each route, for detecting repeats. The next field holds the last `Accepted`.
     heartbeats: BTreeMap<Way, (Ballot, Slot)>,
     answers: BTreeMap<Way, (Ballot, Slot, Room)>,
-    /// The members of a group that one node last told another of, in answer to what was meant for its leader.
+    /// The configuration version in the last `Moved` redirect on each route.
     pointers: BTreeMap<Way, ConfigurationVersion>,
-    /// The beats told of.
+    /// The heartbeat sets whose node heartbeat has been traced.
     beats: BTreeSet<(char, char, u64)>,
 }
 
-/// The most that a connection between two nodes takes in one message.
+/// The maximum size of one message.
 const FRAME_BYTES: usize = 32 << 20;
 
 impl Network {
@@ -149,12 +149,12 @@ impl Network {
         }
     }
 
-    /// Whether an arbitrary message would get through.
+    /// Returns true unless a rule affects all messages from `from` to `to`.
     pub(crate) fn passes(&self, from: char, to: char) -> bool {
         !self.rules.iter().any(|rule| rule.on(from, to) && rule.kind.is_none() && rule.group.is_none())
     }
 
-    /// Messages that arrive.
+    /// Removes and returns the messages that are due for delivery.
     pub(crate) fn due(&mut self, now_ms: u64) -> Vec<Flight> {
         let mut due = Vec::new();
         while self.flights.front().is_some_and(|flight| flight.due_ms <= now_ms) {
@@ -163,7 +163,7 @@ impl Network {
         due
     }
 
-    /// Sends on what was held back between two nodes.
+    /// Stops holding messages from `from` to `to`, and sends the held messages.
     pub(crate) fn release(&mut self, now_ms: u64, from: char, to: char) -> Vec<PeerMessage> {
         self.rules.retain(|rule| !(rule.fate == Fate::Held && rule.from == from && rule.to == to));
         let pair = Rule { from, to, group: None, kind: None, fate: Fate::Held };
@@ -177,7 +177,7 @@ impl Network {
         messages
     }
 
-    /// A process died: nobody remembers what it said last.
+    /// Clears the repeat detection for a crashed node, so that its next messages are traced.
     pub(crate) fn forget(&mut self, letter: char) {
         self.heartbeats.retain(|(from, to, _), _| *from != letter && *to != letter);
         self.answers.retain(|(from, to, _), _| *from != letter && *to != letter);
@@ -194,7 +194,7 @@ impl Network {
     }
 }
 
-/// Turns a bit in the middle of a snapshot's piece.
+/// Flips a bit in the middle of a snapshot chunk.
 fn damage(message: &mut PeerMessage) {
     if let PeerMessage::Replica { envelope } = message
         && let Message::SnapshotChunk { piece, .. } = &mut envelope.message

@@ -1,11 +1,17 @@
-//! Terse words for what happens between, on and at nodes.
+//! Formats messages, log records and replies for the trace of a golden test.
 //!
-//! Nodes are letters, learners small ones; `A.3` is A's third incarnation (the first is not named). `2@B` is a ballot,
-//! `c3` a configuration's version, `v2` a range's, `d7` "decided up to slot 7". Clocks, leases and versions of keys are left
-//! out.
+//! | notation | meaning |
+//! | --- | --- |
+//! | `A`, `a` | node A; lower case marks a learner |
+//! | `A.3` | incarnation 3 of A's replica; incarnation 1 has no suffix |
+//! | `2@B` | the ballot of B in round 2 |
+//! | `c3`, `v2` | configuration version 3, range version 2 |
+//! | `d7` | decided up to slot 7 |
+//! | `g2` | the second group to appear; lines about g1 have no group prefix |
+//! | `g1.5` | the group operation that g1 began at slot 5 |
+//! | `[80 -)` | a key range in hexadecimal; `-` is the ring's first position |
 //!
-//! Groups are `g1`, `g2`, .. in the order in which they are first seen. What is of the first group does not name it. `g1.5` is
-//! the operation that g1 began at slot 5. Boundaries of the ring are hexadecimal, and `-` is its first position.
+//! The trace omits clocks, leases and key versions.
 
 use bytes::Bytes;
 use scatter_core::codec::Decode;
@@ -22,7 +28,7 @@ use scatter_core::ring::{KeyRange, Position};
 use scatter_core::types::{Ballot, FeatureLevel, GroupId, Incarnation, NodeId, Slot};
 use std::cell::RefCell;
 
-/// What groups are called.
+/// Short names for groups, assigned in order of appearance.
 #[derive(Default)]
 pub(crate) struct Names {
     groups: RefCell<Vec<GroupId>>,
@@ -38,17 +44,17 @@ impl Names {
         })
     }
 
-    /// `g2`.
+    /// Returns a group's short name, such as `g2`.
     pub(crate) fn of(&self, group: GroupId) -> String {
         format!("g{}", self.number(group) + 1)
     }
 
-    /// What stands before something that is of a group: nothing, if it is the first.
+    /// Returns the line prefix for a group, which is empty for the first group.
     pub(crate) fn before(&self, group: GroupId) -> String {
         if self.number(group) == 0 { String::new() } else { format!("{}: ", self.of(group)) }
     }
 
-    /// The group that is called so.
+    /// Looks up a group by its short name.
     pub(crate) fn group(&self, name: &str) -> Option<GroupId> {
         let number: usize = name.strip_prefix('g')?.parse().ok()?;
         self.groups.borrow().get(number - 1).copied()
@@ -77,7 +83,7 @@ pub(crate) fn range(range: &KeyRange) -> String {
     format!("[{} {})", position(&range.start), position(&range.end))
 }
 
-/// What a group has and what it is about, but for what every group has that is alone.
+/// Formats a group's key range, pending operation and outbox size. Initial values are omitted.
 pub(crate) fn shape(names: &Names, state: &GroupState) -> String {
     let mut words = String::new();
     if !state.range.is_whole() || state.range_version.0 > 1 {
@@ -98,7 +104,7 @@ pub(crate) fn shape(names: &Names, state: &GroupState) -> String {
     words
 }
 
-/// The letter of a node: ids count from 1.
+/// Returns the letter for a node id; 1 is `A`.
 pub(crate) fn letter(node: NodeId) -> char {
     char::from(b'A' - 1 + u8::try_from(node.0).unwrap())
 }
@@ -272,7 +278,7 @@ pub(crate) fn kind(message: &PeerMessage) -> &'static str {
     }
 }
 
-/// The group that a message is for, if it is for one.
+/// Returns the message's destination group, if it has one.
 pub(crate) fn addressed(message: &PeerMessage) -> Option<GroupId> {
     match message {
         PeerMessage::Replica { envelope } => Some(envelope.to.group),
@@ -432,7 +438,7 @@ fn between_replicas(names: &Names, message: &Message) -> String {
     }
 }
 
-/// An ask number as the boot of its process and a count.
+/// Formats a ReadIndex request number as `boot.counter`.
 fn ask_number(ask: u64) -> String {
     const COUNT_BITS: u32 = 44;
     format!("{}.{}", ask >> COUNT_BITS, ask % (1 << COUNT_BITS))
