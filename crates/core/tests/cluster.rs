@@ -24,29 +24,29 @@ fn written(cluster: &Cluster, request: RequestId) -> bool {
 }
 
 #[test]
-fn three_founders_elect_a_leader_and_decide() {
-    let mut cluster = Cluster::founded_by("ABC");
+fn three_nodes_elect_a_leader_and_decide() {
+    let mut cluster = Cluster::bootstrap("ABC");
     cluster.quiet = true;
     cluster.run(1500);
-    let leader = cluster.leader().expect("somebody leads");
+    let leader = cluster.leader().expect("a leader is elected");
     let requests: Vec<RequestId> = (0..100).map(|index| cluster.put(leader, &format!("k{index}"), "x")).collect();
     cluster.run(20);
     assert!(requests.iter().all(|request| written(&cluster, *request)), "{:?}", cluster.replies);
     let group = cluster.group();
-    let word = cluster.process(leader).node.read_gate(group).unwrap();
+    let gate = cluster.process(leader).node.read_gate(group).unwrap();
     let now = cluster.clock(leader).instant;
-    assert!(word.admit(|| now).is_some(), "the lease lets readers through");
+    assert!(gate.admit(|| now).is_some(), "the lease opens the read gate");
 
     let other = if leader == 'A' { 'B' } else { 'A' };
-    let request = cluster.hand_over(leader, other);
+    let request = cluster.transfer_leader(leader, other);
     cluster.run(50);
     assert_eq!(cluster.replies.get(&request), Some(&Reply::Done));
-    assert_eq!(cluster.leader(), Some(other), "the hand-over did not wait for a lease");
-    assert!(word.admit(|| now).is_none());
+    assert_eq!(cluster.leader(), Some(other), "the transfer must not wait for the lease to expire");
+    assert!(gate.admit(|| now).is_none());
 
     cluster.crash(other);
     cluster.run(1000);
-    let third = cluster.leader().expect("the others elect one of them");
+    let third = cluster.leader().expect("the remaining voters elect a leader");
     assert_ne!(third, other);
     let request = cluster.put(third, "k", "y");
     cluster.run(20);
@@ -55,8 +55,8 @@ fn three_founders_elect_a_leader_and_decide() {
 
 /// A former leader must still be able to serve bounded-staleness reads.
 #[test]
-fn a_former_leader_knows_how_old_its_data_is() {
-    let mut cluster = Cluster::founded_by("ABC");
+fn former_leader_keeps_staleness_bound() {
+    let mut cluster = Cluster::bootstrap("ABC");
     cluster.quiet = true;
     cluster.run(1500);
     let leader = cluster.leader().unwrap();
@@ -68,8 +68,8 @@ fn a_former_leader_knows_how_old_its_data_is() {
     cluster.run(3000);
     assert_eq!(cluster.leader(), None);
     let group = cluster.group();
-    let word = cluster.process(leader).node.read_gate(group).unwrap();
-    let fresh = word.fresh().expect("it has led");
+    let gate = cluster.process(leader).node.read_gate(group).unwrap();
+    let fresh = gate.fresh().expect("a former leader has a staleness bound");
     let lease = harness::config(leader).lease;
     assert!(fresh.after(lease) >= left && fresh <= left.after(lease), "{fresh:?} {left:?}");
 }
@@ -77,16 +77,16 @@ fn a_former_leader_knows_how_old_its_data_is() {
 /// Two operators each remove a different voter, and name the same configuration version. Only the first request may
 /// succeed, because the second is based on an outdated member list.
 #[test]
-fn of_two_orders_for_the_same_members_one_is_heard() {
-    let mut cluster = Cluster::founded_by("ABCDE");
+fn change_with_stale_version_is_rejected() {
+    let mut cluster = Cluster::bootstrap("ABCDE");
     cluster.quiet = true;
     cluster.run(1500);
     let (leader, group) = (cluster.leader().unwrap(), cluster.group());
     let others: Vec<char> = "ABCDE".chars().filter(|letter| *letter != leader).collect();
-    let members = |cluster: &mut Cluster| cluster.process(leader).stage.state(group).unwrap().configuration.clone();
+    let members = |cluster: &mut Cluster| cluster.process(leader).applier.state(group).unwrap().configuration.clone();
     let seen = members(&mut cluster).version;
     let order = |cluster: &mut Cluster, remove: char| {
-        let request = cluster.request("change of members");
+        let request = cluster.request("membership change");
         let remove = vec![harness::id(remove)];
         cluster.input(leader, Input::ChangeMembers { request, group, add: Vec::new(), remove, version: Some(seen) });
         cluster.run(300);
@@ -95,14 +95,17 @@ fn of_two_orders_for_the_same_members_one_is_heard() {
     assert_eq!(order(&mut cluster, others[0]), Some(Reply::Done));
     let second = order(&mut cluster, others[1]);
     let now = members(&mut cluster);
-    let told = format!("their version is {}, not {seen}", now.version);
-    assert!(matches!(&second, Some(Reply::Refused(Refused::Invalid(text))) if text.contains(&told)), "{second:?}");
+    let message_text = format!("their version is {}, not {seen}", now.version);
+    assert!(
+        matches!(&second, Some(Reply::Refused(Refused::Invalid(text))) if text.contains(&message_text)),
+        "{second:?}"
+    );
     assert_eq!(now.voters().count(), 4);
 }
 
 /// Returns a cluster with a truncated log, and its leader. The spare node D needs about 1 s to fetch a snapshot. A
 /// membership change times out after 250 ms without progress.
-fn with_a_slow_copy() -> (Cluster, char) {
+fn with_slow_snapshot() -> (Cluster, char) {
     let mut cluster = Cluster::empty();
     for letter in "ABCD".chars() {
         let mut config = harness::config(letter);
@@ -124,11 +127,11 @@ fn with_a_slow_copy() -> (Cluster, char) {
 }
 
 #[test]
-fn a_newcomer_that_goes_on_catching_up_is_waited_for() {
-    let (mut cluster, leader) = with_a_slow_copy();
+fn change_waits_for_progressing_learner() {
+    let (mut cluster, leader) = with_slow_snapshot();
     let request = cluster.change(leader, "D", "");
     cluster.run(500);
-    assert_eq!(cluster.replies.get(&request), None, "it is still copying, and nobody gave it up");
+    assert_eq!(cluster.replies.get(&request), None, "the change must wait for the snapshot");
     assert_eq!(cluster.status('D').unwrap().role, "joining");
     cluster.run(2000);
     assert_eq!(cluster.replies.get(&request), Some(&Reply::Done));
@@ -136,13 +139,13 @@ fn a_newcomer_that_goes_on_catching_up_is_waited_for() {
 }
 
 #[test]
-fn a_newcomer_that_stands_still_is_given_up() {
-    let (mut cluster, leader) = with_a_slow_copy();
+fn change_times_out_on_stalled_learner() {
+    let (mut cluster, leader) = with_slow_snapshot();
     let request = cluster.change(leader, "D", "");
     cluster.run(300);
     assert_eq!(cluster.replies.get(&request), None);
     // D still replies, but stops storing snapshot chunks.
-    cluster.hold_machines('D', true);
+    cluster.hold_apply('D', true);
     cluster.run(450);
     let given_up =
         |reply: &Reply| matches!(reply, Reply::Refused(Refused::GivenUp(text)) if text.contains("stay learners"));
@@ -152,7 +155,7 @@ fn a_newcomer_that_stands_still_is_given_up() {
 /// An operation without a record counts as aborted. A leader without a lease must confirm its leadership before it
 /// reports the abort, because a newer leader may know the operation.
 #[test]
-fn a_forgotten_operation_was_aborted_without_a_lease_too() {
+fn unknown_operation_is_reported_aborted_after_quorum_check() {
     let mut cluster = Cluster::empty();
     for letter in "ABC".chars() {
         let config = Config { read_mode: ReadMode::Quorum, ..harness::config(letter) };
@@ -162,29 +165,29 @@ fn a_forgotten_operation_was_aborted_without_a_lease_too() {
     cluster.quiet = true;
     cluster.run(1500);
     let leader = cluster.leader().unwrap();
-    let (own, asker) = (cluster.group(), GroupId(77));
+    let (own, requester) = (cluster.group(), GroupId(77));
     let operation = OperationId { coordinator: own, slot: Slot(2) };
     let other = if leader == 'A' { 'B' } else { 'A' };
     let answers = |cluster: &mut Cluster| {
-        let envelope = GroupEnvelope { from: asker, to: own, message: GroupMessage::Ask { operation } };
+        let envelope = GroupEnvelope { from: requester, to: own, message: GroupMessage::Ask { operation } };
         let input = Input::Message { from: harness::id(other), message: PeerMessage::Group { envelope } };
         cluster.quiet = false;
         cluster.input(leader, input);
         cluster.run(20);
         std::mem::take(&mut cluster.trace).join("\n")
     };
-    assert!(!answers(&mut cluster).contains("Answer"));
-    let told = answers(&mut cluster);
-    assert!(told.contains("Answer") && told.contains("aborted"), "{told}");
+    assert!(!answers(&mut cluster).contains("OutcomeReply"));
+    let message_text = answers(&mut cluster);
+    assert!(message_text.contains("OutcomeReply") && message_text.contains("aborted"), "{message_text}");
     // Without a majority, the leader cannot confirm its leadership and must not reply.
     "ABC".chars().filter(|letter| *letter != leader).for_each(|letter| cluster.crash(letter));
     for _ in 0..3 {
-        assert!(!answers(&mut cluster).contains("Answer"));
+        assert!(!answers(&mut cluster).contains("OutcomeReply"));
     }
 }
 
 /// Gives a stopped node's replica an empty tablet and wrong estimates of its key and byte counts.
-fn misjudge(cluster: &mut Cluster, letter: char, group: GroupId) {
+fn set_wrong_estimates(cluster: &mut Cluster, letter: char, group: GroupId) {
     let store = &cluster.host(letter).store;
     let machine = Machine::open(store.clone(), group).unwrap().unwrap();
     let (name, state) = (machine.name(), machine.state().clone());
@@ -195,11 +198,11 @@ fn misjudge(cluster: &mut Cluster, letter: char, group: GroupId) {
 }
 
 #[test]
-fn a_leader_has_estimates_counted_and_corrects_them() {
-    let mut cluster = Cluster::founded_by("ABC");
+fn leader_corrects_estimated_counters() {
+    let mut cluster = Cluster::bootstrap("ABC");
     cluster.quiet = true;
     cluster.run(1500);
-    let leader = cluster.leader().expect("somebody leads");
+    let leader = cluster.leader().expect("a leader is elected");
     let group = cluster.group();
     cluster.put(leader, "k", "x");
     cluster.run(100);
@@ -208,55 +211,55 @@ fn a_leader_has_estimates_counted_and_corrects_them() {
     cluster.run(100);
     for letter in letters {
         cluster.crash(letter);
-        misjudge(&mut cluster, letter, group);
+        set_wrong_estimates(&mut cluster, letter, group);
     }
     for letter in letters {
         cluster.start(letter);
     }
     cluster.run(1200);
-    let leader = cluster.leader().expect("somebody leads again");
+    let leader = cluster.leader().expect("a leader is elected after the restart");
     let requests: Vec<RequestId> = (0..100).map(|index| cluster.put(leader, &format!("k{index}"), "x")).collect();
     cluster.run(200);
     assert!(requests.iter().all(|request| written(&cluster, *request)));
     for letter in letters {
-        let state = cluster.process(letter).stage.state(group).unwrap().clone();
+        let state = cluster.process(letter).applier.state(group).unwrap().clone();
         assert_eq!((state.counted, state.keys), (true, 100), "at {letter}");
-        cluster.process(letter).stage.machine(group).unwrap().full_fingerprint().unwrap();
+        cluster.process(letter).applier.machine(group).unwrap().full_fingerprint().unwrap();
     }
 }
 
 /// The two running voters hold large undecided entries. An election succeeds only if all those entries fit into one
 /// `Promise` message.
 #[test]
-fn what_is_undecided_fits_one_promise() {
-    let mut cluster = Cluster::founded_by("ABC");
+fn undecided_entries_fit_one_promise() {
+    let mut cluster = Cluster::bootstrap("ABC");
     cluster.quiet = true;
     cluster.run(1500);
     let leader = cluster.leader().unwrap();
     let others: Vec<char> = "ABC".chars().filter(|letter| *letter != leader).collect();
     cluster.crash(others[1]);
-    cluster.hold_sync(leader, true);
+    cluster.hold_fsync(leader, true);
     for index in 0..4 {
         cluster.put(leader, &format!("large-{index}"), &"x".repeat(12 << 20));
     }
     cluster.run(30);
     // The leader fsyncs the entries, and crashes before it announces a decision.
-    cluster.hold_sync(leader, false);
+    cluster.hold_fsync(leader, false);
     cluster.run(2);
     cluster.crash(leader);
     cluster.start(leader);
     cluster.run(10_000);
-    assert!(cluster.leader().is_some(), "two of three live and can talk");
+    assert!(cluster.leader().is_some(), "a connected majority must elect a leader");
 }
 
 /// All stores hang, so the new leader never applies its barrier.
 #[test]
-fn a_change_that_a_leader_cannot_begin_is_given_up() {
-    let mut cluster = Cluster::founded_by("ABC");
+fn change_times_out_before_barrier() {
+    let mut cluster = Cluster::bootstrap("ABC");
     cluster.quiet = true;
     cluster.run(1500);
     let former = cluster.leader().unwrap();
-    "ABC".chars().for_each(|letter| cluster.hold_machines(letter, true));
+    "ABC".chars().for_each(|letter| cluster.hold_apply(letter, true));
     cluster.crash(former);
     cluster.run(2000);
     let leader = cluster.leader().unwrap();
@@ -271,12 +274,12 @@ fn a_change_that_a_leader_cannot_begin_is_given_up() {
 }
 
 #[test]
-fn a_group_is_not_split_for_who_saw_another_range() {
-    let mut cluster = Cluster::founded_by("ABC");
+fn split_with_stale_range_version_is_rejected() {
+    let mut cluster = Cluster::bootstrap("ABC");
     cluster.quiet = true;
     cluster.run(1500);
     let (leader, group) = (cluster.leader().unwrap(), cluster.group());
-    let seen = cluster.process(leader).stage.state(group).unwrap().range_version;
+    let seen = cluster.process(leader).applier.state(group).unwrap().range_version;
     let order = |cluster: &mut Cluster, at: u8| {
         let request = cluster.request("split");
         let order = Order::Split { at: Position(Bytes::copy_from_slice(&[at])) };
@@ -289,15 +292,15 @@ fn a_group_is_not_split_for_who_saw_another_range() {
 }
 
 #[test]
-fn a_merge_is_with_the_neighbour_that_was_shown() {
-    let mut cluster = Cluster::founded_by("ABC");
+fn merge_checks_expected_neighbour() {
+    let mut cluster = Cluster::bootstrap("ABC");
     cluster.quiet = true;
     cluster.run(1500);
     let (leader, group) = (cluster.leader().unwrap(), cluster.group());
     cluster.reshape(leader, group, "split", Order::Split { at: Position(Bytes::from_static(&[0x80])) });
     cluster.run(300);
     let loser = cluster.names.group("g2").unwrap();
-    let version = cluster.process(leader).stage.state(loser).unwrap().range_version;
+    let version = cluster.process(leader).applier.state(loser).unwrap().range_version;
     let merge = |cluster: &mut Cluster, loser| {
         let request = cluster.request("merge");
         let order = Order::TakeOver { from: Side::Successor, boundary: None };
@@ -314,8 +317,8 @@ fn a_merge_is_with_the_neighbour_that_was_shown() {
 
 /// If older snapshots pinned the log too, the log would grow without limit while a transfer keeps restarting.
 #[test]
-fn the_log_is_kept_from_the_last_snapshot_on_that_somebody_asked_for() {
-    let (mut cluster, leader) = with_a_slow_copy();
+fn only_latest_snapshot_pins_log() {
+    let (mut cluster, leader) = with_slow_snapshot();
     let other = "ABC".chars().find(|letter| *letter != leader).unwrap();
     let name = |cluster: &Cluster, letter| cluster.status(letter).unwrap().replica;
     let (from, to) = (name(&cluster, other), name(&cluster, leader));
@@ -345,15 +348,15 @@ fn the_log_is_kept_from_the_last_snapshot_on_that_somebody_asked_for() {
 }
 
 #[test]
-fn nobody_hands_over_to_a_member_that_died_in_a_quiet_group() {
-    let mut cluster = Cluster::founded_by("ABC");
+fn leader_transfer_to_dead_member_fails() {
+    let mut cluster = Cluster::bootstrap("ABC");
     cluster.quiet = true;
     cluster.run(1500);
     let leader = cluster.leader().unwrap();
     let dead = "ABC".chars().find(|letter| *letter != leader).unwrap();
     cluster.crash(dead);
     cluster.run(1000);
-    let request = cluster.hand_over(leader, dead);
+    let request = cluster.transfer_leader(leader, dead);
     cluster.run(3000);
     let given_up = |reply: &Reply| matches!(reply, Reply::Refused(Refused::GivenUp(_)));
     assert!(cluster.replies.get(&request).is_some_and(given_up), "{:?}", cluster.replies.get(&request));

@@ -127,8 +127,8 @@ fn election() -> impl Strategy<Value = Message> {
 fn stream() -> impl Strategy<Value = Message> {
     let accept = (ballot(), any::<(u64, u64)>(), slot(), vec(entry(), 0..4), slot(), (any::<u64>(), slot()));
     let room = prop_oneof![Just(Room::Reserve), Just(Room::Removals), Just(Room::Enough)];
-    let told = (any::<u16>(), any::<u64>(), room);
-    let accepted = (ballot(), any::<(u64, u64)>(), slot(), option::of(slot()), slot(), told);
+    let status = (any::<u16>(), any::<u64>(), room);
+    let accepted = (ballot(), any::<(u64, u64)>(), slot(), option::of(slot()), slot(), status);
     prop_oneof![
         accept.prop_map(|(ballot, (stamp, lease_nanos), first, entries, decided, (vouches, press))| {
             Message::Accept { ballot, stamp: Instant(stamp), lease_nanos, first, entries, decided, vouches, press }
@@ -191,27 +191,27 @@ fn peer_message() -> impl Strategy<Value = PeerMessage> {
         1 => binding().prop_map(|binding| PeerMessage::Bound { binding }),
         8 => between_groups::envelope().prop_map(|envelope| PeerMessage::Group { envelope }),
         1 => (name(), merger()).prop_map(|(to, Merger { into, at })| PeerMessage::Gone { to, into, at }),
-        2 => cover(),
+        2 => heartbeat_message(),
     ]
 }
 
-fn cover() -> impl Strategy<Value = PeerMessage> {
+fn heartbeat_message() -> impl Strategy<Value = PeerMessage> {
     let covered = (name(), ballot()).prop_map(|(name, ballot)| Covered {
         group: name.group,
         incarnation: name.incarnation,
         ballot,
     });
-    let beat = (any::<u64>(), any::<u64>(), any::<u64>(), any::<u64>());
+    let heartbeat = (any::<u64>(), any::<u64>(), any::<u64>(), any::<u64>());
     prop_oneof![
         (any::<u64>(), vec(covered, 0..4)).prop_map(|(proposal, groups)| PeerMessage::Cover { proposal, groups }),
         (any::<(u64, u64)>(), vec(any::<u64>().prop_map(GroupId), 0..4))
             .prop_map(|((proposal, generation), without)| PeerMessage::Covered { proposal, generation, without }),
-        (beat, vec(any::<u64>().prop_map(GroupId), 0..4)).prop_map(
+        (heartbeat, vec(any::<u64>().prop_map(GroupId), 0..4)).prop_map(
             |((generation, stamp, lease_nanos, vouches), except)| {
                 PeerMessage::Beat { generation, stamp: Instant(stamp), lease_nanos, vouches, except }
             }
         ),
-        beat.prop_map(|(generation, stamp, lease_nanos, ask)| PeerMessage::Beaten {
+        heartbeat.prop_map(|(generation, stamp, lease_nanos, ask)| PeerMessage::Beaten {
             generation,
             stamp: Instant(stamp),
             lease_nanos,
@@ -295,7 +295,7 @@ fn hello() -> impl Strategy<Value = Hello> {
 }
 
 /// Checks that a value round-trips, and that decoding rejects truncated input and trailing bytes.
-fn reads_back<T: Encode + Decode + PartialEq + Debug>(value: &T) -> Result<(), TestCaseError> {
+fn check_round_trip<T: Encode + Decode + PartialEq + Debug>(value: &T) -> Result<(), TestCaseError> {
     let bytes = value.to_bytes();
     prop_assert_eq!(&T::from_all(bytes.clone()), &Ok(T::decode(&mut bytes.clone()).unwrap()));
     prop_assert_eq!(&T::from_all(bytes.clone()).unwrap(), value);
@@ -309,59 +309,59 @@ fn reads_back<T: Encode + Decode + PartialEq + Debug>(value: &T) -> Result<(), T
 }
 
 /// Checks that the bytes either fail to decode or are the canonical encoding of their value.
-fn harmless<T: Encode + Decode>(bytes: &Bytes) -> Result<(), TestCaseError> {
+fn check_canonical<T: Encode + Decode>(bytes: &Bytes) -> Result<(), TestCaseError> {
     if let Ok(value) = T::from_all(bytes.clone()) {
         prop_assert_eq!(&value.to_bytes(), bytes);
     }
     Ok(())
 }
 
-fn all_harmless(bytes: &Bytes) -> Result<(), TestCaseError> {
-    harmless::<PeerMessage>(bytes)?;
-    harmless::<Hello>(bytes)?;
-    harmless::<HelloError>(bytes)?;
-    harmless::<Write>(bytes)?;
-    harmless::<Entry>(bytes)?;
-    harmless::<Configuration>(bytes)?;
-    harmless::<Tombstone>(bytes)?;
-    all_bodies_harmless(bytes)
+fn check_all_decoders(bytes: &Bytes) -> Result<(), TestCaseError> {
+    check_canonical::<PeerMessage>(bytes)?;
+    check_canonical::<Hello>(bytes)?;
+    check_canonical::<HelloError>(bytes)?;
+    check_canonical::<Write>(bytes)?;
+    check_canonical::<Entry>(bytes)?;
+    check_canonical::<Configuration>(bytes)?;
+    check_canonical::<Tombstone>(bytes)?;
+    check_body_decoders(bytes)
 }
 
 /// Runs `check_canonical` for the types that are nested in entries and records.
-fn all_bodies_harmless(bytes: &Bytes) -> Result<(), TestCaseError> {
-    harmless::<Vec<Link>>(bytes)?;
-    harmless::<Split>(bytes)?;
-    harmless::<Begin>(bytes)?;
-    harmless::<Prepare>(bytes)?;
-    harmless::<Surrender>(bytes)?;
-    harmless::<Decide>(bytes)?;
-    harmless::<Resolve>(bytes)?;
-    harmless::<OperationId>(bytes)?;
-    harmless::<Correction>(bytes)?;
-    harmless::<Pending>(bytes)?;
-    harmless::<Obligation>(bytes)?;
-    harmless::<GroupEnvelope>(bytes)?;
-    harmless::<GroupState>(bytes)
+fn check_body_decoders(bytes: &Bytes) -> Result<(), TestCaseError> {
+    check_canonical::<Vec<Link>>(bytes)?;
+    check_canonical::<Split>(bytes)?;
+    check_canonical::<Begin>(bytes)?;
+    check_canonical::<Prepare>(bytes)?;
+    check_canonical::<Surrender>(bytes)?;
+    check_canonical::<Decide>(bytes)?;
+    check_canonical::<Resolve>(bytes)?;
+    check_canonical::<OperationId>(bytes)?;
+    check_canonical::<Correction>(bytes)?;
+    check_canonical::<Pending>(bytes)?;
+    check_canonical::<Obligation>(bytes)?;
+    check_canonical::<GroupEnvelope>(bytes)?;
+    check_canonical::<GroupState>(bytes)
 }
 
 /// Returns `bytes` with one byte changed.
-fn damaged(bytes: &Bytes, at: usize, by: u8) -> Bytes {
-    let mut damaged = BytesMut::from(&bytes[..]);
-    let at = at % damaged.len().max(1);
-    if let Some(byte) = damaged.get_mut(at) {
+fn corrupted(bytes: &Bytes, at: usize, by: u8) -> Bytes {
+    let mut corrupted = BytesMut::from(&bytes[..]);
+    let at = at % corrupted.len().max(1);
+    if let Some(byte) = corrupted.get_mut(at) {
         *byte ^= by;
     }
-    damaged.freeze()
+    corrupted.freeze()
 }
 
 proptest! {
     #[test]
-    fn messages_read_back(message in peer_message()) {
-        reads_back(&message)?;
+    fn messages_round_trip(message in peer_message()) {
+        check_round_trip(&message)?;
     }
 
     #[test]
-    fn what_is_large_ends_the_encoding(message in peer_message()) {
+    fn chunk_data_is_encoded_last(message in peer_message()) {
         let (whole, mut rest) = (message.to_bytes(), message);
         if let Some(tail) = rest.take_tail() {
             let rest = rest.to_bytes();
@@ -372,35 +372,35 @@ proptest! {
     }
 
     #[test]
-    fn hellos_read_back(hello in hello()) {
-        reads_back(&hello)?;
+    fn hellos_round_trip(hello in hello()) {
+        check_round_trip(&hello)?;
     }
 
     #[test]
-    fn records_read_back(write in write()) {
-        reads_back(&write)?;
+    fn records_round_trip(write in write()) {
+        check_round_trip(&write)?;
     }
 
     #[test]
-    fn entries_read_back(entry in entry()) {
-        reads_back(&entry)?;
+    fn entries_round_trip(entry in entry()) {
+        check_round_trip(&entry)?;
     }
 
     #[test]
-    fn what_groups_keep_reads_back(
+    fn operation_records_round_trip(
         pending in between_groups::pending(),
         obligation in between_groups::obligation(),
         tombstone in tombstone(),
         correction in between_groups::correction(),
     ) {
-        reads_back(&pending)?;
-        reads_back(&obligation)?;
-        reads_back(&tombstone)?;
-        reads_back(&correction)?;
+        check_round_trip(&pending)?;
+        check_round_trip(&obligation)?;
+        check_round_trip(&tombstone)?;
+        check_round_trip(&correction)?;
     }
 
     #[test]
-    fn what_groups_log_reads_back(
+    fn operation_entries_round_trip(
         begin in between_groups::begin(),
         prepare in between_groups::prepare(),
         decide in between_groups::decide(),
@@ -408,75 +408,75 @@ proptest! {
         split in between_groups::split(),
         links in vec(between_groups::link(), 0..3),
     ) {
-        reads_back(&begin)?;
-        reads_back(&prepare)?;
-        reads_back(&decide)?;
-        reads_back(&resolve)?;
+        check_round_trip(&begin)?;
+        check_round_trip(&prepare)?;
+        check_round_trip(&decide)?;
+        check_round_trip(&resolve)?;
         // `keeps_version` is an optional last byte, so a `Split` that sets it still decodes without that byte.
         prop_assert_eq!(&Split::from_all(split.to_bytes()).unwrap(), &split);
-        reads_back(&Split { keeps_version: false, ..split })?;
-        reads_back(&links)?;
-        reads_back(&decide.operation)?;
+        check_round_trip(&Split { keeps_version: false, ..split })?;
+        check_round_trip(&links)?;
+        check_round_trip(&decide.operation)?;
     }
 
     #[test]
-    fn group_states_read_back(state in between_groups::state()) {
-        reads_back(&state)?;
+    fn group_states_round_trip(state in between_groups::state()) {
+        check_round_trip(&state)?;
     }
 
     #[test]
-    fn damaged_bodies_and_states_do_no_harm(
+    fn corrupt_bodies_and_states_decode_safely(
         entry in entry(), state in between_groups::state(), at in any::<usize>(), by in 1u8..,
     ) {
-        all_bodies_harmless(&damaged(&entry.body, at, by))?;
-        all_bodies_harmless(&damaged(&state.to_bytes(), at, by))?;
+        check_body_decoders(&corrupted(&entry.body, at, by))?;
+        check_body_decoders(&corrupted(&state.to_bytes(), at, by))?;
     }
 
     #[test]
-    fn random_bytes_do_no_harm(bytes in vec(any::<u8>(), 0..200)) {
-        all_harmless(&Bytes::from(bytes))?;
+    fn random_bytes_decode_safely(bytes in vec(any::<u8>(), 0..200)) {
+        check_all_decoders(&Bytes::from(bytes))?;
     }
 
     #[test]
-    fn random_bytes_behind_a_known_tag_do_no_harm(
+    fn random_bytes_after_valid_tag_decode_safely(
         outer in 0u8..7,
         inner in 0u8..18,
         names in vec(any::<u8>(), 48),
         rest in vec(prop_oneof![3 => 0u8..3, 1 => any::<u8>()], 0..200),
     ) {
         let tail = [&[inner][..], &rest].concat();
-        all_harmless(&Bytes::from([&[outer][..], &names, &tail].concat()))?;
+        check_all_decoders(&Bytes::from([&[outer][..], &names, &tail].concat()))?;
         // A message between groups starts with two group ids (16 bytes).
-        all_harmless(&Bytes::from([&[4][..], &names[..16], &tail].concat()))?;
-        all_harmless(&Bytes::from(tail))?;
+        check_all_decoders(&Bytes::from([&[4][..], &names[..16], &tail].concat()))?;
+        check_all_decoders(&Bytes::from(tail))?;
     }
 
     #[test]
-    fn damaged_messages_and_records_do_no_harm(
+    fn corrupt_messages_and_records_decode_safely(
         message in peer_message(), write in write(), at in any::<usize>(), by in 1u8..,
     ) {
-        all_harmless(&damaged(&message.to_bytes(), at, by))?;
-        all_harmless(&damaged(&write.to_bytes(), at, by))?;
+        check_all_decoders(&corrupted(&message.to_bytes(), at, by))?;
+        check_all_decoders(&corrupted(&write.to_bytes(), at, by))?;
     }
 
     /// A length prefix that exceeds the input must cause an error, not an allocation.
     #[test]
-    fn hostile_lengths_are_refused(length in 1u32.., rest in vec(any::<u8>(), 0..8)) {
+    fn excessive_lengths_are_rejected(length in 1u32.., rest in vec(any::<u8>(), 0..8)) {
         prop_assume!(length as usize > rest.len());
-        let mut lie = BytesMut::new();
-        lie.put_u32_le(length);
-        lie.put_slice(&rest);
-        let lie = lie.freeze();
-        prop_assert!(Bytes::from_all(lie.clone()).is_err());
-        prop_assert!(String::from_all(lie.clone()).is_err());
-        let lies = [Vec::<Entry>::from_all(lie.clone()).err(), Vec::<AcceptedEntry>::from_all(lie).err()];
-        let refused = lies.iter().all(|error| matches!(error, Some(DecodeError::TooLong { .. })));
-        prop_assert!(refused, "{:?}", lies);
+        let mut input = BytesMut::new();
+        input.put_u32_le(length);
+        input.put_slice(&rest);
+        let input = input.freeze();
+        prop_assert!(Bytes::from_all(input.clone()).is_err());
+        prop_assert!(String::from_all(input.clone()).is_err());
+        let errors = [Vec::<Entry>::from_all(input.clone()).err(), Vec::<AcceptedEntry>::from_all(input).err()];
+        let rejected = errors.iter().all(|error| matches!(error, Some(DecodeError::TooLong { .. })));
+        prop_assert!(rejected, "{:?}", errors);
     }
 }
 
 #[test]
-fn hello_errors_read_back() {
+fn hello_errors_round_trip() {
     for error in [
         HelloError::OtherCluster,
         HelloError::OtherNode,
@@ -489,7 +489,7 @@ fn hello_errors_read_back() {
 }
 
 #[test]
-fn an_entry_over_its_limit_is_refused() {
+fn oversized_entry_is_rejected() {
     let entry =
         |length| Entry { kind: EntryKind::Commands, clock: EntryClock::default(), body: Bytes::from(vec![0; length]) };
     let largest = entry(MAX_ENTRY_BYTES);
@@ -499,22 +499,22 @@ fn an_entry_over_its_limit_is_refused() {
 }
 
 #[test]
-fn a_list_over_its_limit_is_refused() {
+fn oversized_list_is_rejected() {
     let over = Vec::<u8>::from_all(vec![0u8; MAX_LIST + 1].to_bytes());
     assert_eq!(over, Err(DecodeError::TooLong { what: "list", length: MAX_LIST + 1, limit: MAX_LIST }));
 }
 
 #[test]
-fn a_configuration_that_may_not_be_is_refused() {
+fn invalid_configuration_is_rejected() {
     let member = |node, role| Member { node: NodeId(node), incarnation: Incarnation(1), role, address: "a:1".into() };
-    let refused = |members: Vec<Member>| {
+    let rejected = |members: Vec<Member>| {
         let configuration = Configuration { version: ConfigurationVersion(1), members };
         matches!(Configuration::from_all(configuration.to_bytes()), Err(DecodeError::Invalid(_)))
     };
-    assert!(refused(Vec::new()));
-    assert!(refused(vec![member(1, Role::Learner)]), "nobody votes");
-    assert!(refused(vec![member(2, Role::Voter), member(1, Role::Voter)]), "out of order");
-    assert!(refused(vec![member(1, Role::Voter), member(1, Role::Learner)]), "a node twice");
-    assert!(refused((0..65).map(|node| member(node, Role::Voter)).collect()), "too many");
-    assert!(!refused(vec![member(1, Role::Voter), member(2, Role::Learner)]));
+    assert!(rejected(Vec::new()));
+    assert!(rejected(vec![member(1, Role::Learner)]), "no voter");
+    assert!(rejected(vec![member(2, Role::Voter), member(1, Role::Voter)]), "out of order");
+    assert!(rejected(vec![member(1, Role::Voter), member(1, Role::Learner)]), "duplicate node");
+    assert!(rejected((0..65).map(|node| member(node, Role::Voter)).collect()), "too many members");
+    assert!(!rejected(vec![member(1, Role::Voter), member(2, Role::Learner)]));
 }

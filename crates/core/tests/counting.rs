@@ -18,10 +18,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 const GROUP: GroupId = GroupId(1);
-const PATIENCE: Duration = Duration::from_secs(10);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns an applier with `groups` replicas whose counters are wrong.
-fn stage(groups: u64) -> Stage<MapStore> {
+fn applier(groups: u64) -> Stage<MapStore> {
     let store = MapStore::new();
     for group in (1..=groups).map(GroupId) {
         let member = Member { node: NodeId(1), incarnation: Incarnation(1), role: Role::Voter, address: String::new() };
@@ -31,43 +31,43 @@ fn stage(groups: u64) -> Stage<MapStore> {
         let name = ReplicaName { group, node: NodeId(1), incarnation: Incarnation(1) };
         Machine::create(store.clone(), name, state, TabletId(group.0)).unwrap();
     }
-    Stage::open(store, Limits::default(), &BTreeSet::new(), 1, PATIENCE).unwrap()
+    Stage::open(store, Limits::default(), &BTreeSet::new(), 1, SNAPSHOT_TIMEOUT).unwrap()
 }
 
-fn apply(stage: &mut Stage<MapStore>, kind: EntryKind, body: Bytes) {
-    let slot = stage.state(GROUP).unwrap().applied.next();
+fn apply(applier: &mut Stage<MapStore>, kind: EntryKind, body: Bytes) {
+    let slot = applier.state(GROUP).unwrap().applied.next();
     let entries = vec![(slot, Entry { kind, clock: EntryClock::default(), body })];
-    stage.apply(&Apply { group: GROUP, entries, waiting: Vec::new() }).unwrap();
+    applier.apply(&Apply { group: GROUP, entries, waiting: Vec::new() }).unwrap();
 }
 
-fn put(stage: &mut Stage<MapStore>, from: u32, to: u32) {
+fn put(applier: &mut Stage<MapStore>, from: u32, to: u32) {
     let command = |index: u32| {
         let key = Key::new(format!("k{index}").into_bytes()).unwrap();
         let operation = Operation::Put { key, value: Bytes::new(), ttl_ms: None, condition: Condition::Always };
         Command { lane: None, idempotency: None, operation }.to_bytes()
     };
-    apply(stage, EntryKind::Commands, (from..to).map(command).collect::<Vec<_>>().to_bytes());
+    apply(applier, EntryKind::Commands, (from..to).map(command).collect::<Vec<_>>().to_bytes());
 }
 
-fn count(stage: &mut Stage<MapStore>, group: GroupId, count: u64, second: u64) -> (u64, Option<Bytes>) {
+fn count(applier: &mut Stage<MapStore>, group: GroupId, count: u64, second: u64) -> (u64, Option<Bytes>) {
     let now = Instant(0).after(Duration::from_secs(second));
-    let done = stage.order(&MachineOrder::Count { group, count }, now).unwrap();
+    let done = applier.order(&MachineOrder::Count { group, count }, now).unwrap();
     match &done.inputs[..] {
         [Input::Counted { group: of, count, correction }] if *of == group => (*count, correction.clone()),
-        other => panic!("answered {other:?}"),
+        other => panic!("unexpected reply: {other:?}"),
     }
 }
 
 #[test]
-fn what_is_counted_is_what_was_there_when_counting_began() {
-    let mut stage = stage(1);
-    put(&mut stage, 0, 2_500);
-    let (number, mut correction) = count(&mut stage, GROUP, 0, 0);
+fn count_ignores_concurrent_writes() {
+    let mut applier = applier(1);
+    put(&mut applier, 0, 2_500);
+    let (number, mut correction) = count(&mut applier, GROUP, 0, 0);
     assert!(number != 0 && correction.is_none());
     let mut slices = 1;
     while correction.is_none() {
-        put(&mut stage, 2_000 + slices, 3_000 + slices);
-        let (again, found) = count(&mut stage, GROUP, number, 0);
+        put(&mut applier, 2_000 + slices, 3_000 + slices);
+        let (again, found) = count(&mut applier, GROUP, number, 0);
         assert_eq!(again, number);
         correction = found;
         slices += 1;
@@ -76,36 +76,36 @@ fn what_is_counted_is_what_was_there_when_counting_began() {
     let correction = correction.unwrap();
     let parsed = Correction::from_all(correction.clone()).unwrap();
     assert_eq!(parsed.keys, 0u64.wrapping_sub(50));
-    apply(&mut stage, EntryKind::Correct, correction);
-    let state = stage.state(GROUP).unwrap();
+    apply(&mut applier, EntryKind::Correct, correction);
+    let state = applier.state(GROUP).unwrap();
     assert_eq!((state.counted, state.keys), (true, u64::from(3_000 + slices - 1)));
-    stage.machine(GROUP).unwrap().full_fingerprint().unwrap();
+    applier.machine(GROUP).unwrap().full_fingerprint().unwrap();
     // The counters are exact now, so no new count starts.
-    assert_eq!(count(&mut stage, GROUP, 0, 0), (0, None));
+    assert_eq!(count(&mut applier, GROUP, 0, 0), (0, None));
 }
 
 #[test]
-fn a_count_that_nobody_goes_on_with_is_let_go() {
-    let mut stage = stage(1);
-    put(&mut stage, 0, 2_500);
-    let (first, _) = count(&mut stage, GROUP, 0, 0);
-    assert_eq!(count(&mut stage, GROUP, first + 1, 1), (0, None));
-    assert_eq!(count(&mut stage, GROUP, first, 9), (first, None));
-    assert_eq!(count(&mut stage, GROUP, first, 20), (0, None));
+fn abandoned_count_is_released() {
+    let mut applier = applier(1);
+    put(&mut applier, 0, 2_500);
+    let (first, _) = count(&mut applier, GROUP, 0, 0);
+    assert_eq!(count(&mut applier, GROUP, first + 1, 1), (0, None));
+    assert_eq!(count(&mut applier, GROUP, first, 9), (first, None));
+    assert_eq!(count(&mut applier, GROUP, first, 20), (0, None));
     // A new count replaces the running count of the same group.
-    let (second, _) = count(&mut stage, GROUP, 0, 21);
-    let (third, _) = count(&mut stage, GROUP, 0, 21);
-    assert_eq!(count(&mut stage, GROUP, second, 21), (0, None));
-    assert_eq!(count(&mut stage, GROUP, third, 21), (third, None));
+    let (second, _) = count(&mut applier, GROUP, 0, 21);
+    let (third, _) = count(&mut applier, GROUP, 0, 21);
+    assert_eq!(count(&mut applier, GROUP, second, 21), (0, None));
+    assert_eq!(count(&mut applier, GROUP, third, 21), (third, None));
 }
 
 #[test]
-fn few_groups_are_counted_at_once() {
-    let mut stage = stage(6);
-    let begun = |stage: &mut Stage<MapStore>, second| {
-        (1..=6).filter(|group| count(stage, GroupId(*group), 0, second).0 != 0).count()
+fn concurrent_counts_are_limited() {
+    let mut applier = applier(6);
+    let begun = |applier: &mut Stage<MapStore>, second| {
+        (1..=6).filter(|group| count(applier, GroupId(*group), 0, second).0 != 0).count()
     };
-    assert_eq!(begun(&mut stage, 0), 4);
-    assert_eq!(begun(&mut stage, 5), 4);
-    assert_eq!(count(&mut stage, GroupId(6), 0, 30).0.min(1), 1);
+    assert_eq!(begun(&mut applier, 0), 4);
+    assert_eq!(begun(&mut applier, 5), 4);
+    assert_eq!(count(&mut applier, GroupId(6), 0, 30).0.min(1), 1);
 }

@@ -21,7 +21,7 @@ fn written(cluster: &Cluster, request: RequestId) -> bool {
 
 /// Returns a cluster, its three nodes and its two groups. The first node leads both groups.
 fn two_groups() -> (Cluster, [char; 3], [GroupId; 2]) {
-    let mut cluster = Cluster::founded_by("ABC");
+    let mut cluster = Cluster::bootstrap("ABC");
     cluster.quiet = true;
     cluster.run(1500);
     let (leader, group) = (cluster.leader().unwrap(), cluster.group());
@@ -36,8 +36,8 @@ fn two_groups() -> (Cluster, [char; 3], [GroupId; 2]) {
 
 /// A majority runs low on space while a large write is undecided. A later delete must still be decided.
 #[test]
-fn a_removal_presses_a_large_value_through() {
-    let mut cluster = Cluster::founded_by("ABC");
+fn delete_forces_blocking_write_into_reserve() {
+    let mut cluster = Cluster::bootstrap("ABC");
     cluster.quiet = true;
     cluster.run(1500);
     let (leader, group) = (cluster.leader().unwrap(), cluster.group());
@@ -49,7 +49,7 @@ fn a_removal_presses_a_large_value_through() {
     }
     let large = cluster.put(leader, "large", &"x".repeat(3 << 19));
     cluster.run(50);
-    assert!(!cluster.outcomes.contains_key(&large), "nobody has room for it");
+    assert!(!cluster.outcomes.contains_key(&large), "no follower has space for the write");
     let removal = cluster.delete_in(leader, group, "small");
     cluster.run(100);
     assert!(
@@ -63,8 +63,8 @@ fn a_removal_presses_a_large_value_through() {
 /// An undecided write is too large for the log's reserve. The leader abandons it so that deletes can proceed, and
 /// reports an unknown outcome to the client.
 #[test]
-fn a_value_that_no_reserve_holds_gives_way_to_a_removal() {
-    let mut cluster = Cluster::founded_by("ABC");
+fn oversized_write_is_abandoned_for_delete() {
+    let mut cluster = Cluster::bootstrap("ABC");
     cluster.quiet = true;
     cluster.run(1500);
     let (former, group) = (cluster.leader().unwrap(), cluster.group());
@@ -92,8 +92,8 @@ fn a_value_that_no_reserve_holds_gives_way_to_a_removal() {
 /// Two of five voters have accepted an oversized write, so the next leader may adopt it. A delete must still be
 /// decided.
 #[test]
-fn a_value_that_some_hold_gives_way_too() {
-    let mut cluster = Cluster::founded_by("ABCDE");
+fn write_accepted_by_minority_does_not_block_delete() {
+    let mut cluster = Cluster::bootstrap("ABCDE");
     cluster.quiet = true;
     cluster.run(1500);
     let (former, group) = (cluster.leader().unwrap(), cluster.group());
@@ -114,7 +114,7 @@ fn a_value_that_some_hold_gives_way_too() {
 /// Two groups both need a member with a full disk to accept a pending write. The node's reserve holds only one write,
 /// so the other must wait for free space.
 #[test]
-fn all_groups_of_a_node_share_the_reserve_of_its_log() {
+fn groups_share_one_reserve() {
     let (mut cluster, [leader, full, lost], [group, child]) = two_groups();
     cluster.crash(lost);
     cluster.run(1000);
@@ -138,7 +138,7 @@ fn all_groups_of_a_node_share_the_reserve_of_its_log() {
 /// A member with a full disk lags in two groups, and its reserve suffices for only one. The second group must not
 /// propose a configuration that needs this member, because it could be neither decided nor withdrawn.
 #[test]
-fn a_set_is_not_proposed_to_a_member_without_room_for_what_it_lacks() {
+fn configuration_is_not_proposed_if_backlog_exceeds_reserve() {
     let (mut cluster, [leader, full, leaves], groups) = two_groups();
     cluster.input(full, Input::Room { room: Room::Reserve });
     cluster.run(50);
@@ -154,7 +154,7 @@ fn a_set_is_not_proposed_to_a_member_without_room_for_what_it_lacks() {
     assert_eq!(cluster.replies.get(&changes[0]), Some(&Reply::Done));
     let put = cluster.put_in(leader, groups[1], "a", "x");
     cluster.run(100);
-    assert!(written(&cluster, put), "two of three have room: {:?}", cluster.replies.get(&put));
+    assert!(written(&cluster, put), "a majority has free space: {:?}", cluster.replies.get(&put));
     cluster.run(60_000);
     let reply = cluster.replies.get(&changes[1]);
     assert!(matches!(reply, Some(Reply::Refused(_))), "{reply:?}");
@@ -162,7 +162,7 @@ fn a_set_is_not_proposed_to_a_member_without_room_for_what_it_lacks() {
 
 /// Entries that the leader has evicted from its log cache still count towards a full member's backlog.
 #[test]
-fn what_a_full_member_lacks_counts_though_it_left_the_memory() {
+fn backlog_includes_evicted_entries() {
     let mut cluster = Cluster::empty();
     for letter in "ABC".chars() {
         let config = Config { log_memory_bytes: 1 << 10, ..harness::config(letter) };
@@ -184,13 +184,13 @@ fn what_a_full_member_lacks_counts_though_it_left_the_memory() {
     cluster.run(60_000);
     let put = cluster.put(leader, "small", "x");
     cluster.run(100);
-    assert!(written(&cluster, put), "two of three have room: {:?}", cluster.replies.get(&put));
+    assert!(written(&cluster, put), "a majority has free space: {:?}", cluster.replies.get(&put));
 }
 
 /// Neither follower has space for a large write. One follower still accepts deletes, and the other is full.
 #[test]
-fn a_value_gives_way_though_disks_are_not_equally_full() {
-    let mut cluster = Cluster::founded_by("ABC");
+fn oversized_write_is_abandoned_with_mixed_disk_levels() {
+    let mut cluster = Cluster::bootstrap("ABC");
     cluster.quiet = true;
     cluster.run(1500);
     let (former, group) = (cluster.leader().unwrap(), cluster.group());

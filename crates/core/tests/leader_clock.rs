@@ -18,7 +18,7 @@ fn at(byte: u8) -> Position {
     Position(Bytes::copy_from_slice(&[byte]))
 }
 
-fn founded(read_mode: ReadMode) -> (Cluster, char, GroupId) {
+fn bootstrap(read_mode: ReadMode) -> (Cluster, char, GroupId) {
     let mut cluster = Cluster::empty();
     cluster.quiet = true;
     for letter in "ABC".chars() {
@@ -54,18 +54,18 @@ fn put_for(cluster: &mut Cluster, node: char, group: GroupId, name: &str, ttl_ms
     cluster.run(20);
 }
 
-fn is_there(cluster: &mut Cluster, node: char, group: GroupId, name: &str) -> bool {
-    cluster.process(node).stage.read(group, &key(name)).unwrap().is_some()
+fn exists(cluster: &mut Cluster, node: char, group: GroupId, name: &str) -> bool {
+    cluster.process(node).applier.read(group, &key(name)).unwrap().is_some()
 }
 
 /// Returns a key whose position starts with a byte of at least `min`.
-fn key_from(least: u8) -> String {
-    (0..).map(|index| format!("k{index}")).find(|name| key(name).position().0[0] >= least).unwrap()
+fn key_from(min: u8) -> String {
+    (0..).map(|index| format!("k{index}")).find(|name| key(name).position().0[0] >= min).unwrap()
 }
 
 #[test]
-fn keys_expire_while_clients_write_without_a_pause() {
-    let (mut cluster, leader, group) = founded(ReadMode::Lease);
+fn keys_expire_under_continuous_writes() {
+    let (mut cluster, leader, group) = bootstrap(ReadMode::Lease);
     put_short(&mut cluster, leader, group, "short");
     let mut open: [Option<RequestId>; 2] = [None; 2];
     for ms in 0..5_000 {
@@ -76,23 +76,23 @@ fn keys_expire_while_clients_write_without_a_pause() {
         }
         cluster.run(1);
     }
-    assert!(!is_there(&mut cluster, leader, group, "short"));
+    assert!(!exists(&mut cluster, leader, group, "short"));
 }
 
 #[test]
-fn keys_expire_while_clients_read_by_rounds() {
-    let (mut cluster, leader, group) = founded(ReadMode::Quorum);
+fn keys_expire_under_quorum_reads() {
+    let (mut cluster, leader, group) = bootstrap(ReadMode::Quorum);
     put_short(&mut cluster, leader, group, "short");
     for _ in 0..250 {
         cluster.read(leader, group, "k");
         cluster.run(20);
     }
-    assert!(!is_there(&mut cluster, leader, group, "short"));
+    assert!(!exists(&mut cluster, leader, group, "short"));
 }
 
 #[test]
-fn a_leader_that_is_cut_off_gives_up_though_clients_read() {
-    let (mut cluster, leader, group) = founded(ReadMode::Lease);
+fn partitioned_leader_steps_down_despite_reads() {
+    let (mut cluster, leader, group) = bootstrap(ReadMode::Lease);
     for (from, to) in [(leader, '*'), ('*', leader)] {
         cluster.network.rules.push(Rule { from, to, group: None, kind: None, fate: Fate::Lost });
     }
@@ -105,131 +105,134 @@ fn a_leader_that_is_cut_off_gives_up_though_clients_read() {
 
 /// Returns a cluster of two groups, their leader, the second group, and a key that `repartition` does not move.
 fn two_groups() -> (Cluster, char, GroupId, String) {
-    let (mut cluster, leader, group) = founded(ReadMode::Lease);
+    let (mut cluster, leader, group) = bootstrap(ReadMode::Lease);
     cluster.reshape(leader, group, "split", Order::Split { at: at(0x80) });
     cluster.run(500);
-    let loser = cluster.names.group("g2").unwrap();
-    (cluster, leader, loser, key_from(0xd0))
+    let source = cluster.names.group("g2").unwrap();
+    (cluster, leader, source, key_from(0xd0))
 }
 
-fn shift(cluster: &mut Cluster, leader: char) {
+fn repartition(cluster: &mut Cluster, leader: char) {
     let order = Order::TakeOver { from: Side::Successor, boundary: Some(at(0xc0)) };
-    cluster.reshape(leader, cluster.group(), "shift", order);
+    cluster.reshape(leader, cluster.group(), "repartition", order);
 }
 
 #[test]
-fn a_boundary_does_not_begin_to_move_while_a_member_is_silent() {
-    let (mut cluster, leader, loser, stays) = two_groups();
+fn repartition_waits_for_unreachable_member() {
+    let (mut cluster, leader, source, stays) = two_groups();
     cluster.crash("CBA".chars().find(|node| *node != leader).unwrap());
     cluster.run(1_000);
-    shift(&mut cluster, leader);
-    put_short(&mut cluster, leader, loser, &stays);
+    repartition(&mut cluster, leader);
+    put_short(&mut cluster, leader, source, &stays);
     cluster.run(30_000);
-    assert!(!is_there(&mut cluster, leader, loser, &stays), "it was to live for 1 s");
-    assert!(cluster.process(leader).stage.state(loser).unwrap().pending.is_none(), "nothing holds the loser");
+    assert!(!exists(&mut cluster, leader, source, &stays), "the key has outlived its TTL of 1 s");
+    assert!(cluster.process(leader).applier.state(source).unwrap().pending.is_none(), "the source must not be sealed");
 }
 
 #[test]
-fn what_is_not_sealed_expires_although_a_takeover_does_not_end() {
-    let (mut cluster, leader, loser, stays) = two_groups();
+fn unsealed_keys_expire_during_stuck_transfer() {
+    let (mut cluster, leader, source, stays) = two_groups();
     let moves = (0..).map(|index| format!("m{index}"));
     let moves = moves.into_iter().find(|name| (0x80..0xc0).contains(&key(name).position().0[0])).unwrap();
-    put_short(&mut cluster, leader, loser, &moves);
+    put_short(&mut cluster, leader, source, &moves);
     // This member is still up when the repartition starts, and crashes before it imports the range.
     let down = "CBA".chars().find(|node| *node != leader).unwrap();
-    cluster.hold_machines(down, true);
-    shift(&mut cluster, leader);
+    cluster.hold_apply(down, true);
+    repartition(&mut cluster, leader);
     cluster.run(100);
     cluster.crash(down);
-    put_short(&mut cluster, leader, loser, &stays);
+    put_short(&mut cluster, leader, source, &stays);
     cluster.run(5_000);
     assert!(
-        cluster.process(leader).stage.state(loser).unwrap().pending.is_some(),
-        "it is held by the one that is down"
+        cluster.process(leader).applier.state(source).unwrap().pending.is_some(),
+        "the transfer must wait for the crashed member"
     );
-    assert!(!is_there(&mut cluster, leader, loser, &stays), "it was to live for 1 s");
-    cluster.hold_machines(down, false);
+    assert!(!exists(&mut cluster, leader, source, &stays), "the key has outlived its TTL of 1 s");
+    cluster.hold_apply(down, false);
     cluster.start(down);
     cluster.run(5_000);
-    assert!(cluster.process(leader).stage.state(loser).unwrap().pending.is_none());
-    let gainer = cluster.group();
-    assert!(!is_there(&mut cluster, leader, gainer, &moves), "what moved expires with the gainer");
+    assert!(cluster.process(leader).applier.state(source).unwrap().pending.is_none());
+    let target = cluster.group();
+    assert!(!exists(&mut cluster, leader, target, &moves), "the moved key must expire in the target");
 }
 
 #[test]
-fn what_moves_grows_no_older_while_nobody_can_decide_a_takeover() {
-    let (mut cluster, leader, loser, _) = two_groups();
+fn ttl_keeps_running_during_undecided_transfer() {
+    let (mut cluster, leader, source, _) = two_groups();
     let moves = (0..).map(|index| format!("m{index}"));
     let moves = moves.into_iter().find(|name| (0x80..0xc0).contains(&key(name).position().0[0])).unwrap();
-    put_for(&mut cluster, leader, loser, &moves, 60_000);
+    put_for(&mut cluster, leader, source, &moves, 60_000);
     let pending =
-        |cluster: &mut Cluster, node, group| cluster.process(node).stage.state(group).unwrap().pending.clone();
-    shift(&mut cluster, leader);
-    while pending(&mut cluster, leader, loser).is_none() {
+        |cluster: &mut Cluster, node, group| cluster.process(node).applier.state(group).unwrap().pending.clone();
+    repartition(&mut cluster, leader);
+    while pending(&mut cluster, leader, source).is_none() {
         cluster.run(1);
     }
     cluster.network.rules.push(Rule { from: '*', to: '*', group: None, kind: None, fate: Fate::Lost });
     cluster.run(3_600_000);
     cluster.network.rules.clear();
     cluster.run(10_000);
-    let gainer = cluster.group();
-    let next = cluster.leader_of(gainer).unwrap();
-    assert_eq!(pending(&mut cluster, next, loser), None);
-    assert!(cluster.process(next).stage.state(gainer).unwrap().range.contains(&at(0xb0)), "it has taken over");
-    assert!(!is_there(&mut cluster, next, gainer, &moves), "it was to live for 60 s");
+    let target = cluster.group();
+    let next = cluster.leader_of(target).unwrap();
+    assert_eq!(pending(&mut cluster, next, source), None);
+    assert!(
+        cluster.process(next).applier.state(target).unwrap().range.contains(&at(0xb0)),
+        "the target must own the range"
+    );
+    assert!(!exists(&mut cluster, next, target, &moves), "the key has outlived its TTL of 60 s");
 }
 
 /// Without such a member, an unsafe recovery of the target could not report the transfer's outcome to the source.
 #[test]
-fn who_has_taken_over_stays_until_the_loser_has_heard() {
-    let (mut cluster, leader, loser, _) = two_groups();
+fn member_removal_waits_until_source_knows_outcome() {
+    let (mut cluster, leader, source, _) = two_groups();
     let config = Config { feature_level: FeatureLevel::CORRECTED, ..harness::config('D') };
     cluster.add('D', harness::address('D'), "", "ABC", config);
     cluster.start('D');
     let [down, other]: [char; 2] = "CBA".chars().filter(|node| *node != leader).collect::<Vec<_>>().try_into().unwrap();
-    cluster.hold_machines(down, true);
-    shift(&mut cluster, leader);
+    cluster.hold_apply(down, true);
+    repartition(&mut cluster, leader);
     cluster.run(100);
     cluster.crash(down);
-    let gainer = cluster.group();
+    let target = cluster.group();
     let votes = |cluster: &mut Cluster, node| {
-        let members = cluster.process(leader).stage.state(gainer).unwrap().configuration.clone();
-        members.is_voter(ReplicaName { group: gainer, node: harness::id(node), incarnation: Incarnation(1) })
+        let members = cluster.process(leader).applier.state(target).unwrap().configuration.clone();
+        members.is_voter(ReplicaName { group: target, node: harness::id(node), incarnation: Incarnation(1) })
     };
     cluster.run(1_000);
-    let change = cluster.change_in(leader, gainer, "D", &other.to_string());
+    let change = cluster.change_in(leader, target, "D", &other.to_string());
     cluster.run(2_000);
-    assert!(votes(&mut cluster, other), "the loser is held still");
-    assert!(cluster.process(leader).stage.state(loser).unwrap().pending.is_some());
-    cluster.hold_machines(down, false);
+    assert!(votes(&mut cluster, other), "the member must stay while the source is sealed");
+    assert!(cluster.process(leader).applier.state(source).unwrap().pending.is_some());
+    cluster.hold_apply(down, false);
     cluster.start(down);
     cluster.run(5_000);
-    assert!(cluster.process(leader).stage.state(loser).unwrap().pending.is_none());
+    assert!(cluster.process(leader).applier.state(source).unwrap().pending.is_none());
     assert!(!votes(&mut cluster, other), "{:?}", cluster.replies.get(&change));
 }
 
 /// The removal is requested before the leader learns that the member has imported the range. By then, the change has
 /// already paused writes to wait for undecided entries.
 #[test]
-fn writes_go_on_while_a_change_waits_for_the_loser() {
+fn writes_continue_while_change_waits_for_source() {
     let (mut cluster, leader, _, _) = two_groups();
     let config = Config { feature_level: FeatureLevel::CORRECTED, ..harness::config('D') };
     cluster.add('D', harness::address('D'), "", "ABC", config);
     cluster.start('D');
     let [down, other]: [char; 2] = "CBA".chars().filter(|node| *node != leader).collect::<Vec<_>>().try_into().unwrap();
-    let gainer = cluster.group();
-    shift(&mut cluster, leader);
-    let taken = |cluster: &mut Cluster| cluster.process(leader).stage.state(gainer).unwrap().outbox.len() == 1;
+    let target = cluster.group();
+    repartition(&mut cluster, leader);
+    let taken = |cluster: &mut Cluster| cluster.process(leader).applier.state(target).unwrap().outbox.len() == 1;
     while !taken(&mut cluster) {
         cluster.run(1);
     }
     // One follower has the commit, but its acknowledgement is delayed. The other follower crashes.
     cluster.crash(down);
-    let held = Rule { from: other, to: leader, group: Some(gainer), kind: None, fate: Fate::Held };
+    let held = Rule { from: other, to: leader, group: Some(target), kind: None, fate: Fate::Held };
     cluster.network.rules.push(held);
     cluster.put(leader, "open", "x");
     cluster.run(1);
-    cluster.change_in(leader, gainer, "", &other.to_string());
+    cluster.change_in(leader, target, "", &other.to_string());
     cluster.run(5);
     cluster.network.rules.clear();
     cluster.run(1_000);
@@ -239,47 +242,47 @@ fn writes_go_on_while_a_change_waits_for_the_loser() {
 }
 
 #[test]
-fn pieces_do_not_grow_with_every_takeover() {
-    let (mut cluster, leader, group) = founded(ReadMode::Lease);
+fn repeated_merges_do_not_fragment_tablets() {
+    let (mut cluster, leader, group) = bootstrap(ReadMode::Lease);
     for round in 0..60 {
         cluster.reshape(leader, group, "split", Order::Split { at: at(4 * round + 3) });
         cluster.run(1000);
         cluster.reshape(leader, group, "merge", Order::TakeOver { from: Side::Successor, boundary: None });
         cluster.run(2000);
     }
-    let pieces = cluster.process(leader).stage.tablets(group).unwrap().0.len();
+    let pieces = cluster.process(leader).applier.tablets(group).unwrap().0.len();
     assert!(pieces < 10, "{pieces} pieces");
 }
 
 #[test]
-fn keys_expire_in_time_though_the_leader_changes() {
-    let (mut cluster, leader, group) = founded(ReadMode::Lease);
+fn keys_expire_across_leader_change() {
+    let (mut cluster, leader, group) = bootstrap(ReadMode::Lease);
     put_for(&mut cluster, leader, group, "k", 60_000);
     cluster.run(50_000);
     cluster.crash(leader);
     cluster.run(15_000);
     let next = cluster.leader_of(group).unwrap();
-    assert!(!is_there(&mut cluster, next, group, "k"), "it was to live for 60 s");
+    assert!(!exists(&mut cluster, next, group, "k"), "the key has outlived its TTL of 60 s");
 }
 
 #[test]
-fn keys_expire_though_the_leader_changes_again_and_again() {
-    let (mut cluster, first, group) = founded(ReadMode::Lease);
+fn keys_expire_across_repeated_leader_changes() {
+    let (mut cluster, first, group) = bootstrap(ReadMode::Lease);
     put_for(&mut cluster, first, group, "k", 60_000);
     for _ in 0..3 {
         cluster.run(25_000);
         let leader = cluster.leader_of(group).unwrap();
         let to = "ABC".chars().find(|node| *node != leader).unwrap();
-        cluster.hand_over_in(leader, group, to);
+        cluster.transfer_leader_in(leader, group, to);
     }
     cluster.run(1_000);
     let leader = cluster.leader_of(group).unwrap();
-    assert!(!is_there(&mut cluster, leader, group, "k"), "it was to live for 60 s");
+    assert!(!exists(&mut cluster, leader, group, "k"), "the key has outlived its TTL of 60 s");
 }
 
 #[test]
-fn much_that_is_due_at_once_goes_without_waiting_for_the_clock() {
-    let (mut cluster, leader, group) = founded(ReadMode::Lease);
+fn mass_expiry_does_not_wait_for_timer() {
+    let (mut cluster, leader, group) = bootstrap(ReadMode::Lease);
     for index in 0..3_000 {
         let request = cluster.request("bulk");
         let key = key(&format!("k{index}"));
@@ -288,13 +291,13 @@ fn much_that_is_due_at_once_goes_without_waiting_for_the_clock() {
         cluster.input(leader, Input::Propose { request, group, command });
     }
     cluster.run(2_370);
-    let left = (0..3_000).filter(|index| is_there(&mut cluster, leader, group, &format!("k{index}"))).count();
+    let left = (0..3_000).filter(|index| exists(&mut cluster, leader, group, &format!("k{index}"))).count();
     assert_eq!(left, 0);
 }
 
 #[test]
-fn keys_expire_in_time_though_all_members_were_started_anew() {
-    let (mut cluster, leader, group) = founded(ReadMode::Lease);
+fn keys_expire_across_full_restart() {
+    let (mut cluster, leader, group) = bootstrap(ReadMode::Lease);
     put_for(&mut cluster, leader, group, "k", 600_000);
     cluster.run(500_000);
     "ABC".chars().for_each(|letter| cluster.flush(letter));
@@ -302,12 +305,12 @@ fn keys_expire_in_time_though_all_members_were_started_anew() {
     "ABC".chars().for_each(|letter| cluster.start(letter));
     cluster.run(180_000);
     let leader = cluster.leader_of(group).unwrap();
-    assert!(!is_there(&mut cluster, leader, group, "k"), "it was to live for 600 s, and up to a minute more");
+    assert!(!exists(&mut cluster, leader, group, "k"), "the TTL is 600 s, and a restart adds at most 60 s");
 }
 
 #[test]
-fn time_without_a_leader_counts_though_an_entry_was_left_undecided() {
-    let (mut cluster, leader, group) = founded(ReadMode::Lease);
+fn outage_counts_with_undecided_entry() {
+    let (mut cluster, leader, group) = bootstrap(ReadMode::Lease);
     put_for(&mut cluster, leader, group, "k", 60_000);
     // The followers accept the next entry, but their acknowledgements are lost.
     cluster.network.rules.push(Rule { from: '*', to: leader, group: None, kind: None, fate: Fate::Lost });
@@ -318,12 +321,12 @@ fn time_without_a_leader_counts_though_an_entry_was_left_undecided() {
     cluster.network.rules.clear();
     cluster.run(3_000);
     let next = cluster.leader_of(group).unwrap();
-    assert!(!is_there(&mut cluster, next, group, "k"), "it was to live for 60 s");
+    assert!(!exists(&mut cluster, next, group, "k"), "the key has outlived its TTL of 60 s");
 }
 
 #[test]
-fn time_without_a_leader_counts_though_the_former_leader_alone_had_the_last_entry() {
-    let (mut cluster, leader, group) = founded(ReadMode::Lease);
+fn outage_counts_with_entry_only_on_former_leader() {
+    let (mut cluster, leader, group) = bootstrap(ReadMode::Lease);
     put_for(&mut cluster, leader, group, "k", 60_000);
     cluster.network.rules.push(Rule { from: '*', to: '*', group: None, kind: None, fate: Fate::Lost });
     cluster.put(leader, "open", "x");
@@ -332,18 +335,18 @@ fn time_without_a_leader_counts_though_the_former_leader_alone_had_the_last_entr
     let [down, next]: [char; 2] = "ABC".chars().filter(|node| *node != leader).collect::<Vec<_>>().try_into().unwrap();
     cluster.crash(down);
     cluster.network.rules.clear();
-    let stands = Some("PreVote".to_owned());
-    cluster.network.rules.push(Rule { from: leader, to: '*', group: None, kind: stands, fate: Fate::Lost });
+    let pre_vote = Some("PreVote".to_owned());
+    cluster.network.rules.push(Rule { from: leader, to: '*', group: None, kind: pre_vote, fate: Fate::Lost });
     cluster.run(5_000);
     assert_eq!(cluster.leader_of(group), Some(next));
-    assert!(!is_there(&mut cluster, next, group, "k"), "it was to live for 60 s");
+    assert!(!exists(&mut cluster, next, group, "k"), "the key has outlived its TTL of 60 s");
 }
 
 /// The first leader after an outage cannot replicate its barrier. That barrier stays in its log, at a slot after the
 /// second leader's barrier.
 #[test]
-fn time_without_a_leader_counts_once_though_two_leaders_tell_of_it() {
-    let (mut cluster, first, group) = founded(ReadMode::Lease);
+fn outage_counts_once_with_two_barriers() {
+    let (mut cluster, first, group) = bootstrap(ReadMode::Lease);
     put_for(&mut cluster, first, group, "k", 100_000);
     cluster.network.rules = vec![lost('*', '*', None)];
     cluster.put(first, "open", "x");
@@ -358,19 +361,19 @@ fn time_without_a_leader_counts_once_though_two_leaders_tell_of_it() {
     cluster.run(200);
     let second = cluster.leader_of(group).unwrap();
     assert_ne!(second, first);
-    cluster.hand_over_in(second, group, first);
+    cluster.transfer_leader_in(second, group, first);
     cluster.run(30_000);
     assert_eq!(cluster.leader_of(group), Some(first));
-    assert!(is_there(&mut cluster, first, group, "k"), "93 of its 100 s have passed");
+    assert!(exists(&mut cluster, first, group, "k"), "only 93 s of the 100 s TTL have passed");
     cluster.run(10_000);
-    assert!(!is_there(&mut cluster, first, group, "k"));
+    assert!(!exists(&mut cluster, first, group, "k"));
 }
 
 /// A restart loses the time since the last entry. A partitioned member still remembers that time, and later becomes
 /// leader.
 #[test]
-fn time_that_a_restart_has_lost_does_not_count_for_keys_written_since() {
-    let (mut cluster, first, group) = founded(ReadMode::Quorum);
+fn time_lost_in_restart_does_not_shorten_new_ttl() {
+    let (mut cluster, first, group) = bootstrap(ReadMode::Quorum);
     let [second, absent]: [char; 2] =
         "ABC".chars().filter(|node| *node != first).collect::<Vec<_>>().try_into().unwrap();
     cluster.run(600_000);
@@ -388,16 +391,16 @@ fn time_that_a_restart_has_lost_does_not_count_for_keys_written_since() {
     cluster.network.rules = [first, second].map(|node| lost(node, '*', Some("PreVote"))).into();
     cluster.run(25_000);
     assert_eq!(cluster.leader_of(group), Some(absent));
-    assert!(is_there(&mut cluster, absent, group, "k"), "26 of its 30 s have passed");
+    assert!(exists(&mut cluster, absent, group, "k"), "only 26 s of the 30 s TTL have passed");
     cluster.run(10_000);
-    assert!(!is_there(&mut cluster, absent, group, "k"));
+    assert!(!exists(&mut cluster, absent, group, "k"));
 }
 
 /// A leader's barrier records an outage, and is then replaced by an earlier leader's configuration entry. The write
 /// after the barrier survives.
 #[test]
-fn time_that_a_replaced_barrier_told_of_does_not_count_for_keys_written_since() {
-    let (mut cluster, first, group) = founded(ReadMode::Quorum);
+fn replaced_barrier_does_not_shorten_new_ttl() {
+    let (mut cluster, first, group) = bootstrap(ReadMode::Quorum);
     let without = |node, more: &[Rule]| [&[lost(node, '*', None), lost('*', node, None)], more].concat();
     let [second, third]: [char; 2] =
         "ABC".chars().filter(|node| *node != first).collect::<Vec<_>>().try_into().unwrap();
@@ -427,5 +430,5 @@ fn time_that_a_replaced_barrier_told_of_does_not_count_for_keys_written_since() 
     elect(&mut cluster, first);
     cluster.network.rules = without(third, &[lost(second, '*', Some("PreVote"))]);
     cluster.run(5_000);
-    assert!(is_there(&mut cluster, first, group, "k"), "7 of its 30 s have passed");
+    assert!(exists(&mut cluster, first, group, "k"), "only 7 s of the 30 s TTL have passed");
 }

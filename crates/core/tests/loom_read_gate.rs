@@ -28,17 +28,17 @@ const DEADLINE: Instant = Instant(10);
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reader {
     /// Follows all five steps.
-    Right,
+    Correct,
     /// Skips step 3, which checks that the floor is applied.
     IgnoresFloor,
     /// Skips step 5, which checks that the generation is unchanged.
-    TrustsItsFirstGlance,
+    SkipsGenerationCheck,
     /// Uses a clock reading from before the read began.
-    LooksAtTheClockEarly,
+    ReadsClockEarly,
 }
 
 struct World {
-    word: ReadGate,
+    gate: ReadGate,
     clock: AtomicU64,
     /// The stored value. It uses release and acquire ordering, the minimum that a real store provides.
     data: AtomicU64,
@@ -50,13 +50,13 @@ impl World {
     /// Returns a leader that holds a lease, has applied all entries, and has an open read gate.
     fn leading() -> Arc<Self> {
         let world = Self {
-            word: ReadGate::default(),
+            gate: ReadGate::default(),
             clock: AtomicU64::new(1),
             data: AtomicU64::new(OLD),
             revealed: AtomicU64::new(OLD),
         };
-        world.word.set_applied(Slot(OLD));
-        world.word.publish(Slot(OLD), DEADLINE);
+        world.gate.set_applied(Slot(OLD));
+        world.gate.publish(Slot(OLD), DEADLINE);
         Arc::new(world)
     }
 
@@ -67,12 +67,12 @@ impl World {
     /// Reads the value. Returns `None` if a check fails.
     fn read(&self, reader: Reader, early: Instant) -> Option<u64> {
         let glance = match reader {
-            Reader::IgnoresFloor => Some(self.word.glance()).filter(|glance| glance.holds(self.now()))?,
-            Reader::LooksAtTheClockEarly => self.word.admit(|| early)?,
-            Reader::Right | Reader::TrustsItsFirstGlance => self.word.admit(|| self.now())?,
+            Reader::IgnoresFloor => Some(self.gate.glance()).filter(|glance| glance.holds(self.now()))?,
+            Reader::ReadsClockEarly => self.gate.admit(|| early)?,
+            Reader::Correct | Reader::SkipsGenerationCheck => self.gate.admit(|| self.now())?,
         };
         let value = self.data.load(Ordering::Acquire);
-        (reader == Reader::TrustsItsFirstGlance || self.word.confirms(glance)).then_some(value)
+        (reader == Reader::SkipsGenerationCheck || self.gate.confirms(glance)).then_some(value)
     }
 
     /// Checks that a read returns neither destroyed data nor a value older than one revealed before it began.
@@ -88,7 +88,7 @@ impl World {
     /// Applies an entry in the applier's order: first the store, then the applied slot.
     fn apply(&self, slot: u64) {
         self.data.store(slot, Ordering::Release);
-        self.word.set_applied(Slot(slot));
+        self.gate.set_applied(Slot(slot));
     }
 }
 
@@ -106,31 +106,31 @@ fn reveal(reader: Reader, floor_first: bool) {
         let other = world.clone();
         let reading = thread::spawn(move || other.read_and_check(reader));
         if floor_first {
-            world.word.raise_floor(Slot(NEW));
+            world.gate.raise_floor(Slot(NEW));
             world.revealed.store(NEW, Ordering::SeqCst);
         } else {
             world.revealed.store(NEW, Ordering::SeqCst);
-            world.word.raise_floor(Slot(NEW));
+            world.gate.raise_floor(Slot(NEW));
         }
         world.apply(NEW);
-        reading.join().expect("the reader ends");
+        reading.join().expect("the reader does not panic");
     });
 }
 
 #[test]
-fn a_read_sees_what_was_revealed_before_it_began() {
-    reveal(Reader::Right, true);
+fn read_sees_revealed_value() {
+    reveal(Reader::Correct, true);
 }
 
 #[test]
 #[should_panic(expected = "read an older value than was revealed")]
-fn a_floor_raised_after_the_reveal_is_too_late() {
-    reveal(Reader::Right, false);
+fn late_floor_allows_stale_read() {
+    reveal(Reader::Correct, false);
 }
 
 #[test]
 #[should_panic(expected = "read an older value than was revealed")]
-fn a_reader_that_ignores_the_floor_misses_what_was_revealed() {
+fn ignoring_floor_allows_stale_read() {
     reveal(Reader::IgnoresFloor, true);
 }
 
@@ -141,31 +141,31 @@ fn destroy(reader: Reader, withdraw_first: bool) {
         let other = world.clone();
         let reading = thread::spawn(move || other.read_and_check(reader));
         if withdraw_first {
-            world.word.withdraw();
+            world.gate.withdraw();
             world.data.store(DESTROYED, Ordering::Release);
         } else {
             world.data.store(DESTROYED, Ordering::Release);
-            world.word.withdraw();
+            world.gate.withdraw();
         }
-        reading.join().expect("the reader ends");
+        reading.join().expect("the reader does not panic");
     });
 }
 
 #[test]
-fn a_confirmed_read_saw_no_destroyed_data() {
-    destroy(Reader::Right, true);
+fn confirmed_read_never_sees_destroyed_data() {
+    destroy(Reader::Correct, true);
 }
 
 #[test]
 #[should_panic(expected = "read destroyed data")]
-fn without_the_second_look_at_the_generation_destroyed_data_is_read() {
-    destroy(Reader::TrustsItsFirstGlance, true);
+fn skipping_generation_check_reads_destroyed_data() {
+    destroy(Reader::SkipsGenerationCheck, true);
 }
 
 #[test]
 #[should_panic(expected = "read destroyed data")]
-fn data_destroyed_before_the_word_is_withdrawn_is_read() {
-    destroy(Reader::Right, false);
+fn closing_gate_late_exposes_destroyed_data() {
+    destroy(Reader::Correct, false);
 }
 
 /// Races a read against a key range that moves away, is written elsewhere, and returns in a snapshot.
@@ -174,25 +174,25 @@ fn give_away_and_take_back(reader: Reader) {
         let world = World::leading();
         let other = world.clone();
         let reading = thread::spawn(move || other.read_and_check(reader));
-        world.word.withdraw();
+        world.gate.withdraw();
         world.revealed.store(NEW, Ordering::SeqCst);
         world.data.store(DESTROYED, Ordering::Release);
         world.apply(NEW);
-        world.word.publish(Slot(NEW), DEADLINE);
-        reading.join().expect("the reader ends");
-        assert_eq!(world.read(Reader::Right, Instant(1)), Some(NEW), "the new generation lets readers through");
+        world.gate.publish(Slot(NEW), DEADLINE);
+        reading.join().expect("the reader does not panic");
+        assert_eq!(world.read(Reader::Correct, Instant(1)), Some(NEW), "the new generation admits reads");
     });
 }
 
 #[test]
-fn a_new_generation_is_never_mixed_with_the_old() {
-    give_away_and_take_back(Reader::Right);
+fn read_never_mixes_generations() {
+    give_away_and_take_back(Reader::Correct);
 }
 
 #[test]
 #[should_panic(expected = "read destroyed data")]
-fn without_the_second_look_at_the_generation_a_new_one_is_mixed_with_the_old() {
-    give_away_and_take_back(Reader::TrustsItsFirstGlance);
+fn skipping_generation_check_mixes_generations() {
+    give_away_and_take_back(Reader::SkipsGenerationCheck);
 }
 
 /// Races a read against the end of the lease and a write by another leader.
@@ -203,61 +203,61 @@ fn lose_the_lease(reader: Reader) {
         let reading = thread::spawn(move || other.read_and_check(reader));
         world.clock.store(DEADLINE.0, Ordering::SeqCst);
         world.revealed.store(NEW, Ordering::SeqCst);
-        reading.join().expect("the reader ends");
+        reading.join().expect("the reader does not panic");
     });
 }
 
 #[test]
-fn a_read_that_began_after_the_lease_ended_is_refused() {
-    lose_the_lease(Reader::Right);
+fn read_after_lease_expiry_is_rejected() {
+    lose_the_lease(Reader::Correct);
 }
 
 #[test]
 #[should_panic(expected = "read an older value than was revealed")]
-fn a_clock_read_before_the_read_began_proves_nothing() {
-    lose_the_lease(Reader::LooksAtTheClockEarly);
+fn early_clock_reading_allows_stale_read() {
+    lose_the_lease(Reader::ReadsClockEarly);
 }
 
 /// While an entry is being applied, a later read must not return an older value than an earlier read.
 #[test]
-fn reads_one_after_the_other_never_go_back() {
+fn sequential_reads_are_monotonic() {
     explore(Some(4), || {
         let world = World::leading();
         let first = world.clone();
         let reading = thread::spawn(move || {
-            if let Some(value) = first.read(Reader::Right, Instant(1)) {
+            if let Some(value) = first.read(Reader::Correct, Instant(1)) {
                 first.revealed.fetch_max(value, Ordering::SeqCst);
             }
         });
         let second = world.clone();
-        let reading_next = thread::spawn(move || second.read_and_check(Reader::Right));
+        let reading_next = thread::spawn(move || second.read_and_check(Reader::Correct));
         // The event loop raises the floor before it passes entries to the applier.
-        world.word.raise_floor(Slot(NEW));
+        world.gate.raise_floor(Slot(NEW));
         world.apply(NEW);
-        world.word.publish(Slot(NEW), DEADLINE);
-        reading.join().expect("the first reader ends");
-        reading_next.join().expect("the second reader ends");
+        world.gate.publish(Slot(NEW), DEADLINE);
+        reading.join().expect("the first reader does not panic");
+        reading_next.join().expect("the second reader does not panic");
     });
 }
 
 /// Two readers must both see the revealed value while the applier runs on its own thread.
 #[test]
-fn two_readers_beside_loop_and_apply_stage() {
+fn concurrent_readers_see_revealed_value() {
     explore(Some(3), || {
         let world = World::leading();
         let readers: Vec<_> = (0..2)
             .map(|_| {
                 let other = world.clone();
-                thread::spawn(move || other.read_and_check(Reader::Right))
+                thread::spawn(move || other.read_and_check(Reader::Correct))
             })
             .collect();
-        world.word.raise_floor(Slot(NEW));
-        let stage = world.clone();
-        let applying = thread::spawn(move || stage.apply(NEW));
+        world.gate.raise_floor(Slot(NEW));
+        let applier = world.clone();
+        let applying = thread::spawn(move || applier.apply(NEW));
         world.revealed.store(NEW, Ordering::SeqCst);
         for reading in readers {
-            reading.join().expect("a reader ends");
+            reading.join().expect("a reader does not panic");
         }
-        applying.join().expect("the stage ends");
+        applying.join().expect("the applier does not panic");
     });
 }

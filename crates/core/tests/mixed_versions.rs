@@ -14,7 +14,7 @@ const OLD: FeatureLevel = FeatureLevel(1);
 const NEW: FeatureLevel = FeatureLevel(2);
 
 /// Bootstraps `A`, `B` and `C` with the given feature levels, and waits for a leader.
-fn founded(levels: [FeatureLevel; 3]) -> Cluster {
+fn bootstrap(levels: [FeatureLevel; 3]) -> Cluster {
     let mut cluster = Cluster::empty();
     cluster.quiet = true;
     for (letter, level) in "ABC".chars().zip(levels) {
@@ -34,14 +34,14 @@ fn add(cluster: &mut Cluster, letter: char, level: FeatureLevel) {
 }
 
 /// Restarts a node on the same disk with another supported feature level.
-fn replace_program(cluster: &mut Cluster, letter: char, level: FeatureLevel) {
+fn restart_with_level(cluster: &mut Cluster, letter: char, level: FeatureLevel) {
     cluster.crash(letter);
     cluster.host(letter).config.feature_level = level;
     cluster.start(letter);
 }
 
 fn write(cluster: &mut Cluster, key: &str) {
-    let leader = cluster.leader().expect("somebody leads");
+    let leader = cluster.leader().expect("a leader is elected");
     let request = cluster.put(leader, key, "value");
     cluster.run(20);
     assert!(matches!(cluster.outcomes.get(&request), Some(Outcome::Written { .. })), "{:?}", cluster.replies);
@@ -51,36 +51,36 @@ fn levels(cluster: &Cluster, letters: &str) -> Vec<FeatureLevel> {
     letters.chars().filter_map(|letter| cluster.level(letter)).collect()
 }
 
-fn applied_alike(cluster: &mut Cluster, letters: &str) {
+fn assert_converged(cluster: &mut Cluster, letters: &str) {
     let group = cluster.group();
-    let print = |letter| cluster.process(letter).stage.machine(group).unwrap().fingerprint();
-    let prints: Vec<u64> = letters.chars().map(print).collect();
-    assert!(prints.windows(2).all(|pair| pair[0] == pair[1]), "the machines differ");
+    let fingerprint = |letter| cluster.process(letter).applier.machine(group).unwrap().fingerprint();
+    let fingerprints: Vec<u64> = letters.chars().map(fingerprint).collect();
+    assert!(fingerprints.windows(2).all(|pair| pair[0] == pair[1]), "the state machines differ");
 }
 
 #[test]
-fn the_level_rises_when_the_last_member_understands_it() {
-    let mut cluster = founded([NEW, NEW, OLD]);
+fn level_rises_after_last_upgrade() {
+    let mut cluster = bootstrap([NEW, NEW, OLD]);
     write(&mut cluster, "before");
     cluster.run(1000);
     assert_eq!(levels(&cluster, "ABC"), [OLD, OLD, OLD]);
     // The new release reads the data that the old release wrote.
-    replace_program(&mut cluster, 'C', NEW);
+    restart_with_level(&mut cluster, 'C', NEW);
     cluster.run(1000);
     assert_eq!(levels(&cluster, "ABC"), [NEW, NEW, NEW]);
     write(&mut cluster, "after");
     cluster.run(100);
-    applied_alike(&mut cluster, "ABC");
+    assert_converged(&mut cluster, "ABC");
 }
 
 #[test]
-fn a_leader_that_understands_less_holds_the_level_down() {
-    let mut cluster = founded([OLD, NEW, NEW]);
+fn old_leader_keeps_level_down() {
+    let mut cluster = bootstrap([OLD, NEW, NEW]);
     assert_eq!(cluster.leader(), Some('A'));
     write(&mut cluster, "a");
     cluster.run(1000);
     assert_eq!(levels(&cluster, "ABC"), [OLD, OLD, OLD]);
-    applied_alike(&mut cluster, "ABC");
+    assert_converged(&mut cluster, "ABC");
     // A member that has not replied to the leader prevents a higher level.
     cluster.crash('A');
     cluster.run(1000);
@@ -92,16 +92,16 @@ fn a_leader_that_understands_less_holds_the_level_down() {
     cluster.start('A');
     cluster.run(1000);
     assert_eq!(levels(&cluster, "ABC"), [NEW, NEW, NEW]);
-    applied_alike(&mut cluster, "ABC");
+    assert_converged(&mut cluster, "ABC");
 }
 
 #[test]
-fn the_level_survives_leaders_and_restarts() {
-    let mut cluster = founded([NEW, NEW, NEW]);
+fn level_survives_elections_and_restarts() {
+    let mut cluster = bootstrap([NEW, NEW, NEW]);
     cluster.run(500);
     assert_eq!(levels(&cluster, "ABC"), [NEW, NEW, NEW]);
     for _ in 0..3 {
-        let leader = cluster.leader().expect("somebody leads");
+        let leader = cluster.leader().expect("a leader is elected");
         cluster.crash(leader);
         cluster.run(1000);
         assert_ne!(cluster.leader(), Some(leader));
@@ -115,21 +115,21 @@ fn the_level_survives_leaders_and_restarts() {
     "ABC".chars().for_each(|letter| cluster.start(letter));
     cluster.run(1500);
     assert_eq!(levels(&cluster, "ABC"), [NEW, NEW, NEW]);
-    applied_alike(&mut cluster, "ABC");
+    assert_converged(&mut cluster, "ABC");
 }
 
 #[test]
-fn a_learner_that_understands_too_little_is_not_promoted() {
-    let mut cluster = founded([NEW, NEW, NEW]);
+fn old_learner_is_not_promoted() {
+    let mut cluster = bootstrap([NEW, NEW, NEW]);
     cluster.run(500);
     add(&mut cluster, 'D', OLD);
     cluster.run(100);
     let request = cluster.change('A', "D", "");
     cluster.run(1000);
     assert!(matches!(cluster.replies.get(&request), Some(Reply::Refused(Refused::GivenUp(_)))));
-    assert!(cluster.status('D').is_none(), "it has taken in nothing that it does not understand, and is let go");
+    assert!(cluster.status('D').is_none(), "the old release must not keep a replica");
 
-    replace_program(&mut cluster, 'D', NEW);
+    restart_with_level(&mut cluster, 'D', NEW);
     cluster.run(200);
     let request = cluster.change('A', "D", "");
     cluster.run(500);
@@ -137,36 +137,36 @@ fn a_learner_that_understands_too_little_is_not_promoted() {
     assert_eq!(cluster.status('D').unwrap().role, "follower");
     write(&mut cluster, "a");
     cluster.run(100);
-    applied_alike(&mut cluster, "ABCD");
+    assert_converged(&mut cluster, "ABCD");
 }
 
 #[test]
-fn a_newcomer_that_understands_too_little_keeps_the_level_down() {
-    let mut cluster = founded([NEW, NEW, OLD]);
+fn added_old_member_keeps_level_down() {
+    let mut cluster = bootstrap([NEW, NEW, OLD]);
     add(&mut cluster, 'D', OLD);
     cluster.run(100);
     let request = cluster.change('A', "D", "C");
     cluster.run(1000);
-    assert_eq!(cluster.replies.get(&request), Some(&Reply::Done), "at the old level everybody understands enough");
+    assert_eq!(cluster.replies.get(&request), Some(&Reply::Done), "every node supports the old level");
     assert_eq!(levels(&cluster, "ABD"), [OLD, OLD, OLD]);
-    replace_program(&mut cluster, 'D', NEW);
+    restart_with_level(&mut cluster, 'D', NEW);
     cluster.run(1000);
     assert_eq!(levels(&cluster, "ABD"), [NEW, NEW, NEW]);
 }
 
 #[test]
-fn an_older_program_does_not_serve_a_group_it_may_misunderstand() {
-    let mut cluster = founded([NEW, NEW, NEW]);
+fn old_release_does_not_start_on_newer_data() {
+    let mut cluster = bootstrap([NEW, NEW, NEW]);
     cluster.run(500);
     write(&mut cluster, "a");
     "ABC".chars().for_each(|letter| cluster.flush(letter));
-    replace_program(&mut cluster, 'C', OLD);
-    assert!(cluster.host('C').process.is_none(), "it refuses to start");
+    restart_with_level(&mut cluster, 'C', OLD);
+    assert!(cluster.host('C').process.is_none(), "the old release must not start");
     // The failed start leaves the data intact for the newer release.
     cluster.host('C').config.feature_level = NEW;
     cluster.start('C');
     cluster.run(500);
     write(&mut cluster, "b");
     cluster.run(100);
-    applied_alike(&mut cluster, "ABC");
+    assert_converged(&mut cluster, "ABC");
 }

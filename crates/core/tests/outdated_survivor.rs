@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug)]
 enum Step {
     Split(u8),
-    Shift(Side, u8),
+    Repartition(Side, u8),
     Merge(Side),
     /// Moves the group to nodes that will not be lost.
     MoveAway,
@@ -30,7 +30,7 @@ fn step() -> impl Strategy<Value = Step> {
     let side = prop::sample::select(vec![Side::Predecessor, Side::Successor]);
     prop_oneof![
         3 => any::<u8>().prop_map(Step::Split),
-        2 => (side.clone(), any::<u8>()).prop_map(|(side, at)| Step::Shift(side, at)),
+        2 => (side.clone(), any::<u8>()).prop_map(|(side, at)| Step::Repartition(side, at)),
         1 => side.prop_map(Step::Merge),
         3 => Just(Step::MoveAway),
     ]
@@ -42,29 +42,32 @@ fn position(at: u8) -> Position {
 
 /// Returns the leader's state of each group that has a leader and a running majority. A leader without a majority is
 /// only attempting a recovery, and serves no requests.
-fn led(cluster: &Cluster) -> BTreeMap<GroupId, GroupState> {
+fn serving_groups(cluster: &Cluster) -> BTreeMap<GroupId, GroupState> {
     let running = || cluster.hosts.iter().filter_map(|(letter, host)| Some((*letter, host.process.as_ref()?)));
-    let lives = |state: &GroupState| {
+    let has_majority = |state: &GroupState| {
         let voters = state.configuration.voters();
         let left = voters.filter(|member| running().any(|(letter, _)| harness::id(letter) == member.node)).count();
         left >= state.configuration.majority()
     };
     let states = running().flat_map(|(letter, process)| {
         let groups = cluster.statuses(letter).into_iter().filter(|status| status.role == "leader");
-        groups.filter_map(|status| Some((status.replica.group, process.stage.state(status.replica.group)?.clone())))
+        groups.filter_map(|status| Some((status.replica.group, process.applier.state(status.replica.group)?.clone())))
     });
-    states.filter(|(_, state)| lives(state)).collect()
+    states.filter(|(_, state)| has_majority(state)).collect()
 }
 
-fn take(cluster: &mut Cluster, number: usize, step: &Step) {
-    let groups: Vec<GroupId> = led(cluster).into_keys().collect();
+fn run_step(cluster: &mut Cluster, number: usize, step: &Step) {
+    let groups: Vec<GroupId> = serving_groups(cluster).into_keys().collect();
     let Some(group) = groups.get(number % groups.len().max(1)).copied() else { return };
     let Some(leader) = cluster.leader_of(group) else { return };
     match step {
         Step::Split(at) => cluster.reshape(leader, group, "split", Order::Split { at: position(*at) }),
-        Step::Shift(from, at) => {
-            cluster.reshape(leader, group, "shift", Order::TakeOver { from: *from, boundary: Some(position(*at)) })
-        }
+        Step::Repartition(from, at) => cluster.reshape(
+            leader,
+            group,
+            "repartition",
+            Order::TakeOver { from: *from, boundary: Some(position(*at)) },
+        ),
         Step::Merge(from) => cluster.reshape(leader, group, "merge", Order::TakeOver { from: *from, boundary: None }),
         Step::MoveAway => cluster.change_in(leader, group, "DEF", "ABC"),
     };
@@ -75,8 +78,8 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_others_own_stays_theirs(before in prop::option::of(any::<u8>()), steps in prop::collection::vec((0..8usize, step()), 1..7)) {
-        let mut cluster = Cluster::founded_by("ABC");
+    fn recovery_never_overlaps_healthy_groups(before in prop::option::of(any::<u8>()), steps in prop::collection::vec((0..8usize, step()), 1..7)) {
+        let mut cluster = Cluster::bootstrap("ABC");
         cluster.quiet = true;
         for letter in "DEF".chars() {
             cluster.add(letter, harness::address(letter), "", "ABC", harness::config(letter));
@@ -84,43 +87,43 @@ proptest! {
         }
         cluster.run(1500);
         if let Some(at) = before {
-            take(&mut cluster, 0, &Step::Split(at));
+            run_step(&mut cluster, 0, &Step::Split(at));
         }
         let leader = cluster.leader().unwrap();
         let outdated = "ABC".chars().find(|letter| *letter != leader).unwrap();
         cluster.crash(outdated);
         for (number, step) in &steps {
-            take(&mut cluster, *number, step);
+            run_step(&mut cluster, *number, step);
         }
 
         let lost: Vec<char> = "ABC".chars().filter(|letter| *letter != outdated).collect();
         lost.iter().for_each(|letter| cluster.crash(*letter));
         cluster.start(outdated);
         cluster.run(3000);
-        let living = led(&cluster);
-        let condemned: Vec<_> = lost.iter().map(|letter| harness::id(*letter)).collect();
+        let healthy = serving_groups(&cluster);
+        let fenced: Vec<_> = lost.iter().map(|letter| harness::id(*letter)).collect();
         for letter in [outdated, 'D', 'E', 'F'] {
-            cluster.condemn(letter, "condemn", condemned.clone());
+            cluster.fence(letter, "fence", fenced.clone());
         }
         cluster.run(50);
         let known: Vec<GroupState> = cluster.statuses(outdated).into_iter()
             // Groups that are healthy on other nodes need no recovery.
-            .filter(|status| !living.contains_key(&status.replica.group))
-            .filter_map(|status| cluster.process(outdated).stage.state(status.replica.group).cloned())
+            .filter(|status| !healthy.contains_key(&status.replica.group))
+            .filter_map(|status| cluster.process(outdated).applier.state(status.replica.group).cloned())
             .collect();
         // Make several passes, because one recovery may have to wait for another.
         for _ in 0..3 {
             for status in cluster.statuses(outdated) {
-                if !led(&cluster).contains_key(&status.replica.group) {
+                if !serving_groups(&cluster).contains_key(&status.replica.group) {
                     cluster.recover(outdated, status.replica.group, "recover", vec![harness::id(outdated)]);
                     cluster.run(1500);
                 }
             }
         }
 
-        let now = led(&cluster);
-        for group in living.keys() {
-            prop_assert!(now.contains_key(group), "{} lived on", group);
+        let now = serving_groups(&cluster);
+        for group in healthy.keys() {
+            prop_assert!(now.contains_key(group), "healthy group {} has disappeared", group);
         }
         for (group, state) in &now {
             for (other, theirs) in now.range(..group) {
@@ -130,7 +133,7 @@ proptest! {
         // Every position that the survivor has data for must have an owner again.
         let owned = |groups: &BTreeMap<GroupId, GroupState>, at| groups.values().any(|state| state.range.contains(&position(at)));
         for at in (0..=255).filter(|at| known.iter().any(|state| state.range.contains(&position(*at)))) {
-            prop_assert!(owned(&now, at), "nobody owns {:02x}, of which {:?} has data", at, known);
+            prop_assert!(owned(&now, at), "position {:02x} has no owner, but has data in {:?}", at, known);
         }
     }
 }

@@ -29,7 +29,7 @@ use std::time::Duration;
 
 const FIRST: GroupId = GroupId(1);
 /// The time after which the sender releases an idle snapshot.
-const PATIENCE: Duration = Duration::from_secs(10);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 const KEYS: u32 = 24;
 
 fn limits() -> Limits {
@@ -104,7 +104,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 /// A range transfer that is not settled yet.
 #[derive(Clone, Debug)]
-struct UnderWay {
+struct OpenTransfer {
     operation: OperationId,
     takeover: Takeover,
     surrender: Surrender,
@@ -114,12 +114,12 @@ struct UnderWay {
 }
 
 struct World {
-    ahead: Stage<MapStore>,
+    reference: Stage<MapStore>,
     /// The log of every past and present group, from slot 2 on.
     logs: BTreeMap<GroupId, Vec<Entry>>,
     /// The expected fingerprints after each slot.
-    prints: BTreeMap<(GroupId, Slot), (u64, u64)>,
-    under_way: Vec<UnderWay>,
+    fingerprints: BTreeMap<(GroupId, Slot), (u64, u64)>,
+    transfers: Vec<OpenTransfer>,
     next_group: u64,
     sequence: u64,
     behind: Stage<MapStore>,
@@ -127,16 +127,16 @@ struct World {
     boots: u64,
     now: Instant,
     /// The numbers of splits, merges, stalls and installed snapshots.
-    turns: [usize; 4],
+    coverage: [usize; 4],
 }
 
 /// Returns the fingerprints of a state machine's history and of its data.
-fn prints(machine: &Machine<MapStore>) -> (u64, u64) {
+fn fingerprints(machine: &Machine<MapStore>) -> (u64, u64) {
     (machine.fingerprint(), machine.full_fingerprint().unwrap())
 }
 
 fn open(store: &MapStore, boots: u64) -> Stage<MapStore> {
-    Stage::open(store.clone(), limits(), &BTreeSet::new(), boots, PATIENCE).unwrap()
+    Stage::open(store.clone(), limits(), &BTreeSet::new(), boots, SNAPSHOT_TIMEOUT).unwrap()
 }
 
 impl World {
@@ -145,30 +145,30 @@ impl World {
         let configuration = Configuration { version: ConfigurationVersion(1), members: vec![member] };
         let state = GroupState::genesis(ClusterId(1), FIRST, configuration, LogTime(1_000_000));
         let store = MapStore::new();
-        let (mut ahead, mut behind) = (open(&MapStore::new(), 1), open(&store, 2));
-        for stage in [&mut ahead, &mut behind] {
+        let (mut reference, mut behind) = (open(&MapStore::new(), 1), open(&store, 2));
+        for applier in [&mut reference, &mut behind] {
             let order = MachineOrder::Create { replica: name(FIRST, 1), state: Box::new(state.clone()) };
-            stage.order(&order, Instant(0)).unwrap();
+            applier.order(&order, Instant(0)).unwrap();
         }
         let mut world = Self {
-            ahead,
+            reference,
             logs: BTreeMap::from([(FIRST, Vec::new())]),
-            prints: BTreeMap::new(),
-            under_way: Vec::new(),
+            fingerprints: BTreeMap::new(),
+            transfers: Vec::new(),
             next_group: 2,
             sequence: 0,
             behind,
             store,
             boots: 3,
             now: Instant(0),
-            turns: [0; 4],
+            coverage: [0; 4],
         };
-        world.print(FIRST);
+        world.record_fingerprints(FIRST);
         world
     }
 
     fn groups(&self) -> Vec<GroupId> {
-        self.ahead.marks().into_iter().map(|(group, _)| group).collect()
+        self.reference.marks().into_iter().map(|(group, _)| group).collect()
     }
 
     fn pick(&self, index: usize) -> GroupId {
@@ -177,13 +177,13 @@ impl World {
     }
 
     fn state(&self, group: GroupId) -> &GroupState {
-        self.ahead.state(group).unwrap()
+        self.reference.state(group).unwrap()
     }
 
     /// Records the reference node's current fingerprints for a group.
-    fn print(&mut self, group: GroupId) {
-        let machine = self.ahead.machine(group).unwrap();
-        self.prints.insert((group, machine.state().applied), prints(machine));
+    fn record_fingerprints(&mut self, group: GroupId) {
+        let machine = self.reference.machine(group).unwrap();
+        self.fingerprints.insert((group, machine.state().applied), fingerprints(machine));
     }
 
     // ---- Steps that append log entries ----
@@ -193,11 +193,14 @@ impl World {
         let entry = Entry { kind, clock: EntryClock { stamp: Version(0), advance_micros }, body };
         self.logs.get_mut(&group).unwrap().push(entry.clone());
         let slot = self.state(group).applied.next();
-        let done = self.ahead.apply(&Apply { group, entries: vec![(slot, entry)], waiting: Vec::new() }).unwrap();
-        assert!(!done.inputs.iter().any(|input| matches!(input, Input::Stalled { .. })), "nothing is behind here");
-        done.moved.iter().for_each(|group| self.ahead.published(*group));
+        let done = self.reference.apply(&Apply { group, entries: vec![(slot, entry)], waiting: Vec::new() }).unwrap();
+        assert!(
+            !done.inputs.iter().any(|input| matches!(input, Input::Stalled { .. })),
+            "the reference node must not stall"
+        );
+        done.moved.iter().for_each(|group| self.reference.published(*group));
         for group in self.groups() {
-            self.print(group);
+            self.record_fingerprints(group);
         }
         slot
     }
@@ -226,7 +229,7 @@ impl World {
 
     fn expire(&mut self, group: GroupId, advance_micros: u64) {
         let due = self.state(group).log_time.after_micros(advance_micros);
-        let done = self.ahead.order(&MachineOrder::Expired { group, due }, Instant(0)).unwrap();
+        let done = self.reference.order(&MachineOrder::Expired { group, due }, Instant(0)).unwrap();
         let Some(Input::Expired { body, .. }) = done.inputs.into_iter().next() else { panic!("no answer") };
         self.append(group, EntryKind::Expire, advance_micros, body);
     }
@@ -259,8 +262,8 @@ impl World {
             Split { at, child, leader: NodeId(1), range_version, keeps_version: false }.to_bytes(),
         );
         self.next_group += 1;
-        if self.ahead.state(child).is_some() {
-            self.turns[0] += 1;
+        if self.reference.state(child).is_some() {
+            self.coverage[0] += 1;
         }
     }
 
@@ -299,7 +302,7 @@ impl World {
         self.append(loser.group, EntryKind::Prepare, 0, prepare.to_bytes());
         match self.state(loser.group).pending.clone() {
             Some(Pending::Loses { operation: held, surrender, .. }) if held == operation => {
-                self.under_way.push(UnderWay { operation, takeover, surrender, outcome: None, resolved: false });
+                self.transfers.push(OpenTransfer { operation, takeover, surrender, outcome: None, resolved: false });
             }
             _ => {
                 self.append(group, EntryKind::Decide, 0, Decide { operation, commit: None }.to_bytes());
@@ -309,36 +312,36 @@ impl World {
     }
 
     fn decide(&mut self, commit: bool) {
-        let Some(index) = self.under_way.iter().position(|it| it.outcome.is_none()) else { return };
-        let UnderWay { operation, takeover, surrender, .. } = self.under_way[index].clone();
+        let Some(index) = self.transfers.iter().position(|it| it.outcome.is_none()) else { return };
+        let OpenTransfer { operation, takeover, surrender, .. } = self.transfers[index].clone();
         let commit = commit.then_some(surrender);
         let commits = commit.is_some();
         let slot = self.append(operation.coordinator, EntryKind::Decide, 0, Decide { operation, commit }.to_bytes());
-        let it = &mut self.under_way[index];
+        let it = &mut self.transfers[index];
         it.outcome = Some(commits.then_some(slot));
         it.resolved = commits && takeover.merge;
-        self.turns[1] += usize::from(it.resolved);
+        self.coverage[1] += usize::from(it.resolved);
     }
 
     fn resolve(&mut self) {
-        let owed = |it: &UnderWay| it.outcome.is_some() && !it.resolved;
-        let Some(index) = self.under_way.iter().position(owed) else { return };
-        let UnderWay { operation, takeover, outcome, .. } = self.under_way[index].clone();
+        let is_unresolved = |it: &OpenTransfer| it.outcome.is_some() && !it.resolved;
+        let Some(index) = self.transfers.iter().position(is_unresolved) else { return };
+        let OpenTransfer { operation, takeover, outcome, .. } = self.transfers[index].clone();
         let committed = outcome.unwrap();
         self.append(takeover.loser, EntryKind::Resolve, 0, Resolve { operation, committed }.to_bytes());
-        self.under_way[index].resolved = true;
+        self.transfers[index].resolved = true;
     }
 
     fn settle(&mut self) {
-        let Some(index) = self.under_way.iter().position(|it| it.resolved) else { return };
-        let operation = self.under_way.remove(index).operation;
+        let Some(index) = self.transfers.iter().position(|it| it.resolved) else { return };
+        let operation = self.transfers.remove(index).operation;
         self.append(operation.coordinator, EntryKind::Settle, 0, operation.to_bytes());
     }
 
     fn count(&mut self, group: GroupId) {
         let mut count = 0;
         loop {
-            let done = self.ahead.order(&MachineOrder::Count { group, count }, Instant(0)).unwrap();
+            let done = self.reference.order(&MachineOrder::Count { group, count }, Instant(0)).unwrap();
             let Some(Input::Counted { count: next, correction, .. }) = done.inputs.into_iter().next() else { panic!() };
             if let Some(correction) = correction {
                 self.append(group, EntryKind::Correct, 0, correction);
@@ -353,8 +356,8 @@ impl World {
 
     // ---- Steps of the lagging node ----
 
-    fn take_note(&mut self, done: Done) {
-        self.turns[2] += done.inputs.iter().filter(|input| matches!(input, Input::Stalled { .. })).count();
+    fn handle_done(&mut self, done: Done) {
+        self.coverage[2] += done.inputs.iter().filter(|input| matches!(input, Input::Stalled { .. })).count();
         done.moved.iter().for_each(|group| self.behind.published(*group));
     }
 
@@ -370,14 +373,14 @@ impl World {
                 // The call succeeds only if all entries wait for another state machine, so that nothing is written.
                 if let Ok(done) = self.behind.apply(&apply) {
                     assert!(done.results.is_empty());
-                    self.take_note(done);
+                    self.handle_done(done);
                 }
                 self.store.set_fault(Fault::None);
             }
         }
         let done = self.behind.apply(&apply).unwrap();
         let moved = !done.results.is_empty();
-        self.take_note(done);
+        self.handle_done(done);
         moved
     }
 
@@ -400,11 +403,11 @@ impl World {
             return true;
         }
         // Let abandoned snapshots time out, because the sender limits the number of open snapshots.
-        self.now = self.now.after(2 * PATIENCE);
+        self.now = self.now.after(2 * SNAPSHOT_TIMEOUT);
         let (mut number, mut from) = (0, None);
         loop {
             let order = MachineOrder::ReadSnapshot { group, to, snapshot: number, cursor: from, bytes: 200 };
-            let done = self.ahead.order(&order, self.now).unwrap();
+            let done = self.reference.order(&order, self.now).unwrap();
             let Some(Input::SnapshotRead { piece, .. }) = done.inputs.into_iter().next() else { panic!() };
             let Piece { snapshot, chunk, .. } = piece;
             number = snapshot;
@@ -414,21 +417,21 @@ impl World {
                 Input::SnapshotStored { cursor, .. } => Some(cursor.clone()),
                 _ => None,
             });
-            self.take_note(done);
+            self.handle_done(done);
             match stored {
                 Some(Some(cursor)) if whole => from = Some(cursor),
                 Some(Some(_)) => return true,
                 Some(None) => {
                     let gainer = self.state(group).pending.as_ref().map(|pending| pending.operation().coordinator);
-                    let gainer = gainer.filter(|gainer| *gainer != group).expect("the piece is good");
+                    let gainer = gainer.filter(|gainer| *gainer != group).expect("a valid chunk was rejected");
                     let lags = self.behind.state(gainer).is_some_and(|here| here.applied < self.state(gainer).applied);
-                    assert!(lags, "the piece is good");
+                    assert!(lags, "a valid chunk was rejected");
                     return false;
                 }
                 None => break,
             }
         }
-        self.turns[3] += 1;
+        self.coverage[3] += 1;
         true
     }
 
@@ -441,7 +444,7 @@ impl World {
     fn lose(&mut self, group: GroupId) {
         if let Some(replica) = self.behind.machine(group).map(|machine| machine.name()) {
             let done = self.behind.order(&MachineOrder::Destroy { replica }, Instant(0)).unwrap();
-            self.take_note(done);
+            self.handle_done(done);
         }
     }
 
@@ -475,13 +478,13 @@ impl World {
     fn check(&self) {
         for (group, slot) in self.behind.marks() {
             let machine = self.behind.machine(group).unwrap();
-            assert_eq!(Some(&prints(machine)), self.prints.get(&(group, slot)), "group {group} at {slot}");
+            assert_eq!(Some(&fingerprints(machine)), self.fingerprints.get(&(group, slot)), "group {group} at {slot}");
         }
     }
 
     /// Brings the lagging node up to date. Stalled or missing state machines get a snapshot.
     fn heal(&mut self) {
-        while !self.under_way.is_empty() {
+        while !self.transfers.is_empty() {
             self.decide(true);
             self.resolve();
             self.settle();
@@ -496,21 +499,21 @@ impl World {
             if lagging.is_empty() {
                 break;
             }
-            assert!(round < 10, "groups {lagging:?} do not get there");
-            assert!(lagging.into_iter().any(|group| self.snapshot(group, true)), "each waits for another");
+            assert!(round < 10, "groups {lagging:?} do not catch up");
+            assert!(lagging.into_iter().any(|group| self.snapshot(group, true)), "the snapshots are deadlocked");
         }
         self.check();
         // A replayed split may have created a group that has since been merged. A real node would remove that replica
         // on a `Gone` message.
         for (group, _) in self.behind.marks() {
-            if self.ahead.state(group).is_none() {
+            if self.reference.state(group).is_none() {
                 self.lose(group);
             }
         }
         let here: BTreeSet<GroupId> = self.behind.marks().into_iter().map(|(group, _)| group).collect();
-        assert_eq!(here, self.groups().into_iter().collect(), "a machine of a group that is no more");
+        assert_eq!(here, self.groups().into_iter().collect(), "a merged group still has a state machine");
         for group in self.groups() {
-            assert_eq!(self.behind.state(group), self.ahead.state(group));
+            assert_eq!(self.behind.state(group), self.reference.state(group));
             assert_eq!(self.behind.served(group).map(|served| served.covers(&self.state(group).range)), Some(true));
         }
         self.crash(usize::MAX);
@@ -518,7 +521,7 @@ impl World {
     }
 
     /// Destroys all replicas, and checks that no records leak.
-    fn bury(&mut self) {
+    fn destroy_all(&mut self) {
         let machines = self.behind.reports();
         let live = machines.live.iter().map(|(name, _)| *name);
         for replica in live.chain(machines.merged.iter().map(|(name, _)| *name)) {
@@ -529,7 +532,7 @@ impl World {
             self.behind.order(&MachineOrder::Destroy { replica: name(group, 1) }, Instant(0)).unwrap();
         }
         // Only the record of allocated tablet ids remains.
-        assert_eq!(self.store.len(), 1, "records are left");
+        assert_eq!(self.store.len(), 1, "records have leaked");
     }
 }
 
@@ -540,34 +543,34 @@ fn run(steps: &[Step]) -> [usize; 4] {
         world.check();
     }
     world.heal();
-    world.bury();
-    world.turns
+    world.destroy_all();
+    world.coverage
 }
 
 proptest! {
     #[test]
-    fn whatever_way_a_node_takes_it_gets_to_the_same(steps in proptest::collection::vec(step(), 1..120)) {
+    fn lagging_node_converges(steps in proptest::collection::vec(step(), 1..120)) {
         run(&steps);
     }
 }
 
 /// Checks that the generated steps produce enough splits, merges, stalls and snapshots.
 #[test]
-fn every_turn_is_taken() {
+fn generator_covers_all_cases() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
     let steps = proptest::collection::vec(step(), 100);
-    let mut turns = [0; 4];
+    let mut coverage = [0; 4];
     for _ in 0..40 {
         let steps = steps.new_tree(&mut runner).unwrap().current();
-        for (sum, turn) in turns.iter_mut().zip(run(&steps)) {
-            *sum += turn;
+        for (sum, count) in coverage.iter_mut().zip(run(&steps)) {
+            *sum += count;
         }
     }
-    assert!(turns.iter().all(|turn| *turn > 10), "births, mergers, stalls, snapshots: {turns:?}");
+    assert!(coverage.iter().all(|count| *count > 10), "splits, merges, stalls, snapshots: {coverage:?}");
 }
 
 #[test]
-fn garbage_reshapes_nothing() {
+fn malformed_entries_leave_range_unchanged() {
     let mut world = World::new();
     world.split(FIRST, 0x80);
     for kind in [EntryKind::Split, EntryKind::Prepare, EntryKind::Decide, EntryKind::Resolve] {
@@ -578,13 +581,13 @@ fn garbage_reshapes_nothing() {
         }
     }
     world.heal();
-    world.bury();
+    world.destroy_all();
 }
 
 /// Source and target share the transferred data on the sender's node. A snapshot of the source must omit the target's
 /// later writes, or a replica that imports from it would diverge permanently.
 #[test]
-fn a_snapshot_of_a_loser_shows_nothing_of_what_the_gainer_did() {
+fn source_snapshot_omits_target_writes() {
     let mut world = World::new();
     world.split(FIRST, 0x80);
     let all: Vec<(u32, Option<u64>, bool)> = (0..KEYS).map(|key| (key, None, false)).collect();
@@ -609,7 +612,7 @@ fn a_snapshot_of_a_loser_shows_nothing_of_what_the_gainer_did() {
 /// Size estimates can become negative after a split. Halving them as unsigned numbers would give huge values, and the
 /// target would evict idempotency records that it needs.
 #[test]
-fn an_estimate_below_zero_stays_one_when_a_boundary_moves() {
+fn repartition_halves_negative_estimate_as_signed() {
     let mut world = World::new();
     world.raise(FIRST);
     let (gainer, loser) = (FIRST, GroupId(2));
@@ -628,7 +631,7 @@ fn an_estimate_below_zero_stays_one_when_a_boundary_moves() {
 /// A merge can restore an old state of a lane that the target has evicted. A delayed duplicate of a later write must
 /// not be applied again. Feature level 1 keeps this bug, so that all replicas behave alike.
 #[test]
-fn a_late_copy_of_a_write_is_not_applied_again_after_a_takeover() {
+fn duplicate_write_is_not_reapplied_after_merge() {
     for (level, holds) in [(FeatureLevel::FIRST, "second"), (FeatureLevel::CORRECTED, "later")] {
         let mut world = World::new();
         if level == FeatureLevel::CORRECTED {
@@ -647,16 +650,16 @@ fn a_late_copy_of_a_write_is_not_applied_again_after_a_takeover() {
         // Advance the source's revision, so that client 1's lane counts as the most recently used.
         world.write_laned(loser, high, "ahead", lane(99, 1, 1 << 40));
         world.write_laned(loser, high, "first", lane(1, 1, 10));
-        let twin = lane(1, 2, 20);
-        world.write_laned(gainer, low, "second", twin);
+        let duplicate = lane(1, 2, 20);
+        world.write_laned(gainer, low, "second", duplicate);
         // Other clients evict client 1's lane from the target.
         for session in 2..10 {
             world.write_laned(gainer, low, "later", lane(session, 1, 30));
         }
         world.begin(gainer, true, None);
         world.decide(true);
-        world.write_laned(gainer, low, "second", twin);
-        let found = world.ahead.read(gainer, &key(low)).unwrap().unwrap();
+        world.write_laned(gainer, low, "second", duplicate);
+        let found = world.reference.read(gainer, &key(low)).unwrap().unwrap();
         assert_eq!(found.value, holds, "at level {level}");
     }
 }

@@ -29,8 +29,8 @@ use std::time::Duration;
 const START: u64 = 1_000_000;
 
 /// Asserts that the store holds only the record of allocated tablet ids.
-fn check_bare(store: &MapStore) {
-    assert_eq!(store.len(), 1, "records are left");
+fn assert_no_leaked_records(store: &MapStore) {
+    assert_eq!(store.len(), 1, "records have leaked");
 }
 
 fn name(group: u64) -> ReplicaName {
@@ -90,7 +90,7 @@ fn chunks(machine: &Machine<MapStore>, max_bytes: usize) -> Vec<Chunk> {
 }
 
 #[test]
-fn deadlines_are_named_in_order_and_the_next_is_known() {
+fn keys_expire_in_deadline_order() {
     let store = MapStore::new();
     let mut machine = create(&store, 1, 1);
     assert_eq!(machine.next_expiry(), None);
@@ -125,7 +125,7 @@ fn deadlines_are_named_in_order_and_the_next_is_known() {
 }
 
 #[test]
-fn only_whole_snapshots_of_the_right_group_are_taken() {
+fn sink_requires_complete_snapshot_of_its_group() {
     let sender = MapStore::new();
     let mut machine = create(&sender, 1, 1);
     fill(&mut machine);
@@ -146,7 +146,7 @@ fn only_whole_snapshots_of_the_right_group_are_taken() {
     for wrong in [&old[0], &old[2]] {
         assert_eq!(sink.add(wrong), Err(SnapshotError::Order));
     }
-    assert_eq!(store.written(), before, "what was refused changed the store");
+    assert_eq!(store.written(), before, "a rejected chunk changed the store");
     assert!(matches!(sink.finish(), Err(SnapshotError::Incomplete)));
     assert!(Machine::open(store.clone(), GroupId(1)).unwrap().is_none());
     // A new attempt deletes the data of the first attempt.
@@ -157,16 +157,16 @@ fn only_whole_snapshots_of_the_right_group_are_taken() {
     let copy = sink.finish().unwrap();
     assert_eq!(copy.full_fingerprint().unwrap(), machine.full_fingerprint().unwrap());
     copy.destroy().unwrap();
-    check_bare(&store);
+    assert_no_leaked_records(&store);
     // The sink rejects a snapshot of another group.
     let mut sink = SnapshotSink::begin(store.clone(), name(2), TabletId(4)).unwrap();
     assert_eq!(sink.add(&new[0]), Err(SnapshotError::Other));
     sink.abandon().unwrap();
-    check_bare(&store);
+    assert_no_leaked_records(&store);
 }
 
 #[test]
-fn any_damaged_bit_of_a_chunk_is_noticed() {
+fn every_bit_flip_in_chunk_is_detected() {
     let mut machine = create(&MapStore::new(), 1, 1);
     fill(&mut machine);
     for chunk in chunks(&machine, 400) {
@@ -184,11 +184,11 @@ fn any_damaged_bit_of_a_chunk_is_noticed() {
 }
 
 #[test]
-fn a_snapshot_leaves_the_replicas_beside_it_alone() {
+fn snapshot_leaves_other_replicas_intact() {
     let store = MapStore::new();
-    let mut beside = create(&store, 2, 5);
-    fill(&mut beside);
-    let fingerprint = beside.full_fingerprint().unwrap();
+    let mut other = create(&store, 2, 5);
+    fill(&mut other);
+    let fingerprint = other.full_fingerprint().unwrap();
     let mut old = create(&store, 1, 6);
     run(&mut old, &[put("old", b"1", Some(1))]);
     let mut machine = create(&MapStore::new(), 1, 1);
@@ -204,15 +204,15 @@ fn a_snapshot_leaves_the_replicas_beside_it_alone() {
     }
     let copy = sink.finish().unwrap();
     assert_eq!(copy.full_fingerprint().unwrap(), machine.full_fingerprint().unwrap());
-    assert_eq!(beside.full_fingerprint().unwrap(), fingerprint);
+    assert_eq!(other.full_fingerprint().unwrap(), fingerprint);
     copy.destroy().unwrap();
-    assert_eq!(beside.full_fingerprint().unwrap(), fingerprint);
-    beside.destroy().unwrap();
-    check_bare(&store);
+    assert_eq!(other.full_fingerprint().unwrap(), fingerprint);
+    other.destroy().unwrap();
+    assert_no_leaked_records(&store);
 }
 
 #[test]
-fn a_number_is_given_out_once_and_what_nobody_refers_to_is_found() {
+fn unused_tablet_ids_are_listed_but_not_reused() {
     let store = MapStore::new();
     let spans = || {
         // Shorten each key to the lowest byte of its tablet id and its length.
@@ -235,7 +235,7 @@ fn a_number_is_given_out_once_and_what_nobody_refers_to_is_found() {
 }
 
 #[test]
-fn what_is_held_is_loaded_and_a_crash_resumes_at_the_record() {
+fn buffered_snapshot_resumes_after_crash() {
     let mut machine = create(&MapStore::new(), 1, 1);
     fill(&mut machine);
     let fingerprint = machine.full_fingerprint().unwrap();
@@ -255,7 +255,7 @@ fn what_is_held_is_loaded_and_a_crash_resumes_at_the_record() {
             drop(sink);
             store.crash(0);
             let known = highest_tablet(&store).unwrap() == TabletId(9);
-            assert!(known || store.is_empty(), "a tablet with something in it that is free to be used");
+            assert!(known || store.is_empty(), "a non-empty tablet could be reused");
             let resumed = SnapshotSink::resume(store.clone(), GroupId(1)).unwrap();
             assert_eq!(resumed.is_some(), known);
             let mut sink = resumed.unwrap_or_else(|| SnapshotSink::begin(store.clone(), name(1), TabletId(9)).unwrap());
@@ -272,7 +272,7 @@ fn what_is_held_is_loaded_and_a_crash_resumes_at_the_record() {
             assert_eq!(copy.full_fingerprint().unwrap(), fingerprint);
             store.flush().unwrap();
             copy.destroy().unwrap();
-            check_bare(&store);
+            assert_no_leaked_records(&store);
         }
     }
 }
@@ -322,26 +322,26 @@ impl Store for SlowStore {
 }
 
 /// Returns a sender's state machine, a receiver's store and applier, and one task for each snapshot chunk.
-fn taking_in() -> (Machine<MapStore>, SlowStore, Stage<SlowStore>, Vec<MachineOrder>) {
+fn prepare_transfer() -> (Machine<MapStore>, SlowStore, Stage<SlowStore>, Vec<MachineOrder>) {
     let mut machine = create(&MapStore::new(), 1, 1);
     fill(&mut machine);
     let order = |chunk: &Chunk| {
         let (replica, chunk) = (name(1), chunk.clone().into_bytes());
         MachineOrder::StoreSnapshot { replica, snapshot: 7, from: replica, chunk }
     };
-    let orders = chunks(&machine, 100).iter().map(order).collect();
+    let tasks = chunks(&machine, 100).iter().map(order).collect();
     let store = SlowStore::default();
     let limits = Limits { holding: Holding { most: 300, least: 1 }, ..Limits::default() };
-    let stage = Stage::open(store.clone(), limits, &[GroupId(1)].into(), 1, Duration::from_secs(60)).unwrap();
-    (machine, store, stage, orders)
+    let applier = Stage::open(store.clone(), limits, &[GroupId(1)].into(), 1, Duration::from_secs(60)).unwrap();
+    (machine, store, applier, tasks)
 }
 
-fn take_in(stage: &mut Stage<SlowStore>, store: &SlowStore, orders: &[MachineOrder]) {
-    for order in orders {
+fn receive(applier: &mut Stage<SlowStore>, store: &SlowStore, tasks: &[MachineOrder]) {
+    for order in tasks {
         store.has_ended.store(true, Ordering::Release);
-        while stage.order(order, Instant(0)).unwrap().inputs.is_empty() {
+        while applier.order(order, Instant(0)).unwrap().inputs.is_empty() {
             store.has_ended.store(true, Ordering::Release);
-            if !stage.store_deferred().unwrap().inputs.is_empty() {
+            if !applier.store_deferred().unwrap().inputs.is_empty() {
                 break;
             }
         }
@@ -349,93 +349,93 @@ fn take_in(stage: &mut Stage<SlowStore>, store: &SlowStore, orders: &[MachineOrd
 }
 
 #[test]
-fn a_snapshot_that_does_not_fit_is_given_up_and_cleared_away() {
-    let (machine, store, mut stage, orders) = taking_in();
-    assert!(orders.len() > 4);
-    for order in &orders[..2] {
+fn snapshot_is_discarded_on_full_disk() {
+    let (machine, store, mut applier, tasks) = prepare_transfer();
+    assert!(tasks.len() > 4);
+    for order in &tasks[..2] {
         store.has_ended.store(true, Ordering::Release);
-        assert!(!stage.order(order, Instant(0)).unwrap().inputs.is_empty());
+        assert!(!applier.order(order, Instant(0)).unwrap().inputs.is_empty());
     }
     let before = SnapshotSink::<SlowStore>::list(&store).unwrap();
     assert_eq!(before, [name(1)]);
     store.has_ended.store(true, Ordering::Release);
     store.store.set_fault(Fault::Writes(StoreError::NoSpace));
-    assert!(stage.order(&orders[2], Instant(0)).is_err());
+    assert!(applier.order(&tasks[2], Instant(0)).is_err());
     store.store.set_fault(Fault::None);
-    let done = stage.give_up_piece(GroupId(1), 7).unwrap();
+    let done = applier.give_up_piece(GroupId(1), 7).unwrap();
     let refused = |input: &Input| matches!(input, Input::SnapshotStored { cursor: None, snapshot: 7, .. });
     assert!(done.inputs.iter().all(refused) && done.inputs.len() == 1, "{:?}", done.inputs);
     assert_eq!(SnapshotSink::<SlowStore>::list(&store).unwrap(), []);
     // A second transfer succeeds.
-    take_in(&mut stage, &store, &orders);
-    let here = stage.machine(GroupId(1)).unwrap();
+    receive(&mut applier, &store, &tasks);
+    let here = applier.machine(GroupId(1)).unwrap();
     assert_eq!(here.full_fingerprint().unwrap(), machine.full_fingerprint().unwrap());
 }
 
 #[test]
-fn a_request_whose_entry_a_snapshot_has_overtaken_is_answered_once() {
-    let (machine, store, mut stage, orders) = taking_in();
-    take_in(&mut stage, &store, &orders);
+fn request_overtaken_by_snapshot_is_answered_once() {
+    let (machine, store, mut applier, tasks) = prepare_transfer();
+    receive(&mut applier, &store, &tasks);
     let (group, slot, request) = (GroupId(1), machine.state().applied, RequestId(9));
     let entries = vec![(slot, Entry::noop(EntryClock::default()))];
     let apply = Apply { group, entries, waiting: vec![(slot, vec![request])] };
-    assert_eq!(stage.apply(&apply).unwrap().outcomes, [Answered { request, group, slot, outcome: None }]);
-    assert_eq!(stage.apply(&apply).unwrap().outcomes, []);
+    assert_eq!(applier.apply(&apply).unwrap().outcomes, [Answered { request, group, slot, outcome: None }]);
+    assert_eq!(applier.apply(&apply).unwrap().outcomes, []);
 }
 
 #[test]
-fn half_a_snapshot_of_a_replica_that_is_gone_goes_at_the_next_start() {
+fn orphaned_partial_snapshot_is_deleted_at_start() {
     for (replicas, left) in [(BTreeSet::from([GroupId(1)]), vec![name(1)]), (BTreeSet::new(), Vec::new())] {
-        let (_, store, mut stage, orders) = taking_in();
-        stage.order(&orders[0], Instant(0)).unwrap();
-        drop(stage);
+        let (_, store, mut applier, tasks) = prepare_transfer();
+        applier.order(&tasks[0], Instant(0)).unwrap();
+        drop(applier);
         drop(Stage::open(store.clone(), Limits::default(), &replicas, 2, Duration::from_secs(60)).unwrap());
         assert_eq!(SnapshotSink::<SlowStore>::list(&store).unwrap(), left);
     }
 }
 
 #[test]
-fn a_piece_that_needs_the_next_load_waits_for_the_one_before() {
-    let (machine, store, mut stage, orders) = taking_in();
+fn chunk_waits_for_previous_bulk_load() {
+    let (machine, store, mut applier, tasks) = prepare_transfer();
     let mut deferred = 0;
-    for (at, order) in orders.iter().enumerate() {
-        let mut done = stage.order(order, Instant(0)).unwrap();
+    for (at, order) in tasks.iter().enumerate() {
+        let mut done = applier.order(order, Instant(0)).unwrap();
         if done.inputs.is_empty() {
             deferred += 1;
-            assert!(!stage.has_deferred());
-            assert!(stage.store_deferred().unwrap().inputs.is_empty());
+            assert!(!applier.has_deferred());
+            assert!(applier.store_deferred().unwrap().inputs.is_empty());
             store.has_ended.store(true, Ordering::Release);
-            assert!(stage.has_deferred());
+            assert!(applier.has_deferred());
             store.store.set_fault(Fault::Writes(StoreError::NoSpace));
-            assert!(stage.store_deferred().is_err());
+            assert!(applier.store_deferred().is_err());
             store.store.set_fault(Fault::None);
-            done = stage.store_deferred().unwrap();
-            assert!(!stage.has_deferred());
+            done = applier.store_deferred().unwrap();
+            assert!(!applier.has_deferred());
         }
-        let last = at + 1 == orders.len();
+        let last = at + 1 == tasks.len();
         assert!(matches!(
             (&done.inputs[..], last),
             ([Input::SnapshotStored { cursor: Some(_), snapshot: 7, .. }], false) | ([Input::Installed { .. }], true)
         ));
     }
     assert!(deferred > 2);
-    let here = stage.machine(GroupId(1)).unwrap();
+    let here = applier.machine(GroupId(1)).unwrap();
     assert_eq!(here.full_fingerprint().unwrap(), machine.full_fingerprint().unwrap());
 }
 
 #[test]
-fn what_is_being_loaded_for_a_replica_that_goes_goes_too() {
-    let (_, store, mut stage, orders) = taking_in();
-    let waits = |order: &&MachineOrder| stage.order(order, Instant(0)).unwrap().inputs.is_empty();
-    assert!(orders.iter().find(waits).is_some());
-    stage.order(&MachineOrder::Destroy { replica: name(1) }, Instant(0)).unwrap();
+fn destroying_replica_discards_bulk_load() {
+    let (_, store, mut applier, tasks) = prepare_transfer();
+    let waits = |order: &&MachineOrder| applier.order(order, Instant(0)).unwrap().inputs.is_empty();
+    assert!(tasks.iter().find(waits).is_some());
+    applier.order(&MachineOrder::Destroy { replica: name(1) }, Instant(0)).unwrap();
     store.has_ended.store(true, Ordering::Release);
-    assert!(!stage.has_deferred());
-    check_bare(&store.store);
+    assert!(!applier.has_deferred());
+    assert_no_leaked_records(&store.store);
 }
 
 #[test]
-fn a_pinned_view_outlives_the_replica() {
+fn pinned_view_outlives_replica() {
     let store = MapStore::new();
     let mut machine = create(&store, 1, 1);
     fill(&mut machine);
@@ -443,7 +443,7 @@ fn a_pinned_view_outlives_the_replica() {
     let mut source = machine.snapshot();
     run(&mut machine, &[put("k1", b"later", None)]);
     machine.destroy().unwrap();
-    check_bare(&store);
+    assert_no_leaked_records(&store);
     let mut sink = SnapshotSink::begin(store, name(1), TabletId(2)).unwrap();
     while !sink.is_done() {
         let chunk = source.chunk(sink.cursor(), 100).unwrap().unwrap();
@@ -453,30 +453,31 @@ fn a_pinned_view_outlives_the_replica() {
 }
 
 #[test]
-fn who_reads_a_snapshot_does_not_lose_it_to_those_who_wait() {
+fn active_snapshot_is_not_evicted_by_waiters() {
     let store = MapStore::new();
     let groups = 1..=6;
     for group in groups.clone() {
         fill(&mut create(&store, group, group));
     }
-    let patience = Duration::from_secs(2);
-    let mut stage = Stage::open(store, Limits::default(), &groups.clone().map(GroupId).collect(), 1, patience).unwrap();
+    let timeout = Duration::from_secs(2);
+    let mut applier =
+        Stage::open(store, Limits::default(), &groups.clone().map(GroupId).collect(), 1, timeout).unwrap();
     let mut read = |group: u64, snapshot: u64, cursor: Option<Bytes>, at: Duration| {
         let order = MachineOrder::ReadSnapshot { group: GroupId(group), to: name(group), snapshot, cursor, bytes: 50 };
-        match &stage.order(&order, Instant(0).after(at)).unwrap().inputs[..] {
+        match &applier.order(&order, Instant(0).after(at)).unwrap().inputs[..] {
             [Input::SnapshotRead { piece, .. }] => (piece.snapshot, piece.after.clone()),
             other => panic!("{other:?}"),
         }
     };
     let begun: Vec<_> = (1..=4).map(|group| read(group, 0, None, Duration::ZERO)).collect();
     assert!(begun.iter().all(|(snapshot, after)| *snapshot != 0 && after.is_some()));
-    assert_eq!(read(5, 0, None, Duration::ZERO).0, 0, "four are read");
+    assert_eq!(read(5, 0, None, Duration::ZERO).0, 0, "at most four snapshots may be open");
     let later = Duration::from_millis(900);
     for (group, (snapshot, after)) in (1..).zip(&begun).skip(1) {
         assert_eq!(read(group, *snapshot, after.clone(), later).0, *snapshot);
     }
     let idle = Duration::from_millis(1_100);
-    assert_ne!(read(5, 0, None, idle).0, 0, "the first is not read any more");
+    assert_ne!(read(5, 0, None, idle).0, 0, "the idle snapshot of group 1 is evicted");
     assert_eq!(read(6, 0, None, idle).0, 0);
     assert_eq!(read(1, begun[0].0, begun[0].1.clone(), idle).0, 0);
     // Group 5's transfer becomes idle, while groups 6 and 1 keep requesting a snapshot.
@@ -488,12 +489,12 @@ fn who_reads_a_snapshot_does_not_lose_it_to_those_who_wait() {
     for (group, (snapshot, after)) in (1..).zip(&begun).skip(1) {
         assert_eq!(read(group, *snapshot, after.clone(), late).0, *snapshot);
     }
-    assert_eq!(read(1, 0, None, late).0, 0, "the place of the fifth is for whoever came first");
+    assert_eq!(read(1, 0, None, late).0, 0, "group 6 is ahead in the queue");
     assert_ne!(read(6, 0, None, late).0, 0);
 }
 
 #[test]
-fn a_second_replica_of_a_group_and_damaged_records_are_errors() {
+fn duplicate_replica_and_corrupt_records_are_errors() {
     let store = MapStore::new();
     let mut machine = create(&store, 1, 1);
     let again = Machine::create(store.clone(), name(1), machine.state().clone(), TabletId(2));
@@ -506,9 +507,9 @@ fn a_second_replica_of_a_group_and_damaged_records_are_errors() {
     })
     .unwrap();
     for (key, value) in pairs {
-        for damaged in [&value[..value.len() - 1], &[&[0xee], &value[1..]].concat()] {
+        for corrupt in [&value[..value.len() - 1], &[&[0xee], &value[1..]].concat()] {
             let mut batch = scatter_core::store::map::MapBatch::default();
-            batch.put(&key, damaged);
+            batch.put(&key, corrupt);
             store.write(batch).unwrap();
             assert!(matches!(Machine::open(store.clone(), GroupId(1)), Err(StoreError::Damaged(_))));
         }
@@ -521,7 +522,7 @@ fn a_second_replica_of_a_group_and_damaged_records_are_errors() {
 
 proptest! {
     #[test]
-    fn hostile_bytes_are_no_chunk_and_hostile_cursors_no_place(
+    fn random_chunks_and_cursors_are_handled_safely(
         bytes in proptest::collection::vec(any::<u8>(), 0..100),
         cursor in proptest::collection::vec(0u8..5, 0..30),
     ) {

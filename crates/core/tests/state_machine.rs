@@ -34,8 +34,8 @@ const OTHER: GroupId = GroupId(50);
 const CHILD: GroupId = GroupId(60);
 
 /// Asserts that the store holds only the record of allocated tablet ids.
-fn check_bare(store: &MapStore) {
-    assert_eq!(store.len(), 1, "records are left");
+fn assert_no_leaked_records(store: &MapStore) {
+    assert_eq!(store.len(), 1, "records have leaked");
 }
 
 /// Halves a counter as a signed number, because estimates can be negative.
@@ -93,7 +93,7 @@ fn ranges() -> impl Strategy<Value = KeyRange> {
 // ---- what happens, before versions and stamps are known ----
 
 #[derive(Clone, Debug)]
-enum WhatCondition {
+enum ConditionSpec {
     Always,
     Exists,
     Absent,
@@ -102,30 +102,30 @@ enum WhatCondition {
 }
 
 #[derive(Clone, Debug)]
-enum WhatWrite {
+enum WriteSpec {
     Put(usize, Vec<u8>, Option<u64>),
     Delete(usize),
 }
 
 #[derive(Clone, Debug)]
-enum WhatOperation {
-    Single(WhatWrite, WhatCondition),
-    Batch(Vec<(usize, WhatCondition)>, Vec<WhatWrite>),
+enum OperationSpec {
+    Single(WriteSpec, ConditionSpec),
+    Batch(Vec<(usize, ConditionSpec)>, Vec<WriteSpec>),
 }
 
 #[derive(Clone, Debug)]
-struct WhatCommand {
+struct CommandSpec {
     /// The client id, and the sequence number relative to the lane's last one.
     lane: Option<(u8, i64)>,
     /// An offset from the group's revision (true) or from its `forgotten` revision (false).
     stamp: (bool, i64),
     idempotency: Option<(u8, u8)>,
-    operation: WhatOperation,
+    operation: OperationSpec,
     garbage: bool,
 }
 
 #[derive(Clone, Debug)]
-struct WhatLink {
+struct LinkSpec {
     group: u64,
     adjacent: bool,
     successor: bool,
@@ -134,14 +134,14 @@ struct WhatLink {
 }
 
 #[derive(Clone, Debug)]
-enum What {
+enum EntrySpec {
     Noop,
-    Commands(Vec<WhatCommand>),
+    Commands(Vec<CommandSpec>),
     /// Expires the due keys. With a key index, the entry also names items that must not expire.
     Expire(Option<usize>),
     Configuration(u64),
     FeatureLevel(u16),
-    Links(Vec<WhatLink>),
+    Links(Vec<LinkSpec>),
     /// The split position, and whether the range version is current.
     Split(u8, bool),
     /// The new boundary, whether the target is the successor, and whether the operation counter is current.
@@ -159,39 +159,39 @@ enum What {
 
 #[derive(Clone, Debug)]
 enum Step {
-    Apply(Vec<(What, u64, u64)>),
-    FailThenApply(Vec<(What, u64, u64)>),
+    Apply(Vec<(EntrySpec, u64, u64)>),
+    FailThenApply(Vec<(EntrySpec, u64, u64)>),
     Flush,
     Crash(usize),
     Snapshot { max_bytes: usize, restart_every: usize },
 }
 
-fn condition() -> impl Strategy<Value = WhatCondition> {
+fn condition() -> impl Strategy<Value = ConditionSpec> {
     prop_oneof![
-        4 => Just(WhatCondition::Always),
-        1 => Just(WhatCondition::Exists),
-        1 => Just(WhatCondition::Absent),
-        2 => Just(WhatCondition::Current),
-        1 => (0..START).prop_map(WhatCondition::Other),
+        4 => Just(ConditionSpec::Always),
+        1 => Just(ConditionSpec::Exists),
+        1 => Just(ConditionSpec::Absent),
+        2 => Just(ConditionSpec::Current),
+        1 => (0..START).prop_map(ConditionSpec::Other),
     ]
 }
 
-fn write() -> impl Strategy<Value = WhatWrite> {
+fn write() -> impl Strategy<Value = WriteSpec> {
     let ttl = prop_oneof![3 => Just(None), 3 => (0u64..8).prop_map(Some), 1 => Just(Some(u64::MAX))];
     prop_oneof![
         3 => (0..KEYS, proptest::collection::vec(any::<u8>(), 0..20), ttl)
-            .prop_map(|(key, value, ttl)| WhatWrite::Put(key, value, ttl)),
-        1 => (0..KEYS).prop_map(WhatWrite::Delete),
+            .prop_map(|(key, value, ttl)| WriteSpec::Put(key, value, ttl)),
+        1 => (0..KEYS).prop_map(WriteSpec::Delete),
     ]
 }
 
-fn command() -> impl Strategy<Value = WhatCommand> {
+fn command() -> impl Strategy<Value = CommandSpec> {
     let operation = prop_oneof![
-        4 => (write(), condition()).prop_map(|(write, condition)| WhatOperation::Single(write, condition)),
+        4 => (write(), condition()).prop_map(|(write, condition)| OperationSpec::Single(write, condition)),
         1 => (
             proptest::collection::vec((0..KEYS, condition()), 0..3),
             proptest::collection::vec(write(), 0..4),
-        ).prop_map(|(conditions, writes)| WhatOperation::Batch(conditions, writes)),
+        ).prop_map(|(conditions, writes)| OperationSpec::Batch(conditions, writes)),
     ];
     let stamp = prop_oneof![4 => Just(0i64), 2 => -5i64..5, 1 => 400i64..600];
     (
@@ -201,7 +201,7 @@ fn command() -> impl Strategy<Value = WhatCommand> {
         operation,
         proptest::bool::weighted(0.03),
     )
-        .prop_map(|(lane, stamp, idempotency, operation, garbage)| WhatCommand {
+        .prop_map(|(lane, stamp, idempotency, operation, garbage)| CommandSpec {
             lane,
             stamp,
             idempotency,
@@ -210,9 +210,9 @@ fn command() -> impl Strategy<Value = WhatCommand> {
         })
 }
 
-fn link() -> impl Strategy<Value = WhatLink> {
+fn link() -> impl Strategy<Value = LinkSpec> {
     (prop_oneof![Just(GROUP.0), 1u64..4], any::<(bool, bool)>(), 0u64..5, 0u64..3).prop_map(
-        |(group, (adjacent, successor), range_version, configuration_version)| WhatLink {
+        |(group, (adjacent, successor), range_version, configuration_version)| LinkSpec {
             group,
             adjacent,
             successor,
@@ -222,29 +222,29 @@ fn link() -> impl Strategy<Value = WhatLink> {
     )
 }
 
-fn what() -> impl Strategy<Value = What> {
+fn spec() -> impl Strategy<Value = EntrySpec> {
     prop_oneof![
-        1 => Just(What::Noop),
-        8 => proptest::collection::vec(command(), 0..6).prop_map(What::Commands),
-        4 => proptest::option::of(0..KEYS).prop_map(What::Expire),
-        1 => (0u64..3).prop_map(What::Configuration),
-        1 => (0u16..4).prop_map(What::FeatureLevel),
-        1 => proptest::collection::vec(link(), 0..3).prop_map(What::Links),
-        1 => (any::<u8>(), proptest::bool::weighted(0.8)).prop_map(|(at, fits)| What::Split(at, fits)),
+        1 => Just(EntrySpec::Noop),
+        8 => proptest::collection::vec(command(), 0..6).prop_map(EntrySpec::Commands),
+        4 => proptest::option::of(0..KEYS).prop_map(EntrySpec::Expire),
+        1 => (0u64..3).prop_map(EntrySpec::Configuration),
+        1 => (0u16..4).prop_map(EntrySpec::FeatureLevel),
+        1 => proptest::collection::vec(link(), 0..3).prop_map(EntrySpec::Links),
+        1 => (any::<u8>(), proptest::bool::weighted(0.8)).prop_map(|(at, fits)| EntrySpec::Split(at, fits)),
         1 => (any::<u8>(), any::<bool>(), proptest::bool::weighted(0.8))
-            .prop_map(|(at, behind, fits)| What::Prepare(at, behind, fits)),
-        1 => (any::<bool>(), proptest::bool::weighted(0.8)).prop_map(|(commit, ours)| What::Resolve(commit, ours)),
-        1 => any::<bool>().prop_map(What::Begin),
-        1 => proptest::bool::weighted(0.8).prop_map(What::Abort),
-        1 => proptest::bool::weighted(0.8).prop_map(What::Settle),
-        1 => Just(What::Correct),
-        1 => (0u8..13, proptest::collection::vec(any::<u8>(), 0..12)).prop_map(|(kind, body)| What::Garbage(kind, body)),
+            .prop_map(|(at, is_successor, fits)| EntrySpec::Prepare(at, is_successor, fits)),
+        1 => (any::<bool>(), proptest::bool::weighted(0.8)).prop_map(|(commit, ours)| EntrySpec::Resolve(commit, ours)),
+        1 => any::<bool>().prop_map(EntrySpec::Begin),
+        1 => proptest::bool::weighted(0.8).prop_map(EntrySpec::Abort),
+        1 => proptest::bool::weighted(0.8).prop_map(EntrySpec::Settle),
+        1 => Just(EntrySpec::Correct),
+        1 => (0u8..13, proptest::collection::vec(any::<u8>(), 0..12)).prop_map(|(kind, body)| EntrySpec::Garbage(kind, body)),
     ]
 }
 
-fn entries() -> impl Strategy<Value = Vec<(What, u64, u64)>> {
+fn entries() -> impl Strategy<Value = Vec<(EntrySpec, u64, u64)>> {
     let clock = prop_oneof![3 => 0u64..50, 1 => 0u64..2_000];
-    proptest::collection::vec((what(), clock, prop_oneof![3 => 0u64..100, 2 => 500u64..4_000]), 0..5)
+    proptest::collection::vec((spec(), clock, prop_oneof![3 => 0u64..100, 2 => 500u64..4_000]), 0..5)
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -273,7 +273,7 @@ type Record = (Version, LogTime, u128, Outcome);
 
 /// The group's pending operation, and the key range that it has sealed.
 #[derive(Clone, Debug)]
-struct Lock {
+struct PendingTransfer {
     operation: OperationId,
     sealed: Option<KeyRange>,
     gainer: Option<Link>,
@@ -291,9 +291,9 @@ struct Model {
     level: u16,
     links: Links,
     range_version: u64,
-    pending: Option<Lock>,
+    pending: Option<PendingTransfer>,
     operations: u64,
-    owes: Vec<OperationId>,
+    outbox: Vec<OperationId>,
     /// True if the counters are exact rather than estimated.
     counted: bool,
     key_count: u64,
@@ -319,7 +319,7 @@ impl Model {
             range_version: 1,
             pending: None,
             operations: 0,
-            owes: Vec::new(),
+            outbox: Vec::new(),
             counted: true,
             key_count: 0,
             byte_count: 0,
@@ -337,7 +337,7 @@ impl Model {
 
     fn owns(&self, key: &Key) -> bool {
         let position = key.position();
-        let sealed = self.pending.as_ref().and_then(|lock| lock.sealed.as_ref());
+        let sealed = self.pending.as_ref().and_then(|transfer| transfer.sealed.as_ref());
         self.range.contains(&position) && sealed.is_none_or(|sealed| !sealed.contains(&position))
     }
 
@@ -379,7 +379,7 @@ impl Model {
                 let begin = Begin::from_all(body).ok().filter(|begin| begin.range_version.0 == self.range_version);
                 if self.pending.is_none() && begin.is_some() {
                     let operation = OperationId { coordinator: GROUP, slot: Slot(self.applied) };
-                    self.pending = Some(Lock { operation, sealed: None, gainer: None });
+                    self.pending = Some(PendingTransfer { operation, sealed: None, gainer: None });
                 }
             }
             EntryKind::Prepare => {
@@ -389,10 +389,14 @@ impl Model {
             }
             EntryKind::Decide => {
                 let decide = Decide::from_all(body).ok();
-                let ours = self.pending.as_ref().filter(|lock| lock.gainer.is_none()).map(|lock| lock.operation);
+                let ours = self
+                    .pending
+                    .as_ref()
+                    .filter(|transfer| transfer.gainer.is_none())
+                    .map(|transfer| transfer.operation);
                 if let Some(decide) = decide.filter(|decide| Some(decide.operation) == ours) {
                     self.pending = None;
-                    self.owes.push(decide.operation);
+                    self.outbox.push(decide.operation);
                 }
             }
             EntryKind::Resolve => {
@@ -402,10 +406,10 @@ impl Model {
             }
             EntryKind::Settle => {
                 if let Ok(operation) = OperationId::from_all(body) {
-                    self.owes.retain(|owed| *owed != operation);
+                    self.outbox.retain(|item| *item != operation);
                 }
             }
-            kind => panic!("{kind:?} is of no group operation"),
+            kind => panic!("{kind:?} is not a group operation"),
         }
     }
 
@@ -442,19 +446,20 @@ impl Model {
         }
         self.operations += 1;
         let (operation, sealed) = (prepare.operation, Some(moving.clone()));
-        self.pending = Some(Lock { operation, sealed, gainer: Some(prepare.gainer.clone()) });
+        self.pending = Some(PendingTransfer { operation, sealed, gainer: Some(prepare.gainer.clone()) });
     }
 
     fn resolve(&mut self, resolve: &Resolve) {
         self.operations += 1;
-        let lock = self.pending.take_if(|lock| lock.gainer.is_some() && lock.operation == resolve.operation);
-        let Some(Lock { sealed: Some(moving), gainer: Some(gainer), .. }) = lock else { return };
+        let transfer =
+            self.pending.take_if(|transfer| transfer.gainer.is_some() && transfer.operation == resolve.operation);
+        let Some(PendingTransfer { sealed: Some(moving), gainer: Some(gainer), .. }) = transfer else { return };
         if resolve.committed.is_none() {
             return;
         }
-        let behind = moving.end == self.range.end;
+        let is_successor = moving.end == self.range.end;
         let (mut range, mut wider) = (self.range.clone(), gainer.range.clone());
-        if behind {
+        if is_successor {
             range.end = moving.start.clone();
             wider.start = moving.start;
         } else {
@@ -467,7 +472,7 @@ impl Model {
         let (before, after) = (wider.range.end == self.range.start, wider.range.start == self.range.end);
         let sides = [(false, before, &mut self.links.predecessor), (true, after, &mut self.links.successor)];
         for (successor, adjacent, side) in sides {
-            if successor == behind || adjacent && side.group == wider.group {
+            if successor == is_successor || adjacent && side.group == wider.group {
                 *side = wider.clone();
             }
         }
@@ -644,7 +649,7 @@ impl Model {
         let deadline = LogTime(self.log_time + limits().idempotency_life_micros);
         self.records.insert(name, (version, deadline, idempotency.digest, outcome.clone()));
         self.record_count = self.record_count.wrapping_add(1);
-        let sealed = self.pending.as_ref().is_some_and(|lock| lock.sealed.is_some());
+        let sealed = self.pending.as_ref().is_some_and(|transfer| transfer.sealed.is_some());
         for _ in 0..if sealed { 0 } else { 16 } {
             let shown = if self.record_count > u64::MAX / 2 { 0 } else { self.record_count };
             let oldest = self.records.iter().min_by_key(|(_, record)| (record.1, record.0));
@@ -710,31 +715,31 @@ impl Model {
 
     // ---- from what happens to entries ----
 
-    fn build_condition(&self, index: usize, condition: &WhatCondition) -> Condition {
+    fn build_condition(&self, index: usize, condition: &ConditionSpec) -> Condition {
         match condition {
-            WhatCondition::Always => Condition::Always,
-            WhatCondition::Exists => Condition::Exists,
-            WhatCondition::Absent => Condition::Absent,
-            WhatCondition::Current => self
+            ConditionSpec::Always => Condition::Always,
+            ConditionSpec::Exists => Condition::Exists,
+            ConditionSpec::Absent => Condition::Absent,
+            ConditionSpec::Current => self
                 .keys
                 .get(&key(index).bytes()[..])
                 .map_or(Condition::Absent, |stored| Condition::VersionIs { version: stored.version }),
-            WhatCondition::Other(version) => Condition::VersionIs { version: Version(*version) },
+            ConditionSpec::Other(version) => Condition::VersionIs { version: Version(*version) },
         }
     }
 
-    fn build_command(&self, what: &WhatCommand) -> Bytes {
-        let operation = match &what.operation {
-            WhatOperation::Single(WhatWrite::Put(index, value, ttl_ms), condition) => Operation::Put {
+    fn build_command(&self, spec: &CommandSpec) -> Bytes {
+        let operation = match &spec.operation {
+            OperationSpec::Single(WriteSpec::Put(index, value, ttl_ms), condition) => Operation::Put {
                 key: key(*index),
                 value: value.clone().into(),
                 ttl_ms: *ttl_ms,
                 condition: self.build_condition(*index, condition),
             },
-            WhatOperation::Single(WhatWrite::Delete(index), condition) => {
+            OperationSpec::Single(WriteSpec::Delete(index), condition) => {
                 Operation::Delete { key: key(*index), condition: self.build_condition(*index, condition) }
             }
-            WhatOperation::Batch(conditions, writes) => Operation::Batch {
+            OperationSpec::Batch(conditions, writes) => Operation::Batch {
                 conditions: conditions
                     .iter()
                     .map(|(index, condition)| (key(*index), self.build_condition(*index, condition)))
@@ -742,41 +747,41 @@ impl Model {
                 writes: writes
                     .iter()
                     .map(|write| match write {
-                        WhatWrite::Put(index, value, ttl_ms) => {
+                        WriteSpec::Put(index, value, ttl_ms) => {
                             Write::Put { key: key(*index), value: value.clone().into(), ttl_ms: *ttl_ms }
                         }
-                        WhatWrite::Delete(index) => Write::Delete { key: key(*index) },
+                        WriteSpec::Delete(index) => Write::Delete { key: key(*index) },
                     })
                     .collect(),
             },
         };
-        let lane = what.lane.map(|(session, offset)| {
+        let lane = spec.lane.map(|(session, offset)| {
             let known = self.lanes.get(&session).map_or(1, |lane| lane.0);
-            let base = if what.stamp.0 { self.stamp } else { self.forgotten };
+            let base = if spec.stamp.0 { self.stamp } else { self.forgotten };
             LaneUse {
                 session: ClientId(session.into()),
                 lane: 0,
                 sequence: known.saturating_add_signed(offset),
-                stamp: Version(base.saturating_add_signed(what.stamp.1)),
+                stamp: Version(base.saturating_add_signed(spec.stamp.1)),
             }
         });
-        let idempotency = what.idempotency.map(|(key, digest)| Idempotency {
+        let idempotency = spec.idempotency.map(|(key, digest)| Idempotency {
             key: Bytes::copy_from_slice(&[key, 0]),
             method: b'P',
             digest: digest.into(),
         });
         let bytes = Command { lane, idempotency, operation }.to_bytes();
-        if what.garbage { bytes.slice(..bytes.len() - 1) } else { bytes }
+        if spec.garbage { bytes.slice(..bytes.len() - 1) } else { bytes }
     }
 
-    fn build(&self, what: &What, due: Vec<Expiry>, correction: Option<Correction>) -> (EntryKind, Bytes) {
-        match what {
-            What::Noop => (EntryKind::Noop, Bytes::new()),
-            What::Commands(commands) => {
+    fn build(&self, spec: &EntrySpec, due: Vec<Expiry>, correction: Option<Correction>) -> (EntryKind, Bytes) {
+        match spec {
+            EntrySpec::Noop => (EntryKind::Noop, Bytes::new()),
+            EntrySpec::Commands(commands) => {
                 let commands: Vec<Bytes> = commands.iter().map(|command| self.build_command(command)).collect();
                 (EntryKind::Commands, commands.to_bytes())
             }
-            What::Expire(wrong) => {
+            EntrySpec::Expire(wrong) => {
                 let mut due = due;
                 due.extend(wrong.map(|index| Expiry::Key { key: key(index), version: Version(START) }));
                 // Add a key that may have no TTL or may not be due yet.
@@ -796,55 +801,57 @@ impl Model {
                 }
                 (EntryKind::Expire, due.to_bytes())
             }
-            What::Configuration(offset) => {
+            EntrySpec::Configuration(offset) => {
                 (EntryKind::Configuration, configuration(self.configuration + offset).to_bytes())
             }
-            What::FeatureLevel(level) => (EntryKind::FeatureLevel, FeatureLevel(*level).to_bytes()),
-            What::Links(links) => {
+            EntrySpec::FeatureLevel(level) => (EntryKind::FeatureLevel, FeatureLevel(*level).to_bytes()),
+            EntrySpec::Links(links) => {
                 let links: Vec<Link> = links.iter().map(|link| self.build_link(link)).collect();
                 (EntryKind::Links, links.to_bytes())
             }
-            What::Correct => (EntryKind::Correct, correction.to_bytes().slice(usize::from(correction.is_some())..)),
-            What::Split(..)
-            | What::Prepare(..)
-            | What::Resolve(..)
-            | What::Begin(_)
-            | What::Abort(_)
-            | What::Settle(_) => self.build_operation(what),
-            What::Garbage(kind, body) => {
+            EntrySpec::Correct => {
+                (EntryKind::Correct, correction.to_bytes().slice(usize::from(correction.is_some())..))
+            }
+            EntrySpec::Split(..)
+            | EntrySpec::Prepare(..)
+            | EntrySpec::Resolve(..)
+            | EntrySpec::Begin(_)
+            | EntrySpec::Abort(_)
+            | EntrySpec::Settle(_) => self.build_operation(spec),
+            EntrySpec::Garbage(kind, body) => {
                 (EntryKind::from_all(Bytes::copy_from_slice(&[*kind])).unwrap(), body.clone().into())
             }
         }
     }
 
-    fn build_link(&self, what: &WhatLink) -> Link {
+    fn build_link(&self, spec: &LinkSpec) -> Link {
         let off = Position(Bytes::from_static(&[0x33, 1]));
-        let (start, end) = match (what.adjacent, what.successor) {
+        let (start, end) = match (spec.adjacent, spec.successor) {
             (true, true) => (self.range.end.clone(), off),
             (true, false) => (off, self.range.start.clone()),
             (false, _) => (off.clone(), off),
         };
         Link {
-            group: GroupId(what.group),
-            range_version: RangeVersion(what.range_version),
-            configuration_version: ConfigurationVersion(what.configuration_version),
+            group: GroupId(spec.group),
+            range_version: RangeVersion(spec.range_version),
+            configuration_version: ConfigurationVersion(spec.configuration_version),
             range: KeyRange { start, end },
             members: configuration(1).members,
         }
     }
 
     /// Returns a link to the other group as the successor or the predecessor.
-    fn neighbour(&self, behind: bool) -> Link {
+    fn neighbour(&self, is_successor: bool) -> Link {
         let (start, end) = (self.range.end.clone(), self.range.start.clone());
         let (start, end) = if self.range.is_whole() {
             (start, Position(Bytes::from_static(&[0x44])))
-        } else if behind {
+        } else if is_successor {
             // The two groups need not cover the whole ring.
             (start.clone(), Position([&start.0[..], &[1]].concat().into()))
         } else {
             (Position([&self.range.end.0[..], &[1]].concat().into()), end)
         };
-        let range_version = RangeVersion(self.range_version + u64::from(behind) * 3);
+        let range_version = RangeVersion(self.range_version + u64::from(is_successor) * 3);
         Link { group: OTHER, range_version, range: KeyRange { start, end }, ..self.own_link() }
     }
 
@@ -859,42 +866,42 @@ impl Model {
         }
     }
 
-    fn build_operation(&self, what: &What) -> (EntryKind, Bytes) {
+    fn build_operation(&self, spec: &EntrySpec) -> (EntryKind, Bytes) {
         let unknown = OperationId { coordinator: OTHER, slot: Slot(u64::MAX) };
-        let pending = self.pending.as_ref().map_or(unknown, |lock| lock.operation);
+        let pending = self.pending.as_ref().map_or(unknown, |transfer| transfer.operation);
         let which = |ours: bool| if ours { pending } else { unknown };
         let at = |byte: u8| Position(Bytes::copy_from_slice(&[byte]));
         let off = |fits: bool| u64::from(!fits);
-        match *what {
-            What::Split(byte, fits) => {
+        match *spec {
+            EntrySpec::Split(byte, fits) => {
                 let range_version = RangeVersion(self.range_version - off(fits));
                 let split =
                     Split { at: at(byte), child: CHILD, leader: NodeId(1), range_version, keeps_version: false };
                 (EntryKind::Split, split.to_bytes())
             }
-            What::Prepare(byte, behind, fits) if !self.range.is_whole() => {
+            EntrySpec::Prepare(byte, is_successor, fits) if !self.range.is_whole() => {
                 let KeyRange { start, end } = self.range.clone();
-                let moving = if behind { (at(byte), end) } else { (start, at(byte)) };
+                let moving = if is_successor { (at(byte), end) } else { (start, at(byte)) };
                 let mut takeover = self.takeover(GROUP, KeyRange { start: moving.0, end: moving.1 }, false);
                 takeover.operations.0 += off(fits);
                 let operation = OperationId { coordinator: OTHER, slot: Slot(self.applied) };
-                let prepare = Prepare { operation, takeover, gainer: self.neighbour(behind) };
+                let prepare = Prepare { operation, takeover, gainer: self.neighbour(is_successor) };
                 (EntryKind::Prepare, prepare.to_bytes())
             }
-            What::Resolve(commit, ours) => {
+            EntrySpec::Resolve(commit, ours) => {
                 let resolve = Resolve { operation: which(ours), committed: commit.then_some(Slot(9)) };
                 (EntryKind::Resolve, resolve.to_bytes())
             }
-            What::Begin(behind) if !self.range.is_whole() => {
-                let loser = self.neighbour(behind);
+            EntrySpec::Begin(is_successor) if !self.range.is_whole() => {
+                let loser = self.neighbour(is_successor);
                 let takeover = self.takeover(OTHER, loser.range.clone(), true);
                 let (range_version, configuration_version) = (takeover.range_version, takeover.configuration_version);
                 (EntryKind::Begin, Begin { range_version, configuration_version, takeover, loser }.to_bytes())
             }
-            What::Abort(ours) => (EntryKind::Decide, Decide { operation: which(ours), commit: None }.to_bytes()),
-            What::Settle(ours) => {
-                let owed = self.owes.first().copied().filter(|_| ours).unwrap_or(unknown);
-                (EntryKind::Settle, owed.to_bytes())
+            EntrySpec::Abort(ours) => (EntryKind::Decide, Decide { operation: which(ours), commit: None }.to_bytes()),
+            EntrySpec::Settle(ours) => {
+                let item = self.outbox.first().copied().filter(|_| ours).unwrap_or(unknown);
+                (EntryKind::Settle, item.to_bytes())
             }
             _ => (EntryKind::Noop, Bytes::new()),
         }
@@ -946,16 +953,16 @@ impl World {
     }
 
     /// Builds entries and applies them to the model, so that each entry can depend on the earlier ones.
-    fn build(&mut self, whats: &[(What, u64, u64)]) -> Vec<(Slot, Entry)> {
+    fn build(&mut self, specs: &[(EntrySpec, u64, u64)]) -> Vec<(Slot, Entry)> {
         let mut entries = Vec::new();
-        for (what, clock, advance) in whats {
+        for (spec, clock, advance) in specs {
             // Select due keys from the state before the batch, like a leader that proposes ahead of its applied slot.
-            let due = match what {
-                What::Expire(_) => self.machine.expired_at(LogTime(self.model.log_time + advance), 5).unwrap(),
+            let due = match spec {
+                EntrySpec::Expire(_) => self.machine.expired_at(LogTime(self.model.log_time + advance), 5).unwrap(),
                 _ => Vec::new(),
             };
-            let correction = matches!(what, What::Correct).then(|| count(&self.machine));
-            let (kind, body) = self.model.build(what, due, correction);
+            let correction = matches!(spec, EntrySpec::Correct).then(|| count(&self.machine));
+            let (kind, body) = self.model.build(spec, due, correction);
             let stamp = Version((START + self.model.applied * 20 + clock).saturating_sub(100));
             let entry = Entry { kind, clock: EntryClock { stamp, advance_micros: *advance }, body };
             let outcomes = self.model.entry(&entry);
@@ -966,10 +973,10 @@ impl World {
         entries
     }
 
-    fn apply(&mut self, whats: &[(What, u64, u64)], fail: bool) {
+    fn apply(&mut self, specs: &[(EntrySpec, u64, u64)], fail: bool) {
         // An entry that changes the key range needs its own batch.
         let alone = |entry: &Entry| entry.kind.moves_positions();
-        let entries = self.build(whats);
+        let entries = self.build(specs);
         for run in entries.chunk_by(|(_, one), (_, next)| !alone(one) && !alone(next)) {
             self.apply_run(run, fail);
         }
@@ -1016,10 +1023,10 @@ impl World {
         assert_eq!(state.configuration.version.0, model.configuration);
         assert_eq!((state.feature_level.0, &state.links), (model.level, &model.links));
         assert_eq!((&state.range, state.range_version.0), (&model.range, model.range_version));
-        let lock = state.pending.as_ref().map(|pending| (pending.operation(), pending.sealed().cloned()));
-        assert_eq!(lock, model.pending.as_ref().map(|lock| (lock.operation, lock.sealed.clone())));
-        let owes: Vec<OperationId> = state.outbox.iter().map(|obligation| obligation.operation()).collect();
-        assert_eq!((state.operations.0, owes), (model.operations, model.owes.clone()));
+        let transfer = state.pending.as_ref().map(|pending| (pending.operation(), pending.sealed().cloned()));
+        assert_eq!(transfer, model.pending.as_ref().map(|transfer| (transfer.operation, transfer.sealed.clone())));
+        let outbox: Vec<OperationId> = state.outbox.iter().map(|obligation| obligation.operation()).collect();
+        assert_eq!((state.operations.0, outbox), (model.operations, model.outbox.clone()));
         let counters = (state.counted, state.keys, state.bytes, self.machine.idempotency_records());
         assert_eq!(counters, (model.counted, model.key_count, model.byte_count, model.record_count));
         assert!(!model.counted || model.key_count == model.keys.len() as u64);
@@ -1091,7 +1098,7 @@ impl World {
         for count in 1.. {
             let chunk = source.chunk(sink.cursor(), max_bytes).unwrap().unwrap();
             let bytes = chunk.into_bytes();
-            refuse_damage(&bytes, count);
+            assert_corruption_detected(&bytes, count);
             let chunk = Chunk::from_bytes(&bytes).unwrap();
             store.set_fault(Fault::Writes(StoreError::NoSpace));
             assert!(matches!(sink.add_holding(&chunk, holding), Err(SnapshotError::Store(_))));
@@ -1139,11 +1146,11 @@ fn count(machine: &Machine<MapStore>) -> Correction {
 }
 
 /// Asserts that a chunk is rejected after a bit flip and after truncation.
-fn refuse_damage(bytes: &Bytes, seed: usize) {
-    let mut damaged = bytes.to_vec();
-    let at = seed.wrapping_mul(7919) % damaged.len();
-    damaged[at] ^= 1 << (seed % 8);
-    assert!(Chunk::from_bytes(&damaged.into()).is_err());
+fn assert_corruption_detected(bytes: &Bytes, seed: usize) {
+    let mut corrupt = bytes.to_vec();
+    let at = seed.wrapping_mul(7919) % corrupt.len();
+    corrupt[at] ^= 1 << (seed % 8);
+    assert!(Chunk::from_bytes(&corrupt.into()).is_err());
     assert!(Chunk::from_bytes(&bytes.slice(..at)).is_err());
 }
 
@@ -1151,8 +1158,8 @@ fn run(range: KeyRange, steps: Vec<Step>) {
     let mut world = World::new(range);
     for step in steps {
         match step {
-            Step::Apply(whats) => world.apply(&whats, false),
-            Step::FailThenApply(whats) => world.apply(&whats, true),
+            Step::Apply(specs) => world.apply(&specs, false),
+            Step::FailThenApply(specs) => world.apply(&specs, true),
             Step::Flush => world.flush(),
             Step::Crash(keep) => world.crash(keep),
             Step::Snapshot { max_bytes, restart_every } => world.snapshot(max_bytes, restart_every),
@@ -1170,12 +1177,12 @@ fn run(range: KeyRange, steps: Vec<Step>) {
     assert_eq!(other.full_fingerprint().unwrap(), world.machine.full_fingerprint().unwrap());
     let store = world.store.clone();
     world.machine.destroy().unwrap();
-    check_bare(&store);
+    assert_no_leaked_records(&store);
 }
 
 proptest! {
     #[test]
-    fn does_what_the_model_does(range in ranges(), steps in proptest::collection::vec(step(), 1..40)) {
+    fn state_machine_matches_model(range in ranges(), steps in proptest::collection::vec(step(), 1..40)) {
         run(range, steps);
     }
 }

@@ -35,9 +35,9 @@ const SURVIVORS: GroupId = GroupId(4);
 /// The group that a second recovery creates from a part of the range of `SURVIVORS`.
 const OUTDATED: GroupId = GroupId(5);
 const GROUPS: [GroupId; 5] = [FIRST, CHILD, SECOND_CHILD, SURVIVORS, OUTDATED];
-const PATIENCE: Duration = Duration::from_secs(10);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A retry limit above the number of failures in any plan.
-const MOST_ATTEMPTS: usize = 1_000;
+const MAX_ATTEMPTS: usize = 1_000;
 
 /// A failure schedule as pairs of (successful calls, failing calls). All later calls succeed.
 type Plan = VecDeque<(u32, u32)>;
@@ -50,7 +50,7 @@ struct Calls {
 
 /// A store whose calls fail according to a `Plan`.
 #[derive(Clone, Default)]
-struct Flaky {
+struct FlakyStore {
     store: MapStore,
     calls: Arc<Mutex<Calls>>,
 }
@@ -79,7 +79,7 @@ fn may_fail(calls: &Mutex<Calls>) -> Result<(), StoreError> {
     }
 }
 
-impl Read for Flaky {
+impl Read for FlakyStore {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         may_fail(&self.calls)?;
         self.store.get(key)
@@ -103,7 +103,7 @@ impl Read for FlakyView {
     }
 }
 
-impl Store for Flaky {
+impl Store for FlakyStore {
     type Batch = MapBatch;
     type View = FlakyView;
 
@@ -134,7 +134,7 @@ fn name(group: GroupId) -> ReplicaName {
 fn open<S: Store>(store: S) -> Stage<S> {
     // Use small limits, so that a few snapshot chunks are buffered and then bulk-loaded together.
     let limits = Limits { holding: Holding { most: 600, least: 300 }, ..Limits::default() };
-    Stage::open(store, limits, &BTreeSet::new(), 1, PATIENCE).unwrap()
+    Stage::open(store, limits, &BTreeSet::new(), 1, SNAPSHOT_TIMEOUT).unwrap()
 }
 
 fn genesis() -> MachineOrder {
@@ -146,13 +146,13 @@ fn genesis() -> MachineOrder {
 
 /// The applier's outputs, without progress reports.
 #[derive(PartialEq, Debug, Default)]
-struct Told {
+struct Outputs {
     inputs: Vec<String>,
     answers: Vec<Answered>,
 }
 
 /// Formats an input for comparison. Returns `None` for a progress report.
-fn told(mut input: Input) -> Option<String> {
+fn comparable(mut input: Input) -> Option<String> {
     match &mut input {
         Input::Applied { .. } | Input::Stalled { .. } => return None,
         // `next_expiry` is only a lower bound, which becomes tighter when a failure reloads the state machine.
@@ -164,46 +164,46 @@ fn told(mut input: Input) -> Option<String> {
 
 /// An applier under test, with its store and recorded outputs.
 struct Node {
-    store: Flaky,
-    stage: Stage<Flaky>,
-    words: BTreeMap<GroupId, Arc<ReadGate>>,
-    told: Told,
+    store: FlakyStore,
+    applier: Stage<FlakyStore>,
+    gates: BTreeMap<GroupId, Arc<ReadGate>>,
+    outputs: Outputs,
 }
 
 impl Node {
     fn new(plan: Plan) -> Self {
-        let store = Flaky::default();
-        let stage = open(store.clone());
+        let store = FlakyStore::default();
+        let applier = open(store.clone());
         store.calls.lock().unwrap().plan = plan;
-        Self { store, stage, words: BTreeMap::new(), told: Told::default() }
+        Self { store, applier, gates: BTreeMap::new(), outputs: Outputs::default() }
     }
 
     /// Retries until the store call succeeds, as the I/O layer does.
-    fn until_done(&mut self, mut attempt: impl FnMut(&mut Stage<Flaky>) -> Result<Done, StoreError>) {
-        let done = (0..MOST_ATTEMPTS).find_map(|_| attempt(&mut self.stage).ok()).expect("it goes through in the end");
+    fn until_done(&mut self, mut attempt: impl FnMut(&mut Stage<FlakyStore>) -> Result<Done, StoreError>) {
+        let done = (0..MAX_ATTEMPTS).find_map(|_| attempt(&mut self.applier).ok()).expect("a retry succeeds");
         for group in &done.moved {
-            self.stage.published(*group);
+            self.applier.published(*group);
         }
-        self.told.inputs.extend(done.inputs.into_iter().filter_map(told));
-        self.told.answers.extend(done.outcomes);
+        self.outputs.inputs.extend(done.inputs.into_iter().filter_map(comparable));
+        self.outputs.answers.extend(done.outcomes);
     }
 
     fn order(&mut self, order: &MachineOrder) {
-        self.until_done(|stage| stage.order(order, Instant(1)));
+        self.until_done(|applier| applier.order(order, Instant(1)));
     }
 
     fn apply(&mut self, apply: &Apply) {
-        let word = self.words.entry(apply.group).or_default().clone();
-        self.stage.attach(apply.group, word);
-        self.until_done(|stage| stage.apply(apply));
+        let gate = self.gates.entry(apply.group).or_default().clone();
+        self.applier.attach(apply.group, gate);
+        self.until_done(|applier| applier.apply(apply));
     }
 
     /// Returns the node's state for comparison. Tablet ids are omitted, because they may differ.
     fn summary(&mut self) -> (Vec<(GroupState, u64)>, usize, Vec<bool>) {
         self.store.calls.lock().unwrap().plan.clear();
-        let groups = self.stage.marks().into_iter().map(|(group, _)| self.stage.machine(group).unwrap());
+        let groups = self.applier.marks().into_iter().map(|(group, _)| self.applier.machine(group).unwrap());
         let machines = groups.map(|machine| (machine.state().clone(), machine.full_fingerprint().unwrap())).collect();
-        let rest = self.words.values().map(|word| word.glance_at_rest().is_some()).collect();
+        let rest = self.gates.values().map(|gate| gate.glance_at_rest().is_some()).collect();
         (machines, self.store.store.len(), rest)
     }
 }
@@ -221,9 +221,9 @@ enum Step {
 }
 
 struct World {
-    ahead: Stage<MapStore>,
+    reference: Stage<MapStore>,
     logs: BTreeMap<GroupId, Vec<Entry>>,
-    chapter: u32,
+    phase: u32,
     requests: u64,
     steady: Node,
     flaky: Node,
@@ -232,11 +232,11 @@ struct World {
 
 impl World {
     fn new(plan: Plan) -> Self {
-        let mut ahead = open(MapStore::new());
-        ahead.order(&genesis(), Instant(1)).unwrap();
+        let mut reference = open(MapStore::new());
+        reference.order(&genesis(), Instant(1)).unwrap();
         let logs = GROUPS.map(|group| (group, Vec::new())).into();
         let (steady, flaky) = (Node::new(Plan::new()), Node::new(plan));
-        let mut world = Self { ahead, logs, chapter: 0, requests: 0, steady, flaky, now: Instant(1) };
+        let mut world = Self { reference, logs, phase: 0, requests: 0, steady, flaky, now: Instant(1) };
         world.both(|node| node.order(&genesis()));
         world
     }
@@ -247,21 +247,21 @@ impl World {
     }
 
     fn state(&self, group: GroupId) -> &GroupState {
-        self.ahead.state(group).unwrap()
+        self.reference.state(group).unwrap()
     }
 
     fn append(&mut self, group: GroupId, kind: EntryKind, body: Bytes) -> Slot {
         let entry = Entry { kind, clock: EntryClock { stamp: Version(0), advance_micros: 1 }, body };
         self.logs.get_mut(&group).unwrap().push(entry.clone());
         let slot = self.state(group).applied.next();
-        self.ahead.apply(&Apply { group, entries: vec![(slot, entry)], waiting: Vec::new() }).unwrap();
+        self.reference.apply(&Apply { group, entries: vec![(slot, entry)], waiting: Vec::new() }).unwrap();
         slot
     }
 
     fn write(&mut self, group: GroupId) {
         for number in 0..12_u64 {
             let key = Key::new(format!("k{number}").into_bytes()).unwrap();
-            let value = Bytes::from(format!("chapter {} of {group}", self.chapter));
+            let value = Bytes::from(format!("chapter {} of {group}", self.phase));
             let operation = Operation::Put { key, value, ttl_ms: Some(1 << 40), condition: Condition::Always };
             let idempotency = Some(Idempotency { key: number.to_bytes(), method: b'P', digest: 1 });
             let command = Command { lane: None, idempotency, operation };
@@ -280,7 +280,7 @@ impl World {
     }
 
     /// Transfers the source's key range to the first group, either completely or up to `end`.
-    fn take_over(&mut self, loser: GroupId, end: Option<u8>) {
+    fn transfer(&mut self, loser: GroupId, end: Option<u8>) {
         let (own, other) = (self.state(FIRST).clone(), self.state(loser).clone());
         let end = end.map_or(other.range.end.clone(), |end| Position(Bytes::copy_from_slice(&[end])));
         let merge = end == other.range.end;
@@ -316,32 +316,32 @@ impl World {
         let kept = end.map(|end| Kept { range: range(end), range_version: range_version.next() });
         let recover = Recover { child, leader, survivors: vec![leader], range_version, kept, spared: Vec::new() };
         self.append(lost, EntryKind::Recover, recover.to_bytes());
-        assert!(self.ahead.state(child).is_some());
+        assert!(self.reference.state(child).is_some());
     }
 
     fn advance(&mut self) {
-        match self.chapter {
+        match self.phase {
             0 => self.write(FIRST),
             1 => self.split(CHILD, 0x80),
             2 => [FIRST, CHILD].into_iter().for_each(|group| self.write(group)),
-            3 => self.take_over(CHILD, None),
+            3 => self.transfer(CHILD, None),
             4 => self.write(FIRST),
             5 => self.split(SECOND_CHILD, 0x60),
             6 => [FIRST, SECOND_CHILD].into_iter().for_each(|group| self.write(group)),
-            7 => self.take_over(SECOND_CHILD, Some(0xa0)),
+            7 => self.transfer(SECOND_CHILD, Some(0xa0)),
             8 => self.recover(SECOND_CHILD, SURVIVORS, None),
             9 => [FIRST, SURVIVORS].into_iter().for_each(|group| self.write(group)),
             10 => self.recover(SURVIVORS, OUTDATED, Some(0xc0)),
             11 => [FIRST, OUTDATED].into_iter().for_each(|group| self.write(group)),
             _ => return,
         }
-        self.chapter += 1;
+        self.phase += 1;
     }
 
     /// Applies a group's next entries on both nodes, with a client waiting for the last entry. Returns true on
     /// progress.
     fn deliver(&mut self, group: GroupId, count: usize) -> bool {
-        let Some(applied) = self.steady.stage.state(group).map(|state| state.applied) else { return false };
+        let Some(applied) = self.steady.applier.state(group).map(|state| state.applied) else { return false };
         let log = self.logs[&group].iter().enumerate().map(|(index, entry)| (Slot(index as u64 + 2), entry.clone()));
         let entries: Vec<(Slot, Entry)> = log.filter(|(slot, _)| *slot > applied).take(count).collect();
         let Some((last, entry)) = entries.last() else { return false };
@@ -350,20 +350,20 @@ impl World {
         let waiting = waits.then(|| (*last, vec![RequestId(self.requests)])).into_iter().collect();
         let apply = Apply { group, entries, waiting };
         self.both(|node| node.apply(&apply));
-        self.steady.stage.state(group).is_none_or(|state| state.applied > applied)
+        self.steady.applier.state(group).is_none_or(|state| state.applied > applied)
     }
 
     fn snapshot(&mut self, group: GroupId, whole: bool) {
-        if self.ahead.state(group).is_none() {
+        if self.reference.state(group).is_none() {
             return;
         }
         // Let abandoned snapshots time out, because the sender limits the number of open snapshots.
-        self.now = self.now.after(2 * PATIENCE);
+        self.now = self.now.after(2 * SNAPSHOT_TIMEOUT);
         let (to, mut number, mut from) = (name(group), 0, None);
         loop {
             let order = MachineOrder::ReadSnapshot { group, to, snapshot: number, cursor: from, bytes: 200 };
-            let done = self.ahead.order(&order, self.now).unwrap();
-            let Some(Input::SnapshotRead { piece, .. }) = done.inputs.into_iter().next() else { panic!("none") };
+            let done = self.reference.order(&order, self.now).unwrap();
+            let Some(Input::SnapshotRead { piece, .. }) = done.inputs.into_iter().next() else { panic!("no chunk") };
             number = piece.snapshot;
             let order = MachineOrder::StoreSnapshot { replica: to, snapshot: number, from: to, chunk: piece.chunk };
             self.both(|node| node.order(&order));
@@ -388,12 +388,12 @@ impl World {
 
     /// Applies all remaining entries and compares the nodes. Returns the number of store calls.
     fn end(mut self) -> u32 {
-        while self.chapter < 12 {
+        while self.phase < 12 {
             self.advance();
         }
         while GROUPS.into_iter().any(|group| self.deliver(group, usize::MAX)) {}
         let calls = self.flaky.store.calls.lock().unwrap().made;
-        assert_eq!(self.flaky.told, self.steady.told);
+        assert_eq!(self.flaky.outputs, self.steady.outputs);
         assert_eq!(self.flaky.summary(), self.steady.summary());
         calls
     }
@@ -401,7 +401,7 @@ impl World {
 
 /// Returns steps that cover a partial snapshot of a child, a target that waits for its source, snapshots after
 /// transfers and recoveries, and a destroyed replica.
-fn everything() -> Vec<Step> {
+fn full_scenario() -> Vec<Step> {
     let deliver = |group| Step::Deliver { group, count: usize::MAX };
     vec![
         Step::Advance,
@@ -435,7 +435,7 @@ fn run(steps: &[Step], plan: Plan) -> u32 {
 
 #[test]
 fn any_call_may_fail_once_or_twice() {
-    let steps = everything();
+    let steps = full_scenario();
     let calls = run(&steps, Plan::new());
     assert!(calls > 100, "{calls}");
     for good in 0..calls {
@@ -448,12 +448,12 @@ fn any_call_may_fail_once_or_twice() {
 
 /// The read gate closes before a snapshot is installed. It must reopen if the snapshot turns out to be stale.
 #[test]
-fn a_snapshot_that_comes_too_late_shuts_nobody_out() {
+fn stale_snapshot_reopens_read_gate() {
     let mut world = World::new(Plan::new());
     world.advance();
     assert!(world.deliver(FIRST, usize::MAX));
     world.snapshot(FIRST, true);
-    assert!(world.steady.words[&FIRST].glance_at_rest().is_some());
+    assert!(world.steady.gates[&FIRST].glance_at_rest().is_some());
     world.end();
 }
 
@@ -469,7 +469,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 proptest! {
     #[test]
-    fn failures_of_the_store_do_not_show(
+    fn transient_failures_do_not_change_results(
         steps in proptest::collection::vec(step(), 1..40),
         plan in proptest::collection::vec((0u32..60, 1u32..4), 0..30),
     ) {

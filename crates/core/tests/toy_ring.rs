@@ -70,7 +70,7 @@ enum Step {
         operation: usize,
     },
     /// Sends a group's link to both neighbours. `lost` drops the message to one side.
-    Tell {
+    SendLinks {
         group: usize,
         lost: Option<bool>,
     },
@@ -95,7 +95,7 @@ fn step() -> impl Strategy<Value = Step> {
         5 => operation().prop_map(|operation| Step::Resolve { operation }),
         4 => operation().prop_map(|operation| Step::Settle { operation }),
         4 => operation().prop_map(|operation| Step::Finish { operation }),
-        8 => (group(), proptest::option::weighted(0.2, any::<bool>())).prop_map(|(group, lost)| Step::Tell { group, lost }),
+        8 => (group(), proptest::option::weighted(0.2, any::<bool>())).prop_map(|(group, lost)| Step::SendLinks { group, lost }),
         1 => group().prop_map(|group| Step::Configure { group }),
     ]
 }
@@ -118,7 +118,7 @@ struct Operation {
 struct Ring {
     groups: BTreeMap<GroupId, GroupState>,
     /// The merge target of each merged group.
-    heirs: BTreeMap<GroupId, GroupId>,
+    merge_targets: BTreeMap<GroupId, GroupId>,
     operations: Vec<Operation>,
     inspections: Vec<(Link, OperationCounter)>,
     /// The group that last served each position, with its range version.
@@ -171,9 +171,9 @@ impl Ring {
     }
 
     /// Follows merges from `group` to a group that still exists.
-    fn heir(&self, mut group: GroupId) -> GroupId {
-        while let Some(heir) = self.heirs.get(&group) {
-            group = *heir;
+    fn merge_target(&self, mut group: GroupId) -> GroupId {
+        while let Some(merge_target) = self.merge_targets.get(&group) {
+            group = *merge_target;
         }
         group
     }
@@ -192,11 +192,11 @@ impl Ring {
                 self.resolve(operation);
                 self.settle(operation);
             }
-            Step::Tell { group, lost } => {
+            Step::SendLinks { group, lost } => {
                 let group = self.pick(group);
                 for successor in [false, true] {
                     if lost != Some(successor) {
-                        self.tell(group, successor);
+                        self.exchange_links(group, successor);
                     }
                 }
             }
@@ -219,19 +219,19 @@ impl Ring {
         let at = inside(&state.range, at);
         let split = Split { at, child, leader: NodeId(1), range_version: state.range_version, keeps_version: false };
         let (before, fits) = (state.clone(), state.split_refusal(&split).is_none());
-        let born = state.split(&split, slot);
-        assert_eq!(born.is_some(), fits);
-        let Some(born) = born else { return assert_eq!(*state, before) };
-        assert_eq!(state.keys + born.keys, before.keys);
+        let created = state.split(&split, slot);
+        assert_eq!(created.is_some(), fits);
+        let Some(created) = created else { return assert_eq!(*state, before) };
+        assert_eq!(state.keys + created.keys, before.keys);
         self.next_group += 1;
         self.split += 1;
-        self.groups.insert(child, born);
+        self.groups.insert(child, created);
     }
 
     fn begin(&mut self, group: usize, successor: bool, boundary: Option<u8>, age: usize) {
         let group = self.pick(group);
         let links = &self.groups[&group].links;
-        let neighbour = self.heir(if successor { links.successor.group } else { links.predecessor.group });
+        let neighbour = self.merge_target(if successor { links.successor.group } else { links.predecessor.group });
         let inspected = &self.groups[&neighbour];
         self.inspections.push((inspected.link(), inspected.operations));
         let (link, operations) = self.inspections[self.inspections.len().saturating_sub(1 + age)].clone();
@@ -267,8 +267,8 @@ impl Ring {
         let Some(index) = self.operation(index) else { return };
         let Operation { prepare, loser, outcome, acknowledged, .. } = self.operations[index].clone();
         // A message for a merged group reaches its merge target.
-        let hearer = self.heir(loser);
-        let held = self.groups[&hearer].pending.clone();
+        let receiver = self.merge_target(loser);
+        let held = self.groups[&receiver].pending.clone();
         if let Some(Pending::Loses { operation, surrender, .. }) =
             held.filter(|held| held.operation() == prepare.operation)
         {
@@ -276,14 +276,14 @@ impl Ring {
             self.voted(index, Some(surrender));
             return;
         }
-        let (state, slot) = self.slot(hearer);
+        let (state, slot) = self.slot(receiver);
         let before = state.clone();
-        let locked = state.prepare(&prepare, slot, 0, Bytes::new);
-        assert!(!(locked && hearer != loser), "another group has locked");
-        assert!(!(locked && acknowledged), "a late one has locked");
-        let late = outcome.is_some() && !locked;
+        let is_sealed = state.prepare(&prepare, slot, 0, Bytes::new);
+        assert!(!(is_sealed && receiver != loser), "the wrong group was sealed");
+        assert!(!(is_sealed && acknowledged), "a late Prepare sealed the group");
+        let late = outcome.is_some() && !is_sealed;
         let vote = match &state.pending {
-            Some(Pending::Loses { surrender, .. }) if locked => Some(surrender.clone()),
+            Some(Pending::Loses { surrender, .. }) if is_sealed => Some(surrender.clone()),
             _ => {
                 assert_eq!(*state, before);
                 None
@@ -304,7 +304,7 @@ impl Ring {
     fn decide(&mut self, index: usize, commit: bool) {
         let Some(index) = self.operation(index) else { return };
         let Operation { id, vote, loser, before, .. } = self.operations[index].clone();
-        let coordinator = self.heir(id.coordinator);
+        let coordinator = self.merge_target(id.coordinator);
         if commit && vote.is_none() && !self.healing {
             // The coordinator is still waiting for the vote.
             return;
@@ -333,7 +333,7 @@ impl Ring {
             // The source ends when the target applies the merge.
             let ended = self.groups.remove(&loser).unwrap();
             assert!(ended.outbox.is_empty() && ended.served().is_none());
-            self.heirs.insert(loser, coordinator);
+            self.merge_targets.insert(loser, coordinator);
             self.operations[index].acknowledged = true;
         }
     }
@@ -344,8 +344,8 @@ impl Ring {
         let Some(committed) = outcome.filter(|committed| !(prepare.takeover.merge && committed.is_some())) else {
             return;
         };
-        let hearer = self.heir(loser);
-        let (state, slot) = self.slot(hearer);
+        let receiver = self.merge_target(loser);
+        let (state, slot) = self.slot(receiver);
         let held = state.pending.as_ref().is_some_and(|pending| pending.operation() == id);
         // A commit without a pending operation is a duplicate. An abort always increments the operation counter.
         if held || committed.is_none() {
@@ -366,7 +366,7 @@ impl Ring {
     fn settle(&mut self, index: usize) {
         let Some(index) = self.operation(index) else { return };
         let Operation { id, outcome, acknowledged, .. } = self.operations[index].clone();
-        let coordinator = self.heir(id.coordinator);
+        let coordinator = self.merge_target(id.coordinator);
         if outcome.is_some() && acknowledged {
             let (state, _) = self.slot(coordinator);
             state.settle(id);
@@ -375,29 +375,29 @@ impl Ring {
     }
 
     /// Exchanges links between a group and one neighbour.
-    fn tell(&mut self, group: GroupId, successor: bool) {
+    fn exchange_links(&mut self, group: GroupId, successor: bool) {
         let state = &self.groups[&group];
         let to = if successor { &state.links.successor } else { &state.links.predecessor }.group;
         if to == group {
             return;
         }
-        let (link, hearer) = (state.link(), self.heir(to));
-        if hearer == group {
+        let (link, receiver) = (state.link(), self.merge_target(to));
+        if receiver == group {
             return;
         }
-        if self.groups[&hearer].pending.as_ref().and_then(Pending::sealed).is_none() {
-            self.hear(hearer, &link);
+        if self.groups[&receiver].pending.as_ref().and_then(Pending::sealed).is_none() {
+            self.apply_link(receiver, &link);
         }
-        let answer = self.groups[&hearer].link();
-        self.hear(group, &answer);
+        let answer = self.groups[&receiver].link();
+        self.apply_link(group, &answer);
     }
 
     /// Applies a link. Checks that the predicted update happens, and that a duplicate would change nothing.
-    fn hear(&mut self, group: GroupId, link: &Link) {
+    fn apply_link(&mut self, group: GroupId, link: &Link) {
         let state = &self.groups[&group];
-        let news = state.is_news(link, false) || state.is_news(link, true);
+        let is_update = state.is_news(link, false) || state.is_news(link, true);
         let (state, _) = self.slot(group);
-        assert_eq!(state.relink(std::slice::from_ref(link)), news);
+        assert_eq!(state.relink(std::slice::from_ref(link)), is_update);
         assert!(!state.is_news(link, false) && !state.is_news(link, true));
     }
 
@@ -409,12 +409,15 @@ impl Ring {
             let servers: Vec<&GroupState> = self.groups.values().filter(serves).collect();
             assert!(servers.len() <= 1, "position {probe} is served by {servers:?}");
             let has = self.groups.values().filter(|state| state.range.contains(&at)).count();
-            assert!(has >= 1, "position {probe} is nobody's");
+            assert!(has >= 1, "position {probe} has no owner");
             let Some(server) = servers.first() else {
                 let sealed = |state: &&GroupState| {
                     state.pending.as_ref().and_then(Pending::sealed).is_some_and(|sealed| sealed.contains(&at))
                 };
-                assert!(self.groups.values().any(|state| sealed(&state)), "position {probe} is served by nobody");
+                assert!(
+                    self.groups.values().any(|state| sealed(&state)),
+                    "position {probe} is neither served nor sealed"
+                );
                 continue;
             };
             let now = (server.group, server.range_version);
@@ -437,7 +440,7 @@ impl Ring {
             self.check();
         }
         for state in self.groups.values() {
-            assert_eq!((&state.pending, state.outbox.len()), (&None, 0), "something outlived healing");
+            assert_eq!((&state.pending, state.outbox.len()), (&None, 0), "an operation is unfinished");
         }
         for probe in 0..POSITIONS {
             let owners = self.groups.values().filter(|state| state.range.contains(&position(probe))).count();
@@ -445,8 +448,8 @@ impl Ring {
         }
         for _ in 0..2 * self.groups.len() + 2 {
             for group in self.groups.keys().copied().collect::<Vec<_>>() {
-                self.tell(group, false);
-                self.tell(group, true);
+                self.exchange_links(group, false);
+                self.exchange_links(group, true);
             }
         }
     }
@@ -469,7 +472,7 @@ impl Ring {
 
 proptest! {
     #[test]
-    fn the_ring_stays_whole(steps in proptest::collection::vec(step(), 1..150)) {
+    fn ring_has_no_gaps_or_overlaps(steps in proptest::collection::vec(step(), 1..150)) {
         let mut ring = Ring::new();
         for step in &steps {
             ring.take(step);
@@ -483,7 +486,7 @@ proptest! {
 
 /// Checks that the generated steps produce enough splits, repartitions, merges, aborts and late votes.
 #[test]
-fn every_turn_is_taken() {
+fn generator_covers_all_cases() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
     let steps = proptest::collection::vec(step(), 150);
     let (mut split, mut committed, mut aborted, mut late, mut merged) = (0, 0, 0, 0, 0);
@@ -495,8 +498,8 @@ fn every_turn_is_taken() {
         committed += ring.committed;
         aborted += ring.aborted;
         late += ring.late;
-        merged += ring.heirs.len();
+        merged += ring.merge_targets.len();
     }
-    let turns = [split, committed - merged, merged, aborted, late];
-    assert!(turns.iter().all(|turn| *turn > 20), "splits, shifts, merges, aborts, late votes: {turns:?}");
+    let coverage = [split, committed - merged, merged, aborted, late];
+    assert!(coverage.iter().all(|count| *count > 20), "splits, repartitions, merges, aborts, late votes: {coverage:?}");
 }

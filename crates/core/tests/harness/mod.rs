@@ -4,7 +4,7 @@
 //! By default, a message and an fsync take 1 ms each, and applying takes no time. Nodes are named by letters. Election
 //! timeouts increase in alphabetical order, so `A` campaigns first.
 
-#![allow(dead_code, unused_imports, reason = "each test takes what it needs")]
+#![allow(dead_code, unused_imports, reason = "each test binary uses only a part of the harness")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 pub(crate) mod disk;
@@ -35,7 +35,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// The wall-clock time at the start of every test, in microseconds since the Unix epoch.
-const DATE: u64 = 1_700_000_000_000_000;
+const START_MICROS: u64 = 1_700_000_000_000_000;
 
 /// A host with its settings and storage, which outlive its process.
 pub(crate) struct Host {
@@ -47,7 +47,7 @@ pub(crate) struct Host {
     /// The offset of this host's wall clock.
     pub(crate) wall_skew_micros: u64,
     /// True while the applier is suspended.
-    machines_held: bool,
+    apply_held: bool,
     pub(crate) process: Option<Process>,
 }
 
@@ -60,7 +60,7 @@ enum Work {
 /// A running node process.
 pub(crate) struct Process {
     pub(crate) node: Node,
-    pub(crate) stage: Stage<MapStore>,
+    pub(crate) applier: Stage<MapStore>,
     pub(crate) boot: u64,
     inbox: VecDeque<Input>,
     syncs: VecDeque<(u64, WriteId, Vec<Write>)>,
@@ -68,12 +68,12 @@ pub(crate) struct Process {
     sync_held: bool,
     paused: bool,
     ticked_ms: u64,
-    seen: BTreeMap<GroupId, Seen>,
+    summary: BTreeMap<GroupId, ReplicaSummary>,
 }
 
 /// The replica state that the trace reports when it changes.
 #[derive(Clone, PartialEq, Eq, Default)]
-struct Seen {
+struct ReplicaSummary {
     role: String,
     decided: Slot,
     configuration: String,
@@ -112,11 +112,11 @@ pub(crate) fn address(letter: char) -> String {
 
 /// Returns a node's default settings. `A` has the shortest election timeout.
 pub(crate) fn config(letter: char) -> Config {
-    let patience = Duration::from_millis(280 + 30 * id(letter).0);
+    let timeout = Duration::from_millis(280 + 30 * id(letter).0);
     Config {
         covers: false,
-        election_min: patience,
-        election_max: patience,
+        election_min: timeout,
+        election_max: timeout,
         feature_level: FeatureLevel::FIRST,
         read_mode: ReadMode::Lease,
         drift_ppm: 10_000,
@@ -145,7 +145,7 @@ impl Cluster {
     }
 
     /// Returns a cluster whose initial members have just started.
-    pub(crate) fn founded_by(letters: &str) -> Self {
+    pub(crate) fn bootstrap(letters: &str) -> Self {
         let mut cluster = Self::empty();
         for letter in letters.chars() {
             cluster.add(letter, address(letter), letters, letters, config(letter));
@@ -165,36 +165,36 @@ impl Cluster {
             disk: Disk::default(),
             store: MapStore::new(),
             wall_skew_micros: 0,
-            machines_held: false,
+            apply_held: false,
             process: None,
         };
         self.hosts.insert(letter, host);
     }
 
-    pub(crate) fn say(&mut self, who: impl std::fmt::Display, what: impl std::fmt::Display) {
+    pub(crate) fn record(&mut self, who: impl std::fmt::Display, what: impl std::fmt::Display) {
         if !self.quiet {
             self.trace.push(format!("{:>6}  {who:<9}  {what}", self.now_ms));
         }
     }
 
     /// Adds a trace line about one group.
-    pub(crate) fn say_of(&mut self, letter: char, group: GroupId, what: impl std::fmt::Display) {
+    pub(crate) fn record_group(&mut self, letter: char, group: GroupId, what: impl std::fmt::Display) {
         let before = self.names.before(group);
-        self.say(letter, format!("{before}{what}"));
+        self.record(letter, format!("{before}{what}"));
     }
 
     /// Traces the neighbour loads and far links that a leader knows.
-    pub(crate) fn say_around(&mut self, letter: char, group: GroupId) {
+    pub(crate) fn record_neighbours(&mut self, letter: char, group: GroupId) {
         let now = self.clock(letter).instant;
         let node = &self.hosts[&letter].process.as_ref().unwrap().node;
         let [before, after] = node.neighbour_loads(group, now).map(|load| match load {
-            Some(load) => format!("{} bytes, {} a second", load.bytes, load.operations_per_second),
+            Some(load) => format!("{} bytes, {} ops/s", load.bytes, load.operations_per_second),
             None => "unknown".to_owned(),
         });
         let links = node.far_links(group).into_iter().flat_map(|links| links.links());
         let links: Vec<String> = links.map(|link| self.names.link(&link.link())).collect();
-        let text = format!("before it {before}; after it {after}; ahead {}", links.join(", "));
-        self.say_of(letter, group, text);
+        let text = format!("predecessor {before}; successor {after}; far links {}", links.join(", "));
+        self.record_group(letter, group, text);
     }
 
     pub(crate) fn host(&mut self, letter: char) -> &mut Host {
@@ -209,7 +209,7 @@ impl Cluster {
         let host = &self.hosts[&letter];
         // Give each node's monotonic clock a different origin, as on real hosts.
         let instant = Instant((id(letter).0 * 1_000_000 + self.now_ms) * 1_000_000);
-        Now { instant, wall: Wall(DATE + self.now_ms * 1_000 + host.wall_skew_micros) }
+        Now { instant, wall: Wall(START_MICROS + self.now_ms * 1_000 + host.wall_skew_micros) }
     }
 
     /// Starts a process from the host's log and store.
@@ -217,13 +217,13 @@ impl Cluster {
         self.boots += 1;
         let (now, boot_number) = (self.clock(letter), self.boots);
         let host = self.host(letter);
-        assert!(host.process.is_none(), "{letter} runs already");
+        assert!(host.process.is_none(), "{letter} is already running");
         let replicas = host.disk.recovered().replicas.iter().map(|replica| replica.replica.group).collect();
-        let stage =
+        let applier =
             Stage::open(host.store.clone(), Limits::default(), &replicas, boot_number, host.config.snapshot_patience)
                 .unwrap();
         let boot = Boot { fresh_id: id(letter), nonce: boot_number, seed: boot_number, origin: host.origin.clone() };
-        let (mut recovered, machines) = (host.disk.recovered(), stage.reports());
+        let (mut recovered, machines) = (host.disk.recovered(), applier.reports());
         recovered.leave_out_applied(&machines);
         let recovered = Node::recover(host.config.clone(), boot, recovered, machines, now);
         let (mut node, effects) = match recovered {
@@ -231,13 +231,13 @@ impl Cluster {
             Err(error) => {
                 let error = error.to_string();
                 let text = error.split_once(';').map_or(error.as_str(), |(text, _)| text);
-                return self.say(letter, format!("does not start: {text}"));
+                return self.record(letter, format!("does not start: {text}"));
             }
         };
         node.note_cluster_level(host.config.feature_level);
         host.process = Some(Process {
             node,
-            stage,
+            applier,
             boot: boot_number,
             inbox: VecDeque::new(),
             syncs: VecDeque::new(),
@@ -245,10 +245,10 @@ impl Cluster {
             sync_held: false,
             paused: false,
             ticked_ms: 0,
-            seen: BTreeMap::new(),
+            summary: BTreeMap::new(),
         });
-        self.say(letter, "starts");
-        self.show_changes(letter);
+        self.record(letter, "starts");
+        self.record_changes(letter);
         self.carry_out(letter, effects);
     }
 
@@ -258,10 +258,10 @@ impl Cluster {
         host.process = None;
         host.store.crash(0);
         self.network.forget(letter);
-        self.say(letter, "dies");
+        self.record(letter, "crashes");
     }
 
-    pub(crate) fn hold_sync(&mut self, letter: char, held: bool) {
+    pub(crate) fn hold_fsync(&mut self, letter: char, held: bool) {
         let now_ms = self.now_ms;
         let process = self.process(letter);
         process.sync_held = held;
@@ -271,10 +271,10 @@ impl Cluster {
     }
 
     /// Suspends or resumes a node's applier. The setting survives a restart.
-    pub(crate) fn hold_machines(&mut self, letter: char, held: bool) {
-        self.host(letter).machines_held = held;
+    pub(crate) fn hold_apply(&mut self, letter: char, held: bool) {
+        self.host(letter).apply_held = held;
         if self.host(letter).process.is_some() {
-            self.work_off(letter);
+            self.run_applier(letter);
         }
     }
 
@@ -328,11 +328,11 @@ impl Cluster {
         let now = self.clock(letter).instant;
         let request = self.request(format!("read {key}"));
         let parsed = Key::new(key.as_bytes().to_vec()).unwrap();
-        let word = self.process(letter).node.read_gate(group);
-        let glance = word.as_ref().and_then(|word| word.admit(|| now));
-        if glance.is_some() {
+        let gate = self.process(letter).node.read_gate(group);
+        let permit = gate.as_ref().and_then(|gate| gate.admit(|| now));
+        if permit.is_some() {
             let value = self.look_up(letter, group, &parsed);
-            self.say_of(letter, group, format!("reads {key}: {value}, by lease"));
+            self.record_group(letter, group, format!("reads {key}: {value}, by lease"));
         } else {
             self.reads.insert(request, parsed);
             self.input(letter, Input::Read { request, group });
@@ -350,21 +350,21 @@ impl Cluster {
     pub(crate) fn bounded_read(&mut self, letter: char, group: GroupId, key: &str) {
         let now = self.clock(letter).instant;
         let parsed = Key::new(key.as_bytes().to_vec()).unwrap();
-        let fresh = self.process(letter).node.read_gate(group).and_then(|word| word.fresh());
+        let fresh = self.process(letter).node.read_gate(group).and_then(|gate| gate.fresh());
         let value = self.look_up(letter, group, &parsed);
         let age =
             fresh.map_or("of unknown age".to_owned(), |at| format!("at most {} ms old", now.since(at).as_millis()));
-        self.say_of(letter, group, format!("has {key}: {value}, {age}"));
+        self.record_group(letter, group, format!("has {key}: {value}, {age}"));
     }
 
     fn look_up(&mut self, letter: char, group: GroupId, key: &Key) -> String {
         let host = self.host(letter);
-        let served = host.process.as_ref().and_then(|process| process.stage.served(group)).unwrap_or_default();
+        let served = host.process.as_ref().and_then(|process| process.applier.served(group)).unwrap_or_default();
         if served.find(&key.position().0).is_none() {
             return "not the owner".to_owned();
         }
         let found = group::read(&host.store, &served, key).unwrap();
-        found.map_or("nothing".to_owned(), |found| String::from_utf8_lossy(&found.value).into_owned())
+        found.map_or("not found".to_owned(), |found| String::from_utf8_lossy(&found.value).into_owned())
     }
 
     pub(crate) fn change(&mut self, letter: char, add: &str, remove: &str) -> RequestId {
@@ -372,19 +372,19 @@ impl Cluster {
     }
 
     pub(crate) fn change_in(&mut self, letter: char, group: GroupId, add: &str, remove: &str) -> RequestId {
-        let request = self.request("change of members");
+        let request = self.request("membership change");
         let add = add.chars().map(|it| (id(it), self.hosts[&it].address.clone())).collect();
         let remove = remove.chars().map(id).collect();
         self.input(letter, Input::ChangeMembers { request, group, add, remove, version: None });
         request
     }
 
-    pub(crate) fn hand_over(&mut self, letter: char, to: char) -> RequestId {
-        self.hand_over_in(letter, self.group(), to)
+    pub(crate) fn transfer_leader(&mut self, letter: char, to: char) -> RequestId {
+        self.transfer_leader_in(letter, self.group(), to)
     }
 
-    pub(crate) fn hand_over_in(&mut self, letter: char, group: GroupId, to: char) -> RequestId {
-        let request = self.request("hand-over");
+    pub(crate) fn transfer_leader_in(&mut self, letter: char, group: GroupId, to: char) -> RequestId {
+        let request = self.request("transfer-leader");
         self.input(letter, Input::HandOver { request, group, to: id(to) });
         request
     }
@@ -428,35 +428,37 @@ impl Cluster {
 
     /// Gives a group routing hints about the groups in `of`. The group uses them only if it is searching for a
     /// neighbour.
-    pub(crate) fn hear(&mut self, letter: char, group: GroupId, of: &[GroupId]) {
-        let states = self.hosts.values().filter_map(|host| Some(&host.process.as_ref()?.stage));
-        let links = states.flat_map(|stage| of.iter().filter_map(|group| Some(stage.state(*group)?.link()))).collect();
+    pub(crate) fn hint(&mut self, letter: char, group: GroupId, of: &[GroupId]) {
+        let states = self.hosts.values().filter_map(|host| Some(&host.process.as_ref()?.applier));
+        let links =
+            states.flat_map(|applier| of.iter().filter_map(|group| Some(applier.state(*group)?.link()))).collect();
         let seeks = self.process(letter).node.seeking_neighbours().any(|seeking| seeking == group);
-        let whose = self.names.of(group);
-        self.say(letter, format!("seeks a neighbour for {whose}: {seeks}"));
+        let name = self.names.of(group);
+        self.record(letter, format!("seeks a neighbour for {name}: {seeks}"));
         self.input(letter, Input::Found { group, links });
     }
 
     /// Returns the key range claims of all groups that running nodes know.
     fn claims(&self) -> Vec<Claim> {
         let runs = |node: NodeId| self.hosts.iter().any(|(letter, host)| id(*letter) == node && host.process.is_some());
-        let lives = |link: &Link| {
+        let has_majority = |link: &Link| {
             let voters = || link.members.iter().filter(|member| member.role == Role::Voter);
             voters().filter(|member| runs(member.node)).count() > voters().count() / 2
         };
-        let claims = self.links().into_iter().map(|link| (lives(&link), link));
-        claims.map(|(lives, link)| Claim::of(link, lives)).collect()
+        let claims = self.links().into_iter().map(|link| (has_majority(&link), link));
+        claims.map(|(has_majority, link)| Claim::of(link, has_majority)).collect()
     }
 
     fn links(&self) -> Vec<Link> {
-        let stages = self.hosts.values().filter_map(|host| Some(&host.process.as_ref()?.stage));
-        let states = stages.flat_map(|stage| stage.marks().into_iter().filter_map(|(group, _)| stage.state(group)));
+        let appliers = self.hosts.values().filter_map(|host| Some(&host.process.as_ref()?.applier));
+        let states =
+            appliers.flat_map(|applier| applier.marks().into_iter().filter_map(|(group, _)| applier.state(group)));
         let links = |state: &GroupState| [state.link(), state.links.predecessor.clone(), state.links.successor.clone()];
         states.flat_map(links).collect()
     }
 
     /// Instructs a node to fence the given nodes permanently.
-    pub(crate) fn condemn(&mut self, letter: char, label: &str, nodes: Vec<NodeId>) -> RequestId {
+    pub(crate) fn fence(&mut self, letter: char, label: &str, nodes: Vec<NodeId>) -> RequestId {
         let request = self.request(label);
         self.input(letter, Input::Condemn { request, nodes });
         request
@@ -465,7 +467,7 @@ impl Cluster {
     /// Flushes the store and notifies the node, which may then truncate its log.
     pub(crate) fn flush(&mut self, letter: char) {
         let process = self.process(letter);
-        let marks = process.stage.marks();
+        let marks = process.applier.marks();
         for (group, slot) in marks {
             process.inbox.push_back(Input::Flushed { group, slot });
         }
@@ -486,7 +488,7 @@ impl Cluster {
     /// Formats the key range and pending operations of a replica.
     pub(crate) fn shape(&self, letter: char, group: GroupId) -> String {
         let process = self.hosts[&letter].process.as_ref();
-        let state = process.and_then(|process| process.stage.state(group));
+        let state = process.and_then(|process| process.applier.state(group));
         state.map(|state| render::shape(&self.names, state)).unwrap_or_default()
     }
 
@@ -506,7 +508,7 @@ impl Cluster {
     /// Returns the feature level that a node has applied in the first group.
     pub(crate) fn level(&self, letter: char) -> Option<FeatureLevel> {
         let process = self.hosts[&letter].process.as_ref()?;
-        process.stage.state(self.group()).map(|state| state.feature_level)
+        process.applier.state(self.group()).map(|state| state.feature_level)
     }
 
     /// Advances virtual time in steps of 1 ms.
@@ -517,36 +519,36 @@ impl Cluster {
             self.complete_syncs();
             let letters: Vec<char> = self.hosts.keys().copied().collect();
             // The applier replies at once, so one iteration may produce inputs for another.
-            while letters.iter().filter(|letter| self.burst(**letter)).count() > 0 {}
+            while letters.iter().filter(|letter| self.step_node(**letter)).count() > 0 {}
         }
     }
 
     fn deliver(&mut self) {
         for flight in self.network.due(self.now_ms) {
             let (from, to) = (flight.from, flight.to);
-            if self.hosts.get(&to).is_some_and(|host| host.process.is_some()) && self.greet(from, to) {
+            if self.hosts.get(&to).is_some_and(|host| host.process.is_some()) && self.handshake(from, to) {
                 self.input(to, Input::Message { from: id(from), message: flight.message });
             }
         }
     }
 
     /// Performs the handshake if the connection is new. Returns false if it fails or the receiver is down.
-    fn greet(&mut self, from: char, to: char) -> bool {
-        let Some(caller) = self.hosts.get(&from).and_then(|host| host.process.as_ref()) else { return true };
-        let Some(answerer) = self.hosts[&to].process.as_ref() else { return false };
-        let boots = (caller.boot, answerer.boot);
-        if self.network.greeted(from, to, boots) {
+    fn handshake(&mut self, from: char, to: char) -> bool {
+        let Some(sender) = self.hosts.get(&from).and_then(|host| host.process.as_ref()) else { return true };
+        let Some(receiver) = self.hosts[&to].process.as_ref() else { return false };
+        let boots = (sender.boot, receiver.boot);
+        if self.network.connected(from, to, boots) {
             return true;
         }
-        let (hello, back) = (caller.node.hello(Some(id(to))), answerer.node.hello(Some(id(from))));
-        if self.believes(to, from, &hello) && self.believes(from, to, &back) {
-            self.network.greet(from, to, boots);
+        let (hello, back) = (sender.node.hello(Some(id(to))), receiver.node.hello(Some(id(from))));
+        if self.accepts_hello(to, from, &hello) && self.accepts_hello(from, to, &back) {
+            self.network.handshake(from, to, boots);
             return true;
         }
         false
     }
 
-    fn believes(&mut self, letter: char, caller: char, hello: &scatter_core::message::Hello) -> bool {
+    fn accepts_hello(&mut self, letter: char, sender: char, hello: &scatter_core::message::Hello) -> bool {
         let now = self.clock(letter);
         let mut effects = Effects::default();
         let process = self.process(letter);
@@ -554,9 +556,9 @@ impl Cluster {
         process.node.flush(now, &mut effects);
         self.carry_out(letter, effects);
         if let Err(error) = checked {
-            self.say(format!("{letter} -> {caller}"), format!("refuses the hello: {error}"));
+            self.record(format!("{letter} -> {sender}"), format!("rejects the handshake: {error}"));
             if matches!(error, HelloError::RolledBack | HelloError::Condemned) {
-                self.input(caller, Input::RolledBack { by: id(letter) });
+                self.input(sender, Input::RolledBack { by: id(letter) });
             }
         }
         checked.is_ok()
@@ -574,7 +576,7 @@ impl Cluster {
                 let Some((_, write, writes)) = process.syncs.pop_front() else { break };
                 process.inbox.push_back(Input::Synced { write });
                 let words: Vec<String> = writes.iter().map(|write| render::write(&self.names, write)).collect();
-                self.say(format!("{letter} disk"), words.join(", "));
+                self.record(format!("{letter} disk"), words.join(", "));
                 let host = self.host(letter);
                 for write in &writes {
                     host.disk.add(write);
@@ -584,7 +586,7 @@ impl Cluster {
     }
 
     /// Runs one event loop iteration of a node. Returns false if the node had nothing to do.
-    fn burst(&mut self, letter: char) -> bool {
+    fn step_node(&mut self, letter: char) -> bool {
         let (now, now_ms) = (self.clock(letter), self.now_ms);
         let Some(process) = self.host(letter).process.as_mut().filter(|process| !process.paused) else { return false };
         let due = process.ticked_ms != now_ms && process.node.deadline().is_some_and(|at| at <= now.instant);
@@ -601,60 +603,60 @@ impl Cluster {
         }
         process.node.flush(now, &mut effects);
         for group in process.node.groups().collect::<Vec<_>>() {
-            if let Some(word) = process.node.read_gate(group) {
-                process.stage.attach(group, word);
+            if let Some(gate) = process.node.read_gate(group) {
+                process.applier.attach(group, gate);
             }
         }
-        self.show_changes(letter);
+        self.record_changes(letter);
         self.carry_out(letter, effects);
         true
     }
 
     /// Traces the state changes of a node's replicas.
-    fn show_changes(&mut self, letter: char) {
-        let mut gone: Vec<GroupId> = self.process(letter).seen.keys().copied().collect();
+    fn record_changes(&mut self, letter: char) {
+        let mut gone: Vec<GroupId> = self.process(letter).summary.keys().copied().collect();
         for status in self.statuses(letter) {
             let group = status.replica.group;
             gone.retain(|known| *known != group);
             let shape = self.shape(letter, group);
-            self.show_change(letter, group, seen(&status, shape));
+            self.record_change(letter, group, summary(&status, shape));
         }
         for group in gone {
-            self.show_change(letter, group, Seen::default());
+            self.record_change(letter, group, ReplicaSummary::default());
         }
     }
 
-    fn show_change(&mut self, letter: char, group: GroupId, seen: Seen) {
+    fn record_change(&mut self, letter: char, group: GroupId, summary: ReplicaSummary) {
         self.names.of(group);
-        let before = self.process(letter).seen.remove(&group).unwrap_or_default();
+        let before = self.process(letter).summary.remove(&group).unwrap_or_default();
         let mut words = Vec::new();
-        if seen.role != before.role {
-            words.push(if seen.role.is_empty() { "has no replica".to_owned() } else { seen.role.clone() });
+        if summary.role != before.role {
+            words.push(if summary.role.is_empty() { "has no replica".to_owned() } else { summary.role.clone() });
         }
-        if seen.decided != before.decided && !seen.role.is_empty() {
-            words.push(format!("decided {}", seen.decided));
+        if summary.decided != before.decided && !summary.role.is_empty() {
+            words.push(format!("decided {}", summary.decided));
         }
-        if seen.configuration != before.configuration && !seen.configuration.is_empty() {
-            words.push(seen.configuration.clone());
+        if summary.configuration != before.configuration && !summary.configuration.is_empty() {
+            words.push(summary.configuration.clone());
         }
-        if seen.shape != before.shape && !seen.role.is_empty() {
-            words.push(seen.shape.strip_prefix(", ").unwrap_or("the whole ring, nothing pending").to_owned());
+        if summary.shape != before.shape && !summary.role.is_empty() {
+            words.push(summary.shape.strip_prefix(", ").unwrap_or("the whole ring, nothing pending").to_owned());
         }
-        if !seen.role.is_empty() {
-            self.process(letter).seen.insert(group, seen);
+        if !summary.role.is_empty() {
+            self.process(letter).summary.insert(group, summary);
         }
         if !words.is_empty() {
-            self.say_of(letter, group, words.join(", "));
+            self.record_group(letter, group, words.join(", "));
         }
     }
 
     fn carry_out(&mut self, letter: char, effects: Effects) {
         if let Some((_, level)) = effects.too_new {
-            self.say(letter, format!("ends: a group has come to feature level {level}"));
+            self.record(letter, format!("exits: a group requires feature level {level}"));
         }
         let now_ms = self.now_ms;
         if effects.give_up {
-            return self.give_up(letter, &effects.writes);
+            return self.abandon_id(letter, &effects.writes);
         }
         if let Some(write) = effects.write {
             let due_ms = now_ms + self.sync_ms;
@@ -669,7 +671,7 @@ impl Cluster {
         let applies = effects.applies.into_iter().map(Work::Apply);
         let work = applies.chain(effects.orders.into_iter().map(Work::Order));
         self.process(letter).work.extend(work);
-        self.work_off(letter);
+        self.run_applier(letter);
         for read in effects.log_reads {
             self.read_log(letter, read);
         }
@@ -678,54 +680,54 @@ impl Cluster {
         }
         if effects.seeks && self.gossips {
             // Rotate through the hosts, one per second.
-            let living: Vec<String> = self.hosts.values().map(|host| host.address.clone()).collect();
-            self.dial(letter, living[(self.now_ms / 1_000) as usize % living.len()].clone());
+            let addresses: Vec<String> = self.hosts.values().map(|host| host.address.clone()).collect();
+            self.dial(letter, addresses[(self.now_ms / 1_000) as usize % addresses.len()].clone());
         }
     }
 
-    fn work_off(&mut self, letter: char) {
-        while !self.host(letter).machines_held {
+    fn run_applier(&mut self, letter: char) {
+        while !self.host(letter).apply_held {
             let Some(work) = self.process(letter).work.pop_front() else { return };
             let now = self.clock(letter).instant;
-            let stage = &mut self.process(letter).stage;
+            let applier = &mut self.process(letter).applier;
             let done = match &work {
-                Work::Apply(apply) => stage.apply(apply).unwrap(),
-                Work::Order(order) => stage.order(order, now).unwrap(),
+                Work::Apply(apply) => applier.apply(apply).unwrap(),
+                Work::Order(order) => applier.order(order, now).unwrap(),
             };
             if let Work::Order(order @ MachineOrder::Destroy { .. }) = &work {
-                self.say_of(letter, order.group(), "destroys its data");
+                self.record_group(letter, order.group(), "destroys its data");
             }
             self.done(letter, done);
         }
     }
 
-    fn give_up(&mut self, letter: char, writes: &[Write]) {
+    fn abandon_id(&mut self, letter: char, writes: &[Write]) {
         let host = self.host(letter);
         for write in writes {
             host.disk.add(write);
         }
         host.process = None;
-        self.say(letter, "gives up its id and ends");
+        self.record(letter, "abandons its id and exits");
     }
 
     fn done(&mut self, letter: char, done: Done) {
         for run in done.results.chunk_by(|one, next| one.group == next.group) {
-            self.say_of(letter, run[0].group, format!("applied {}", render::slots(run[0].slot, run.len())));
+            self.record_group(letter, run[0].group, format!("applied {}", render::slots(run[0].slot, run.len())));
         }
         for input in &done.inputs {
             match input {
-                Input::Born { child, .. } => self.say_of(letter, child.group, "is born"),
-                Input::Stalled { group, slot } => self.say_of(letter, *group, format!("stands still before {slot}")),
+                Input::Born { child, .. } => self.record_group(letter, child.group, "is created"),
+                Input::Stalled { group, slot } => self.record_group(letter, *group, format!("stalls before {slot}")),
                 Input::Merged { loser, into, at } => {
                     let into = self.names.of(*into);
-                    self.say_of(letter, loser.group, format!("is taken over by {into} at {at}"));
+                    self.record_group(letter, loser.group, format!("is merged into {into} at {at}"));
                 }
                 _ => {}
             }
         }
         let process = self.process(letter);
         process.inbox.extend(done.inputs);
-        done.moved.iter().for_each(|group| process.stage.published(*group));
+        done.moved.iter().for_each(|group| process.applier.published(*group));
         for answered in done.outcomes {
             let outcome = answered.outcome.unwrap_or(Outcome::Unknown);
             self.answer(letter, answered.request, &render::outcome(&outcome));
@@ -746,15 +748,15 @@ impl Cluster {
 
     fn answer(&mut self, letter: char, request: RequestId, words: &str) {
         let label = self.labels[&request].clone();
-        self.say(format!("{letter} reply"), format!("{label}: {words}"));
+        self.record(format!("{letter} reply"), format!("{label}: {words}"));
     }
 
     fn send(&mut self, from: char, out: Outgoing) {
         let to = render::letter(out.to);
         let words = render::message(&self.names, &out.message);
         let sent = self.network.send(self.now_ms, from, to, out.message);
-        if sent.worth_telling {
-            self.say(format!("{from} -> {to}"), format!("{words}{}", sent.fate));
+        if sent.is_traced {
+            self.record(format!("{from} -> {to}"), format!("{words}{}", sent.fate));
         }
     }
 
@@ -775,13 +777,13 @@ impl Cluster {
     }
 }
 
-fn seen(status: &ReplicaStatus, shape: String) -> Seen {
-    let behind = status.leader.map_or("nobody".to_owned(), |leader| render::letter(leader).to_string());
+fn summary(status: &ReplicaStatus, shape: String) -> ReplicaSummary {
+    let leader = status.leader.map_or("no leader".to_owned(), |leader| render::letter(leader).to_string());
     let role = match status.role {
         "leader" => format!("leads {}", render::ballot(status.ballot)),
-        "follower" | "learner" => format!("{} of {behind}", status.role),
+        "follower" | "learner" => format!("{} of {leader}", status.role),
         role => role.to_owned(),
     };
     let configuration = status.configuration.as_ref().map(render::configuration).unwrap_or_default();
-    Seen { role, decided: status.decided, configuration, shape }
+    ReplicaSummary { role, decided: status.decided, configuration, shape }
 }

@@ -17,7 +17,7 @@ pub(crate) struct Flight {
 }
 
 /// A sender, a receiver and a group.
-type Way = (char, char, GroupId);
+type Route = (char, char, GroupId);
 
 /// The effect of a rule on a message.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -25,9 +25,9 @@ pub(crate) enum Fate {
     Lost,
     Held,
     /// The message is delivered, and a copy is held back.
-    Twice,
+    Duplicated,
     /// A snapshot chunk is delivered with one bit flipped.
-    Damaged,
+    Corrupted,
 }
 
 /// A fault for matching messages. `*` matches every node.
@@ -49,11 +49,11 @@ impl Rule {
 }
 
 /// The result of sending a message.
-pub(crate) struct Sent {
+pub(crate) struct SendResult {
     /// The suffix of the message's trace line, such as " (lost)".
     pub(crate) fate: &'static str,
     /// True if the message should appear in the trace.
-    pub(crate) worth_telling: bool,
+    pub(crate) is_traced: bool,
 }
 
 #[derive(Default)]
@@ -62,66 +62,66 @@ pub(crate) struct Network {
     held: Vec<Flight>,
     pub(crate) rules: Vec<Rule>,
     /// The latency in addition to the default of 1 ms.
-    pub(crate) slower_ms: u64,
-    greeted: BTreeSet<(char, char, (u64, u64))>,
+    pub(crate) extra_latency_ms: u64,
+    connected: BTreeSet<(char, char, (u64, u64))>,
     /// True if the trace includes repeated messages, such as unchanged heartbeats.
-    pub(crate) tell_all: bool,
+    pub(crate) trace_all: bool,
     /// The last `Accept` on each route, for detecting repeats. The next field holds the last `Accepted`.
-    heartbeats: BTreeMap<Way, (Ballot, Slot)>,
-    answers: BTreeMap<Way, (Ballot, Slot, Room)>,
+    heartbeats: BTreeMap<Route, (Ballot, Slot)>,
+    acks: BTreeMap<Route, (Ballot, Slot, Room)>,
     /// The configuration version in the last `Moved` redirect on each route.
-    pointers: BTreeMap<Way, ConfigurationVersion>,
+    redirects: BTreeMap<Route, ConfigurationVersion>,
     /// The heartbeat sets whose node heartbeat has been traced.
-    beats: BTreeSet<(char, char, u64)>,
+    node_heartbeats: BTreeSet<(char, char, u64)>,
 }
 
 /// The maximum size of one message.
 const FRAME_BYTES: usize = 32 << 20;
 
 impl Network {
-    pub(crate) fn send(&mut self, now_ms: u64, from: char, to: char, message: PeerMessage) -> Sent {
+    pub(crate) fn send(&mut self, now_ms: u64, from: char, to: char, message: PeerMessage) -> SendResult {
         if message.to_bytes().len() > FRAME_BYTES {
-            return Sent { fate: " (larger than a frame: lost)", worth_telling: true };
+            return SendResult { fate: " (larger than a frame: lost)", is_traced: true };
         }
-        let worth_telling = self.is_news(from, to, &message) || self.tell_all;
+        let is_traced = self.has_changed(from, to, &message) || self.trace_all;
         let kind = render::kind(&message);
-        let group = render::addressed(&message);
+        let group = render::destination(&message);
         let applies = |rule: &&Rule| {
             let kinds = rule.kind.as_ref().is_none_or(|wanted| wanted == kind);
             rule.on(from, to) && kinds && (rule.group.is_none() || rule.group == group)
         };
         let rule = self.rules.iter().find(applies).cloned();
-        let mut flight = Flight { due_ms: now_ms + 1 + self.slower_ms, from, to, message };
+        let mut flight = Flight { due_ms: now_ms + 1 + self.extra_latency_ms, from, to, message };
         let fate = match rule.map(|rule| rule.fate) {
             Some(Fate::Held) => {
                 self.held.push(flight);
                 " (held)"
             }
-            Some(Fate::Twice) => {
+            Some(Fate::Duplicated) => {
                 self.held.push(Flight { message: flight.message.clone(), ..flight });
                 self.flights.push_back(flight);
                 " (a copy held)"
             }
             Some(Fate::Lost) => " (lost)",
-            Some(Fate::Damaged) => {
-                damage(&mut flight.message);
+            Some(Fate::Corrupted) => {
+                corrupt(&mut flight.message);
                 self.flights.push_back(flight);
-                " (damaged)"
+                " (corrupted)"
             }
             None => {
                 self.flights.push_back(flight);
                 ""
             }
         };
-        Sent { fate, worth_telling }
+        SendResult { fate, is_traced }
     }
 
-    fn is_news(&mut self, from: char, to: char, message: &PeerMessage) -> bool {
+    fn has_changed(&mut self, from: char, to: char, message: &PeerMessage) -> bool {
         let envelope = match message {
             PeerMessage::Replica { envelope } => envelope,
             PeerMessage::Group { envelope } => {
                 let GroupMessage::Moved { configuration } = &envelope.message else { return true };
-                let before = self.pointers.insert((from, to, envelope.from), configuration.version);
+                let before = self.redirects.insert((from, to, envelope.from), configuration.version);
                 return before != Some(configuration.version);
             }
             PeerMessage::Bind { .. }
@@ -132,17 +132,17 @@ impl Network {
             | PeerMessage::Uncovered { .. }
             | PeerMessage::Gossip { .. } => return true,
             PeerMessage::Beat { generation, .. } | PeerMessage::Beaten { generation, .. } => {
-                return self.beats.insert((from, to, *generation));
+                return self.node_heartbeats.insert((from, to, *generation));
             }
         };
-        let way = (from, to, envelope.to.group);
+        let route = (from, to, envelope.to.group);
         match &envelope.message {
             Message::Accept { ballot, entries, decided, .. } => {
-                let before = self.heartbeats.insert(way, (*ballot, *decided));
+                let before = self.heartbeats.insert(route, (*ballot, *decided));
                 !entries.is_empty() || before != Some((*ballot, *decided))
             }
             Message::Accepted { ballot, through, want, room, .. } => {
-                let before = self.answers.insert(way, (*ballot, *through, *room));
+                let before = self.acks.insert(route, (*ballot, *through, *room));
                 want.is_some() || before != Some((*ballot, *through, *room))
             }
             _ => true,
@@ -180,22 +180,22 @@ impl Network {
     /// Clears the repeat detection for a crashed node, so that its next messages are traced.
     pub(crate) fn forget(&mut self, letter: char) {
         self.heartbeats.retain(|(from, to, _), _| *from != letter && *to != letter);
-        self.answers.retain(|(from, to, _), _| *from != letter && *to != letter);
-        self.pointers.retain(|(from, to, _), _| *from != letter && *to != letter);
+        self.acks.retain(|(from, to, _), _| *from != letter && *to != letter);
+        self.redirects.retain(|(from, to, _), _| *from != letter && *to != letter);
     }
 
-    pub(crate) fn greeted(&self, from: char, to: char, boots: (u64, u64)) -> bool {
-        self.greeted.contains(&(from, to, boots))
+    pub(crate) fn connected(&self, from: char, to: char, boots: (u64, u64)) -> bool {
+        self.connected.contains(&(from, to, boots))
     }
 
-    pub(crate) fn greet(&mut self, from: char, to: char, boots: (u64, u64)) {
-        self.greeted.insert((from, to, boots));
-        self.greeted.insert((to, from, (boots.1, boots.0)));
+    pub(crate) fn handshake(&mut self, from: char, to: char, boots: (u64, u64)) {
+        self.connected.insert((from, to, boots));
+        self.connected.insert((to, from, (boots.1, boots.0)));
     }
 }
 
 /// Flips a bit in the middle of a snapshot chunk.
-fn damage(message: &mut PeerMessage) {
+fn corrupt(message: &mut PeerMessage) {
     if let PeerMessage::Replica { envelope } = message
         && let Message::SnapshotChunk { piece, .. } = &mut envelope.message
         && !piece.chunk.is_empty()

@@ -91,7 +91,7 @@ pub(crate) fn shape(names: &Names, state: &GroupState) -> String {
     }
     match &state.pending {
         Some(Pending::Gains { operation, .. }) => {
-            words.push_str(&format!(", gains by {}", names.operation(*operation)))
+            words.push_str(&format!(", target of {}", names.operation(*operation)))
         }
         Some(Pending::Loses { operation, takeover, .. }) => {
             words.push_str(&format!(", sealed {} by {}", range(&takeover.moving), names.operation(*operation)));
@@ -99,7 +99,7 @@ pub(crate) fn shape(names: &Names, state: &GroupState) -> String {
         None => {}
     }
     if !state.outbox.is_empty() {
-        words.push_str(&format!(", owes {}", state.outbox.len()));
+        words.push_str(&format!(", outbox {}", state.outbox.len()));
     }
     words
 }
@@ -144,7 +144,7 @@ fn command(bytes: Bytes) -> String {
         }
         Ok(Operation::Delete { key, .. }) => format!("delete {}", String::from_utf8_lossy(key.bytes())),
         Ok(Operation::Batch { .. }) => "batch".to_owned(),
-        Err(_) => "garbage".to_owned(),
+        Err(_) => "malformed".to_owned(),
     }
 }
 
@@ -156,10 +156,12 @@ pub(crate) fn entry(names: &Names, entry: &Entry) -> String {
             let commands: Vec<Bytes> = Decode::from_all(body).unwrap_or_default();
             commands.into_iter().map(command).collect::<Vec<_>>().join(" ")
         }
-        EntryKind::Configuration => Configuration::from_all(body).map_or("garbage".to_owned(), |it| configuration(&it)),
+        EntryKind::Configuration => {
+            Configuration::from_all(body).map_or("malformed".to_owned(), |it| configuration(&it))
+        }
         EntryKind::Expire => "expire".to_owned(),
         EntryKind::FeatureLevel => {
-            FeatureLevel::from_all(body).map_or("garbage".to_owned(), |it| format!("level {it}"))
+            FeatureLevel::from_all(body).map_or("malformed".to_owned(), |it| format!("level {it}"))
         }
         EntryKind::Links
         | EntryKind::Split
@@ -168,8 +170,8 @@ pub(crate) fn entry(names: &Names, entry: &Entry) -> String {
         | EntryKind::Decide
         | EntryKind::Resolve
         | EntryKind::Settle
-        | EntryKind::Recover => between_groups_entry(names, entry.kind, body).unwrap_or("garbage".to_owned()),
-        EntryKind::Correct => "correct".to_owned(),
+        | EntryKind::Recover => between_groups_entry(names, entry.kind, body).unwrap_or("malformed".to_owned()),
+        EntryKind::Correct => "correct counters".to_owned(),
     }
 }
 
@@ -189,7 +191,7 @@ fn between_groups_entry(names: &Names, kind: EntryKind, body: Bytes) -> Option<S
             let survivors: String = survivors.into_iter().map(letter).collect();
             format!("recover as {} with {survivors}, {} leads", names.of(child), letter(leader))
         }
-        EntryKind::Begin => format!("begin to take {}", names.takeover(&Begin::from_all(body).ok()?.takeover)),
+        EntryKind::Begin => format!("begin transfer of {}", names.takeover(&Begin::from_all(body).ok()?.takeover)),
         EntryKind::Prepare => {
             let Prepare { operation, takeover, .. } = Prepare::from_all(body).ok()?;
             format!("prepare {}, {}", names.operation(operation), names.takeover(&takeover))
@@ -222,9 +224,9 @@ fn ticket(ticket: Option<Ticket>) -> String {
 fn refusal(refusal: Refusal) -> &'static str {
     match refusal {
         Refusal::Promised => "promised",
-        Refusal::Lease => "a lease stands",
-        Refusal::Configuration => "a later configuration",
-        Refusal::NoRoom => "no room",
+        Refusal::Lease => "lease active",
+        Refusal::Configuration => "newer configuration",
+        Refusal::NoRoom => "no capacity",
     }
 }
 
@@ -233,11 +235,11 @@ pub(crate) fn kind(message: &PeerMessage) -> &'static str {
         PeerMessage::Bind { .. } => "Bind",
         PeerMessage::Bound { .. } => "Bound",
         PeerMessage::Gossip { .. } => "Gossip",
-        PeerMessage::Cover { .. } => "Cover",
-        PeerMessage::Covered { .. } => "Covered",
-        PeerMessage::Beat { .. } => "Beat",
-        PeerMessage::Beaten { .. } => "Beaten",
-        PeerMessage::Uncovered { .. } => "Uncovered",
+        PeerMessage::Cover { .. } => "HeartbeatSet",
+        PeerMessage::Covered { .. } => "HeartbeatSetAck",
+        PeerMessage::Beat { .. } => "NodeHeartbeat",
+        PeerMessage::Beaten { .. } => "NodeHeartbeatAck",
+        PeerMessage::Uncovered { .. } => "HeartbeatSetDropped",
         PeerMessage::Replica { envelope } => match &envelope.message {
             Message::PreVote { .. } => "PreVote",
             Message::PreVoted { .. } => "PreVoted",
@@ -251,12 +253,12 @@ pub(crate) fn kind(message: &PeerMessage) -> &'static str {
             Message::Truncated { .. } => "Truncated",
             Message::SnapshotPull { .. } => "SnapshotPull",
             Message::SnapshotChunk { .. } => "SnapshotChunk",
-            Message::HandOver { .. } => "HandOver",
+            Message::HandOver { .. } => "TransferLeader",
             Message::AskMembership { .. } => "AskMembership",
             Message::Membership { .. } => "Membership",
             Message::Merged { .. } => "Merged",
-            Message::ReadAsk { .. } => "ReadAsk",
-            Message::ReadVouch { .. } => "ReadVouch",
+            Message::ReadAsk { .. } => "ReadIndex",
+            Message::ReadVouch { .. } => "ReadIndexReply",
         },
         PeerMessage::Group { envelope } => match &envelope.message {
             GroupMessage::Inspect => "Inspect",
@@ -266,20 +268,20 @@ pub(crate) fn kind(message: &PeerMessage) -> &'static str {
             GroupMessage::Voted { .. } => "Voted",
             GroupMessage::Resolve { .. } => "Resolve",
             GroupMessage::Resolved { .. } => "Resolved",
-            GroupMessage::Ask { .. } => "Ask",
-            GroupMessage::Answer { .. } => "Answer",
+            GroupMessage::Ask { .. } => "QueryOutcome",
+            GroupMessage::Answer { .. } => "OutcomeReply",
             GroupMessage::Neighbour { .. } => "Neighbour",
             GroupMessage::Moved { .. } => "Moved",
-            GroupMessage::Heard { .. } => "Heard",
-            GroupMessage::Look { .. } => "Look",
-            GroupMessage::Seen { .. } => "Seen",
+            GroupMessage::Heard { .. } => "NeighbourAck",
+            GroupMessage::Look { .. } => "Probe",
+            GroupMessage::Seen { .. } => "ProbeReply",
         },
         PeerMessage::Gone { .. } => "Gone",
     }
 }
 
 /// Returns the message's destination group, if it has one.
-pub(crate) fn addressed(message: &PeerMessage) -> Option<GroupId> {
+pub(crate) fn destination(message: &PeerMessage) -> Option<GroupId> {
     match message {
         PeerMessage::Replica { envelope } => Some(envelope.to.group),
         PeerMessage::Group { envelope } => Some(envelope.to),
@@ -366,21 +368,21 @@ fn between_groups(names: &Names, message: &GroupMessage) -> String {
         GroupMessage::Neighbour { link } => names.link(link),
         GroupMessage::Moved { configuration: it } => configuration(it),
         GroupMessage::Heard { of, known, link } => {
-            let known = if *known { "is known" } else { "say it again" };
-            format!("{} {known}, I am {}", names.link(of), names.link(link))
+            let known = if *known { "is known" } else { "is not applied yet" };
+            format!("{} {known}, sender {}", names.link(of), names.link(link))
         }
-        GroupMessage::Look { level, load: it, .. } => format!("level {level}, I {}", load(*it)),
+        GroupMessage::Look { level, load: it, .. } => format!("level {level}, {}", load(*it)),
         GroupMessage::Seen { level, own, link, load: it } => {
-            let link = link.as_ref().map_or_else(|| "nobody".to_owned(), |link| names.link(&link.link()));
-            format!("level {level} is {link}, I am {} and {}", names.link(&own.link()), load(*it))
+            let link = link.as_ref().map_or_else(|| "unknown".to_owned(), |link| names.link(&link.link()));
+            format!("level {level} is {link}, sender {}, {}", names.link(&own.link()), load(*it))
         }
     }
 }
 
 fn load(load: Option<GroupLoad>) -> String {
     load.map_or_else(
-        || "do not know my load".to_owned(),
-        |load| format!("hold {} bytes at {} a second", load.bytes, load.operations_per_second),
+        || "load unknown".to_owned(),
+        |load| format!("load {} bytes, {} ops/s", load.bytes, load.operations_per_second),
     )
 }
 
@@ -403,19 +405,19 @@ fn between_replicas(names: &Names, message: &Message) -> String {
             format!("{} d{decided}{}", ballot(*it), accepted.join(""))
         }
         Message::Accept { ballot: it, first, entries: list, decided, press, .. } => {
-            let presses = if *press >= *first && !list.is_empty() { ", presses" } else { "" };
+            let reserve = if *press >= *first && !list.is_empty() { ", use reserve" } else { "" };
             match list.len() {
-                0 => format!("{} nothing d{decided}", ballot(*it)),
+                0 => format!("{} heartbeat d{decided}", ballot(*it)),
                 count => {
-                    format!("{} {} {} d{decided}{presses}", ballot(*it), slots(*first, count), entries(names, list))
+                    format!("{} {} {} d{decided}{reserve}", ballot(*it), slots(*first, count), entries(names, list))
                 }
             }
         }
         Message::Accepted { ballot: it, through, want, room, .. } => {
-            let want = want.map(|slot| format!(", wants {slot}")).unwrap_or_default();
+            let want = want.map(|slot| format!(", resend from {slot}")).unwrap_or_default();
             let room = match room {
-                Room::Reserve => ", full",
-                Room::Removals => ", short",
+                Room::Reserve => ", disk full",
+                Room::Removals => ", disk low",
                 Room::Enough => "",
             };
             format!("{} through {through}{want}{room}", ballot(*it))
@@ -425,21 +427,23 @@ fn between_replicas(names: &Names, message: &Message) -> String {
             format!("{} {} d{decided}", slots(*first, list.len()), entries(names, list))
         }
         Message::Truncated { through } => format!("through {through}"),
-        Message::SnapshotPull { cursor, .. } => {
-            if cursor.is_some() { "the next piece" } else { "the first piece" }.to_owned()
-        }
+        Message::SnapshotPull { cursor, .. } => if cursor.is_some() { "next chunk" } else { "first chunk" }.to_owned(),
         Message::SnapshotChunk { piece, .. } => format!("of slot {}", piece.slot),
         Message::HandOver { ticket: it } => format!("releases {}", ballot(it.ballot)),
         Message::AskMembership { configuration } => format!("c{configuration}"),
         Message::Membership { configuration: it } => configuration(it),
         Message::Merged { decided } => format!("d{decided}"),
-        Message::ReadAsk { ballot: it, ask, reads } => format!("{} ask {} for {reads}", ballot(*it), ask_number(*ask)),
-        Message::ReadVouch { ballot: it, ask, slot } => format!("{} ask {} d{slot}", ballot(*it), ask_number(*ask)),
+        Message::ReadAsk { ballot: it, ask, reads } => {
+            format!("{} request {}, reads {reads}", ballot(*it), request_number(*ask))
+        }
+        Message::ReadVouch { ballot: it, ask, slot } => {
+            format!("{} request {} d{slot}", ballot(*it), request_number(*ask))
+        }
     }
 }
 
 /// Formats a ReadIndex request number as `boot.counter`.
-fn ask_number(ask: u64) -> String {
+fn request_number(ask: u64) -> String {
     const COUNT_BITS: u32 = 44;
     format!("{}.{}", ask >> COUNT_BITS, ask % (1 << COUNT_BITS))
 }
@@ -447,14 +451,14 @@ fn ask_number(ask: u64) -> String {
 fn node_record(record: &NodeRecord) -> String {
     let bound = record.binding.as_ref().map(|it| format!(", bound to {}", binding(it))).unwrap_or_default();
     let member = if record.cluster.is_some() { ", in a cluster" } else { "" };
-    let given_up = if record.given_up { ", id given up" } else { "" };
+    let given_up = if record.given_up { ", id abandoned" } else { "" };
     format!("boot {}{bound}{member}{given_up}", record.boot)
 }
 
 pub(crate) fn write(names: &Names, write: &Write) -> String {
     let (group, words) = match write {
         Write::Node { record } => return node_record(record),
-        Write::Peer { record } if record.condemned => return format!("peer {} condemned", letter(record.node)),
+        Write::Peer { record } if record.condemned => return format!("peer {} fenced", letter(record.node)),
         Write::Peer { record } => return format!("peer {} boot {}", letter(record.node), record.boot),
         Write::Create { replica, after, inviter } => {
             let inviter =
@@ -469,7 +473,7 @@ pub(crate) fn write(names: &Names, write: &Write) -> String {
         Write::Tombstone { replica, removed_by, merged, .. } => {
             let why = match merged {
                 Some(merger) => format!("merged into {} at {}", names.of(merger.into), merger.at),
-                None => format!("c{removed_by} does without it"),
+                None => format!("removed by c{removed_by}"),
             };
             (replica.group, format!("tombstone {} ({why})", name(replica.node, replica.incarnation)))
         }
@@ -480,18 +484,18 @@ pub(crate) fn write(names: &Names, write: &Write) -> String {
 pub(crate) fn reply(names: &Names, reply: &Reply) -> String {
     match reply {
         Reply::Done => "done".to_owned(),
-        Reply::Born { child } => format!("done, {} is born", names.of(*child)),
-        Reply::Lost => "lost, may or may not be applied".to_owned(),
+        Reply::Born { child } => format!("done, created {}", names.of(*child)),
+        Reply::Lost => "outcome unknown".to_owned(),
         Reply::ReadNow { .. } => "read now".to_owned(),
         Reply::Refused(refused) => match refused {
-            Refused::NoReplica => "refused, no replica here".to_owned(),
-            Refused::NotLeader { leader: None } => "refused, not the leader".to_owned(),
-            Refused::NotLeader { leader: Some((node, _)) } => format!("refused, {} leads", letter(*node)),
-            Refused::Overloaded => "refused, overloaded".to_owned(),
-            Refused::DiskFull => "refused, the disk is full".to_owned(),
-            Refused::Invalid(why) => format!("refused, {why}"),
-            Refused::GivenUp(why) => format!("given up, {why}"),
-            Refused::Later(why) => format!("not now, {why}"),
+            Refused::NoReplica => "rejected, no replica here".to_owned(),
+            Refused::NotLeader { leader: None } => "rejected, not the leader".to_owned(),
+            Refused::NotLeader { leader: Some((node, _)) } => format!("rejected, {} leads", letter(*node)),
+            Refused::Overloaded => "rejected, overloaded".to_owned(),
+            Refused::DiskFull => "rejected, the disk is full".to_owned(),
+            Refused::Invalid(why) => format!("rejected, {why}"),
+            Refused::GivenUp(why) => format!("abandoned, {why}"),
+            Refused::Later(why) => format!("retry later, {why}"),
         },
     }
 }

@@ -80,17 +80,17 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The interpreter for one script.
-struct Story {
+struct Runner {
     cluster: Cluster,
     founders: String,
     settings: Vec<(Option<char>, String, u64)>,
     saved: BTreeMap<char, (Disk, MapStore)>,
 }
 
-fn only(word: &str) -> char {
+fn node_letter(word: &str) -> char {
     let mut letters = word.chars();
     let letter = letters.next().unwrap();
-    assert!(letters.next().is_none(), "{word} is not one node");
+    assert!(letters.next().is_none(), "{word} is not a node letter");
     letter
 }
 
@@ -100,13 +100,13 @@ fn set(config: &mut Config, name: &str, value: u64) {
         "lease_ms" => config.lease = millis,
         "heartbeat_ms" => config.heartbeat = millis,
         "election_ms" => (config.election_min, config.election_max) = (millis, millis),
-        "change_patience_ms" => config.change_patience = millis,
-        "membership_patience_ms" => config.membership_patience = millis,
-        "snapshot_patience_ms" => config.snapshot_patience = millis,
+        "change_timeout_ms" => config.change_patience = millis,
+        "membership_timeout_ms" => config.membership_patience = millis,
+        "snapshot_timeout_ms" => config.snapshot_patience = millis,
         "group_resend_ms" => config.group_resend = millis,
-        "look_around_ms" => config.look_around = millis,
-        "seal_patience_ms" => config.seal_patience = millis,
-        "order_patience_ms" => config.order_patience = millis,
+        "probe_interval_ms" => config.look_around = millis,
+        "seal_timeout_ms" => config.seal_patience = millis,
+        "admin_timeout_ms" => config.order_patience = millis,
         "log_retain_slots" => config.log_retain_slots = value,
         "log_memory_bytes" => config.log_memory_bytes = usize::try_from(value).unwrap(),
         "snapshot_chunk_bytes" => config.snapshot_chunk_bytes = usize::try_from(value).unwrap(),
@@ -114,9 +114,9 @@ fn set(config: &mut Config, name: &str, value: u64) {
         "feature_level" => config.feature_level = FeatureLevel(u16::try_from(value).unwrap()),
         "max_replicas" => config.max_replicas = usize::try_from(value).unwrap(),
         "max_incoming" => config.max_incoming = usize::try_from(value).unwrap(),
-        "covers" => config.covers = value != 0,
+        "coalesce_heartbeats" => config.covers = value != 0,
         "quorum_reads" => config.read_mode = if value == 0 { ReadMode::Lease } else { ReadMode::Quorum },
-        _ => panic!("no setting is called {name}"),
+        _ => panic!("unknown setting {name}"),
     }
 }
 
@@ -133,38 +133,38 @@ fn side(word: &str) -> Side {
     match word {
         "before" => Side::Predecessor,
         "after" => Side::Successor,
-        _ => panic!("{word} is no side"),
+        _ => panic!("expected `before` or `after`, got {word}"),
     }
 }
 
-impl Story {
+impl Runner {
     fn new() -> Self {
         Self { cluster: Cluster::empty(), founders: String::new(), settings: Vec::new(), saved: BTreeMap::new() }
     }
 
     fn config(&self, letter: char) -> Config {
         let mut config = config(letter);
-        for (whose, name, value) in &self.settings {
-            if whose.is_none_or(|whose| whose == letter) {
+        for (scope, name, value) in &self.settings {
+            if scope.is_none_or(|scope| scope == letter) {
                 set(&mut config, name, *value);
             }
         }
         config
     }
 
-    fn tell(&mut self, command: &str) -> Vec<String> {
+    fn execute(&mut self, command: &str) -> Vec<String> {
         let words: Vec<&str> = command.split_whitespace().collect();
-        self.set_up(&words);
+        self.setup_command(&words);
         std::mem::take(&mut self.cluster.trace)
     }
 
-    fn set_up(&mut self, words: &[&str]) {
+    fn setup_command(&mut self, words: &[&str]) {
         match words {
             ["set", name, value] => self.settings.push((None, (*name).to_owned(), value.parse().unwrap())),
             ["set", node, name, value] => {
-                self.settings.push((Some(only(node)), (*name).to_owned(), value.parse().unwrap()));
+                self.settings.push((Some(node_letter(node)), (*name).to_owned(), value.parse().unwrap()));
             }
-            ["found", nodes @ ..] => {
+            ["bootstrap", nodes @ ..] => {
                 self.founders = nodes.concat();
                 let founders = self.founders.clone();
                 for letter in founders.chars() {
@@ -174,48 +174,48 @@ impl Story {
                     self.cluster.start(letter);
                 }
             }
-            ["add", node, rest @ ..] => self.add(only(node), rest),
+            ["add", node, rest @ ..] => self.add(node_letter(node), rest),
             ["start", nodes @ ..] => {
                 for node in nodes {
-                    let config = self.config(only(node));
-                    self.cluster.host(only(node)).config = config;
-                    self.cluster.start(only(node));
+                    let config = self.config(node_letter(node));
+                    self.cluster.host(node_letter(node)).config = config;
+                    self.cluster.start(node_letter(node));
                 }
             }
             ["save", node] => {
-                let host = self.cluster.host(only(node));
-                self.saved.insert(only(node), (host.disk.clone(), copy_store(&host.store)));
+                let host = self.cluster.host(node_letter(node));
+                self.saved.insert(node_letter(node), (host.disk.clone(), copy_store(&host.store)));
             }
             ["restore", node] => {
-                let (disk, store) = self.saved.remove(&only(node)).unwrap();
-                let host = self.cluster.host(only(node));
-                assert!(host.process.is_none(), "{node} runs");
+                let (disk, store) = self.saved.remove(&node_letter(node)).unwrap();
+                let host = self.cluster.host(node_letter(node));
+                assert!(host.process.is_none(), "{node} is still running");
                 (host.disk, host.store) = (disk, store);
             }
             ["lose", node] => {
-                self.cluster.crash(only(node));
-                self.cluster.hosts.remove(&only(node));
+                self.cluster.crash(node_letter(node));
+                self.cluster.hosts.remove(&node_letter(node));
             }
-            _ => self.order(words),
+            _ => self.node_command(words),
         }
     }
 
     fn add(&mut self, letter: char, mut rest: &[&str]) {
         let mut place = address(letter);
         if let ["at", other, more @ ..] = rest {
-            place = address(only(other));
+            place = address(node_letter(other));
             rest = more;
         }
         let (founders, seeds) = match rest {
             ["founders", nodes @ ..] => (nodes.concat(), nodes.concat()),
             [] => (String::new(), self.founders.clone()),
-            _ => panic!("add what? {rest:?}"),
+            _ => panic!("invalid arguments for `add`: {rest:?}"),
         };
         self.cluster.add(letter, place, &founders, &seeds, self.config(letter));
         self.cluster.start(letter);
     }
 
-    fn order(&mut self, words: &[&str]) {
+    fn node_command(&mut self, words: &[&str]) {
         let cluster = &mut self.cluster;
         match words {
             ["run", millis] => cluster.run(millis.parse().unwrap()),
@@ -224,54 +224,56 @@ impl Story {
                 cluster.run(millis.parse().unwrap());
                 cluster.quiet = false;
             }
-            ["crash", nodes @ ..] => nodes.iter().for_each(|node| cluster.crash(only(node))),
-            ["pause", node] => cluster.pause(only(node), true),
-            ["resume", node] => cluster.pause(only(node), false),
-            ["full", node] => cluster.input(only(node), Input::Room { room: Room::Reserve }),
-            ["short", node] => cluster.input(only(node), Input::Room { room: Room::Removals }),
-            ["congested", node] => cluster.input(only(node), Input::Congested { congested: true }),
-            ["room", node] => cluster.input(only(node), Input::Room { room: Room::Enough }),
-            ["flush", node] => cluster.flush(only(node)),
-            ["hold-sync", node] => cluster.hold_sync(only(node), true),
-            ["hold-machines", node] => cluster.hold_machines(only(node), true),
-            ["let-machines", node] => cluster.hold_machines(only(node), false),
-            ["sync", node] => cluster.hold_sync(only(node), false),
-            ["wall", node, millis] => {
-                cluster.host(only(node)).wall_skew_micros = millis.parse::<u64>().unwrap() * 1_000;
+            ["crash", nodes @ ..] => nodes.iter().for_each(|node| cluster.crash(node_letter(node))),
+            ["pause", node] => cluster.pause(node_letter(node), true),
+            ["resume", node] => cluster.pause(node_letter(node), false),
+            ["disk-full", node] => cluster.input(node_letter(node), Input::Room { room: Room::Reserve }),
+            ["disk-low", node] => cluster.input(node_letter(node), Input::Room { room: Room::Removals }),
+            ["congested", node] => cluster.input(node_letter(node), Input::Congested { congested: true }),
+            ["disk-ok", node] => cluster.input(node_letter(node), Input::Room { room: Room::Enough }),
+            ["flush", node] => cluster.flush(node_letter(node)),
+            ["hold-fsync", node] => cluster.hold_fsync(node_letter(node), true),
+            ["hold-apply", node] => cluster.hold_apply(node_letter(node), true),
+            ["release-apply", node] => cluster.hold_apply(node_letter(node), false),
+            ["release-fsync", node] => cluster.hold_fsync(node_letter(node), false),
+            ["clock-skew", node, millis] => {
+                cluster.host(node_letter(node)).wall_skew_micros = millis.parse::<u64>().unwrap() * 1_000;
             }
-            ["far", nodes @ ..] => nodes.iter().for_each(|node| cluster.process(only(node)).node.seek_far_links(true)),
+            ["far-links", nodes @ ..] => {
+                nodes.iter().for_each(|node| cluster.process(node_letter(node)).node.seek_far_links(true))
+            }
             ["status"] => self.status(),
-            ["syncs-take", ms] => cluster.sync_ms = ms.parse().unwrap(),
-            ["ways-take", ms] => cluster.network.slower_ms = ms.parse::<u64>().unwrap() - 1,
-            ["bounded", node, key] => cluster.bounded_read(only(node), cluster.group(), key),
+            ["fsync-latency", ms] => cluster.sync_ms = ms.parse().unwrap(),
+            ["network-latency", ms] => cluster.network.extra_latency_ms = ms.parse::<u64>().unwrap() - 1,
+            ["bounded", node, key] => cluster.bounded_read(node_letter(node), cluster.group(), key),
             ["bounded", node, group, key] => {
                 let group = cluster.names.group(group).unwrap();
-                cluster.bounded_read(only(node), group, key);
+                cluster.bounded_read(node_letter(node), group, key);
             }
-            ["condemn", node, condemned @ ..] => {
-                let nodes = condemned.iter().map(|letter| harness::id(only(letter))).collect();
-                cluster.condemn(only(node), "condemn", nodes);
+            ["fence", node, fenced @ ..] => {
+                let nodes = fenced.iter().map(|letter| harness::id(node_letter(letter))).collect();
+                cluster.fence(node_letter(node), "fence", nodes);
             }
             [
-                "propose" | "fill" | "read" | "hand-over" | "change" | "split" | "merge" | "shift" | "recover" | "load"
-                | "around" | "hear" | "member-read" | "reported",
+                "propose" | "fill" | "read" | "transfer-leader" | "change" | "split" | "merge" | "repartition"
+                | "recover" | "load" | "neighbours" | "hint" | "member-read" | "reported",
                 node,
                 rest @ ..,
             ] => {
                 let named = rest.first().and_then(|word| self.cluster.names.group(word));
                 let rest = if named.is_some() { &rest[1..] } else { rest };
                 let group = named.unwrap_or_else(|| self.cluster.group());
-                self.ask(words[0], only(node), group, rest);
+                self.group_command(words[0], node_letter(node), group, rest);
             }
-            _ => self.disturb(words),
+            _ => self.network_command(words),
         }
     }
 
     /// Runs a command that addresses a node's replica of a group.
-    fn ask(&mut self, what: &str, node: char, group: GroupId, words: &[&str]) {
+    fn group_command(&mut self, command: &str, node: char, group: GroupId, words: &[&str]) {
         let cluster = &mut self.cluster;
-        let label = || format!("{what} {}", words.join(" "));
-        match (what, words) {
+        let label = || format!("{command} {}", words.join(" "));
+        match (command, words) {
             ("propose", pairs) => {
                 for pair in pairs {
                     match pair.split_once('=') {
@@ -287,10 +289,10 @@ impl Story {
             ("member-read", [key]) => cluster.member_read(node, group, key),
             ("reported", []) => {
                 let reads = cluster.process(node).node.member_reads(group);
-                cluster.say_of(node, group, format!("members have reported {reads} reads"));
+                cluster.record_group(node, group, format!("members have reported {reads} reads"));
             }
-            ("hand-over", [to]) => {
-                cluster.hand_over_in(node, group, only(to));
+            ("transfer-leader", [to]) => {
+                cluster.transfer_leader_in(node, group, node_letter(to));
             }
             ("change", changes) => {
                 let with = |sign: char| changes.iter().filter_map(|it| it.strip_prefix(sign)).collect::<String>();
@@ -303,10 +305,10 @@ impl Story {
                 cluster.reshape(node, group, &label(), Order::TakeOver { from: side(from), boundary: None });
             }
             ("recover", survivors) => {
-                let survivors = survivors.iter().map(|letter| harness::id(only(letter))).collect();
+                let survivors = survivors.iter().map(|letter| harness::id(node_letter(letter))).collect();
                 cluster.recover(node, group, &label(), survivors);
             }
-            ("shift", [from, to]) => {
+            ("repartition", [from, to]) => {
                 let order = Order::TakeOver { from: side(from), boundary: Some(position(to)) };
                 cluster.reshape(node, group, &label(), order);
             }
@@ -315,16 +317,16 @@ impl Story {
                 let load = GroupLoad { keys: 1, bytes, operations_per_second };
                 cluster.process(node).node.note_load(group, load);
             }
-            ("around", []) => cluster.say_around(node, group),
-            ("hear", of) => {
+            ("neighbours", []) => cluster.record_neighbours(node, group),
+            ("hint", of) => {
                 let of: Vec<GroupId> = of.iter().map(|word| cluster.names.group(word).unwrap()).collect();
-                cluster.hear(node, group, &of);
+                cluster.hint(node, group, &of);
             }
-            _ => panic!("what is {what} {words:?}?"),
+            _ => panic!("invalid command: {command} {words:?}"),
         }
     }
 
-    fn disturb(&mut self, words: &[&str]) {
+    fn network_command(&mut self, words: &[&str]) {
         let names = &self.cluster.names;
         let network = &mut self.cluster.network;
         let rule = |from: char, to: char, which: &[&str], fate: Fate| {
@@ -332,24 +334,24 @@ impl Story {
             let kind = which.last().filter(|word| names.group(word).is_none()).map(|kind| (*kind).to_owned());
             Rule { from, to, group, kind, fate }
         };
-        let ends = |pair: &str| pair.split_once('>').map(|(from, to)| (only(from), only(to))).unwrap();
+        let ends = |pair: &str| pair.split_once('>').map(|(from, to)| (node_letter(from), node_letter(to))).unwrap();
         match words {
-            ["tell", what] => network.tell_all = *what == "all",
+            ["trace", command] => network.trace_all = *command == "all",
             ["gossip"] => self.cluster.gossips = true,
             ["heal"] => network.rules.clear(),
             ["cut", node] => {
-                network.rules.push(rule(only(node), '*', &[], Fate::Lost));
-                network.rules.push(rule('*', only(node), &[], Fate::Lost));
+                network.rules.push(rule(node_letter(node), '*', &[], Fate::Lost));
+                network.rules.push(rule('*', node_letter(node), &[], Fate::Lost));
             }
             ["cut", one, other] => {
-                network.rules.push(rule(only(one), only(other), &[], Fate::Lost));
-                network.rules.push(rule(only(other), only(one), &[], Fate::Lost));
+                network.rules.push(rule(node_letter(one), node_letter(other), &[], Fate::Lost));
+                network.rules.push(rule(node_letter(other), node_letter(one), &[], Fate::Lost));
             }
-            [what @ ("drop" | "hold" | "double" | "damage"), pair, which @ ..] => {
-                let fate = match *what {
+            [command @ ("drop" | "hold" | "duplicate" | "corrupt"), pair, which @ ..] => {
+                let fate = match *command {
                     "hold" => Fate::Held,
-                    "double" => Fate::Twice,
-                    "damage" => Fate::Damaged,
+                    "duplicate" => Fate::Duplicated,
+                    "corrupt" => Fate::Corrupted,
                     _ => Fate::Lost,
                 };
                 let (from, to) = ends(pair);
@@ -363,10 +365,10 @@ impl Story {
                 let (from, to) = ends(pair);
                 for late in network.release(self.cluster.now_ms, from, to) {
                     let words = render::message(&self.cluster.names, &late);
-                    self.cluster.say("late", format!("{from} -> {to}: {words}"));
+                    self.cluster.record("late", format!("{from} -> {to}: {words}"));
                 }
             }
-            _ => panic!("what is {words:?}?"),
+            _ => panic!("unknown command: {words:?}"),
         }
     }
 
@@ -375,12 +377,12 @@ impl Story {
         for letter in letters {
             let mut statuses = self.cluster.statuses(letter);
             if self.cluster.hosts[&letter].process.is_none() {
-                self.cluster.say(letter, "down");
+                self.cluster.record(letter, "down");
             } else if statuses.is_empty() {
                 let node = &self.cluster.process(letter).node;
                 let cluster = if node.cluster().is_some() { "in a cluster" } else { "in no cluster" };
                 let problem = node.birth_problem().map(|problem| format!(": {problem}")).unwrap_or_default();
-                self.cluster.say(letter, format!("no replica, {cluster}{problem}"));
+                self.cluster.record(letter, format!("no replica, {cluster}{problem}"));
             }
             statuses.sort_by_key(|status| self.cluster.names.of(status.replica.group));
             for status in statuses {
@@ -390,23 +392,23 @@ impl Story {
                 let words = format!(
                     "{role}, promised {promised}, decided {decided}, applied {applied}, {configuration}{shape}"
                 );
-                self.cluster.say_of(letter, status.replica.group, words);
+                self.cluster.record_group(letter, status.replica.group, words);
             }
         }
     }
 }
 
 /// Runs a script, and returns its text with the actual trace in place of the expected trace.
-fn told(script: &str) -> String {
-    let mut story = Story::new();
+fn run_script(script: &str) -> String {
+    let mut runner = Runner::new();
     let mut text = String::new();
     for line in script.lines().filter(|line| !line.starts_with("  ")) {
         text.push_str(line);
         text.push('\n');
         if let Some(command) = line.strip_prefix("> ") {
-            for happened in story.tell(command) {
+            for actual in runner.execute(command) {
                 text.push_str("  ");
-                text.push_str(happened.trim_end());
+                text.push_str(actual.trim_end());
                 text.push('\n');
             }
         }
@@ -415,48 +417,49 @@ fn told(script: &str) -> String {
 }
 
 fn scripts() -> Vec<PathBuf> {
-    let kept = || Path::new(env!("CARGO_MANIFEST_DIR")).join("testscripts");
-    let folder = std::env::var_os("STORIES").map_or_else(kept, PathBuf::from);
-    let mut paths: Vec<PathBuf> = std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
+    let default = || Path::new(env!("CARGO_MANIFEST_DIR")).join("testscripts");
+    let directory = std::env::var_os("GOLDEN_DIR").map_or_else(default, PathBuf::from);
+    let mut paths: Vec<PathBuf> = std::fs::read_dir(directory).unwrap().map(|file| file.unwrap().path()).collect();
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "txt"));
     paths.sort();
     paths
 }
 
-fn first_difference(expected: &str, happened: &str) -> String {
-    let missing = "(the end)";
-    let (mut expected, mut happened) = (expected.lines(), happened.lines());
+fn first_difference(expected: &str, actual: &str) -> String {
+    let missing = "(end of file)";
+    let (mut expected, mut actual) = (expected.lines(), actual.lines());
     for line in 1.. {
-        let (expected, happened) = (expected.next().unwrap_or(missing), happened.next().unwrap_or(missing));
-        if expected != happened {
-            return format!("line {line}\n    expected {expected}\n    happened {happened}");
+        let (expected, actual) = (expected.next().unwrap_or(missing), actual.next().unwrap_or(missing));
+        if expected != actual {
+            return format!("line {line}\n    expected {expected}\n    actual   {actual}");
         }
     }
     String::new()
 }
 
 #[test]
-fn every_story_happens_as_told() {
-    let update = std::env::var_os("UPDATE_STORIES").is_some();
-    let wanted = std::env::var("STORY").unwrap_or_default();
+fn scripts_match_expected_traces() {
+    let update = std::env::var_os("UPDATE_GOLDEN").is_some();
+    let wanted = std::env::var("GOLDEN_FILTER").unwrap_or_default();
     let mut failed = Vec::new();
     let scripts = scripts();
     assert!(!scripts.is_empty());
     for path in scripts.iter().filter(|path| path.to_string_lossy().contains(&wanted)) {
         let expected = std::fs::read_to_string(path).unwrap();
-        let happened = std::panic::catch_unwind(|| told(&expected)).unwrap_or_else(|_| panic!("in {}", path.display()));
+        let actual =
+            std::panic::catch_unwind(|| run_script(&expected)).unwrap_or_else(|_| panic!("in {}", path.display()));
         if update {
-            std::fs::write(path, &happened).unwrap();
-        } else if happened != expected {
+            std::fs::write(path, &actual).unwrap();
+        } else if actual != expected {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
-            failed.push(format!("{name}: {}", first_difference(&expected, &happened)));
+            failed.push(format!("{name}: {}", first_difference(&expected, &actual)));
         }
     }
-    assert!(failed.is_empty(), "\n{}\n(UPDATE_STORIES=1 rewrites)", failed.join("\n"));
+    assert!(failed.is_empty(), "\n{}\n(UPDATE_GOLDEN=1 rewrites the expected traces)", failed.join("\n"));
 }
 
 #[test]
-fn the_same_story_is_told_twice_in_the_same_words() {
+fn trace_is_deterministic() {
     let script = "> found A B C\n> run 800\n> propose A x=1\n> crash A\n> run 900\n> status\n";
-    assert_eq!(told(script), told(script));
+    assert_eq!(run_script(script), run_script(script));
 }
