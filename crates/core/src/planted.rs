@@ -1,20 +1,38 @@
-//! Deliberate protocol bugs, each switched on alone by the simulator to show that it would be caught.
+//! Planted bugs: deliberate protocol errors that test the simulator, as in mutation testing.
 //!
-//! Without the cargo feature `planted` every switch is the constant `false` and costs nothing.
+//! `make planted` enables one [`Bug`] at a time, and checks that the simulator detects it. Without the cargo feature
+//! `planted`, [`on`] is the constant `false` and the bugs compile to nothing.
+//!
+//! A bug takes one of two forms. [`OrBug::or_bug`] replaces a value or a condition. The correct expression comes first.
+//! It is evaluated even when the bug is enabled, so it must not panic or have side effects.
+//!
+//! ```text
+//! let granted = (now < self.grant.until).or_bug(Bug::GrantIgnored, || false);
+//! ```
+//!
+//! [`on`] omits or adds a statement. Use it only as the whole condition of an `if` without `else`.
+//!
+//! ```text
+//! if !planted::on(Bug::NoRestartWait) {
+//!     replica.state.no_promise_before = now.after(term);
+//! }
+//! ```
 
 macro_rules! bugs {
     ($($(#[$doc:meta])* $bug:ident => $name:literal,)*) => {
-        /// One deliberate bug.
+        /// A planted bug. Each variant describes the wrong behaviour.
+        ///
+        /// *Source* and *target* are the two groups of a range transfer ([`crate::ops`]).
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub enum Bug {
             $($(#[$doc])* $bug,)*
         }
 
         impl Bug {
-            /// All of them.
+            /// All bugs, in declaration order.
             pub const ALL: &[Self] = &[$(Self::$bug,)*];
 
-            /// The name that reports print.
+            /// Returns the name used in reports and on the command line.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
@@ -22,7 +40,8 @@ macro_rules! bugs {
                 }
             }
 
-            /// Whether it is a bug of operations of groups on the ring, which are listed last.
+            /// Returns true if the bug is in the last part of the list, which the simulator tests with several groups
+            /// by default.
             #[must_use]
             pub const fn is_between_groups(self) -> bool {
                 self as usize >= Self::UnalignedTakeover as usize
@@ -32,445 +51,455 @@ macro_rules! bugs {
 }
 
 bugs! {
-    /// A promise leaves before the disk holds it.
+    /// An acceptor sends a promise before its fsync.
     PromiseBeforeSync => "promise-before-sync",
-    /// An acceptance is told before the disk holds it.
+    /// A follower acknowledges entries before their fsync.
     AcceptBeforeSync => "accept-before-sync",
-    /// The leader counts its own acceptance before its disk holds it.
+    /// A leader counts its own vote before its fsync.
     OwnVoteBeforeSync => "own-vote-before-sync",
-    /// A candidate sends prepares before its own promise is on disk, and so may use a ballot twice.
+    /// A candidate sends `Prepare` before it has fsynced its own promise, and so may reuse a ballot after a crash.
     PrepareBeforeSync => "prepare-before-sync",
-    /// One vote fewer than a majority decides.
+    /// An entry is decided with one vote fewer than a majority.
     SmallerQuorum => "smaller-quorum",
-    /// One promise fewer than a majority elects.
+    /// A candidate wins with one promise fewer than a majority.
     SmallerPrepareQuorum => "smaller-prepare-quorum",
-    /// The leader reads without looking at its lease.
+    /// A leader serves lease reads after its lease has expired.
     ReadWithoutLease => "read-without-lease",
-    /// A quorum read does not wait for its heartbeat round.
+    /// A quorum read does not wait for its ReadIndex round.
     ReadWithoutRound => "read-without-round",
-    /// A lease is told of as soon as the disk knows of an earlier, shorter one.
+    /// A follower acknowledges a lease when only a shorter lease duration has been fsynced.
     LongerLeaseToldEarly => "longer-lease-told-early",
-    /// A restarted replica does not wait out the leases it granted.
+    /// A restarted replica makes promises before the leases that it granted have expired.
     NoRestartWait => "no-restart-wait",
-    /// The restart wait uses the term of today's settings instead of the longest ever granted.
+    /// A restarted replica waits for the configured lease duration instead of the longest that it has granted.
     RestartWaitOfTodaysTerm => "restart-wait-of-todays-term",
-    /// The leader does not cut its lease by the drift bound.
+    /// A leader does not shorten its lease by the maximum clock drift.
     LeaseNotCut => "lease-not-cut-by-drift",
-    /// A follower promises another ballot while its grant runs.
+    /// A follower promises another ballot while a lease that it granted is still valid.
     GrantIgnored => "grant-ignored",
-    /// The leader counts its lease from when the answer came instead of when it asked.
+    /// A leader counts its lease from the reply's arrival instead of the request's send time.
     LeaseFromAnswer => "lease-counted-from-the-answer",
-    /// Reads start before an entry of the leader's own ballot is applied.
+    /// A new leader serves reads before it has applied an entry of its own ballot.
     NoBarrier => "no-barrier",
-    /// Grants of learners count towards the lease.
+    /// Learners count towards the quorum for a lease.
     LearnerGrantCounts => "learner-grant-counts",
-    /// Acknowledgements of learners count towards deciding.
+    /// Learners count towards the quorum that decides an entry.
     LearnerVoteCounts => "learner-vote-counts",
-    /// The tombstone of a removed replica is not written.
+    /// A removed replica leaves no tombstone.
     TombstoneForgotten => "tombstone-forgotten",
-    /// Lanes are left out of snapshots.
+    /// Snapshots omit the deduplication lanes.
     LanesNotInSnapshot => "lanes-not-in-the-snapshot",
-    /// Lanes are not checkpointed with the applied mark.
+    /// Lane updates are not stored together with the applied slot.
     LanesNotCheckpointed => "lanes-not-checkpointed",
-    /// The log is truncated up to what is applied instead of what is flushed.
+    /// The log is truncated up to the applied slot instead of the flushed slot.
     TruncatedTooFar => "truncated-too-far",
-    /// Entries are read back from the disk beyond its decided mark, where it may hold what was accepted before.
+    /// Catch-up reads the log beyond the persisted decided slot, where the disk may hold superseded entries.
     LogReadPastMark => "log-read-past-the-mark",
-    /// After a restart the log is trusted between its decided mark and what the store had applied.
+    /// A restarted replica trusts the log entries between its persisted decided slot and its applied slot.
     UnsureLogKept => "unsure-log-kept",
-    /// A snapshot's applied mark becomes visible before its data is complete.
+    /// A snapshot is installed before all its chunks have arrived.
     SnapshotNotAtomic => "snapshot-not-atomic",
-    /// A follower takes the leader's decided mark for slots it accepted in another ballot.
+    /// A follower applies the leader's decided slot to entries that it accepted in another ballot.
     DecidedFromAnotherBallot => "decided-from-another-ballot",
-    /// A candidate counts promises of an earlier ballot of its own.
+    /// A candidate counts promises for one of its earlier ballots.
     StalePromise => "stale-promise-counted",
-    /// A client is answered before its command is applied (when it is decided by the leader alone).
+    /// A leader acknowledges a write as soon as it proposes the entry.
     ReplyBeforeDecided => "reply-before-decided",
-    /// A candidate chooses the value of the lowest reported ballot.
+    /// A new leader adopts the entry with the lowest reported ballot instead of the highest.
     LowestBallotChosen => "lowest-ballot-chosen",
-    /// A candidate fills every undecided slot with nothing.
+    /// A new leader ignores the accepted entries that the promises report.
     AdoptsNothing => "adopts-nothing",
-    /// A candidate proposes past an adopted configuration with the old set's promises (hazard 1).
+    /// A new leader proposes entries after an adopted configuration, with promises from only the old voters.
     ProposesPastAdoptedConfiguration => "proposes-past-adopted-configuration",
-    /// A candidate adopts a configuration that does not follow the one in force. Leaders of the release f889bf5 left such sets
-    /// behind, so with this bug all leaders do.
+    /// A new leader adopts a configuration that does not directly follow the current one. To produce such entries,
+    /// leaders also propose configurations after undecided slots, as release f889bf5 did.
     AdoptsStaleConfiguration => "adopts-stale-configuration",
-    /// A configuration is decided by the old majority alone (hazard 2).
+    /// A majority of the old voters decides a configuration without a joint quorum.
     OldMajorityDecidesConfiguration => "old-majority-decides-configuration",
-    /// A leader proposes past an undecided configuration.
+    /// A leader proposes entries after an undecided configuration.
     WindowOfTwo => "window-of-two",
-    /// A removed replica forgets at once (hazard 2).
+    /// A removed replica deletes its data without waiting for the new voters' confirmation.
     RemovedForgetsAtOnce => "removed-forgets-at-once",
-    /// Replies and decided marks leave before the floor is raised (hazard 3).
+    /// Messages reveal a decided slot before the read gate makes reads wait for that slot.
     FloorNotRaised => "floor-not-raised",
-    /// The read word is not withdrawn before a structural entry (hazard 12).
+    /// The read gate stays open while a configuration entry is undecided.
     WordNotWithdrawn => "word-not-withdrawn",
-    /// A reader does not check the generation again after reading (hazard 12).
+    /// A reader does not recheck the read gate's generation after reading.
     GenerationNotChecked => "generation-not-checked",
-    /// A reader does not look again where the data lies once it was let through (hazard 12).
+    /// A reader does not recheck the tablet map after passing the read gate.
     TabletsNotChecked => "tablets-not-checked",
-    /// A grantor passes over grants newer than the ticket's stamp, and the old leader goes on renewing (hazard 8).
+    /// A leader keeps renewing its lease after a leadership transfer, and voters let its ticket release the newer
+    /// grants.
     HandOverRenewed => "hand-over-renewed",
-    /// Evicting a lane does not raise the forgotten stamp (hazard 9).
+    /// Evicting a lane does not raise the group's `forgotten` revision, so a retry may be applied twice.
     LaneEvictedSilently => "lane-evicted-silently",
-    /// Two operations of one entry share a version (hazard 10).
+    /// Two writes in one entry get the same version.
     SharedVersion => "shared-version",
-    /// Log time jumps to the leader's wall clock (hazard 11).
+    /// Log time jumps forward to the leader's wall clock instead of slewing.
     LogTimeJumps => "log-time-jumps",
-    /// A message for another incarnation is answered (hazard 14).
+    /// A replica handles messages that address another incarnation.
     IncarnationIgnored => "incarnation-ignored",
-    /// A boot counter that fell is not refused (hazard 18).
+    /// The handshake accepts a peer whose disk was rolled back.
     RollbackNotRefused => "rollback-not-refused",
-    /// A rolled-back disk that was started often enough passes for a later boot (hazard 18).
+    /// The handshake accepts a rolled-back peer once restarts have raised its boot counter above the known value.
     LineageNotChecked => "lineage-not-checked",
-    /// A founder rebinds to a later binding (hazard 17).
+    /// An initial member replaces its bootstrap binding with a later one.
     FounderRebinds => "founder-rebinds",
-    /// A founder tells of its binding before it is on disk (hazard 17).
+    /// An initial member announces its bootstrap binding before the fsync.
     BoundBeforeSync => "bound-before-sync",
-    /// A first group is born before all founders are bound (hazard 17).
+    /// The first group is created when only a majority of the initial members is bound.
     BornBeforeAllBound => "born-before-all-bound",
-    /// A client says *not applied* after a clean refusal although an earlier attempt is open (hazard 19).
+    /// A client reports a write as not applied although an earlier attempt has an unknown outcome.
     NotAppliedAfterTimeout => "not-applied-after-timeout",
-    /// A hello meant for another node is answered (hazard 20).
+    /// A node accepts a handshake that is addressed to another node.
     TargetNotChecked => "target-not-checked",
-    /// Idempotency keys are not scoped by path (hazard 22).
+    /// Requests for different keys share one namespace of idempotency keys.
     IdempotencyNotScoped => "idempotency-not-scoped",
-    /// A lane answers a lower sequence as if it were new.
+    /// A lane applies a command with an old sequence number as if it were new.
     LowerSequenceApplied => "lower-sequence-applied",
-    /// An expiry entry is not checked against the key's version.
+    /// An expiry entry deletes a key without checking its version and deadline.
     ExpiryUnchecked => "expiry-unchecked",
-    /// Time that a restarted leader has lost is counted by a member that missed its entries, behind them.
+    /// A new leader adds time that an earlier leader lost in a restart, which shortens the TTLs of keys written since.
     DroppedTimeCounted => "dropped-time-counted",
-    /// A value with a deadline is recalled as if it had none.
+    /// A key with a TTL is treated as having none when it is looked up through its record's summary.
     RecalledWithoutDeadline => "recalled-without-deadline",
-    /// A candidate that lags proposes without catching up first.
+    /// A candidate becomes leader without fetching the decided entries that it lacks.
     CandidateSkipsCatchUp => "candidate-skips-catch-up",
-    /// An acceptor that knows a later configuration promises all the same.
+    /// An acceptor makes a promise to a candidate with an outdated configuration.
     StaleConfigurationPromised => "stale-configuration-promised",
-    /// What a full disk takes all the same is written without a right to the reserve.
+    /// Entries that are accepted despite a full disk may not use the log's reserve.
     FullDiskUnpressed => "full-disk-unpressed",
-    /// A log that finds itself full with what it was given before is left to wait for room.
+    /// Log writes that are outstanding when the disk fills up wait for free space instead of using the reserve.
     FullDiskHeldUp => "full-disk-held-up",
-    /// A leader vouches for what it knows decided although its lease has ended.
+    /// A leader confirms a follower's freshness without a lease or a quorum confirmation.
     VouchedWithoutLease => "vouched-without-lease",
-    /// A follower counts its age from when the leader's word arrived instead of when it asked.
+    /// A follower measures staleness from the arrival of the freshness reply instead of from its request.
     FreshFromArrival => "fresh-from-arrival",
-    /// A lease is told of although another replica of the node is still having its length written.
+    /// A follower acknowledges a lease while another local replica's write of that lease duration still awaits its
+    /// fsync.
     LeaseToldUnsynced => "lease-told-unsynced",
-    /// A proposal of a cover that comes twice makes two sets of one name.
+    /// A heartbeat set uses its proposal number as its id, so a duplicate proposal creates a different set with the
+    /// same id.
     CoverNamedByProposal => "cover-named-by-proposal",
-    /// A leader that adopted a change of members asks for leases, of members that may have granted one to its successor.
+    /// A leader that has adopted a configuration requests leases, although voters may have granted one to a newer
+    /// leader.
     LeaseOfAdopted => "lease-of-adopted",
-    /// A lease that is longer than its listener grants is acknowledged all the same.
+    /// A follower acknowledges a lease that exceeds its limit.
     LeaseToldUngranted => "lease-told-ungranted",
-    /// A process that started anew passes for as young as its former self.
+    /// A restarted replica reports its data as fresh before it has replayed its log.
     FreshBeforeReplay => "fresh-before-replay",
-    /// A removed replica is told so on the strength of what no disk holds.
+    /// A member notifies a removed replica before it has persisted the removal as decided.
     RemovalToldUnsynced => "removal-told-unsynced",
-    /// A change of members is called done before a majority of the new set knows of it for good.
+    /// A membership change succeeds before a majority of the new voters has persisted the decision.
     ChangeDoneUntold => "change-done-untold",
-    /// Who lacks a snapshot is promised to, and keeps the others from leading while it copies.
+    /// Voters support a candidate that is far behind, which blocks other candidates while it catches up.
     LaggardElected => "laggard-elected",
-    /// Candidates wait no longer than for quick disks and short ways.
+    /// A candidate's timeout does not grow after failed elections.
     PatienceFixed => "patience-fixed",
-    /// A leader that adopted a change of members does not ask whether its group has gone on without it, nor does it step down.
+    /// A leader that cannot decide an adopted configuration neither sends membership queries nor steps down.
     AdoptedAsksNobody => "adopted-asks-nobody",
-    /// What is due goes only while nothing else is under way: never, if clients do not pause.
+    /// Keys expire only while no entry is in flight, so continuous writes prevent expiry.
     ExpiryAwaitsRest => "expiry-awaits-rest",
-    /// Each round that readers ask for puts off what a leader does by the clock.
+    /// Every ReadIndex round postpones the leader's heartbeat timer and its periodic work.
     RoundsPutOffClock => "rounds-put-off-clock",
-    /// A replica takes in the state of a group that uses more than its program understands.
+    /// A replica installs a snapshot whose feature level it does not support.
     TooNewTakenIn => "too-new-taken-in",
-    /// What an order had come to before the store failed is not told.
+    /// The applier drops the results that it produced before a store error.
     DoneLostWithError => "done-lost-with-error",
-    /// A tablet's number is given out again once nobody refers to it, though what was dropped under it may still be there.
+    /// An unreferenced tablet id is reused, although its dropped data may still be in the store.
     TabletNumberReused => "tablet-number-reused",
-    /// Whoever asks for a snapshot takes the place of somebody who still reads one.
+    /// A new snapshot request evicts a snapshot that is still being fetched.
     SnapshotLosesPlace => "snapshot-loses-place",
-    /// A place to read a snapshot goes to whoever asks next, however long others have waited.
+    /// A new snapshot request is served before requests that have waited longer.
     SnapshotsOvertaken => "snapshots-overtaken",
-    /// The log is cut behind a snapshot that somebody still fetches.
+    /// A sender truncates the entries that follow a snapshot while that snapshot is still being fetched.
     LogCutBehindSnapshot => "log-cut-behind-snapshot",
-    /// A log whose disk runs short keeps nothing for those that were away for a moment.
+    /// A node that is low on disk space retains no flushed entries, even for members that lag only slightly.
     ShortKeepsNothing => "short-keeps-nothing",
-    /// Time without a leader does not count if that left something undecided.
+    /// Log time omits a period without a leader if the new leader adopts undecided entries.
     OutageNotCounted => "outage-not-counted",
-    /// A set of members is proposed behind something undecided.
+    /// A leader proposes a configuration while earlier entries are undecided.
     SetBehindUndecided => "set-behind-undecided",
-    /// A hand-over is called done before the other one leads.
+    /// A leadership transfer succeeds before the successor is elected.
     HandOverToldEarly => "hand-over-told-early",
-    /// A set is proposed to full members that could take what they lack if nothing else filled their reserves.
+    /// A leader proposes a configuration on the assumption that members with full disks can catch up. Other groups may
+    /// have used up their reserves.
     ReserveEstimated => "reserve-estimated",
-    /// A member that is too full to be pressed does not count among those who refuse what others wait behind.
+    /// A member whose disk is too full to be sent a blocking entry does not count as rejecting that entry.
     FullestNotCounted => "fullest-not-counted",
-    /// An answered beat spares a group's own heartbeats for longer than its followers wait.
+    /// An acknowledged node heartbeat can suppress a group's own heartbeats beyond the election timeout.
     CoverSparesTooLong => "cover-spares-too-long",
-    /// A leader goes on although a snapshot tells it that somebody else has decided more.
+    /// A leader does not step down when a snapshot shows that another leader has decided more.
     OvertakenLeads => "overtaken-leads",
-    /// A member whose disk hangs counts for the next set, since it answers.
+    /// A member whose disk hangs counts as healthy for a new configuration, because it still replies.
     HungMemberCounts => "hung-member-counts",
-    /// A leader counts itself for the next set, though its own disk hangs.
+    /// A leader counts itself as healthy for a new configuration although its disk hangs.
     HungLeaderCounts => "hung-leader-counts",
-    /// An entry tells of much time behind something undecided, where it may be left over and count twice.
+    /// A large advance of log time is proposed after undecided entries, so a leader change can count it twice.
     TimeToldBehind => "time-told-behind",
-    /// The next page of a scan in reverse is asked of whoever owns the cursor, not what lies before it.
+    /// A reverse scan requests its next page from the owner of the cursor instead of the owner of the preceding
+    /// position.
     ReverseAsksCursorsOwner => "reverse-asks-cursors-owner",
-    /// An arc around the ring's end lists both its parts whenever a scan comes to one.
+    /// A scan that reaches one part of a key range that wraps around the ring returns both parts.
     ArcListedWhole => "arc-listed-whole",
-    /// A page goes on in its tablet beyond what the group serves.
+    /// A scan page continues in its tablet beyond the group's key range.
     PagePassesGroupEnd => "page-passes-group-end",
-    /// A leader looks at a key and notes who waits for it a moment later.
+    /// A long poll misses a change that happens just after the leader has checked the key.
     NotedAfterLook => "noted-after-look",
-    /// A write that waits is made when its turn comes, though its client is gone.
+    /// A waiting write is applied after its client has disconnected.
     ParkedWriteApplied => "parked-write-applied",
-    /// A leader's "not yet" is the last word of a read that waits.
+    /// A long poll that times out reports the key as unchanged without a final linearizable read.
     UnchangedUnread => "unchanged-unread",
-    /// A key that expires wakes nobody.
+    /// The expiry of a key does not wake its long polls.
     ExpiryWakesNobody => "expiry-wakes-nobody",
-    /// Whoever asks again goes to the end of the line.
+    /// A renewed long poll loses its position in the wait queue.
     TicketForgotten => "ticket-forgotten",
-    /// A leader that is deposed keeps those who wait.
+    /// A deposed leader does not release its long polls.
     DeposedKeepsWaiters => "deposed-keeps-waiters",
-    /// A member read joins an ask that was sent before the read arrived.
+    /// A member read joins a ReadIndex request that was sent before the read arrived.
     ReadJoinsSentAsk => "read-joins-sent-ask",
-    /// A member's ask confirms the leader for reads that arrived after the ask was sent.
+    /// A ReadIndex request confirms the leader for reads that arrived after the request was sent.
     AskConfirmsOtherReads => "ask-confirms-other-reads",
-    /// Every process numbers its asks from one, so it accepts a vouch meant for an earlier process.
+    /// ReadIndex request numbers start at one after a restart, so a member accepts replies meant for its previous
+    /// process.
     AskNumbersRepeat => "ask-numbers-repeat",
-    /// A new leader vouches before its barrier is decided.
+    /// A new leader answers ReadIndex requests before its barrier is decided.
     VouchBeforeBarrier => "vouch-before-barrier",
-    /// A leader vouches on the word of the asker alone, however many voters there are.
+    /// A leader answers a ReadIndex request without a confirmation from a majority.
     VouchWithoutMajority => "vouch-without-majority",
-    /// A learner asks, and counts towards the majority.
+    /// A learner sends ReadIndex requests, and counts towards their majority.
     LearnerAskCounts => "learner-ask-counts",
-    /// A member keeps asking a leader after it has promised a higher ballot.
+    /// A member keeps sending ReadIndex requests to the old leader after it has promised a higher ballot.
     AskAfterPromise => "ask-after-promise",
-    /// A leader that adopted a change of members vouches on a majority of the old members.
+    /// A leader that has adopted a configuration answers ReadIndex requests with a majority of only the old voters.
     VouchUnderAdopted => "vouch-under-adopted",
-    /// A member takes the vouched slot as decided for entries of another ballot.
+    /// A member treats entries of another ballot as decided up to the read index.
     VouchDecidesOtherBallot => "vouch-decides-other-ballot",
-    /// A member reads before it has applied the vouched slot.
+    /// A member serves a read before it has applied the read index.
     MemberReadUnapplied => "member-read-unapplied",
-    /// A member asks although the group's feature level does not allow it.
+    /// A member sends ReadIndex requests although the group's feature level does not support them.
     AskBelowLevel => "ask-below-level",
-    /// A member reads a key that has moved from the key's new group, on the vouch of the old one.
+    /// A member reads a moved key from its new group, using the read index of the old group.
     VouchServesOtherGroup => "vouch-serves-other-group",
-    /// A replica that can no longer serve member reads drops the waiting ones without a reply.
+    /// A replica that can no longer serve member reads drops the waiting reads without a reply.
     MemberReadsDropped => "member-reads-dropped",
-    /// The answer to a read beat counts for every group of the cover.
+    /// The reply to a batched ReadIndex round confirms every group in the heartbeat set.
     ReadBeatConfirmsAll => "read-beat-confirms-all",
-    /// A read beat is answered without a check although a replica has promised another ballot since the last one.
+    /// A node acknowledges a batched ReadIndex round without rechecking its groups after a new promise.
     ReadBeatIgnoresPromise => "read-beat-ignores-promise",
-    /// A group takes over from one with other members, led elsewhere.
+    /// A range transfer runs between groups with different voters or leaders.
     UnalignedTakeover => "unaligned-takeover",
-    /// A Prepare is not checked against what has become of the range (hazard 4).
+    /// A source accepts a transfer's `Prepare` although its key range has changed.
     VersionNotChecked => "version-not-checked",
-    /// A Prepare that comes after its operation was aborted locks (hazard 23).
+    /// A `Prepare` that arrives after its transfer was aborted still seals the source.
     LatePrepareLocks => "late-prepare-locks",
-    /// A group begins, or votes yes on, an operation while another holds it.
+    /// A group begins or votes for an operation while another operation is pending.
     TwoPendingOperations => "two-pending-operations",
-    /// Members change while an operation holds the group.
+    /// A group changes its members while an operation is pending.
     ConfigurationWhileLocked => "configuration-while-locked",
-    /// The loser hears of an abort that is not decided, while a commit may be.
+    /// A target sends an abort without deciding it, so the transfer may still commit.
     AbortToldBeforeDecided => "abort-told-before-decided",
-    /// A gainer's versions go on from its own last one, whatever the loser had given.
+    /// A target does not raise its revision to the source's, so the versions of moved keys can decrease.
     StampNotGained => "stamp-not-gained",
-    /// A node that holds the tombstone of a merged group tells nobody where the group went.
+    /// A node never sends `Gone` to the remaining replicas of a merged group.
     GoneUntold => "gone-untold",
-    /// A later leader does not take over what an earlier one owed.
+    /// A new leader ignores the outbox items of operations that earlier leaders began.
     OutboxNotInherited => "outbox-not-inherited",
-    /// A leader that finds a commit decided before it tells of an abort.
+    /// A new leader delivers an earlier leader's commit as an abort.
     DecisionLostAtLeaderChange => "decision-lost-at-leader-change",
-    /// A loser that asks hears of an abort although the commit is decided.
+    /// A target answers an outcome query with an abort although the transfer has committed.
     AbortAfterCommit => "abort-after-commit",
-    /// A merged group is buried before every member has assembled it (hazard 6).
+    /// A merged group is tombstoned before all members have imported its data.
     BuriedAtOnce => "buried-at-once",
-    /// A leader that lags takes the lack of a record for an abort (hazard 7).
+    /// A leader with possibly stale state reports an unknown operation as aborted.
     NoRecordIsAbort => "no-record-is-abort",
-    /// A member that has not assembled a merge counts for a change of members.
+    /// A member's vote for a configuration counts before the member has applied the last split or range transfer.
     UnassembledCounts => "unassembled-counts",
-    /// Readers are let through while a split or a seal is under way (hazards 3, 12).
+    /// A leader does not close the read gate when it proposes a split or a seal.
     WordShownWhileMoving => "word-shown-while-moving",
-    /// Readers are let through while a seal is under way, and then alone.
+    /// A leader does not close the read gate when it proposes a seal. Splits are unaffected.
     WordShownWhileSealing => "word-shown-while-sealing",
-    /// What is said to a group that was merged away is not passed on to whoever has what it had.
+    /// Messages for a merged group are not forwarded to its merge target.
     HeirUnknown => "heir-unknown",
-    /// A removal waits for a neighbour to know who stays, however long that takes (hazard 23).
+    /// A member's removal waits without a timeout until the neighbours know a remaining member.
     RemovalWaitsForEver => "removal-waits-for-ever",
-    /// A replica of the parent goes before the store holds the child (hazard 2).
+    /// A parent's replica is deleted before the store has flushed its child.
     ParentForgottenUnflushed => "parent-forgotten-unflushed",
-    /// The leader of a child's first ballot leads it again after a restart.
+    /// A child's first leader reuses ballot 1 after a restart.
     FirstBallotLedAgain => "first-ballot-led-again",
-    /// A snapshot takes the place of what machines beside have yet to be made of again after a restart.
+    /// A restarted replica fetches a snapshot during replay, which discards data that other local replicas still need.
     FetchesBeforeReplay => "fetches-before-replay",
-    /// A replica that is to be born again writes a lower decided mark than its disk has.
+    /// A child that waits for the replay of its split persists a lower decided slot than before.
     DecidedMarkFalls => "decided-mark-falls",
-    /// A removed replica forgets its log before it has replayed after a restart what is decided of it.
+    /// A removed replica deletes its log after a restart without replaying the decided entries.
     ForgottenUnreplayed => "forgotten-unreplayed",
-    /// Entries come to what they did before they were corrected ([`crate::types::FeatureLevel::CORRECTED`]).
+    /// Entries are applied without the fixes of [`crate::types::FeatureLevel::CORRECTED`].
     AppliedAsBefore => "applied-as-before",
-    /// The commit of a boundary's move carries all lanes of the loser, which may fit no reserve.
+    /// A repartition's commit entry carries all of the source's lanes, and so may exceed the disk reserve.
     CommitWithAllLanes => "commit-with-all-lanes",
-    /// Nothing of a group expires while a part of it is sealed.
+    /// No key of a group expires while a part of its range is sealed.
     SealStopsExpiry => "seal-stops-expiry",
-    /// A boundary begins to move although a member of the gainer does not answer: the loser is held until it does.
+    /// A repartition starts although a member of the target is unreachable or lags, so the source stays sealed.
     MovesWhileSilent => "moves-while-silent",
-    /// A group goes on writing what it has sealed (hazard 4).
+    /// A group keeps applying writes to a sealed range.
     SealIgnored => "seal-ignored",
-    /// Sealed positions go on being read (hazard 4).
+    /// A group keeps serving reads from a sealed range.
     SealedRead => "sealed-read",
-    /// The child of a split begins without the lanes of its parent.
+    /// A split does not copy the parent's lanes to the child.
     LanesNotSplit => "lanes-not-split",
-    /// A gainer takes over data without the lanes that wrote it.
+    /// A target imports the source's keys without its lanes.
     LanesNotGained => "lanes-not-gained",
-    /// A gainer takes over what the loser beside it has, without waiting for the seal (hazard 6).
+    /// A target imports from the local source replica before that replica has applied the seal.
     AssembledBeforeSeal => "assembled-before-seal",
-    /// A split overwrites the replica of its child that came here before it (hazard 5).
+    /// A split overwrites a child replica that already exists on the node.
     ChildOverwritten => "child-overwritten",
-    /// A member counts as assembled, lets go of the loser beside it, and marks neither on disk as decided, though a crash could
-    /// take that back (hazards 2, 6). Each alone is made good by the others.
+    /// A member reports an import and releases its source replica while a crash could still undo the import. It also
+    /// delays persisting the decided slots. These safeguards overlap, so the bug disables them together.
     AssembledInMemory => "assembled-in-memory",
-    /// A loser's snapshot holds what the gainer has made of what was sealed.
+    /// A source's snapshot includes the target's later writes to the transferred range.
     TakenInSnapshot => "taken-in-snapshot",
-    /// A machine ends although a gainer beside it has yet to take over what it parted, and in memory alone (hazards 2, 6).
+    /// A source's state machine ends, without a flush, while a local target still has to import a range from it.
     EndedOwing => "ended-owing",
-    /// A snapshot is stored before the log on disk knows whose it is.
+    /// A snapshot is stored before the creation of its replica is fsynced in the log.
     SnapshotBeforeCreated => "snapshot-before-created",
-    /// A link update is acknowledged without being applied (hazard 16).
+    /// A group acknowledges a link update before it has applied the update.
     LinkAcknowledgedUnread => "link-acknowledged-unread",
-    /// A recovery takes an operation of which it has not heard how it ended for aborted (hazard 21).
+    /// A recovery treats a transfer with an unknown outcome as aborted.
     RecoveryPresumesAbort => "recovery-presumes-abort",
-    /// A recovery goes by what one survivor knows, and asks no other.
+    /// A recovery uses only the local replica as its quorum instead of all survivors.
     RecoveryAsksNobody => "recovery-asks-nobody",
-    /// Whoever was condemned by a recovery is listened to when it comes back.
+    /// A node accepts messages from a fenced peer.
     CondemnedHeard => "condemned-heard",
-    /// A replica that knows nobody who knows its group asks nobody but the seeds.
+    /// A replica that has lost contact with its group queries only the seeds.
     SeedsAskedAlone => "seeds-asked-alone",
-    /// A replica that has yet to replay how its group was born takes one member's word that it is removed.
+    /// A child that waits for the replay of its split accepts its removal from a single member's report.
     UnbornRetires => "unborn-retires",
-    /// A recovery goes without members that nobody was told not to listen to.
+    /// A recovery proceeds although some lost voters are not fenced.
     RecoversUncondemned => "recovers-uncondemned",
-    /// A leader's operations keep their deadline while they stand still, which no tick then moves.
+    /// A paused group operation keeps its timer, which then fires in a busy loop.
     DeadlineAtStandstill => "deadline-at-standstill",
-    /// A level of the far links that is filled stays as it is, however the ring changes.
+    /// An existing far link is not updated when the ring changes.
     FarLinkKept => "far-link-kept",
-    /// Members that hold what was taken over go before the neighbour has heard that it was.
+    /// A target removes members that have applied a commit before the source knows the outcome.
     LeavesUntold => "leaves-untold",
-    /// They stay for the neighbour's sake though they are dead.
+    /// A target postpones the removal of a dead member until the source knows the transfer's outcome.
     DeadHoldMembers => "dead-hold-members",
-    /// An order is carried out although the range is not the one that was seen.
+    /// An admin operation ignores the range version that its request expects.
     RangeSeenIgnored => "range-seen-ignored",
-    /// A takeover is carried out although the neighbour's range is not the one that was seen.
+    /// A range transfer ignores the neighbour's range version that its request expects.
     NeighbourSeenIgnored => "neighbour-seen-ignored",
-    /// A write of a lane that is known is never taken for forgotten, though a takeover may have brought back an earlier state of it.
+    /// A write on a known lane skips the eviction check, although a transfer may have restored an old state of that
+    /// lane.
     KnownLaneTrusted => "known-lane-trusted",
-    /// An estimate below zero is halved as a huge number when a boundary moves.
+    /// A repartition halves a negative size estimate as an unsigned number.
     HalvedAsHuge => "halved-as-huge",
-    /// Clocks of two groups that are a moment apart count as two, so pieces of a tablet never become one again.
+    /// The log time offset between two groups is not rounded, so adjacent pieces of a tablet never coalesce.
     OffsetsExact => "offsets-exact",
-    /// A recovered group tells what it has forgotten in slots of the group that it was recovered from.
+    /// A recovered group tracks its evicted transfer records with slots from the lost group's log.
     ForgetsInOldSlots => "forgets-in-old-slots",
-    /// A recovered group splits before its neighbours know it.
+    /// A recovered group splits before its neighbours have acknowledged its link.
     RecoveredSplitsUnknown => "recovered-splits-unknown",
-    /// A recovered group is merged away before its neighbours know it.
+    /// A recovered group is merged before its neighbours have acknowledged its link.
     RecoveredEndsUnknown => "recovered-ends-unknown",
-    /// Deadlines of what moves are shifted as if no time had passed since the seal.
+    /// The TTLs of transferred keys ignore the time that has passed since the seal.
     ClockOfSeal => "clock-of-seal",
-    /// A recovery takes what living groups own by a later word than the survivors'.
+    /// A recovery claims key ranges that other groups own under a newer range version.
     ClaimsIgnored => "claims-ignored",
-    /// A recovery takes members for lost that the group had done without before.
+    /// A recovery treats members that the group has already removed as lost voters.
     SparedForgotten => "spared-forgotten",
-    /// A recovery does not fetch what only others than the survivors know decided.
+    /// A recovery does not fetch decided entries that only a non-survivor, such as a learner, has.
     AheadIgnored => "ahead-ignored",
-    /// Whether a recovery would be taken is asked, and it begins.
+    /// The dry run of a recovery starts the recovery.
     AskedIsOrdered => "asked-is-ordered",
-    /// A set is proposed that needs a member which has not assembled what the group has.
+    /// A leader proposes a configuration whose majority needs a member that has not applied the last range change.
     SetNeedsUnassembled => "set-needs-unassembled",
-    /// A group splits before a majority has assembled what it took over.
+    /// A group splits before a majority has applied its last range transfer.
     SplitBeforeAssembled => "split-before-assembled",
-    /// What piles up behind one machine brakes all replicas of its node.
+    /// The backlog of one stalled state machine throttles all replicas of its node.
     CongestionBrakesAll => "congestion-brakes-all",
-    /// A parent's snapshot waits for a child that has gone on without this node.
+    /// A parent's snapshot waits for a child group that has removed this node.
     LostChildAwaited => "lost-child-awaited",
-    /// Nobody answers for a merged group of which no replica is left, until all have assembled it.
+    /// A node without a replica of a merged group does not report the merge until all members have applied it.
     MergedChildUntold => "merged-child-untold",
-    /// Two left-over replicas stay for each other, if each has begun to take over from the other.
+    /// Two obsolete replicas are never deleted if each has a pending transfer from the other.
     LeftoversKeepEachOther => "leftovers-keep-each-other",
-    /// A loser goes once its gainer is merged away, though the heir is in memory alone.
+    /// A source replica is deleted once its target has been merged, although that merge is not flushed.
     MergedGainerNeedsNothing => "merged-gainer-needs-nothing",
-    /// A member from birth that never had its group's state takes a snapshot from behind a split, without the child.
+    /// An initial member without state installs a snapshot from after a split, without fetching the child.
     BlankSkipsChild => "blank-skips-child",
-    /// A member tells that it has applied a split before its disk knows that the split is decided.
+    /// A member reports a split as applied before it has persisted the split as decided.
     SplitToldUnsynced => "split-told-unsynced",
-    /// A group forgets its oldest child before a majority has applied that split.
+    /// A group evicts the record of its oldest child before a majority has applied that split.
     ChildForgottenEarly => "child-forgotten-early",
-    /// A loser's snapshot waits for a gainer beside it that the others have dismissed.
+    /// A source's snapshot waits for a local target replica whose removal is confirmed.
     DismissedGainerAwaited => "dismissed-gainer-awaited",
-    /// A loser's snapshot waits for a gainer beside it whose group was merged away.
+    /// A source's snapshot waits for a local target replica whose group has been merged.
     MergedGainerAwaited => "merged-gainer-awaited",
-    /// A loser's snapshot waits for a gainer beside it that is buried, and whose machine stays for what it owes.
+    /// A source's snapshot waits for a tombstoned target whose state machine is kept only for a third group.
     BuriedGainerAwaited => "buried-gainer-awaited",
-    /// A gainer counts as spent because its former self did.
+    /// A new incarnation of a target replica inherits the obsolete mark of the previous incarnation.
     SpentInherited => "spent-inherited",
-    /// A loser is not merged while it keeps a part for a gainer that is spent.
+    /// A source cannot be merged while it keeps a range for an obsolete target replica.
     SpentGainerOwed => "spent-gainer-owed",
-    /// After a restart a gainer that was merged away counts as one that is still to be born.
+    /// After a restart, a merged target replica is mistaken for a child that the replay will create.
     MergedIsUnborn => "merged-is-unborn",
-    /// A merge counts before it is durable, though its replay may find the loser in debt.
+    /// A merge is reported without a flush, although its replay could stall on a range kept for another target.
     EndingUnflushed => "ending-unflushed",
-    /// An outcome is told only to the nodes that were known of its loser, and to those whom these name.
+    /// A target sends an outcome only to the source's known members and their redirects, without using routing hints.
     LoserNotSought => "loser-not-sought",
-    /// A group agrees to be merged away before a majority has applied its last split.
+    /// A group votes to be merged before a majority has applied its last split.
     MergedBeforeChild => "merged-before-child",
-    /// A gainer that stood still merges its loser in memory alone, though it may have been buried meanwhile.
+    /// A stalled target applies a merge without a flush, although its replica may have been tombstoned meanwhile.
     LateMergeUnflushed => "late-merge-unflushed",
-    /// A split counts as done only while its child is the neighbour.
+    /// A split is reported as successful only if its child is still the successor.
     SplitJudgedByLink => "split-judged-by-link",
-    /// A leader stays though its machine has applied nothing for long.
+    /// A leader whose state machine hangs does not step down.
     HungMachineLeads => "hung-machine-leads",
-    /// A leader stays as long as a majority answers, though it decides nothing.
+    /// A leader that cannot decide entries does not step down while a majority replies.
     FruitlessLeads => "fruitless-leads",
-    /// A leader that decides nothing stays for a member that is behind, though that comes no nearer.
+    /// A leader that cannot decide entries keeps waiting for a lagging member that makes no progress.
     IdleLaggardAwaited => "idle-laggard-awaited",
-    /// A node with as many replicas as it takes refuses a child whose birth it has missed.
+    /// A node at its replica limit rejects the child of a split that it has missed.
     FullNodeRefusesChild => "full-node-refuses-child",
-    /// Members follow a new leader that has missed a change of members which they know.
+    /// Members follow a new leader that has missed a configuration which they know.
     OutdatedLeaderFollowed => "outdated-leader-followed",
-    /// A set of members is proposed that the present one cannot decide, for most of that has not assembled.
+    /// A leader proposes a configuration although no majority of the current voters has applied the last range change.
     UnassembledSetDecides => "unassembled-set-decides",
-    /// A leader stays while a set that it has proposed is accepted by members that have not assembled.
+    /// A leader treats votes for a configuration as progress even if the voters have not applied the last range change.
     UnassembledKeepsLeader => "unassembled-keeps-leader",
-    /// A member that has started anew takes a leader that knows less for one that has missed a change of members.
+    /// A restarted member ignores a leader with a lower decided slot, as if that leader had missed a configuration.
     LaggingLeaderIgnored => "lagging-leader-ignored",
-    /// A leader that cannot reach the set which it has proposed stays if disks are full.
+    /// A leader that cannot reach the voters of its proposed configuration does not step down while disks are full.
     FullKeepsSetUndecided => "full-keeps-set-undecided",
-    /// A change of members that is decided waits for ever until a majority has applied it.
+    /// A decided membership change waits without a timeout until a majority has applied it.
     TellsForEver => "tells-for-ever",
-    /// A set is proposed that needs a member whose machine has applied nothing for long.
+    /// A member whose store hangs counts as healthy for a new configuration.
     HungStoreCounts => "hung-store-counts",
-    /// The store of a member that had nothing to apply is taken to work.
+    /// A member's store counts as healthy merely because it has no entries to apply.
     IdleStoreCounts => "idle-store-counts",
-    /// A voter that waits for a place among the readers of snapshots keeps a leader in office that decides nothing.
+    /// Waiting in the snapshot queue counts as a voter's progress, so a leader that cannot decide entries never steps
+    /// down.
     WaitingKeepsLeader => "waiting-keeps-leader",
-    /// A leader that is outbid stands again at once, though it has decided nothing since the last time.
+    /// A preempted leader campaigns again at once, although it has decided nothing since its last preemption.
     BarrenStandsAgain => "barren-stands-again",
-    /// A leader whose machine hangs gives way only to a voter that it hears.
+    /// A leader whose state machine hangs steps down only if it can reach a suitable successor.
     HungLeaderNeedsHeir => "hung-leader-needs-heir",
-    /// A leader stands again whenever anybody has promised a higher ballot, however often.
+    /// A leader campaigns again after every rejection with a higher ballot, without a rate limit.
     EachRefusalDeposes => "each-refusal-deposes",
-    /// A candidate that cannot catch up stands again at once.
+    /// A candidate that cannot catch up campaigns again at once.
     LaggardStandsOn => "laggard-stands-on",
-    /// A replica does not catch up with an asker that knows of a later set.
+    /// A replica does not catch up from a peer whose membership query shows a newer configuration.
     SuccessorUntold => "successor-untold",
-    /// An order that removed the leader waits for ever until a majority has applied it.
+    /// A membership change that removed the leader waits without a timeout until a majority has applied it.
     RetiredAwaitsForEver => "retired-awaits-for-ever",
-    /// Present members that have assembled count for a set, whether or not they can write.
+    /// A leader proposes a configuration without checking that the needed current voters can write.
     PresentSetUnasked => "present-set-unasked",
-    /// A leader whose own disk is full begins to move a boundary.
+    /// A leader starts a repartition although its own disk is full.
     FullLeaderShifts => "full-leader-shifts",
-    /// A loser acknowledges an outcome only at a moment when it has applied all that is decided.
+    /// A source acknowledges an outcome only when it has no unapplied decided entries, which may never happen under
+    /// load.
     BusyLoserSilent => "busy-loser-silent",
-    /// Lanes that a commit leaves out do not count as forgotten.
+    /// Lanes that a commit entry omits do not raise the `forgotten` revision.
     LeftOutUnforgotten => "left-out-unforgotten",
 }
 
@@ -495,12 +524,12 @@ mod switch {
         static ON: Cell<Option<Bug>> = const { Cell::new(None) };
     }
 
-    /// Switches one bug on for this thread, or all off.
+    /// Enables one bug for the current thread; `None` disables it.
     pub fn plant(bug: Option<Bug>) {
         ON.set(bug);
     }
 
-    /// Whether this bug is on.
+    /// Returns true if `bug` is enabled on the current thread.
     #[must_use]
     pub fn on(bug: Bug) -> bool {
         ON.get() == Some(bug)
@@ -510,7 +539,7 @@ mod switch {
 #[cfg(feature = "planted")]
 pub use switch::{on, plant};
 
-/// Whether this bug is on: never, without the feature.
+/// Returns false, because the `planted` feature is disabled.
 #[cfg(not(feature = "planted"))]
 #[inline(always)]
 #[must_use]
