@@ -460,6 +460,6 @@ fn scripts_match_expected_traces() {
 
 #[test]
 fn trace_is_deterministic() {
-    let script = "> found A B C\n> run 800\n> propose A x=1\n> crash A\n> run 900\n> status\n";
+    let script = "> bootstrap A B C\n> run 800\n> propose A x=1\n> crash A\n> run 900\n> status\n";
     assert_eq!(run_script(script), run_script(script));
 }

@@ -78,7 +78,10 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
 
     #[test]
-    fn recovery_never_overlaps_healthy_groups(before in prop::option::of(any::<u8>()), steps in prop::collection::vec((0..8usize, step()), 1..7)) {
+    fn recovery_never_overlaps_healthy_groups(
+        before in prop::option::of(any::<u8>()),
+        steps in prop::collection::vec((0..8usize, step()), 1..7),
+    ) {
         let mut cluster = Cluster::bootstrap("ABC");
         cluster.quiet = true;
         for letter in "DEF".chars() {
@@ -127,11 +130,14 @@ proptest! {
         }
         for (group, state) in &now {
             for (other, theirs) in now.range(..group) {
-                prop_assert!(!state.range.overlaps(&theirs.range), "{} {:?} {} {:?}", group, state.range, other, theirs.range);
+                let overlaps = state.range.overlaps(&theirs.range);
+                prop_assert!(!overlaps, "{} {:?} {} {:?}", group, state.range, other, theirs.range);
             }
         }
         // Every position that the survivor has data for must have an owner again.
-        let owned = |groups: &BTreeMap<GroupId, GroupState>, at| groups.values().any(|state| state.range.contains(&position(at)));
+        let owned = |groups: &BTreeMap<GroupId, GroupState>, at| {
+            groups.values().any(|state| state.range.contains(&position(at)))
+        };
         for at in (0..=255).filter(|at| known.iter().any(|state| state.range.contains(&position(*at)))) {
             prop_assert!(owned(&now, at), "position {:02x} has no owner, but has data in {:?}", at, known);
         }

@@ -535,7 +535,8 @@ proptest! {
             let checksum = crc32fast::hash(&fitting);
             fitting.extend_from_slice(&checksum.to_le_bytes());
             let refused = Chunk::from_bytes(&fitting.into()).expect_err("not a chunk");
-            let is_read = !matches!(refused, DecodeError::Checksum(_) | DecodeError::Tag { what: "snapshot chunk", .. });
+            let is_read =
+                !matches!(refused, DecodeError::Checksum(_) | DecodeError::Tag { what: "snapshot chunk", .. });
             prop_assert!(is_read);
         }
 

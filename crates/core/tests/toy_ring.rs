@@ -83,9 +83,10 @@ enum Step {
 fn step() -> impl Strategy<Value = Step> {
     let group = || 0usize..8;
     let operation = || prop_oneof![5 => 0usize..3, 1 => 0usize..40];
+    let age = prop_oneof![4 => Just(0usize), 1 => 0usize..6];
     prop_oneof![
         3 => (group(), 0..POSITIONS / 2).prop_map(|(group, at)| Step::Split { group, at: at * 2 }),
-        6 => (group(), any::<bool>(), proptest::option::of(0..POSITIONS / 2), prop_oneof![4 => Just(0usize), 1 => 0usize..6])
+        6 => (group(), any::<bool>(), proptest::option::of(0..POSITIONS / 2), age)
             .prop_map(|(group, successor, boundary, age)| {
                 Step::Begin { group, successor, boundary: boundary.map(|at| at * 2), age }
             }),
@@ -95,7 +96,8 @@ fn step() -> impl Strategy<Value = Step> {
         5 => operation().prop_map(|operation| Step::Resolve { operation }),
         4 => operation().prop_map(|operation| Step::Settle { operation }),
         4 => operation().prop_map(|operation| Step::Finish { operation }),
-        8 => (group(), proptest::option::weighted(0.2, any::<bool>())).prop_map(|(group, lost)| Step::SendLinks { group, lost }),
+        8 => (group(), proptest::option::weighted(0.2, any::<bool>()))
+            .prop_map(|(group, lost)| Step::SendLinks { group, lost }),
         1 => group().prop_map(|group| Step::Configure { group }),
     ]
 }

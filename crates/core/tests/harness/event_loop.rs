@@ -1,0 +1,239 @@
+//! The test cluster's event loop: it advances time, delivers inputs and carries out effects.
+
+use super::{Cluster, Host, Work, id, render};
+use scatter_core::applier::Done;
+use scatter_core::command::Outcome;
+use scatter_core::durable::Write;
+use scatter_core::effects::{LogRead, MachineOrder, Outgoing, Reply};
+use scatter_core::message::HelloError;
+use scatter_core::types::RequestId;
+use scatter_core::{Effects, Input};
+
+impl Cluster {
+    /// Advances virtual time in steps of 1 ms.
+    pub(crate) fn run(&mut self, millis: u64) {
+        for _ in 0..millis {
+            self.now_ms += 1;
+            self.deliver();
+            self.complete_syncs();
+            let letters: Vec<char> = self.hosts.keys().copied().collect();
+            // The applier replies at once, so one iteration may produce inputs for another.
+            while letters.iter().filter(|letter| self.step_node(**letter)).count() > 0 {}
+        }
+    }
+
+    fn deliver(&mut self) {
+        for flight in self.network.due(self.now_ms) {
+            let (from, to) = (flight.from, flight.to);
+            if self.hosts.get(&to).is_some_and(|host| host.process.is_some()) && self.handshake(from, to) {
+                self.input(to, Input::Message { from: id(from), message: flight.message });
+            }
+        }
+    }
+
+    /// Performs the handshake if the connection is new. Returns false if it fails or the receiver is down.
+    fn handshake(&mut self, from: char, to: char) -> bool {
+        let Some(sender) = self.hosts.get(&from).and_then(|host| host.process.as_ref()) else { return true };
+        let Some(receiver) = self.hosts[&to].process.as_ref() else { return false };
+        let boots = (sender.boot, receiver.boot);
+        if self.network.connected(from, to, boots) {
+            return true;
+        }
+        let (hello, back) = (sender.node.hello(Some(id(to))), receiver.node.hello(Some(id(from))));
+        if self.accepts_hello(to, from, &hello) && self.accepts_hello(from, to, &back) {
+            self.network.handshake(from, to, boots);
+            return true;
+        }
+        false
+    }
+
+    fn accepts_hello(&mut self, letter: char, sender: char, hello: &scatter_core::message::Hello) -> bool {
+        let now = self.clock(letter);
+        let mut effects = Effects::default();
+        let process = self.process(letter);
+        let checked = process.node.check_hello(hello, &mut effects);
+        process.node.flush(now, &mut effects);
+        self.carry_out(letter, effects);
+        if let Err(error) = checked {
+            self.record(format!("{letter} -> {sender}"), format!("rejects the handshake: {error}"));
+            if matches!(error, HelloError::RolledBack | HelloError::Condemned) {
+                self.input(sender, Input::RolledBack { by: id(letter) });
+            }
+        }
+        checked.is_ok()
+    }
+
+    fn complete_syncs(&mut self) {
+        let now_ms = self.now_ms;
+        let letters: Vec<char> = self.hosts.keys().copied().collect();
+        for letter in letters {
+            while let Some(process) = self.host(letter).process.as_mut() {
+                let due = process.syncs.front().is_some_and(|(due_ms, _, _)| *due_ms <= now_ms);
+                if process.sync_held || !due {
+                    break;
+                }
+                let Some((_, write, writes)) = process.syncs.pop_front() else { break };
+                process.inbox.push_back(Input::Synced { write });
+                let words: Vec<String> = writes.iter().map(|write| render::write(&self.names, write)).collect();
+                self.record(format!("{letter} disk"), words.join(", "));
+                let host = self.host(letter);
+                for write in &writes {
+                    host.disk.add(write);
+                }
+            }
+        }
+    }
+
+    /// Runs one event loop iteration of a node. Returns false if the node had nothing to do.
+    fn step_node(&mut self, letter: char) -> bool {
+        let (now, now_ms) = (self.clock(letter), self.now_ms);
+        let Some(process) = self.host(letter).process.as_mut().filter(|process| !process.paused) else { return false };
+        let due = process.ticked_ms != now_ms && process.node.deadline().is_some_and(|at| at <= now.instant);
+        if process.inbox.is_empty() && !due {
+            return false;
+        }
+        let mut effects = Effects::default();
+        for input in std::mem::take(&mut process.inbox) {
+            process.node.step(now, input, &mut effects);
+        }
+        if due {
+            process.ticked_ms = now_ms;
+            process.node.step(now, Input::Tick, &mut effects);
+        }
+        process.node.flush(now, &mut effects);
+        for group in process.node.groups().collect::<Vec<_>>() {
+            if let Some(gate) = process.node.read_gate(group) {
+                process.applier.attach(group, gate);
+            }
+        }
+        self.record_changes(letter);
+        self.carry_out(letter, effects);
+        true
+    }
+
+    pub(super) fn carry_out(&mut self, letter: char, effects: Effects) {
+        if let Some((_, level)) = effects.too_new {
+            self.record(letter, format!("exits: a group requires feature level {level}"));
+        }
+        let now_ms = self.now_ms;
+        if effects.give_up {
+            return self.abandon_id(letter, &effects.writes);
+        }
+        if let Some(write) = effects.write {
+            let due_ms = now_ms + self.sync_ms;
+            self.process(letter).syncs.push_back((due_ms, write, effects.writes));
+        }
+        for out in effects.messages {
+            self.send(letter, out);
+        }
+        for (request, reply) in effects.replies {
+            self.reply(letter, request, reply);
+        }
+        let applies = effects.applies.into_iter().map(Work::Apply);
+        let work = applies.chain(effects.orders.into_iter().map(Work::Order));
+        self.process(letter).work.extend(work);
+        self.run_applier(letter);
+        for read in effects.log_reads {
+            self.read_log(letter, read);
+        }
+        for dial in effects.dials {
+            self.dial(letter, dial);
+        }
+        if effects.seeks && self.gossips {
+            // Rotate through the hosts, one per second.
+            let addresses: Vec<String> = self.hosts.values().map(|host| host.address.clone()).collect();
+            self.dial(letter, addresses[(self.now_ms / 1_000) as usize % addresses.len()].clone());
+        }
+    }
+
+    pub(super) fn run_applier(&mut self, letter: char) {
+        while !self.host(letter).apply_held {
+            let Some(work) = self.process(letter).work.pop_front() else { return };
+            let now = self.clock(letter).instant;
+            let applier = &mut self.process(letter).applier;
+            let done = match &work {
+                Work::Apply(apply) => applier.apply(apply).unwrap(),
+                Work::Order(order) => applier.order(order, now).unwrap(),
+            };
+            if let Work::Order(order @ MachineOrder::Destroy { .. }) = &work {
+                self.record_group(letter, order.group(), "destroys its data");
+            }
+            self.done(letter, done);
+        }
+    }
+
+    fn abandon_id(&mut self, letter: char, writes: &[Write]) {
+        let host = self.host(letter);
+        for write in writes {
+            host.disk.add(write);
+        }
+        host.process = None;
+        self.record(letter, "abandons its id and exits");
+    }
+
+    fn done(&mut self, letter: char, done: Done) {
+        for run in done.results.chunk_by(|one, next| one.group == next.group) {
+            self.record_group(letter, run[0].group, format!("applied {}", render::slots(run[0].slot, run.len())));
+        }
+        for input in &done.inputs {
+            match input {
+                Input::Born { child, .. } => self.record_group(letter, child.group, "is created"),
+                Input::Stalled { group, slot } => self.record_group(letter, *group, format!("stalls before {slot}")),
+                Input::Merged { loser, into, at } => {
+                    let into = self.names.of(*into);
+                    self.record_group(letter, loser.group, format!("is merged into {into} at {at}"));
+                }
+                _ => {}
+            }
+        }
+        let process = self.process(letter);
+        process.inbox.extend(done.inputs);
+        done.moved.iter().for_each(|group| process.applier.published(*group));
+        for answered in done.outcomes {
+            let outcome = answered.outcome.unwrap_or(Outcome::Unknown);
+            self.answer(letter, answered.request, &render::outcome(&outcome));
+            self.outcomes.insert(answered.request, outcome);
+        }
+    }
+
+    fn reply(&mut self, letter: char, request: RequestId, reply: Reply) {
+        match (&reply, self.reads.remove(&request)) {
+            (Reply::ReadNow { group }, Some(key)) => {
+                let value = self.look_up(letter, *group, &key);
+                self.answer(letter, request, &value);
+            }
+            _ => self.answer(letter, request, &render::reply(&self.names, &reply)),
+        }
+        self.replies.insert(request, reply);
+    }
+
+    fn answer(&mut self, letter: char, request: RequestId, words: &str) {
+        let label = self.labels[&request].clone();
+        self.record(format!("{letter} reply"), format!("{label}: {words}"));
+    }
+
+    fn send(&mut self, from: char, out: Outgoing) {
+        let to = render::letter(out.to);
+        let words = render::message(&self.names, &out.message);
+        let sent = self.network.send(self.now_ms, from, to, out.message);
+        if sent.is_traced {
+            self.record(format!("{from} -> {to}"), format!("{words}{}", sent.fate));
+        }
+    }
+
+    fn read_log(&mut self, letter: char, read: LogRead) {
+        let LogRead { group, to, first, last, .. } = read;
+        let entries = self.host(letter).disk.entries(group, first, last);
+        self.input(letter, Input::LogRead { group, to, first, entries });
+    }
+
+    fn dial(&mut self, letter: char, address: String) {
+        let at =
+            |(other, host): &(&char, &Host)| host.address == address && host.process.is_some() && **other != letter;
+        let Some(other) = self.hosts.iter().find(at).map(|(other, _)| *other) else { return };
+        if self.network.passes(letter, other) && self.network.passes(other, letter) {
+            let cluster = self.process(other).node.cluster();
+            self.input(letter, Input::Answered { address, node: id(other), cluster });
+        }
+    }
+}
