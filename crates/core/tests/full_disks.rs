@@ -1,4 +1,5 @@
-//! Members whose disks are full: what others wait behind is pressed into their logs' reserves, or gives way.
+//! Tests with full disks. An entry that blocks a delete or a membership change must either be written into the log's
+//! reserve or be abandoned.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -18,9 +19,9 @@ fn written(cluster: &Cluster, request: RequestId) -> bool {
     matches!(cluster.outcomes.get(&request), Some(Outcome::Written { .. }))
 }
 
-/// Three nodes with two groups, all led by the first.
+/// Returns a cluster, its three nodes and its two groups. The first node leads both groups.
 fn two_groups() -> (Cluster, [char; 3], [GroupId; 2]) {
-    let mut cluster = Cluster::founded_by("ABC");
+    let mut cluster = Cluster::bootstrap("ABC");
     cluster.quiet = true;
     cluster.run(1500);
     let (leader, group) = (cluster.leader().unwrap(), cluster.group());
@@ -33,10 +34,10 @@ fn two_groups() -> (Cluster, [char; 3], [GroupId; 2]) {
     (cluster, nodes, [group, child])
 }
 
-/// A majority runs short while a large value is under way: what removes keys behind it is decided all the same.
+/// A majority runs low on space while a large write is undecided. A later delete must still be decided.
 #[test]
-fn a_removal_presses_a_large_value_through() {
-    let mut cluster = Cluster::founded_by("ABC");
+fn delete_forces_blocking_write_into_reserve() {
+    let mut cluster = Cluster::bootstrap("ABC");
     cluster.quiet = true;
     cluster.run(1500);
     let (leader, group) = (cluster.leader().unwrap(), cluster.group());
@@ -48,7 +49,7 @@ fn a_removal_presses_a_large_value_through() {
     }
     let large = cluster.put(leader, "large", &"x".repeat(3 << 19));
     cluster.run(50);
-    assert!(!cluster.outcomes.contains_key(&large), "nobody has room for it");
+    assert!(!cluster.outcomes.contains_key(&large), "no follower has space for the write");
     let removal = cluster.delete_in(leader, group, "small");
     cluster.run(100);
     assert!(
@@ -59,11 +60,11 @@ fn a_removal_presses_a_large_value_through() {
     assert!(written(&cluster, large));
 }
 
-/// The same with a value that is too large for the reserve of a log. It is given up, so that its keys can be removed after all, and its client is
-/// told that nobody knows.
+/// An undecided write is too large for the log's reserve. The leader abandons it so that deletes can proceed, and
+/// reports an unknown outcome to the client.
 #[test]
-fn a_value_that_no_reserve_holds_gives_way_to_a_removal() {
-    let mut cluster = Cluster::founded_by("ABC");
+fn oversized_write_is_abandoned_for_delete() {
+    let mut cluster = Cluster::bootstrap("ABC");
     cluster.quiet = true;
     cluster.run(1500);
     let (former, group) = (cluster.leader().unwrap(), cluster.group());
@@ -74,7 +75,7 @@ fn a_value_that_no_reserve_holds_gives_way_to_a_removal() {
     for other in "ABC".chars().filter(|letter| *letter != former) {
         cluster.input(other, Input::Room { room: Room::Removals });
     }
-    // Nothing waits behind it, so it may wait for room.
+    // The write blocks no other entry yet, so it may wait for free space.
     cluster.run(10_000);
     assert_eq!((cluster.leader(), cluster.replies.get(&large)), (Some(former), None));
     let removal = cluster.delete_in(former, group, "small");
@@ -88,10 +89,11 @@ fn a_value_that_no_reserve_holds_gives_way_to_a_removal() {
     assert!(matches!(outcome, Some(Outcome::Deleted { .. })), "{outcome:?}");
 }
 
-/// Of five, one that has room holds such a value beside the leader, and may tell of it whoever is elected next: the removal is decided all the same.
+/// Two of five voters have accepted an oversized write, so the next leader may adopt it. A delete must still be
+/// decided.
 #[test]
-fn a_value_that_some_hold_gives_way_too() {
-    let mut cluster = Cluster::founded_by("ABCDE");
+fn write_accepted_by_minority_does_not_block_delete() {
+    let mut cluster = Cluster::bootstrap("ABCDE");
     cluster.quiet = true;
     cluster.run(1500);
     let (former, group) = (cluster.leader().unwrap(), cluster.group());
@@ -109,10 +111,10 @@ fn a_value_that_some_hold_gives_way_too() {
     assert!(cluster.outcomes.contains_key(&removal), "{:?}", cluster.replies.get(&removal));
 }
 
-/// A member with a full disk, without which two groups decide nothing, is pressed to take what was under way in both. The log has one reserve,
-/// so it takes only what fits in there, and the rest when there is room.
+/// Two groups both need a member with a full disk to accept a pending write. The node's reserve holds only one write,
+/// so the other must wait for free space.
 #[test]
-fn all_groups_of_a_node_share_the_reserve_of_its_log() {
+fn groups_share_one_reserve() {
     let (mut cluster, [leader, full, lost], [group, child]) = two_groups();
     cluster.crash(lost);
     cluster.run(1000);
@@ -121,7 +123,7 @@ fn all_groups_of_a_node_share_the_reserve_of_its_log() {
     cluster.run(1);
     cluster.input(full, Input::Room { room: Room::Reserve });
     cluster.run(30);
-    // What has a reserve stands behind each of them now.
+    // Queue a membership change after each write, so that the writes may use the reserve.
     for group in [group, child] {
         cluster.change_in(leader, group, "", &lost.to_string());
     }
@@ -133,10 +135,10 @@ fn all_groups_of_a_node_share_the_reserve_of_its_log() {
     assert_eq!(count(&cluster), 2);
 }
 
-/// A full member lacks in two groups what fits its reserve only once. The set that needs it in the second is not proposed: it could be neither decided nor
-/// taken back.
+/// A member with a full disk lags in two groups, and its reserve suffices for only one. The second group must not
+/// propose a configuration that needs this member, because it could be neither decided nor withdrawn.
 #[test]
-fn a_set_is_not_proposed_to_a_member_without_room_for_what_it_lacks() {
+fn configuration_is_not_proposed_if_backlog_exceeds_reserve() {
     let (mut cluster, [leader, full, leaves], groups) = two_groups();
     cluster.input(full, Input::Room { room: Room::Reserve });
     cluster.run(50);
@@ -152,15 +154,15 @@ fn a_set_is_not_proposed_to_a_member_without_room_for_what_it_lacks() {
     assert_eq!(cluster.replies.get(&changes[0]), Some(&Reply::Done));
     let put = cluster.put_in(leader, groups[1], "a", "x");
     cluster.run(100);
-    assert!(written(&cluster, put), "two of three have room: {:?}", cluster.replies.get(&put));
+    assert!(written(&cluster, put), "a majority has free space: {:?}", cluster.replies.get(&put));
     cluster.run(60_000);
     let reply = cluster.replies.get(&changes[1]);
     assert!(matches!(reply, Some(Reply::Refused(_))), "{reply:?}");
 }
 
-/// The same if what it lacks is not in its leader's memory any more.
+/// Entries that the leader has evicted from its log cache still count towards a full member's backlog.
 #[test]
-fn what_a_full_member_lacks_counts_though_it_left_the_memory() {
+fn backlog_includes_evicted_entries() {
     let mut cluster = Cluster::empty();
     for letter in "ABC".chars() {
         let config = Config { log_memory_bytes: 1 << 10, ..harness::config(letter) };
@@ -182,13 +184,13 @@ fn what_a_full_member_lacks_counts_though_it_left_the_memory() {
     cluster.run(60_000);
     let put = cluster.put(leader, "small", "x");
     cluster.run(100);
-    assert!(written(&cluster, put), "two of three have room: {:?}", cluster.replies.get(&put));
+    assert!(written(&cluster, put), "a majority has free space: {:?}", cluster.replies.get(&put));
 }
 
-/// Of the two that refuse a large value one has room for removals, and one for nothing.
+/// Neither follower has space for a large write. One follower still accepts deletes, and the other is full.
 #[test]
-fn a_value_gives_way_though_disks_are_not_equally_full() {
-    let mut cluster = Cluster::founded_by("ABC");
+fn oversized_write_is_abandoned_with_mixed_disk_levels() {
+    let mut cluster = Cluster::bootstrap("ABC");
     cluster.quiet = true;
     cluster.run(1500);
     let (former, group) = (cluster.leader().unwrap(), cluster.group());

@@ -1,8 +1,10 @@
-//! The read word under every interleaving of threads. Run by `make loom`.
+//! Loom tests of the read gate under all thread interleavings. Run them with `make loom`.
 //!
-//! A store is one number here, the value of the only key. The loop, the apply stage and another leader write it as the
-//! real ones do; readers read it by the five steps. For each promise of the read word there is a test that keeps it, and
-//! one that breaks a rule and shows that the promise hangs on it.
+//! The store is modelled as one number. Readers follow the five steps in `group/read_gate.rs`. Each guarantee has one
+//! test that checks it, and another that breaks a rule to show that the rule is necessary.
+//!
+//! A value is *revealed* once a client or another node may know it. The *floor* is the slot that must be applied before
+//! a read.
 
 #![cfg(loom)]
 
@@ -13,48 +15,48 @@ use scatter_core::group::read_gate::ReadGate;
 use scatter_core::time::Instant;
 use scatter_core::types::Slot;
 
-/// The slot and value everything begins with.
+/// The initial slot and value.
 const OLD: u64 = 4;
-/// The slot and value that come.
+/// The slot and value of the concurrent write.
 const NEW: u64 = 5;
-/// What a reader finds where data was destroyed.
+/// The value that represents deleted replica data.
 const DESTROYED: u64 = 0;
-/// Ends the first lease.
+/// The end of the first lease.
 const DEADLINE: Instant = Instant(10);
 
-/// A reader, right or wrong.
+/// A correct or deliberately broken reader.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reader {
-    /// Takes all five steps.
-    Right,
-    /// Leaves out the third: whether the floor is applied.
+    /// Follows all five steps.
+    Correct,
+    /// Skips step 3, which checks that the floor is applied.
     IgnoresFloor,
-    /// Leaves out the fifth: whether the generation is still the one noted.
-    TrustsItsFirstGlance,
-    /// Looks at the clock before it begins.
-    LooksAtTheClockEarly,
+    /// Skips step 5, which checks that the generation is unchanged.
+    SkipsGenerationCheck,
+    /// Uses a clock reading from before the read began.
+    ReadsClockEarly,
 }
 
 struct World {
-    word: ReadGate,
+    gate: ReadGate,
     clock: AtomicU64,
-    /// Written with release and read with acquire: a real store orders at least its own accesses so.
+    /// The stored value. It uses release and acquire ordering, the minimum that a real store provides.
     data: AtomicU64,
-    /// The newest value somebody outside was told of.
+    /// The newest value that a client or another node may know.
     revealed: AtomicU64,
 }
 
 impl World {
-    /// A leader with a lease, everything applied, readers let through.
+    /// Returns a leader that holds a lease, has applied all entries, and has an open read gate.
     fn leading() -> Arc<Self> {
         let world = Self {
-            word: ReadGate::default(),
+            gate: ReadGate::default(),
             clock: AtomicU64::new(1),
             data: AtomicU64::new(OLD),
             revealed: AtomicU64::new(OLD),
         };
-        world.word.set_applied(Slot(OLD));
-        world.word.publish(Slot(OLD), DEADLINE);
+        world.gate.set_applied(Slot(OLD));
+        world.gate.publish(Slot(OLD), DEADLINE);
         Arc::new(world)
     }
 
@@ -62,18 +64,18 @@ impl World {
         Instant(self.clock.load(Ordering::SeqCst))
     }
 
-    /// One read: the answer, unless a step failed.
+    /// Reads the value. Returns `None` if a check fails.
     fn read(&self, reader: Reader, early: Instant) -> Option<u64> {
         let glance = match reader {
-            Reader::IgnoresFloor => Some(self.word.glance()).filter(|glance| glance.holds(self.now()))?,
-            Reader::LooksAtTheClockEarly => self.word.admit(|| early)?,
-            Reader::Right | Reader::TrustsItsFirstGlance => self.word.admit(|| self.now())?,
+            Reader::IgnoresFloor => Some(self.gate.glance()).filter(|glance| glance.holds(self.now()))?,
+            Reader::ReadsClockEarly => self.gate.admit(|| early)?,
+            Reader::Correct | Reader::SkipsGenerationCheck => self.gate.admit(|| self.now())?,
         };
         let value = self.data.load(Ordering::Acquire);
-        (reader == Reader::TrustsItsFirstGlance || self.word.confirms(glance)).then_some(value)
+        (reader == Reader::SkipsGenerationCheck || self.gate.confirms(glance)).then_some(value)
     }
 
-    /// A read that begins after `revealed` was learned: the answer must be as new as that, and data that was there.
+    /// Checks that a read returns neither destroyed data nor a value older than one revealed before it began.
     fn read_and_check(&self, reader: Reader) {
         let early = self.now();
         let revealed = self.revealed.load(Ordering::SeqCst);
@@ -83,118 +85,117 @@ impl World {
         }
     }
 
-    /// The apply stage: the store first, then the mark.
+    /// Applies an entry in the applier's order: first the store, then the applied slot.
     fn apply(&self, slot: u64) {
         self.data.store(slot, Ordering::Release);
-        self.word.set_applied(Slot(slot));
+        self.gate.set_applied(Slot(slot));
     }
 }
 
-/// Runs `body` under every interleaving, but for those that need more than `preemptions` switches away from a thread that
-/// could go on.
+/// Runs `body` under every interleaving with at most `preemptions` thread preemptions.
 fn explore(preemptions: Option<usize>, body: impl Fn() + Send + Sync + 'static) {
     let mut model = loom::model::Builder::new();
     model.preemption_bound = preemptions;
     model.check(body);
 }
 
-/// The loop reveals a slot that the apply stage applies later, while a reader reads.
+/// Races a read against the event loop, which reveals a slot before it is applied.
 fn reveal(reader: Reader, floor_first: bool) {
     explore(None, move || {
         let world = World::leading();
         let other = world.clone();
         let reading = thread::spawn(move || other.read_and_check(reader));
         if floor_first {
-            world.word.raise_floor(Slot(NEW));
+            world.gate.raise_floor(Slot(NEW));
             world.revealed.store(NEW, Ordering::SeqCst);
         } else {
             world.revealed.store(NEW, Ordering::SeqCst);
-            world.word.raise_floor(Slot(NEW));
+            world.gate.raise_floor(Slot(NEW));
         }
         world.apply(NEW);
-        reading.join().expect("the reader ends");
+        reading.join().expect("the reader does not panic");
     });
 }
 
 #[test]
-fn a_read_sees_what_was_revealed_before_it_began() {
-    reveal(Reader::Right, true);
+fn read_sees_revealed_value() {
+    reveal(Reader::Correct, true);
 }
 
 #[test]
 #[should_panic(expected = "read an older value than was revealed")]
-fn a_floor_raised_after_the_reveal_is_too_late() {
-    reveal(Reader::Right, false);
+fn late_floor_allows_stale_read() {
+    reveal(Reader::Correct, false);
 }
 
 #[test]
 #[should_panic(expected = "read an older value than was revealed")]
-fn a_reader_that_ignores_the_floor_misses_what_was_revealed() {
+fn ignoring_floor_allows_stale_read() {
     reveal(Reader::IgnoresFloor, true);
 }
 
-/// The loop takes the data away while a reader reads.
+/// Races a read against the deletion of the replica's data.
 fn destroy(reader: Reader, withdraw_first: bool) {
     explore(None, move || {
         let world = World::leading();
         let other = world.clone();
         let reading = thread::spawn(move || other.read_and_check(reader));
         if withdraw_first {
-            world.word.withdraw();
+            world.gate.withdraw();
             world.data.store(DESTROYED, Ordering::Release);
         } else {
             world.data.store(DESTROYED, Ordering::Release);
-            world.word.withdraw();
+            world.gate.withdraw();
         }
-        reading.join().expect("the reader ends");
+        reading.join().expect("the reader does not panic");
     });
 }
 
 #[test]
-fn a_confirmed_read_saw_no_destroyed_data() {
-    destroy(Reader::Right, true);
+fn confirmed_read_never_sees_destroyed_data() {
+    destroy(Reader::Correct, true);
 }
 
 #[test]
 #[should_panic(expected = "read destroyed data")]
-fn without_the_second_look_at_the_generation_destroyed_data_is_read() {
-    destroy(Reader::TrustsItsFirstGlance, true);
+fn skipping_generation_check_reads_destroyed_data() {
+    destroy(Reader::SkipsGenerationCheck, true);
 }
 
 #[test]
 #[should_panic(expected = "read destroyed data")]
-fn data_destroyed_before_the_word_is_withdrawn_is_read() {
-    destroy(Reader::Right, false);
+fn closing_gate_late_exposes_destroyed_data() {
+    destroy(Reader::Correct, false);
 }
 
-/// The range is given away and written elsewhere; a snapshot brings it back and the word is published again.
+/// Races a read against a key range that moves away, is written elsewhere, and returns in a snapshot.
 fn give_away_and_take_back(reader: Reader) {
     explore(None, move || {
         let world = World::leading();
         let other = world.clone();
         let reading = thread::spawn(move || other.read_and_check(reader));
-        world.word.withdraw();
+        world.gate.withdraw();
         world.revealed.store(NEW, Ordering::SeqCst);
         world.data.store(DESTROYED, Ordering::Release);
         world.apply(NEW);
-        world.word.publish(Slot(NEW), DEADLINE);
-        reading.join().expect("the reader ends");
-        assert_eq!(world.read(Reader::Right, Instant(1)), Some(NEW), "the new generation lets readers through");
+        world.gate.publish(Slot(NEW), DEADLINE);
+        reading.join().expect("the reader does not panic");
+        assert_eq!(world.read(Reader::Correct, Instant(1)), Some(NEW), "the new generation admits reads");
     });
 }
 
 #[test]
-fn a_new_generation_is_never_mixed_with_the_old() {
-    give_away_and_take_back(Reader::Right);
+fn read_never_mixes_generations() {
+    give_away_and_take_back(Reader::Correct);
 }
 
 #[test]
 #[should_panic(expected = "read destroyed data")]
-fn without_the_second_look_at_the_generation_a_new_one_is_mixed_with_the_old() {
-    give_away_and_take_back(Reader::TrustsItsFirstGlance);
+fn skipping_generation_check_mixes_generations() {
+    give_away_and_take_back(Reader::SkipsGenerationCheck);
 }
 
-/// The lease runs out, and another leader decides and reveals a value that this node knows nothing of.
+/// Races a read against the end of the lease and a write by another leader.
 fn lose_the_lease(reader: Reader) {
     explore(None, move || {
         let world = World::leading();
@@ -202,61 +203,61 @@ fn lose_the_lease(reader: Reader) {
         let reading = thread::spawn(move || other.read_and_check(reader));
         world.clock.store(DEADLINE.0, Ordering::SeqCst);
         world.revealed.store(NEW, Ordering::SeqCst);
-        reading.join().expect("the reader ends");
+        reading.join().expect("the reader does not panic");
     });
 }
 
 #[test]
-fn a_read_that_began_after_the_lease_ended_is_refused() {
-    lose_the_lease(Reader::Right);
+fn read_after_lease_expiry_is_rejected() {
+    lose_the_lease(Reader::Correct);
 }
 
 #[test]
 #[should_panic(expected = "read an older value than was revealed")]
-fn a_clock_read_before_the_read_began_proves_nothing() {
-    lose_the_lease(Reader::LooksAtTheClockEarly);
+fn early_clock_reading_allows_stale_read() {
+    lose_the_lease(Reader::ReadsClockEarly);
 }
 
-/// The apply stage moves on while two readers read; the second begins when the first has answered.
+/// While an entry is being applied, a later read must not return an older value than an earlier read.
 #[test]
-fn reads_one_after_the_other_never_go_back() {
+fn sequential_reads_are_monotonic() {
     explore(Some(4), || {
         let world = World::leading();
         let first = world.clone();
         let reading = thread::spawn(move || {
-            if let Some(value) = first.read(Reader::Right, Instant(1)) {
+            if let Some(value) = first.read(Reader::Correct, Instant(1)) {
                 first.revealed.fetch_max(value, Ordering::SeqCst);
             }
         });
         let second = world.clone();
-        let reading_next = thread::spawn(move || second.read_and_check(Reader::Right));
-        // The loop raises the floor before it hands entries to the apply stage.
-        world.word.raise_floor(Slot(NEW));
+        let reading_next = thread::spawn(move || second.read_and_check(Reader::Correct));
+        // The event loop raises the floor before it passes entries to the applier.
+        world.gate.raise_floor(Slot(NEW));
         world.apply(NEW);
-        world.word.publish(Slot(NEW), DEADLINE);
-        reading.join().expect("the first reader ends");
-        reading_next.join().expect("the second reader ends");
+        world.gate.publish(Slot(NEW), DEADLINE);
+        reading.join().expect("the first reader does not panic");
+        reading_next.join().expect("the second reader does not panic");
     });
 }
 
-/// Two readers and an apply stage on a thread of its own: whatever the pace of each, both see what was revealed.
+/// Two readers must both see the revealed value while the applier runs on its own thread.
 #[test]
-fn two_readers_beside_loop_and_apply_stage() {
+fn concurrent_readers_see_revealed_value() {
     explore(Some(3), || {
         let world = World::leading();
         let readers: Vec<_> = (0..2)
             .map(|_| {
                 let other = world.clone();
-                thread::spawn(move || other.read_and_check(Reader::Right))
+                thread::spawn(move || other.read_and_check(Reader::Correct))
             })
             .collect();
-        world.word.raise_floor(Slot(NEW));
-        let stage = world.clone();
-        let applying = thread::spawn(move || stage.apply(NEW));
+        world.gate.raise_floor(Slot(NEW));
+        let applier = world.clone();
+        let applying = thread::spawn(move || applier.apply(NEW));
         world.revealed.store(NEW, Ordering::SeqCst);
         for reading in readers {
-            reading.join().expect("a reader ends");
+            reading.join().expect("a reader does not panic");
         }
-        applying.join().expect("the stage ends");
+        applying.join().expect("the applier does not panic");
     });
 }

@@ -1,6 +1,7 @@
-//! Two nodes with replicas of the same groups, which split, merge and shift their boundaries. One applies every entry when it
-//! is made. The other gets there by other ways: groups ahead of and behind each other, snapshots, crashes, a store that
-//! fails, replicas lost. At equal slots both hold the same, and in the end there is nothing else.
+//! Property test that replicas converge through splits, merges and repartitions.
+//!
+//! A reference node applies every entry at once. A lagging node applies its groups in random order, with snapshots,
+//! crashes, store failures and lost replicas. Both nodes must have equal data at equal slots, and no records may leak.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -27,8 +28,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const FIRST: GroupId = GroupId(1);
-/// For how long a snapshot that nobody pulls is kept.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// The time after which the sender releases an idle snapshot.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 const KEYS: u32 = 24;
 
 fn limits() -> Limits {
@@ -53,7 +54,7 @@ fn name(group: GroupId, incarnation: u64) -> ReplicaName {
 
 #[derive(Clone, Debug)]
 enum Step {
-    // What happens to the groups.
+    // Steps that append log entries.
     Write { group: usize, keys: Vec<(u32, Option<u64>, bool)>, advance_micros: u64 },
     Expire { group: usize, advance_micros: u64 },
     Split { group: usize, at: u8 },
@@ -63,7 +64,7 @@ enum Step {
     Settle,
     Count { group: usize },
     Raise { group: usize },
-    // What happens to the node that lags.
+    // Steps of the lagging node.
     Deliver { group: usize, count: usize },
     FailThenDeliver { group: usize, count: usize },
     DeliverAll,
@@ -101,41 +102,41 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![3 => ops, 2 => laggard]
 }
 
-/// An operation that is not settled.
+/// A range transfer that is not settled yet.
 #[derive(Clone, Debug)]
-struct UnderWay {
+struct OpenTransfer {
     operation: OperationId,
     takeover: Takeover,
     surrender: Surrender,
-    /// The slot that committed it; inside `None` if it was aborted.
+    /// `None` while undecided, `Some(None)` after an abort, and otherwise the slot of the commit.
     outcome: Option<Option<Slot>>,
     resolved: bool,
 }
 
 struct World {
-    ahead: Stage<MapStore>,
-    /// The entries of every group that ever was, from slot 2 on.
+    reference: Stage<MapStore>,
+    /// The log of every past and present group, from slot 2 on.
     logs: BTreeMap<GroupId, Vec<Entry>>,
-    /// What a replica holds after each slot.
-    prints: BTreeMap<(GroupId, Slot), (u64, u64)>,
-    under_way: Vec<UnderWay>,
+    /// The expected fingerprints after each slot.
+    fingerprints: BTreeMap<(GroupId, Slot), (u64, u64)>,
+    transfers: Vec<OpenTransfer>,
     next_group: u64,
     sequence: u64,
     behind: Stage<MapStore>,
     store: MapStore,
     boots: u64,
     now: Instant,
-    /// How often what is hoped for came about: births, mergers, stalls, snapshots.
-    turns: [usize; 4],
+    /// The numbers of splits, merges, stalls and installed snapshots.
+    coverage: [usize; 4],
 }
 
-/// What a machine has gone through, and what it holds.
-fn prints(machine: &Machine<MapStore>) -> (u64, u64) {
+/// Returns the fingerprints of a state machine's history and of its data.
+fn fingerprints(machine: &Machine<MapStore>) -> (u64, u64) {
     (machine.fingerprint(), machine.full_fingerprint().unwrap())
 }
 
 fn open(store: &MapStore, boots: u64) -> Stage<MapStore> {
-    Stage::open(store.clone(), limits(), &BTreeSet::new(), boots, PATIENCE).unwrap()
+    Stage::open(store.clone(), limits(), &BTreeSet::new(), boots, SNAPSHOT_TIMEOUT).unwrap()
 }
 
 impl World {
@@ -144,30 +145,30 @@ impl World {
         let configuration = Configuration { version: ConfigurationVersion(1), members: vec![member] };
         let state = GroupState::genesis(ClusterId(1), FIRST, configuration, LogTime(1_000_000));
         let store = MapStore::new();
-        let (mut ahead, mut behind) = (open(&MapStore::new(), 1), open(&store, 2));
-        for stage in [&mut ahead, &mut behind] {
+        let (mut reference, mut behind) = (open(&MapStore::new(), 1), open(&store, 2));
+        for applier in [&mut reference, &mut behind] {
             let order = MachineOrder::Create { replica: name(FIRST, 1), state: Box::new(state.clone()) };
-            stage.order(&order, Instant(0)).unwrap();
+            applier.order(&order, Instant(0)).unwrap();
         }
         let mut world = Self {
-            ahead,
+            reference,
             logs: BTreeMap::from([(FIRST, Vec::new())]),
-            prints: BTreeMap::new(),
-            under_way: Vec::new(),
+            fingerprints: BTreeMap::new(),
+            transfers: Vec::new(),
             next_group: 2,
             sequence: 0,
             behind,
             store,
             boots: 3,
             now: Instant(0),
-            turns: [0; 4],
+            coverage: [0; 4],
         };
-        world.print(FIRST);
+        world.record_fingerprints(FIRST);
         world
     }
 
     fn groups(&self) -> Vec<GroupId> {
-        self.ahead.marks().into_iter().map(|(group, _)| group).collect()
+        self.reference.marks().into_iter().map(|(group, _)| group).collect()
     }
 
     fn pick(&self, index: usize) -> GroupId {
@@ -176,27 +177,30 @@ impl World {
     }
 
     fn state(&self, group: GroupId) -> &GroupState {
-        self.ahead.state(group).unwrap()
+        self.reference.state(group).unwrap()
     }
 
-    /// Remembers what a replica of a group holds now.
-    fn print(&mut self, group: GroupId) {
-        let machine = self.ahead.machine(group).unwrap();
-        self.prints.insert((group, machine.state().applied), prints(machine));
+    /// Records the reference node's current fingerprints for a group.
+    fn record_fingerprints(&mut self, group: GroupId) {
+        let machine = self.reference.machine(group).unwrap();
+        self.fingerprints.insert((group, machine.state().applied), fingerprints(machine));
     }
 
-    // ---- what happens to the groups ----
+    // ---- Steps that append log entries ----
 
-    /// Appends an entry to a group's log; the node that is ahead applies it.
+    /// Appends an entry to a group's log, and applies it on the reference node.
     fn append(&mut self, group: GroupId, kind: EntryKind, advance_micros: u64, body: Bytes) -> Slot {
         let entry = Entry { kind, clock: EntryClock { stamp: Version(0), advance_micros }, body };
         self.logs.get_mut(&group).unwrap().push(entry.clone());
         let slot = self.state(group).applied.next();
-        let done = self.ahead.apply(&Apply { group, entries: vec![(slot, entry)], waiting: Vec::new() }).unwrap();
-        assert!(!done.inputs.iter().any(|input| matches!(input, Input::Stalled { .. })), "nothing is behind here");
-        done.moved.iter().for_each(|group| self.ahead.published(*group));
+        let done = self.reference.apply(&Apply { group, entries: vec![(slot, entry)], waiting: Vec::new() }).unwrap();
+        assert!(
+            !done.inputs.iter().any(|input| matches!(input, Input::Stalled { .. })),
+            "the reference node must not stall"
+        );
+        done.moved.iter().for_each(|group| self.reference.published(*group));
         for group in self.groups() {
-            self.print(group);
+            self.record_fingerprints(group);
         }
         slot
     }
@@ -225,17 +229,17 @@ impl World {
 
     fn expire(&mut self, group: GroupId, advance_micros: u64) {
         let due = self.state(group).log_time.after_micros(advance_micros);
-        let done = self.ahead.order(&MachineOrder::Expired { group, due }, Instant(0)).unwrap();
+        let done = self.reference.order(&MachineOrder::Expired { group, due }, Instant(0)).unwrap();
         let Some(Input::Expired { body, .. }) = done.inputs.into_iter().next() else { panic!("no answer") };
         self.append(group, EntryKind::Expire, advance_micros, body);
     }
 
-    /// All members understand what the newest release does.
+    /// Raises the group to `FeatureLevel::CORRECTED`.
     fn raise(&mut self, group: GroupId) {
         self.append(group, EntryKind::FeatureLevel, 0, FeatureLevel::CORRECTED.to_bytes());
     }
 
-    /// A client's write under a lane, with the stamp that it held before.
+    /// Writes a key with the given deduplication lane.
     fn write_laned(&mut self, group: GroupId, index: u32, value: &str, lane: LaneUse) {
         let (key, value) = (key(index), Bytes::copy_from_slice(value.as_bytes()));
         let operation = Operation::Put { key, value, ttl_ms: None, condition: Condition::Always };
@@ -258,12 +262,12 @@ impl World {
             Split { at, child, leader: NodeId(1), range_version, keeps_version: false }.to_bytes(),
         );
         self.next_group += 1;
-        if self.ahead.state(child).is_some() {
-            self.turns[0] += 1;
+        if self.reference.state(child).is_some() {
+            self.coverage[0] += 1;
         }
     }
 
-    /// Locks both sides of a takeover, if they can be.
+    /// Begins a range transfer and seals the source, if both groups allow it.
     fn begin(&mut self, group: GroupId, successor: bool, boundary: Option<u8>) {
         let own = self.state(group).clone();
         let adjacent = |other: &GroupState| {
@@ -298,7 +302,7 @@ impl World {
         self.append(loser.group, EntryKind::Prepare, 0, prepare.to_bytes());
         match self.state(loser.group).pending.clone() {
             Some(Pending::Loses { operation: held, surrender, .. }) if held == operation => {
-                self.under_way.push(UnderWay { operation, takeover, surrender, outcome: None, resolved: false });
+                self.transfers.push(OpenTransfer { operation, takeover, surrender, outcome: None, resolved: false });
             }
             _ => {
                 self.append(group, EntryKind::Decide, 0, Decide { operation, commit: None }.to_bytes());
@@ -308,36 +312,36 @@ impl World {
     }
 
     fn decide(&mut self, commit: bool) {
-        let Some(index) = self.under_way.iter().position(|it| it.outcome.is_none()) else { return };
-        let UnderWay { operation, takeover, surrender, .. } = self.under_way[index].clone();
+        let Some(index) = self.transfers.iter().position(|it| it.outcome.is_none()) else { return };
+        let OpenTransfer { operation, takeover, surrender, .. } = self.transfers[index].clone();
         let commit = commit.then_some(surrender);
         let commits = commit.is_some();
         let slot = self.append(operation.coordinator, EntryKind::Decide, 0, Decide { operation, commit }.to_bytes());
-        let it = &mut self.under_way[index];
+        let it = &mut self.transfers[index];
         it.outcome = Some(commits.then_some(slot));
         it.resolved = commits && takeover.merge;
-        self.turns[1] += usize::from(it.resolved);
+        self.coverage[1] += usize::from(it.resolved);
     }
 
     fn resolve(&mut self) {
-        let owed = |it: &UnderWay| it.outcome.is_some() && !it.resolved;
-        let Some(index) = self.under_way.iter().position(owed) else { return };
-        let UnderWay { operation, takeover, outcome, .. } = self.under_way[index].clone();
+        let is_unresolved = |it: &OpenTransfer| it.outcome.is_some() && !it.resolved;
+        let Some(index) = self.transfers.iter().position(is_unresolved) else { return };
+        let OpenTransfer { operation, takeover, outcome, .. } = self.transfers[index].clone();
         let committed = outcome.unwrap();
         self.append(takeover.loser, EntryKind::Resolve, 0, Resolve { operation, committed }.to_bytes());
-        self.under_way[index].resolved = true;
+        self.transfers[index].resolved = true;
     }
 
     fn settle(&mut self) {
-        let Some(index) = self.under_way.iter().position(|it| it.resolved) else { return };
-        let operation = self.under_way.remove(index).operation;
+        let Some(index) = self.transfers.iter().position(|it| it.resolved) else { return };
+        let operation = self.transfers.remove(index).operation;
         self.append(operation.coordinator, EntryKind::Settle, 0, operation.to_bytes());
     }
 
     fn count(&mut self, group: GroupId) {
         let mut count = 0;
         loop {
-            let done = self.ahead.order(&MachineOrder::Count { group, count }, Instant(0)).unwrap();
+            let done = self.reference.order(&MachineOrder::Count { group, count }, Instant(0)).unwrap();
             let Some(Input::Counted { count: next, correction, .. }) = done.inputs.into_iter().next() else { panic!() };
             if let Some(correction) = correction {
                 self.append(group, EntryKind::Correct, 0, correction);
@@ -350,14 +354,14 @@ impl World {
         }
     }
 
-    // ---- what happens to the node that lags ----
+    // ---- Steps of the lagging node ----
 
-    fn take_note(&mut self, done: Done) {
-        self.turns[2] += done.inputs.iter().filter(|input| matches!(input, Input::Stalled { .. })).count();
+    fn handle_done(&mut self, done: Done) {
+        self.coverage[2] += done.inputs.iter().filter(|input| matches!(input, Input::Stalled { .. })).count();
         done.moved.iter().for_each(|group| self.behind.published(*group));
     }
 
-    /// Hands a group's next entries over. True if any machine moved.
+    /// Passes a group's next entries to the applier. Returns true if any entry was applied.
     fn deliver(&mut self, group: GroupId, count: usize, fails: bool) -> bool {
         let Some(applied) = self.behind.state(group).map(|state| state.applied) else { return false };
         let log = self.logs[&group].iter().enumerate().map(|(index, entry)| (Slot(index as u64 + 2), entry.clone()));
@@ -366,21 +370,21 @@ impl World {
         if fails {
             for fault in [Fault::Writes(StoreError::NoSpace), Fault::All(StoreError::Failed("gone".into()))] {
                 self.store.set_fault(fault);
-                // If all of it has to wait for another machine, nothing is written that could fail.
+                // The call succeeds only if all entries wait for another state machine, so that nothing is written.
                 if let Ok(done) = self.behind.apply(&apply) {
                     assert!(done.results.is_empty());
-                    self.take_note(done);
+                    self.handle_done(done);
                 }
                 self.store.set_fault(Fault::None);
             }
         }
         let done = self.behind.apply(&apply).unwrap();
         let moved = !done.results.is_empty();
-        self.take_note(done);
+        self.handle_done(done);
         moved
     }
 
-    /// Everything in the logs that can be applied.
+    /// Applies entries until no group can make progress.
     fn deliver_all(&mut self) {
         loop {
             let groups: Vec<GroupId> = self.behind.marks().into_iter().map(|(group, _)| group).collect();
@@ -390,19 +394,20 @@ impl World {
         }
     }
 
-    /// Fetches a snapshot of a group, or only its first piece, if it is behind. False if a gainer needs what it leaves out.
+    /// Fetches a snapshot of a lagging group, or only its first chunk. Returns false if the snapshot is rejected
+    /// because it omits data that a local target group needs.
     fn snapshot(&mut self, group: GroupId, whole: bool) -> bool {
         let to = self.behind.machine(group).map_or(name(group, 1), |machine| machine.name());
         let here = self.behind.state(group).map(|state| state.applied);
         if here.is_some_and(|here| here >= self.state(group).applied) {
             return true;
         }
-        // Those that were left after their first piece are let go by now: the sender keeps but a few at once.
-        self.now = self.now.after(2 * PATIENCE);
+        // Let abandoned snapshots time out, because the sender limits the number of open snapshots.
+        self.now = self.now.after(2 * SNAPSHOT_TIMEOUT);
         let (mut number, mut from) = (0, None);
         loop {
             let order = MachineOrder::ReadSnapshot { group, to, snapshot: number, cursor: from, bytes: 200 };
-            let done = self.ahead.order(&order, self.now).unwrap();
+            let done = self.reference.order(&order, self.now).unwrap();
             let Some(Input::SnapshotRead { piece, .. }) = done.inputs.into_iter().next() else { panic!() };
             let Piece { snapshot, chunk, .. } = piece;
             number = snapshot;
@@ -412,21 +417,21 @@ impl World {
                 Input::SnapshotStored { cursor, .. } => Some(cursor.clone()),
                 _ => None,
             });
-            self.take_note(done);
+            self.handle_done(done);
             match stored {
                 Some(Some(cursor)) if whole => from = Some(cursor),
                 Some(Some(_)) => return true,
                 Some(None) => {
                     let gainer = self.state(group).pending.as_ref().map(|pending| pending.operation().coordinator);
-                    let gainer = gainer.filter(|gainer| *gainer != group).expect("the piece is good");
+                    let gainer = gainer.filter(|gainer| *gainer != group).expect("a valid chunk was rejected");
                     let lags = self.behind.state(gainer).is_some_and(|here| here.applied < self.state(gainer).applied);
-                    assert!(lags, "the piece is good");
+                    assert!(lags, "a valid chunk was rejected");
                     return false;
                 }
                 None => break,
             }
         }
-        self.turns[3] += 1;
+        self.coverage[3] += 1;
         true
     }
 
@@ -439,7 +444,7 @@ impl World {
     fn lose(&mut self, group: GroupId) {
         if let Some(replica) = self.behind.machine(group).map(|machine| machine.name()) {
             let done = self.behind.order(&MachineOrder::Destroy { replica }, Instant(0)).unwrap();
-            self.take_note(done);
+            self.handle_done(done);
         }
     }
 
@@ -469,17 +474,17 @@ impl World {
         }
     }
 
-    /// Whatever slots the machines have reached, they hold what a replica holds there.
+    /// Checks that each lagging state machine matches the reference node at the same slot.
     fn check(&self) {
         for (group, slot) in self.behind.marks() {
             let machine = self.behind.machine(group).unwrap();
-            assert_eq!(Some(&prints(machine)), self.prints.get(&(group, slot)), "group {group} at {slot}");
+            assert_eq!(Some(&fingerprints(machine)), self.fingerprints.get(&(group, slot)), "group {group} at {slot}");
         }
     }
 
-    /// The node catches up: from the logs, and where a machine stands still or is not there, by a snapshot.
+    /// Brings the lagging node up to date. Stalled or missing state machines get a snapshot.
     fn heal(&mut self) {
-        while !self.under_way.is_empty() {
+        while !self.transfers.is_empty() {
             self.decide(true);
             self.resolve();
             self.settle();
@@ -494,39 +499,40 @@ impl World {
             if lagging.is_empty() {
                 break;
             }
-            assert!(round < 10, "groups {lagging:?} do not get there");
-            assert!(lagging.into_iter().any(|group| self.snapshot(group, true)), "each waits for another");
+            assert!(round < 10, "groups {lagging:?} do not catch up");
+            assert!(lagging.into_iter().any(|group| self.snapshot(group, true)), "the snapshots are deadlocked");
         }
         self.check();
-        // A group that was born here after its gainer had come by a snapshot is told by others that it is gone.
+        // A replayed split may have created a group that has since been merged. A real node would remove that replica
+        // on a `Gone` message.
         for (group, _) in self.behind.marks() {
-            if self.ahead.state(group).is_none() {
+            if self.reference.state(group).is_none() {
                 self.lose(group);
             }
         }
         let here: BTreeSet<GroupId> = self.behind.marks().into_iter().map(|(group, _)| group).collect();
-        assert_eq!(here, self.groups().into_iter().collect(), "a machine of a group that is no more");
+        assert_eq!(here, self.groups().into_iter().collect(), "a merged group still has a state machine");
         for group in self.groups() {
-            assert_eq!(self.behind.state(group), self.ahead.state(group));
+            assert_eq!(self.behind.state(group), self.reference.state(group));
             assert_eq!(self.behind.served(group).map(|served| served.covers(&self.state(group).range)), Some(true));
         }
         self.crash(usize::MAX);
         self.check();
     }
 
-    /// Without its replicas the store holds nothing.
-    fn bury(&mut self) {
+    /// Destroys all replicas, and checks that no records leak.
+    fn destroy_all(&mut self) {
         let machines = self.behind.reports();
         let live = machines.live.iter().map(|(name, _)| *name);
         for replica in live.chain(machines.merged.iter().map(|(name, _)| *name)) {
             self.behind.order(&MachineOrder::Destroy { replica }, Instant(0)).unwrap();
         }
         for group in self.logs.keys().copied().collect::<Vec<_>>() {
-            // Half a snapshot may be left of a group that is no more.
+            // A merged group may have left a partial snapshot.
             self.behind.order(&MachineOrder::Destroy { replica: name(group, 1) }, Instant(0)).unwrap();
         }
-        // What numbers were given out stays known.
-        assert_eq!(self.store.len(), 1, "records are left");
+        // Only the record of allocated tablet ids remains.
+        assert_eq!(self.store.len(), 1, "records have leaked");
     }
 }
 
@@ -537,35 +543,34 @@ fn run(steps: &[Step]) -> [usize; 4] {
         world.check();
     }
     world.heal();
-    world.bury();
-    world.turns
+    world.destroy_all();
+    world.coverage
 }
 
 proptest! {
     #[test]
-    fn whatever_way_a_node_takes_it_gets_to_the_same(steps in proptest::collection::vec(step(), 1..120)) {
+    fn lagging_node_converges(steps in proptest::collection::vec(step(), 1..120)) {
         run(&steps);
     }
 }
 
-/// The property above is about something.
+/// Checks that the generated steps produce enough splits, merges, stalls and snapshots.
 #[test]
-fn every_turn_is_taken() {
+fn generator_covers_all_cases() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
     let steps = proptest::collection::vec(step(), 100);
-    let mut turns = [0; 4];
+    let mut coverage = [0; 4];
     for _ in 0..40 {
         let steps = steps.new_tree(&mut runner).unwrap().current();
-        for (sum, turn) in turns.iter_mut().zip(run(&steps)) {
-            *sum += turn;
+        for (sum, count) in coverage.iter_mut().zip(run(&steps)) {
+            *sum += count;
         }
     }
-    assert!(turns.iter().all(|turn| *turn > 10), "births, mergers, stalls, snapshots: {turns:?}");
+    assert!(coverage.iter().all(|count| *count > 10), "splits, merges, stalls, snapshots: {coverage:?}");
 }
 
-/// Bodies that mean nothing do nothing, wherever they come.
 #[test]
-fn garbage_reshapes_nothing() {
+fn malformed_entries_leave_range_unchanged() {
     let mut world = World::new();
     world.split(FIRST, 0x80);
     for kind in [EntryKind::Split, EntryKind::Prepare, EntryKind::Decide, EntryKind::Resolve] {
@@ -576,13 +581,13 @@ fn garbage_reshapes_nothing() {
         }
     }
     world.heal();
-    world.bury();
+    world.destroy_all();
 }
 
-/// A snapshot of a loser that does not know yet that it has lost shows what the gainer beside the sender has written since. A
-/// gainer that assembles from it differs from all others for good.
+/// Source and target share the transferred data on the sender's node. A snapshot of the source must omit the target's
+/// later writes, or a replica that imports from it would diverge permanently.
 #[test]
-fn a_snapshot_of_a_loser_shows_nothing_of_what_the_gainer_did() {
+fn source_snapshot_omits_target_writes() {
     let mut world = World::new();
     world.split(FIRST, 0x80);
     let all: Vec<(u32, Option<u64>, bool)> = (0..KEYS).map(|key| (key, None, false)).collect();
@@ -591,11 +596,11 @@ fn a_snapshot_of_a_loser_shows_nothing_of_what_the_gainer_did() {
     world.begin(gainer, true, Some(0xc0));
     world.deliver_all();
     world.check();
-    // The node's replica of the loser is lost, or so far behind that it needs a snapshot.
+    // The lagging node loses its source replica, and so needs a snapshot.
     world.lose(loser);
     world.decide(true);
     world.write(gainer, &all, 0);
-    // While the gainer here needs what moved, a snapshot that leaves it out is not taken. The gainer's own holds it.
+    // The source's snapshot omits the transferred range, so it is rejected until the local target has that range.
     assert!(!world.snapshot(loser, true));
     assert!(world.snapshot(gainer, true));
     assert!(world.snapshot(loser, true));
@@ -604,9 +609,10 @@ fn a_snapshot_of_a_loser_shows_nothing_of_what_the_gainer_did() {
     world.heal();
 }
 
-/// Estimates may sink below zero after a split. Halved as if they were huge, they would have the gainer drop records that it needs.
+/// Size estimates can become negative after a split. Halving them as unsigned numbers would give huge values, and the
+/// target would evict idempotency records that it needs.
 #[test]
-fn an_estimate_below_zero_stays_one_when_a_boundary_moves() {
+fn repartition_halves_negative_estimate_as_signed() {
     let mut world = World::new();
     world.raise(FIRST);
     let (gainer, loser) = (FIRST, GroupId(2));
@@ -622,10 +628,10 @@ fn an_estimate_below_zero_stays_one_when_a_boundary_moves() {
     assert!(world.state(gainer).shown_bytes() < 1 << 30, "{} bytes", world.state(gainer).shown_bytes());
 }
 
-/// A takeover brings back an earlier state of a lane that the gainer has forgotten. A write that came after that one, and was applied, must
-/// not look new when a copy of it arrives late. At the first level it does, on all replicas alike.
+/// A merge can restore an old state of a lane that the target has evicted. A delayed duplicate of a later write must
+/// not be applied again. Feature level 1 keeps this bug, so that all replicas behave alike.
 #[test]
-fn a_late_copy_of_a_write_is_not_applied_again_after_a_takeover() {
+fn duplicate_write_is_not_reapplied_after_merge() {
     for (level, holds) in [(FeatureLevel::FIRST, "second"), (FeatureLevel::CORRECTED, "later")] {
         let mut world = World::new();
         if level == FeatureLevel::CORRECTED {
@@ -641,19 +647,19 @@ fn a_late_copy_of_a_write_is_not_applied_again_after_a_takeover() {
             sequence,
             stamp: Version(stamp),
         };
-        // The loser's stamps run ahead, so that of all lanes this one was used last.
+        // Advance the source's revision, so that client 1's lane counts as the most recently used.
         world.write_laned(loser, high, "ahead", lane(99, 1, 1 << 40));
         world.write_laned(loser, high, "first", lane(1, 1, 10));
-        let twin = lane(1, 2, 20);
-        world.write_laned(gainer, low, "second", twin);
-        // Others use more lanes than are remembered.
+        let duplicate = lane(1, 2, 20);
+        world.write_laned(gainer, low, "second", duplicate);
+        // Other clients evict client 1's lane from the target.
         for session in 2..10 {
             world.write_laned(gainer, low, "later", lane(session, 1, 30));
         }
         world.begin(gainer, true, None);
         world.decide(true);
-        world.write_laned(gainer, low, "second", twin);
-        let found = world.ahead.read(gainer, &key(low)).unwrap().unwrap();
+        world.write_laned(gainer, low, "second", duplicate);
+        let found = world.reference.read(gainer, &key(low)).unwrap().unwrap();
         assert_eq!(found.value, holds, "at level {level}");
     }
 }

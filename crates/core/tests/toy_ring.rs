@@ -1,7 +1,7 @@
-//! Groups as bare states, and the operations between them, in any order: entries are applied on either side as leaders would
-//! have them applied, messages come late, again or never, and what anybody knows of another may be long outdated.
+//! Property test of group operations on a ring of unreplicated `GroupState` values.
 //!
-//! Nothing here is replicated. What must hold is what the entries themselves see to.
+//! Messages are delayed, duplicated and lost, and groups act on stale views of their neighbours. The validation of the
+//! entries alone must preserve the ring's invariants.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -18,14 +18,14 @@ use scatter_core::types::{
 };
 use std::collections::BTreeMap;
 
-/// Boundaries are at even numbers, and probes at all of them.
+/// The number of ring positions. All positions are checked, and the even ones can be boundaries.
 const POSITIONS: u8 = 24;
 
 fn position(index: u8) -> Position {
     if index == 0 { Position::first() } else { Position(Bytes::copy_from_slice(&[index])) }
 }
 
-/// For most numbers a boundary inside an arc, if it has one; for the others any.
+/// Maps most numbers to a boundary inside `range`, and the rest to an arbitrary position.
 fn inside(range: &KeyRange, number: u8) -> Position {
     let boundaries = (0..POSITIONS).step_by(2).map(position);
     let within: Vec<Position> = boundaries.filter(|at| range.contains(at) && *at != range.start).collect();
@@ -41,40 +41,40 @@ enum Step {
         group: usize,
         at: u8,
     },
-    /// Begins a takeover; of the neighbour it uses what was inspected so many inspections ago.
+    /// Begins a range transfer, based on a view of the neighbour that is `age` inspections old.
     Begin {
         group: usize,
         successor: bool,
         boundary: Option<u8>,
         age: usize,
     },
-    /// A Prepare that was ever sent arrives.
+    /// Delivers the `Prepare` of a current or past operation.
     Prepare {
         operation: usize,
     },
-    /// A coordinator decides: commits, if it has heard a yes and wants to.
+    /// Decides an operation. It commits if `commit` is set and the source voted yes.
     Decide {
         operation: usize,
         commit: bool,
     },
-    /// An outcome that was ever sent arrives.
+    /// Delivers the outcome of a current or past operation.
     Resolve {
         operation: usize,
     },
-    /// What is acknowledged is forgotten.
+    /// Removes an acknowledged outcome from the coordinator's outbox.
     Settle {
         operation: usize,
     },
-    /// Nothing stands in the way of an operation.
+    /// Runs all remaining steps of an operation.
     Finish {
         operation: usize,
     },
-    /// A group tells its neighbours what it is; its word is lost on the way to one side, or to none.
-    Tell {
+    /// Sends a group's link to both neighbours. `lost` drops the message to one side.
+    SendLinks {
         group: usize,
         lost: Option<bool>,
     },
-    /// Members change, if nothing forbids it.
+    /// Changes the membership, unless an operation is pending.
     Configure {
         group: usize,
     },
@@ -83,9 +83,10 @@ enum Step {
 fn step() -> impl Strategy<Value = Step> {
     let group = || 0usize..8;
     let operation = || prop_oneof![5 => 0usize..3, 1 => 0usize..40];
+    let age = prop_oneof![4 => Just(0usize), 1 => 0usize..6];
     prop_oneof![
         3 => (group(), 0..POSITIONS / 2).prop_map(|(group, at)| Step::Split { group, at: at * 2 }),
-        6 => (group(), any::<bool>(), proptest::option::of(0..POSITIONS / 2), prop_oneof![4 => Just(0usize), 1 => 0usize..6])
+        6 => (group(), any::<bool>(), proptest::option::of(0..POSITIONS / 2), age)
             .prop_map(|(group, successor, boundary, age)| {
                 Step::Begin { group, successor, boundary: boundary.map(|at| at * 2), age }
             }),
@@ -95,21 +96,22 @@ fn step() -> impl Strategy<Value = Step> {
         5 => operation().prop_map(|operation| Step::Resolve { operation }),
         4 => operation().prop_map(|operation| Step::Settle { operation }),
         4 => operation().prop_map(|operation| Step::Finish { operation }),
-        8 => (group(), proptest::option::weighted(0.2, any::<bool>())).prop_map(|(group, lost)| Step::Tell { group, lost }),
+        8 => (group(), proptest::option::weighted(0.2, any::<bool>()))
+            .prop_map(|(group, lost)| Step::SendLinks { group, lost }),
         1 => group().prop_map(|group| Step::Configure { group }),
     ]
 }
 
-/// A coordinator's operation, with all that was ever said of it.
+/// A range transfer with its messages, which are kept for redelivery.
 #[derive(Clone, Debug)]
 struct Operation {
     id: OperationId,
     prepare: Prepare,
     vote: Option<Option<Surrender>>,
-    /// The outcome, once decided, and whether the loser has acknowledged it.
+    /// `None` while undecided, `Some(None)` after an abort, and otherwise the slot of the commit.
     outcome: Option<Option<Slot>>,
     acknowledged: bool,
-    /// As both sides were before.
+    /// The states of target and source before the operation.
     before: (GroupState, GroupState),
     loser: GroupId,
 }
@@ -117,11 +119,11 @@ struct Operation {
 #[derive(Default)]
 struct Ring {
     groups: BTreeMap<GroupId, GroupState>,
-    /// Who has what a group had that was merged away.
-    heirs: BTreeMap<GroupId, GroupId>,
+    /// The merge target of each merged group.
+    merge_targets: BTreeMap<GroupId, GroupId>,
     operations: Vec<Operation>,
     inspections: Vec<(Link, OperationCounter)>,
-    /// For each probe who served it last, under which version of its range.
+    /// The group that last served each position, with its range version.
     served: BTreeMap<u8, (GroupId, RangeVersion)>,
     next_group: u64,
     healing: bool,
@@ -156,12 +158,12 @@ impl Ring {
         Self { groups, next_group: 2, ..Self::default() }
     }
 
-    /// Of any number the group.
+    /// Maps any index to an existing group.
     fn pick(&self, index: usize) -> GroupId {
         *self.groups.keys().nth(index % self.groups.len()).unwrap()
     }
 
-    /// The slot of the next entry of a group, which is then applied.
+    /// Advances a group by one slot, and returns its state and the new slot.
     fn slot(&mut self, group: GroupId) -> (&mut GroupState, Slot) {
         let state = self.groups.get_mut(&group).unwrap();
         state.applied = state.applied.next();
@@ -170,10 +172,10 @@ impl Ring {
         (state, slot)
     }
 
-    /// The living group that answers for `group`.
-    fn heir(&self, mut group: GroupId) -> GroupId {
-        while let Some(heir) = self.heirs.get(&group) {
-            group = *heir;
+    /// Follows merges from `group` to a group that still exists.
+    fn merge_target(&self, mut group: GroupId) -> GroupId {
+        while let Some(merge_target) = self.merge_targets.get(&group) {
+            group = *merge_target;
         }
         group
     }
@@ -192,11 +194,11 @@ impl Ring {
                 self.resolve(operation);
                 self.settle(operation);
             }
-            Step::Tell { group, lost } => {
+            Step::SendLinks { group, lost } => {
                 let group = self.pick(group);
                 for successor in [false, true] {
                     if lost != Some(successor) {
-                        self.tell(group, successor);
+                        self.exchange_links(group, successor);
                     }
                 }
             }
@@ -219,19 +221,19 @@ impl Ring {
         let at = inside(&state.range, at);
         let split = Split { at, child, leader: NodeId(1), range_version: state.range_version, keeps_version: false };
         let (before, fits) = (state.clone(), state.split_refusal(&split).is_none());
-        let born = state.split(&split, slot);
-        assert_eq!(born.is_some(), fits);
-        let Some(born) = born else { return assert_eq!(*state, before) };
-        assert_eq!(state.keys + born.keys, before.keys);
+        let created = state.split(&split, slot);
+        assert_eq!(created.is_some(), fits);
+        let Some(created) = created else { return assert_eq!(*state, before) };
+        assert_eq!(state.keys + created.keys, before.keys);
         self.next_group += 1;
         self.split += 1;
-        self.groups.insert(child, born);
+        self.groups.insert(child, created);
     }
 
     fn begin(&mut self, group: usize, successor: bool, boundary: Option<u8>, age: usize) {
         let group = self.pick(group);
         let links = &self.groups[&group].links;
-        let neighbour = self.heir(if successor { links.successor.group } else { links.predecessor.group });
+        let neighbour = self.merge_target(if successor { links.successor.group } else { links.predecessor.group });
         let inspected = &self.groups[&neighbour];
         self.inspections.push((inspected.link(), inspected.operations));
         let (link, operations) = self.inspections[self.inspections.len().saturating_sub(1 + age)].clone();
@@ -258,7 +260,7 @@ impl Ring {
         self.operations.push(Operation { id, prepare, vote, outcome, acknowledged, before, loser });
     }
 
-    /// Operations, the latest first.
+    /// Converts an index counted from the newest operation into an index of `operations`.
     fn operation(&self, index: usize) -> Option<usize> {
         self.operations.len().checked_sub(1 + index)
     }
@@ -266,9 +268,9 @@ impl Ring {
     fn prepare(&mut self, index: usize) {
         let Some(index) = self.operation(index) else { return };
         let Operation { prepare, loser, outcome, acknowledged, .. } = self.operations[index].clone();
-        // What is meant for a group that was merged away reaches its heir.
-        let hearer = self.heir(loser);
-        let held = self.groups[&hearer].pending.clone();
+        // A message for a merged group reaches its merge target.
+        let receiver = self.merge_target(loser);
+        let held = self.groups[&receiver].pending.clone();
         if let Some(Pending::Loses { operation, surrender, .. }) =
             held.filter(|held| held.operation() == prepare.operation)
         {
@@ -276,14 +278,14 @@ impl Ring {
             self.voted(index, Some(surrender));
             return;
         }
-        let (state, slot) = self.slot(hearer);
+        let (state, slot) = self.slot(receiver);
         let before = state.clone();
-        let locked = state.prepare(&prepare, slot, 0, Bytes::new);
-        assert!(!(locked && hearer != loser), "another group has locked");
-        assert!(!(locked && acknowledged), "a late one has locked");
-        let late = outcome.is_some() && !locked;
+        let is_sealed = state.prepare(&prepare, slot, 0, Bytes::new);
+        assert!(!(is_sealed && receiver != loser), "the wrong group was sealed");
+        assert!(!(is_sealed && acknowledged), "a late Prepare sealed the group");
+        let late = outcome.is_some() && !is_sealed;
         let vote = match &state.pending {
-            Some(Pending::Loses { surrender, .. }) if locked => Some(surrender.clone()),
+            Some(Pending::Loses { surrender, .. }) if is_sealed => Some(surrender.clone()),
             _ => {
                 assert_eq!(*state, before);
                 None
@@ -293,7 +295,7 @@ impl Ring {
         self.voted(index, vote);
     }
 
-    /// The first vote that counts stays.
+    /// Records a vote, unless the operation already has one.
     fn voted(&mut self, index: usize, vote: Option<Surrender>) {
         let known = &mut self.operations[index].vote;
         if known.is_none() {
@@ -304,9 +306,9 @@ impl Ring {
     fn decide(&mut self, index: usize, commit: bool) {
         let Some(index) = self.operation(index) else { return };
         let Operation { id, vote, loser, before, .. } = self.operations[index].clone();
-        let coordinator = self.heir(id.coordinator);
+        let coordinator = self.merge_target(id.coordinator);
         if commit && vote.is_none() && !self.healing {
-            // It waits.
+            // The coordinator is still waiting for the vote.
             return;
         }
         let (state, slot) = self.slot(coordinator);
@@ -330,10 +332,10 @@ impl Ring {
         if let Some(Reshaped::Gained { takeover, .. }) = gained
             && takeover.merge
         {
-            // Each member's replica of the loser ends with its replica of the gainer.
+            // The source ends when the target applies the merge.
             let ended = self.groups.remove(&loser).unwrap();
             assert!(ended.outbox.is_empty() && ended.served().is_none());
-            self.heirs.insert(loser, coordinator);
+            self.merge_targets.insert(loser, coordinator);
             self.operations[index].acknowledged = true;
         }
     }
@@ -344,17 +346,17 @@ impl Ring {
         let Some(committed) = outcome.filter(|committed| !(prepare.takeover.merge && committed.is_some())) else {
             return;
         };
-        let hearer = self.heir(loser);
-        let (state, slot) = self.slot(hearer);
+        let receiver = self.merge_target(loser);
+        let (state, slot) = self.slot(receiver);
         let held = state.pending.as_ref().is_some_and(|pending| pending.operation() == id);
-        // A commit that holds no lock was applied before; an abort of what was never heard of raises the counter.
+        // A commit without a pending operation is a duplicate. An abort always increments the operation counter.
         if held || committed.is_none() {
             let (operations, unchanged) = (state.operations, state.clone());
             let lost = state.resolve(&Resolve { operation: id, committed }, slot);
             assert_eq!(lost.is_some(), held && committed.is_some());
             assert_eq!(state.operations, operations.next());
             if committed.is_none() {
-                // All but the lock and the counter is as it was; of a group that nothing else happened to, since the start.
+                // An abort changes only the pending operation and the counter.
                 let pending = unchanged.pending.clone().filter(|_| !held);
                 assert_eq!(*state, GroupState { pending, operations: operations.next(), ..unchanged });
                 assert!(!held || (&state.range, state.range_version) == (&before.1.range, before.1.range_version));
@@ -366,7 +368,7 @@ impl Ring {
     fn settle(&mut self, index: usize) {
         let Some(index) = self.operation(index) else { return };
         let Operation { id, outcome, acknowledged, .. } = self.operations[index].clone();
-        let coordinator = self.heir(id.coordinator);
+        let coordinator = self.merge_target(id.coordinator);
         if outcome.is_some() && acknowledged {
             let (state, _) = self.slot(coordinator);
             state.settle(id);
@@ -374,34 +376,34 @@ impl Ring {
         }
     }
 
-    /// A group tells the neighbour on one side, which answers.
-    fn tell(&mut self, group: GroupId, successor: bool) {
+    /// Exchanges links between a group and one neighbour.
+    fn exchange_links(&mut self, group: GroupId, successor: bool) {
         let state = &self.groups[&group];
         let to = if successor { &state.links.successor } else { &state.links.predecessor }.group;
         if to == group {
             return;
         }
-        let (link, hearer) = (state.link(), self.heir(to));
-        if hearer == group {
+        let (link, receiver) = (state.link(), self.merge_target(to));
+        if receiver == group {
             return;
         }
-        if self.groups[&hearer].pending.as_ref().and_then(Pending::sealed).is_none() {
-            self.hear(hearer, &link);
+        if self.groups[&receiver].pending.as_ref().and_then(Pending::sealed).is_none() {
+            self.apply_link(receiver, &link);
         }
-        let answer = self.groups[&hearer].link();
-        self.hear(group, &answer);
+        let answer = self.groups[&receiver].link();
+        self.apply_link(group, &answer);
     }
 
-    /// Takes a link if it is news, which must then be so, and not be again.
-    fn hear(&mut self, group: GroupId, link: &Link) {
+    /// Applies a link. Checks that the predicted update happens, and that a duplicate would change nothing.
+    fn apply_link(&mut self, group: GroupId, link: &Link) {
         let state = &self.groups[&group];
-        let news = state.is_news(link, false) || state.is_news(link, true);
+        let is_update = state.is_news(link, false) || state.is_news(link, true);
         let (state, _) = self.slot(group);
-        assert_eq!(state.relink(std::slice::from_ref(link)), news);
+        assert_eq!(state.relink(std::slice::from_ref(link)), is_update);
         assert!(!state.is_news(link, false) && !state.is_news(link, true));
     }
 
-    /// Nobody answers for what another answers for, and who does later has a higher version.
+    /// Checks that at most one group serves each position, and that a new owner has a higher range version.
     fn check(&mut self) {
         for probe in 0..POSITIONS {
             let at = position(probe);
@@ -409,12 +411,15 @@ impl Ring {
             let servers: Vec<&GroupState> = self.groups.values().filter(serves).collect();
             assert!(servers.len() <= 1, "position {probe} is served by {servers:?}");
             let has = self.groups.values().filter(|state| state.range.contains(&at)).count();
-            assert!(has >= 1, "position {probe} is nobody's");
+            assert!(has >= 1, "position {probe} has no owner");
             let Some(server) = servers.first() else {
                 let sealed = |state: &&GroupState| {
                     state.pending.as_ref().and_then(Pending::sealed).is_some_and(|sealed| sealed.contains(&at))
                 };
-                assert!(self.groups.values().any(|state| sealed(&state)), "position {probe} is served by nobody");
+                assert!(
+                    self.groups.values().any(|state| sealed(&state)),
+                    "position {probe} is neither served nor sealed"
+                );
                 continue;
             };
             let now = (server.group, server.range_version);
@@ -427,7 +432,7 @@ impl Ring {
         }
     }
 
-    /// Everything under way comes to its end, and everybody hears what there is to hear.
+    /// Finishes all operations, and exchanges links until they have propagated.
     fn heal(&mut self) {
         self.healing = true;
         for index in 0..self.operations.len() {
@@ -437,7 +442,7 @@ impl Ring {
             self.check();
         }
         for state in self.groups.values() {
-            assert_eq!((&state.pending, state.outbox.len()), (&None, 0), "something outlived healing");
+            assert_eq!((&state.pending, state.outbox.len()), (&None, 0), "an operation is unfinished");
         }
         for probe in 0..POSITIONS {
             let owners = self.groups.values().filter(|state| state.range.contains(&position(probe))).count();
@@ -445,13 +450,13 @@ impl Ring {
         }
         for _ in 0..2 * self.groups.len() + 2 {
             for group in self.groups.keys().copied().collect::<Vec<_>>() {
-                self.tell(group, false);
-                self.tell(group, true);
+                self.exchange_links(group, false);
+                self.exchange_links(group, true);
             }
         }
     }
 
-    /// Everybody knows its neighbours as they are.
+    /// Checks that every group's links match its actual neighbours.
     fn check_links(&self) {
         for state in self.groups.values() {
             let before = self.groups.values().find(|other| other.range.end == state.range.start).unwrap();
@@ -469,7 +474,7 @@ impl Ring {
 
 proptest! {
     #[test]
-    fn the_ring_stays_whole(steps in proptest::collection::vec(step(), 1..150)) {
+    fn ring_has_no_gaps_or_overlaps(steps in proptest::collection::vec(step(), 1..150)) {
         let mut ring = Ring::new();
         for step in &steps {
             ring.take(step);
@@ -481,9 +486,9 @@ proptest! {
     }
 }
 
-/// The property above is about something: with the steps of a plain generator all that can happen happens.
+/// Checks that the generated steps produce enough splits, repartitions, merges, aborts and late votes.
 #[test]
-fn every_turn_is_taken() {
+fn generator_covers_all_cases() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
     let steps = proptest::collection::vec(step(), 150);
     let (mut split, mut committed, mut aborted, mut late, mut merged) = (0, 0, 0, 0, 0);
@@ -495,8 +500,8 @@ fn every_turn_is_taken() {
         committed += ring.committed;
         aborted += ring.aborted;
         late += ring.late;
-        merged += ring.heirs.len();
+        merged += ring.merge_targets.len();
     }
-    let turns = [split, committed - merged, merged, aborted, late];
-    assert!(turns.iter().all(|turn| *turn > 20), "splits, shifts, merges, aborts, late votes: {turns:?}");
+    let coverage = [split, committed - merged, merged, aborted, late];
+    assert!(coverage.iter().all(|count| *count > 20), "splits, repartitions, merges, aborts, late votes: {coverage:?}");
 }
