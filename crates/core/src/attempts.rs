@@ -1,88 +1,92 @@
-//! One write and its attempts: what may be said of it at every moment.
+//! The client's retry state machine for one write: decides whether to retry, and whether a failed write may have been
+//! applied.
 //!
 //! ```text
-//!   send ──► open ──┬─ never left / refused / not owner ──► as if it had not been sent
-//!                   ├─ no answer ─────────────────────────► lost: it may be applied, also much later
-//!                   ├─ forgotten / stamp ahead ───────────► not applied, and no repeat under this stamp would be
-//!                   └─ an outcome ────────────────────────► done
+//!   send ──► in flight ──┬─ not sent / rejected / not owner ──► no effect; retry
+//!                        ├─ no reply ─────────────────────────► lost; may be applied, even much later
+//!                        ├─ forgotten / stamp ahead ──────────► not applied; a retry needs a new stamp
+//!                        └─ a recorded outcome ───────────────► done
 //! ```
 //!
-//! All attempts of a write carry the same lane, sequence and stamp, so the group applies at most one of them and answers
-//! the others with the recorded outcome. Two rules follow. *Not applied* is said only if every attempt was definitely
-//! refused: a clean refusal of the second attempt says nothing about the first one. And a write takes a new stamp (and a
-//! new sequence) only while no earlier attempt can still be applied; otherwise the outcome is *unknown*.
+//! All attempts of a write carry the same lane, sequence number and `stamp` (a revision of the group). The group
+//! applies at most one attempt and answers the others with the recorded outcome. Two rules follow:
 //!
-//! The machine is pure: it knows neither clock nor network.
+//! - A write is reported as *not applied* only if every attempt was definitely rejected. The rejection of a retry
+//!   proves nothing about an earlier attempt.
+//! - A write gets a new stamp and sequence number only if no earlier attempt can still be applied. Otherwise its
+//!   outcome is *unknown*.
+//!
+//! The state machine uses no clock and does no I/O.
 
 use crate::command::Outcome;
 use crate::types::Version;
 
-/// How one attempt ended.
+/// The result of one attempt.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
-    /// It never left this process: the connection was refused, or reached another node.
+    /// The attempt was never sent, because the connection failed or reached the wrong node.
     NotSent,
-    /// The node says that it neither applied nor will apply this attempt.
+    /// The node rejected the attempt and will never apply it.
     Refused,
-    /// It was sent and will not be answered, or its node cannot tell what became of it.
+    /// The attempt was sent, but no reply will arrive or the node does not know the outcome.
     Lost,
-    /// What the group's log says of it.
+    /// The outcome that the group's state machine returned.
     Outcome(Outcome),
 }
 
-/// What a failed write is known to be.
+/// Whether a failed write may have been applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Certainty {
-    /// Every attempt was definitely refused; nothing changed and nothing will.
+    /// Every attempt was definitely rejected. The write was not applied and never will be.
     NotApplied,
     /// At least one attempt may have been applied, or may still be.
     Unknown,
 }
 
-/// What to do next.
+/// The caller's next action.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// Another attempt may be sent, the same in every byte.
+    /// Retry with an identical request.
     Again,
-    /// Nothing was applied: begin anew, with the next sequence of the lane and this stamp.
+    /// No attempt was applied. Start over with the lane's next sequence number and a new stamp.
     Renew {
-        /// A stamp that the group said it would accept.
+        /// A revision that the group has offered to accept.
         stamp: Version,
     },
-    /// No attempt can help any more, but one that is still open may yet bring the answer.
+    /// Stop retrying, but wait: an attempt in flight may still return the outcome.
     Wait,
-    /// The group's answer.
+    /// The write completed with this outcome.
     Done(Outcome),
-    /// No attempt can help any more.
+    /// The write failed, and a retry cannot help.
     Failed(Certainty),
 }
 
-/// The attempts of one write.
+/// The retry state of one write.
 #[derive(Clone, Default, Debug)]
 pub struct Attempts {
-    /// Sent and not answered yet.
+    /// The number of attempts in flight.
     open: u32,
-    /// Some attempt is lost: it may be applied at any time.
+    /// True if an attempt was lost and may be applied at any time.
     lost: bool,
-    /// The group will not take this lane use any more, and offered this stamp instead.
+    /// The stamp that the group offered when it rejected the current stamp.
     fresh_stamp: Option<Version>,
-    /// The group cannot tell, or does not understand: repeating is of no use.
+    /// True if retries are useless, because the group cannot determine the outcome or cannot decode the command.
     barred: bool,
 }
 
 impl Attempts {
-    /// Notes that an attempt is on its way.
+    /// Records that an attempt was sent.
     pub fn sent(&mut self) {
         self.open = self.open.saturating_add(1);
     }
 
-    /// How many attempts are on their way.
+    /// Returns the number of attempts in flight.
     #[must_use]
     pub fn open(&self) -> u32 {
         self.open
     }
 
-    /// Takes in how one open attempt ended, and says what is to be done.
+    /// Records the result of an attempt in flight and returns the next action.
     pub fn ended(&mut self, answer: Answer) -> Step {
         self.open = self.open.saturating_sub(1);
         match answer {
@@ -121,7 +125,7 @@ impl Attempts {
         }
     }
 
-    /// What must be said if no more is waited for.
+    /// Returns the certainty to report if the caller stops waiting now.
     #[must_use]
     pub fn give_up(&self) -> Certainty {
         if self.lost || self.open > 0 { Certainty::Unknown } else { Certainty::NotApplied }
@@ -132,11 +136,11 @@ impl Attempts {
 mod tests {
     use super::*;
 
-    /// A group that has this one write in its log at most once, as lanes promise, and a network that does its worst.
+    /// A model of a group that applies the write at most once, behind an adversarial network.
     #[derive(Clone, Default)]
     struct World {
         attempts: Attempts,
-        /// For each attempt of this lane use that is open or lost: whether it may still reach the group.
+        /// The attempts with the current sequence number that are in flight or lost.
         wandering: Vec<Wanderer>,
         applied: bool,
         lane_forgotten: bool,
@@ -152,8 +156,8 @@ mod tests {
     const WRITTEN: Outcome = Outcome::Written { version: Version(7), created: true };
     const STAMP: Version = Version(9);
 
-    /// Walks every interleaving of sending, arriving, losing and answering up to a depth, and checks every verdict
-    /// against what the group really did, including what wandering attempts may still do.
+    /// Explores every interleaving of sends, arrivals, losses and replies up to `depth`. Checks each verdict against
+    /// the model, including attempts that may still be applied.
     fn explore(world: &World, depth: u32, verdicts: &mut Verdicts) {
         verdicts.check_give_up(world);
         if depth == 0 {
@@ -166,7 +170,7 @@ mod tests {
             explore(&next, depth - 1, verdicts);
         }
         if !world.lane_forgotten {
-            // The group may evict the lane at any time; it then remembers nothing of an applied write.
+            // The group may evict the lane at any time. It then has no record of an applied write.
             explore(&World { lane_forgotten: true, ..world.clone() }, depth - 1, verdicts);
         }
         for (index, wanderer) in world.wandering.iter().enumerate() {
@@ -195,7 +199,7 @@ mod tests {
                 }
             }
             if wanderer.answered && !wanderer.arrived {
-                // A lost attempt reaches the group late. It is applied unless the lane was forgotten.
+                // A lost attempt reaches the group late. It is applied unless the lane was evicted.
                 let mut next = world.clone();
                 next.wandering[index].arrived = true;
                 next.applied |= !world.lane_forgotten;
@@ -204,7 +208,7 @@ mod tests {
         }
     }
 
-    /// What an open attempt can hear from an honest node and group.
+    /// Returns the results that a correct node and group can give for an attempt.
     fn possible_answers(world: &World, wanderer: Wanderer) -> Vec<Answer> {
         if wanderer.answered {
             return Vec::new();
@@ -265,7 +269,7 @@ mod tests {
     fn no_interleaving_ends_in_a_false_verdict() {
         let mut verdicts = Verdicts::default();
         explore(&World::default(), 8, &mut verdicts);
-        // The walk is worth something only if every kind of verdict was reached.
+        // The exploration must reach every kind of verdict to be meaningful.
         assert!(verdicts.not_applied > 0 && verdicts.unknown > 0 && verdicts.renewed > 0 && verdicts.done > 0);
     }
 

@@ -1,4 +1,4 @@
-//! Invariants that are seen from outside one host: checked when its effects are carried out.
+//! Invariants of a single host, checked when the driver executes the core's effects.
 
 use crate::driver::status_of;
 use crate::host::Process;
@@ -12,14 +12,14 @@ use scatter_core::planted::{self, Bug};
 use scatter_core::types::{GroupId, NodeId, Slot};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// More than a leader ever has under way.
+/// The number of proposed slots remembered per group. It exceeds any leader's pipeline depth.
 const MOST_PROPOSED: usize = 64;
 
-/// A log with more than that may be cut for want of room.
+/// A log larger than this may be truncated early to free disk space.
 const MOST_KEPT_BYTES: usize = 1 << 20;
 
 impl World {
-    /// I1: what a log holds of slots that the store has applied, and that it will be asked for, is what was decided there.
+    /// I1: after a restart, every applied entry that remains in the log equals the decided entry of its slot.
     pub(crate) fn check_recovered(&self, host: usize, applied: &BTreeMap<GroupId, Slot>, effects: &Effects) -> Checked {
         for (group, replica) in &self.hosts[host].disk.log.replicas {
             let through = applied.get(group).copied().unwrap_or_default();
@@ -37,7 +37,7 @@ impl World {
         Ok(())
     }
 
-    /// I24: what shows a slot as decided leaves only when readers wait for that slot.
+    /// I24: a message may reveal a slot as decided only after the read gate makes local readers wait for that slot.
     pub(crate) fn check_floor(&self, host: usize, envelope: &Envelope) -> Checked {
         let (Message::Accept { decided, .. } | Message::ReadVouch { slot: decided, .. }) = &envelope.message else {
             return Ok(());
@@ -49,7 +49,7 @@ impl World {
         require(24, covered, || format!("host {host} shows slot {decided} as decided while its readers may not see it"))
     }
 
-    /// I6: a ticket frees others of the leases that they granted, so its ballot is led no more.
+    /// I6: a leader steps down before it sends a transfer ticket, because the ticket releases the followers' leases.
     pub(crate) fn check_ticket(&self, host: usize, envelope: &Envelope) -> Checked {
         let Message::HandOver { ticket } = &envelope.message else { return Ok(()) };
         let status = self.hosts[host].process.as_ref().and_then(|it| status_of(&it.node, envelope.from.group));
@@ -57,7 +57,7 @@ impl World {
         require(6, !leads, || format!("host {host} hands group {} over, and goes on leading it", envelope.from.group))
     }
 
-    /// I65: a split that a member tells of having applied outlives a crash.
+    /// I65: a member reports a split as applied only once the split would survive a crash.
     pub(crate) fn check_told_splits(&self, host: usize, envelope: &Envelope) -> Checked {
         let Message::Accepted { applied, .. } = &envelope.message else { return Ok(()) };
         let (target, group) = (&self.hosts[host], envelope.from.group);
@@ -70,7 +70,8 @@ impl World {
         })
     }
 
-    /// I25: a leader's readers are turned back before a structural entry is proposed. I26: nothing is proposed past one.
+    /// I25: a leader closes its read gate before it proposes a configuration entry. I26: a leader proposes nothing
+    /// after an undecided configuration entry.
     pub(crate) fn check_proposals(&mut self, host: usize, writes: &[Write]) -> Checked {
         for write in writes {
             let Write::Accept { group, ballot, first, entries } = write else { continue };
@@ -88,7 +89,7 @@ impl World {
         Ok(())
     }
 
-    /// I52: a leader proposes a set of members right behind what is decided.
+    /// I52: a leader proposes a configuration only when all its earlier proposals are decided.
     pub(crate) fn check_behind(&mut self, host: usize, writes: &[Write]) -> Checked {
         if planted::on(Bug::AdoptsStaleConfiguration) {
             return Ok(());
@@ -103,7 +104,7 @@ impl World {
                 continue;
             }
             let (known, proposed) = process.proposed.entry(*group).or_default();
-            // What a ballot begins with was found in the logs of others.
+            // The first entries of a ballot were adopted from earlier leaders, so the rule does not apply to them.
             let is_adopted = known != ballot;
             if is_adopted {
                 (*known, *proposed) = (*ballot, BTreeSet::new());
@@ -126,7 +127,7 @@ impl World {
         Ok(())
     }
 
-    /// I28: whoever leads a ballot has the durable promises of a majority.
+    /// I28: the leader of a ballot has durable promises from a majority.
     pub(crate) fn check_elected(&mut self, host: usize, envelope: &Envelope) -> Checked {
         let Message::Accept { ballot, first, .. } = envelope.message else { return Ok(()) };
         let group = envelope.from.group;
@@ -138,10 +139,11 @@ impl World {
                     && log.replicas.get(&group).is_some_and(|replica| replica.hard.promised >= ballot)
             })
         };
-        // Who was removed may have promised, and forgotten all of it the moment after.
+        // A removed member may have promised and then deleted its log.
         let gone = |node: NodeId| self.observer.is_condemned(node) || self.observer.has_buried(group, node);
         let votes = voters(&configuration).into_iter().filter(|node| gone(*node) || promised(*node));
-        // The first ballot of a child needs no phase 1, only that its leader led it never before.
+        // The first ballot of a child group skips phase 1. It needs only the leader's own promise, which prevents reuse
+        // of the ballot.
         let needed = if ballot.round == 1 { 1 } else { configuration.majority() };
         let votes = votes.count();
         let left = self.observer.is_left_to(group, promised);
@@ -150,7 +152,8 @@ impl World {
         })
     }
 
-    /// I44: what a disk has no room for has a right to the log's reserve, or it would keep waiting whatever comes after it.
+    /// I44: a write that exceeds the free disk space must be allowed to use the log's reserve. Otherwise it would block
+    /// all later writes.
     pub(crate) fn check_room(&self, host: usize, writes: &[Write], presses: bool) -> Checked {
         let room = self.hosts[host].room;
         let has_right = presses || room == Room::Enough || writes.iter().any(Write::uses_reserve);
@@ -162,7 +165,8 @@ impl World {
         require(44, has_right || without().is_none(), || format!("host {host} has no room for {:?}", without()))
     }
 
-    /// I44: what a disk that is full was given before does not wait for room either: something follows that has a right to the reserve.
+    /// I44: when a disk fills up, a write that may use the reserve must follow the queued writes. Otherwise the queued
+    /// writes would wait for free space.
     pub(crate) fn check_held_up(&self, host: usize, effects: &Effects) -> Checked {
         let disk = &self.hosts[host].disk;
         let waits = disk.syncing.iter().chain(&disk.waiting).flat_map(|(_, writes)| writes).next();
@@ -170,8 +174,8 @@ impl World {
         require(44, waits.is_none() || follows, || format!("host {host} is full, and nothing follows {waits:?}"))
     }
 
-    /// I4: what is written of a replica finds its record there: a log refuses to speak of one that is not. I30: its decided mark
-    /// never falls.
+    /// I4: every write for a replica follows its `Create` record, because the log rejects unknown replicas. I30: a
+    /// replica's persisted decided slot never decreases.
     pub(crate) fn check_live(&mut self, host: usize, writes: &[Write]) -> Checked {
         let live = &mut self.hosts[host].live;
         for write in writes {
@@ -196,7 +200,7 @@ impl World {
         Ok(())
     }
 
-    /// I14: the log forgets only what the data store holds durably.
+    /// I14: the log is truncated only up to the slot that the data store has flushed.
     pub(crate) fn check_truncations(&self, host: usize, writes: &[Write]) -> Checked {
         for write in writes {
             if let Write::Truncate { group, through } = write {
@@ -209,9 +213,10 @@ impl World {
         Ok(())
     }
 
-    /// I48: a log keeps what members lack that were away for a moment, however little room its disk has, and what comes after a snapshot that
-    /// somebody reads. `renewed` are groups of which a
-    /// snapshot has just taken the place of all that was here.
+    /// I48: even on a full disk, a log retains its recent entries for briefly absent members. It also retains the
+    /// entries after a snapshot that is being sent.
+    ///
+    /// The groups in `installed` are exempt, because a snapshot has just replaced their local state.
     pub(crate) fn check_kept(&self, host: usize, writes: &[Write], renewed: &[GroupId]) -> Checked {
         for write in writes {
             let Write::Truncate { group, through } = write else { continue };
@@ -233,7 +238,7 @@ impl World {
         Ok(())
     }
 
-    /// I18: there is one cluster.
+    /// I18: all nodes belong to the same cluster.
     pub(crate) fn check_clusters(&mut self, host: usize, writes: &[Write]) -> Checked {
         for write in writes {
             if let Write::Node { record } = write
@@ -248,13 +253,13 @@ impl World {
         Ok(())
     }
 
-    /// I18: the first group is begun only when all founders are durably bound to it.
+    /// I18: the first group is created only after all initial members have persisted the same bootstrap binding.
     pub(crate) fn check_born(&self, host: usize, group: GroupId) -> Checked {
         let Some(process) = &self.hosts[host].process else { return Ok(()) };
         let Some(binding) = process.node.record().binding.as_ref().filter(|binding| binding.group == group) else {
             return Ok(());
         };
-        // A founder that is no more was seen bound by those who began before.
+        // An initial member that has lost its disk is exempt: its peers saw its binding before the loss.
         let unbound = |node: NodeId| {
             !self.observer.is_condemned(node)
                 && self.hosts.iter().any(|host| {
@@ -267,7 +272,8 @@ impl World {
         })
     }
 
-    /// I23: how old a replica says that its data may be is honest from the moment it says so, whether anybody reads or not.
+    /// I23: the staleness bound that a replica publishes is true from the moment of publication, even if no client
+    /// reads.
     pub(crate) fn check_ages(&mut self, host: usize) -> Checked {
         let target = &mut self.hosts[host];
         let Some(process) = &mut target.process else { return Ok(()) };
@@ -281,7 +287,7 @@ impl World {
         Ok(())
     }
 
-    /// I6: at most one replica of a group may answer reads under a lease.
+    /// I6: at most one replica of a group holds a read lease.
     pub(crate) fn check_leases(&self, host: usize) -> Checked {
         let Some(process) = &self.hosts[host].process else { return Ok(()) };
         for group in &self.observer.living() {

@@ -1,4 +1,4 @@
-//! Hosts come and go: each lives for a while, ends for good, and another one with an empty disk takes its place.
+//! Churn: each host fails permanently after a random lifetime and is replaced by a host with an empty disk.
 
 use crate::history::Time;
 use crate::invariants::Checked;
@@ -8,18 +8,18 @@ use crate::policies::Rules;
 use crate::random::Random;
 use crate::world::{Event, World};
 
-/// Sets the streams of what is drawn here apart from those that other profiles go by.
+/// The salt of this module's random stream.
 const STREAM: u64 = 0xc4a2_15c4_a215;
 
-/// How long hosts live. The distribution is log-normal, as that of nodes in the wild about is: most end soon, a few live on and
-/// on.
+/// The distribution of host lifetimes. It is log-normal, roughly like that of real nodes: most lifetimes are short and
+/// a few are very long.
 #[derive(Clone, Copy, Debug)]
 pub struct Lifetimes {
-    /// Half of the hosts live longer.
+    /// The median lifetime.
     pub median: Time,
-    /// The deviation of the lifetime's logarithm, in thousandths.
+    /// The standard deviation of the lifetime's logarithm, in thousandths.
     pub deviation_permille: u64,
-    /// How long it takes at most until another host takes the place.
+    /// The maximum delay before a replacement host starts.
     pub absence: Time,
 }
 
@@ -32,21 +32,21 @@ impl Lifetimes {
         }
     }
 
-    /// The lifetime of one host.
+    /// Draws the lifetime of one host.
     fn lifetime(&self, random: &mut Random) -> Time {
-        // The sum of twelve even draws is normal, near enough.
+        // The sum of twelve uniform draws approximates a normal distribution.
         let normal = (0..12).map(|_| random.below(1 << 20) as f64 / (1 << 20) as f64).sum::<f64>() - 6.0;
         let factor = (normal * self.deviation_permille as f64 / 1_000.0).exp();
         (self.median as f64 * factor) as Time + 100 * MILLISECOND
     }
 }
 
-/// Whether a seed is one of the few that draw this profile.
+/// Returns true for the 3 % of seeds that select the churn profile.
 pub(crate) fn is_drawn(seed: u64) -> bool {
     Random::new(seed ^ STREAM).permille(30)
 }
 
-/// Draws what other profiles have not: whole rings, and groups that look after themselves.
+/// Adds large rings and automatic policies to the plans whose profile allows them.
 pub(crate) fn draw(plan: &mut Plan) {
     let mut random = Random::new(plan.seed ^ STREAM ^ 1);
     match plan.profile {
@@ -64,7 +64,8 @@ pub(crate) fn draw(plan: &mut Plan) {
     }
 }
 
-/// A few rings have many hosts that stay. Without policies only orders would bring groups to them.
+/// Gives about 3 % of the plans 30 to 60 permanent hosts. Most of these plans also get policies, because otherwise only
+/// admin operations would move groups to the extra hosts.
 fn widen(plan: &mut Plan) {
     let mut random = Random::new(plan.seed ^ STREAM ^ 2);
     if !random.permille(33) {
@@ -96,7 +97,7 @@ fn draw_ring(plan: &mut Plan, random: &mut Random) {
     slow_down(plan);
 }
 
-/// Many groups say much: more hosts take their time.
+/// Lengthens heartbeats and timeouts with the number of hosts, to limit the message count.
 fn slow_down(plan: &mut Plan) {
     let heartbeat = plan.config.heartbeat * (1 + plan.hosts as u32 / 12);
     plan.config.lease = plan.config.lease.max(heartbeat * 4);
@@ -107,7 +108,7 @@ fn slow_down(plan: &mut Plan) {
 }
 
 impl World {
-    /// Every host's days are numbered, if the plan says so.
+    /// Schedules the permanent failure of every host, if the plan has lifetimes.
     pub(crate) fn begin_lives(&mut self) {
         for host in 0..self.hosts.len() {
             self.begin_life(host, self.now);
@@ -120,17 +121,15 @@ impl World {
         self.hosts[host].life += 1;
         let life = self.hosts[host].life;
         self.at(end, Event::LifeEnds(host, life));
-        // Some are told beforehand, and are emptied as far as there is time.
+        // A quarter of the hosts start draining shortly before they fail.
         if self.nemesis_random().permille(250) {
             let warned = end.saturating_sub(self.nemesis_random().spread(SECOND, 8 * SECOND)).max(from);
             self.at(warned, Event::Undo(Undo::Drain(host, true)));
         }
     }
 
-    /// A host ends for good, unless a group could not spare it: then it lives a little longer.
-    ///
-    /// # Errors
-    /// None of its own.
+    /// Fails a host permanently and schedules its replacement. Postpones the failure if a group would lose its
+    /// majority.
     pub(crate) fn life_ends(&mut self, host: usize, life: u64) -> Checked {
         let Some(lifetimes) = self.plan.lifetimes else { return Ok(()) };
         if self.nemesis.stopped || self.hosts[host].life != life {
@@ -151,7 +150,7 @@ impl World {
         Ok(())
     }
 
-    /// Mostly another machine has another address.
+    /// Gives a replacement host a new address, three times out of four.
     fn move_house(&mut self, host: usize) {
         self.hosts[host].draining = false;
         if self.hosts[host].address != self.hosts[host].home || self.nemesis_random().permille(250) {
@@ -164,14 +163,16 @@ impl World {
         self.hosts[host].home = home;
     }
 
-    /// Where a node that starts asks who is there: the founders and whoever else belongs, since all founders may have lost
-    /// their disks; or some of those who live now, as an operator would have it.
+    /// Returns the seed addresses for a starting node.
+    ///
+    /// The list normally has the initial members and all other cluster members, because every initial member may have
+    /// lost its disk. Under churn it has up to four current members, as an operator would configure.
     pub(crate) fn seeds(&self, host: usize) -> Vec<String> {
         let all = 0..self.hosts.len();
         let seeds: Vec<usize> = if self.plan.lifetimes.is_some() {
             all.filter(|host| self.belongs(*host)).take(4).collect()
         } else if self.plan.seed.is_multiple_of(2) && self.belongs(host) {
-            // Settings that nobody has looked at since.
+            // Simulates an outdated seed list.
             vec![(host + 1) % self.hosts.len()]
         } else {
             all.filter(|host| *host < self.plan.founders || self.belongs(*host)).collect()
@@ -183,7 +184,7 @@ impl World {
         self.hosts[host].disk.log.node.as_ref().is_some_and(|node| node.cluster.is_some())
     }
 
-    /// Asks some host of the cluster who lives there, as gossip would name one.
+    /// Dials a random cluster member, in place of a peer that gossip would suggest.
     pub(crate) fn dial_anybody(&mut self, host: usize) {
         let known: Vec<usize> = (0..self.hosts.len()).filter(|other| *other != host && self.belongs(*other)).collect();
         if !known.is_empty() {

@@ -1,9 +1,9 @@
-//! A node's clocks: a boot clock that runs a little fast or slow, and a wall clock that may say anything.
+//! A host's clocks: a monotonic boot clock that drifts, and a wall clock with an arbitrary offset.
 
 use crate::history::Time;
 use scatter_core::time::{Instant, Now, Wall};
 
-/// What the true date is when a run begins, in microseconds since the Unix epoch.
+/// The true date at the start of a run, in microseconds since the Unix epoch.
 pub const EPOCH_MICROS: u64 = 1_700_000_000_000_000;
 
 const MILLION: i128 = 1_000_000;
@@ -11,20 +11,21 @@ const MILLION: i128 = 1_000_000;
 /// The clocks of one host.
 #[derive(Clone, Debug)]
 pub struct Clock {
-    /// How the boot clock runs.
+    /// The current segment of the boot clock.
     line: Line,
-    /// How it ran before, the latest last.
+    /// The earlier segments, oldest first.
     former: Vec<Line>,
-    /// What the wall clock is off by, in microseconds.
+    /// The error of the wall clock, in microseconds.
     wall_offset_micros: i64,
 }
 
-/// Between changes a boot clock is a straight line through (`since`, `reading`). Before `since` it stands still.
+/// A period in which the boot clock runs at a constant rate. The clock shows `reading` until true time `since` and
+/// advances from there.
 #[derive(Clone, Copy, Debug)]
 struct Line {
     since: Time,
     reading: u64,
-    /// How fast it runs: parts per million more than true time.
+    /// The drift relative to true time, in parts per million.
     rate_ppm: i64,
 }
 
@@ -35,7 +36,7 @@ impl Line {
         self.reading.saturating_add(u64::try_from(shown).unwrap_or(0))
     }
 
-    /// When it shows a reading, at the earliest.
+    /// Returns a lower bound on the true time at which the clock shows `reading`.
     fn when(&self, reading: u64) -> Time {
         let ahead = i128::from(reading.saturating_sub(self.reading));
         let elapsed = ahead * MILLION / (MILLION + i128::from(self.rate_ppm));
@@ -44,26 +45,26 @@ impl Line {
 }
 
 impl Clock {
-    /// A clock that starts at true time `now` with any reading.
+    /// Creates a clock that shows `reading` at true time `now`.
     #[must_use]
     pub fn new(now: Time, reading: u64, rate_ppm: i64, wall_offset_micros: i64) -> Self {
         Self { line: Line { since: now, reading, rate_ppm }, former: Vec::new(), wall_offset_micros }
     }
 
-    /// What the boot clock shows at true time `now`.
+    /// Returns the boot clock's reading at true time `now`.
     #[must_use]
     pub fn instant(&self, now: Time) -> Instant {
         Instant(self.line.at(now))
     }
 
-    /// Both clocks at true time `now`.
+    /// Returns the readings of both clocks at true time `now`.
     #[must_use]
     pub fn now(&self, now: Time) -> Now {
         let wall = i128::from(EPOCH_MICROS) + i128::from(now / 1_000) + i128::from(self.wall_offset_micros);
         Now { instant: self.instant(now), wall: Wall(u64::try_from(wall.max(0)).unwrap_or(u64::MAX)) }
     }
 
-    /// The first true time at which the boot clock shows at least `instant`; not before `now`.
+    /// Returns the first true time, not before `now`, at which the boot clock shows at least `instant`.
     #[must_use]
     pub fn when(&self, instant: Instant, now: Time) -> Time {
         let mut at = self.line.when(instant.0).max(now);
@@ -73,7 +74,7 @@ impl Clock {
         at
     }
 
-    /// The first true time at which it showed `instant`, which is past.
+    /// Returns the first true time at which the boot clock showed the past reading `instant`.
     #[must_use]
     pub fn showed(&self, instant: Instant) -> Time {
         let later = self.former.iter().skip(1).chain([&self.line]);
@@ -82,20 +83,23 @@ impl Clock {
         line.when(instant.0)
     }
 
-    /// The true time that a replica's freshness stands for. A leader's stamps of one moment are a nanosecond apart, so they run ahead of its
-    /// clock; one that is held in that very moment shows them only when it goes on.
+    /// Converts a replica's freshness timestamp to true time.
+    ///
+    /// A leader spaces simultaneous send times one nanosecond apart, so they can be slightly ahead of its clock. A
+    /// clock that is frozen at that moment reaches them only when it resumes. The conversion subtracts a margin to
+    /// allow for this.
     #[must_use]
     pub fn vouched(&self, fresh: Instant) -> Time {
         const MOST_AHEAD_NANOS: u64 = 1_000;
         self.showed(Instant(fresh.0.saturating_sub(MOST_AHEAD_NANOS)))
     }
 
-    /// From `now` on the boot clock runs at another rate. It does not jump.
+    /// Changes the boot clock's rate from `now` on, without a jump.
     pub fn set_rate(&mut self, now: Time, rate_ppm: i64) {
         self.change(now, now.max(self.line.since), rate_ppm);
     }
 
-    /// Both clocks stand still from `now` until then.
+    /// Freezes both clocks from `now` to `until`.
     pub fn hold(&mut self, now: Time, until: Time) {
         let from = now.max(self.line.since);
         if until > from {
@@ -104,7 +108,7 @@ impl Clock {
         }
     }
 
-    /// They go on, if they stand still.
+    /// Resumes both clocks if they are frozen.
     pub fn go_on(&mut self, now: Time) {
         if self.line.since > now {
             self.wall_offset_micros += i64::try_from((self.line.since - now) / 1_000).unwrap_or(0);
@@ -112,7 +116,7 @@ impl Clock {
         }
     }
 
-    /// Until when they stand still; a time that is past if they run.
+    /// Returns the true time at which the frozen clocks resume, or 0 if they are running.
     #[must_use]
     pub fn held_until(&self, now: Time) -> Time {
         if self.line.since > now { self.line.since } else { 0 }
@@ -124,12 +128,12 @@ impl Clock {
         self.line = Line { since, reading, rate_ppm };
     }
 
-    /// The wall clock is set.
+    /// Sets the error of the wall clock.
     pub fn set_wall_offset(&mut self, micros: i64) {
         self.wall_offset_micros = micros;
     }
 
-    /// What the wall clock is off by, in microseconds.
+    /// Returns the error of the wall clock, in microseconds.
     #[must_use]
     pub fn wall_offset_micros(&self) -> i64 {
         self.wall_offset_micros

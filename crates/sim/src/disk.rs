@@ -1,7 +1,8 @@
-//! A host's disk: the log as the sum of its synced batches, those on their way, and the data store.
+//! A host's disk: the durable log, the batches waiting for fsync, and the data store.
 //!
-//! A batch is atomic (records carry checksums: a torn one is none). What a crash keeps of the batches being synced is a
-//! prefix; what was not yet handed to the device is lost. The data store keeps a prefix of its own.
+//! A batch is atomic, because the real log discards a torn record by its checksum. A crash keeps a prefix of the
+//! batches in the running fsync and loses all queued batches. The data store independently keeps a prefix of its own
+//! writes.
 
 use crate::store::HostStore;
 use bytes::Bytes;
@@ -16,28 +17,28 @@ use std::collections::{BTreeMap, VecDeque};
 /// One replica's log.
 #[derive(Clone, Debug)]
 pub struct ReplicaLog {
-    /// Its name.
+    /// The replica's name.
     pub replica: ReplicaName,
-    /// Who spoke to it first.
+    /// The replica that invited this replica to the group.
     pub inviter: Option<ReplicaName>,
-    /// Its promises.
+    /// The promised ballot and the decided slot.
     pub hard: HardState,
-    /// The last slot forgotten.
+    /// The last truncated slot.
     pub truncated: Slot,
     /// Accepted entries.
     pub entries: BTreeMap<Slot, (Ballot, Entry)>,
 }
 
-/// Everything the log says once its batches are added up.
+/// The contents of a host's log after replaying all its batches.
 #[derive(Clone, Debug, Default)]
 pub struct Log {
     /// The node's own record.
     pub node: Option<NodeRecord>,
-    /// What is known of other nodes.
+    /// The records of other nodes.
     pub peers: BTreeMap<NodeId, PeerRecord>,
     /// Live replicas.
     pub replicas: BTreeMap<GroupId, ReplicaLog>,
-    /// Replicas gone for good.
+    /// The tombstones of deleted replicas.
     pub tombstones: Vec<Tombstone>,
 }
 
@@ -87,7 +88,7 @@ impl Log {
         }
     }
 
-    /// What a restarted node finds.
+    /// Returns the state that a restarting node reads from the log.
     #[must_use]
     pub fn recovered(&self) -> Recovered {
         Recovered {
@@ -112,7 +113,7 @@ impl Log {
         }
     }
 
-    /// Entries from `first` on without a gap, about `bytes` of them.
+    /// Returns consecutive entries from `first` to at most `last`, limited to about `bytes`.
     #[must_use]
     pub fn read(&self, group: GroupId, first: Slot, last: Slot, bytes: usize) -> Vec<Entry> {
         let Some(log) = self.replicas.get(&group).filter(|_| first <= last) else { return Vec::new() };
@@ -129,25 +130,25 @@ impl Log {
     }
 }
 
-/// One batch handed to the log.
+/// One batch of writes submitted to the log.
 pub type LogBatch = (WriteId, Vec<Write>);
 
-/// Log and store of one host.
+/// The log and the data store of one host.
 #[derive(Debug, Default)]
 pub struct Disk {
-    /// What is synced.
+    /// The durable part of the log.
     pub log: Log,
-    /// What the device is syncing: a crash keeps a prefix.
+    /// The batches in the running fsync. A crash keeps a prefix of them.
     pub syncing: Vec<LogBatch>,
-    /// What waits for the device: a crash keeps nothing of it.
+    /// The batches queued for the next fsync. A crash loses all of them.
     pub waiting: VecDeque<LogBatch>,
-    /// The data.
+    /// The data store.
     pub store: HostStore,
-    /// The persisted absences of members.
+    /// The persisted records of how long members have been absent.
     pub absences: AbsenceRecords,
 }
 
-/// A copy of a disk, to be put back or put elsewhere later.
+/// A disk image, used to simulate a rolled-back or cloned disk.
 #[derive(Clone, Debug)]
 pub struct DiskCopy {
     log: Log,
@@ -155,12 +156,12 @@ pub struct DiskCopy {
 }
 
 impl DiskCopy {
-    /// The groups with a replica.
+    /// Returns the groups that have a replica in the image.
     pub fn groups(&self) -> impl Iterator<Item = GroupId> + '_ {
         self.log.replicas.keys().copied()
     }
 
-    /// The copied node record.
+    /// Returns the node record in the image.
     #[must_use]
     pub fn node(&self) -> Option<&NodeRecord> {
         self.log.node.as_ref()
@@ -168,7 +169,7 @@ impl DiskCopy {
 }
 
 impl Disk {
-    /// Starts to sync all that waits; how many batches, 0 if the device is busy or nothing waits.
+    /// Starts an fsync of all queued batches and returns their number. Returns 0 if an fsync is already running.
     pub fn begin_sync(&mut self) -> usize {
         if self.syncing.is_empty() {
             self.syncing.extend(self.waiting.drain(..));
@@ -178,7 +179,7 @@ impl Disk {
         }
     }
 
-    /// The sync has ended: what it held counts. The batches are handed back for those who watch.
+    /// Completes the running fsync and returns the batches that became durable.
     pub fn end_sync(&mut self) -> Vec<LogBatch> {
         let done = std::mem::take(&mut self.syncing);
         for (_, writes) in &done {
@@ -187,8 +188,8 @@ impl Disk {
         done
     }
 
-    /// The process dies: of the batches being synced the first `kept_batches` survive, of the store's the first
-    /// `kept_writes`. The surviving batches are handed back.
+    /// Simulates a crash and returns the surviving batches. The first `kept_batches` of the running fsync survive, as
+    /// do the first `kept_writes` unflushed store writes.
     pub fn crash(&mut self, kept_batches: usize, kept_writes: usize) -> Vec<LogBatch> {
         self.syncing.truncate(kept_batches);
         self.waiting.clear();
@@ -196,7 +197,7 @@ impl Disk {
         self.end_sync()
     }
 
-    /// A copy of what is on the disk. Only of a host that is down.
+    /// Returns an image of the disk. The host must be down.
     ///
     /// # Panics
     /// If the store is set to fail.
@@ -212,7 +213,7 @@ impl Disk {
         DiskCopy { log: self.log.clone(), pairs }
     }
 
-    /// A disk that holds what was copied.
+    /// Creates a disk from an image.
     ///
     /// # Panics
     /// Never: a fresh store does not fail.

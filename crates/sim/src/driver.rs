@@ -1,7 +1,7 @@
-//! The inside of a host: its process starts and dies, its loop runs, its disk syncs, its apply stage applies.
+//! The simulated I/O layer of a node: runs the event loop and executes the core's effects.
 //!
-//! It stands for the shell of a node and keeps to the same contract: inputs in bursts, one flush, then the effects; batches
-//! to the log in order; `Synced` once the disk holds them.
+//! The driver follows the same contract as the real node. It steps a burst of inputs, flushes the core once, and then
+//! executes the effects. It writes batches to the log in order and reports `Synced` once they are durable.
 
 use crate::history::Time;
 use crate::host::{Asked, Process, Work};
@@ -25,16 +25,16 @@ use scatter_core::store::StoreError;
 use scatter_core::types::{Ballot, ConfigurationVersion, GroupId, NodeId, RequestId, Slot};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// How many ticks may leave a deadline past before the loop counts as turning in circles.
+/// The number of consecutive ticks that may leave a deadline expired before the run fails as a busy loop.
 const MAX_IDLE_TICKS: u32 = 200;
-/// How much later a flush is tried that must not be yet.
+/// The delay before a suppressed flush is retried.
 const FLUSH_LATER: Time = 50 * MILLISECOND;
 
 impl World {
-    /// A host's process starts from what its disk holds.
+    /// Starts a host's process from the contents of its disk.
     ///
     /// # Errors
-    /// The disk does not hold what it must.
+    /// Recovery fails, or the recovered state violates an invariant.
     pub fn start(&mut self, host: usize) -> Checked {
         if self.hosts[host].process.is_some() || self.is_away(host) {
             return Ok(());
@@ -45,7 +45,7 @@ impl World {
         let rate = self.draw_rate();
         let now = self.now;
         let wall = self.hosts[host].clock.wall_offset_micros();
-        // A boot clock means nothing after a reboot.
+        // The boot clock has an arbitrary reading after a reboot.
         self.hosts[host].clock = crate::clock::Clock::new(now, reading, rate, wall);
         let rules = self.plan.policies.is_some().then(|| self.random.next());
         let boot = Boot { fresh_id, nonce, seed, origin: self.origin(host) };
@@ -137,13 +137,13 @@ impl World {
         if room < Room::Enough { self.tell_room(host, room) } else { Ok(()) }
     }
 
-    /// A host's disk has so much room from now on.
+    /// Reports a change in free disk space to a host's event loop.
     pub(crate) fn tell_room(&mut self, host: usize, room: Room) -> Checked {
         self.input(host, Input::Room { room })?;
         self.input(host, Input::Short { short: room < Room::Enough })
     }
 
-    /// A host's process dies. What the disk was syncing survives in part.
+    /// Crashes a host's process. A random prefix of the writes in progress survives.
     pub fn crash(&mut self, host: usize) {
         let unflushed = self.hosts[host].disk.store.unflushed();
         let kept_writes = if self.is_forgetful(host) { 0 } else { self.random.index(unflushed + 1) };
@@ -165,7 +165,7 @@ impl World {
         });
     }
 
-    /// A host gets an empty disk: it is a new node when it starts again.
+    /// Replaces a host's disk with an empty one. The host restarts as a new node.
     pub fn wipe(&mut self, host: usize) {
         self.crash(host);
         if let Some(node) = self.hosts[host].node_id() {
@@ -173,17 +173,17 @@ impl World {
             self.nemesis.replaced.push((host, node));
         }
         self.hosts[host].disk = crate::disk::Disk::default();
-        // Another machine has what program it has.
+        // The replacement host may run a different release.
         self.hosts[host].config.feature_level = self.any_release();
         self.hosts[host].flushed.clear();
         self.hosts[host].copy = None;
         self.note([4, host as u64, 0], || format!("host {host} is wiped"));
     }
 
-    /// Something happened to a process: its loop hears of it, at once or after a moment.
+    /// Queues an input for a host's event loop, which runs immediately or after a short delay.
     ///
     /// # Errors
-    /// The invariant that does not hold after it.
+    /// Returns the first invariant violation.
     pub fn input(&mut self, host: usize, input: Input) -> Checked {
         if let (Some(counts), Input::Counted { .. }) = (&mut self.nemesis.counts, &input) {
             counts.push((host, input));
@@ -200,7 +200,7 @@ impl World {
         if stalled <= self.now && !self.hosts[host].busy && self.random.permille(700) {
             return self.run_loop(host);
         }
-        // The loop is busy elsewhere: a burst gathers.
+        // Delay the event loop so that inputs accumulate into a burst.
         if let Some(process) = &mut self.hosts[host].process {
             process.loop_scheduled = true;
         }
@@ -209,10 +209,10 @@ impl World {
         Ok(())
     }
 
-    /// The loop takes all that waits.
+    /// Runs one event loop iteration over all queued inputs.
     ///
     /// # Errors
-    /// The invariant that does not hold after it.
+    /// Returns the first invariant violation.
     pub fn run_loop(&mut self, host: usize) -> Checked {
         let clocks = self.hosts[host].clock.now(self.now);
         let keeps_text = self.trace.keeps_text();
@@ -268,10 +268,10 @@ impl World {
         self.check_replay(host)
     }
 
-    /// Effects of something that was no input go out.
+    /// Flushes the core and executes effects that arose outside the event loop, such as in a handshake.
     ///
     /// # Errors
-    /// The invariant that does not hold after it.
+    /// Returns the first invariant violation.
     pub fn carry_out_after_flush(&mut self, host: usize, mut effects: Effects) -> Checked {
         let clocks = self.hosts[host].clock.now(self.now);
         if let Some(process) = &mut self.hosts[host].process {
@@ -280,12 +280,12 @@ impl World {
         self.carry_out(host, effects)
     }
 
-    /// Does what the core asks for.
+    /// Checks and executes the core's effects.
     ///
     /// # Errors
-    /// The invariant that does not hold after it.
+    /// Returns the first invariant violation.
     pub fn carry_out(&mut self, host: usize, effects: Effects) -> Checked {
-        // What the effects bring about reaches the loop afterwards.
+        // Inputs caused by these effects must wait for the next event loop iteration.
         let busy = std::mem::replace(&mut self.hosts[host].busy, true);
         let checked = self.carry_out_now(host, effects);
         self.hosts[host].busy = busy;
@@ -379,7 +379,7 @@ impl World {
         }
         if give_up {
             self.note([9, host as u64, 0], || format!("host {host} has given up its id"));
-            // The process ends once its record says so; the host comes back empty, as a new node.
+            // The process exits after persisting that it gave up its ID. The host then restarts empty, as a new node.
             let epoch = self.hosts[host].epoch;
             self.at(self.now + SECOND, Event::GaveUp(host, epoch));
         }
@@ -389,7 +389,8 @@ impl World {
         Ok(())
     }
 
-    /// I64: a snapshot goes to the store only when the log on disk knows whose it is. A member from birth is born again instead.
+    /// I64: a snapshot is stored only after its replica is durably recorded in the log. A group's initial members are
+    /// exempt, because a restart creates them again.
     fn check_created(&self, host: usize, order: &MachineOrder) -> Checked {
         let MachineOrder::StoreSnapshot { replica, .. } = order else { return Ok(()) };
         let is_known =
@@ -399,7 +400,7 @@ impl World {
         })
     }
 
-    /// Schedules the next tick, unless an earlier or equal one is on its way.
+    /// Schedules the next tick, unless a tick is already scheduled for that time or earlier.
     fn arm_timer(&mut self, host: usize) {
         let now = self.now;
         let target = &mut self.hosts[host];
@@ -413,10 +414,10 @@ impl World {
         }
     }
 
-    /// A deadline may have come.
+    /// Handles a timer event: sends a tick to the core if its deadline has passed.
     ///
     /// # Errors
-    /// The invariant that does not hold after it.
+    /// Returns the first invariant violation.
     pub fn timer(&mut self, host: usize) -> Checked {
         let now = self.now;
         let target = &mut self.hosts[host];
@@ -432,7 +433,7 @@ impl World {
             self.arm_timer(host);
             return Ok(());
         }
-        // A deadline that a tick does not move would come again at once, for ever: it comes a little later.
+        // Delay the next check. If the tick left the deadline unchanged, virtual time would otherwise never advance.
         process.timer = Some(now + 100 * MICROSECOND);
         let told = process.inbox.iter().any(|input| matches!(input, Input::Tick));
         process.idle_ticks += u32::from(!told);
@@ -457,10 +458,10 @@ impl World {
         }
     }
 
-    /// A sync ends: the loop hears what the disk holds, and what waited goes next.
+    /// Completes an fsync, starts the next one, and reports the durable writes to the event loop.
     ///
     /// # Errors
-    /// The invariant that does not hold after it.
+    /// Returns the first invariant violation.
     pub fn sync_end(&mut self, host: usize) -> Checked {
         let (hangs, epoch) = (self.hosts[host].disk_hangs_until, self.hosts[host].epoch);
         if hangs > self.now {
@@ -468,7 +469,7 @@ impl World {
             return Ok(());
         }
         if std::mem::take(&mut self.hosts[host].sync_fails) {
-            // After a failed sync nobody knows what the disk holds: the process ends.
+            // The disk's contents are unknown after a failed fsync, so the process exits.
             self.crash(host);
             let at = self.now + self.random.below(2 * SECOND);
             self.at(at, Event::Undo(crate::nemesis::Undo::Start(host)));
@@ -487,7 +488,7 @@ impl World {
         }
     }
 
-    /// Hands work to the apply stage.
+    /// Queues work for a host's applier.
     pub fn queue_work(&mut self, host: usize, work: Work) {
         let spread = self.plan.speed.apply_spread;
         let wait = self.random.below(spread + 1);
@@ -495,7 +496,7 @@ impl World {
         let target = &mut self.hosts[host];
         let Some(process) = &mut target.process else { return };
         match work {
-            // The very next: readers run in between, the stage does nothing else.
+            // Readers may run before the publication, but other applier work may not.
             Work::Publish(..) => process.work.push_front(work),
             _ => process.work.push_back(work),
         }
@@ -507,10 +508,10 @@ impl World {
         }
     }
 
-    /// The apply stage takes the next piece of work.
+    /// Runs the next work item of a host's applier.
     ///
     /// # Errors
-    /// The invariant that does not hold after it.
+    /// Returns the first invariant violation.
     pub fn work(&mut self, host: usize) -> Checked {
         let spread = self.plan.speed.apply_spread;
         let wait = self.random.below(spread + 1);
@@ -549,7 +550,7 @@ impl World {
         }
     }
 
-    /// Of the next calls of a host's store some are refused.
+    /// Makes a few of the next store calls fail, if that fault is pending on the host.
     fn begin_to_fail(&mut self, host: usize) {
         if std::mem::take(&mut self.hosts[host].calls_fail) {
             let (good, bad) = (self.random.below(16), 1 + self.random.below(4));
@@ -585,7 +586,7 @@ impl World {
             Ok(done) => done,
             Err(error) => {
                 let given_up = match &order {
-                    // A node tries it for a while first.
+                    // A real node retries for a while before it abandons the chunk.
                     MachineOrder::StoreSnapshot { replica, snapshot, .. } if self.random.below(4) == 0 => {
                         store.at_work(|| process.stage.give_up_piece(replica.group, *snapshot))
                     }
@@ -611,7 +612,7 @@ impl World {
         self.done(host, done)
     }
 
-    /// The store has refused something. As in a node the same work is done again until it goes through, and all other work waits.
+    /// Requeues work after a store error. As in a real node, all other work waits until the retry succeeds.
     fn work_again(&mut self, host: usize, work: Work, error: &StoreError) -> Checked {
         require(21, *error == StoreError::NoSpace, || format!("host {host} cannot go on with {work:?}: {error}"))?;
         let wait = self.random.spread(10 * MICROSECOND, 50 * MILLISECOND);
@@ -624,7 +625,7 @@ impl World {
         Ok(())
     }
 
-    /// What came of work at the apply stage: it is looked at, answered, and told to the loop.
+    /// Checks the applier's results, replies to clients, and reports the results to the event loop.
     fn done(&mut self, host: usize, done: Done) -> Checked {
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
         let mut states = Vec::new();
@@ -671,7 +672,7 @@ impl World {
         Ok(())
     }
 
-    /// New replicas' read words go to the apply stage before anything is applied.
+    /// Sends the read gates of new replicas to the applier, ahead of their first entries.
     fn attach_words(&mut self, host: usize) {
         let Some(process) = &mut self.hosts[host].process else { return };
         let groups: BTreeSet<GroupId> = process.node.groups().collect();
@@ -683,10 +684,10 @@ impl World {
         new.into_iter().for_each(|work| self.queue_work(host, work));
     }
 
-    /// A process has read old entries from its log.
+    /// Completes a read of old entries from a host's log.
     ///
     /// # Errors
-    /// The invariant that does not hold after it.
+    /// Returns the first invariant violation.
     pub fn log_read(&mut self, host: usize, read: LogRead) -> Checked {
         let LogRead { group, to, first, last, bytes } = read;
         let entries = self.hosts[host].disk.log.read(group, first, last, bytes);
@@ -696,10 +697,10 @@ impl World {
         self.input(host, Input::LogRead { group, to, first, entries })
     }
 
-    /// A flush of the data store begins.
+    /// Starts a flush of a host's data store.
     ///
     /// # Errors
-    /// None of its own.
+    /// Never fails.
     pub fn flush_begin(&mut self, host: usize) -> Checked {
         let epoch = self.hosts[host].epoch;
         let mark = self.hosts[host].disk.store.written();
@@ -714,10 +715,10 @@ impl World {
         Ok(())
     }
 
-    /// A flush of the data store ends.
+    /// Completes a flush of a host's data store and schedules the next one.
     ///
     /// # Errors
-    /// The invariant that does not hold after it.
+    /// Returns the first invariant violation.
     pub fn flush_end(&mut self, host: usize, mark: u64, slots: Vec<(GroupId, Slot)>) -> Checked {
         let epoch = self.hosts[host].epoch;
         if let Err(error) = self.hosts[host].disk.store.flush_through(mark) {
@@ -736,15 +737,15 @@ impl World {
         Ok(())
     }
 
-    /// I9, for the newest acknowledged slot of a group.
+    /// Checks I9 again for the newest acknowledged slot of a group.
     fn recheck_acknowledged(&mut self, group: GroupId) -> Checked {
         self.acknowledged(group, Slot(0))
     }
 
-    /// I9: a write at `slot` was acknowledged.
+    /// Records that a write at `slot` was acknowledged to a client.
     ///
     /// # Errors
-    /// It does not lie on a majority of the members.
+    /// I9: the write is not durable on a majority of the voters.
     pub fn acknowledged(&mut self, group: GroupId, slot: Slot) -> Checked {
         let hosts = &self.hosts;
         let on_disk = |name: scatter_core::types::ReplicaName, slot: Slot| {
@@ -756,7 +757,7 @@ impl World {
         self.observer.acknowledged(group, slot, self.now, &on_disk)
     }
 
-    /// A request of the loop was answered without the machine.
+    /// Handles a reply that comes directly from the event loop, without passing through the state machine.
     fn reply(&mut self, host: usize, request: RequestId, reply: Reply) -> Checked {
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
         let Some(asked) = process.requests.remove(&request) else { return Ok(()) };
@@ -810,7 +811,7 @@ impl World {
     }
 }
 
-/// The group whose machine an input reports.
+/// Returns the group whose state machine `input` reports on.
 fn reported(input: &Input) -> Option<GroupId> {
     match input {
         Input::Applied { group, .. } | Input::Installed { group, .. } => Some(*group),
@@ -819,7 +820,7 @@ fn reported(input: &Input) -> Option<GroupId> {
     }
 }
 
-/// A number for each kind of input, for the trace.
+/// Returns a stable number for the kind of `input`, for the trace digest.
 fn kind_of(input: &Input) -> u64 {
     match input {
         Input::Tick => 1,
@@ -853,7 +854,7 @@ fn kind_of(input: &Input) -> u64 {
     }
 }
 
-/// What a Prepare asks for: group, ballot, and the configuration of who asks.
+/// Returns the group, the ballot and the candidate's configuration version if `input` is a Prepare.
 fn prepared(input: &Input) -> Option<(GroupId, Ballot, ConfigurationVersion)> {
     match input {
         Input::Message { message: PeerMessage::Replica { envelope }, .. } => match envelope.message {
@@ -864,12 +865,12 @@ fn prepared(input: &Input) -> Option<(GroupId, Ballot, ConfigurationVersion)> {
     }
 }
 
-/// The newest configuration that a node knows decided.
+/// Returns the version of the newest configuration that `node` knows to be decided.
 fn configuration_of(node: &Node, group: GroupId) -> Option<ConfigurationVersion> {
     status_of(node, group)?.configuration.map(|configuration| configuration.version)
 }
 
-/// The group and ballot that a node leads, if a snapshot brings it more than it knows decided.
+/// Returns the group and ballot if `node` is the leader and `input` installs a snapshot beyond its decided slot.
 fn overtaken_by(node: &Node, input: &Input) -> Option<(GroupId, Ballot)> {
     let Input::Installed { group, report } = input else { return None };
     let status = status_of(node, *group)?;

@@ -1,4 +1,4 @@
-//! Gossip among the hosts: the engine that a node runs, over the simulated network.
+//! Runs the real gossip engine over the simulated network.
 
 use crate::history::Time;
 use crate::invariants::Checked;
@@ -14,14 +14,14 @@ use scatter_core::ring::routing::RoutingTable;
 use scatter_core::types::{GroupId, NodeId};
 use scatter_gossip::{Flags, Gossip, Identity, Profile, ZoneTrip};
 
-/// How often a process that belongs to no cluster yet looks whether it does.
+/// The interval at which a process without a cluster checks whether it can start gossip.
 const BEGIN_PERIOD: Time = 100 * MILLISECOND;
 
-/// How many groups a host knows of.
+/// The capacity of a host's routing table, in groups.
 const MOST_ROUTES: usize = 10_000;
 
 impl World {
-    /// What a host tells of itself.
+    /// Returns the profile that a host gossips about itself.
     fn profile(&self, host: usize) -> Profile {
         let Some(rules) = &self.plan.policies else { return Profile::default() };
         let mut flags = Flags::USAGE;
@@ -40,10 +40,7 @@ impl World {
         Profile { http_address: String::new(), zone, flags, trips }
     }
 
-    /// A deadline of a process's gossip may have come.
-    ///
-    /// # Errors
-    /// None of its own.
+    /// Handles a gossip timer event: ticks the engine if its deadline has passed.
     pub(crate) fn gossip_due(&mut self, host: usize) -> Checked {
         if !self.begin_gossip(host) {
             let epoch = self.hosts[host].epoch;
@@ -63,7 +60,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether gossip runs: it begins once the node belongs to a cluster, and may speak.
+    /// Starts gossip once the node has joined a cluster and is online. Returns true if gossip is running.
     fn begin_gossip(&mut self, host: usize) -> bool {
         let Some(rules) = &self.plan.policies else { return false };
         let settings = rules.gossip.clone();
@@ -89,7 +86,7 @@ impl World {
         true
     }
 
-    /// Another node was met: it said hello, or answered at a seed's address.
+    /// Introduces a peer to the gossip engine, after a handshake or a reply from a seed address.
     pub(crate) fn gossip_meets(&mut self, host: usize, node: NodeId, address: &str) {
         let clock = self.hosts[host].clock.instant(self.now);
         let Some(process) = &mut self.hosts[host].process else { return };
@@ -99,7 +96,7 @@ impl World {
         }
     }
 
-    /// A datagram has come.
+    /// Passes a received datagram to the gossip engine.
     pub(crate) fn gossip_hears(&mut self, host: usize, from: NodeId, datagram: Bytes) {
         let clock = self.hosts[host].clock.instant(self.now);
         let Some(process) = &mut self.hosts[host].process else { return };
@@ -110,7 +107,7 @@ impl World {
         }
     }
 
-    /// This host tells what has changed about itself and its groups.
+    /// Updates the profile, load and group descriptors that a host gossips.
     pub(crate) fn gossip_tells(&mut self, host: usize) {
         let profile = self.profile(host);
         let clock = self.hosts[host].clock.instant(self.now);
@@ -128,7 +125,7 @@ impl World {
         });
         let descriptors: Vec<_> = led.filter(|descriptor| descriptor.configuration.member(own).is_some()).collect();
         let Some(gossip) = &mut process.gossip else { return };
-        // A profile is within its limits.
+        // Cannot fail: the simulated profile is within the size limits.
         let _ = gossip.set_profile(clock, profile);
         gossip.set_load(clock, load);
         gossip.set_usage(usage);
@@ -136,11 +133,11 @@ impl World {
         self.gossip_says(host);
     }
 
-    /// Groups led on a host that hear nothing of a neighbour are told who else lies next to them. Where no gossip runs, what it would
-    /// spread in time is taken from the hosts themselves.
+    /// Sends routing hints to the host's leaders that have lost contact with a neighbour group. Without gossip, the
+    /// hints come directly from the state of all hosts.
     ///
     /// # Errors
-    /// The invariant that does not hold after it.
+    /// Returns the first invariant violation.
     pub(crate) fn suggest_neighbours(&mut self, host: usize) -> Checked {
         let epoch = self.hosts[host].epoch;
         let next = self.now + SECOND / 2 + self.random.below(SECOND);
@@ -177,7 +174,7 @@ impl World {
         Ok(())
     }
 
-    /// Sends what the engine has to say, and sets its alarm.
+    /// Sends the engine's outgoing datagrams and schedules its next timer.
     fn gossip_says(&mut self, host: usize) {
         let now = self.now;
         let target = &mut self.hosts[host];

@@ -1,7 +1,7 @@
-//! What the clients asked and heard, in a form the checkers read.
+//! The history of client operations, which is the input of the linearizability checker.
 //!
-//! Keys and values are small numbers: the workload names keys by index and gives every write a value of its own, so a
-//! value tells which write it came from.
+//! Keys and values are small numbers. Keys are indexes, and every write has a unique value, so a value identifies the
+//! write that produced it.
 
 use std::fmt;
 
@@ -17,10 +17,10 @@ pub type VersionNumber = u64;
 /// Virtual time, in nanoseconds since the run began.
 pub type Time = u64;
 
-/// What must hold of a key for a write to happen.
+/// The precondition of a write on one key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Guard {
-    /// Nothing.
+    /// No precondition.
     Always,
     /// The key exists with this version.
     VersionIs(VersionNumber),
@@ -30,38 +30,38 @@ pub enum Guard {
     Absent,
 }
 
-/// What a write does to one key.
+/// The effect of a write on one key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Change {
-    /// Sets it. A key that expires may vanish at any later moment.
+    /// Sets the key. A key with a time-to-live may disappear at any later moment.
     Put {
         /// The new value.
         value: ValueId,
-        /// Whether it has a time-to-live.
+        /// True if the key has a time-to-live.
         expires: bool,
     },
-    /// Removes it.
+    /// Deletes the key.
     Delete,
 }
 
-/// What a client asked.
+/// A client's request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Request {
-    /// The value of a key.
+    /// A read of one key.
     Read(KeyIndex),
     /// A put or delete of one key.
     Single(KeyIndex, Guard, Change),
-    /// Several changes that happen together if all guards hold.
+    /// Several changes that are applied atomically if all guards hold.
     Batch {
-        /// What must hold.
+        /// The preconditions.
         guards: Vec<(KeyIndex, Guard)>,
-        /// What is done, in order.
+        /// The changes, in order.
         changes: Vec<(KeyIndex, Change)>,
     },
 }
 
 impl Request {
-    /// Every key the request mentions; one that is mentioned twice appears twice.
+    /// Returns every key in the request, including duplicates.
     #[must_use]
     pub fn keys(&self) -> Vec<KeyIndex> {
         match self {
@@ -72,7 +72,7 @@ impl Request {
         }
     }
 
-    /// The changes it makes if its guards hold.
+    /// Returns the changes that the request makes if its guards hold.
     #[must_use]
     pub fn changes(&self) -> Vec<(KeyIndex, Change)> {
         match self {
@@ -82,77 +82,77 @@ impl Request {
         }
     }
 
-    /// Whether it only looks.
+    /// Returns true if the request is a read.
     #[must_use]
     pub fn is_read(&self) -> bool {
         matches!(self, Self::Read(_))
     }
 }
 
-/// What a client heard.
+/// The response that a client received.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Response {
-    /// A read found this.
+    /// A read found the key.
     Value {
         /// The version of the key's last write.
         version: VersionNumber,
         /// The value.
         value: ValueId,
     },
-    /// A read, or a delete, found no key.
+    /// A read or a delete did not find the key.
     Absent,
-    /// A put happened.
+    /// A put was applied.
     Written {
         /// The key's new version.
         version: VersionNumber,
-        /// Whether the key did not exist before.
+        /// True if the key did not exist before.
         created: bool,
     },
-    /// A delete happened.
+    /// A delete was applied.
     Deleted {
         /// The delete's own version.
         version: VersionNumber,
     },
-    /// A batch happened.
+    /// A batch was applied.
     BatchWritten {
-        /// Per change.
+        /// The version of each change.
         versions: Vec<VersionNumber>,
     },
-    /// A guard did not hold; nothing happened.
+    /// A guard failed, and nothing was changed.
     ConditionFailed {
-        /// Which guard.
+        /// The index of the failed guard.
         index: u32,
-        /// The version the key has.
+        /// The key's current version, if the key exists.
         current: Option<VersionNumber>,
     },
 }
 
-/// How an operation ended for its client.
+/// The result of an operation from the client's point of view.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum End {
-    /// It heard an answer at this time.
+    /// The client received a response at the given time.
     Answered(Time, Response),
-    /// It gave up: the operation may have happened, may still happen, or may never.
+    /// The client gave up. The operation may have been applied, or may be applied later, or never.
     Unknown,
-    /// It was told that nothing happened and nothing will.
+    /// The client knows that the operation was not applied and never will be.
     NotApplied,
 }
 
 /// One operation of one client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Operation {
-    /// Who asked.
+    /// The client's number.
     pub client: u32,
-    /// When.
+    /// The invocation time.
     pub invoked: Time,
-    /// What.
+    /// The request.
     pub request: Request,
-    /// And then.
+    /// The result.
     pub end: End,
 }
 
 impl Operation {
-    /// The moment after which the operation cannot take effect.
+    /// Returns the time after which the operation cannot take effect.
     #[must_use]
     pub fn returned(&self) -> Time {
         match self.end {
@@ -161,7 +161,7 @@ impl Operation {
         }
     }
 
-    /// The answer, if one was heard.
+    /// Returns the response, if the client received one.
     #[must_use]
     pub fn response(&self) -> Option<&Response> {
         match &self.end {

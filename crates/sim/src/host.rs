@@ -1,4 +1,4 @@
-//! A host: disk, clocks and address, and the process that runs on it while it runs.
+//! A simulated host: its disk, clocks and address, and the node process that runs on it.
 
 use crate::clock::Clock;
 use crate::disk::{Disk, DiskCopy};
@@ -26,115 +26,115 @@ use scatter_gossip::Gossip;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// Work for the apply stage.
+/// A work item for the applier.
 #[derive(Debug)]
 pub enum Work {
     /// Apply decided entries.
     Apply(Apply),
-    /// Carry out an order.
+    /// Execute a command from the core, such as storing a snapshot.
     Order(MachineOrder),
-    /// Keep this replica's read word up to date.
+    /// Start updating this replica's read gate.
     Attach(GroupId, Arc<ReadGate>),
-    /// Read for a reader that the loop let go on.
+    /// Read a key for a reader that the event loop has confirmed.
     Read(u64),
-    /// Something about a request that waits.
+    /// Register or cancel a long poll.
     Wait(WaitWork),
-    /// Show readers where the data of groups lies, and tell the loop what came of the work that moved it.
+    /// Publish the new data location of these groups to readers, then send these inputs to the event loop.
     Publish(Vec<GroupId>, Vec<Input>),
 }
 
-/// What readers beside the loop see of a replica.
+/// The view of a replica that is published to readers outside the event loop.
 #[derive(Clone, Debug)]
 pub struct Served {
-    /// Where its data lies, as far as it may be read.
+    /// The location of the readable data.
     pub tablets: TabletMap,
-    /// The range, and its version.
+    /// The group's key range.
     pub range: KeyRange,
-    /// See `range`.
+    /// The version of the key range.
     pub range_version: RangeVersion,
-    /// Whether it may be read.
+    /// The gate that admits reads.
     pub word: Arc<ReadGate>,
 }
 
-/// Who waits for the answer to a request of the loop.
+/// A request that waits for a reply from the event loop.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Asked {
     /// A client's write.
     Write {
-        /// Which worker.
+        /// The client worker's index.
         worker: usize,
-        /// Which of its attempts.
+        /// The attempt's number.
         attempt: u64,
-        /// When it came here.
+        /// The arrival time at this host.
         since: Time,
-        /// Where its first key lies.
+        /// The ring position of the write's first key.
         position: Option<Position>,
     },
-    /// A reader that the word did not let through.
+    /// A read that the read gate did not admit.
     Read {
-        /// Which reader.
+        /// The reader's number.
         reader: u64,
-        /// When the loop was asked.
+        /// The time of submission to the event loop.
         since: Time,
     },
-    /// A page that the word did not let through.
+    /// A scan page that the read gate did not admit.
     Page {
-        /// Which page.
+        /// The page's number.
         page: u64,
-        /// When the loop was asked.
+        /// The time of submission to the event loop.
         since: Time,
     },
-    /// A read that only the invariants wait for.
+    /// A read without a client, issued only to check invariants.
     Probe {
-        /// When the loop was asked.
+        /// The time of submission to the event loop.
         since: Time,
     },
-    /// A write after which every replica is probed.
+    /// A write whose acknowledgement triggers a probe read at every replica.
     ProbedWrite,
-    /// The write of a client that has waited.
+    /// A write that acquires a lock after a long poll.
     Lock(Caller),
-    /// An operator.
+    /// An admin operation or a scenario's write. Its reply is only traced.
     Order,
-    /// An operator who wants another member to lead.
+    /// An operator's leadership transfer.
     HandOver {
         /// The group.
         group: GroupId,
-        /// Who is to lead.
+        /// The transferee.
         to: NodeId,
-        /// The ballot that was promised then.
+        /// The promised ballot at the time of the request.
         since: Ballot,
     },
-    /// An operator who alone splits a group.
+    /// An operator's split that competes with no other split.
     Split {
         /// The group.
         group: GroupId,
-        /// Where.
+        /// The split position.
         at: Position,
     },
-    /// An operator who looked at a group before it changed.
+    /// An admin operation with an outdated range version, which must be rejected.
     Outdated,
-    /// An operator who changes the members of a group.
+    /// An operator's membership change.
     Members {
         /// The group.
         group: GroupId,
-        /// Its last configuration then.
+        /// The configuration version at the time of the request.
         since: ConfigurationVersion,
-        /// Who is to come.
+        /// The nodes to add.
         added: Vec<NodeId>,
-        /// Who is to go.
+        /// The nodes to remove.
         removed: Vec<NodeId>,
     },
-    /// A policy of a group that is led here.
+    /// An operation started by the policy runner of this host.
     Policy {
         /// The group.
         group: GroupId,
-        /// Whether its members are to change.
+        /// True if the operation is a membership change.
         change: bool,
     },
 }
 
 impl Asked {
-    /// When the loop was asked, if this is a read.
+    /// Returns the submission time if the request is a read.
     #[must_use]
     pub fn read_since(&self) -> Option<Time> {
         match self {
@@ -144,196 +144,198 @@ impl Asked {
     }
 }
 
-/// One attempt to read, on a thread of its own.
+/// One read attempt, modelled as a thread outside the event loop.
 #[derive(Debug)]
 pub struct Reader {
-    /// Who asked.
+    /// The client worker's index.
     pub worker: usize,
-    /// Which of its attempts.
+    /// The attempt's number.
     pub attempt: u64,
-    /// From which group.
+    /// The group to read from.
     pub group: GroupId,
-    /// What.
+    /// The key to read.
     pub key: Key,
-    /// When it came here, unless any state of this replica will do.
+    /// The arrival time at this host, or `None` for a stale read.
     pub since: Option<Time>,
-    /// The loop has allowed it. If the data moves now, it reads at the apply stage.
+    /// True if the event loop has confirmed the read. If the data moves afterwards, the applier performs the read.
     pub is_confirmed: bool,
-    /// How far it is.
+    /// The last completed step.
     pub stage: Stage,
 }
 
-/// How far a reader is. Between any two stages it may sleep.
+/// The progress of a reader. The reader may be descheduled between any two steps.
 #[derive(Debug)]
 pub enum Stage {
-    /// Nothing is done yet.
+    /// The read has not started.
     Fresh {
-        /// Whether any state of this replica will do.
+        /// True if the read may return stale data.
         stale: bool,
     },
-    /// The replica was found.
+    /// The reader has looked up the replica.
     Found {
-        /// As it was published then.
+        /// The view that was published at the time of the lookup.
         served: Served,
-        /// Whether any state of this replica will do.
+        /// True if the read may return stale data.
         stale: bool,
     },
-    /// The generation and the deadline are noted.
+    /// The reader has noted the gate's generation and lease deadline.
     Glanced(Served, Glance),
-    /// The clock showed a time before the deadline.
+    /// The reader has checked that the lease has not expired.
     Clocked(Served, Glance),
-    /// All that was revealed is applied; or it need not be, and this is how fresh the replica says it is.
+    /// The replica has applied every slot that the read needs. A stale read instead carries the replica's freshness
+    /// timestamp.
     Settled(Served, Glance, Option<Instant>),
-    /// Where the data lies was looked up again.
+    /// The reader has checked that the data location is still current.
     Current(Served, Glance, Option<Instant>),
-    /// A view is pinned; whether the data had moved away by then.
+    /// The reader has pinned a view of the store. The flag is true if the data had already moved.
     Pinned(Served, Glance, MapView, bool),
-    /// The loop was asked.
+    /// The reader is waiting for the event loop.
     Asked,
-    /// The loop has allowed the read.
+    /// The event loop has confirmed the read.
     Confirmed,
 }
 
 /// A connection that this process dialled.
 #[derive(Debug)]
 pub enum Connection {
-    /// The hello is on its way.
+    /// The handshake is in progress.
     Dialling {
-        /// Since when.
+        /// The time at which the hello was last sent.
         since: Time,
-        /// What waits.
+        /// The messages queued until the handshake completes.
         waiting: VecDeque<PeerMessage>,
     },
-    /// The other end accepted.
+    /// The peer has accepted the connection.
     Up {
         /// The host at the other end.
         host: usize,
-        /// Its process.
+        /// The epoch of the peer's process.
         epoch: u64,
     },
 }
 
-/// What runs on a host.
+/// The in-memory state of a running node. A crash discards it.
 pub struct Process {
-    /// The consensus part.
+    /// The consensus core.
     pub node: Node,
-    /// The state of its readiness check.
+    /// The state of the readiness check.
     pub catching_up: CatchingUp,
-    /// The apply stage.
+    /// The applier, which owns the state machines.
     pub stage: Machines<HostStore>,
-    /// What readers see.
+    /// The replica views published to readers.
     pub served: BTreeMap<GroupId, Served>,
-    /// The words that the apply stage has.
+    /// The read gates that the applier has received.
     pub words: BTreeMap<GroupId, Arc<ReadGate>>,
-    /// How old each replica last said that its data is at most.
+    /// The last checked freshness timestamp of each replica.
     pub ages: BTreeMap<GroupId, Instant>,
-    /// Groups whose word was handed to the apply stage.
+    /// The groups whose read gate has been sent to the applier.
     pub attached: BTreeSet<GroupId>,
-    /// What waits for the loop.
+    /// The inputs queued for the event loop.
     pub inbox: VecDeque<Input>,
-    /// Whether the loop will run.
+    /// True if an event loop iteration is scheduled.
     pub loop_scheduled: bool,
-    /// The loop does not run before this.
+    /// The time until which the event loop is stalled.
     pub loop_stalled_until: Time,
-    /// What waits for the apply stage.
+    /// The work queued for the applier.
     pub work: VecDeque<Work>,
-    /// Whether the apply stage will run.
+    /// True if the applier is scheduled to run.
     pub work_scheduled: bool,
-    /// The apply stage does not run before this.
+    /// The time until which the applier is stalled.
     pub work_stalled_until: Time,
-    /// How much room its node takes the disk to have.
+    /// The free disk space that was last reported to the core.
     pub room: Room,
-    /// When the next tick is due, if one is scheduled.
+    /// The time of the next tick, if one is scheduled.
     pub timer: Option<Time>,
-    /// How many ticks in a row have left a deadline past.
+    /// The number of consecutive ticks that left the deadline expired.
     pub idle_ticks: u32,
-    /// Requests the loop has not answered.
+    /// The requests that the event loop has not answered yet.
     pub requests: BTreeMap<RequestId, Asked>,
     /// The next request's number.
     pub next_request: u64,
-    /// Readers under way.
+    /// The reads in progress.
     pub readers: BTreeMap<u64, Reader>,
     /// The next reader's number.
     pub next_reader: u64,
-    /// Pages under way, and requests that wait.
+    /// The scan pages and long polls in progress.
     pub visits: Visits,
-    /// Who waits for a snapshot, or reads one.
+    /// The replicas that are queued for a snapshot from this host, or are fetching one.
     pub turns: Turns,
-    /// The last slots that it proposed in each group that it leads, in its last ballot.
+    /// For each group, this node's latest ballot as leader and the slots most recently proposed in it.
     pub proposed: BTreeMap<GroupId, (Ballot, BTreeSet<Slot>)>,
-    /// By the node at the other end.
+    /// The outgoing connections, by peer.
     pub connections: BTreeMap<NodeId, Connection>,
-    /// Where other nodes were last heard to live.
+    /// The last known address of each peer.
     pub book: BTreeMap<NodeId, String>,
-    /// Its end of the gossip, once it belongs to a cluster.
+    /// The gossip engine, once the node has joined a cluster.
     pub gossip: Option<Gossip>,
-    /// When the gossip's next tick is due.
+    /// The time of the next gossip tick.
     pub gossip_timer: Option<Time>,
-    /// What its groups' policies remember, if there are any.
+    /// The policy state, if the plan enables policies.
     pub policies: Option<Policies>,
 }
 
-/// A machine somebody could point at.
+/// A simulated computer. Its state survives process crashes.
 pub struct Host {
-    /// Under which others reach it.
+    /// The current network address.
     pub address: String,
-    /// The address that it has for good.
+    /// The permanent address. It differs from `address` during an address swap.
     pub home: String,
-    /// How many machines have stood in this place.
+    /// The number of hosts that churn has placed at this index so far.
     pub life: u64,
-    /// It is to be emptied.
+    /// True if the host is being drained.
     pub draining: bool,
-    /// Log and store.
+    /// The log and the data store.
     pub disk: Disk,
-    /// Boot and wall clock.
+    /// The boot clock and the wall clock.
     pub clock: Clock,
-    /// What runs, if anything.
+    /// The running process, or `None` if the host is down.
     pub process: Option<Process>,
-    /// Rises whenever a process starts or dies.
+    /// A counter that identifies the current process. It increases at every start and crash.
     pub epoch: u64,
-    /// Nothing of the process runs before this.
+    /// The time until which the whole process is paused.
     pub paused_until: Time,
-    /// Its settings at the next start.
+    /// The settings for the next start.
     pub config: Config,
-    /// Syncs take this many times as long.
+    /// The factor by which fsyncs are slowed down.
     pub disk_slowness: u64,
-    /// No sync ends before this.
+    /// The time before which no fsync completes.
     pub disk_hangs_until: Time,
-    /// The next sync fails.
+    /// True if the next fsync fails.
     pub sync_fails: bool,
-    /// A few calls of its store are refused, as soon as something is to be done that takes several.
+    /// True if a few store calls fail during the applier's next multi-step operation.
     pub calls_fail: bool,
-    /// How much room the disk has.
+    /// The disk's free space.
     pub room: Room,
-    /// Whether it founds the cluster.
+    /// True if the host is an initial member of the cluster.
     pub founder: bool,
-    /// The replicas whose records were handed to the log and that no tombstone ended, with how much of them it knows decided.
+    /// The decided slot of each live replica, according to the writes submitted to the log.
     pub live: BTreeMap<GroupId, Slot>,
-    /// What the data store holds durably, by group.
+    /// The last slot of each group that is durable in the data store.
     pub flushed: BTreeMap<GroupId, Slot>,
-    /// An earlier state of the disk, with the boot it is of.
+    /// An earlier image of the disk, kept for a rollback fault.
     pub copy: Option<DiskCopy>,
-    /// Effects are being carried out.
+    /// True while the driver executes effects.
     pub busy: bool,
-    /// How far its machines are to get again.
+    /// The slots that the state machines must reach again after a restart.
     pub replay: Replay,
 }
 
 impl Process {
-    /// The group here that owns a key, as far as readers were shown: of several the one with the latest claim.
+    /// Returns the local group that owns `key` according to the published views. If several do, the highest range
+    /// version wins.
     #[must_use]
     pub fn find(&self, key: &Key) -> Option<GroupId> {
         self.find_at(&key.position())
     }
 
-    /// The same of a position.
+    /// Like [`Self::find`], for a ring position.
     #[must_use]
     pub fn find_at(&self, position: &Position) -> Option<GroupId> {
         let owners = self.served.iter().filter(|(_, served)| served.range.contains(position));
         owners.max_by_key(|(group, served)| (served.range_version, **group)).map(|(group, _)| *group)
     }
 
-    /// Shows readers what lives here.
+    /// Publishes the current view of every local replica to readers.
     pub fn publish(&mut self) {
         let groups = self.stage.marks().into_iter().map(|(group, _)| group);
         let served = groups.filter_map(|group| {
@@ -348,7 +350,7 @@ impl Process {
 }
 
 impl Host {
-    /// The node whose disk this is, if it has a record.
+    /// Returns the ID of the host's node, or `None` if the host is down and its disk is empty.
     #[must_use]
     pub fn node_id(&self) -> Option<NodeId> {
         match &self.process {
@@ -357,7 +359,7 @@ impl Host {
         }
     }
 
-    /// Whether the process speaks: its boot is on disk.
+    /// Returns true if the process may communicate: its boot record is durable and it has not given up its ID.
     #[must_use]
     pub fn speaks(&self) -> bool {
         let durable = self.disk.log.node.as_ref().map(|record| (record.node, record.boot));

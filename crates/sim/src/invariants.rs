@@ -1,4 +1,5 @@
-//! What must always hold, checked after every step. `docs/internals/invariants.md` tells each in words; the numbers are the same.
+//! The invariants that the simulator checks during a run. `docs/internals/invariants.md` describes each one under the
+//! same number, such as I9.
 
 use crate::disk::Log;
 use crate::history::Time;
@@ -16,74 +17,75 @@ use scatter_core::types::{Ballot, ClientId, ClusterId, GroupId, NodeId, ReplicaN
 use std::collections::{BTreeMap, BTreeSet};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// An invariant that does not hold.
+/// A violated invariant.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("invariant I{number}: {text}")]
 pub struct Broken {
-    /// Which, as `docs/internals/invariants.md` counts them.
+    /// The invariant's number in `docs/internals/invariants.md`.
     pub number: u32,
-    /// What was seen.
+    /// A description of the violation.
     pub text: String,
 }
 
-/// What was seen, or nothing.
+/// The result of an invariant check.
 pub type Checked = Result<(), Broken>;
 
-/// Fails invariant `number` with a text unless `holds`.
+/// Asserts invariant `number`.
 ///
 /// # Errors
-/// If it does not hold.
+/// Returns a violation described by `text` if `holds` is false.
 pub fn require(number: u32, holds: bool, text: impl FnOnce() -> String) -> Checked {
     if holds { Ok(()) } else { Err(Broken { number, text: text() }) }
 }
 
-/// What is known of one slot of one group.
+/// The observer's record of one slot of one group.
 #[derive(Clone, Debug, Default)]
 struct SlotRecord {
-    /// The digest of the decided entry, once anybody revealed it; never 0 then.
+    /// The digest of the decided entry, or 0 until a host treats the slot as decided.
     decided: u64,
-    /// Its kind tells whether two majorities are needed.
+    /// The state machine's fingerprint at this slot, or 0 until a host reports it.
     fingerprint: u64,
-    /// Who accepted what in which ballot, on disk. Dropped once the slot is revealed.
+    /// The durable accepts, as (replica, ballot, entry digest). Cleared once the slot is decided.
     accepted: Vec<(ReplicaName, Ballot, u64)>,
 }
 
-/// What is known of one group.
+/// The observer's record of one group.
 #[derive(Debug, Default)]
 struct GroupRecord {
     slots: Vec<SlotRecord>,
-    /// Each configuration with the slot that decided it, rising.
+    /// Each configuration with the slot that decided it, oldest first.
     configurations: Vec<(Slot, Configuration)>,
-    /// The last slot whose outcomes were looked at.
+    /// The last slot whose outcomes were checked.
     judged: Slot,
-    /// The highest version given so far.
+    /// The highest version assigned so far.
     stamp: Version,
-    /// When the group's clock was first seen, and what it showed.
+    /// The true time and the log time at which the group was first observed.
     clock: Option<(Time, LogTime)>,
-    /// The last slot whose write was acknowledged, and when each that was the last became so.
+    /// The highest slot acknowledged to a client. `acknowledgements` records the time of each increase.
     acknowledged: Slot,
     acknowledgements: Vec<(Time, Slot)>,
-    /// Names that live no more.
+    /// The replicas that have a durable tombstone.
     tombstoned: BTreeSet<ReplicaName>,
-    /// The last configuration that was proposed in each ballot.
+    /// The slot of the last configuration proposed in each ballot.
     proposed: BTreeMap<Ballot, Slot>,
-    /// Ballots that somebody has begun to lead.
+    /// The ballots in which a leader has sent an Accept.
     led: BTreeSet<Ballot>,
-    /// The state at the last slot that anybody has applied.
+    /// The state at the highest slot that any replica has applied.
     state: Option<GroupState>,
-    /// What its range was, and what of it was sealed, each from when on.
+    /// The history of the key range, as (start time, range, sealed part).
     shapes: Vec<(Time, KeyRange, Option<KeyRange>)>,
-    /// The group was merged into another.
+    /// True if the group was merged into another group.
     ended: bool,
-    /// The voters that are left, once it has lost its majority for good.
+    /// The surviving voters, if the group has permanently lost its majority.
     survivors: Vec<NodeId>,
-    /// The most that each node has applied.
+    /// The highest slot that each node has applied.
     had: BTreeMap<NodeId, Slot>,
-    /// Changes of members that were found decided before anybody had applied as much: their slots, and what their new voters had applied by then.
+    /// The decided membership changes that await the I45 check. Each has its slot and the applied slots of its voters
+    /// at the time of the decision.
     unproven: Vec<(Slot, Vec<Slot>)>,
-    /// Operations of others that have held the group, and do not any more.
+    /// The group operations that were pending in this group and have ended.
     let_go: BTreeSet<OperationId>,
-    /// Whoever goes on has missed the last of it.
+    /// True if the survivor of a disaster has missed decided entries.
     outdated: bool,
 }
 
@@ -96,25 +98,26 @@ impl GroupRecord {
         &mut self.slots[index]
     }
 
-    /// The configuration that decides `slot`.
+    /// Returns the configuration whose majority decides `slot`.
     fn configuration_for(&self, slot: Slot) -> Option<&Configuration> {
         self.configurations.iter().rev().find(|(at, _)| *at < slot).map(|(_, configuration)| configuration)
     }
 }
 
-/// Watches all hosts at once, as nobody inside the system can.
+/// A global view of all hosts, used to check invariants that no single node can see.
 #[derive(Debug, Default)]
 pub struct Observer {
     groups: BTreeMap<GroupId, GroupRecord>,
-    /// What became of each lane's operations, in whichever group.
+    /// The recorded outcome of each (client, lane, sequence), across all groups.
     lanes: BTreeMap<(ClientId, u32, u64), Outcome>,
-    /// Nodes whose disk was wiped, rolled back or cloned: what they held is not counted on, and not missed.
+    /// The nodes whose disk was wiped, rolled back or cloned. Durability checks do not hold the lost data against the
+    /// protocol.
     condemned: BTreeSet<NodeId>,
-    /// The cluster that was founded.
+    /// The ID of the bootstrapped cluster.
     cluster: Option<ClusterId>,
-    /// What each founder is bound to.
+    /// The bootstrap binding of each initial member.
     bindings: BTreeMap<NodeId, Binding>,
-    /// Some group's range or lock has changed since the ring was looked at.
+    /// True if a group's range or pending operation has changed since the last ring check.
     reshaped: bool,
     /// The node on each host.
     nodes: BTreeMap<usize, NodeId>,
@@ -129,19 +132,19 @@ impl Observer {
         self.groups.entry(group).or_default()
     }
 
-    /// I18: a host belongs to a cluster.
+    /// Records that a host has joined `cluster`.
     ///
     /// # Errors
-    /// Another host belongs to another one.
+    /// I18: another host belongs to a different cluster.
     pub fn cluster(&mut self, host: usize, cluster: ClusterId) -> Checked {
         let first = *self.cluster.get_or_insert(cluster);
         require(18, first == cluster, || format!("host {host} belongs to cluster {cluster}, others to {first}"))
     }
 
-    /// I18: a founder's record is on disk.
+    /// Records the bootstrap bindings in writes that became durable.
     ///
     /// # Errors
-    /// It was bound to something else before.
+    /// I18: an initial member has changed its binding.
     pub fn binds(&mut self, writes: &[Write]) -> Checked {
         for write in writes {
             if let Write::Node { record } = write
@@ -156,35 +159,35 @@ impl Observer {
         Ok(())
     }
 
-    /// A node lives on a host.
+    /// Records that `node` runs on `host`.
     pub fn lives(&mut self, host: usize, node: NodeId) {
         self.nodes.insert(host, node);
     }
 
-    /// A node's disk was tampered with.
+    /// Records that a node's disk was lost or rolled back.
     pub fn condemn(&mut self, node: NodeId) {
         self.condemned.insert(node);
     }
 
-    /// The configurations a group has had, each with its slot.
+    /// Returns all configurations of a group with their slots, oldest first.
     #[must_use]
     pub fn configurations(&self, group: GroupId) -> &[(Slot, Configuration)] {
         self.groups.get(&group).map_or(&[], |record| &record.configurations)
     }
 
-    /// When a group was first seen.
+    /// Returns the time at which a group was first observed.
     #[must_use]
     pub fn seen(&self, group: GroupId) -> Option<Time> {
         Some(self.groups.get(&group)?.clock?.0)
     }
 
-    /// The newest configuration known decided.
+    /// Returns the newest decided configuration of a group.
     #[must_use]
     pub fn configuration(&self, group: GroupId) -> Option<&Configuration> {
         self.configurations(group).last().map(|(_, configuration)| configuration)
     }
 
-    /// A machine came to be, by birth or by snapshot, or was read back after a restart.
+    /// Checks a state machine after it was created, restored or advanced.
     ///
     /// # Errors
     /// I7: its fingerprint differs from another replica's at the same slot.
@@ -207,10 +210,10 @@ impl Observer {
         self.state(state, now)
     }
 
-    /// I7: replicas hold the same at the same slot.
+    /// Records a replica's fingerprint at `slot`.
     ///
     /// # Errors
-    /// They do not.
+    /// I7: another replica had a different fingerprint at that slot.
     pub fn fingerprint(&mut self, host: usize, group: GroupId, slot: Slot, fingerprint: u64) -> Checked {
         let known = &mut self.group(group).slot(slot).fingerprint;
         if *known == 0 {
@@ -221,10 +224,10 @@ impl Observer {
         })
     }
 
-    /// I15, I38, I39, I45, I46: what a group state says of itself, and beside the one before.
+    /// Checks a group state, both alone and against the previous state (I15, I38, I39, I45, I46, I54).
     ///
     /// # Errors
-    /// It does not hold.
+    /// Returns the first invariant violation.
     pub fn state(&mut self, state: &GroupState, now: Time) -> Checked {
         self.check_held_still(state)?;
         self.check_versions(state)?;
@@ -241,7 +244,7 @@ impl Observer {
         })
     }
 
-    /// I38: whoever was a member when an operation took hold of a group is one until it is over, but for a recovery.
+    /// I38: the configuration does not change while a group operation is pending, except through unsafe recovery.
     fn check_held_still(&self, state: &GroupState) -> Checked {
         let Some(record) = self.groups.get(&state.group).filter(|record| record.survivors.is_empty()) else {
             return Ok(());
@@ -254,7 +257,7 @@ impl Observer {
         })
     }
 
-    /// I54: the takeovers that a group has forgotten lie before those of its own that it remembers.
+    /// I54: a group evicts the records of its own range transfers oldest first.
     fn check_forgotten(state: &GroupState) -> Checked {
         let mut remembered = state.gained.iter().map(|gain| gain.operation);
         let wrong = remembered.find(|it| it.coordinator == state.group && it.slot <= state.forgotten_gains);
@@ -263,7 +266,7 @@ impl Observer {
         })
     }
 
-    /// I39: what numbers the changes of a group never falls.
+    /// I39: a group's version counters never decrease.
     fn check_versions(&self, state: &GroupState) -> Checked {
         let Some(known) = self.newest(state.group).filter(|known| known.applied < state.applied) else { return Ok(()) };
         let numbers = |state: &GroupState| {
@@ -274,7 +277,8 @@ impl Observer {
         require(39, risen, || format!("versions of group {} fell from {before:?} to {after:?}", state.group))
     }
 
-    /// I45: a change of members is decided by a majority of the new ones that had all the positions which the group had gained.
+    /// I45: when a membership change is decided, a majority of the new voters has imported every range that the group
+    /// gained.
     fn check_assembled(&mut self, state: &GroupState) -> Checked {
         let record = self.group(state.group);
         let proven = record.unproven.extract_if(.., |(slot, _)| *slot <= state.applied);
@@ -291,7 +295,7 @@ impl Observer {
         Ok(())
     }
 
-    /// I46: an operation that has let go of a group never holds it again.
+    /// I46: a group operation that has ended in a group never becomes pending there again.
     fn check_held_once(&mut self, state: &GroupState) -> Checked {
         let record = self.group(state.group);
         let Some(known) = record.state.as_ref().filter(|known| known.applied < state.applied) else { return Ok(()) };
@@ -302,7 +306,7 @@ impl Observer {
         })
     }
 
-    /// Keeps the newest state of a group.
+    /// Stores `state` if it is the newest state of its group.
     fn keep(&mut self, state: &GroupState, now: Time) {
         let record = self.groups.entry(state.group).or_default();
         let newer = record.state.as_ref().is_none_or(|known| known.applied < state.applied);
@@ -323,7 +327,8 @@ impl Observer {
         }
     }
 
-    /// All that is left of a group has missed what became of it. What it decides is no measure any more, and what it was is.
+    /// Records that a group's survivor has missed decided entries. From now on the observer keeps the group's earlier
+    /// history and ignores its new decisions.
     pub fn outdates(&mut self, group: GroupId) {
         self.group(group).outdated = true;
     }
@@ -332,12 +337,12 @@ impl Observer {
         self.groups.get(&group).is_some_and(|record| record.outdated)
     }
 
-    /// A group has lost its majority for good: these voters are left.
+    /// Records that a group has permanently lost its majority, and which voters survive.
     pub fn loses(&mut self, group: GroupId, survivors: &[NodeId]) {
         self.group(group).survivors = survivors.to_vec();
     }
 
-    /// The last slot that anybody took for decided.
+    /// Returns the highest slot that any host has treated as decided.
     #[must_use]
     pub fn last_decided(&self, group: GroupId) -> Slot {
         let slots = self.groups.get(&group).map(|record| &record.slots);
@@ -345,27 +350,27 @@ impl Observer {
         Slot(last.map_or(0, |last| last as u64))
     }
 
-    /// Whether those who are left of a group that has lost its majority are all among `counted`.
+    /// Returns true if the group has lost its majority and every survivor satisfies `counted`.
     #[must_use]
     pub fn is_left_to(&self, group: GroupId, counted: impl Fn(NodeId) -> bool) -> bool {
         let survivors = self.groups.get(&group).map(|record| &record.survivors);
         survivors.is_some_and(|survivors| !survivors.is_empty() && survivors.iter().all(|node| counted(*node)))
     }
 
-    /// The groups there are.
+    /// Returns the groups that currently exist.
     #[must_use]
     pub fn living(&self) -> Vec<GroupId> {
         let living = self.groups.iter().filter(|(_, record)| record.state.is_some() && !record.ended);
         living.map(|(group, _)| *group).collect()
     }
 
-    /// The newest state of a group that anybody has applied.
+    /// Returns the newest state of a group that any replica has applied.
     #[must_use]
     pub fn newest(&self, group: GroupId) -> Option<&GroupState> {
         self.groups.get(&group)?.state.as_ref()
     }
 
-    /// How a group lies on the ring, for people.
+    /// Describes a group's range, links and pending operation, for failure reports.
     #[must_use]
     pub fn describe(&self, group: GroupId) -> String {
         let Some(state) = self.newest(group) else { return String::new() };
@@ -386,10 +391,10 @@ impl Observer {
         )
     }
 
-    /// I16: every position has one owner, or is sealed by one.
+    /// Checks that the groups' ranges cover the ring.
     ///
     /// # Errors
-    /// It is not so.
+    /// I16: a position has no owner, or an earlier owner still claims it without a seal.
     pub fn ring_is_whole(&mut self) -> Checked {
         if !std::mem::take(&mut self.reshaped) {
             return Ok(());
@@ -403,7 +408,8 @@ impl Observer {
             };
             let mut claims: Vec<&&GroupState> = living.iter().filter(|state| state.range.contains(edge)).collect();
             claims.sort_by_key(|state| std::cmp::Reverse(state.range_version));
-            // A loser that has not heard of the commit yet keeps its claim, sealed; those that took over have later ones.
+            // A source group keeps its sealed claim until it learns of the commit. The target has a higher range
+            // version.
             let latest = claims.len() < 2 || claims[0].range_version > claims[1].range_version;
             let whole = !claims.is_empty() && latest && claims.iter().skip(1).all(|state| sealed(state));
             require(16, whole, || {
@@ -414,13 +420,13 @@ impl Observer {
         Ok(())
     }
 
-    /// I32: a host answers, other than by a refusal, what a client asked it of a position of a group at `since`.
+    /// Checks a host that serves a request for `position`. The request arrived at time `since`.
     ///
     /// # Errors
-    /// All the time since then somebody knew that the group had sealed the position, or let go of it.
+    /// I32: the group had sealed or given away the position for the entire duration of the request.
     pub fn answers(&self, host: usize, group: GroupId, position: &Position, since: Time) -> Checked {
         let Some(record) = self.groups.get(&group) else { return Ok(()) };
-        // The one that was in force when it was asked, and all after it.
+        // Consider the range in force when the request arrived, and all later ranges.
         let first = record.shapes.partition_point(|(from, ..)| *from < since).saturating_sub(1);
         let serves = |(_, range, sealed): &(Time, KeyRange, Option<KeyRange>)| {
             range.contains(position) && !sealed.as_ref().is_some_and(|sealed| sealed.contains(position))
@@ -433,7 +439,7 @@ impl Observer {
         })
     }
 
-    /// The disk of `node` holds these records.
+    /// Records that `writes` have become durable in `log`.
     pub fn synced(&mut self, log: &Log, writes: &[Write]) {
         for write in writes {
             match write {
@@ -459,11 +465,11 @@ impl Observer {
         }
     }
 
-    /// A host takes `slot` for decided with this entry.
+    /// Records that a host treats `entry` as decided at `slot`.
     ///
     /// # Errors
-    /// I1: another entry was decided there. I2: no majority has accepted it in one ballot. I11: configurations do not
-    /// follow each other.
+    /// I1: a different entry was decided at that slot. I2: no majority has accepted the entry in one ballot. I11:
+    /// configuration versions are not consecutive.
     pub fn revealed(&mut self, host: usize, group: GroupId, slot: Slot, entry: &Entry) -> Checked {
         if self.is_outdated(group) {
             return Ok(());
@@ -524,19 +530,20 @@ impl Observer {
         Ok(())
     }
 
-    /// Whether a replica of a group has gone for good from a node.
+    /// Returns true if `node` has tombstoned a replica of `group`.
     #[must_use]
     pub fn has_buried(&self, group: GroupId, node: NodeId) -> bool {
         self.groups.get(&group).is_some_and(|record| record.tombstoned.iter().any(|gone| gone.node == node))
     }
 
-    /// Whether a node's disk was tampered with.
+    /// Returns true if the node's disk was lost or rolled back.
     #[must_use]
     pub fn is_condemned(&self, node: NodeId) -> bool {
         self.condemned.contains(&node)
     }
 
-    /// A leader makes the first entry of its ballot: the configuration that had to elect it. `None` if it has begun before.
+    /// Records an Accept in `ballot`. For the ballot's first Accept, returns the configuration that must have elected
+    /// the leader.
     pub fn begins(&mut self, group: GroupId, ballot: Ballot, first: Slot) -> Option<Configuration> {
         let record = self.group(group);
         if !record.led.insert(ballot) || record.outdated {
@@ -545,17 +552,17 @@ impl Observer {
         record.configuration_for(first).cloned()
     }
 
-    /// Whether a node has led a group in a ballot that is not older than this one.
+    /// Returns true if `node` has led `group` in ballot `since` or a later one.
     #[must_use]
     pub fn has_led(&self, group: GroupId, node: NodeId, since: Ballot) -> bool {
         let led = self.groups.get(&group).map(|record| &record.led);
         led.is_some_and(|led| led.range(since..).any(|ballot| ballot.node == node))
     }
 
-    /// I26: the leader of `ballot` makes entries of its own.
+    /// Records the entries that the leader of `ballot` proposes.
     ///
     /// # Errors
-    /// One of them stands behind a configuration that is not decided.
+    /// I26: an entry follows an undecided configuration entry.
     pub fn proposes(&mut self, host: usize, group: GroupId, ballot: Ballot, first: Slot, entries: &[Entry]) -> Checked {
         let record = self.group(group);
         for (slot, entry) in (first.0..).map(Slot).zip(entries) {
@@ -572,10 +579,10 @@ impl Observer {
         Ok(())
     }
 
-    /// I1: a disk is taken to hold this entry as the decided one.
+    /// Checks a log entry that a host considers decided.
     ///
     /// # Errors
-    /// Another one was decided.
+    /// I1: a different entry was decided at that slot.
     pub fn holds_decided(&self, host: usize, group: GroupId, slot: Slot, entry: &Entry) -> Checked {
         let known = self.groups.get(&group).and_then(|record| record.slots.get(slot.0 as usize));
         let decided = known.map_or(0, |record| record.decided);
@@ -584,10 +591,10 @@ impl Observer {
         })
     }
 
-    /// A host applied `entry` with these outcomes. Whether it is the first to do so.
+    /// Checks the outcomes of an applied entry. Returns true the first time any host applies this entry's commands.
     ///
     /// # Errors
-    /// I8: versions do not rise. I10: a request was applied twice.
+    /// I8: versions do not increase. I10: a request was applied twice.
     pub fn applied(&mut self, group: GroupId, slot: Slot, entry: &Entry, outcomes: &[Outcome]) -> Result<bool, Broken> {
         let record = self.groups.entry(group).or_default();
         if slot <= record.judged || entry.kind != EntryKind::Commands || record.outdated {
@@ -606,7 +613,7 @@ impl Observer {
                 })?;
             }
             for version in versions(outcome) {
-                // A repeat hears what its operation heard first.
+                // A deduplicated retry returns the version of the original write.
                 let repeat = version <= record.stamp && (command.lane.is_some() || command.idempotency.is_some());
                 require(8, version > record.stamp || repeat, || {
                     format!("slot {slot} of group {group} gave version {version} after {}", record.stamp)
@@ -617,11 +624,10 @@ impl Observer {
         Ok(true)
     }
 
-    /// I9: everything acknowledged lies on a majority of those who are members now. `held` tells whether a node's disk
-    /// holds a slot.
+    /// Records an acknowledged write. `held` reports whether a replica has a slot on disk.
     ///
     /// # Errors
-    /// It does not.
+    /// I9: the newest acknowledged slot is not durable on a majority of the current voters.
     pub fn acknowledged(
         &mut self,
         group: GroupId,
@@ -635,7 +641,7 @@ impl Observer {
             record.acknowledgements.push((now, slot));
         }
         if record.ended || record.outdated {
-            // Its positions are another group's, and what was acknowledged shows in the end.
+            // Another group owns the range now. The final linearizability check covers these writes.
             return Ok(());
         }
         let slot = record.acknowledged;
@@ -652,7 +658,7 @@ impl Observer {
         })
     }
 
-    /// The newest slot of a group that was acknowledged before `since`.
+    /// Returns the newest slot of a group that was acknowledged before `since`.
     #[must_use]
     pub fn acknowledged_before(&self, group: GroupId, since: Time) -> Slot {
         let Some(record) = self.groups.get(&group) else { return Slot(0) };
@@ -660,10 +666,10 @@ impl Observer {
         before.checked_sub(1).map_or(Slot(0), |index| record.acknowledgements[index].1)
     }
 
-    /// I23: a view with everything up to `applied` is said to hold all that was acknowledged before `since`.
+    /// Checks the claim that a replica at slot `applied` has every write acknowledged before `since`.
     ///
     /// # Errors
-    /// It does not.
+    /// I23: the replica lacks such a write.
     pub fn fresh(&self, group: GroupId, applied: Slot, since: Time) -> Checked {
         let newest = self.acknowledged_before(group, since);
         require(23, applied >= newest, || {
@@ -673,10 +679,10 @@ impl Observer {
         })
     }
 
-    /// A host is about to send a message between replicas; its data store holds `flushed` durably.
+    /// Checks a replica's outgoing message against its disk. `flushed` is the last durable slot in its data store.
     ///
     /// # Errors
-    /// I4: it tells of what the disk does not hold. I13: the sender is tombstoned.
+    /// I4: the message depends on state that is not yet durable. I13: the sender is tombstoned.
     pub fn sends(&self, log: &Log, flushed: Slot, envelope: &Envelope) -> Checked {
         let name = envelope.from;
         let dead = log
@@ -713,7 +719,7 @@ impl Observer {
             Self::grants(log, *lease_nanos)?;
         }
         if let (Message::Accepted { through, .. }, Some(replica)) = (&envelope.message, replica) {
-            // Below that the data store holds what was decided, and the log may have a gap.
+            // The data store covers all slots up to `floor`, so the log may have gaps there.
             let floor = replica.truncated.max(flushed);
             let count = replica.entries.range(floor.next()..).take_while(|(slot, _)| *slot <= through).count();
             let held = floor.0 + count as u64 >= through.0;
@@ -722,7 +728,7 @@ impl Observer {
         Ok(())
     }
 
-    /// I4: a lease is told of only when the disk knows for how long a restart must wait.
+    /// I4: a node grants a lease only after persisting its duration, so that a restart waits long enough.
     pub fn grants(log: &Log, lease_nanos: u64) -> Checked {
         let known = log.node.as_ref().map_or(0, |record| record.longest_lease_nanos);
         require(4, lease_nanos <= known, || {
@@ -731,7 +737,7 @@ impl Observer {
     }
 }
 
-/// Whether the outcome was recorded in the lane.
+/// Returns true if the group records this outcome in the client's lane, for deduplication.
 #[must_use]
 pub fn is_recorded(outcome: &Outcome) -> bool {
     match outcome {
@@ -764,7 +770,7 @@ fn versions(outcome: &Outcome) -> Vec<Version> {
     }
 }
 
-/// Whether a live replica's disk holds `slot`: in its log, or in a data store that holds `flushed` durably.
+/// Returns true if a live replica has `slot` on disk, either in its log or in the flushed part of its data store.
 #[must_use]
 pub fn holds(log: &Log, flushed: Slot, name: ReplicaName, slot: Slot) -> bool {
     log.replicas
@@ -773,7 +779,7 @@ pub fn holds(log: &Log, flushed: Slot, name: ReplicaName, slot: Slot) -> bool {
         .is_some_and(|replica| slot <= replica.truncated.max(flushed) || replica.entries.contains_key(&slot))
 }
 
-/// The nodes of a configuration that vote.
+/// Returns the node IDs of the voters in `configuration`.
 #[must_use]
 pub fn voters(configuration: &Configuration) -> Vec<NodeId> {
     configuration.members.iter().filter(|member| member.role == Role::Voter).map(|member| member.node).collect()

@@ -1,4 +1,8 @@
-//! Scatter's simulator: the real core, under simulated network, disks and clocks, all from one seed.
+//! Deterministic simulation testing for Scatter: runs the real core on a simulated network, disks and clocks.
+//!
+//! A seed determines a [`plan::Plan`], and [`run::run`] executes the plan in a [`world::World`]. The [`nemesis`]
+//! injects faults while the [`workload`] reads and writes. After the faults end, a run may play one of the scripted
+//! [`scenarios`]. The [`invariants`] are checked throughout, and [`linearizability`] is checked at the end.
 
 pub mod checks;
 pub mod churn;

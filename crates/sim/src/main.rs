@@ -1,4 +1,4 @@
-//! `scatter-sim`: runs seeds, replays one, and shows that planted bugs are caught.
+//! The `scatter-sim` command: runs or replays seeds, and verifies that planted bugs are caught.
 
 #[cfg(feature = "planted")]
 mod planted;
@@ -14,7 +14,7 @@ use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Simulated fault schedules for Scatter's core, each from one seed.
+/// Deterministic simulator for Scatter's core. Each seed determines one fault schedule.
 #[derive(Parser)]
 #[command(version)]
 struct Arguments {
@@ -26,59 +26,59 @@ struct Arguments {
 enum Command {
     /// Run many seeds, or replay one.
     Run(Run),
-    /// Show that every planted bug is caught (needs the feature `planted`).
+    /// Verify that every planted bug is caught (requires the `planted` feature).
     Planted(Planted),
 }
 
 #[derive(clap::Args)]
 struct Run {
-    /// How many seeds to run.
+    /// Number of seeds to run.
     #[arg(long, default_value_t = 1000)]
     seeds: u64,
-    /// The first of them; drawn anew if not given.
+    /// First seed. Defaults to a value derived from the current time.
     #[arg(long)]
     from: Option<u64>,
-    /// Only this seed.
+    /// Run only this seed.
     #[arg(long)]
     seed: Option<u64>,
-    /// The weather; drawn from each seed if not given.
+    /// Fault profile. By default each seed selects its own.
     #[arg(long)]
     profile: Option<Profile>,
-    /// Print everything that happens.
+    /// Print every event.
     #[arg(long)]
     trace: bool,
-    /// How many threads; as many as there are processors if not given.
+    /// Number of threads. Defaults to the number of CPUs.
     #[arg(long)]
     threads: Option<usize>,
-    /// Go on after a failure, up to this many.
+    /// Stop after this many seeds have failed.
     #[arg(long, default_value_t = 1)]
     failures: usize,
 }
 
 #[derive(clap::Args)]
 struct Planted {
-    /// Only this bug.
+    /// Test only this bug.
     #[arg(long)]
     bug: Option<String>,
-    /// After how many seeds a bug counts as surviving.
+    /// Number of seeds to try before reporting that a bug survived.
     #[arg(long, default_value_t = 6000)]
     seeds: u64,
-    /// The first seed.
+    /// First seed.
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// A file that names for each bug the seed to begin with: one that has caught it.
+    /// File with a starting seed for each bug, normally the seed that last caught it.
     #[arg(long)]
     known: Option<PathBuf>,
-    /// Only bugs that this file names; others may take more seeds than there is time for.
+    /// Test only the bugs in the --known file. Other bugs may need a long search.
     #[arg(long, requires = "known")]
     listed: bool,
-    /// Write the seeds that catch bugs to such a file.
+    /// Write the seeds that catch bugs to this file, in the format of --known.
     #[arg(long)]
     note: Option<PathBuf>,
-    /// Print everything that happens.
+    /// Print every event.
     #[arg(long)]
     trace: bool,
-    /// How many threads; as many as there are processors if not given.
+    /// Number of threads. Defaults to the number of CPUs.
     #[arg(long)]
     threads: Option<usize>,
 }
@@ -92,7 +92,7 @@ fn main() -> ExitCode {
     if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Prints a line; whether anybody reads it does not matter.
+/// Prints a line and ignores errors such as a closed pipe.
 fn say(text: &str) {
     let _ = writeln!(std::io::stdout().lock(), "{text}");
 }
@@ -172,7 +172,7 @@ fn run_seeds(arguments: &Run) -> bool {
     failed.is_empty()
 }
 
-/// At which steps of operations somebody crashed or was cut off, and which were spared.
+/// Summarises which steps of group operations were hit by a crash or a partition.
 fn coverage(struck: &[Blow]) -> String {
     let at = |is_meant: &dyn Fn(&Blow) -> bool| {
         Step::all().partition::<Vec<Step>, _>(|step| struck.iter().any(|blow| blow.step == *step && is_meant(blow)))

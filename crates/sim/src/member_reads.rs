@@ -1,4 +1,4 @@
-//! Checks of linearizable reads that pass through the loop, and probes that make such reads at the worst moment.
+//! Checks of linearizable reads that pass through the event loop, and probe reads issued right after writes.
 
 use crate::driver::status_of;
 use crate::history::Time;
@@ -15,24 +15,24 @@ use scatter_core::message::{Envelope, Message, PeerMessage};
 use scatter_core::types::{FeatureLevel, GroupId, NodeId, ReplicaName, RequestId, Slot};
 use std::collections::BTreeMap;
 
-/// Separates the random stream of this module from the others.
+/// The salt of this module's random stream.
 const STREAM: u64 = 0x3e3b_e44e;
 
-/// No read waits this long in a healed cluster.
+/// The maximum time that a read may stay unanswered in a healed cluster.
 const LONGEST_WAIT: Time = 10 * SECOND;
 
 /// The replicas that serve the linearizable reads of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reads {
-    /// Only leaders. Planted bugs outside member reads are searched for like this, so that a change of member reads
-    /// does not invalidate the recorded seeds, some of which take thousands of runs to find.
+    /// Only leaders serve reads. The search for most planted bugs uses this mode, so that changes to member reads do
+    /// not invalidate the recorded seeds. Some of those seeds take thousands of runs to find.
     AtLeader,
-    /// All voters.
+    /// All voters serve reads.
     AtVoters,
 }
 
 impl Reads {
-    /// The core's input for one read.
+    /// Returns the core's input for one read.
     pub(crate) const fn input(self, request: RequestId, group: GroupId) -> Input {
         match self {
             Self::AtLeader => Input::Read { request, group },
@@ -41,32 +41,31 @@ impl Reads {
     }
 }
 
-/// A third of the plans have probes. The others keep their groups as quiet as their clients do.
+/// Enables probe reads in a third of the plans. The other plans have none, so that their groups can become idle.
 pub(crate) fn draw(plan: &mut Plan) {
     let mut random = Random::new(plan.seed ^ STREAM);
     plan.probes_every = (plan.reads == Reads::AtVoters && random.permille(333)).then(|| random.between(1, 8));
 }
 
-/// Whether a message belongs to member reads.
+/// Returns true if `message` is a ReadIndex request or reply.
 pub(crate) fn is_ask_or_vouch(message: &PeerMessage) -> bool {
     let PeerMessage::Replica { envelope } = message else { return false };
     matches!(envelope.message, Message::ReadAsk { .. } | Message::ReadVouch { .. })
 }
 
-/// The messages that later ones are checked against.
+/// The read-related messages seen so far, for the checks of I76 and I77.
 #[derive(Debug, Default)]
 pub struct ReadMessages {
-    /// The number of each replica's last ask.
+    /// The number of each replica's last ReadIndex request.
     last_asks: BTreeMap<ReplicaName, u64>,
-    /// The proposed covers, by proposer and number.
+    /// The proposed heartbeat sets, by proposer and proposal number.
     proposed: BTreeMap<(NodeId, u64), Vec<Covered>>,
-    /// The last cover that the first node has accepted from the second.
+    /// The last accepted heartbeat set, by accepting node and proposer.
     agreed: BTreeMap<(NodeId, NodeId), Vec<Covered>>,
 }
 
 impl World {
-    /// A write was just acknowledged. Now and then every replica of the group, in any role, is asked for a read at
-    /// once.
+    /// Sends a probe read to every replica of the group, in any role, if the plan selects the acknowledged `slot`.
     pub(crate) fn probe_after_write(&mut self, group: GroupId, slot: Slot) -> Checked {
         if self.plan.probes_every.is_none_or(|every| !slot.0.is_multiple_of(every)) {
             return Ok(());
@@ -74,23 +73,23 @@ impl World {
         self.probe_all(group)
     }
 
-    /// Asks every replica of a group for a read.
+    /// Sends a probe read to every replica of a group.
     pub(crate) fn probe_all(&mut self, group: GroupId) -> Checked {
         (0..self.hosts.len()).try_for_each(|host| self.probe(host, group))
     }
 
-    /// Asks a host's replica for a read that no client waits for. Only I74 and I75 judge it.
+    /// Sends a probe read to one replica. The read has no client and serves only to check I74 and I75.
     pub(crate) fn probe(&mut self, host: usize, group: GroupId) -> Checked {
         if self.hosts[host].process.as_ref().is_none_or(|process| process.node.leadership(group).is_none()) {
             return Ok(());
         }
-        // The probe follows the acknowledgements of this very instant.
+        // Add 1 ns so that the probe must also see the writes acknowledged at this instant.
         let Some(request) = self.ask(host, Asked::Probe { since: self.now + 1 }) else { return Ok(()) };
         self.input(host, Input::MemberRead { request, group, reads: 1 })
     }
 
-    /// I74: a replica that lets a read proceed has applied every write that was acknowledged before the read arrived.
-    /// Without leases, and with several voters, it cannot know that in less than a round trip.
+    /// I74: a replica that allows a read has applied every write acknowledged before the read arrived. With several
+    /// voters and no leases, confirming this takes at least one round trip.
     pub(crate) fn check_read_allowed(&self, host: usize, asked: &Asked, reply: &Reply) -> Checked {
         let (Some(since), Reply::ReadNow { group }) = (asked.read_since(), reply) else { return Ok(()) };
         let Some(process) = &self.hosts[host].process else { return Ok(()) };
@@ -126,8 +125,8 @@ impl World {
         Ok(())
     }
 
-    /// I76: no replica uses an ask number twice, even across restarts. I77: a node answers a beat only if no group of
-    /// the cover has a higher promise on its disk.
+    /// I76: no replica reuses a ReadIndex request number, even across restarts. I77: a node acknowledges a node
+    /// heartbeat only if it has promised no higher ballot in any group of the heartbeat set.
     pub(crate) fn check_read_message(&mut self, host: usize, outgoing: &Outgoing) -> Checked {
         let Some(own) = self.hosts[host].node_id() else { return Ok(()) };
         let (seen, other) = (&mut self.read_messages, outgoing.to);

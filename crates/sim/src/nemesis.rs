@@ -1,7 +1,8 @@
-//! The nemesis: faults and operators' orders, one after the other, each with its end.
+//! The nemesis: injects random faults and admin operations, and schedules the end of each fault.
 //!
-//! It keeps to what the protocol promises to survive: a wiped, rolled-back or cloned disk counts as a lost node, and no more
-//! nodes are lost than leave every group a majority; a disk is put back only to before a boot that its peers have seen.
+//! The nemesis stays within the protocol's fault model. A wiped, rolled-back or cloned disk counts as a lost node.
+//! Except in the disaster profile, every group keeps a majority. A disk is rolled back only to before a boot that all
+//! peers have recorded.
 
 mod absence;
 mod ambush;
@@ -30,161 +31,161 @@ use scatter_core::types::{ConfigurationVersion, FeatureLevel, GroupId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How a fault ends.
+/// A scheduled action of the nemesis: the end of a fault, or the next step of a multi-step fault.
 #[derive(Clone, Debug)]
 pub enum Undo {
-    /// Links are whole again.
+    /// Restore these links.
     Mend(Vec<(usize, usize)>, Cut),
-    /// A link goes up, or down again, so many times.
+    /// Toggle a link the given number of times.
     Flap(usize, usize, u32),
-    /// The network is as usual.
+    /// Restore the normal network quality.
     Network,
-    /// A process starts.
+    /// Start a host's process.
     Start(usize),
-    /// A disk is as fast as usual.
+    /// Restore a disk's normal speed.
     Disk(usize),
-    /// There is room again.
+    /// Restore a disk's free space.
     Space(usize),
-    /// A wall clock is set right.
+    /// Correct a host's wall clock.
     Wall(usize),
-    /// Two hosts have their own addresses again.
+    /// Swap the addresses of two hosts back.
     Addresses(usize, usize),
-    /// A host that granted a lease to a leader's host hears it no more until the time.
+    /// Partition a leader (the first host) from a follower that granted it a lease, until the given time.
     Usurp(usize, usize, Weakness, Time),
-    /// The members of a group are to change.
+    /// Request a random membership change.
     Order(GroupId),
-    /// Whoever leads a group crashes.
+    /// Crash the leader of a group.
     Unseat(GroupId),
-    /// A leader hears nobody, and what it had proposed lies on its disk alone.
+    /// Isolate a leader so that its undecided proposals exist only on its own disk.
     Strand(GroupId, usize),
-    /// The members of a group that was just split off are to change.
+    /// Request a membership change in a group that was just split off.
     Rebirth,
-    /// A host hears nobody until the time.
+    /// Isolate a host until the given time.
     Part(usize, Time),
-    /// Syncs take very long.
+    /// Make a host's fsyncs very slow.
     Slow(usize),
-    /// A process dies and starts at once.
+    /// Crash a process and restart it immediately.
     Restart(usize),
-    /// A host's node is made a member of a group again.
+    /// Add a host's node back to a group, with the given number of retries.
     Add(GroupId, usize, u32),
-    /// This becomes of these hosts.
+    /// Crash or partition these hosts.
     Strike(Vec<usize>, steps::Blow),
-    /// A host is to be emptied, or no more.
+    /// Start or stop draining a host.
     Drain(usize, bool),
-    /// Whoever lies in wait looks.
+    /// Check whether a trigger's condition holds.
     Ambush(ambush::Ambush),
-    /// The operator has those who are left of lost groups go on.
+    /// Run unsafe recovery for the groups that lost their majority.
     Recover,
-    /// A host that was lost comes back with its disk.
+    /// Restart a fenced host with its old disk.
     ComeBack(usize),
-    /// What the first host last proposed to speak for reaches the second once more.
+    /// Deliver the first host's last heartbeat set proposal to the second host again.
     Rehear(usize, usize),
-    /// A host is to lead every group that it is a member of.
+    /// Make a host the leader of every group in which it votes.
     Crown(usize),
-    /// Hosts that were away start again.
+    /// Power these hosts on again.
     BringBack(Vec<usize>),
-    /// Hosts are away until nobody is left who knows what they missed.
+    /// Keep removed members powered off until all members that know of the removal have been replaced.
     Exile(changes::Exile),
-    /// A node's machine is thrown away.
+    /// Wipe a node's disk, unless a group still needs the node.
     Destroy(NodeId),
 }
 
-/// Why a grantor might forget the lease it granted.
+/// A reason why a follower might stop honouring a lease too early.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Weakness {
-    /// It restarts.
+    /// The follower restarts.
     Restart,
-    /// It restarts with a shorter term in its settings.
+    /// The follower restarts with a shorter lease duration in its settings.
     RestartShorter,
-    /// Its clock is as fast as the bound allows, and the leader's as slow.
+    /// The follower's clock is as fast, and the leader's clock as slow, as the drift bound allows.
     FastClock,
 }
 
-/// Packets that wait, each with the host that sent it.
+/// Delayed packets, each with its sending host.
 type Withheld = Vec<(usize, Packet)>;
 
-/// What makes trouble.
+/// The state of fault injection.
 #[derive(Debug)]
 pub struct Nemesis {
     random: Random,
     faults: Vec<Fault>,
-    /// Further faults, and what is drawn for them.
+    /// The plan's extra faults and their separate random stream.
     further: (Vec<Fault>, Random),
     gap: Time,
-    /// No more faults.
+    /// True once random fault injection has ended.
     pub stopped: bool,
-    /// Founders wiped before a cluster was born, with when: perhaps none will be.
+    /// The initial members that were wiped during bootstrap, with the time. Bootstrap may then never complete.
     pub spoiled: Vec<(NodeId, Time)>,
-    /// Nodes that lost their disk, with the host they lived on.
+    /// The nodes that lost their disk, each with its former host.
     pub replaced: Vec<(usize, NodeId)>,
-    /// Sets of voters that were ordered lately, with when and for whom: any of them may come to be.
+    /// The requested voter sets. Recent ones may still be decided.
     ordered: Vec<Ordered>,
     /// The newest boot of each node, with its nonce.
     boots: BTreeMap<NodeId, (u64, u64)>,
-    /// The step that brings a crash with it.
+    /// The fault that waits for a specific step of a group operation.
     armed: Option<steps::Armed>,
-    /// What has happened at steps so far, each way once.
+    /// The distinct step faults injected so far.
     pub struck: Vec<steps::Blow>,
-    /// Nodes whose disk was put back.
+    /// The nodes whose disk was rolled back.
     tampered: BTreeSet<NodeId>,
-    /// The nonces of processes that run on such a disk.
+    /// The boot nonces of the processes that run on a rolled-back disk.
     impostors: BTreeSet<u64>,
-    /// Until when what groups say to each other arrives twice.
+    /// The time until which messages between groups are duplicated.
     echoes_until: Time,
-    /// Until when data stores are not flushed.
+    /// The time until which data stores are not flushed.
     forgetful_until: Time,
-    /// The machines of these hosts stand still when they start, until then.
+    /// The hosts whose applier is stalled after a restart, and the end of the stall.
     stunned: (BTreeSet<usize>, Time),
-    /// This host's store is flushed, though others are not.
+    /// A host that still flushes its store while flushes are suppressed elsewhere.
     remembers: Option<usize>,
-    /// What disasters have taken.
+    /// The groups and nodes lost in disasters.
     lost: disaster::Lost,
-    /// The votes of the first of these groups on what the second asks are lost until then.
+    /// Drops the first group's votes on the second group's operations, until the given time.
     silenced: Option<(GroupId, GroupId, Time)>,
-    /// Nobody hears what this host acknowledges until then.
+    /// Drops this host's `Accepted` messages until the given time.
     pub(crate) hushed: Option<(usize, Time)>,
-    /// This host hears nothing of what the members of a group say to each other until then.
+    /// Drops all of a group's replica messages to this host, until the given time.
     deprived: Option<(GroupId, usize, Time)>,
-    /// This host gets neither entries nor snapshots of a group, and all else that its members say.
+    /// Drops a group's entries and snapshots to this host. Other messages still arrive.
     pub(crate) untaught: Option<(GroupId, usize)>,
-    /// These hosts hear nothing at all from the members of these groups.
+    /// For each (group, host), drops all of the group's replica messages to the host.
     pub(crate) deaf: BTreeSet<(GroupId, usize)>,
-    /// What the members of a group say to this host waits here, with its senders.
+    /// Buffers a group's replica messages to this host for later delivery.
     pub(crate) withheld: Option<(GroupId, usize, Withheld)>,
-    /// This host becomes untaught once it was sent the group's next Resolve: it accepts the entry, and never hears that it is decided.
+    /// Stops replication to this host after the group's next Resolve entry. The host accepts the entry but never learns
+    /// that it is decided.
     pub(crate) unresolved: Option<(GroupId, usize)>,
-    /// This host's store is not flushed, though others are.
+    /// A host whose store is not flushed.
     pub(crate) unflushed: Option<usize>,
-    /// Acknowledgements of this group's outcomes are lost, and so is word of where a loser went.
+    /// Drops the `Resolved` and `Moved` replies to this group, so its decisions stay undelivered.
     pub(crate) unanswered: Option<GroupId>,
-    /// Proposals of seals are lost.
+    /// True if Accepts that carry a seal are dropped.
     pub(crate) loses_seals: bool,
-    /// The last proposal of a cover on each link.
+    /// The last heartbeat set proposal sent on each link.
     proposals: BTreeMap<(usize, usize), Packet>,
-    /// Hosts that nobody starts.
+    /// The hosts that are powered off and must not be restarted.
     away: BTreeSet<usize>,
-    /// The change of members at whose decision something is to happen.
+    /// The membership change whose decision triggers a fault.
     expected: Option<changes::Expected>,
-    /// The last configuration of each group of which an operator heard that it is in force.
+    /// The last configuration of each group that was confirmed to the operator.
     told: BTreeMap<GroupId, ConfigurationVersion>,
-    /// Some disk was full, and others may not have heard that it is not.
     has_filled: bool,
-    /// No snapshot reaches this host.
+    /// Drops all snapshot chunks to this host.
     pub(crate) starved: Option<usize>,
-    /// No entry reaches this host by catching up.
+    /// Drops all catch-up entries to this host.
     pub(crate) unfed: Option<usize>,
-    /// Proposals of covers are lost.
+    /// True if heartbeat set proposals are dropped.
     pub(crate) uncovers: bool,
-    /// This host exchanges only asks and vouches with other nodes.
+    /// Drops all peer messages to and from this host, except ReadIndex requests and replies.
     pub(crate) asks_only: Option<usize>,
-    /// While counting takes long: what it has come to on each host, which the loop has yet to hear.
+    /// If set, buffers the results of key counts with their hosts, to simulate slow counting.
     pub(crate) counts: Option<Vec<(usize, Input)>>,
-    /// The highest feature level that all nodes ever understood.
+    /// The highest feature level that all nodes have supported at the same time.
     pub(crate) level_told: FeatureLevel,
 }
 
 impl Nemesis {
-    /// The nemesis of a plan.
+    /// Creates the nemesis for a plan.
     #[must_use]
     pub fn new(plan: &Plan, random: Random) -> Self {
         Self {
@@ -230,7 +231,7 @@ impl Nemesis {
         }
     }
 
-    /// A process has started.
+    /// Records the start of a process.
     pub fn started(&mut self, node: NodeId, boot: u64, nonce: u64) {
         if self.tampered.contains(&node) {
             self.impostors.insert(nonce);
@@ -241,13 +242,13 @@ impl Nemesis {
         }
     }
 
-    /// The newest boot of a node, with its nonce.
+    /// Returns the highest boot counter of a node, with its nonce.
     #[must_use]
     pub fn newest_boot(&self, node: NodeId) -> Option<(u64, u64)> {
         self.boots.get(&node).copied()
     }
 
-    /// Whether the process of this nonce runs on a disk that was put back.
+    /// Returns true if the process with this boot nonce runs on a rolled-back disk.
     #[must_use]
     pub fn is_impostor(&self, nonce: u64) -> bool {
         self.impostors.contains(&nonce)
@@ -255,7 +256,7 @@ impl Nemesis {
 }
 
 impl World {
-    /// What a host's settings say of the beginning.
+    /// Returns a host's bootstrap settings.
     #[must_use]
     pub fn origin(&self, host: usize) -> Origin {
         let founders: Vec<String> = (0..self.plan.founders).map(|founder| self.hosts[founder].home.clone()).collect();
@@ -267,10 +268,10 @@ impl World {
         }
     }
 
-    /// The next fault.
+    /// Injects a random fault and schedules the next one.
     ///
     /// # Errors
-    /// The invariant that does not hold after it.
+    /// Returns the first invariant violation.
     pub fn nemesis_acts(&mut self) -> Checked {
         if self.nemesis.stopped || self.nemesis.faults.is_empty() {
             return Ok(());
@@ -289,7 +290,7 @@ impl World {
         self.befall_further()
     }
 
-    /// Perhaps a further fault. Whatever is drawn for it comes from a stream of its own.
+    /// Injects an extra fault with a probability of 30 %. Extra faults draw from a separate random stream.
     fn befall_further(&mut self) -> Checked {
         let (faults, random) = &mut self.nemesis.further;
         if faults.is_empty() || !random.permille(300) {
@@ -303,24 +304,24 @@ impl World {
         befallen
     }
 
-    /// Chance for faults.
+    /// Returns the random stream for faults.
     pub(crate) fn nemesis_random(&mut self) -> &mut Random {
         &mut self.nemesis.random
     }
 
-    /// Whether what a host is told of a group is lost.
+    /// Returns true if the group's replica messages to `host` are currently dropped.
     pub(crate) fn is_deprived(&self, host: usize, group: GroupId) -> bool {
         self.nemesis.deprived.is_some_and(|(of, who, until)| of == group && who == host && self.now < until)
     }
 
-    /// Whether what a host acknowledges is lost.
+    /// Returns true if the host's `Accepted` messages are currently dropped.
     pub(crate) fn is_hushed(&self, host: usize) -> bool {
         self.nemesis.hushed.is_some_and(|(hushed, until)| hushed == host && self.now < until)
     }
 
     fn any_host(&mut self) -> usize {
         let hosts = self.hosts.len();
-        // Leaders are the more interesting victims.
+        // Prefer leaders, because their failures exercise more of the protocol.
         let leaders: Vec<usize> = (0..hosts).filter(|host| self.leads_any(*host)).collect();
         if !leaders.is_empty() && self.nemesis.random.permille(400) {
             return *self.nemesis.random.pick(&leaders);
@@ -389,12 +390,12 @@ impl World {
                 let until = self.now + self.span(SECOND, 8 * SECOND);
                 self.nemesis.stunned = (BTreeSet::from([host]), until);
                 if self.nemesis.random.permille(500) {
-                    // Groups of which nobody wants anything look as if everybody had all of them.
+                    // Pause the clients: in an idle group the leader assumes that every member is up to date.
                     self.workload.rests_until = until;
                 }
-                // Drawn apart, so that whatever else a seed brings stays as it is.
+                // A separate random stream leaves the rest of the seed's schedule unchanged.
                 if Random::new(self.plan.seed ^ self.now).permille(500) {
-                    // Others take it for the process that it was.
+                    // Drop the host's acknowledgements, so that its peers do not notice the restart.
                     self.nemesis.hushed = Some((host, self.now + self.lease()));
                     return self.undo(Undo::Restart(host));
                 }
@@ -439,7 +440,7 @@ impl World {
             Fault::Disaster => self.disaster(),
             Fault::SwapAddresses => {
                 let (a, b) = (self.any_host(), self.any_host());
-                // Before everybody belongs to the cluster that would be another list of founders.
+                // A swap during bootstrap would amount to changing the list of initial members.
                 let born = |host: usize| {
                     self.hosts[host].process.as_ref().is_some_and(|process| process.node.cluster().is_some())
                 };
@@ -472,7 +473,7 @@ impl World {
                 }
             }
         }
-        // Clients mostly still reach everybody, the stale leader above all.
+        // Clients can usually still reach all hosts, in particular a deposed leader.
         if self.nemesis.random.permille(250) {
             for host in (0..hosts).filter(|host| side[*host]) {
                 for client in hosts..hosts + self.workload.sessions() {
@@ -502,7 +503,7 @@ impl World {
         match fault {
             Fault::Pause => self.hosts[host].paused_until = until,
             Fault::Suspend => {
-                // Leases rest on clocks that go on.
+                // Leases assume that clocks keep running, so freeze the clocks only in quorum mode.
                 if self.plan.config.read_mode == ReadMode::Quorum {
                     self.hosts[host].clock.hold(self.now, until);
                 }
@@ -531,11 +532,11 @@ impl World {
             Fault::FailSync => self.hosts[host].sync_fails = true,
             _ => {
                 self.nemesis.has_filled = true;
-                // Of some no one disk is full, but those of a majority.
+                // In about a third of the cases, a majority of the disks fills up.
                 let all = self.hosts.len();
                 let count = if host % 3 == 2 { all / 2 + 1 } else { 1 };
                 for host in (host..host + count).map(|host| host % all) {
-                    // One that is a little larger still takes commands that remove.
+                    // Odd-numbered hosts keep enough space for deletes.
                     let room = if host.is_multiple_of(2) { Room::Reserve } else { Room::Removals };
                     self.hosts[host].room = room;
                     self.at(end, Event::Undo(Undo::Space(host)));
@@ -566,7 +567,7 @@ impl World {
         }
     }
 
-    /// The clock of a host runs differently: its deadlines come at other times.
+    /// Reschedules a host's timer after its clock rate has changed.
     fn rearm(&mut self, host: usize) {
         let epoch = self.hosts[host].epoch;
         let now = self.now;
@@ -576,14 +577,14 @@ impl World {
         }
     }
 
-    /// A process starts again with other settings.
+    /// Restarts a random host with a different lease duration.
     fn resettle(&mut self) {
         let host = self.any_host();
         let lease = self.lease();
         let config = &mut self.hosts[host].config;
         let term = self.nemesis.random.between(lease / 3, lease * 4);
         config.lease = Duration::from_nanos(term);
-        // What others grant at most is their own matter.
+        // Raise only this host's limit. Its peers may still grant shorter leases.
         config.lease_limit = config.lease_limit.max(config.lease);
         config.election_min = Duration::from_nanos(term + term / 20);
         config.election_max = Duration::from_nanos(term + term / 2);
@@ -592,7 +593,7 @@ impl World {
         self.at(self.now + down, Event::Undo(Undo::Start(host)));
     }
 
-    /// A disk is put back to what it was before boots that everybody has seen.
+    /// Rolls a disk back to before a boot that all peers have recorded.
     fn roll_back(&mut self) {
         let Some(host) = (0..self.hosts.len()).find(|host| self.may_roll_back(*host)) else { return };
         let Some(node) = self.hosts[host].node_id() else { return };
@@ -608,7 +609,7 @@ impl World {
         let up = self.now + self.span(MILLISECOND, SECOND);
         self.at(up, Event::Undo(Undo::Start(host)));
         if missed < 4 && self.nemesis.random.permille(500) {
-            // Starts that nobody hears of bring its counter past what the others have seen.
+            // Restart the host in isolation until its boot counter exceeds the one that its peers recorded.
             let others: Vec<usize> = (0..self.hosts.len()).filter(|other| *other != host).collect();
             let quiet = up + (missed + 1) * 100 * MILLISECOND;
             self.part(host, &others, quiet);
@@ -633,7 +634,7 @@ impl World {
         older && seen && self.may_lose(node) && !self.was_alone(host, node)
     }
 
-    /// A disk is lost for good; an empty one takes its place.
+    /// Replaces a random host's disk with an empty one, if every group keeps its majority.
     fn lose_disk(&mut self) {
         let host = self.any_host();
         self.lose_disk_of(host);
@@ -665,10 +666,10 @@ impl World {
         self.at(self.now + MILLISECOND, Event::Undo(Undo::Start(b)));
     }
 
-    /// A fault ends.
+    /// Runs a scheduled action.
     ///
     /// # Errors
-    /// The invariant that does not hold after it.
+    /// Returns the first invariant violation.
     pub fn undo(&mut self, undo: Undo) -> Checked {
         if let Undo::Ambush(ambush) = undo {
             return self.look_out(ambush);
@@ -747,7 +748,7 @@ impl World {
             }
             Undo::Drain(host, draining) => self.hosts[host].draining = draining && !self.nemesis.stopped,
             Undo::Addresses(a, b) => {
-                // Unless healing, or another swap, has done so already.
+                // Healing or another swap may already have restored the address.
                 if self.hosts[a].address != self.hosts[a].home {
                     self.swap_addresses(a, b);
                 }
@@ -769,10 +770,10 @@ impl World {
         Ok(())
     }
 
-    /// All faults end: everything works, everybody runs, and nothing more will happen to anybody.
+    /// Ends all faults, starts all hosts, and stops random fault injection.
     ///
     /// # Errors
-    /// The invariant that does not hold after it.
+    /// Returns the first invariant violation.
     pub fn heal(&mut self) -> Checked {
         self.note([24, 0, 0], || "everything heals".to_owned());
         self.nemesis.stopped = true;

@@ -1,59 +1,59 @@
-//! The network between hosts: every packet may be late, lost, doubled or overtaken, and links may be cut one way.
+//! The simulated network. It delays, drops, duplicates and reorders packets, and links can be cut in one direction.
 
 use crate::history::Time;
 use crate::random::Random;
 
-/// How well packets travel.
+/// The latency and error rates of the network.
 #[derive(Clone, Copy, Debug)]
 pub struct Quality {
-    /// The least time on the way, in nanoseconds.
+    /// The minimum one-way delay, in nanoseconds.
     pub delay_least: Time,
-    /// What may come on top.
+    /// The maximum jitter added to the delay.
     pub delay_spread: Time,
-    /// Chance in a thousand of a delay far above that, up to `straggle_most`.
+    /// The probability of a long extra delay, in thousandths.
     pub straggle_permille: u32,
-    /// The most a straggler takes.
+    /// The maximum extra delay of a straggling packet.
     pub straggle_most: Time,
-    /// Chance in a thousand to vanish.
+    /// The probability that a packet is lost, in thousandths.
     pub loss_permille: u32,
-    /// Chance in a thousand to arrive twice.
+    /// The probability that a packet is duplicated, in thousandths.
     pub double_permille: u32,
-    /// Chance in a thousand to be overtaken by later packets.
+    /// The probability that a packet ignores FIFO order, in thousandths.
     pub reorder_permille: u32,
 }
 
-/// What a cut link does with packets.
+/// The treatment of packets on a cut link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cut {
-    /// They vanish.
+    /// Packets are dropped.
     Drop,
-    /// They wait until the link is whole again, as retransmission would have it.
+    /// Packets are delivered once the link is restored, as with TCP retransmission.
     Hold,
 }
 
 /// One direction between two hosts.
 #[derive(Clone, Debug, Default)]
 struct Link {
-    /// How many faults cut it, dropping.
+    /// The number of active cuts that drop packets.
     dropping: u32,
-    /// How many faults cut it, holding.
+    /// The number of active cuts that hold packets.
     holding: u32,
-    /// Nothing overtakes what arrives then, unless it is reordered.
+    /// The arrival time of the last in-order packet.
     last_arrival: Time,
 }
 
-/// What becomes of one packet.
+/// The network's decision about one packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fate {
-    /// It vanishes.
+    /// The packet is dropped.
     Lost,
-    /// It arrives, once or twice.
+    /// The packet arrives at the first time, and a duplicate may arrive at the second.
     Arrives(Time, Option<Time>),
-    /// It waits for the link to be whole.
+    /// The packet waits until the link is restored.
     Held,
 }
 
-/// All links. Hosts are numbered; the last numbers are clients.
+/// The links between all endpoints. Endpoints are numbered: first the hosts, then the clients.
 #[derive(Debug)]
 pub struct Network {
     quality: Quality,
@@ -64,7 +64,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// Whole links between `hosts`.
+    /// Creates a fully connected network with `hosts` endpoints.
     #[must_use]
     pub fn new(hosts: usize, quality: Quality, random: Random) -> Self {
         Self { quality, usual: quality, hosts, links: vec![Link::default(); hosts * hosts], random }
@@ -74,7 +74,7 @@ impl Network {
         &mut self.links[from * self.hosts + to]
     }
 
-    /// Decides what becomes of a packet sent at `now`.
+    /// Decides whether and when a packet sent at `now` arrives.
     pub fn send(&mut self, from: usize, to: usize, now: Time) -> Fate {
         let quality = self.quality;
         let link = &self.links[from * self.hosts + to];
@@ -109,19 +109,19 @@ impl Network {
         }
     }
 
-    /// When a packet that was held arrives, the link being whole since `now`.
+    /// Returns the arrival time of a held packet whose link is restored at `now`.
     pub fn release(&mut self, now: Time) -> Time {
         now + self.delay(self.quality)
     }
 
-    /// Whether packets sent from `from` to `to` cannot arrive for the time being.
+    /// Returns true if the link from `from` to `to` is cut.
     #[must_use]
     pub fn is_cut(&self, from: usize, to: usize) -> bool {
         let link = &self.links[from * self.hosts + to];
         link.dropping > 0 || link.holding > 0
     }
 
-    /// Cuts one direction. Cuts add up: each is mended on its own.
+    /// Cuts one direction of a link. Cuts are counted, so each must be undone separately.
     pub fn cut(&mut self, from: usize, to: usize, how: Cut) {
         let link = self.link(from, to);
         match how {
@@ -130,7 +130,7 @@ impl Network {
         }
     }
 
-    /// Takes one cut back.
+    /// Undoes one cut.
     pub fn mend(&mut self, from: usize, to: usize, how: Cut) {
         let link = self.link(from, to);
         match how {
@@ -139,23 +139,23 @@ impl Network {
         }
     }
 
-    /// For a while packets travel like this.
+    /// Overrides the network quality until [`Self::recover`] is called.
     pub fn worsen(&mut self, quality: Quality) {
         self.quality = quality;
     }
 
-    /// Packets travel as usual again.
+    /// Restores the normal network quality.
     pub fn recover(&mut self) {
         self.quality = self.usual;
     }
 
-    /// How packets usually travel.
+    /// Returns the normal network quality.
     #[must_use]
     pub fn usual(&self) -> Quality {
         self.usual
     }
 
-    /// Every link is whole and nothing is lost, doubled or late from this moment on.
+    /// Restores all links and permanently disables loss, duplication and long delays.
     pub fn heal(&mut self) {
         for link in &mut self.links {
             link.dropping = 0;

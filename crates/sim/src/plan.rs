@@ -1,4 +1,7 @@
-//! What a seed stands for: the size of the cluster, its settings, how well its parts work, and which faults befall it.
+//! The plan that a seed determines: cluster size, settings, network and disk speeds, and the possible faults.
+//!
+//! Several choices use their own random stream, seeded with the run's seed XOR a salt. Adding such a choice leaves the
+//! other draws of existing seeds unchanged.
 
 mod faults;
 mod misfits;
@@ -22,31 +25,31 @@ pub const MILLISECOND: Time = 1_000_000;
 /// One second of virtual time.
 pub const SECOND: Time = 1_000_000_000;
 
-/// Sets the draw of disasters apart.
+/// The salt of the random stream that selects the disaster profile.
 const DISASTERS: u64 = 0xd15a_57e2;
 
-/// Sets the draw of listings apart.
+/// The salt of the random stream that selects the listing profile.
 const LISTINGS: u64 = 0x115f_1295;
 
-/// Sets the draw of whether a whole ring sees further faults apart, and what is drawn for them.
+/// The salt of the random streams for extra faults.
 const FURTHER: u64 = 0xfa17_5e7d;
 
-/// Sets the draw of how leaders look around apart.
+/// The salt of the random stream for the neighbour probe settings.
 const LOOKS: u64 = 0x100c_a400;
 
 macro_rules! profiles {
     ($($(#[$doc:meta])* $profile:ident => $name:literal,)*) => {
-        /// A kind of weather.
+        /// A fault profile: the kinds of faults and settings that a run uses.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub enum Profile {
             $($(#[$doc])* $profile,)*
         }
 
         impl Profile {
-            /// All of them.
+            /// All profiles.
             pub const ALL: &[Self] = &[$(Self::$profile,)*];
 
-            /// The name on the command line.
+            /// Returns the profile's name on the command line.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
@@ -58,47 +61,47 @@ macro_rules! profiles {
 }
 
 profiles! {
-    /// Nothing goes wrong.
+    /// No faults.
     Calm => "calm",
-    /// Messages are lost, doubled, late and reordered.
+    /// Messages are lost, duplicated, delayed and reordered.
     Lossy => "lossy",
-    /// Links are cut: between halves, around one, one way, flapping.
+    /// Network partitions: two halves, one isolated host, one-way cuts and flapping links.
     Partitions => "partitions",
-    /// Processes die, alone and together, and come back.
+    /// Processes crash and restart, alone or together.
     Crashes => "crashes",
-    /// Clocks drift and jump, processes pause for longer than a lease, terms change at restarts.
+    /// Clocks drift and jump, processes pause for longer than a lease, and lease durations change at restarts.
     Clocks => "clocks",
-    /// Members come, go and come back.
+    /// Members are added, removed and added again.
     Membership => "membership",
-    /// Leaders hand over, again and again.
+    /// Frequent leadership transfers.
     HandOver => "hand-over",
-    /// Logs are so short that whoever lags needs a snapshot.
+    /// Logs are so short that a lagging member needs a snapshot.
     Snapshots => "snapshots",
     /// Disks are slow, hang, fail, fill up, are wiped, rolled back and cloned.
     Disks => "disks",
-    /// Groups split, merge and shift their boundaries, while members come and go.
+    /// Groups split, merge and repartition during membership changes.
     Ring => "ring",
-    /// Whole rings: many hosts that live for a while and are replaced, groups that look after themselves.
+    /// Large rings with automatic policies, whose hosts keep failing permanently and being replaced.
     Churn => "churn",
-    /// Groups lose their majority for good, and are recovered.
+    /// Groups permanently lose their majority and undergo unsafe recovery.
     Disaster => "disaster",
-    /// Disks or ways are slow for the settings.
+    /// Disks or the network are slow relative to the configured timeouts.
     Slow => "slow",
     /// Clients never pause.
     Busy => "busy",
-    /// Programs of different releases live together.
+    /// Nodes run different releases.
     Releases => "releases",
-    /// The first group is born among faults.
+    /// Faults occur during cluster bootstrap.
     Birth => "birth",
-    /// The weather of the ring, with clients that scan and wait.
+    /// The ring profile, with additional clients that scan and long-poll.
     Listing => "listing",
-    /// All of it.
+    /// A mix of nearly all fault kinds.
     Everything => "everything",
 }
 
 impl Profile {
-    /// Those that a seed draws from one with another. Whole rings cost more, and disasters are not what the protocol promises to
-    /// survive: they are drawn by themselves, and so are listings.
+    /// Returns the profiles that a seed selects uniformly. Churn, disaster and listing have their own probabilities:
+    /// churn is expensive, and disasters are outside the protocol's fault model.
     fn drawn() -> Vec<Self> {
         Self::ALL
             .iter()
@@ -119,44 +122,45 @@ impl std::str::FromStr for Profile {
     }
 }
 
-/// One kind of fault, or of operator's order.
+/// A kind of fault or admin operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
-    /// Two sides do not hear each other.
+    /// The hosts are partitioned into two random sets.
     Halves,
-    /// One host hears nobody.
+    /// One host is isolated.
     Isolate,
     /// One direction between some hosts is cut.
     OneWay,
     /// A link goes up and down.
     Flap,
-    /// The whole network is bad for a while.
+    /// The whole network is temporarily degraded.
     BadNetwork,
-    /// A process dies and comes back.
+    /// A process crashes and restarts.
     Crash,
-    /// Several processes die at once.
+    /// Several processes crash at once.
     CrashMany,
-    /// A process dies, and what it then has to apply again takes its time.
+    /// A process crashes and is slow to replay its log.
     Replay,
-    /// A host is away for so long that the group goes on without it, and perhaps others take its place.
+    /// A host is down for so long that its groups may replace it.
     Absence,
-    /// A process stops for a while, everything in it.
+    /// A whole process is temporarily paused.
     Pause,
-    /// The same, and its clocks stand still with it, as those of a virtual machine do. Only where nothing rests on clocks.
+    /// A process is paused and its clocks freeze, as in a suspended virtual machine. In lease mode the clocks keep
+    /// running.
     Suspend,
-    /// A process's loop stops for a while; its readers go on.
+    /// An event loop stalls temporarily while readers keep running.
     StallLoop,
-    /// A process's apply stage stops for a while.
+    /// An applier stalls temporarily.
     StallApply,
-    /// Syncs take long for a while.
+    /// A host's fsyncs are temporarily slow.
     SlowDisk,
-    /// A sync does not end for a while.
+    /// An fsync hangs temporarily.
     HangDisk,
-    /// The next sync fails, and so does the process.
+    /// The next fsync fails, and the process exits.
     FailSync,
-    /// The data store refuses a few calls in the middle of something.
+    /// A few data store calls fail in the middle of a multi-step operation.
     FailCalls,
-    /// The log has no room for a while.
+    /// The log's disk is temporarily full.
     FullDisk,
     /// A wall clock jumps.
     WallJump,
@@ -164,141 +168,143 @@ pub enum Fault {
     WallYears,
     /// A boot clock changes its rate.
     Rate,
-    /// A process restarts with another lease term.
+    /// A process restarts with a different lease duration.
     LeaseTerm,
-    /// A process restarts as that of another release.
+    /// A process restarts with a different release.
     Upgrade,
-    /// A host's disk is put back to what it was some boots ago.
+    /// A host's disk is rolled back to an earlier boot.
     Rollback,
-    /// A disk is wiped; the host comes back as a new node and takes the old one's place.
+    /// A disk is wiped. The host returns as a new node and replaces the old node.
     Wipe,
-    /// The members change, any set to any set.
+    /// A group changes to a random set of members.
     Members,
-    /// A member is removed and at once added again.
+    /// A member is removed and immediately added again.
     RemoveAndAdd,
-    /// The members change, and when the leader alone knows that they have, something happens.
+    /// A fault hits while only the leader knows that a membership change is decided.
     Turn,
-    /// The leader hands over.
+    /// A leader transfers leadership.
     HandOver,
     /// A group splits.
     Split,
-    /// A group takes over all that a neighbour has.
+    /// A group merges a neighbour into itself.
     Merge,
-    /// A group takes over part of what a neighbour has.
+    /// A group takes over part of a neighbour's range.
     Repartition,
-    /// The next step of some kind that a group takes is its leader's last, or everybody's, for a while.
+    /// Hosts crash or are partitioned at an exact step of the next group operation.
     CrashAtStep,
-    /// A host is to be emptied, for a while.
+    /// A host is temporarily drained.
     Drain,
-    /// A group is ordered one of these three, and when it has come to a certain step, other things happen to it.
+    /// A split, merge or repartition starts, and faults are injected at chosen phases.
     Ambush,
-    /// Groups lose their majority for good.
+    /// Groups permanently lose their majority.
     Disaster,
     /// Two hosts swap their addresses for a while.
     SwapAddresses,
-    /// A leader is left with a bare majority for longer than its leases; then one of that majority restarts, or has a fast
-    /// clock, and hears it no more.
+    /// A leader has a bare majority for longer than a lease. Then one follower in that majority is cut off from the
+    /// leader, and either restarts or has a fast clock.
     Usurp,
-    /// A founder is wiped while the cluster is being born: it may never be.
+    /// An initial member is wiped during bootstrap, which may then never complete.
     Spoil,
-    /// A leader that hears nobody is ordered to change members, and so is its successor; when the first is heard again, the
-    /// second crashes.
+    /// An isolated leader and its successor each receive a membership change. The successor crashes when the old leader
+    /// reconnects.
     Strand,
-    /// A host that speaks for several groups is cut off until others lead them; then one of those hears an old proposal to be
-    /// spoken to for all of them once more.
+    /// A host that leads several groups is isolated until they elect new leaders. Then a peer receives one of the
+    /// host's old heartbeat set proposals again.
     Mishear,
-    /// A host comes to lead every group that it is a member of, with a longer lease than the others, whose disks are slow, know of.
+    /// A host with a longer lease than its peers have persisted becomes the leader of all its groups. The peers' disks
+    /// are slow meanwhile.
     Lengthen,
 }
 
-/// How fast a host's parts are.
+/// The speed of a host's disk and applier.
 #[derive(Clone, Copy, Debug)]
 pub struct Speed {
-    /// The least time of a sync.
+    /// The minimum duration of an fsync.
     pub sync_least: Time,
-    /// What may come on top.
+    /// The maximum jitter added to an fsync.
     pub sync_spread: Time,
-    /// The most the apply stage waits before its next piece of work.
+    /// The maximum delay before each work item of the applier.
     pub apply_spread: Time,
-    /// How often the store is flushed.
+    /// The mean interval between flushes of the data store.
     pub flush_every: Time,
 }
 
-/// A whole run, before it runs.
+/// All parameters of one run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// What everything is drawn from.
+    /// The seed of all random streams.
     pub seed: u64,
-    /// The weather.
+    /// The fault profile.
     pub profile: Profile,
-    /// How many hosts there are.
+    /// The number of hosts.
     pub hosts: usize,
-    /// How many of them found the cluster, the first ones.
+    /// The number of initial members. They run on the lowest-numbered hosts.
     pub founders: usize,
-    /// Whether the founders find each other; else the groups exist when the run begins.
+    /// True if the run starts with cluster bootstrap. Otherwise the groups exist from the start.
     pub birth: bool,
-    /// How many groups share the hosts' stores.
+    /// The initial number of groups.
     pub groups: usize,
-    /// Keys of the workload, spread over the groups.
+    /// The number of keys in the workload.
     pub keys: u32,
-    /// Client sessions.
+    /// The number of clients.
     pub sessions: usize,
-    /// Lanes of each.
+    /// The number of lanes per client.
     pub lanes: usize,
-    /// The longest a client waits between two operations.
+    /// The maximum think time between two operations of a worker.
     pub think: Time,
-    /// How long a client tries an operation.
+    /// The time after which a client gives up an operation.
     pub patience: Time,
-    /// When faults end.
+    /// The duration of the fault phase.
     pub duration: Time,
-    /// The most time between two faults.
+    /// The scale of the interval between faults. Each interval is 0.25 to 1.25 times this value.
     pub fault_gap: Time,
-    /// What may happen.
+    /// The faults to draw from.
     pub faults: Vec<Fault>,
-    /// What may happen beside it, drawn from a stream of its own. At the steps of operations somebody may then be cut off, too.
+    /// Extra faults, drawn from a separate random stream. If there are any, step faults include partitions as well as
+    /// crashes.
     pub further: Vec<Fault>,
-    /// What that is drawn from.
+    /// The seed of the random stream for extra faults.
     pub further_seed: u64,
     /// The protocol's settings.
     pub config: Config,
-    /// How well packets travel.
+    /// The network's latency and error rates.
     pub quality: Quality,
-    /// How fast hosts are.
+    /// The speed of disks and appliers.
     pub speed: Speed,
-    /// What boot clocks' rates may differ from true time, in millionths.
+    /// The maximum drift of boot clocks, in parts per million.
     pub rate_ppm: i64,
-    /// Chance in a thousand that a reader pauses between two steps.
+    /// The probability that a reader pauses between two steps, in thousandths.
     pub reader_pause_permille: u32,
-    /// Bytes a value has at most.
+    /// The maximum padding of a value, in bytes.
     pub value_bytes: usize,
-    /// How many lanes a group remembers.
+    /// The number of lanes that a group retains for deduplication.
     pub lanes_kept: usize,
-    /// The most groups that orders make.
+    /// The number of groups at which the operator stops requesting splits.
     pub most_groups: usize,
-    /// Whether leaders look for links to groups far ahead.
+    /// True if leaders maintain far links.
     pub far_links: bool,
-    /// How long hosts live, if they do not live for ever.
+    /// The distribution of host lifetimes, or `None` without churn.
     pub lifetimes: Option<Lifetimes>,
-    /// What groups do by themselves, if anything, and the gossip that they go by.
+    /// The settings of policies and gossip, or `None` if both are disabled.
     pub policies: Option<Rules>,
-    /// Which releases the hosts' programs are of.
+    /// The releases that the hosts run.
     pub releases: Releases,
-    /// What is tried once nothing fails any more.
+    /// The scripted scenario to run after the fault phase.
     pub trial: Option<Trial>,
-    /// One host stays away for a while when all else heals.
+    /// True if one host stays down for a while after the fault phase.
     pub misses_one: bool,
-    /// Chance in a thousand that a write is on its way for so long that its client asks again.
+    /// The probability that a write is delayed until after its client has retried, in thousandths.
     pub late_permille: u32,
     /// The replicas that serve linearizable reads.
     pub reads: Reads,
-    /// All replicas are asked for a read right after each acknowledged write whose slot is a multiple of this.
+    /// If set, every replica is probed after each acknowledged write whose slot is a multiple of this number.
     pub probes_every: Option<u64>,
-    /// Nodes count and persist the absences of members.
+    /// True if nodes track and persist how long members have been absent.
     pub counts_absences: bool,
 }
 
 impl Plan {
-    /// The plan of `seed`, in the given weather or in one drawn from the seed.
+    /// Returns the plan for `seed`. If `profile` is `None`, the seed also selects the profile.
     #[must_use]
     pub fn draw(seed: u64, profile: Option<Profile>) -> Self {
         let plan = Self::draw_with(seed, profile, Reads::AtVoters);
@@ -306,8 +312,8 @@ impl Plan {
         Self { counts_absences: true, trial: plan.trial.or(fits.then_some(Trial::OnlyLeftover)), ..plan }
     }
 
-    /// The plan for the search for planted bugs, with a choice of where clients read. It lacks the additions of
-    /// [`Self::draw`], which would change the schedules of the recorded seeds.
+    /// Returns the plan used to search for planted bugs. It omits the additions of [`Self::draw`], which would change
+    /// the schedules of the recorded seeds.
     #[must_use]
     pub fn draw_with(seed: u64, profile: Option<Profile>, reads: Reads) -> Self {
         let mut random = Random::new(seed);
@@ -377,7 +383,7 @@ impl Plan {
             probes_every: None,
             counts_absences: false,
         };
-        // Nothing is drawn for it: all else would be drawn otherwise.
+        // Derived from the seed directly, because another draw would shift all later draws.
         plan.config.max_incoming = 1 + usize::try_from(seed % 4).unwrap_or_default();
         crate::churn::draw(&mut plan);
         plan.draw_looks();
@@ -389,7 +395,7 @@ impl Plan {
         plan
     }
 
-    /// How often leaders look around, and whether far: on rings that do not change there is little to see.
+    /// Draws the neighbour probe interval and whether far links are used. Static rings are probed less often.
     fn draw_looks(&mut self) {
         let mut random = Random::new(self.seed ^ LOOKS);
         let changes = matches!(self.profile, Profile::Ring | Profile::Churn | Profile::Disaster | Profile::Everything);
@@ -398,8 +404,9 @@ impl Plan {
         self.config.look_around = Duration::from_nanos(random.spread(150 * MILLISECOND, most));
     }
 
-    /// How long an operation may wait behind those of all other clients, each repeated a few times, if each takes an entry of
-    /// its own. Clients of less patience would ask again and again for what nobody waits for any more.
+    /// Returns the longest time that an operation may queue behind those of all other workers. The estimate assumes a
+    /// few retries per operation and one entry each. With a shorter timeout, clients would fill the queue with
+    /// abandoned requests.
     fn longest_queue(&self) -> Time {
         let round = 2 * (self.quality.delay_least + self.quality.delay_spread);
         let entry = round + self.speed.sync_least + self.speed.sync_spread;

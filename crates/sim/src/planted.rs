@@ -1,4 +1,4 @@
-//! Shows that planted bugs are caught.
+//! The `planted` subcommand: enables each planted bug in turn and searches for a seed that catches it.
 
 use crate::{Planted, progress_bar, say, threads};
 use indicatif::ProgressBar;
@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// The weather in which a bug shows; `None`: any.
+/// Returns the profile that exposes `bug`, or `None` if any profile can.
 fn habitat(bug: Bug) -> Option<Profile> {
     match bug {
         Bug::RecoveryPresumesAbort
@@ -25,7 +25,7 @@ fn habitat(bug: Bug) -> Option<Profile> {
         | Bug::RecoveredSplitsUnknown
         | Bug::RecoveredEndsUnknown
         | Bug::AskedIsOrdered => Some(Profile::Disaster),
-        // A set of members must be proposed behind a slot that takes another value, or be decided while few know.
+        // These bugs need a configuration that follows an overwritten slot, or whose decision few members know.
         Bug::AdoptsStaleConfiguration
         | Bug::LeaseOfAdopted
         | Bug::RemovalToldUnsynced
@@ -33,7 +33,7 @@ fn habitat(bug: Bug) -> Option<Profile> {
         | Bug::AdoptedAsksNobody
         | Bug::SetBehindUndecided
         | Bug::UnbornRetires => Some(Profile::Membership),
-        // Their trials need hosts to spare.
+        // The scenarios for these bugs need spare hosts.
         Bug::LostChildAwaited
         | Bug::MergedChildUntold
         | Bug::BlankSkipsChild
@@ -84,7 +84,7 @@ fn habitat(bug: Bug) -> Option<Profile> {
         | Bug::OffsetsExact
         | Bug::AppliedAsBefore => Some(Profile::Busy),
         Bug::TooNewTakenIn | Bug::AskBelowLevel => Some(Profile::Releases),
-        // It takes a leader whose lease is longer than others grant, or whose clock is slower than theirs.
+        // These bugs need a leader with a longer lease than its followers grant, or with a slower clock.
         Bug::LeaseToldUngranted | Bug::LeaseNotCut => Some(Profile::Clocks),
         Bug::FreshBeforeReplay => Some(Profile::Crashes),
         Bug::LaggardElected | Bug::SnapshotLosesPlace | Bug::SnapshotsOvertaken | Bug::LogCutBehindSnapshot => {
@@ -126,15 +126,15 @@ fn habitat(bug: Bug) -> Option<Profile> {
         | Bug::HungMachineLeads
         | Bug::MergedBeforeChild
         | Bug::CongestionBrakesAll => Some(Profile::HandOver),
-        // Only what concerns several machines can fail half-way.
+        // Only work that involves several state machines can fail halfway.
         Bug::DoneLostWithError => Some(Profile::Ring),
-        // It takes a crash between what the log holds and what the store has applied, again and again.
+        // This bug needs repeated crashes while the log and the store are at different slots.
         Bug::UnsureLogKept => Some(Profile::Snapshots),
         _ => bug.is_between_groups().then_some(Profile::Ring),
     }
 }
 
-/// The plan in which a seed searches for a bug.
+/// Returns the plan with which `seed` searches for `bug`.
 fn plan(bug: Bug, seed: u64) -> Plan {
     let reads = match bug {
         Bug::ReadJoinsSentAsk
@@ -157,7 +157,7 @@ fn plan(bug: Bug, seed: u64) -> Plan {
     Plan::draw_with(seed, habitat(bug), reads)
 }
 
-/// Seeds that caught bugs, by the bugs' names: a line each.
+/// The seed that caught each bug, by bug name. The file has one line per bug.
 type Known = BTreeMap<String, u64>;
 
 fn read(path: &Path) -> Result<Known, String> {
@@ -179,7 +179,7 @@ fn write(path: &Path, known: &Known) -> Result<(), String> {
     std::fs::write(path, text).map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
 
-/// Plants one bug after the other and tells which were caught. True if all were.
+/// Tests each selected bug and prints the results. Returns true if all were caught.
 pub(crate) fn run_all(arguments: &Planted) -> Result<bool, String> {
     let known = arguments.known.as_deref().map(read).transpose()?.unwrap_or_default();
     let noted = arguments.note.as_deref().filter(|path| path.exists());
@@ -225,7 +225,7 @@ pub(crate) fn run_all(arguments: &Planted) -> Result<bool, String> {
     Ok(survivors.is_empty())
 }
 
-/// Whether a seed passes with no bug in: else its failure says nothing about the bug.
+/// Returns true if the seed passes with the bug disabled. Otherwise its failure proves nothing about the bug.
 fn passes_without(bug: Bug, seed: u64) -> bool {
     plant(None);
     let passes = run_plan(plan(bug, seed), false).failure.is_none();
@@ -233,7 +233,7 @@ fn passes_without(bug: Bug, seed: u64) -> bool {
     passes
 }
 
-/// Runs seeds from `from` on with one bug until one fails.
+/// Runs consecutive seeds with `bug` enabled. Returns the number of seeds tried and the first failure.
 fn catch(bug: Bug, from: u64, arguments: &Planted, bar: &ProgressBar) -> Option<(u64, Report)> {
     let next = AtomicU64::new(from);
     let caught: Mutex<Option<Report>> = Mutex::new(None);

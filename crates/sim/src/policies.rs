@@ -1,4 +1,4 @@
-//! Groups that look after themselves: each host's leaders decide now and then what their group should do, and order it.
+//! Drives the real policy runner, which splits, merges, rebalances and repairs the groups that a host leads.
 
 use crate::history::Time;
 use crate::host::{Asked, Process};
@@ -23,31 +23,31 @@ use scatter_gossip::Load;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The most keys that are looked at to find the middle of a group.
+/// The maximum number of keys read to find the middle of a group.
 const MOST_KEYS: usize = 1_000;
 
-/// The work that a host of one core can do for each operation per second of [`Rules::capacity`].
+/// The units of work that a single-core host can do per unit of [`Rules::capacity`].
 const WORK_PER_OPERATION: u64 = 50;
 
-/// By what rules groups look after themselves, in a plan.
+/// The policy and gossip settings of a plan.
 #[derive(Clone, Debug)]
 pub struct Rules {
-    /// The policies'.
+    /// The policy settings.
     pub settings: Settings,
-    /// The gossip's.
+    /// The gossip settings.
     pub gossip: scatter_gossip::Settings,
-    /// How often leaders decide.
+    /// The mean interval between polls of the policy runner.
     pub period: Time,
-    /// How many zones the hosts lie in; none if that is not told.
+    /// The number of zones, or 0 if hosts have no zone.
     pub zones: usize,
-    /// How many operations a second a node takes itself for able to answer.
+    /// The nominal capacity of a node, in operations per second.
     pub capacity: u64,
-    /// Whether leaders know how long messages take.
+    /// True if leaders know the round-trip times to other nodes.
     pub round_trips: bool,
 }
 
 impl Rules {
-    /// Rules whose times fit into a run, and whose thresholds the workload reaches.
+    /// Draws settings whose delays fit into a run and whose thresholds the workload reaches.
     pub(crate) fn draw(random: &mut Random, plan: &Plan) -> Self {
         let span = |random: &mut Random, least, most| Duration::from_millis(random.spread(least, most));
         let target_size = if plan.hosts >= 6 && random.permille(250) { 5 } else { 3 };
@@ -101,16 +101,16 @@ impl Rules {
 /// The policy state of a process.
 #[derive(Debug)]
 pub struct Policies {
-    /// Started at the first poll, and taken out during each poll.
+    /// The runner, which is created at the first poll. `None` while a poll is using it.
     runner: Option<Runner>,
     rng: Rng,
-    /// For each group: the positions and the number of the requests that reached this host.
+    /// For each group, a sample of the requested positions and the request count at this host.
     requests: BTreeMap<GroupId, (Sampler, Traffic)>,
     started: Instant,
 }
 
 impl Policies {
-    /// The state of a process that has just started.
+    /// Creates the state for a process that has just started.
     #[must_use]
     pub fn new(seed: u64, started: Instant) -> Self {
         Self { runner: None, rng: Rng::new(seed), requests: BTreeMap::new(), started }
@@ -124,7 +124,7 @@ impl Policies {
     }
 }
 
-/// A process, as the runner sees it.
+/// The adapter through which the policy runner reads a simulated process.
 struct SimulatedHost<'a> {
     process: &'a Process,
     now: Instant,
@@ -139,7 +139,8 @@ impl SimulatedHost<'_> {
         self.process.policies.as_ref()?.requests.get(&group)
     }
 
-    /// Requests count as reads at the host that they reach, and each applied slot as a write at every replica.
+    /// Returns the traffic of each replica. A request counts as a read at the host that receives it, and an applied
+    /// slot counts as a write at every replica.
     fn counters(&self) -> impl Iterator<Item = ReplicaCounters> {
         self.process.stage.marks().into_iter().filter_map(|(group, applied)| {
             let voters = self.process.stage.state(group)?.configuration.voters().count();
@@ -189,7 +190,7 @@ impl Host for SimulatedHost<'_> {
 }
 
 impl World {
-    /// The load and the measurements that a host gossips.
+    /// Returns the load and resource usage that a host gossips.
     pub(crate) fn load_of(&self, host: usize) -> (Load, Usage) {
         let target = &self.hosts[host];
         let clock = target.clock.instant(self.now);
@@ -214,10 +215,10 @@ impl World {
         (load, runner.usage(clock, measured))
     }
 
-    /// Polls the runner of a host, and carries out its commands.
+    /// Polls a host's policy runner and executes its commands.
     ///
     /// # Errors
-    /// The invariant that a command violates.
+    /// Returns the first invariant violation.
     pub(crate) fn policies_due(&mut self, host: usize) -> Checked {
         let Some(rules) = self.plan.policies.clone() else { return Ok(()) };
         let epoch = self.hosts[host].epoch;
@@ -255,7 +256,7 @@ impl World {
         Ok(())
     }
 
-    /// Calls `call` with the runner of a host, its process and its clock, if the host runs.
+    /// Calls `call` with a host's runner, process and clock reading. Returns `None` if the host is down.
     fn with_runner<T>(
         &mut self,
         host: usize,
@@ -280,7 +281,7 @@ impl World {
         Some(result)
     }
 
-    /// A policy's command takes the same way as an operator's.
+    /// Submits a policy's command through the same inputs as an admin operation.
     fn carry_out_command(&mut self, host: usize, group: GroupId, command: Command) -> Checked {
         let (order, range_version) = match command {
             Command::ChangeMembers { add, remove, version } => {
@@ -321,11 +322,11 @@ impl World {
         }
     }
 
-    /// What a policy ordered came to an end.
+    /// Reports the result of a policy's command to the runner.
     pub(crate) fn policy_answered(&mut self, host: usize, group: GroupId, change: bool, reply: &Reply) {
         let outcome = match reply {
             Reply::Done | Reply::Born { .. } => Outcome::Done,
-            // Another node may do.
+            // The runner may retry with a different node.
             Reply::Refused(_) if change => Outcome::Refused,
             Reply::Refused(_) | Reply::Lost | Reply::ReadNow { .. } => Outcome::Failed,
         };
@@ -339,14 +340,15 @@ impl World {
         }
     }
 
-    /// From now on groups are only kept at their size.
+    /// Disables all policies except the one that keeps groups at their target size.
     pub(crate) fn calm_policies(&mut self) {
         if let Some(rules) = &mut self.plan.policies {
             rules.settings.switches = Switches { resilience: true, ..Switches::OFF };
         }
     }
 
-    /// I36: whether every group has as many members as it should, all of them alive, as far as there are nodes for it.
+    /// I36: returns true if every group has its target number of voters, all running. The target is capped at the
+    /// number of hosts.
     #[must_use]
     pub fn is_at_size(&self) -> bool {
         let Some(rules) = &self.plan.policies else { return true };
@@ -364,7 +366,7 @@ impl World {
     }
 }
 
-/// The round trips that a node has measured to others. They are arbitrary but constant.
+/// Returns simulated round-trip times from one node to its peers. The values are arbitrary but constant.
 fn round_trips(own: NodeId, others: impl Iterator<Item = NodeId>) -> RoundTrips {
     let mut known = RoundTrips::default();
     for other in others {

@@ -1,5 +1,5 @@
-//! The simulator's own random numbers: xoshiro256++ seeded through splitmix64, written out here so that a seed means
-//! the same run whatever happens to any library.
+//! The simulator's random number generator: xoshiro256++, seeded through splitmix64. It is implemented here so that no
+//! dependency update can change the run of a seed.
 
 /// A stream of random numbers.
 #[derive(Clone, Debug)]
@@ -7,7 +7,7 @@ pub struct Random {
     state: [u64; 4],
 }
 
-/// The next output of splitmix64, which also turns a small seed into well-mixed bits.
+/// Returns the next output of splitmix64, which turns a small seed into well-mixed bits.
 fn splitmix(state: &mut u64) -> u64 {
     *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let mut mixed = *state;
@@ -17,20 +17,20 @@ fn splitmix(state: &mut u64) -> u64 {
 }
 
 impl Random {
-    /// The stream of `seed`.
+    /// Creates the stream for `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         let mut state = seed;
         Self { state: std::array::from_fn(|_| splitmix(&mut state)) }
     }
 
-    /// A stream of its own, so that one part drawing more numbers does not shift another part's.
+    /// Returns an independent stream, so that extra draws in one component do not affect another.
     #[must_use]
     pub fn fork(&mut self) -> Self {
         Self::new(self.next())
     }
 
-    /// 64 random bits.
+    /// Returns 64 random bits.
     #[expect(clippy::should_implement_trait, reason = "the stream never ends, so an iterator's Option would be noise")]
     pub fn next(&mut self) -> u64 {
         let [a, b, c, d] = self.state;
@@ -40,28 +40,28 @@ impl Random {
         result
     }
 
-    /// A number in `0..bound`; 0 if `bound` is 0.
+    /// Returns a number in `0..bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         // The bias of the multiply-shift reduction is below 2^-32 for every bound used here.
         ((u128::from(self.next()) * u128::from(bound)) >> 64) as u64
     }
 
-    /// A number in `low..=high`.
+    /// Returns a number in `low..=high`.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high.saturating_sub(low).saturating_add(1))
     }
 
-    /// An index into a collection of `length`.
+    /// Returns an index in `0..length`.
     pub fn index(&mut self, length: usize) -> usize {
         self.below(length as u64) as usize
     }
 
-    /// True with the given chance in a thousand.
+    /// Returns true with a probability of `chance` / 1000.
     pub fn permille(&mut self, chance: u32) -> bool {
         chance > 0 && self.below(1000) < u64::from(chance)
     }
 
-    /// One of `items`.
+    /// Returns a random element of `items`.
     ///
     /// # Panics
     /// If `items` is empty.
@@ -76,7 +76,7 @@ impl Random {
         }
     }
 
-    /// A span whose logarithm is even between `low` and `high`: small spans are as common as large ones.
+    /// Returns a roughly log-uniform number between `low` and `high`, so every order of magnitude is equally likely.
     pub fn spread(&mut self, low: u64, high: u64) -> u64 {
         let doublings = (high.max(1) / low.max(1)).max(1).ilog2();
         let base = low << self.below(u64::from(doublings) + 1);

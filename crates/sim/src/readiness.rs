@@ -1,4 +1,4 @@
-//! Checks the readiness of nodes with the rule that they ship with.
+//! Checks that nodes become ready, using the real readiness rule.
 
 use crate::history::Time;
 use crate::host::Process;
@@ -9,11 +9,11 @@ use crate::world::World;
 use scatter_core::time::Now;
 use scatter_core::{Effects, Input, readiness};
 
-/// How long a node of a cluster at rest may take to become ready.
+/// The time within which a node of an idle cluster must become ready.
 const READY_WITHIN: Time = 30 * SECOND;
 
 impl Process {
-    /// Steps the core, and notes how far leaders had decided, as the node's driver does.
+    /// Steps the core and records the decided slots that leaders announce, as the real driver does.
     pub(crate) fn step(&mut self, now: Now, input: Input, effects: &mut Effects) {
         let heard = match &input {
             Input::Message { from, message } => self.catching_up.listen(message).zip(Some(*from)),
@@ -29,7 +29,7 @@ impl Process {
 }
 
 impl World {
-    /// I78: at rest, a running node becomes ready.
+    /// I78: in an idle cluster, every running node becomes ready.
     pub(crate) fn check_ready(&mut self, host: usize) -> Checked {
         let end = self.now + READY_WITHIN;
         while let Some(reason) = self.unready(host) {

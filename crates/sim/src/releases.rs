@@ -1,5 +1,4 @@
-//! Releases: programs that understand different feature levels live together for as long as their operator likes, and
-//! no node has to end for it.
+//! Mixed-release clusters. Nodes with different feature levels must be able to run together indefinitely.
 
 use crate::invariants::{Checked, require};
 use crate::member_reads::Reads;
@@ -9,22 +8,22 @@ use crate::random::Random;
 use crate::world::{Event, World};
 use scatter_core::types::{FeatureLevel, GroupId};
 
-/// Sets the stream of what is drawn here apart.
+/// The salt of this module's random stream.
 const STREAM: u64 = 0x4e1e_a5e5;
 
-/// Which programs the hosts of a cluster run.
+/// The releases that the hosts of a cluster run.
 #[derive(Clone, Copy, Debug)]
 pub struct Releases {
-    /// What the oldest of them understands.
+    /// The feature level of the oldest release.
     pub oldest: FeatureLevel,
-    /// What the newest does.
+    /// The feature level of the newest release.
     pub newest: FeatureLevel,
-    /// The first host keeps its program until everything heals.
+    /// True if host 0 is not upgraded during the fault phase.
     pub lasting: bool,
 }
 
 impl Releases {
-    /// All hosts run the same one: the oldest that serves these reads.
+    /// Returns a single release for all hosts: the oldest one that supports `reads`.
     pub(crate) const fn one(reads: Reads) -> Self {
         let level = match reads {
             Reads::AtLeader => FeatureLevel::CORRECTED,
@@ -44,7 +43,7 @@ impl Releases {
     }
 }
 
-/// Some plans have several.
+/// Gives some plans a mix of releases.
 pub(crate) fn draw(plan: &mut Plan) {
     let mut random = Random::new(plan.seed ^ STREAM);
     let permille = match plan.profile {
@@ -71,27 +70,28 @@ pub(crate) fn draw(plan: &mut Plan) {
         plan.faults.extend([Fault::Upgrade; 3]);
     }
     if plan.releases.oldest < FeatureLevel::CORRECTED {
-        // Such groups may apply what comes late twice once they have forgotten a lane.
+        // At the first feature level, a group may apply a late write twice after evicting its lane.
         (plan.lanes_kept, plan.late_permille) = (10_000, 0);
     }
 }
 
 impl World {
-    /// What the program of a new host understands.
+    /// Draws the feature level of a new host.
     pub(crate) fn any_release(&mut self) -> FeatureLevel {
         let Releases { oldest, newest, .. } = self.plan.releases;
-        // Once all has healed nobody would upgrade one that is too old, and the operator would invite it for ever.
+        // No upgrades happen after healing. The operator would keep trying to add a host that is too old.
         if oldest == newest || self.random.permille(500) || self.nemesis.stopped { newest } else { oldest }
     }
 
-    /// What all programs understand, as the nodes hear of each other in time.
+    /// Returns and records the highest feature level that all hosts support. Real nodes learn this level through
+    /// gossip.
     pub(crate) fn tell_common_level(&mut self) -> FeatureLevel {
         let common = self.hosts.iter().map(|host| host.config.feature_level).min().unwrap_or_default();
         self.nemesis.level_told = self.nemesis.level_told.max(common);
         common
     }
 
-    /// I40: a process ends because a group uses what it does not understand.
+    /// Reports a violation of I40: a process has to exit because a group uses an unsupported feature level.
     pub(crate) fn is_too_old(&self, host: usize, group: GroupId, level: FeatureLevel) -> Checked {
         let own = self.hosts[host].config.feature_level;
         require(40, false, || {
@@ -99,11 +99,11 @@ impl World {
         })
     }
 
-    /// A host's process starts again as that of another release, mostly of a newer one.
+    /// Restarts a host with a different release, usually a newer one.
     pub(crate) fn change_release(&mut self, host: usize) {
         let Releases { oldest, newest, lasting } = self.plan.releases;
         let level = self.hosts[host].config.feature_level;
-        // What groups may use by now no program may lack.
+        // Never downgrade below a level that groups may already use.
         let back = level > oldest.max(self.nemesis.level_told) && self.nemesis_random().permille(300);
         let forth = level < newest && (host > 0 || !lasting);
         self.hosts[host].config.feature_level = match (back, forth) {
@@ -116,7 +116,7 @@ impl World {
         self.at(self.now + down, Event::Undo(Undo::Start(host)));
     }
 
-    /// Everybody gets a program that understands what groups use; mostly the newest.
+    /// Upgrades every host to at least the level that groups may use, and usually to the newest release.
     pub(crate) fn finish_upgrade(&mut self) {
         let Releases { oldest, newest, .. } = self.plan.releases;
         let newest =

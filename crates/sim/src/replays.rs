@@ -1,4 +1,7 @@
-//! Machines that wait for each other on one host: a replay gets as far as they had been, and only those are passed over that nobody needs.
+//! Invariants of state machines that depend on each other on one host.
+//!
+//! Log replay after a crash must reach the slots applied before it (I70). The applier may treat a state machine as
+//! obsolete only if no group needs it (I71).
 
 use crate::host::Host;
 use crate::invariants::{Checked, require};
@@ -8,19 +11,19 @@ use scatter_core::input::Input;
 use scatter_core::types::{GroupId, NodeId, ReplicaName, Slot};
 use std::collections::BTreeMap;
 
-/// The machines of a host before its last crash, and since.
+/// The progress of a host's state machines before and after its last crash.
 #[derive(Default, Debug)]
 pub struct Replay {
-    /// The process that died, by node and boot.
+    /// The node ID and boot counter of the crashed process.
     of: Option<(NodeId, u64)>,
-    /// How far its machines were, as far as its log knew that decided.
+    /// The applied slot of each replica before the crash, capped at its persisted decided slot.
     reached: BTreeMap<ReplicaName, Slot>,
-    /// The slot before which each machine last stood still.
+    /// The slot at which each state machine last stalled.
     stalled: BTreeMap<GroupId, Slot>,
 }
 
 impl Host {
-    /// Nothing waits for the loop or the apply stage.
+    /// Returns true if nothing is queued for the event loop or the applier.
     fn is_idle(&self) -> bool {
         self.process.as_ref().is_some_and(|process| process.inbox.is_empty() && process.work.is_empty())
     }
@@ -29,7 +32,8 @@ impl Host {
         self.disk.log.node.as_ref().map(|record| (record.node, record.boot))
     }
 
-    /// The process is about to die. If its log has all that it wrote, it may have told others how far its machines are.
+    /// Records the applied slots just before a crash. They count only if all log writes are durable, because the
+    /// process may then have reported them to peers.
     pub(crate) fn note_reached(&mut self) {
         let Some(process) = &self.process else { return };
         let is_at_rest = self.is_idle() && self.disk.waiting.is_empty() && self.disk.syncing.is_empty();
@@ -40,7 +44,7 @@ impl Host {
         self.replay = Replay { of: self.last_boot(), reached: reached.collect(), stalled: BTreeMap::new() };
     }
 
-    /// A process starts. Another disk than the one that died has nothing to make up for.
+    /// Discards the recorded slots if the host starts from a different disk than it crashed with.
     pub(crate) fn begin_replay(&mut self) {
         if self.replay.of != self.last_boot() {
             self.replay = Replay::default();
@@ -49,7 +53,7 @@ impl Host {
 }
 
 impl World {
-    /// I71: a machine that has come by a snapshot, for a member of a living group, is not spent.
+    /// I71: a state machine that a current member installs from a snapshot is not marked as obsolete.
     pub(crate) fn watch_machines(&mut self, host: usize, done: &Done) -> Checked {
         for input in &done.inputs {
             match input {
@@ -72,7 +76,8 @@ impl World {
         member.is_some_and(|member| member.incarnation == name.incarnation) && self.observer.living().contains(&group)
     }
 
-    /// I70: once every machine has replayed what it can, none stands still where it had been.
+    /// I70: once replay can make no more progress, no state machine is stalled below the slot it had applied before the
+    /// crash.
     pub(crate) fn check_replay(&mut self, host: usize) -> Checked {
         let target = &self.hosts[host];
         let Some(process) = target.process.as_ref().filter(|_| !target.replay.reached.is_empty() && target.is_idle())

@@ -1,4 +1,4 @@
-//! The ring as a whole: orders that reshape it, and whether it has come to rest.
+//! Requests splits, merges and repartitions, and checks whether the ring has settled.
 
 use crate::host::Asked;
 use crate::invariants::{Checked, voters};
@@ -14,7 +14,7 @@ use scatter_core::ring::{KeyRange, Position};
 use scatter_core::types::{GroupId, NodeId, Slot};
 
 impl World {
-    /// A position in `range` but not its start: where a key lies, or just behind one.
+    /// Returns a random position at or just after a workload key in `range`, excluding the range's start.
     fn position_in(&mut self, range: &KeyRange) -> Option<Position> {
         let inside = |position: &Position| *position != range.start && range.contains(position);
         let mut positions: Vec<Position> = Vec::new();
@@ -29,7 +29,7 @@ impl World {
         if positions.is_empty() { None } else { Some(self.nemesis_random().pick(&positions).clone()) }
     }
 
-    /// Orders the leader of a group to reshape it; sometimes things happen to its members right then.
+    /// Sends a split, merge or repartition to a group's leader. In 40 % of the cases, also schedules leader crashes.
     pub(crate) fn order_reshape(&mut self, group: GroupId, order: Order) -> Checked {
         let Some(host) = (0..self.hosts.len()).rfind(|host| self.leads(*host, group)) else { return Ok(()) };
         let Some(request) = self.ask(host, Asked::Order) else { return Ok(()) };
@@ -71,7 +71,7 @@ impl World {
         self.order_takeover_from(group, from, merge)
     }
 
-    /// Orders a group to take over all or a part of what the neighbour on one side has.
+    /// Asks a group to take over all or part of the range of its neighbour on side `from`.
     pub(crate) fn order_takeover_from(&mut self, group: GroupId, from: Side, merge: bool) -> Checked {
         let Some(state) = self.observer.newest(group) else { return Ok(()) };
         let link = match from {
@@ -86,7 +86,7 @@ impl World {
         self.order_reshape(group, Order::TakeOver { from, boundary })
     }
 
-    /// I20: whether every session has had a write answered by every group that has keys.
+    /// I20: returns true if every client has completed a write in every group that has workload keys.
     #[must_use]
     pub fn has_progressed(&self) -> bool {
         self.groups().into_iter().filter_map(|group| self.observer.newest(group)).all(|state| {
@@ -96,13 +96,13 @@ impl World {
         })
     }
 
-    /// Whether all that could tell a replica of a group that is no more have lost their disks: those that were ever members, or
-    /// so many of the last ones it knows that it waits for the others in vain.
+    /// Returns true if a leftover replica can never learn that it may be deleted. Either the members that could inform
+    /// it have lost their disks, or it waits for a majority that is lost.
     fn is_stranded(&self, host: usize, group: GroupId) -> bool {
         let was_replaced = |node: NodeId| self.nemesis.replaced.iter().any(|(_, replaced)| *replaced == node);
         let tells = |log: &crate::disk::Log| {
             let mut gone = log.tombstones.iter().filter(|gone| gone.replica.group == group);
-            // Whoever was left out of a recovery says nothing.
+            // A member that was excluded from a recovery has a tombstone without this information.
             gone.any(|gone| gone.merged.is_some() || gone.configuration.is_some())
         };
         let others = self.hosts.iter().enumerate().filter(|(other, _)| *other != host);
@@ -112,8 +112,8 @@ impl World {
             || self.asks_the_lost(host, group, was_replaced)
     }
 
-    /// Whether a retired replica waits for a majority that has lost its disks, and nobody whom it asks knows what became of
-    /// its group.
+    /// Returns true if a retired replica waits for a majority that has lost its disks, and none of the voters it asks
+    /// knows of a merge.
     fn asks_the_lost(&self, host: usize, group: GroupId, was_replaced: impl Fn(NodeId) -> bool) -> bool {
         let target = &self.hosts[host];
         let now = target.clock.now(self.now);
@@ -132,7 +132,7 @@ impl World {
         })
     }
 
-    /// The groups that do not know a neighbour as it is.
+    /// Returns the groups that have an outdated link to a neighbour.
     #[must_use]
     pub fn mistaken(&self) -> Vec<GroupId> {
         let groups = self.groups();
@@ -148,8 +148,8 @@ impl World {
         states.iter().filter(|state| !linked(state)).map(|state| state.group).collect()
     }
 
-    /// Whether a host still has what it had of a group as a member, though it is none any more. Whoever was to be one, and never
-    /// became it, cannot tell whether that is yet to come.
+    /// Returns true if the host still has a replica that was removed from the group. An invited replica that never
+    /// became a member is exempt, because it cannot know whether it will still be added.
     fn is_former_member(&self, host: usize, group: GroupId) -> bool {
         let Some(own) = self.hosts[host].disk.log.replicas.get(&group).map(|log| log.replica) else { return false };
         let known = self.observer.configurations(group);
@@ -157,7 +157,8 @@ impl World {
         known.iter().any(has) && !known.last().is_some_and(has)
     }
 
-    /// I34: whether no lock, no obligation and no left-over is there any more, and every group knows its neighbours.
+    /// I34: returns true if no pending operation, undelivered decision or leftover replica remains, and all neighbour
+    /// links are current.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         let groups = self.groups();

@@ -1,4 +1,4 @@
-//! One seed from beginning to end: faults and load, healing, progress, convergence, and the judgement of the history.
+//! The phases of one run: faults under load, healing, liveness checks, convergence and the linearizability check.
 
 use crate::history::Time;
 use crate::invariants::{Broken, Checked, require};
@@ -13,36 +13,36 @@ use scatter_core::types::{GroupId, Slot};
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// How long after healing everybody may take to make progress: groups that wait for each other, each until its dead members are replaced one
-/// after the other, have been seen to take 43 seconds.
+/// The time after healing within which all clients must make progress. Groups that wait for each other while replacing
+/// dead members one by one can need 43 s.
 const PROGRESS_BOUND: Time = 90 * SECOND;
-/// How long replicas may take to become equal after that.
+/// The time within which replicas must converge after the clients stop.
 const CONVERGENCE_BOUND: Time = 30 * SECOND;
 
-/// What a run was like.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// Its seed.
+    /// The seed.
     pub seed: u64,
-    /// Its weather.
+    /// The fault profile.
     pub profile: Profile,
-    /// How many events happened.
+    /// The number of traced events.
     pub events: u64,
-    /// Virtual time it took.
+    /// The duration in virtual time.
     pub time: Time,
-    /// Client operations.
+    /// The number of client operations.
     pub operations: usize,
-    /// Of these, answered.
+    /// The number of client operations that received a response.
     pub answered: usize,
-    /// Crashes that were placed at a step of an operation.
+    /// The faults that were injected at a step of a group operation.
     pub struck: Vec<Blow>,
-    /// Tells runs apart.
+    /// A hash of the traced events, for comparing runs.
     pub digest: u64,
-    /// What went wrong, if anything.
+    /// The failure message, if the run failed.
     pub failure: Option<String>,
-    /// The number of the invariant that did not hold.
+    /// The number of the violated invariant.
     pub invariant: Option<u32>,
-    /// The whole story, if it was asked for.
+    /// The full trace, if it was requested.
     pub text: String,
 }
 
@@ -50,7 +50,7 @@ thread_local! {
     static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Keeps the text of panics for the report instead of printing it. Call once per process.
+/// Installs a panic hook that saves the message for the report instead of printing it. Call once per process.
 pub fn catch_panics() {
     std::panic::set_hook(Box::new(|info| {
         let trace = std::backtrace::Backtrace::force_capture().to_string();
@@ -98,7 +98,7 @@ fn live(world: &mut World) -> Checked {
     world.run_until(world.plan.duration)?;
     world.heal()?;
     if !world.nemesis.spoiled.is_empty() {
-        // A founder that lost its disk during birth may leave a cluster that is never born, and that is as it should be.
+        // If an initial member lost its disk during bootstrap, the cluster may legitimately never form.
         world.run_until(world.now + 20 * SECOND)?;
         if world.groups().is_empty() || world.is_stillborn() {
             return Ok(());
@@ -140,7 +140,7 @@ fn begin(world: &mut World) -> Checked {
     Ok(())
 }
 
-/// I20: after healing every session gets a write done in every group, and lost members are replaced.
+/// I20: after healing, every client completes a write in every group, and lost members are replaced.
 pub(crate) fn progress(world: &mut World) -> Checked {
     world.workload.reset_progress();
     let end = world.now + PROGRESS_BOUND;
@@ -151,7 +151,7 @@ pub(crate) fn progress(world: &mut World) -> Checked {
             world.workload.hurries = false;
             return Ok(());
         }
-        // Some pause for so long that chance alone would keep them from a small group.
+        // Remove the think time halfway through. A slow client might otherwise never pick a key of a small group.
         world.workload.hurries = world.now + PROGRESS_BOUND / 2 > end;
         if world.plan.policies.is_none() || world.policies_rest {
             world.repair()?;
@@ -161,7 +161,7 @@ pub(crate) fn progress(world: &mut World) -> Checked {
     Err(world.stuck(format!("no progress {PROGRESS_BOUND} ns after healing\n{status}")))
 }
 
-/// I36: after healing every group comes to its size, as far as there are nodes, by its own policy.
+/// I36: after healing, the policies bring every group to its target size if there are enough nodes.
 fn resize(world: &mut World) -> Checked {
     let end = world.now + PROGRESS_BOUND;
     while !world.is_at_size() {
@@ -175,7 +175,7 @@ fn resize(world: &mut World) -> Checked {
     Ok(())
 }
 
-/// Clients stop.
+/// Stops the clients and waits for their operations to end.
 fn quiesce(world: &mut World) -> Checked {
     world.workload.stopped = true;
     let end = world.now + 2 * world.plan.patience + 5 * SECOND;
@@ -185,7 +185,7 @@ fn quiesce(world: &mut World) -> Checked {
     Ok(())
 }
 
-/// I20: all members come to hold the same.
+/// I20: all members of each group reach the same applied slot, and the ring settles.
 fn converge(world: &mut World) -> Checked {
     let end = world.now + CONVERGENCE_BOUND;
     while world.now < end {
@@ -193,7 +193,7 @@ fn converge(world: &mut World) -> Checked {
         if world.groups().iter().all(|group| equal_slot(world, *group).is_some()) && world.is_settled() {
             return Ok(());
         }
-        // An order to merge that was given before may have made a lost node a learner after all were replaced.
+        // An earlier merge request may have added a lost node as a learner after all lost nodes were replaced.
         if world.plan.policies.is_none() && !world.is_repaired() {
             world.repair()?;
         }
@@ -202,20 +202,20 @@ fn converge(world: &mut World) -> Checked {
     Err(world.stuck(format!("replicas do not become equal\n{status}")))
 }
 
-/// I37: what leaders know of groups ahead comes to be true.
+/// I37: every leader's far links eventually become correct.
 fn look_around(world: &mut World) -> Checked {
     let end = world.now + world.plan.longest_look();
     let turn = nanos(world.plan.config.look_around);
     while let Some(wrong) = world.misguided() {
         require(37, world.now < end, || format!("{wrong}\n{}", describe(world)))?;
         world.run_until(world.now + turn)?;
-        // Something may have expired meanwhile.
+        // Keys may have expired in the meantime.
         converge(world)?;
     }
     Ok(())
 }
 
-/// The slot that all members of a group have applied, if it is the same.
+/// Returns the applied slot of a group if it is the same on all members.
 fn equal_slot(world: &World, group: GroupId) -> Option<Slot> {
     let configuration = world.observer.configuration(group)?;
     let mut slots = configuration.members.iter().map(|member| {
@@ -227,7 +227,7 @@ fn equal_slot(world: &World, group: GroupId) -> Option<Slot> {
     slots.all(|slot| slot == Some(first)).then_some(first)
 }
 
-/// What every host says of itself, and every group.
+/// Describes the status of every host and group, for failure reports.
 pub(crate) fn describe(world: &World) -> String {
     let mut text = String::new();
     for (index, host) in world.hosts.iter().enumerate() {
@@ -287,7 +287,7 @@ fn members(configuration: Option<&Configuration>) -> String {
     format!("configuration {}: {}", configuration.version, names.collect::<Vec<_>>().join(" "))
 }
 
-/// What the clients heard must be what one store would have said.
+/// Checks that all replicas have the same data, adds a final read of every key, and checks linearizability.
 fn judge(world: &mut World) -> Checked {
     let groups = world.groups();
     for group in groups {

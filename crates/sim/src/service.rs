@@ -1,4 +1,4 @@
-//! What a node does for clients: proposes their writes, reads for them on threads of their own.
+//! The simulated request handling of a node: proposes writes and serves reads outside the event loop.
 
 use crate::host::{Asked, Process, Reader, Stage, Work};
 use crate::invariants::{Broken, Checked, is_recorded, require};
@@ -19,14 +19,14 @@ use scatter_core::ring::Position;
 use scatter_core::store::{Store, StoreError};
 use scatter_core::types::{GroupId, RequestId, Slot};
 
-/// More hosts than a client finds a leader among by chance.
+/// The cluster size above which a client cannot find a leader by trying random hosts.
 const MANY_HOSTS: usize = 16;
 
 impl World {
-    /// A worker's timer has come.
+    /// Handles a client worker's timer.
     ///
     /// # Errors
-    /// None of its own.
+    /// Never fails.
     pub fn worker(&mut self, worker: usize, token: u64) -> Checked {
         if !self.learn_groups() {
             self.at(self.now + SECOND / 10, Event::Worker(worker, token));
@@ -37,7 +37,7 @@ impl World {
         Ok(())
     }
 
-    /// Clients find out which groups there are once one was born.
+    /// Returns true once the first group exists, so that clients can start.
     fn learn_groups(&mut self) -> bool {
         self.workload.begun |= !self.observer.living().is_empty();
         self.workload.begun
@@ -52,7 +52,7 @@ impl World {
                     let writes = matches!(request, ClientRequest::Write { .. });
                     let packet = Packet::Request { worker, attempt, request };
                     if writes && self.random.permille(self.plan.late_permille) && !self.workload.hurries {
-                        // The client asks again before it arrives, if it ever does.
+                        // Hold the write back. The client retries before the write arrives, if it arrives at all.
                         self.late_writes.push((place, packet));
                     } else {
                         self.send(place, host, packet, false);
@@ -62,7 +62,7 @@ impl World {
         }
     }
 
-    /// A takeover has come about, and whoever leads the group hears what clients have long asked again.
+    /// Delivers the held-back writes to a leader that has just applied a range transfer.
     pub(crate) fn hear_late_writes(&mut self, host: usize) {
         for (place, packet) in std::mem::take(&mut self.late_writes) {
             let at = self.now + self.random.spread(MICROSECOND, 50 * MILLISECOND);
@@ -70,10 +70,10 @@ impl World {
         }
     }
 
-    /// An answer reaches a client.
+    /// Delivers a reply to a client.
     ///
     /// # Errors
-    /// I10: the answer is none that a sound cluster gives.
+    /// I10: a correct cluster could not have sent this reply.
     pub fn client_reply(&mut self, worker: usize, attempt: u64, answer: Answer) -> Checked {
         let leader = match &answer {
             Answer::Refused(Refused::NotLeader { leader: Some((node, _)) }) => self.directory.get(node).copied(),
@@ -91,10 +91,10 @@ impl World {
         self.send(host, place, Packet::Reply { worker, attempt, answer }, false);
     }
 
-    /// A client's request reaches a node.
+    /// Handles a client's request at a node.
     ///
     /// # Errors
-    /// The invariant that does not hold after it.
+    /// Returns the first invariant violation.
     pub fn client_request(&mut self, host: usize, worker: usize, attempt: u64, request: ClientRequest) -> Checked {
         match request {
             ClientRequest::Write { command } => {
@@ -133,8 +133,10 @@ impl World {
         }
     }
 
-    /// A refusal, with whoever leads the owner instead, if gossip tells. Where none runs and most hosts have no replica, what it would
-    /// spread is taken from the hosts themselves: a client that tries one after the other comes to nothing.
+    /// Turns a `NoReplica` rejection into a redirect if gossip knows the owning group's leader.
+    ///
+    /// A large cluster without gossip uses the simulator's global view instead. Most of its hosts have no replica, so a
+    /// client that tries random hosts would time out.
     fn elsewhere(&self, host: usize, position: Option<Position>, refused: Refused) -> Refused {
         let Some(position) = position.filter(|_| refused == Refused::NoReplica) else { return refused };
         let process = self.hosts[host].process.as_ref();
@@ -150,7 +152,7 @@ impl World {
         leader.map_or(refused, |leader| Refused::NotLeader { leader: Some((leader, String::new())) })
     }
 
-    /// A group that is served here was asked for a position.
+    /// Records a request in the load statistics of the host's policies.
     fn is_used(&mut self, host: usize, group: GroupId, position: Option<Position>) {
         let policies = self.hosts[host].process.as_mut().and_then(|process| process.policies.as_mut());
         if let (Some(policies), Some(position)) = (policies, position) {
@@ -158,7 +160,7 @@ impl World {
         }
     }
 
-    /// Numbers a request to the loop.
+    /// Registers a pending request and returns its ID. Returns `None` if the host is down.
     pub fn ask(&mut self, host: usize, asked: Asked) -> Option<RequestId> {
         let process = self.hosts[host].process.as_mut()?;
         let request = RequestId(process.next_request);
@@ -167,10 +169,10 @@ impl World {
         Some(request)
     }
 
-    /// A write was applied, and its client hears the outcome.
+    /// Sends the outcome of an applied write to its client.
     ///
     /// # Errors
-    /// I9: it does not lie on a majority. I32: its position was another group's or sealed.
+    /// I9: the write is not durable on a majority. I32: its position was sealed or owned by another group.
     pub fn written(
         &mut self,
         host: usize,
@@ -197,10 +199,10 @@ impl World {
         self.probe_after_write(group, slot)
     }
 
-    /// The loop did not take a write, or lost it.
+    /// Informs a client that the event loop rejected its write or lost track of it.
     ///
     /// # Errors
-    /// I9: a write was answered though it was never applied.
+    /// I9: the write was acknowledged without being applied.
     pub fn write_refused(&mut self, host: usize, worker: usize, attempt: u64, reply: Reply) -> Checked {
         let answer = match reply {
             Reply::Refused(refused) => Answer::Refused(refused),
@@ -213,10 +215,10 @@ impl World {
         Ok(())
     }
 
-    /// A reader that asked the loop hears its answer.
+    /// Passes the event loop's reply to a waiting reader.
     ///
     /// # Errors
-    /// The invariant that does not hold after it.
+    /// Returns the first invariant violation.
     pub fn read_answered(&mut self, host: usize, reader: u64, reply: Reply) -> Checked {
         match reply {
             Reply::ReadNow { .. } if self.plan.reads == Reads::AtLeader => {
@@ -245,10 +247,10 @@ impl World {
         Ok(())
     }
 
-    /// A reader goes on, step by step, until it sleeps or is done.
+    /// Runs a reader step by step until it pauses or finishes.
     ///
     /// # Errors
-    /// The invariant that does not hold after it.
+    /// Returns the first invariant violation.
     pub fn reader(&mut self, host: usize, number: u64) -> Checked {
         loop {
             match self.reader_step(host, number)? {
@@ -305,7 +307,7 @@ impl World {
                 if let (Some(fresh), Some(machine)) = (fresh, process.stage.machine(group)) {
                     self.observer.fresh(group, machine.state().applied, target.clock.vouched(fresh))?;
                 }
-                // By now the word lets nobody through who looked in the wrong place.
+                // If the data has moved, the read gate must reject this reader in the next step.
                 let moved = process.stage.served(group).as_ref() != Some(&served.tablets);
                 Some(Stage::Pinned(served, glance, store.view(), moved))
             }
@@ -327,7 +329,7 @@ impl World {
             self.queue_work(host, Work::Read(number));
             return Ok(Progress::Gone);
         }
-        // The word did not let it through: the loop decides. A stale read that gets here is left to the leader.
+        // The read gate did not admit the read, so fall back to the event loop. A stale read then needs the leader.
         let is_stale = reader.since.is_none();
         let asked = Asked::Read { reader: number, since: self.now };
         let Some(request) = self.ask(host, asked) else { return Ok(Progress::Gone) };
@@ -336,10 +338,10 @@ impl World {
         Ok(Progress::Gone)
     }
 
-    /// The loop let a reader go on, and its turn at the apply stage has come.
+    /// Performs a confirmed read in the applier.
     ///
     /// # Errors
-    /// I21: the store does not read.
+    /// I21: the store returns an error.
     pub fn read_at_stage(&mut self, host: usize, number: u64) -> Checked {
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
         let Some(reader) = process.readers.get(&number) else { return Ok(()) };
@@ -376,13 +378,13 @@ impl World {
     }
 }
 
-/// Where a command's first key lies.
+/// Returns the ring position of a command's first key.
 fn first_position(command: &Bytes) -> Option<Position> {
     let command = Command::from_all(command.clone()).ok()?;
     command.operation.keys().first().map(|key| key.position())
 }
 
-/// The group that a command is for, if one here owns all its keys.
+/// Returns the local group that owns all keys of a command.
 fn owner_of(process: &Process, command: &Bytes) -> Result<GroupId, Refused> {
     let Ok(command) = Command::from_all(command.clone()) else { return Err(Refused::NoReplica) };
     let keys = command.operation.keys();
@@ -395,7 +397,7 @@ fn owner_of(process: &Process, command: &Bytes) -> Result<GroupId, Refused> {
     }
 }
 
-/// Whether a reader has another step to do at once.
+/// Whether a reader can take its next step immediately.
 enum Progress {
     On,
     Gone,

@@ -1,4 +1,4 @@
-//! A host's data store: one in memory, some of whose calls may be refused while the apply stage is in the middle of something.
+//! An in-memory data store that can inject errors into the applier's calls.
 
 use bytes::Bytes;
 use scatter_core::store::map::{MapBatch, MapStore, MapView};
@@ -13,25 +13,25 @@ pub struct HostStore {
     trouble: Arc<Mutex<Trouble>>,
 }
 
-/// Which calls are refused.
+/// The schedule of injected errors.
 #[derive(Clone, Copy, Default, Debug)]
 struct Trouble {
-    /// So many go through first,
+    /// The number of calls that succeed before the first error.
     good: u64,
-    /// and so many after them do not.
+    /// The number of calls that then fail.
     bad: u64,
-    /// Whether the apply stage is at work. What others do goes through.
+    /// True while the applier is running. Calls from other components never fail.
     at_work: bool,
 }
 
 impl HostStore {
-    /// Of the next calls so many go through, and so many after them are refused.
+    /// Lets the applier's next `good` calls succeed and the following `bad` calls fail.
     pub fn fail(&self, good: u64, bad: u64) {
         let mut trouble = self.trouble();
         (trouble.good, trouble.bad) = (good, bad);
     }
 
-    /// The apply stage does something.
+    /// Runs `work` with error injection enabled.
     pub fn at_work<T>(&self, work: impl FnOnce() -> T) -> T {
         self.trouble().at_work = true;
         let done = work();
@@ -73,7 +73,7 @@ impl Read for HostStore {
         self.store.get(key)
     }
 
-    /// Nothing while calls are to be refused: the read that follows may be one of them.
+    /// Reports a cache miss while errors are pending, so that the caller makes a read that can fail.
     fn recall(&self, key: &[u8]) -> Option<Summary> {
         self.store.recall(key).filter(|_| self.trouble().bad == 0)
     }

@@ -1,4 +1,4 @@
-//! What leaders hear of the groups around theirs: whether it is true once the ring is at rest.
+//! Checks that the leaders' far links become correct once the ring has settled.
 
 use crate::history::Time;
 use crate::plan::Plan;
@@ -10,12 +10,14 @@ use scatter_core::time::nanos;
 use scatter_core::types::GroupId;
 use std::collections::BTreeMap;
 
-/// The levels that a leader knows without looking far.
+/// The number of link levels that a leader knows even when far links are disabled.
 const NEAR_LEVELS: usize = 2;
 
 impl Plan {
-    /// How long leaders may take, once the ring is at rest, to hear the truth: as many turns for each level as there are
-    /// levels, each once more after an answer that was not heard, and some to find out that a group is gone.
+    /// Returns the time within which far links must be correct on a settled ring.
+    ///
+    /// Each level may need one probe interval per level. The bound doubles that for lost replies and adds slack for
+    /// detecting merged groups.
     pub(crate) fn longest_look(&self) -> Time {
         let levels = u64::from(self.most_groups.max(2).ilog2()) + 4;
         2 * levels * levels * nanos(self.config.look_around)
@@ -23,7 +25,7 @@ impl Plan {
 }
 
 impl World {
-    /// What the leader of each group knows of groups ahead.
+    /// Returns the far links of each group's leader.
     fn far_links(&self) -> BTreeMap<GroupId, &FarLinks> {
         let groups = self.groups();
         let led = groups.iter().filter_map(|group| {
@@ -33,8 +35,8 @@ impl World {
         led.collect()
     }
 
-    /// I37: what is wrong with what leaders know of the groups ahead of theirs, if anything is: level `i` is the group `2^i`
-    /// ahead, as it is, and all of them together lead from everywhere to everywhere in few hops.
+    /// I37: describes the first incorrect far link, if any. Level `i` must name the group `2^i` places ahead with its
+    /// current range. Every lookup must finish in a logarithmic number of hops.
     #[must_use]
     pub fn misguided(&self) -> Option<String> {
         let links = self.far_links();
@@ -62,7 +64,7 @@ impl World {
     }
 }
 
-/// Whether a request for a position that comes to a group is at its owner after so many hops.
+/// Returns true if a lookup that starts at group `from` reaches the owner of `goal` within `max_hops`.
 fn leads_on(
     states: &BTreeMap<GroupId, &GroupState>,
     links: &BTreeMap<GroupId, &FarLinks>,

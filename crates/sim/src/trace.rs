@@ -1,9 +1,9 @@
-//! The record of a run: always a digest, and the text if somebody wants to read it.
+//! The trace of a run: a digest of all events and, optionally, their text.
 
 use crate::history::Time;
 use std::fmt::Write;
 
-/// What happened, in order.
+/// The events of a run, in order.
 #[derive(Debug, Default)]
 pub struct Trace {
     digest: u64,
@@ -12,13 +12,13 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// A trace that keeps its text if `text` is set.
+    /// Creates a trace that keeps its text if `text` is true.
     #[must_use]
     pub fn new(text: bool) -> Self {
         Self { digest: 0xcbf2_9ce4_8422_2325, events: 0, text: text.then(String::new) }
     }
 
-    /// Notes one event: numbers that tell it from others, and a line for people, made only if it is kept.
+    /// Records an event. `numbers` go into the digest, and `line` is called only if the text is kept.
     pub fn note(&mut self, now: Time, numbers: [u64; 3], line: impl FnOnce() -> String) {
         self.events += 1;
         for number in [now, numbers[0], numbers[1], numbers[2]] {
@@ -30,25 +30,25 @@ impl Trace {
         }
     }
 
-    /// A number that differs between runs that differ.
+    /// Returns a hash of all events so far.
     #[must_use]
     pub fn digest(&self) -> u64 {
         self.digest
     }
 
-    /// How many events were noted.
+    /// Returns the number of recorded events.
     #[must_use]
     pub fn events(&self) -> u64 {
         self.events
     }
 
-    /// The text, if kept.
+    /// Returns the trace's text, which is empty unless it is kept.
     #[must_use]
     pub fn text(&self) -> &str {
         self.text.as_deref().unwrap_or("")
     }
 
-    /// Whether the text is kept.
+    /// Returns true if the text is kept.
     #[must_use]
     pub fn keeps_text(&self) -> bool {
         self.text.is_some()

@@ -1,5 +1,7 @@
-//! Connections and packets. Each node dials the nodes it speaks to; a connection stands once both ends have believed
-//! the other's hello. Packets on it may be late, lost, doubled and overtaken: more than any real transport does.
+//! Simulated connections and packets.
+//!
+//! Each node dials the peers that it sends to. A connection is established once both ends have accepted the other's
+//! hello. Unlike TCP, a connection may lose, duplicate and reorder packets.
 
 use crate::history::Time;
 use crate::host::Connection;
@@ -19,118 +21,118 @@ use scatter_core::ops::messages::GroupMessage;
 use scatter_core::types::{ClusterId, NodeId};
 use std::collections::VecDeque;
 
-/// What may wait for one connection to stand.
+/// The maximum number of messages queued during a handshake.
 const MAX_WAITING: usize = 64;
-/// How long a hello is waited for before it is said again.
+/// The time after which an unanswered hello is resent.
 const HELLO_PATIENCE: Time = 300 * MILLISECOND;
-/// One in this many messages is also encoded and read back.
+/// One in this many messages is encoded and decoded to test the codec.
 const CODEC_CHECK: u64 = 64;
 
-/// What travels.
+/// A packet on the simulated network.
 #[derive(Clone, Debug)]
 pub enum Packet {
-    /// A node introduces itself; `epoch` is its process.
+    /// The first packet of a handshake.
     Hello {
-        /// What it says.
+        /// The sender's identity.
         hello: Hello,
-        /// Where it lives.
+        /// The sender's address.
         address: String,
-        /// Its process.
+        /// The epoch of the sender's process.
         epoch: u64,
     },
-    /// The other node accepts, and introduces itself.
+    /// The reply that accepts a hello.
     Welcome {
-        /// What it says.
+        /// The accepting node's identity.
         hello: Hello,
-        /// Whom the first hello was for.
+        /// The node that the hello was addressed to.
         wanted: NodeId,
-        /// Its process.
+        /// The epoch of the accepting process.
         epoch: u64,
-        /// The process that is welcome.
+        /// The epoch of the dialling process.
         to_epoch: u64,
     },
-    /// The other node refuses.
+    /// The reply that rejects a hello.
     Refusal {
-        /// Why.
+        /// The reason for the rejection.
         error: HelloError,
-        /// Whom the hello was for.
+        /// The node that the hello was addressed to.
         wanted: NodeId,
-        /// Who refuses.
+        /// The rejecting node.
         by: NodeId,
-        /// The process that is refused.
+        /// The epoch of the dialling process.
         to_epoch: u64,
     },
     /// A message on a connection.
     Peer {
-        /// The node at the other end.
+        /// The sending node.
         from: NodeId,
-        /// Its process.
+        /// The epoch of the sending process.
         from_epoch: u64,
-        /// The process it is for.
+        /// The epoch of the receiving process.
         to_epoch: u64,
-        /// What it says.
+        /// The message.
         message: PeerMessage,
     },
-    /// Who lives there?
+    /// A request for the identity of the node at an address.
     Ask {
-        /// The address asked.
+        /// The dialled address.
         address: String,
-        /// Who asks, and where it lives.
+        /// The sender's ID and address.
         by: (NodeId, String),
-        /// The process that asks.
+        /// The epoch of the sender's process.
         epoch: u64,
     },
-    /// I do.
+    /// The reply to an identity request.
     Told {
-        /// The address asked.
+        /// The dialled address.
         address: String,
-        /// Who lives there.
+        /// The node at that address.
         node: NodeId,
-        /// Its cluster.
+        /// The node's cluster, if it has joined one.
         cluster: Option<ClusterId>,
-        /// The process that asked.
+        /// The epoch of the requesting process.
         to_epoch: u64,
     },
-    /// A client asks.
+    /// A client's read or write.
     Request {
-        /// Which worker.
+        /// The worker's index.
         worker: usize,
-        /// Which attempt.
+        /// The attempt's number.
         attempt: u64,
-        /// What.
+        /// The request.
         request: ClientRequest,
     },
-    /// A client that scans or waits asks.
+    /// A scan client's request.
     Visit {
-        /// Which.
+        /// The scan client's index.
         visitor: usize,
-        /// Which attempt.
+        /// The attempt's number.
         attempt: u64,
-        /// What.
+        /// The request.
         question: Question,
     },
-    /// It hears.
+    /// The reply to a scan client.
     Visited {
-        /// Which.
+        /// The scan client's index.
         visitor: usize,
-        /// Which attempt.
+        /// The attempt's number.
         attempt: u64,
-        /// What.
+        /// The reply.
         heard: Heard,
     },
-    /// A client hears.
+    /// The reply to a client's read or write.
     Reply {
-        /// Which worker.
+        /// The worker's index.
         worker: usize,
-        /// Which attempt.
+        /// The attempt's number.
         attempt: u64,
-        /// What.
+        /// The reply.
         answer: Answer,
     },
 }
 
 impl World {
-    /// Puts a packet on its way. `twice` allows the network to double it.
+    /// Sends a packet, unless the nemesis intercepts it. `twice` allows the network to duplicate the packet.
     pub fn send(&mut self, from: usize, to: usize, packet: Packet, twice: bool) {
         if let Packet::Peer { message: PeerMessage::Group { envelope }, .. } = &packet
             && matches!(envelope.message, GroupMessage::Voted { .. })
@@ -222,7 +224,7 @@ impl World {
         }
     }
 
-    /// Links may be whole again: what waited for them travels.
+    /// Sends the held packets whose links have been restored.
     pub fn release_held(&mut self) {
         for (from, to, packet) in std::mem::take(&mut self.held) {
             if self.network.is_cut(from, to) {
@@ -234,14 +236,15 @@ impl World {
         }
     }
 
-    /// A node's message leaves for another node.
+    /// Sends a message to another node, and starts a handshake first if necessary.
     pub fn send_peer(&mut self, host: usize, outgoing: Outgoing) {
         let Outgoing { to, address, message, .. } = outgoing;
         let now = self.now;
         let epoch = self.hosts[host].epoch;
         let Some(process) = &mut self.hosts[host].process else { return };
         if let Some(address) = address {
-            // Where nobody lives any more nothing can be told of where the node went.
+            // Replace an address that no host has any more. No reply from there would ever reveal that the node has
+            // moved.
             let lives = process.book.get(&to).is_some_and(|known| self.addresses.contains_key(known));
             if !lives {
                 process.book.insert(to, address);
@@ -275,7 +278,7 @@ impl World {
         self.send(host, target, Packet::Hello { hello, address, epoch }, false);
     }
 
-    /// Asks who lives at an address.
+    /// Requests the identity of the node at `address`.
     pub fn dial(&mut self, host: usize, address: String) {
         let Some(target) = self.addresses.get(&address).copied() else { return };
         let epoch = self.hosts[host].epoch;
@@ -284,10 +287,10 @@ impl World {
         self.send(host, target, Packet::Ask { address, by, epoch }, false);
     }
 
-    /// A packet arrives.
+    /// Delivers a packet.
     ///
     /// # Errors
-    /// The invariant that does not hold after it.
+    /// Returns the first invariant violation.
     pub fn arrive(&mut self, from: usize, to: usize, packet: Box<Packet>) -> Checked {
         if to >= self.hosts.len() {
             return self.arrive_at_client(from, *packet);
@@ -323,7 +326,8 @@ impl World {
                 self.input(to, Input::Message { from: node, message: message.clone() })
             }
             Packet::Ask { address, by, epoch } => {
-                // With a process that is gone no connection comes to stand, and where it lived may be past.
+                // Ignore a request from a crashed process. It could not complete a connection, and its address may be
+                // outdated.
                 if self.hosts[from].epoch == epoch
                     && let Some(process) = &mut self.hosts[to].process
                 {
@@ -349,7 +353,7 @@ impl World {
         }
     }
 
-    /// Nobody is there any more: the sender's system tells it so.
+    /// Closes the sender's connection to a process that is gone, like a TCP reset.
     fn disconnected(&mut self, from: usize, to: usize, packet: &Packet) {
         let from_epoch = match packet {
             Packet::Peer { from_epoch, .. } => *from_epoch,
@@ -369,7 +373,7 @@ impl World {
     fn hello(&mut self, from: usize, to: usize, hello: &Hello, address: String, from_epoch: u64) -> Checked {
         let epoch = self.hosts[to].epoch;
         let mut effects = Effects::default();
-        // What it saw first may have been the forged one.
+        // The first boot that this host saw may already have come from the rolled-back disk.
         let seen = self.hosts[to].disk.log.peers.get(&hello.from).map(|peer| peer.nonce);
         let Some(process) = &mut self.hosts[to].process else { return Ok(()) };
         let own = process.node.id();
@@ -394,8 +398,8 @@ impl World {
         Ok(())
     }
 
-    /// I17: nobody believes a process that runs on a disk that was put back. All had seen a boot that it does not know of, but
-    /// for those whose own disk was lost or put back since.
+    /// I17: no node accepts a hello from a process on a rolled-back disk. Nodes whose own disk was lost or rolled back
+    /// are exempt, because they no longer know the later boot.
     fn believes(&mut self, host: usize, hello: &Hello, had_seen: bool) -> Checked {
         let process = self.hosts[host].process.as_ref();
         let forgetful = process.is_some_and(|process| self.nemesis.is_impostor(process.node.hello(None).nonce));
@@ -436,7 +440,7 @@ impl World {
         match error {
             HelloError::RolledBack | HelloError::Condemned => self.input(to, Input::RolledBack { by }),
             HelloError::OtherNode => {
-                // It lives elsewhere: what the next message says of its address counts.
+                // The node has moved. Use the address that comes with the next outgoing message.
                 if let Some(process) = &mut self.hosts[to].process {
                     process.book.remove(&wanted);
                 }
@@ -452,7 +456,7 @@ impl World {
         }
     }
 
-    /// Every now and then a message is read back from its bytes.
+    /// Checks for a random sample of messages that encoding and decoding returns the same message.
     fn check_codec(&mut self, message: &PeerMessage) -> Checked {
         if !self.random.next().is_multiple_of(CODEC_CHECK) {
             return Ok(());

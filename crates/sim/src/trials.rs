@@ -1,5 +1,8 @@
-//! Trials: nothing fails any more but one thing that is taken away on purpose, and the groups must do without it in
-//! time.
+//! Scripted scenarios, which run after the random faults have ended.
+//!
+//! Each scenario sets up one rare situation and checks that the groups handle it in time. A scenario is skipped if its
+//! setup does not succeed. In a merge or repartition, the *target* group takes over a key range from the *source*
+//! group.
 
 mod crowd;
 mod debts;
@@ -35,171 +38,171 @@ use scatter_core::ops::admin::{Order, Side};
 use scatter_core::ring::Position;
 use scatter_core::types::{GroupId, NodeId};
 
-/// Sets the stream of what is drawn here apart.
+/// The salt of the first random stream that selects a scenario.
 const STREAM: u64 = 0x7e1a_1000;
 
-/// Sets the draw of trials apart that other weather has.
+/// The salt of the random stream that selects a profile's default scenario.
 const OTHERS: u64 = 0x7e1a_2000;
 
-/// Sets the draw of trials apart that make their own groups and keys.
+/// The salt of the random stream that selects scenarios with their own groups and keys.
 const STAGED: u64 = 0x7e1a_3000;
 
-/// Separates the draw of the trials of member reads.
+/// The salt of the random stream that selects member read scenarios.
 const READS: u64 = 0x7e1a_4000;
 
-/// For how long clients do not pause.
+/// The duration of each phase of continuous load.
 const HURRY: Time = 8 * SECOND;
 
-/// How long groups may be without a leader although a majority has everything: clients find it within their patience.
+/// The time within which a group with an up-to-date majority must elect a leader and serve clients.
 const LEADERLESS: Time = 45 * SECOND;
 
-/// How long a group is waited for until its log does not reach back to a member that is away.
+/// The maximum time to wait for a group to truncate its log past an absent member.
 const FORGETS_WITHIN: Time = 20 * SECOND;
 
-/// How often a group parts with something and takes it back.
+/// The number of times that a group is split and merged again.
 const TURNS: usize = 16;
 
-/// What is tried.
+/// A scripted scenario.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Trial {
-    /// Clients do not pause.
+    /// Keys expire under continuous load.
     Hurry,
-    /// The same, while a member has gone in the middle of a takeover, whose loser has something sealed for as long.
+    /// A member goes down during a repartition, so the source stays sealed for a long time.
     Held,
-    /// A member has gone before a boundary is to move.
+    /// A repartition is requested while a member is down.
     Gone,
-    /// A group is split and made whole again, time after time.
+    /// A group is repeatedly split and merged again.
     BackAndForth,
-    /// A member was away for longer than the log reaches back, and starts again and again without ever getting a snapshot, when
-    /// everybody else loses power.
+    /// All hosts restart while one member needs a snapshot, never gets it, and keeps restarting.
     Laggard,
-    /// Many replicas want a snapshot of one host at once, while clients do not pause.
+    /// Many replicas request a snapshot from one host under continuous load.
     Crowd,
-    /// Nobody hears anybody for long, and something was left undecided.
+    /// All hosts are isolated for a long time while entries are undecided.
     Outage,
-    /// Orders are given by what somebody saw before the ring changed.
+    /// An admin operation carries an outdated range version.
     Seen,
-    /// A group is lost but for a member that has missed what became of it.
+    /// A group is recovered from a sole survivor that has missed its latest entries.
     Outdated,
-    /// Two groups are to rest on a member whose reserve holds what it lacks of one of them only.
+    /// Two groups need a member with a full disk, whose log reserve suffices for only one of them.
     SharedReserve,
-    /// Disks fill up, not all alike, while a value is under way that no reserve holds.
+    /// Disks fill up unevenly while a value larger than the log reserve is being replicated.
     TooLarge,
-    /// A boundary moves before a group that has shrunk since its split is counted.
+    /// A child group shrinks and is repartitioned before its size has been counted.
     Uncounted,
-    /// Nobody hears anybody for long, in the middle of a takeover.
+    /// All hosts are isolated for a long time in the middle of a range transfer.
     LongSeal,
-    /// A member misses that the others start anew after a long rest, and a key that is written then for a while.
+    /// After a long idle period, a member misses its peers' restart and a write with a time-to-live.
     DroppedTime,
-    /// A cover ends and no other is agreed, where heartbeats are rare.
+    /// A heartbeat set ends and cannot be replaced, while the heartbeat interval is long.
     Uncovered,
-    /// Both sides of a takeover are lost, and the gainer is recovered long before the loser.
+    /// Both groups of a range transfer lose their majority, and the target is recovered long before the source.
     HalfRecovered,
-    /// A recovered group takes over more often than it remembers.
+    /// A recovered group makes more range transfers than it keeps records of.
     Forgetful,
-    /// A takeover brings back a lane that was forgotten, and then a write of it comes once more.
+    /// A merge restores an old state of an evicted lane, and then a duplicate write in that lane arrives.
     LateTwin,
-    /// A member of quiet groups starts anew, is slow to apply again what it had, and is taken for its former self.
+    /// A member of idle groups restarts and replays its log slowly, and the leader does not notice the restart.
     SlowReplay,
-    /// A set of members is ordered that needs one whose log is not written.
+    /// A requested configuration depends on a member whose log hangs.
     HungLog,
-    /// A set of members is ordered that needs one that has not applied a split.
+    /// A requested configuration depends on a member that has not applied a split.
     HungStore,
-    /// A group is to split off what its leader alone has assembled.
+    /// A split is requested for a range that only the leader has imported.
     EarlySplit,
-    /// A group needs a member on whose host much waits for another machine.
+    /// A group needs a member whose host has a large backlog for another state machine.
     Congested,
-    /// A member has missed a split, whose child has moved out of reach.
+    /// A member has missed a split, and the child has moved to an unreachable host.
     LostChild,
-    /// A member has missed that two groups merged each other's child, and all who saw it are gone.
+    /// A member has missed that two groups merged each other's child, and the other original members are gone.
     CrossedChildren,
-    /// A removed member knows of two groups only that each began to merge the other.
+    /// A removed member has two replicas, each of which knows only that it began to merge the other.
     Leftovers,
-    /// A group's only member crashes with two takeovers in a row in memory.
+    /// A group's only member crashes with two consecutive range transfers unflushed.
     TakenTwice,
-    /// A member has missed a group's birth and its split, and gets no copy of the child.
+    /// A member has missed the creation of a child and of a grandchild, and gets no snapshot of the grandchild.
     Grandchild,
-    /// A member knows of two takeovers only that they began, and is removed from one of the groups.
+    /// A member sees only the Begin entries of two range transfers, and is removed from one of the groups.
     StaleBegin,
-    /// A member misses a shift, and that the gainer replaces it and is merged away.
+    /// A member misses a repartition, its own removal from the target, and a merge that ends the target.
     MergedGainer,
-    /// A loser is merged while a member keeps a part of it for a gainer that was merged away, and that member crashes.
+    /// A source is merged while one member retains data for an earlier target that no longer exists. That member then
+    /// crashes.
     MergedDebtor,
-    /// A member starts anew, and hears the outcome of a shift only after the gainer was merged away.
+    /// A member restarts and learns the outcome of a repartition only after a merge has ended the target.
     LateResolve,
-    /// A member is removed from a gainer that keeps a part for a third group, and is taken in again.
+    /// A member is removed from a group that retains data for a third group, and is then added again.
     RemovedDebtor,
-    /// A loser moves out of reach before its acknowledgement of the outcome has arrived.
+    /// A source moves to unknown hosts before its acknowledgement of a decision reaches the target.
     LostLoser,
-    /// A group is to be merged away, whose child its leader alone holds.
+    /// A merge would end a parent group while only the leader has created its child.
     EarlyMerge,
-    /// A leader's store hangs, perhaps while members are to change.
+    /// A leader's store hangs, possibly during a membership change.
     HungLeader,
-    /// A leader applies its split only when the child has been merged away.
+    /// A leader applies its split only after the child has been merged into another group.
     LateSplit,
-    /// A removed member's gainer is buried, and merges its loser before its machine is destroyed.
+    /// A removed member's tombstoned replica applies a merge before its state machine is destroyed.
     BuriedGainer,
-    /// A leader loses its link to a newcomer that the set which it has just proposed needs.
+    /// A leader loses its link to a new member that its proposed configuration needs.
     SetOutOfReach,
-    /// A loser is merged beside a blank replica of its former gainer, and the member crashes.
+    /// A source is merged on a host that has an empty replica of its former target. The host then crashes.
     BlankGainer,
-    /// A member that takes no more replicas misses a split, and hears nothing of the parent.
+    /// A member at its replica limit misses a split and receives no messages from the parent.
     FullMember,
-    /// Removed members that have not heard of it elect each other, and the new set hears them alone.
+    /// Removed members miss their removal and elect a leader. The new voter receives messages only from them.
     DeafFormerMembers,
-    /// A dead member is to be replaced, while another has not applied a split.
+    /// The replacement of a dead member is requested while another member has not applied a split.
     HungOldSet,
-    /// A former leader returns with more than its successor knows, whose other follower's disk hangs.
+    /// A former leader returns with more decided entries than the new leader, whose other follower's disk hangs.
     LaggingLeader,
-    /// A group is to be left to a member whose store has hung for long.
+    /// A membership change would leave only a member whose store has hung for a long time.
     LeftToHung,
-    /// A store hangs just as a set that needs it is decided, and its member is to be replaced.
+    /// A member's store hangs just as a configuration that needs it is decided. The operator then replaces the member.
     HungAtDecision,
-    /// The store of a sole voter hangs as its successor is decided.
+    /// The store of a sole voter hangs just as its replacement is decided.
     HungSoleVoter,
-    /// A store hangs just as the group is left to it.
+    /// A member's store hangs just as it becomes the sole voter.
     HungSuccessor,
-    /// The only follower of a leader needs snapshots of several groups, and none reaches it.
+    /// A leader's only reachable follower needs snapshots of several groups and receives none.
     EndlessQueue,
-    /// The store of a leader hangs, and it hears no voter that has applied more.
+    /// A leader's store hangs, and no reachable voter has applied more than the leader.
     HungWithoutHeir,
-    /// A learner without state hears both the new leader and former members that lead each other.
+    /// An empty learner is connected both to the new leader and to removed members that hold their own elections.
     BallotRelay,
-    /// The only follower of a leader gets no snapshot, and brings it the ballots of former members.
+    /// A leader's only reachable follower gets no snapshot and relays the ballots of removed members.
     BarrenRelay,
-    /// Elections are slow, and the first to stand cannot catch up.
+    /// Election timeouts are long, and the first candidate cannot catch up.
     UnfedCandidate,
-    /// A group splits again and again, while its leader alone applies that.
+    /// A group splits repeatedly while only its leader applies the splits.
     ManyChildren,
-    /// Members are to change, while one has not applied a split and another answers but cannot write.
+    /// A membership change is requested while one member has not applied a split and another cannot write its log.
     WeakOldSet,
-    /// A boundary is to move while the gainer's leader has a full disk.
+    /// A repartition is requested while the target's leader has a full disk.
     FullGainer,
-    /// A loser is to acknowledge an outcome, and its store is always an entry behind.
+    /// A source must acknowledge a decision while its store is always one entry behind.
     BusyLoser,
-    /// A boundary's commit cannot carry all lanes, and a write of the oldest comes once more.
+    /// A repartition's commit entry cannot hold all lanes, and then a duplicate write in the oldest lane arrives.
     LeftOutLane,
-    /// Scans come to their end, and several wait for a lock while its leader is lost.
+    /// All scans finish, and then several clients queue for a lock across a leader failure.
     Queue,
-    /// A deposed leader exchanges only asks and vouches with the members that have elected another.
+    /// A deposed leader exchanges only ReadIndex messages with the members that have elected its successor.
     AskAfterPromise,
-    /// A leader is cut off together with a learner, which gets reads.
+    /// A leader and a learner are partitioned from the other voters, and the learner receives reads.
     LearnerAsks,
-    /// Removed members that missed the decision elect each other and get reads, while the new member decides writes.
+    /// Removed members miss their removal, elect a leader and receive reads, while the new voter decides writes.
     FormerMembersAsk,
-    /// The leader of five is cut off together with a follower, which gets reads.
+    /// A leader and one follower are partitioned from the other three voters, and the follower receives reads.
     MinorityAsks,
-    /// A member gets reads while its new leader cannot decide the barrier.
+    /// A member receives reads while its new leader cannot decide the barrier entry.
     AskBeforeBarrier,
-    /// A read waits at a member that has yet to apply a split, and the child has written the key.
+    /// A read waits at a member that has not applied a split, while the child has already written the key.
     AskAcrossSplit,
-    /// A covered group changes hands while another has reads.
+    /// One group in a heartbeat set changes its leader while another group serves reads.
     PromiseBetweenBeats,
-    /// A node holds only a removed replica of a group that was merged away while a voter is dead.
+    /// A node has only a leftover replica of a merged group, and a voter of the merge target is down.
     OnlyLeftover,
 }
 
-/// Some plans have a trial.
+/// Selects the plan's scenario, if any, and adjusts the settings that it depends on.
 pub(crate) fn draw(plan: &mut Plan) {
     let mut random = Random::new(plan.seed ^ STREAM);
     plan.trial = match plan.profile {
@@ -312,10 +315,10 @@ fn draw_staged(plan: &Plan) -> Option<Trial> {
 }
 
 impl World {
-    /// The plan's trial, if it has one.
+    /// Runs the plan's scenario, if it has one.
     ///
     /// # Errors
-    /// The invariant that does not hold meanwhile.
+    /// Returns the first invariant violation.
     pub(crate) fn try_out(&mut self) -> Checked {
         match self.plan.trial {
             None => Ok(()),
@@ -389,11 +392,11 @@ impl World {
         }
     }
 
-    /// I41: what is due goes in time, although clients read and write without a pause, and then only read.
+    /// I41: keys expire on time under continuous load, first with reads and writes and then with reads only.
     fn hurry(&mut self) -> Checked {
         self.workload.hurries = true;
         for only_reads in [false, true] {
-            // Whatever is applied makes a leader look for what is due; without writes its clock alone does.
+            // Every applied entry makes the leader check for expired keys. Without writes, only its timer does.
             self.workload.only_reads = only_reads;
             let end = self.now + HURRY;
             while self.now < end {
@@ -408,7 +411,7 @@ impl World {
     fn check_expired(&mut self) -> Checked {
         for (key, version) in self.workload.take_due(self.now) {
             let (key, position) = (key_of(key), key_of(key).position());
-            // What is sealed expires for nobody until that is decided.
+            // Keys in a sealed range do not expire until the transfer is decided.
             let Some(group) = self.server_of(&position) else { continue };
             let Some(host) = (0..self.hosts.len()).rfind(|host| self.leads(*host, group)) else { continue };
             let Some(process) = &self.hosts[host].process else { continue };
@@ -420,7 +423,7 @@ impl World {
         Ok(())
     }
 
-    /// The group that owns a position, and has not sealed it.
+    /// Returns the group that owns `position` and has not sealed it.
     pub(crate) fn server_of(&self, position: &Position) -> Option<GroupId> {
         let serves = |state: &&GroupState| {
             let sealed = state.pending.as_ref().and_then(Pending::sealed);
@@ -431,7 +434,8 @@ impl World {
         states.find(serves).map(|state| state.group)
     }
 
-    /// The loser of a boundary hears that it may go on only when every member of the gainer has what moved.
+    /// Keeps a source sealed by powering off a member of the target. The source is unsealed only after every member of
+    /// the target has the moved data.
     fn hold(&mut self) -> Checked {
         let Some((gainer, loser, side)) = self.neighbours() else { return self.hurry() };
         self.order_takeover_from(gainer, side, false)?;
@@ -449,7 +453,7 @@ impl World {
         self.bring_back(host)
     }
 
-    /// I42: no group is held for a member of another that was gone before.
+    /// I42: a source does not stay sealed for a member of the target that was down before the repartition began.
     fn move_without(&mut self) -> Checked {
         let Some((gainer, loser, side)) = self.neighbours() else { return Ok(()) };
         let Some(host) = self.spare_host(gainer) else { return Ok(()) };
@@ -457,11 +461,11 @@ impl World {
         let patience = u64::try_from(self.plan.config.election_max.as_nanos()).unwrap_or(SECOND);
         self.run_until(self.now + 4 * patience)?;
         if self.is_sealed(loser) {
-            // What began before anybody could miss the member waits for it.
+            // A transfer that began before the failure could be detected may wait for the member.
             return self.bring_back(host);
         }
         self.order_takeover_from(gainer, side, false)?;
-        // A vote that does not come in time is no reason to be held for longer than this.
+        // Even if a vote times out, the seal must be released within this time.
         let seal = u64::try_from(self.plan.config.seal_patience.as_nanos()).unwrap_or(SECOND);
         self.run_until(self.now + 2 * seal + 5 * SECOND)?;
         require(42, !self.is_sealed(loser), || {
@@ -470,7 +474,7 @@ impl World {
         self.bring_back(host)
     }
 
-    /// I43: a group's data does not lie in more and more pieces, however often it parts with some and takes them back.
+    /// I43: repeated splits and merges do not fragment a group's data into ever more tablet pieces.
     fn go_back_and_forth(&mut self) -> Checked {
         let Some(group) = self.groups().first().copied() else { return Ok(()) };
         let pieces = |world: &Self| {
@@ -495,7 +499,7 @@ impl World {
         })
     }
 
-    /// Waits until no operation is under way, but not for ever. Clients are quiet meanwhile.
+    /// Pauses the clients and waits up to 5 s for all group operations to finish.
     pub(crate) fn come_to_rest(&mut self) -> Checked {
         let end = self.now + 5 * SECOND;
         self.workload.rests_until = end;
@@ -506,7 +510,7 @@ impl World {
         Ok(())
     }
 
-    /// I20: a group whose majority has everything is led, whoever else stands.
+    /// I20: a group with an up-to-date majority elects a leader, even if a lagging member keeps campaigning.
     fn lead_without(&mut self) -> Checked {
         let mut groups = self.groups();
         groups.retain(|group| self.observer.configuration(*group).is_some_and(|known| voters(known).len() > 2));
@@ -540,10 +544,10 @@ impl World {
         Ok(())
     }
 
-    /// I20: clients go on although one host stays away, if every group can do without it.
+    /// Keeps one host down, if the plan says so and every group has a majority without it.
     ///
     /// # Errors
-    /// They do not, or another invariant does not hold meanwhile.
+    /// I20: the clients make no progress. Other invariants are checked as usual.
     pub(crate) fn go_on_without_one(&mut self) -> Checked {
         if !self.plan.misses_one {
             return Ok(());
@@ -554,14 +558,14 @@ impl World {
         let Some(host) = (first..first + count).map(|host| host % count).find(spared) else { return Ok(()) };
         self.send_away(host);
         self.workload.reset_progress();
-        // Clients ask whoever stays away again and again, each time until they lose patience.
+        // Allow extra time, because clients keep trying the absent host and wait for a timeout each time.
         let (pauses_end, end) = (self.now + LEADERLESS, self.now + 4 * LEADERLESS);
         while !self.has_progressed() {
             if self.now > end {
                 let status = crate::run::describe(self);
                 return Err(self.stuck(format!("clients do not go on without host {host}\n{status}")));
             }
-            // Some pause for so long that chance alone would keep them from a small group.
+            // Remove the think time eventually. A slow client might otherwise never pick a key of a small group.
             self.workload.hurries = self.now > pauses_end;
             self.run_until(self.now + SECOND / 2)?;
         }
@@ -569,7 +573,7 @@ impl World {
         self.bring_back(host)
     }
 
-    /// Two groups side by side, and on which side the first has the second.
+    /// Returns two adjacent groups, and the side of the first on which the second is.
     fn neighbours(&self) -> Option<(GroupId, GroupId, Side)> {
         let groups = self.groups();
         let mut states = groups.iter().filter_map(|group| self.observer.newest(*group));
@@ -581,7 +585,7 @@ impl World {
         self.observer.newest(group).is_some_and(|state| matches!(state.pending, Some(Pending::Loses { .. })))
     }
 
-    /// A host that a group can do without for a while, and all other groups.
+    /// Returns the host of a follower of `group` whose loss leaves every group a majority.
     fn spare_host(&self, group: GroupId) -> Option<usize> {
         let members = voters(self.observer.configuration(group)?);
         let hosts = members.iter().filter_map(|node| self.directory.get(node).copied());
@@ -589,7 +593,7 @@ impl World {
         followers.find(|host| self.hosts[*host].node_id().is_some_and(|node| self.may_lose(node)))
     }
 
-    /// Whether every other member has let go of what a host would need from their logs.
+    /// Returns true if all other voters have truncated entries that `host` needs to catch up.
     fn has_forgotten(&self, group: GroupId, host: usize) -> bool {
         let Some(configuration) = self.observer.configuration(group) else { return false };
         let known = |host: usize| self.hosts[host].disk.log.replicas.get(&group);

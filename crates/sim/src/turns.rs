@@ -1,4 +1,4 @@
-//! Who waits for a snapshot at a host, and who reads one: whether those who come later are in their way.
+//! Checks that a host serves snapshots fairly: later requests neither overtake nor evict earlier ones.
 
 use crate::history::Time;
 use crate::invariants::{Checked, require};
@@ -9,39 +9,39 @@ use scatter_core::message::Piece;
 use scatter_core::types::{GroupId, ReplicaName, Slot};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Whoever has not asked for so long has lost its turn, or its snapshot, perhaps.
+/// A replica that sends no request for this long may lose its queue position or its snapshot.
 const PATIENCE: Time = SECOND / 2;
 
-/// Somebody who asked and was told to come again.
+/// A replica that requested a snapshot and was asked to retry.
 #[derive(Clone, Copy, Debug)]
 struct Waiting {
-    /// It has its place since then at the latest.
+    /// The latest time at which the replica may have joined the queue.
     since: Time,
-    /// And at the earliest: a place may be kept for longer than [`PATIENCE`].
+    /// The earliest time at which the replica may have joined. A host may keep a position for longer than [`PATIENCE`].
     first: Time,
     asked: Time,
-    /// Somebody who came later was let in since it asked last.
+    /// True if a later requester was admitted since this replica's last request.
     is_passed: bool,
 }
 
-/// Those who ask one host.
+/// The observed snapshot requests at one host.
 #[derive(Clone, Default, Debug)]
 pub struct Turns {
     waiting: BTreeMap<ReplicaName, Waiting>,
-    /// Replicas that were told to wait before the faults ended. They are ahead of all that came afterwards.
+    /// The replicas that were queued before the faults ended. They are ahead of all later requesters.
     early: BTreeSet<ReplicaName>,
-    /// Who reads which snapshot, of which slot, and when it asked last.
+    /// The transfers in progress, as (snapshot ID, slot, time of the last request).
     reading: BTreeMap<ReplicaName, (u64, Slot, Time)>,
 }
 
 impl Turns {
-    /// I51: whoever waits has its turn before those that came later, and whoever reads comes to an end. `asked` is the snapshot that somebody asked
-    /// for, or zero for a new one.
+    /// I51: queued replicas are admitted in order, and an active transfer is not evicted. `requested` is the ID of the
+    /// requested snapshot, or 0 for a new one.
     pub(crate) fn on_done(&mut self, asked: u64, done: &Done, now: Time) -> Checked {
         self.reading.retain(|_, (.., asked)| now - *asked < PATIENCE);
         for input in &done.inputs {
             let Input::SnapshotRead { to, piece, .. } = input else { continue };
-            // An answer that came late may have it go back to one that it asked for before.
+            // A delayed reply may make the replica return to an earlier snapshot.
             let was_read = self.reading.remove(to).is_some_and(|(snapshot, ..)| snapshot == asked);
             require(51, piece.snapshot != 0 || !was_read, || {
                 format!("{to} has lost the snapshot that it reads, and asked for the next piece in time")
@@ -56,7 +56,7 @@ impl Turns {
         Ok(())
     }
 
-    /// Checks nothing, because faults may delay anybody, but remembers which replicas are waiting.
+    /// Records which replicas are queued. Checks nothing, because faults may delay any replica.
     pub(crate) fn on_done_under_faults(&mut self, done: &Done) {
         for input in &done.inputs {
             match input {
@@ -83,7 +83,7 @@ impl Turns {
         })
     }
 
-    /// The first slot of which somebody reads a snapshot of a group.
+    /// Returns the lowest slot among the group's snapshots that are being transferred.
     pub(crate) fn first_read(&self, group: GroupId, now: Time) -> Option<Slot> {
         let of_group = self.reading.iter().filter(|(to, (.., asked))| to.group == group && now - *asked < PATIENCE);
         of_group.map(|(_, (_, slot, _))| *slot).min()

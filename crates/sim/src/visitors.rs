@@ -1,5 +1,7 @@
-//! Clients that scan and that wait. What they are shown goes into the history as reads, to be judged with everybody else's operations.
-//! [`serving`] is the side of the hosts.
+//! Clients that scan, long-poll and wait for locks.
+//!
+//! Their results enter the history as reads, so the linearizability check covers them. [`serving`] implements the
+//! node's side.
 
 pub mod serving;
 
@@ -17,35 +19,35 @@ use scatter_core::scan::{Page, PageLimits, Scan};
 use scatter_core::time::Instant;
 use scatter_core::wait::{Ask, Until, Waiting, Woken};
 
-/// How many scan, and how many poll.
+/// The number of scanning clients, and also the number of polling clients.
 const EACH: usize = 2;
 
-/// Sets the stream of what is drawn here apart.
+/// The salt of this module's random stream.
 const STREAM: u64 = 0x5ca2_11a7;
 
-/// What a visitor asks of a host.
+/// A scan client's request to a host.
 #[derive(Clone, Debug)]
 pub enum Question {
-    /// A page.
+    /// Read the next page of a scan.
     Page(Scan, PageLimits),
-    /// When a request is worth making.
+    /// Wait until a condition on a key may hold.
     Wait(Ask),
-    /// A request waits no more.
+    /// Remove this waiter from the wait queue.
     Leave(u64),
-    /// Sets a key to the visitor's number, if it is not there.
+    /// Set a key to the client's index if the key is absent.
     Lock(Key),
 }
 
-/// What it hears.
+/// A host's reply to a scan client.
 #[derive(Clone, Debug)]
 pub enum Heard {
-    /// The page.
+    /// The requested page.
     Page(Page),
-    /// The answer to an ask.
+    /// The result of a long poll.
     Woken(Woken),
-    /// Whether it has the lock.
+    /// True if the client acquired the lock.
     Locked(bool),
-    /// Not here, or not now.
+    /// The host cannot serve the request at the moment.
     Refused,
 }
 
@@ -54,28 +56,28 @@ enum Task {
     Scan {
         rest: Scan,
         limits: PageLimits,
-        /// The key that came last.
+        /// The position of the last key returned.
         last: Option<Position>,
     },
-    /// A long poll. It asks while there is an `until`, and else reads.
+    /// A long poll. The client waits while `until` is set, and otherwise reads the key.
     Poll { key: KeyIndex, waiting: Waiting, seen: Option<Option<Found>>, until: Option<Until> },
-    /// Waits for a key to be absent, and writes when it has the turn.
+    /// A lock acquisition. The client waits for the key to be absent and writes it when woken.
     Lock { key: Key, waiting: Waiting, has_turn: bool, is_gone: bool },
 }
 
 #[derive(Default, Debug)]
 struct Visitor {
     task: Option<Task>,
-    /// Answers and wakes with another number are outdated.
+    /// The current attempt. Replies and timers with a different number are ignored.
     attempt: u64,
-    /// When that attempt began, in the time of the history.
+    /// The history timestamp at which the current attempt began.
     since: Time,
     host: usize,
-    /// How many tasks it has brought to their end.
+    /// The number of completed tasks.
     done: u64,
 }
 
-/// All of them.
+/// All scan clients of a run.
 #[derive(Debug)]
 pub struct Visitors {
     random: Random,
@@ -83,33 +85,33 @@ pub struct Visitors {
 }
 
 impl Visitors {
-    /// None yet.
+    /// Creates an empty set of clients.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self { random: Random::new(seed ^ STREAM), all: Vec::new() }
     }
 
-    /// How many scans and polls each has finished.
+    /// Returns the number of scans or polls that each client has completed.
     pub(crate) fn done(&self) -> Vec<u64> {
         self.all.iter().take(2 * EACH).map(|visitor| visitor.done).collect()
     }
 }
 
 impl World {
-    /// Scans and long polls begin, in the weather that has them.
+    /// Starts the scanning and polling clients, in the listing profile only.
     pub(crate) fn begin_visits(&mut self) {
         for _ in 0..if self.plan.profile == Profile::Listing { 2 * EACH } else { 0 } {
             self.add_visitor(None);
         }
     }
 
-    /// Somebody comes to wait for a lock. Its number.
+    /// Adds a client that waits for a lock, and returns its index.
     pub(crate) fn add_locker(&mut self, key: &Key) -> usize {
         let waiting = Waiting::new(self.visitors.random.next(), key.clone(), Instant(Time::MAX));
         self.add_visitor(Some(Task::Lock { key: key.clone(), waiting, has_turn: false, is_gone: false }))
     }
 
-    /// Its client goes, with a word or without.
+    /// Disconnects a client that waits for a lock. Half of the time the client notifies the host.
     pub(crate) fn abandon(&mut self, visitor: usize) {
         let Some(Task::Lock { waiting, is_gone, .. }) = &mut self.visitors.all[visitor].task else { return };
         *is_gone = true;
@@ -126,7 +128,7 @@ impl World {
         visitor
     }
 
-    /// A visitor has rested, or waited for an answer in vain: it asks.
+    /// Sends a client's next request, after its think time or a timeout.
     pub(crate) fn visit(&mut self, visitor: usize, attempt: u64) {
         if self.visitors.all[visitor].attempt != attempt || self.workload.stopped {
             return;
@@ -140,7 +142,7 @@ impl World {
         let since = self.workload.stamp_time(self.now);
         let Visitors { random, all } = &mut self.visitors;
         let state = &mut all[visitor];
-        // Sometimes it stays with one that has led, or tries anybody.
+        // Usually pick the leader, but sometimes the previous host or a random one.
         state.host = match leader {
             Some(leader) if random.permille(700) => leader,
             _ if random.permille(500) => state.host,
@@ -149,7 +151,7 @@ impl World {
         (state.attempt, state.since) = (attempt + 1, since);
         let (host, attempt) = (state.host, state.attempt);
         self.send(self.hosts.len(), host, Packet::Visit { visitor, attempt, question }, false);
-        // Where no process runs, no connection comes about.
+        // A connection to a host that is down fails quickly.
         let patience = if self.hosts[host].process.is_some() { held + SECOND } else { 20 * MILLISECOND };
         self.at(self.now + patience, Event::Visitor(visitor, attempt));
     }
@@ -178,7 +180,7 @@ impl World {
         Task::Poll { key, waiting: Waiting::new(random.next(), key_of(key), ends), seen: None, until: None }
     }
 
-    /// What the visitor asks next, and of whose owner.
+    /// Returns a client's next request and the ring position to route it by.
     fn question(&mut self, visitor: usize) -> Option<(Position, Question)> {
         let now = Instant(self.now);
         Some(match self.visitors.all[visitor].task.as_ref()? {
@@ -199,10 +201,10 @@ impl World {
         })
     }
 
-    /// An answer reaches a visitor.
+    /// Delivers a reply to a scan client.
     ///
     /// # Errors
-    /// I67: a page is out of order, or brings the scan no further.
+    /// I67: a page is out of order or does not advance the scan.
     pub(crate) fn visited(&mut self, visitor: usize, attempt: u64, heard: Heard) -> Checked {
         let state = &mut self.visitors.all[visitor];
         let Some(task) = state.task.take_if(|_| state.attempt == attempt) else { return Ok(()) };
@@ -258,8 +260,10 @@ impl World {
         self.send(self.hosts.len(), self.visitors.all[visitor].host, packet, false);
     }
 
-    /// I67: keys come in order and once, and each page leaves less. I19 judges the rest: every key of the stretch that the page has taken
-    /// off the scan counts as read, as there or not.
+    /// I67: a scan returns each key once and in order, and every page advances it.
+    ///
+    /// Every key in the range that the page covers, present or absent, is also recorded as a read for the
+    /// linearizability check.
     fn judge_page(&mut self, scan: &Scan, page: &Page, last: &mut Option<Position>, since: Time) -> Checked {
         require(67, page.rest.as_ref() != Some(scan), || format!("a page leaves all of {scan:?}"))?;
         let is_taken = |key: &Key| scan.contains(key) && !page.rest.as_ref().is_some_and(|rest| rest.contains(key));
@@ -281,6 +285,6 @@ impl World {
 
 fn shown(page: &Page, key: &Key) -> Option<Found> {
     let row = page.rows.iter().find(|row| row.key == key.bytes())?;
-    // Clocks of groups differ, and a key may have moved.
+    // Ignore the modification time: the key may have moved to a group with a different clock.
     Some(Found { version: row.version, modified: Default::default(), value: row.value?.to_vec().into() })
 }

@@ -1,9 +1,7 @@
-//! The clients: workers that each own a lane of a session and do one operation after the other, repeating it under the
-//! same sequence until they know, or until patience ends.
+//! The simulated clients.
 //!
-//! What a worker may say in the end follows from its attempts. An attempt is *open* from when it is sent until it is
-//! answered; one that was lost, or that a leader lost, stays open for ever. Only if no attempt is open may a refusal be
-//! told as *not applied*.
+//! Each worker owns one lane of a client and runs one operation at a time. It retries the operation with the same
+//! sequence number until it learns the outcome or times out.
 
 use crate::history::{Change, End, Guard, KeyIndex, Operation, Request, Response, Time, ValueId};
 use crate::linearizability::Applied;
@@ -20,13 +18,13 @@ use scatter_core::ring::Key;
 use scatter_core::types::{ClientId, Version};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The first of the keys that are written once, for a short time.
+/// The first index of the keys that are written once with a short time-to-live.
 const SHORT_LIVED: KeyIndex = 1 << 20;
 
-/// How long after twice its time to live a key may be there at most.
+/// The grace period, beyond twice its time-to-live, after which a key must be gone.
 const OVERDUE: Time = 4 * SECOND;
 
-/// What a client sends to a node.
+/// A client's request to a node.
 #[derive(Clone, Debug)]
 pub enum ClientRequest {
     /// Decide and apply this command.
@@ -38,70 +36,69 @@ pub enum ClientRequest {
     Read {
         /// The key.
         key: Key,
-        /// Whether any state will do.
+        /// True if the read may return stale data.
         stale: bool,
     },
 }
 
-/// What a node answers.
+/// A node's reply to a client.
 #[derive(Clone, Debug)]
 pub enum Answer {
-    /// What became of a write.
+    /// The outcome of a write.
     Outcome(Outcome),
-    /// What a read found.
+    /// The result of a read.
     Found(Option<Found>),
-    /// Nothing was and nothing will be done.
+    /// The request was rejected and will never be applied.
     Refused(Refused),
-    /// A write may or may not be done.
+    /// The node does not know whether the write will be applied.
     Lost,
 }
 
-/// An operation under way.
+/// An operation in progress.
 #[derive(Clone, Debug)]
 struct Current {
-    /// Its index in the history; `None` for a stale read.
+    /// The operation's index in the history, or `None` for a stale read.
     record: Option<usize>,
     key: KeyIndex,
     /// The write; `None` for a read.
     write: Option<(Asked, Option<Idempotency>)>,
     stale: bool,
-    /// The session it began in: a repeat names the same.
+    /// The client ID at the start of the operation. Retries must use the same ID.
     session: ClientId,
     stamp: Version,
     deadline: Time,
-    /// The attempt that is not answered yet.
+    /// The number of the attempt in flight.
     attempt: Option<u64>,
-    /// Attempts that ended without an answer.
+    /// True if an attempt ended without a reply.
     open: bool,
     attempts: u32,
 }
 
-/// One lane.
+/// A sequential stream of operations in one lane of a client.
 #[derive(Debug)]
 struct Worker {
     session: usize,
     lane: u32,
     sequence: u64,
     current: Option<Current>,
-    /// Wakes and time-outs with another number are outdated.
+    /// The number of the current timer. Timers with a different number are ignored.
     token: u64,
-    /// Keys of which a write was answered since the world healed.
+    /// The keys that this worker has written since the last progress reset.
     done: BTreeSet<KeyIndex>,
-    /// The versions that stale reads saw, by key: they are checked for values only.
     finished: bool,
 }
 
-/// One session.
+/// The state that the workers of one client share.
 #[derive(Debug)]
 struct Session {
     id: ClientId,
-    /// The highest version heard of.
+    /// The highest version that the client has seen.
     held: Version,
-    /// Who leads the owner of a key, as far as it heard.
+    /// The cached leader host for each key.
     leaders: BTreeMap<KeyIndex, usize>,
 }
 
-/// A write that carries an idempotency key and may be repeated by anybody.
+/// A write with an idempotency key, which any worker may resend.
 #[derive(Clone, Debug)]
 struct Repeatable {
     record: usize,
@@ -110,43 +107,44 @@ struct Repeatable {
     idempotency: Idempotency,
 }
 
-/// What the world does for a worker.
+/// An action that a worker asks the simulator to perform.
 #[derive(Clone, Debug)]
 pub enum Act {
-    /// Wake it at this time with this token.
+    /// Wake the worker at this time with this token.
     Wake(Time, u64),
-    /// Send a request from a session to a host; the attempt's number pairs the answer.
+    /// Send a request from a client to a host.
     Send {
-        /// Which session sends.
+        /// The sending client.
         session: usize,
-        /// To which host.
+        /// The destination host.
         host: usize,
-        /// The attempt.
+        /// The attempt's number, which the reply echoes.
         attempt: u64,
-        /// What.
+        /// The request.
         request: ClientRequest,
     },
 }
 
-/// All clients, and what they have heard.
+/// All clients and their history.
 #[derive(Debug)]
 pub struct Workload {
     random: Random,
     reads: Reads,
-    /// What was asked and heard.
+    /// The operations for the linearizability check.
     pub history: Vec<Operation>,
-    /// What stale reads saw: (key, version, value).
+    /// The results of stale reads, as (key, version, value).
     pub stale: Vec<Applied>,
     workers: Vec<Worker>,
     sessions: Vec<Session>,
     repeatable: Vec<Repeatable>,
-    /// Records that somebody repeats or repeated: nobody alone can say that they were not applied.
+    /// The history indexes of resent idempotent writes. No single worker can conclude that such a write was not
+    /// applied.
     repeated: BTreeSet<usize>,
-    /// An answer that no sound cluster gives.
+    /// The description of a reply that a correct cluster could not have sent.
     pub complaint: Option<String>,
-    /// Every key is to be written by every session.
+    /// True if clients prefer keys that they have not written since the last progress reset.
     chasing: bool,
-    /// There is a group to talk to.
+    /// True once the first group exists.
     pub begun: bool,
     hosts: usize,
     keys: u32,
@@ -157,25 +155,25 @@ pub struct Workload {
     next_value: ValueId,
     next_attempt: u64,
     last_time: Time,
-    /// No new operations begin.
+    /// True if no new operations may start.
     pub stopped: bool,
-    /// Clients do not pause, and some of what they write is to go soon.
+    /// True if clients have no think time and also write short-lived keys.
     pub hurries: bool,
-    /// How long that lives, at least and at most, in milliseconds.
+    /// The minimum and maximum time-to-live of short-lived keys, in milliseconds.
     pub lives_ms: (u64, u64),
-    /// Clients write nothing new.
+    /// True if clients start only reads.
     pub only_reads: bool,
-    /// Clients begin nothing before.
+    /// The time before which clients start no operations.
     pub rests_until: Time,
     next_short_lived: KeyIndex,
-    /// What must be gone by a time: keys that were written once, with their versions.
+    /// The short-lived keys, as (time by which the key must be gone, key, version).
     due: Vec<(Time, KeyIndex, Version)>,
-    /// Which versions may be worth a condition, per key.
+    /// The last observed version of each key, for use in conditions.
     seen: BTreeMap<KeyIndex, u64>,
     mix: Mix,
 }
 
-/// How common each kind of operation is, in a thousand.
+/// The probability of each kind of operation, in thousandths.
 #[derive(Clone, Copy, Debug)]
 struct Mix {
     reads: u32,
@@ -189,7 +187,7 @@ struct Mix {
 }
 
 impl Workload {
-    /// The clients of a plan.
+    /// Creates the clients of a plan.
     #[must_use]
     pub fn new(plan: &Plan, mut random: Random) -> Self {
         let sessions = (0..plan.sessions)
@@ -216,7 +214,7 @@ impl Workload {
             conditions: random.below(500) as u32,
             new_sessions: if random.permille(300) { random.below(40) as u32 } else { 0 },
         };
-        // Lanes are forgotten only if there are many.
+        // Frequent new client IDs create enough lanes to cause evictions.
         let mix = if plan.late_permille > 0 { Mix { new_sessions: 150, reads: 200, ..mix } } else { mix };
         Self {
             reads: plan.reads,
@@ -251,30 +249,30 @@ impl Workload {
         }
     }
 
-    /// How many workers there are.
+    /// Returns the number of workers.
     #[must_use]
     pub fn workers(&self) -> usize {
         self.workers.len()
     }
 
-    /// How many sessions there are: each is a place in the network.
+    /// Returns the number of clients. Each client is one network endpoint.
     #[must_use]
     pub fn sessions(&self) -> usize {
         self.sessions.len()
     }
 
-    /// The session of a worker.
+    /// Returns the client that a worker belongs to.
     #[must_use]
     pub fn session_of(&self, worker: usize) -> usize {
         self.workers[worker].session
     }
 
-    /// There are more keys from now on.
+    /// Increases the number of keys to at least `keys`.
     pub fn widen(&mut self, keys: u32) {
         self.keys = self.keys.max(keys);
     }
 
-    /// Begins to count who gets something done.
+    /// Starts a new progress measurement.
     pub fn reset_progress(&mut self) {
         for worker in &mut self.workers {
             worker.done.clear();
@@ -282,7 +280,7 @@ impl Workload {
         self.chasing = true;
     }
 
-    /// Whether every session has had a write answered of one of `keys` since [`Workload::reset_progress`].
+    /// Returns true if every client has completed a write to one of `keys` since [`Workload::reset_progress`].
     #[must_use]
     pub fn has_progressed(&self, keys: &[KeyIndex]) -> bool {
         (0..self.sessions.len()).all(|session| {
@@ -291,19 +289,19 @@ impl Workload {
         })
     }
 
-    /// Whether no operation is under way.
+    /// Returns true if no operation is in progress.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.workers.iter().all(|worker| worker.current.is_none())
     }
 
-    /// A time for the history: later than all given before.
+    /// Returns a strictly increasing timestamp for the history.
     pub(crate) fn stamp_time(&mut self, now: Time) -> Time {
         self.last_time = now.max(self.last_time + 1);
         self.last_time
     }
 
-    /// A worker wakes up.
+    /// Handles a worker's timer: starts an operation, retries it, or gives up.
     pub fn wake(&mut self, worker: usize, token: u64, now: Time) -> Vec<Act> {
         if self.workers[worker].token != token || self.workers[worker].finished {
             return Vec::new();
@@ -319,7 +317,7 @@ impl Workload {
         } else if let Some(current) = &mut self.workers[worker].current
             && current.attempt.take().is_some()
         {
-            // The attempt was not answered in time and never will be heard.
+            // The attempt timed out. A late reply will be ignored.
             current.open = true;
             if self.hurries {
                 let key = current.key;
@@ -341,7 +339,7 @@ impl Workload {
         let (session, key) = (self.workers[worker].session, current.key);
         let request = self.request_of(worker);
         let hint = self.sessions[session].leaders.get(&key).copied();
-        // Any voter serves a read, so half of them ignore the known leader at first.
+        // Any voter can serve a read, so half of the first attempts go to a random host.
         let any_member = self.reads == Reads::AtVoters && current.write.is_none() && current.attempts == 0;
         let stray = self.random.permille(if any_member { 500 } else { 150 });
         let host = hint.filter(|_| !stray).unwrap_or_else(|| self.random.index(self.hosts));
@@ -375,7 +373,7 @@ impl Workload {
         }
     }
 
-    /// Patience has ended.
+    /// Ends the current operation without a response.
     fn give_up(&mut self, worker: usize, now: Time) -> Vec<Act> {
         if let Some(current) = self.workers[worker].current.take() {
             let applied_perhaps = current.open && !planted::on(Bug::NotAppliedAfterTimeout);
@@ -397,7 +395,7 @@ impl Workload {
         vec![Act::Wake(now + pause, worker.token)]
     }
 
-    /// An answer has come. `leader` is the host that leads, if the answer told.
+    /// Handles a reply. `leader` is the host that the reply redirects to, if any.
     pub fn answer(
         &mut self,
         worker: usize,
@@ -514,7 +512,7 @@ impl Workload {
                 current.open = true;
                 return self.give_up(worker, now);
             }
-            // The workload never uses an idempotency key for two things, and its commands are sound.
+            // The workload sends only valid commands and never reuses an idempotency key for a different write.
             Outcome::IdempotencyMismatch | Outcome::NotOwner | Outcome::Malformed => {
                 self.complaint = Some(format!("a sound command was answered with {outcome:?}: {:?}", current.write));
                 current.open = false;
@@ -525,7 +523,7 @@ impl Workload {
         self.workers[worker].done.insert(key);
         if let Some(record) = self.workers[worker].current.take().and_then(|current| current.record) {
             match &self.history[record].end {
-                // A repeat by another worker heard of an operation that was answered before: it must be the same answer.
+                // A resent idempotent write must get the same response as the original.
                 End::Answered(_, known) if *known != response => {
                     let first = &self.history[record];
                     self.complaint = Some(format!("a repeat by another client heard {response:?}: {first}"));
@@ -574,7 +572,7 @@ impl Workload {
         if self.random.permille(self.mix.idempotent) && !self.repeatable.is_empty() && self.random.permille(500) {
             let again = self.repeatable[self.random.index(self.repeatable.len())].clone();
             let write = Some((again.write, Some(again.idempotency)));
-            // It may be applied from now on, whatever was said of it before.
+            // The resent write may be applied, even if the original was not.
             self.repeated.insert(again.record);
             if self.history[again.record].end == End::NotApplied {
                 self.history[again.record].end = End::Unknown;
@@ -584,7 +582,7 @@ impl Workload {
         self.begin_write(worker, key, now);
     }
 
-    /// A key of its own that is to go by itself.
+    /// Starts a put of a new key with a short time-to-live.
     fn begin_short_lived(&mut self, worker: usize, now: Time) {
         let key = self.next_short_lived;
         self.next_short_lived += 1;
@@ -599,7 +597,7 @@ impl Workload {
         self.start(worker, Some(record), key, Some((asked, None)), false, now);
     }
 
-    /// What must be gone by now, each told once.
+    /// Removes and returns the short-lived keys that must have expired by `now`.
     pub fn take_due(&mut self, now: Time) -> Vec<(KeyIndex, Version)> {
         let due = self.due.extract_if(.., |(at, ..)| *at <= now);
         due.map(|(_, key, version)| (key, version)).collect()
@@ -620,7 +618,7 @@ impl Workload {
         let single = matches!(request, Request::Single(..));
         let record = self.record(worker, request, now);
         let idempotency = (single && self.random.permille(self.mix.idempotent)).then(|| Idempotency {
-            // Few names, so that they meet on different keys; each is used once per key.
+            // Idempotency keys are unique per key, but deliberately collide across keys.
             key: Bytes::from(format!("i{}", self.repeatable.iter().filter(|other| other.key == key).count())),
             method: if matches!(asked, Asked::Delete { .. }) { b'D' } else { b'P' },
             digest: u128::from(record as u64) + 1,
@@ -712,13 +710,13 @@ impl Workload {
         (Request::Batch { guards, changes }, Asked::Batch { conditions, writes })
     }
 
-    /// Appends a read of every key in the end, made by the world itself.
+    /// Records the value of `key` at the end of the run as a read.
     pub fn final_read(&mut self, key: KeyIndex, found: Option<Found>, now: Time) {
         let invoked = self.stamp_time(now);
         self.shown(key, found.as_ref(), invoked, now);
     }
 
-    /// Appends a read that none of the workers made.
+    /// Records a read that was not made by a worker.
     pub(crate) fn shown(&mut self, key: KeyIndex, found: Option<&Found>, invoked: Time, now: Time) {
         let at = self.stamp_time(now);
         let response = found.map_or(Response::Absent, |found| Response::Value {
@@ -733,13 +731,13 @@ impl Workload {
         });
     }
 
-    /// All keys.
+    /// Returns the indexes of all regular keys.
     pub fn all_keys(&self) -> impl Iterator<Item = KeyIndex> + use<> {
         0..self.keys
     }
 }
 
-/// The puts that the commands of an entry carried out.
+/// Returns the puts that an entry applied.
 #[must_use]
 pub fn puts_of(entry: &Entry, outcomes: &[Outcome]) -> Vec<Applied> {
     let commands = Vec::<Bytes>::from_all(entry.body.clone()).unwrap_or_default();
@@ -760,18 +758,18 @@ pub fn puts_of(entry: &Entry, outcomes: &[Outcome]) -> Vec<Applied> {
             _ => {}
         }
     }
-    // What trials write for themselves is in no history.
+    // The keys that scenarios write are not part of the history.
     puts.retain(|(key, ..)| *key != KeyIndex::MAX);
     puts
 }
 
-/// The index of a key.
+/// Returns the index of a workload key, or `KeyIndex::MAX` for any other key.
 fn index_of(key: &Key) -> KeyIndex {
     let digits = key.bytes().split(|byte| *byte == b'/').nth(1).and_then(|digits| std::str::from_utf8(digits).ok());
     digits.and_then(|digits| digits.parse().ok()).unwrap_or(KeyIndex::MAX)
 }
 
-/// The key of an index. Several share a partition, so that a boundary may cut one.
+/// Returns the key with the given index. Several keys share a partition, so that a range boundary can fall inside one.
 #[must_use]
 pub fn key_of(index: KeyIndex) -> Key {
     Key::new(format!("p{}/{index}", index % 3)).unwrap_or_else(|_| unreachable!("a short text is a key"))

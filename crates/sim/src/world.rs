@@ -1,9 +1,10 @@
-//! The world: virtual time, everything that will happen, and everybody it happens to.
+//! The discrete-event simulation: virtual time, the event queue, and all hosts and clients.
 //!
-//! One queue of events in order of time; whatever is left to chance comes from streams forked off the seed. Nothing else
-//! decides anything, so a seed is a run. What each kind of event does is told where its subject lives: packets in
-//! [`crate::transport`], the inside of a host in [`crate::driver`], readers and requests in [`crate::service`], faults in
-//! [`crate::nemesis`].
+//! Events run in time order, and all randomness comes from streams derived from the seed. The seed therefore determines
+//! the whole run.
+//!
+//! Other modules handle the events: [`crate::transport`] for packets, [`crate::driver`] for processes and disks,
+//! [`crate::service`] for client requests, and [`crate::nemesis`] for faults.
 
 use crate::clock::Clock;
 use crate::disk::Disk;
@@ -34,63 +35,63 @@ use scatter_core::types::{
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BinaryHeap};
 
-/// More events than any sound run has.
+/// The number of events at which a run fails as a livelock.
 const MAX_EVENTS: u64 = 3_000_000;
 
-/// Something that will happen.
+/// A scheduled event. Events of a process start with its host index and its epoch.
 #[derive(Debug)]
 pub enum Event {
     /// A packet arrives.
     Arrive {
-        /// Who sent it, as a place in the network.
+        /// The sending endpoint.
         from: usize,
-        /// Who gets it, as a place in the network.
+        /// The receiving endpoint.
         to: usize,
-        /// What it is.
+        /// The packet.
         packet: Box<Packet>,
     },
-    /// The loop of a process runs.
+    /// A process runs one event loop iteration.
     Loop(usize, u64),
-    /// A deadline of a process may have come.
+    /// The core's timer fires.
     Timer(usize, u64),
-    /// A sync of a process ends.
+    /// An fsync completes.
     SyncEnd(usize, u64),
-    /// The apply stage of a process runs.
+    /// The applier runs one work item.
     Work(usize, u64),
-    /// A process has read its log.
+    /// A log read completes.
     LogRead(usize, u64, LogRead),
     /// A process begins to flush its store.
     FlushBegin(usize, u64),
-    /// The flush has ended: what was written up to a mark is durable, and so are these slots.
+    /// A flush completes. The given number of store writes and the given slots are now durable.
     FlushEnd(usize, u64, u64, Vec<(GroupId, Slot)>),
-    /// A reader goes on.
+    /// A paused reader resumes.
     Reader(usize, u64, u64),
-    /// A process that has given up its id ends.
+    /// A process that has given up its node ID exits.
     GaveUp(usize, u64),
-    /// A deadline of a process's gossip may have come.
+    /// The gossip timer fires.
     Gossip(usize, u64),
-    /// The leaders of a process decide what their groups should do.
+    /// The policy runner is polled.
     Policies(usize, u64),
-    /// Groups of a process that seek a neighbour hear of others next to them.
+    /// Leaders that have lost contact with a neighbour receive routing hints.
     Neighbours(usize, u64),
-    /// The machine in a host's place ends for good, if it is still this one.
+    /// A host of the given generation fails permanently.
     LifeEnds(usize, u64),
     /// A client worker wakes.
     Worker(usize, u64),
-    /// A client that scans or waits wakes.
+    /// A scan client wakes.
     Visitor(usize, u64),
-    /// A page is read.
+    /// A scan page is read.
     Page(usize, u64, u64),
-    /// Time has passed for those who wait at a process.
+    /// The long poll timer fires.
     Waiters(usize, u64),
-    /// The nemesis acts.
+    /// The nemesis injects a random fault.
     Nemesis,
-    /// A fault ends.
+    /// The nemesis ends or continues a fault.
     Undo(Undo),
 }
 
 impl Event {
-    /// The process it concerns: its host, and the epoch it is of.
+    /// Returns the host and epoch of the process that the event belongs to.
     fn process(&self) -> Option<(usize, u64)> {
         match self {
             Self::Loop(host, epoch)
@@ -143,50 +144,50 @@ impl Ord for Scheduled {
     }
 }
 
-/// All of it.
+/// The complete state of a simulation.
 pub struct World {
-    /// What the seed stands for.
+    /// The parameters of the run.
     pub plan: Plan,
-    /// The time.
+    /// The current virtual time.
     pub now: Time,
     queue: BinaryHeap<Reverse<Scheduled>>,
     sequence: u64,
-    /// What happened.
+    /// The events so far.
     pub trace: Trace,
-    /// Who watches.
+    /// The checker of global invariants.
     pub observer: Observer,
-    /// Who is connected how.
+    /// The links between hosts and clients.
     pub network: Network,
-    /// Packets that wait for a link.
+    /// The packets held on cut links, with their senders and receivers.
     pub held: Vec<(usize, usize, Box<Packet>)>,
-    /// The machines.
+    /// The hosts.
     pub hosts: Vec<Host>,
-    /// Which host has an address.
+    /// The host at each address.
     pub addresses: BTreeMap<String, usize>,
-    /// Where each node was last seen to live.
+    /// The host on which each node last started.
     pub directory: BTreeMap<NodeId, usize>,
-    /// The clients.
+    /// The clients that read and write.
     pub workload: Workload,
-    /// Those who scan and wait.
+    /// The clients that scan and long-poll.
     pub visitors: Visitors,
-    /// Every put that was carried out.
+    /// Every put that was applied.
     pub applied_puts: Vec<Applied>,
-    /// Writes that are on their way for longer than their clients wait, each with where it comes from.
+    /// The writes held back beyond their client's timeout, each with its sending endpoint.
     pub late_writes: Vec<(usize, Packet)>,
-    /// The asks and covers that were sent.
+    /// The ReadIndex requests and heartbeat sets sent so far.
     pub read_messages: ReadMessages,
-    /// The faults.
+    /// The fault injector.
     pub nemesis: Nemesis,
-    /// Chance for disks and processes.
+    /// The random stream for disks and processes.
     pub random: Random,
     /// Limits of the state machines.
     pub limits: Limits,
-    /// Policies order nothing more.
+    /// True if policies may start no more operations.
     pub policies_rest: bool,
 }
 
 impl World {
-    /// A world before anything has happened.
+    /// Creates the initial world for a plan. `text` enables the full trace.
     #[must_use]
     pub fn new(plan: Plan, text: bool) -> Self {
         let mut random = Random::new(plan.seed ^ 0x5ca7_7e5c);
@@ -194,9 +195,9 @@ impl World {
         let places = plan.hosts + workload.sessions();
         let network = Network::new(places, plan.quality, random.fork());
         let nemesis = Nemesis::new(&plan, random.fork());
-        // So little that snapshots are loaded in several pieces.
+        // A small buffer makes snapshots load in several parts.
         let holding = Holding { most: 2 << 10, least: 256 };
-        // With room for all keys no write would ask the store.
+        // If all keys fitted into the cache, no write would read from the store.
         let recent_keys = if plan.seed.is_multiple_of(2) { 2 } else { Limits::default().recent_keys };
         let limits =
             Limits { max_lanes: plan.lanes_kept, lane_log_slack: 32, holding, recent_keys, ..Limits::default() };
@@ -260,7 +261,7 @@ impl World {
         });
     }
 
-    /// How much a boot clock's rate is off, within the plan's bound.
+    /// Draws the drift of a boot clock within the plan's bound, in parts per million.
     pub fn draw_rate(&mut self) -> i64 {
         let bound = self.plan.rate_ppm;
         match self.random.below(4) {
@@ -270,10 +271,10 @@ impl World {
         }
     }
 
-    /// Writes the first groups onto the founders' disks, as if they had been born there.
+    /// Writes the first groups directly to the initial members' disks, skipping bootstrap.
     ///
     /// # Panics
-    /// Never: a store in memory that was not told to fail does not.
+    /// Never: the in-memory store fails only when errors are injected.
     pub fn found(&mut self) {
         let cluster = ClusterId(u128::from(self.random.next()));
         let ids: Vec<NodeId> = (0..self.plan.founders).map(|_| NodeId(self.random.next())).collect();
@@ -313,7 +314,7 @@ impl World {
         self.workload.begun = true;
     }
 
-    /// The groups that the ring consists of in the beginning, cut between keys.
+    /// Returns the states of the initial groups, with range boundaries at random workload keys.
     fn first_states(&mut self, cluster: ClusterId, configuration: &Configuration) -> Vec<GroupState> {
         let log_time = LogTime(crate::clock::EPOCH_MICROS);
         let mut cuts: Vec<Position> = self.workload.all_keys().map(|key| key_of(key).position()).collect();
@@ -328,7 +329,7 @@ impl World {
         for (index, state) in states.iter_mut().enumerate() {
             state.feature_level = self.plan.releases.oldest;
             if self.plan.late_permille > 0 {
-                // Clocks of former leaders were apart.
+                // Give the groups different revisions, as if earlier leaders had skewed clocks.
                 state.stamp = Version(log_time.0 + self.random.below(60_000_000));
             }
             if count > 1 {
@@ -343,22 +344,22 @@ impl World {
         states
     }
 
-    /// The groups there are, as far as anybody has applied.
+    /// Returns the groups that exist according to the newest applied states.
     #[must_use]
     pub fn groups(&self) -> Vec<GroupId> {
         self.observer.living()
     }
 
-    /// Puts an event on the queue.
+    /// Schedules `event` for time `at`.
     pub fn at(&mut self, at: Time, event: Event) {
         self.sequence += 1;
         self.queue.push(Reverse(Scheduled { at: at.max(self.now), sequence: self.sequence, event }));
     }
 
-    /// Lets time go on until `end` or until something is wrong.
+    /// Runs all events up to time `end`.
     ///
     /// # Errors
-    /// The invariant that does not hold.
+    /// Returns the first invariant violation.
     pub fn run_until(&mut self, end: Time) -> Checked {
         while let Some(Reverse(next)) = self.queue.peek() {
             if next.at > end {
@@ -373,10 +374,10 @@ impl World {
         Ok(())
     }
 
-    /// One event happens.
+    /// Runs the next event.
     ///
     /// # Errors
-    /// The invariant that does not hold after it.
+    /// Returns the first invariant violation.
     pub fn step(&mut self) -> Checked {
         let Some(Reverse(Scheduled { at, event, .. })) = self.queue.pop() else { return Ok(()) };
         self.now = at;
@@ -421,18 +422,18 @@ impl World {
         }
     }
 
-    /// Notes an event on the record.
+    /// Records an event in the trace.
     pub fn note(&mut self, numbers: [u64; 3], line: impl FnOnce() -> String) {
         self.trace.note(self.now, numbers, line);
     }
 
-    /// The settings that a host's next process starts with.
+    /// Returns the settings that a host's next process starts with.
     #[must_use]
     pub fn config(&self, host: usize) -> Config {
         self.hosts[host].config.clone()
     }
 
-    /// Fails a liveness check.
+    /// Returns a liveness violation (I20).
     #[must_use]
     pub fn stuck(&self, text: String) -> Broken {
         Broken { number: 20, text: format!("at {:.3} s: {text}", self.now as f64 / SECOND as f64) }

@@ -1,4 +1,4 @@
-//! Seeds: a fixed set, fresh ones, the regressions, and that a seed is a run.
+//! Runs fixed, fresh and regression seeds, and checks determinism and fault coverage.
 
 use scatter_core::entry::EntryKind;
 use scatter_sim::nemesis::steps::{Fate, Step};
@@ -6,7 +6,7 @@ use scatter_sim::plan::{Plan, Profile};
 use scatter_sim::run::{catch_panics, run};
 use scatter_sim::trials::Trial;
 
-/// Seeds that once failed, each with its weather and what it showed.
+/// Seeds that once failed, each with its profile and the bug it exposed.
 const REGRESSIONS: &str = include_str!("regressions.txt");
 
 fn must_pass(seed: u64, profile: Option<Profile>) {
@@ -51,7 +51,7 @@ fn seeds_that_once_failed_pass() {
 fn somebody_crashes_at_every_step_of_an_operation() {
     catch_panics();
     let mut spared: Vec<Step> = Step::all().collect();
-    // Profile disaster has every step, those of recoveries included. Few seeds are enough from here on.
+    // The disaster profile reaches every step, including recovery. This seed range covers them quickly.
     for seed in 2001..=3200 {
         let report = run(seed, Some(Profile::Disaster), false);
         assert_eq!(report.failure, None, "replay: scatter-sim run --seed {seed} --profile disaster --trace");
@@ -64,8 +64,8 @@ fn somebody_crashes_at_every_step_of_an_operation() {
     panic!("nobody ever crashed at {spared:?}");
 }
 
-/// Operations are also survived if somebody is cut off, one way or both, at an entry of each kind that they consist of. Those of
-/// recoveries are a disaster's.
+/// A one-way or two-way partition must hit every entry kind of a group operation. Recovery entries are excluded,
+/// because only the disaster profile has them.
 #[test]
 fn somebody_is_cut_off_at_every_kind_of_entry_of_an_operation() {
     catch_panics();

@@ -1,12 +1,15 @@
-//! Whether a history could have come from one store that does one operation at a time.
+//! The linearizability checker.
 //!
-//! Keys are independent but where a batch ties several together, so the history is cut into components of tied keys and
-//! each is searched alone (`search`) for an order of its operations that respects real time and explains every answer.
-//! Versions make the search short: they rise with every change of a key, so all changes whose version somebody saw have
-//! one possible order, and only changes that nobody saw (unknown outcomes, expiry) leave a choice.
+//! Keys are independent unless a batch connects them, so the checker partitions the history into connected components.
+//! For each component it searches for an order of operations that respects real time and explains every response.
 //!
-//! Before that, plain facts are checked: one value for each (key, version), one version for each value (a write that
-//! happened twice shows here), no value that was never written, was refused, or was read before it was asked for.
+//! Versions keep the search small. They increase with every change of a key, so all changes with an observed version
+//! have only one possible order. Only unobserved changes (unknown outcomes and expiry) leave a choice.
+//!
+//! Cheaper checks run before the search:
+//! - Each (key, version) has one value.
+//! - Each value has one version. This detects a write that was applied twice.
+//! - No read returns a value that was never written, whose write was rejected, or whose write was invoked later.
 
 mod model;
 mod search;
@@ -14,10 +17,10 @@ mod search;
 use crate::history::{Change, End, KeyIndex, Operation, Request, Response, Time, ValueId, VersionNumber};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many configurations of one component are tried before the search gives up.
+/// The maximum number of search states visited per component.
 const SEARCH_LIMIT: usize = 1_000_000;
 
-/// Why a history is not that of one sequential store. Operations are given as text, ready to print.
+/// The reason why a history is not linearizable. Operations are included as printable text.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Violation {
     /// One version of a key was seen with two values.
@@ -27,76 +30,78 @@ pub enum Violation {
         key: KeyIndex,
         /// The version.
         version: VersionNumber,
-        /// One value.
+        /// The first value observed.
         first: ValueId,
-        /// Another.
+        /// The conflicting value.
         second: ValueId,
     },
-    /// One write was seen under two versions: it happened twice.
+    /// One write was observed with two versions, so it was applied twice.
     #[error("value {value} of key {key} was written twice, as versions {first} and {second}")]
     WrittenTwice {
         /// The key.
         key: KeyIndex,
         /// The value.
         value: ValueId,
-        /// One version.
+        /// The first version observed.
         first: VersionNumber,
-        /// Another.
+        /// The conflicting version.
         second: VersionNumber,
     },
-    /// A value was read that no write to that key carries.
+    /// A read returned a value that was never written to that key.
     #[error("key {key} had value {value}, which nobody wrote: {read}")]
     Phantom {
         /// The key.
         key: KeyIndex,
         /// The value.
         value: ValueId,
-        /// Who read it.
+        /// The read that returned the value.
         read: String,
     },
-    /// A write took effect though its client was told that it did not.
+    /// A write took effect although it was reported as not applied.
     #[error("a write that was refused took effect: {write}; seen by: {read}")]
     RefusedButApplied {
         /// The write.
         write: String,
-        /// Who saw it.
+        /// The read that observed the write.
         read: String,
     },
-    /// A read returned a value before its write was asked for.
+    /// A read returned a value before its write was invoked.
     #[error("a value from the future: {write}; seen by: {read}")]
     Future {
         /// The write.
         write: String,
-        /// Who saw it.
+        /// The read that observed the write.
         read: String,
     },
-    /// No order of the operations explains the answers.
+    /// No order of the operations explains the responses.
     #[error("no order explains keys {keys:?}; {done} operations were placed, then none of these fits:\n{stuck}")]
     NoOrder {
         /// The keys of the component.
         keys: Vec<KeyIndex>,
-        /// How many operations the best attempt placed.
+        /// The number of operations in the longest order found.
         done: usize,
-        /// The operations that could have come next, one a line, and the state they met.
+        /// The state at the end of that order and the nearby operations, one per line.
         stuck: String,
     },
-    /// The search grew too large to finish; treated as a failure, since sound histories need little.
+    /// The search exceeded its limit. This counts as a failure, because correct histories need few states.
     #[error("the search over keys {keys:?} was given up after {limit} configurations; last stuck at:\n{stuck}")]
     GivenUp {
         /// The keys of the component.
         keys: Vec<KeyIndex>,
-        /// The limit.
+        /// The maximum number of search states.
         limit: usize,
         /// As in [`Violation::NoOrder`].
         stuck: String,
     },
 }
 
-/// A put that was carried out: its key, version and value.
+/// The key, version and value of an applied put.
 pub type Applied = (KeyIndex, VersionNumber, ValueId);
 
-/// Checks a whole history. The clients' times must be distinct or at least ordered as the events were: an operation
-/// invoked at the very moment at which another returned counts as later.
+/// Checks that a history is linearizable.
+///
+/// Timestamps must reflect the order of events. An operation that is invoked exactly when another returns counts as the
+/// later one.
 ///
 /// # Errors
 /// The first violation found.
@@ -104,8 +109,10 @@ pub fn check(history: &[Operation]) -> Result<(), Violation> {
     search_all(history, &Facts::gather(history)?)
 }
 
-/// [`check`] for a history of which is known besides what its clients heard: `applied` lists every put that was carried out.
-/// One whose client heard nothing has its version from there, or never happened. That only narrows the orders that count.
+/// Like [`check`], with the complete list of `applied` puts as extra knowledge.
+///
+/// An unanswered put takes its version from the list. If it is not listed, it never happened. The list can only rule
+/// out orders.
 ///
 /// # Errors
 /// The first violation found.
@@ -125,7 +132,7 @@ fn search_all(history: &[Operation], facts: &Facts) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Checks reads that any replica answered from whatever it had: they may be old, but must be something that was written.
+/// Checks stale reads. They may return old values, but only values that were written.
 ///
 /// # Errors
 /// The first violation found.
@@ -143,14 +150,14 @@ pub fn check_stale(history: &[Operation], stale: &[Applied]) -> Result<(), Viola
     Facts::gather(&all).map(|_| ())
 }
 
-/// Which write made which version, as far as anybody saw.
+/// The observed mapping between written values and versions.
 #[derive(Default)]
 struct Facts {
     /// The version under which a write of (key, value) was seen.
     versions: BTreeMap<(KeyIndex, ValueId), VersionNumber>,
     /// The value seen at (key, version).
     values: BTreeMap<(KeyIndex, VersionNumber), ValueId>,
-    /// A put without a version was never carried out.
+    /// True if all applied puts are known, so a put without a version was never applied.
     complete: bool,
 }
 
@@ -217,7 +224,7 @@ impl Facts {
     }
 }
 
-/// Keys tied together by batches, each component sorted.
+/// Groups the keys into components connected by batches. Each component is sorted.
 fn components(history: &[Operation]) -> Vec<Vec<KeyIndex>> {
     let mut root: BTreeMap<KeyIndex, KeyIndex> = BTreeMap::new();
     fn find(root: &mut BTreeMap<KeyIndex, KeyIndex>, key: KeyIndex) -> KeyIndex {

@@ -1,24 +1,24 @@
-//! The sequential store that a history is compared with: what one operation may do to a few keys.
+//! The sequential specification of the store: the possible effects of one operation on its keys.
 
 use crate::history::{Change, Guard, KeyIndex, Request, Response, ValueId, VersionNumber};
 
-/// One key as far as the history tells.
+/// The state of one key, as far as the history determines it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
 pub(super) struct Cell {
-    /// Whether it exists.
+    /// True if the key exists.
     pub present: bool,
-    /// Whether it may vanish by itself.
+    /// True if the key may expire.
     pub expires: bool,
-    /// The version of its last write; 0 if nobody ever saw it.
+    /// The version of the key's last write, or 0 if it was never observed.
     pub version: VersionNumber,
-    /// What the version of the last change is at least.
+    /// A lower bound on the version of the key's last change.
     pub floor: VersionNumber,
-    /// Its value.
+    /// The key's value.
     pub value: ValueId,
 }
 
 impl Cell {
-    /// What every later change's version is above.
+    /// Returns a version that every later change must exceed.
     fn last(&self) -> VersionNumber {
         if self.version == 0 { self.floor } else { self.version }
     }
@@ -27,13 +27,13 @@ impl Cell {
         Self { floor: last, ..Self::default() }
     }
 
-    /// The cell with its version known to be `version`, if it can be.
+    /// Returns the cell with its version fixed to `version`, or `None` if that is impossible.
     fn with_version(self, version: VersionNumber) -> Option<Self> {
         let possible = self.present && if self.version == 0 { version >= self.floor } else { version == self.version };
         possible.then_some(Self { version, ..self })
     }
 
-    /// Makes `guard` hold, if it can.
+    /// Returns the cell constrained so that `guard` holds, or `None` if that is impossible.
     fn satisfy(self, guard: Guard) -> Option<Self> {
         match guard {
             Guard::Always => Some(self),
@@ -43,7 +43,8 @@ impl Cell {
         }
     }
 
-    /// Makes `guard` fail with `current` as the version told, if it can.
+    /// Returns the cell constrained so that `guard` fails and reports version `current`, or `None` if that is
+    /// impossible.
     fn refuse(self, guard: Guard, current: Option<VersionNumber>) -> Option<Self> {
         let cell = match current {
             None if self.present => return None,
@@ -66,22 +67,24 @@ pub(super) type State = Vec<Cell>;
 /// An operation over the keys of one component.
 #[derive(Clone, Debug)]
 pub(super) struct Step {
-    /// With local key indexes.
+    /// The request, with key indexes local to the component.
     pub request: Request,
-    /// What the client heard, if anything.
+    /// The response, if the client received one.
     pub response: Option<Response>,
-    /// Per change, the version it made if anybody knows, else 0.
+    /// The version that each change produced, or 0 if unknown.
     pub versions: Vec<VersionNumber>,
 }
 
 impl Step {
-    /// Whether the answer says that nothing changed.
+    /// Returns true if the operation is known to have changed nothing.
     pub(super) fn only_looks(&self) -> bool {
         self.request.is_read() || matches!(self.response, Some(Response::Absent | Response::ConditionFailed { .. }))
     }
 
-    /// Every state in which the operation may leave `state` while answering as it did. An operation without an answer has
-    /// its full effect or is not taken at all, so that no state is listed for one that would do nothing.
+    /// Returns every successor of `state` that is consistent with the operation's response.
+    ///
+    /// An unanswered operation yields only states in which it took full effect. The search covers the other case by
+    /// leaving the operation out.
     pub(super) fn outcomes(&self, state: &State) -> Vec<State> {
         let mut found = Vec::new();
         for start in self.with_expiries(state) {
@@ -94,7 +97,7 @@ impl Step {
         found
     }
 
-    /// `state`, and every state in which some of the keys concerned have vanished by themselves.
+    /// Returns `state` and every variant of it in which some of the operation's keys have expired.
     fn with_expiries(&self, state: &State) -> Vec<State> {
         let mut starts = vec![state.clone()];
         let mut keys = self.request.keys();
@@ -174,7 +177,7 @@ impl Step {
     }
 }
 
-/// `before` after `change`, which makes `version`, or a version nobody saw if that is 0.
+/// Applies `change` to `before`. `version` is the resulting version, or 0 if it was never observed.
 fn changed(before: Cell, change: Change, version: VersionNumber) -> Option<Cell> {
     if version != 0 && version <= before.last() {
         return None;

@@ -1,11 +1,11 @@
-//! The search for an order of one component's operations.
+//! The search for a linearization of one component's operations.
 //!
-//! Depth first over (operations placed, state of the keys), each configuration visited once. What keeps it short:
-//! - an answer that only looks and is right at this point is placed at once: looking later could not be easier for
-//!   anybody else;
-//! - changes with a known version are placed in the order of versions, and only after everybody who saw the version they
-//!   replace;
-//! - changes that nobody saw are tried last, and only where they make something possible that was not.
+//! The search is depth-first over pairs of (placed operations, key states) and visits each pair once. Three rules prune
+//! it:
+//! - A read-only operation that matches the current state is placed immediately. Placing it later cannot help any other
+//!   operation.
+//! - Changes with a known version are placed in version order, after all operations that observed the previous version.
+//! - Unobserved changes are tried last, and only where they unblock another operation.
 
 use super::model::{Cell, State, Step};
 use super::{Facts, Violation};
@@ -14,18 +14,18 @@ use std::collections::HashSet;
 use std::fmt::Write;
 use xxhash_rust::xxh3::xxh3_128;
 
-/// One operation, prepared.
+/// An operation, preprocessed for the search.
 struct Candidate {
-    /// Its index in the whole history, for reports.
+    /// The operation's index in the whole history, for reports.
     source: usize,
     invoked: Time,
     returned: Time,
     step: Step,
-    /// The known versions it makes: (key, version), rising within a key.
+    /// The known (key, version) pairs that the operation produces, ascending within a key.
     makes: Vec<(KeyIndex, VersionNumber)>,
-    /// The known version it sees without making it.
+    /// The (key, version) that the operation observes without producing it.
     sees: Option<(KeyIndex, VersionNumber)>,
-    /// Whether it must be placed.
+    /// True if the operation was answered and must therefore be placed.
     required: bool,
 }
 
@@ -33,11 +33,11 @@ struct Candidate {
 struct Made {
     version: VersionNumber,
     by: usize,
-    /// How many required operations saw it and are not placed yet.
+    /// The number of unplaced operations that observed this version.
     watchers: usize,
 }
 
-/// One level of the search.
+/// One frame of the search stack.
 struct Frame {
     choices: Vec<(usize, State)>,
     next: usize,
@@ -46,23 +46,23 @@ struct Frame {
 
 struct Search {
     candidates: Vec<Candidate>,
-    /// Per key, known versions rising.
+    /// The known versions of each key, ascending.
     made: Vec<Vec<Made>>,
-    /// Per key, how many of those are placed.
+    /// The number of placed versions of each key.
     cursor: Vec<usize>,
     placed: Vec<bool>,
-    /// Required operations by time of invocation; all before `head` are placed.
+    /// The required operations, sorted by invocation time. All before `head` are placed.
     required: Vec<usize>,
     head: usize,
-    /// The other operations.
+    /// The operations with an unknown outcome, which may be left out.
     optional: Vec<usize>,
     remaining: usize,
-    /// Order-free digest of the set of placed operations.
+    /// An order-independent digest of the set of placed operations.
     digest: u128,
     visited: HashSet<u128>,
 }
 
-/// Searches the component of `keys`.
+/// Searches for a linearization of the operations on `keys`.
 pub(super) fn check(history: &[Operation], keys: &[KeyIndex], facts: &Facts, limit: usize) -> Result<(), Violation> {
     let mut search = Search::new(history, keys, facts);
     let mut best = (usize::MAX, vec![Cell::default(); keys.len()]);
@@ -115,7 +115,7 @@ impl Search {
         search
     }
 
-    /// Counts operation `index` in or out among those that must still see its version.
+    /// Increments or decrements the count of unplaced observers for the version that operation `index` observed.
     fn watch(&mut self, index: usize, waiting: bool) {
         if let Some((key, version)) = self.candidates[index].sees {
             let versions = &mut self.made[key as usize];
@@ -125,7 +125,7 @@ impl Search {
         }
     }
 
-    /// `Some(whether an order exists)`, or `None` if the limit was reached.
+    /// Returns whether a linearization exists, or `None` if the search reached `limit`.
     fn run(&mut self, keys: usize, limit: usize, best: &mut (usize, State)) -> Option<bool> {
         let mut state = vec![Cell::default(); keys];
         let mut stack: Vec<Frame> = Vec::new();
@@ -160,7 +160,7 @@ impl Search {
         }
     }
 
-    /// Places operation `index`, or takes it back.
+    /// Places operation `index` if `on` is true, and otherwise undoes its placement.
     fn place(&mut self, index: usize, on: bool) {
         self.placed[index] = on;
         self.digest ^= xxh3_128(&(index as u64).to_le_bytes());
@@ -180,7 +180,8 @@ impl Search {
         }
     }
 
-    /// Operations that real time allows next: invoked before any required one that is not placed has returned.
+    /// Returns the operations that real time allows next. These were invoked before any unplaced required operation
+    /// returned.
     fn open(&self) -> Vec<usize> {
         let mut earliest = Time::MAX;
         let mut open = Vec::new();
@@ -199,7 +200,8 @@ impl Search {
         open
     }
 
-    /// Whether the known versions that `index` makes are next in line and nobody still has to see what they replace.
+    /// Returns true if operation `index` produces the next versions of its keys, and all observers of the current
+    /// versions are placed.
     fn in_line(&self, index: usize, state: &State) -> bool {
         let candidate = &self.candidates[index];
         let mut nth = 0;
@@ -215,7 +217,7 @@ impl Search {
             .all(|(key, _)| self.seen_enough(*key, &state[*key as usize], index))
     }
 
-    /// Whether everybody but `index` itself who saw the version in `cell` is placed.
+    /// Returns true if operation `index` would not overwrite a version that an unplaced operation observed.
     fn seen_enough(&self, key: KeyIndex, cell: &Cell, index: usize) -> bool {
         if !cell.present || cell.version == 0 || self.candidates[index].step.only_looks() {
             return true;
@@ -228,7 +230,7 @@ impl Search {
         if self.in_line(index, state) { self.candidates[index].step.outcomes(state) } else { Vec::new() }
     }
 
-    /// What may be placed next in `state`, the likeliest first.
+    /// Returns the operations that may be placed next and their resulting states, most likely first.
     fn choices(&self, state: &State) -> Vec<(usize, State)> {
         let open = self.open();
         let (mut known, mut unseen, mut blocked) = (Vec::new(), Vec::new(), Vec::new());
@@ -268,8 +270,8 @@ impl Search {
         choices
     }
 
-    /// Whether placing the unseen operation `index` at this very point can help: it makes something possible that was
-    /// not. A batch may also be needed before a key that it only looks at changes.
+    /// Returns true if placing the unobserved operation `index` now unblocks another operation. A batch always
+    /// qualifies, because it may have to precede a change to one of its guard keys.
     fn helps(&self, index: usize, state: &State, next: &State, blocked: &[usize], unseen: &[usize]) -> bool {
         matches!(self.candidates[index].step.request, Request::Batch { .. })
             || blocked.iter().any(|other| !self.outcomes(*other, next).is_empty())
@@ -278,13 +280,13 @@ impl Search {
             })
     }
 
-    /// What the best attempt was stuck at.
+    /// Describes the state in which the longest order got stuck.
     fn describe(&mut self, history: &[Operation], keys: &[KeyIndex], state: &State) -> String {
         let mut text = String::new();
         for (key, cell) in keys.iter().zip(state) {
             let _ = writeln!(text, "  key {key}: {cell:?}");
         }
-        // The search has taken everything back, so what is listed is every operation on the keys around the place.
+        // The search has undone all placements, so list every operation near the versions in `state`.
         let floor: Vec<VersionNumber> = state.iter().map(|cell| cell.version.max(cell.floor)).collect();
         for candidate in &self.candidates {
             let near = candidate.step.request.keys().iter().any(|key| {
@@ -303,7 +305,7 @@ impl Search {
     }
 }
 
-/// Whether two unseen operations do the same but for values nobody ever sees.
+/// Returns true if two unobserved operations differ only in their values.
 fn alike(a: &Request, b: &Request) -> bool {
     match (a, b) {
         (Request::Single(a, guard_a, change_a), Request::Single(b, guard_b, change_b)) => {
@@ -330,7 +332,7 @@ fn digest_of(state: &State) -> u128 {
     xxh3_128(&bytes)
 }
 
-/// Turns an operation into a candidate; `None` for what constrains nothing.
+/// Converts an operation to a candidate. Returns `None` if the operation does not constrain the order.
 fn prepare(
     source: usize,
     operation: &Operation,
@@ -371,7 +373,7 @@ fn prepare(
     Some(Candidate { source, invoked: operation.invoked, returned: operation.returned(), step, makes, sees, required })
 }
 
-/// The version that each change made, 0 where nobody saw it.
+/// Returns the version that each change produced, or 0 where it was never observed.
 pub(super) fn versions_of(operation: &Operation, facts: &Facts) -> Vec<VersionNumber> {
     match operation.response() {
         Some(Response::Written { version, .. } | Response::Deleted { version }) => vec![*version],

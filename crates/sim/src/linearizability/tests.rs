@@ -178,7 +178,7 @@ fn a_key_with_a_time_to_live_may_vanish_and_stays_gone() {
     assert!(check(&history).is_err());
 }
 
-/// A random history over two keys that a sequential store produced, with some answers lost; then, perhaps, spoilt.
+/// Generates a linearizable history over two keys, drops some responses, and applies up to four random mutations.
 fn random_history(random: &mut Random) -> Vec<Operation> {
     let count = 2 + random.index(6);
     let mut times: Vec<(Time, Time, Time)> = (0..count)
@@ -221,7 +221,7 @@ fn random_request(random: &mut Random, value: ValueId, stamp: VersionNumber) -> 
     }
 }
 
-/// Does the request to the model store; the answer it gives.
+/// Applies the request to the model store and returns the response.
 fn random_answer(
     request: &Request,
     cells: &mut [Option<(VersionNumber, ValueId)>; 2],
@@ -293,7 +293,7 @@ fn spoil(random: &mut Random, history: &mut [Operation]) {
     }
 }
 
-/// Every order of every subset that holds the required operations; no cleverness.
+/// The reference checker: tries every order of every subset that contains the required operations.
 fn brute_force(history: &[Operation]) -> bool {
     let Ok(facts) = Facts::gather(history) else { return false };
     let steps: Vec<(bool, Time, Time, model::Step)> = history
@@ -383,11 +383,11 @@ fn what_is_known_of_unanswered_writes_narrows_the_orders() {
     let seen = at(2, 3, Request::Read(0), value(10, 7));
     let history = [unknown(0, put(0, 7)), unknown(0, put(0, 8)), seen, at(4, 5, Request::Read(0), value(10, 7))];
     check_knowing(&history, &[(0, 10, 7)]).unwrap();
-    // The second write was carried out before what was read, or after it all; never under the version of the first.
+    // The second write may precede or follow the first, but cannot share its version.
     check_knowing(&history, &[(0, 9, 8), (0, 10, 7)]).unwrap();
     check_knowing(&history, &[(0, 10, 7), (0, 11, 8)]).unwrap();
     assert!(matches!(check_knowing(&history, &[(0, 10, 8)]), Err(Violation::TwoValues { .. })));
-    // Absence is explained by a write that never happened, not by one that did before.
+    // A read must not miss a write that was applied earlier.
     let gone = [at(0, 1, put(0, 8), written(9, true)), at(2, 3, Request::Read(0), Response::Absent)];
     assert!(check_knowing(&gone, &[(0, 9, 8)]).is_err());
 }

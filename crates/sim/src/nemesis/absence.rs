@@ -1,4 +1,4 @@
-//! Hosts that are away: switched off until somebody brings them back, whoever else would start them.
+//! Long outages of single hosts. A powered-off host ignores scheduled restarts until it is powered on.
 
 use super::Undo;
 use crate::invariants::Checked;
@@ -6,7 +6,7 @@ use crate::plan::SECOND;
 use crate::world::{Event, World};
 
 impl World {
-    /// Some host is away for long, unless another one is.
+    /// Powers a random host off for 3 to 30 s, unless another host is already off.
     pub(super) fn absence(&mut self) {
         let host = self.any_host();
         if self.nemesis.away.is_empty() {
@@ -16,22 +16,22 @@ impl World {
         }
     }
 
-    /// A host is switched off.
+    /// Crashes a host and keeps it down.
     pub(crate) fn send_away(&mut self, host: usize) {
         self.nemesis.away.insert(host);
         self.crash(host);
     }
 
-    /// It is switched on again.
+    /// Starts a host that was powered off.
     ///
     /// # Errors
-    /// Its disk does not hold what it must.
+    /// Returns the first invariant violation.
     pub(crate) fn bring_back(&mut self, host: usize) -> Checked {
         self.nemesis.away.remove(&host);
         self.start(host)
     }
 
-    /// Whether a host stays off.
+    /// Returns true if the host is powered off.
     pub(crate) fn is_away(&self, host: usize) -> bool {
         self.nemesis.away.contains(&host)
     }

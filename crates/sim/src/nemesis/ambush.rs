@@ -1,7 +1,7 @@
-//! Ambushes: a group is ordered to reshape the ring, and right when it has come to a certain step, things happen.
+//! Triggered faults: starts a split, merge or repartition and injects faults when it reaches a chosen phase.
 //!
-//! Chance alone seldom strikes between two steps of an operation that takes a few round trips. So somebody lies in wait for the
-//! step, as seen in the states that groups have applied, and strikes then.
+//! A group operation takes only a few round trips, so random faults rarely hit between two of its steps. A trigger
+//! polls the groups' applied state and fires as soon as its phase is reached.
 
 use super::Undo;
 use crate::history::Time;
@@ -15,113 +15,113 @@ use scatter_core::ops::admin::Side;
 use scatter_core::types::{GroupId, Incarnation, NodeId, RangeVersion};
 use std::collections::BTreeSet;
 
-/// How often those in wait look.
+/// The interval at which triggers check their condition.
 const LOOK: Time = MILLISECOND;
 
-/// For how long messages between groups are heard again, and how much later at most.
+/// The period during which messages between groups are duplicated, and the maximum delay of a duplicate.
 const ECHOES: Time = 6 * SECOND;
 
-/// A step of an operation.
+/// The phase of a group operation in which a trigger fires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Moment {
-    /// The order was given.
+    /// The operation has been requested.
     Ordered,
-    /// The gainer is locked.
+    /// The operation is pending in the target group.
     Begun,
-    /// The loser has sealed what moves.
+    /// The source group has sealed the range that moves.
     Sealed,
-    /// The range of the group that was given the order is another.
+    /// The coordinating group's range has changed.
     Reshaped,
-    /// The same, and all that it owed for that is settled.
+    /// The coordinating group's range has changed, and it has delivered all its decisions.
     Settled,
-    /// The two groups are led by different hosts, while the gainer is locked.
+    /// The operation is pending in the target group, and different hosts lead the two groups.
     LedApart,
-    /// The same, and the loser has sealed what moves.
+    /// Like `LedApart`, and the source group has sealed the range that moves.
     SealedApart,
-    /// A group has this host as its only member.
+    /// This host is the group's only voter.
     Alone(GroupId, usize),
-    /// This host's data store has a replica that came later, of which the log on its disk does not know.
+    /// This host's data store has a re-added replica that its durable log does not record yet.
     StoredUnlogged(usize),
 }
 
-/// What happens then.
+/// The fault that a trigger injects. It affects the coordinating group unless it names the neighbour.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Mischief {
-    /// The leader of the group that was given the order dies.
+    /// Crash the leader.
     Unseat,
-    /// The leader of the other group dies.
+    /// Crash the neighbour's leader.
     UnseatOther,
-    /// Some follower dies.
+    /// Crash a random follower.
     CrashFollower,
-    /// Everybody dies.
+    /// Crash all hosts.
     CrashAll,
-    /// The members are to change.
+    /// Request a membership change.
     Members,
-    /// Those of the other group are.
+    /// Request a membership change in the neighbour.
     MembersOfOther,
-    /// The other group is to split.
+    /// Request a split of the neighbour.
     SplitOther,
-    /// Somebody else is to take over from one of both, or one from the other.
+    /// Request a competing range transfer from one of the two groups.
     Rival,
-    /// A follower hears nobody for a while.
+    /// Isolate a follower temporarily.
     Lag,
-    /// A follower's apply stage stops for a while.
+    /// Stall a follower's applier temporarily.
     Stall,
-    /// The apply stage of whoever leads the other group stops for a while.
+    /// Stall the applier of the neighbour's leader temporarily.
     StallOther,
-    /// The other group is to be led by another member.
+    /// Transfer the neighbour's leadership.
     HandOverOther,
-    /// What groups say to each other arrives twice, the second time much later.
+    /// Duplicate the messages between groups, with a long delay.
     Echo,
-    /// What data stores take up is not flushed for a while, and whoever dies loses all of it.
+    /// Suppress store flushes temporarily, so that a crash loses all recent store writes.
     Forgetful,
-    /// A follower loses its disk.
+    /// Wipe a random host's disk.
     Wipe,
-    /// The leaders of both groups do not hear each other for as long as a seal lasts.
+    /// Partition the two leaders from each other for longer than the seal timeout.
     Estrange,
-    /// The other group's vote does not reach the group for as long as a seal lasts.
+    /// Drop the neighbour's votes for longer than the seal timeout.
     Silence,
-    /// The same, for not quite as long.
+    /// Drop the neighbour's votes for less than the seal timeout.
     SilenceBriefly,
-    /// The other group is left to the host that leads the group.
+    /// Shrink the neighbour to one voter, on the host of the coordinating leader.
     EntrustOther,
-    /// Whoever leads the group loses its disk.
+    /// Wipe the leader's disk.
     WipeLeader,
-    /// A follower's apply stage stops for a while, and once the group is another, that follower is to lead it.
+    /// Stall a follower's applier, and transfer leadership to that follower once the range has changed.
     StallHeir,
-    /// This host is to lead.
+    /// Transfer leadership to this host.
     HandOverTo(usize),
-    /// The other group's neighbour on the far side takes over all that is left of it, and once that is settled everybody dies.
+    /// Merge the rest of the neighbour into the group on its far side, then crash all hosts.
     Inherit,
-    /// A follower with a slow disk is removed and added again, and dies.
+    /// Remove a follower with a slow disk, add it again, and crash it.
     Readmit,
-    /// A follower hears nobody for a little while, and then the group is left to it alone.
+    /// Isolate a follower briefly, then make it the only voter.
     EntrustLagger,
-    /// A follower dies, and then the group is left to it alone.
+    /// Crash a follower, then make it the only voter.
     EntrustForgetful,
-    /// The group is left to this host alone.
+    /// Make this host the only voter.
     Entrust(usize),
-    /// Everybody else who had it loses their disks.
+    /// Wipe the disks of all past and present members except this host.
     WipeOthers(usize),
-    /// The parent of a child does without a host, and the child is left to that host alone.
+    /// Remove a host from the parent group and make it the child's only voter.
     PartWays,
-    /// This host dies, later.
+    /// Crash this host.
     Forget(usize),
-    /// This host dies, comes back with machines that stand still, and dies again.
+    /// Crash this host, restart it with a stalled applier, and crash it again.
     Relapse(usize),
-    /// The group takes back a part of its child, and only one follower's store has that for good when everybody dies.
+    /// Move part of the child back to the parent. Then crash all hosts while only one follower has flushed the move.
     TakeBack,
-    /// Everybody dies, and comes back with machines that stand still but for this host, which then loses its disk.
+    /// Restart all hosts and stall every applier except this host's. Then wipe this host's disk.
     Blackout(usize),
-    /// This host loses its disk.
+    /// Wipe this host's disk.
     LoseDisk(usize),
-    /// The group loses its majority for good.
+    /// Destroy the group's majority permanently.
     Lose,
-    /// The other group does.
+    /// Destroy the neighbour's majority permanently.
     LoseOther,
 }
 
-/// An order and what belongs to it.
+/// A group operation and the faults to inject during it.
 struct Plot {
     order: Wanted,
     strikes: &'static [(Moment, Mischief)],
@@ -135,20 +135,20 @@ enum Wanted {
     TakeOver,
 }
 
-/// What mistakes between two steps would need.
+/// Fault combinations that target known races between the steps of an operation.
 const PLOTS: &[Plot] = {
     use Mischief::*;
     use Moment::*;
     use Wanted::*;
     &[
-        // A Prepare outlives its operation, which was given up.
+        // A duplicate Prepare arrives after its operation was aborted.
         Plot { order: Repartition, strikes: &[(Ordered, Echo), (Begun, HandOverOther)] },
         Plot { order: TakeOver, strikes: &[(Ordered, Echo), (Begun, Unseat), (LedApart, Silence)] },
-        // Two operations want the same.
+        // Two operations compete for the same group.
         Plot { order: TakeOver, strikes: &[(Begun, Rival)] },
         Plot { order: TakeOver, strikes: &[(Sealed, Rival), (Sealed, Unseat)] },
         Plot { order: TakeOver, strikes: &[(Begun, SplitOther), (Begun, Unseat)] },
-        // The members change under a lock.
+        // A membership change is requested while an operation is pending.
         Plot { order: TakeOver, strikes: &[(Sealed, MembersOfOther), (Sealed, Unseat)] },
         Plot { order: TakeOver, strikes: &[(Begun, Members), (Begun, Unseat)] },
         Plot {
@@ -160,38 +160,38 @@ const PLOTS: &[Plot] = {
                 (Reshaped, WipeLeader),
             ],
         },
-        // A vote does not come in time.
+        // The source group's vote times out.
         Plot { order: TakeOver, strikes: &[(Begun, Unseat), (LedApart, Estrange)] },
-        // A later leader lags.
+        // The next leader's state machine lags.
         Plot { order: TakeOver, strikes: &[(Ordered, StallHeir)] },
         Plot { order: TakeOver, strikes: &[(Begun, Stall), (Sealed, Unseat)] },
         Plot { order: TakeOver, strikes: &[(Begun, Stall), (Reshaped, Unseat)] },
-        // Those who hold what moved go before those who lag have it.
+        // The members that have the moved data leave before the lagging members have imported it.
         Plot { order: TakeOver, strikes: &[(Begun, EntrustLagger)] },
         Plot { order: TakeOver, strikes: &[(Sealed, EntrustLagger)] },
         Plot { order: TakeOver, strikes: &[(Reshaped, EntrustForgetful)] },
-        // What was taken over is in memory only.
+        // The imported data is not flushed yet.
         Plot { order: TakeOver, strikes: &[(Settled, CrashAll)] },
         Plot { order: Repartition, strikes: &[(Reshaped, Inherit)] },
         Plot { order: Repartition, strikes: &[(Ordered, Forgetful), (Reshaped, Inherit)] },
-        // Who gave up positions is still asked for them, elsewhere and for long.
+        // The source's leader runs on another host and keeps receiving requests for the range that it gave up.
         Plot { order: Repartition, strikes: &[(Begun, Unseat), (SealedApart, StallOther)] },
         Plot { order: TakeOver, strikes: &[(Begun, Unseat), (SealedApart, StallOther)] },
-        // A replica comes back as another.
+        // The membership changes right after a split, or a replica returns with a new incarnation.
         Plot { order: Split, strikes: &[(Reshaped, Readmit)] },
         Plot { order: Split, strikes: &[(Reshaped, EntrustForgetful)] },
         Plot { order: Split, strikes: &[(Ordered, EntrustLagger)] },
         Plot { order: Split, strikes: &[(Reshaped, PartWays)] },
         Plot { order: Split, strikes: &[(Ordered, Forgetful), (Reshaped, PartWays)] },
-        // A snapshot overtakes what stores have yet to take up again.
+        // A snapshot overtakes entries that the stores have yet to replay.
         Plot { order: Split, strikes: &[(Ordered, Forgetful), (Reshaped, TakeBack)] },
-        // A child begins, and its first leader dies.
+        // The child's first leader crashes right after the split.
         Plot { order: Split, strikes: &[(Reshaped, Unseat), (Reshaped, Unseat)] },
         Plot { order: Split, strikes: &[(Reshaped, CrashAll)] },
     ]
 };
 
-/// Disasters in the middle of an operation.
+/// Scripts that destroy a majority in the middle of an operation.
 const DISASTERS: &[Plot] = {
     use Mischief::*;
     use Moment::*;
@@ -200,7 +200,7 @@ const DISASTERS: &[Plot] = {
         Plot { order: TakeOver, strikes: &[(Begun, Lose)] },
         Plot { order: TakeOver, strikes: &[(Sealed, Lose)] },
         Plot { order: TakeOver, strikes: &[(Sealed, LoseOther)] },
-        // The gainer knows that it has taken over, and the loser does not.
+        // The target knows that the transfer is committed, but the source does not.
         Plot { order: Repartition, strikes: &[(Reshaped, Lose)] },
         Plot { order: Repartition, strikes: &[(Begun, Stall), (Reshaped, Lose)] },
         Plot { order: Merge, strikes: &[(Reshaped, Lose)] },
@@ -210,7 +210,7 @@ const DISASTERS: &[Plot] = {
     ]
 };
 
-/// Somebody who lies in wait.
+/// A fault that waits for a group operation to reach a given phase.
 #[derive(Clone, Copy, Debug)]
 pub struct Ambush {
     group: GroupId,
@@ -222,7 +222,7 @@ pub struct Ambush {
 }
 
 impl World {
-    /// An order to reshape the ring, and what happens to whoever carries it out.
+    /// Starts a random group operation and arms triggers for it.
     pub(super) fn ambush(&mut self) -> Checked {
         let groups = self.groups();
         if groups.is_empty() {
@@ -280,7 +280,7 @@ impl World {
         self.at(self.now + late, Event::Undo(Undo::Ambush(ambush)));
     }
 
-    /// Looks whether the moment has come.
+    /// Fires the trigger if its phase has been reached, and otherwise schedules the next poll.
     pub(super) fn look_out(&mut self, ambush: Ambush) -> Checked {
         if self.nemesis.stopped || self.now > ambush.until {
             return Ok(());
@@ -316,7 +316,7 @@ impl World {
                 | Mischief::EntrustOther
         );
         if repeats && ambush.moment != Moment::Ordered {
-            // Whoever leads after a fault takes the order as well.
+            // Repeat the request, so that it also reaches the next leader.
             for _ in 0..3 {
                 let again = self.span(10 * MILLISECOND, SECOND);
                 self.lie_in_wait(again, Ambush { moment: Moment::Ordered, ..ambush });
@@ -420,7 +420,7 @@ impl World {
         are(&hosts)
     }
 
-    /// A follower that is behind, or has forgotten, becomes the only one who holds what the group has.
+    /// Isolates or crashes a follower, then makes it the only holder of the group's data.
     fn entrust_to_follower(&mut self, ambush: Ambush) {
         let Some(host) = self.follower_of(ambush.group) else { return };
         let lease = self.lease();
@@ -428,7 +428,8 @@ impl World {
         if ambush.mischief == Mischief::EntrustLagger {
             let others: Vec<usize> = (0..self.hosts.len()).filter(|other| *other != host).collect();
             self.part(host, &others, self.now + back);
-            // What the other group decided last reaches it later still: it has the log of the one, and lacks what that took over.
+            // Delay the source group's messages for longer. The follower then has the target's log but lacks the data
+            // to import.
             self.nemesis.deprived = Some((ambush.other, host, self.now + back + 3 * SECOND));
         } else {
             self.crash(host);
@@ -443,7 +444,7 @@ impl World {
         self.lie_in_wait(back, Ambush { moment, mischief: Mischief::WipeOthers(host), ..ambush });
     }
 
-    /// Everybody but this host is to leave the group.
+    /// Requests the removal of every voter except `host`.
     fn entrust(&mut self, group: GroupId, host: usize) -> Checked {
         let Some(configuration) = self.observer.configuration(group) else { return Ok(()) };
         let here = |node: &NodeId| self.directory.get(node) == Some(&host);
@@ -465,7 +466,7 @@ impl World {
         }
     }
 
-    /// A follower that has yet to apply what moves is to lead whoever it moved to.
+    /// Stalls a follower before it applies a range transfer, and arms a trigger that makes it the target's leader.
     fn stall_heir(&mut self, ambush: Ambush) {
         let Some(host) = self.follower_of(ambush.group) else { return };
         if let Some(process) = &mut self.hosts[host].process {
@@ -475,7 +476,8 @@ impl World {
         self.lie_in_wait(LOOK, ambush);
     }
 
-    /// What the group has just taken over a part of is taken over by somebody else.
+    /// Merges the source of a repartition into its other neighbour, and arms a trigger that crashes all hosts
+    /// afterwards.
     fn inherit(&mut self, ambush: Ambush) -> Checked {
         let rivals = self.neighbours_of(ambush.other, &[ambush.group, ambush.other]);
         let Some((heir, from)) = rivals.first().copied() else { return Ok(()) };
@@ -509,7 +511,7 @@ impl World {
         stored.is_some_and(|name| name.incarnation > Incarnation(1)) && stored != logged
     }
 
-    /// The groups on both sides of one but for some, each with the side on which it has that one.
+    /// Returns the neighbours of `group` that are not in `except`. Each comes with the side on which it sees `group`.
     fn neighbours_of(&self, group: GroupId, but: &[GroupId]) -> Vec<(GroupId, Side)> {
         let Some(state) = self.observer.newest(group) else { return Vec::new() };
         let sides =
@@ -529,7 +531,7 @@ impl World {
         u64::try_from(self.plan.config.seal_patience.as_nanos()).unwrap_or(SECOND)
     }
 
-    /// A host keeps a child and leaves its parent; then it dies.
+    /// Removes a follower from the parent, makes it the child's only voter, and then crashes it.
     fn part_ways(&mut self, ambush: Ambush) -> Checked {
         let parent = ambush.group;
         let child = self.observer.newest(parent).and_then(|state| state.children.last()).map(|(child, _)| *child);
@@ -576,13 +578,13 @@ impl World {
         self.lie_in_wait(end - self.now - SECOND / 4, strike);
     }
 
-    /// Until when the machines of a host that starts now stand still.
+    /// Returns the time until which the applier of a starting host is stalled.
     pub(crate) fn stunned_until(&self, host: usize) -> Time {
         let (stunned, until) = &self.nemesis.stunned;
         if stunned.contains(&host) && !self.nemesis.stopped { *until } else { 0 }
     }
 
-    /// A host whose node is a member of a group and does not lead it.
+    /// Returns the host of a random voter that is not the leader.
     fn follower_of(&mut self, group: GroupId) -> Option<usize> {
         let all = voters(self.observer.configuration(group)?);
         let hosts = all.into_iter().filter_map(|node| self.directory.get(&node).copied());
@@ -608,7 +610,7 @@ impl World {
         self.ask_to_hand_over(host, group, to)
     }
 
-    /// Another operation on one of two groups that are about one already.
+    /// Requests a range transfer that competes with the trigger's operation.
     fn rival(&mut self, ambush: Ambush) -> Checked {
         let Ambush { group, other, .. } = ambush;
         let mut rivals = Vec::new();
@@ -623,19 +625,19 @@ impl World {
         self.order_takeover_from(rival, from, merge)
     }
 
-    /// How much later a message between groups arrives once more, if it does.
+    /// Returns the delay of a duplicate, if messages between groups are currently duplicated.
     pub(crate) fn echo(&mut self) -> Option<Time> {
         let echoes = self.nemesis.echoes_until > self.now && !self.nemesis.stopped;
         echoes.then(|| 5 * MILLISECOND + self.nemesis.random.below(ECHOES))
     }
 
-    /// Whether a host's data store is not flushed, and it loses what that took up since if it dies.
+    /// Returns true if the host's store flushes are suppressed. A crash then loses all unflushed writes.
     pub(crate) fn is_forgetful(&self, host: usize) -> bool {
         let forgets = self.nemesis.forgetful_until > self.now && !self.nemesis.stopped;
         forgets && self.nemesis.remembers != Some(host) || self.nemesis.unflushed == Some(host)
     }
 
-    /// Whether the votes of one group on what another asks are lost.
+    /// Returns true if votes from group `from` to group `to` are currently dropped.
     pub(crate) fn is_silenced(&self, from: GroupId, to: GroupId) -> bool {
         self.nemesis
             .silenced

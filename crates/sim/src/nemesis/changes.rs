@@ -1,7 +1,7 @@
-//! Changes of members, and what happens at the very moment at which the leader knows one to be decided and nobody else does.
+//! Faults injected at the moment when only the leader knows that a membership change is decided.
 //!
-//! Chance seldom finds that moment: the next message tells the others. So the first message that would tell them brings it on, and
-//! is the first that is lost.
+//! Random faults rarely hit this window, because the leader's next message closes it. That message therefore triggers
+//! the fault and is the first one to be lost.
 
 use super::Undo;
 use crate::history::Time;
@@ -12,41 +12,41 @@ use scatter_core::group::Configuration;
 use scatter_core::message::Envelope;
 use scatter_core::types::{ConfigurationVersion, GroupId, Incarnation, NodeId};
 
-/// For how long a change is waited for.
+/// The maximum time to wait for the change to be decided.
 const PATIENCE: Time = 10 * SECOND;
 
-/// What happens then.
+/// The fault to inject when the change is decided.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Turn {
-    /// The former members do not hear the leader, which newcomers do.
+    /// Partition the leader from the old members, but not from the new member.
     Rift,
-    /// Those who go hear nobody for a moment. The disks of those who stay hang, until all of them lose power.
+    /// Briefly partition the leader from the removed members. The remaining members' disks hang until they all restart.
     Blackout,
-    /// Nobody hears the leader, which goes.
+    /// Isolate the leader, which has removed itself.
     Farewell,
-    /// Those who go are switched off until everybody has gone who could tell them.
+    /// Power the removed members off until all members that know of the removal have been replaced.
     Exile,
-    /// Those who go start again, and hear from the leader alone what it decided, before their machines are back. Then the leader is lost.
+    /// Restart the removed members with stalled appliers, connected only to the leader. Then wipe the leader's disk.
     Rebirth,
 }
 
-/// A change that was ordered.
+/// A requested membership change and the fault that waits for it.
 #[derive(Clone, Debug)]
 pub(super) struct Expected {
     group: GroupId,
     before: Vec<NodeId>,
-    /// The voters that it leaves, in order.
+    /// The voters after the change, sorted.
     set: Vec<NodeId>,
     turn: Turn,
     until: Time,
 }
 
-/// Hosts that were switched off.
+/// Removed members that were powered off before they learned of their removal.
 #[derive(Clone, Debug)]
 pub struct Exile {
     group: GroupId,
     hosts: Vec<usize>,
-    /// Who knows what they missed.
+    /// The members that know of the removal.
     knew: Vec<(NodeId, Incarnation)>,
     until: Time,
 }
@@ -57,20 +57,20 @@ fn in_order(mut nodes: Vec<NodeId>) -> Vec<NodeId> {
 }
 
 impl World {
-    /// Orders a change of members, and waits for the moment.
+    /// Requests a membership change and arms a random fault for its decision.
     pub(super) fn order_turn(&mut self) -> Checked {
         let turn = *self.nemesis.random.pick(&[Turn::Rift, Turn::Blackout, Turn::Farewell, Turn::Exile, Turn::Rebirth]);
         if turn != Turn::Rebirth {
             let Some(group) = self.any_group() else { return Ok(()) };
             return self.order_turn_of(group, turn);
         }
-        // It takes a group that was split off a moment ago.
+        // This fault needs a group that was just split off.
         let soon = self.now + self.span(10 * MILLISECOND, SECOND / 2);
         self.at(soon, Event::Undo(Undo::Rebirth));
         self.order_split()
     }
 
-    /// Those who go shall be members whose disks do not hold the group yet.
+    /// Requests the removal of a member that has not yet flushed a new child group.
     pub(super) fn order_rebirth(&mut self) -> Checked {
         match self.groups().into_iter().find(|group| self.is_unborn_somewhere(*group)) {
             Some(group) => self.order_turn_of(group, Turn::Rebirth),
@@ -109,7 +109,7 @@ impl World {
         self.change_members(group, able, others)
     }
 
-    /// Whether a node's disk has yet to hold the machine of a group.
+    /// Returns true if the node has never flushed the group's state machine.
     fn is_unborn_on(&self, node: NodeId, group: GroupId) -> bool {
         self.directory.get(&node).is_some_and(|host| !self.hosts[*host].flushed.contains_key(&group))
     }
@@ -119,7 +119,7 @@ impl World {
         configuration.is_some_and(|known| voters(known).into_iter().any(|node| self.is_unborn_on(node, group)))
     }
 
-    /// A host is about to say something to another replica.
+    /// Inspects an outgoing message, and injects the armed fault if the sender knows that the change is decided.
     pub(super) fn watch_change(&mut self, host: usize, envelope: &Envelope) {
         let group = envelope.from.group;
         let Some(expected) = self.nemesis.expected.as_ref().filter(|expected| expected.group == group) else { return };
@@ -152,7 +152,7 @@ impl World {
         match turn {
             Turn::Rift => {
                 self.part(leader, &former, self.now + lease * 4);
-                // Whose machine is behind cannot tell others that they have gone.
+                // A member with a lagging state machine cannot inform other members of their removal.
                 let behind = self.now + lease * 3;
                 let behind = if self.nemesis.random.permille(600) { behind } else { 0 };
                 for host in come {
@@ -194,13 +194,13 @@ impl World {
                 let knew = known.members.iter().map(|member| (member.node, member.incarnation)).collect();
                 let until = self.now + 3 * PATIENCE;
                 let exile = Exile { group: *group, hosts: gone, knew, until };
-                // What is on its way to them does not arrive before.
+                // Act immediately, before any message in flight reaches the removed members.
                 self.at(self.now, Event::Undo(Undo::Exile(exile)));
             }
         }
     }
 
-    /// Has the group go on without all who know what those in exile have missed; then these come back.
+    /// Replaces every member that knows of the removal, then powers the removed members on again.
     pub(super) fn exile(&mut self, exile: Exile) -> Checked {
         for host in &exile.hosts {
             if !self.is_away(*host) {
@@ -211,7 +211,7 @@ impl World {
         let mut members = configuration.members.iter();
         let all_gone = !members.any(|member| exile.knew.contains(&(member.node, member.incarnation)));
         if all_gone || self.now > exile.until {
-            // Those who left have yet to forget.
+            // Give the replaced members time to delete their replicas.
             let late = self.now + self.span(SECOND, 4 * SECOND);
             self.at(late, Event::Undo(Undo::BringBack(exile.hosts)));
             return Ok(());
@@ -222,14 +222,14 @@ impl World {
         let mut able: Vec<(NodeId, String)> = (0..self.hosts.len()).filter_map(|host| self.candidate(host)).collect();
         able.retain(|(node, _)| !votes.contains(node));
         able.truncate(1);
-        // With nobody to take over, one goes and may come back as another.
+        // Without a spare node, keep one voter. The removed voters can rejoin later with new incarnations.
         let kept = usize::from(able.is_empty());
         let gone: Vec<NodeId> = votes.into_iter().skip(kept).collect();
         if gone.is_empty() { Ok(()) } else { self.change_members(group, able, gone) }
     }
 
-    /// The operator was told that a change of members is done: what it does without may be destroyed at once, or everybody else lose
-    /// power.
+    /// Handles the confirmation of a membership change to the operator. At random, wipes the removed nodes immediately
+    /// and restarts the remaining voters.
     pub(crate) fn on_members_changed(
         &mut self,
         group: GroupId,
@@ -261,7 +261,7 @@ impl World {
         }
     }
 
-    /// A node's machine is thrown away, if no group counts on it.
+    /// Wipes a node's disk, unless a group still needs the node.
     pub(super) fn destroy(&mut self, node: NodeId) {
         if let Some(host) = self.directory.get(&node).copied().filter(|host| self.hosts[*host].node_id() == Some(node))
         {

@@ -1,9 +1,10 @@
-//! Disasters: groups lose their majority for good, and an operator has the survivors go on.
+//! Disasters: groups permanently lose their majority, and the operator runs unsafe recovery.
 //!
-//! What only the lost members had is lost, and no protocol brings it back. So a disaster strikes only where one survivor's disk
-//! holds all that was decided in every group that loses its majority: then a recovery has to lose nothing, and everything
-//! that is checked must hold through it. The operator does as `docs/internals/recovery.md` says: condemns the lost nodes everywhere,
-//! and orders the recovery once all survivors know. One of the lost comes back with its disk.
+//! No protocol can restore data that only the lost members had. A disaster is therefore injected only if one survivor's
+//! disk has every decided entry of every affected group. Recovery must then lose nothing, and all invariants must hold.
+//!
+//! The operator follows `docs/internals/recovery.md`: it fences the lost nodes everywhere, and requests recovery once
+//! all survivors have persisted the fence. One lost node later returns with its disk intact.
 
 mod outdated;
 
@@ -18,23 +19,23 @@ use scatter_core::ops::claims::{Claim, RecoveryOrder};
 use scatter_core::types::{GroupId, NodeId, Slot};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// More of them in one run would leave nobody.
+/// The maximum number of disasters per run. More would leave no survivors.
 const MOST: usize = 2;
 
-/// What has been lost.
+/// The groups and nodes lost in disasters.
 #[derive(Debug, Default)]
 pub(super) struct Lost {
-    /// Groups without a majority, with the voters that are left.
+    /// The groups without a majority, each with its surviving voters.
     groups: BTreeMap<GroupId, Vec<NodeId>>,
-    /// Nodes that nobody is to listen to again.
+    /// The nodes that the operator must fence.
     condemned: BTreeSet<NodeId>,
-    /// The operator has yet to turn to this group.
+    /// A group whose recovery the operator delays.
     postponed: Option<GroupId>,
     disasters: usize,
 }
 
 impl World {
-    /// Some group loses its majority, if one of those who are left holds everything.
+    /// Destroys the majority of a random group, provided that a survivor has all decided entries.
     pub(super) fn disaster(&mut self) {
         let groups = self.groups();
         if !groups.is_empty() {
@@ -65,7 +66,8 @@ impl World {
         self.lose(lost);
         for (index, (host, node)) in hosts.into_iter().zip(victims).enumerate() {
             if index == 0 {
-                // Alone it is never a majority, so whatever it does it has to ask somebody who knows better.
+                // This node returns later with its disk. It is no majority alone, so it must contact a peer that has
+                // fenced it.
                 self.crash(host);
                 self.hosts[host].copy = None;
                 self.observer.condemn(node);
@@ -84,7 +86,7 @@ impl World {
     fn lose(&mut self, lost: BTreeMap<GroupId, Vec<NodeId>>) {
         for (group, survivors) in &lost {
             self.observer.loses(*group, survivors);
-            // Some may have been lost before, without harm then.
+            // Also fence the voters that were lost earlier, while the group still had a majority.
             let voters: BTreeSet<NodeId> = self.in_force(*group, None).into_iter().flat_map(voters).collect();
             let gone = self.nemesis.replaced.iter().map(|(_, gone)| *gone).filter(|gone| voters.contains(gone));
             self.nemesis.lost.condemned.extend(gone);
@@ -97,7 +99,7 @@ impl World {
         self.at(self.now + late, Event::Undo(Undo::ComeBack(host)));
     }
 
-    /// A node that is lost to all others comes back with all that it had, once they know that they are not to listen to it.
+    /// Restarts a lost node with its old disk, once all other nodes have fenced it.
     pub(super) fn come_back(&mut self, host: usize) -> Checked {
         if self.hosts.iter().enumerate().any(|(other, _)| other != host && !self.knows_condemned(other)) {
             self.come_back_later(host);
@@ -106,7 +108,7 @@ impl World {
         self.start(host)
     }
 
-    /// Whether a host's disk knows whom not to listen to; if it belongs to the cluster at all.
+    /// Returns true if the host has durably fenced all lost nodes, or is itself lost or outside the cluster.
     fn knows_condemned(&self, host: usize) -> bool {
         let log = &self.hosts[host].disk.log;
         let belongs = log.node.as_ref().is_some_and(|node| node.cluster.is_some());
@@ -115,12 +117,13 @@ impl World {
         !belongs || lost || self.nemesis.lost.condemned.iter().all(knows)
     }
 
-    /// The operator condemns the lost, and orders the survivors to go on. Again and again, until it is done.
+    /// Fences the lost nodes and requests recovery from the survivors. Reschedules itself until both are complete.
     pub(super) fn recover_lost(&mut self) -> Checked {
-        // What ended in memory alone has not ended; children that were on their way are born without a majority.
+        // A group needs recovery as long as any disk still has its log. A split in progress can also create children
+        // without a majority.
         let hosts = &self.hosts;
         self.nemesis.lost.groups.retain(|group, _| hosts.iter().any(|host| host.disk.log.replicas.contains_key(group)));
-        // A change of members that was under way may have given a group a majority again.
+        // A membership change in progress may have restored a group's majority.
         let had: Vec<GroupId> = self.nemesis.lost.groups.keys().copied().collect();
         let still = self.without_majority(had.clone(), &BTreeSet::new());
         for group in had.into_iter().filter(|group| !still.contains_key(group)) {
@@ -159,7 +162,7 @@ impl World {
         self.recover_the_living()
     }
 
-    /// An order to go on with these, with all that anybody knows of the group.
+    /// Builds a recovery request for `survivors` from everything that the cluster knows about the group.
     fn recovery_of(&self, group: GroupId, survivors: Vec<NodeId>) -> RecoveryOrder {
         let known = self.observer.configuration(group);
         let statuses = self.hosts.iter().filter_map(|host| {
@@ -178,7 +181,8 @@ impl World {
         }
     }
 
-    /// The operator takes living members for lost: whoever is asked must see that nobody has condemned them.
+    /// Simulates an operator error: requests recovery of a healthy group. The node must reject the request, because the
+    /// other voters are not fenced.
     fn recover_the_living(&mut self) -> Checked {
         let group = self.any_group().filter(|group| !self.nemesis.lost.groups.contains_key(group));
         let Some(group) = group else { return Ok(()) };
@@ -191,12 +195,13 @@ impl World {
         let (Some(node), Some(request)) = (self.hosts[base].node_id(), self.ask(base, Asked::Order)) else {
             return Ok(());
         };
-        // It may be one that is lost, whose survivor has missed something.
+        // Send a complete request, because the group may in fact be lost and have an outdated survivor.
         let order = self.recovery_of(group, vec![node]);
         self.input(base, Input::Recover { request, group, order })
     }
 
-    /// What living nodes know of groups. The survivors know it all, so it must not change what comes of a recovery.
+    /// Returns the range claims known to running nodes. For up-to-date survivors, these claims must not change the
+    /// result of recovery.
     fn claims(&self) -> Vec<Claim> {
         let stages = self.hosts.iter().filter_map(|host| Some(&host.process.as_ref()?.stage));
         let states = stages.flat_map(|stage| stage.marks().into_iter().filter_map(|(group, _)| stage.state(group)));
@@ -210,12 +215,12 @@ impl World {
         claims.map(|(lives, link)| Claim::of(link, lives)).collect()
     }
 
-    /// The host on which a node lives.
+    /// Returns the host that currently has this node's disk.
     fn home_of(&self, node: NodeId) -> Option<usize> {
         self.directory.get(&node).copied().filter(|host| self.hosts[*host].node_id() == Some(node))
     }
 
-    /// The groups that would have no majority without these nodes, with those of their voters that would be left.
+    /// Returns the groups that would lose their majority without `victims`, each with its surviving voters.
     fn would_be_lost(&self, victims: &BTreeSet<NodeId>) -> BTreeMap<GroupId, Vec<NodeId>> {
         self.without_majority(self.groups(), victims)
     }
@@ -224,7 +229,7 @@ impl World {
         let gone = |node: &NodeId| victims.contains(node) || self.nemesis.replaced.iter().any(|(_, gone)| gone == node);
         let mut lost = BTreeMap::new();
         for group in groups {
-            // The newest one last: it is what counts, if those who are left know of it.
+            // The newest configuration comes last and takes precedence, because it applies if the survivors know it.
             for configuration in self.in_force(group, None) {
                 let mut left = voters(configuration);
                 left.retain(|node| !gone(node));
@@ -237,8 +242,8 @@ impl World {
         lost
     }
 
-    /// Whether a recovery could bring back all that was decided: someone who is left in every lost group holds all of it on disk,
-    /// and no other set of members may come to be.
+    /// Returns true if recovery can restore all decided entries. One node must survive in every lost group with all
+    /// entries on disk, and no pending membership change may involve a victim.
     fn is_survivable(&self, lost: &BTreeMap<GroupId, Vec<NodeId>>, victims: &BTreeSet<NodeId>) -> bool {
         let moving = |set: &Vec<NodeId>| set.iter().any(|node| victims.contains(node));
         if self.nemesis.ordered.iter().any(|ordered| self.may_come_to_be(ordered) && moving(&ordered.set)) {
@@ -252,8 +257,8 @@ impl World {
             return false;
         }
         let shared = |node: &NodeId| lost.values().all(|left| left.contains(node));
-        // Of a child that it has not heard of, the parent's log tells the beginning, and nothing else. Whoever has not heard that it
-        // votes takes no order.
+        // Replaying the parent's log restores only the first slot of a child. Beyond that the survivor must know the
+        // newest configuration, because only a node that knows it is a voter accepts a recovery request.
         let knows = |host: usize, group: &GroupId| {
             let began = self.observer.last_decided(*group) <= Slot(1);
             let newest = self.observer.configurations(*group).last().map(|(slot, _)| *slot).unwrap_or_default();
@@ -265,7 +270,7 @@ impl World {
         able.any(|host| self.holds_all(host) && lost.keys().all(|group| knows(host, group)))
     }
 
-    /// Whether a host's disk holds all that was ever decided in the groups it is a member of, and knows that it is.
+    /// Returns true if the host's disk has every decided entry of all its groups.
     fn holds_all(&self, host: usize) -> bool {
         let target = &self.hosts[host];
         target.disk.log.replicas.iter().all(|(group, replica)| {

@@ -1,4 +1,4 @@
-//! What the protocol promises to survive: which nodes may be lost, given the sets of members that count or may come to.
+//! The fault model: decides which nodes may be lost, given the current and pending configurations.
 
 use crate::history::Time;
 use crate::invariants::voters;
@@ -12,25 +12,26 @@ use scatter_core::message::PeerMessage;
 use scatter_core::ops::messages::GroupMessage;
 use scatter_core::types::{ConfigurationVersion, GroupId, NodeId};
 
-/// How long after an order its set may come to be.
+/// The maximum time between the request for a configuration and its decision.
 const ORDER_LIFE: Time = 40 * SECOND;
 
-/// A set of voters that was ordered.
+/// A requested set of voters.
 #[derive(Debug)]
 pub(super) struct Ordered {
     pub(super) at: Time,
     pub(super) group: GroupId,
-    /// The configuration then: the ordered one is the next, or the one after it.
+    /// The configuration version at the time of the request. The requested configuration gets one of the next two
+    /// versions.
     pub(super) version: ConfigurationVersion,
     pub(super) set: Vec<NodeId>,
 }
 
 impl World {
-    /// Whether every group survives the loss of one more node, this one.
+    /// Returns true if every group would keep its majority after also losing `node`.
     pub(crate) fn may_lose(&self, node: NodeId) -> bool {
         let groups = self.groups();
         let current = groups.iter().flat_map(|group| self.in_force(*group, Some(node))).map(voters);
-        // Of a group that was merged the members of its gainer hold what they need.
+        // Ignore merged groups: the members of the merge target already have the data.
         let ordered = self.nemesis.ordered.iter().filter(|ordered| groups.contains(&ordered.group));
         let ordered = ordered.filter(|ordered| self.may_come_to_be(ordered));
         let ordered = ordered.map(|ordered| ordered.set.clone());
@@ -39,8 +40,10 @@ impl World {
         !groups.is_empty() && spared && groups.iter().all(|group| self.has_begun_without(*group, node))
     }
 
-    /// The configurations that a group may need a majority of, without some node: the newest one, and the one before it until
-    /// those who are left know on disk that it is past, or the operator was told so.
+    /// Returns the configurations whose majority the group may still need, disregarding node `without`.
+    ///
+    /// The newest configuration always counts. The previous one counts until a majority of the new voters has persisted
+    /// the decision, or the change has been confirmed to the operator.
     pub(super) fn in_force(&self, group: GroupId, without: Option<NodeId>) -> Vec<&Configuration> {
         let known = self.observer.configurations(group);
         let Some((slot, newest)) = known.last() else { return Vec::new() };
@@ -54,7 +57,7 @@ impl World {
                 })
         };
         let past = voters(newest).iter().filter(|voter| knows(voter)).count() >= newest.majority();
-        // Whoever was told that a change is done may do without those that it removed.
+        // Once a change is confirmed, the operator may destroy the removed nodes.
         let past = past || self.nemesis.told.get(&group).is_some_and(|told| *told >= newest.version);
         let count = if past { 1 } else { 2 };
         known[known.len().saturating_sub(count)..].iter().map(|(_, configuration)| configuration).collect()
@@ -68,8 +71,8 @@ impl World {
         ordered.at + ORDER_LIFE > self.now && !(given_up && overtaken)
     }
 
-    /// Whether a majority of a group's voters have begun without `node`. Until then the first group may be known to one
-    /// founder alone, and the others cannot tell that it was bound.
+    /// Returns true if a majority of the voters, not counting `node`, has created its replica. Before that, a single
+    /// initial member may be the only node that knows bootstrap has completed.
     pub(super) fn has_begun_without(&self, group: GroupId, node: NodeId) -> bool {
         let Some(configuration) = self.observer.configuration(group) else { return false };
         let begun = |voter: &NodeId| {
@@ -82,22 +85,22 @@ impl World {
         voters(configuration).iter().filter(|voter| begun(voter)).count() >= configuration.majority()
     }
 
-    /// Whether a set of voters has a majority that is not lost, even without one more.
+    /// Returns true if a majority of the voters in `set` survives, even after also losing `one_more`.
     pub(super) fn lives_without(&self, set: &[NodeId], one_more: Option<NodeId>) -> bool {
         let lost =
             |node: &&NodeId| Some(**node) == one_more || self.nemesis.replaced.iter().any(|(_, gone)| gone == *node);
         set.iter().filter(lost).count() <= set.len().saturating_sub(1) / 2 && !set.is_empty()
     }
 
-    /// Whether a node was the only member of a group that the copy of its disk holds, even of one that is no more: nobody
-    /// else could tell it that time has gone on.
+    /// Returns true if the node was ever the only voter of a group in its disk image, even a group that has since
+    /// ended. No peer could then stop the node from serving rolled-back data.
     pub(super) fn was_alone(&self, host: usize, node: NodeId) -> bool {
         let groups = self.hosts[host].copy.iter().flat_map(crate::disk::DiskCopy::groups);
         let mut known = groups.flat_map(|group| self.observer.configurations(group));
         known.any(|(_, configuration)| voters(configuration) == [node])
     }
 
-    /// A group asks another to have these members, without an operator.
+    /// Records the voters that one group requests of another in an `Align` message.
     pub(crate) fn note_aligned(&mut self, input: &Input) {
         if let Input::Message { message: PeerMessage::Group { envelope }, .. } = input
             && let GroupMessage::Align { members, .. } = &envelope.message
@@ -106,7 +109,7 @@ impl World {
         }
     }
 
-    /// Sets of voters that were proposed, as far as disks tell, and may be decided yet.
+    /// Returns the voter sets that are accepted on some disk and may still be decided.
     pub(super) fn proposed_sets(&self) -> Vec<Vec<NodeId>> {
         let mut sets = Vec::new();
         for (group, replica) in self.hosts.iter().flat_map(|host| &host.disk.log.replicas) {
@@ -119,7 +122,7 @@ impl World {
         sets
     }
 
-    /// A set of voters was ordered: it may come to be.
+    /// Records a requested voter set, which may be decided later.
     pub(crate) fn note_ordered(&mut self, group: GroupId, set: Vec<NodeId>) {
         let version = self.observer.configuration(group).map(|configuration| configuration.version);
         let version = version.unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The operator: changes of members and leaders, and the replacement of lost nodes.
+//! The simulated operator: changes membership, transfers leadership and replaces lost nodes.
 
 use super::Undo;
 use crate::host::Asked;
@@ -8,10 +8,10 @@ use crate::world::{Event, World};
 use scatter_core::input::Input;
 use scatter_core::types::{GroupId, NodeId};
 impl World {
-    /// The operator replaces nodes that are lost.
+    /// Requests the replacement of one lost member in each group.
     ///
     /// # Errors
-    /// The invariant that does not hold after it.
+    /// Returns the first invariant violation.
     pub fn repair(&mut self) -> Checked {
         for group in self.groups() {
             let Some(configuration) = self.observer.configuration(group).cloned() else { continue };
@@ -28,7 +28,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether no lost node is a member any more.
+    /// Returns true if no group has a lost node as a member.
     #[must_use]
     pub fn is_repaired(&self) -> bool {
         self.groups().iter().all(|group| {
@@ -41,10 +41,10 @@ impl World {
         })
     }
 
-    /// The node of a host, if it may join groups.
+    /// Returns the ID and address of a host's node, if the node can join groups.
     pub(crate) fn candidate(&self, host: usize) -> Option<(NodeId, String)> {
         let target = &self.hosts[host];
-        // An operator names a node by an address that stays.
+        // An operator adds a node only under its permanent address.
         let home = target.address == target.home;
         let process = target.process.as_ref().filter(|_| target.speaks() && home)?;
         process.node.cluster()?;
@@ -52,7 +52,7 @@ impl World {
         (!lost).then(|| (process.node.id(), target.address.clone()))
     }
 
-    /// Asks the leader for other members.
+    /// Sends a membership change to the group's leader.
     pub(crate) fn change_members(
         &mut self,
         group: GroupId,
@@ -64,7 +64,7 @@ impl World {
         set.retain(|node| !remove.contains(node));
         set.extend(add.iter().map(|(node, _)| *node));
         if !self.lives_without(&set, None) {
-            // A set without a living majority could be neither decided nor replaced.
+            // A configuration without a live majority could be neither decided nor replaced.
             return Ok(());
         }
         self.note_ordered(group, set);
@@ -123,7 +123,7 @@ impl World {
         self.ask_to_hand_over(host, group, to)
     }
 
-    /// Asks the leader of a group, on this host, to let another node lead.
+    /// Asks the leader on `host` to transfer leadership to node `to`.
     pub(super) fn ask_to_hand_over(&mut self, host: usize, group: GroupId, to: NodeId) -> Checked {
         let Some(process) = &self.hosts[host].process else { return Ok(()) };
         let promised = process.node.leadership(group).map(|(_, promised)| promised);

@@ -1,4 +1,4 @@
-//! Faults that follow a plot: several steps, each harmless, that together are what a mistake would need.
+//! Multi-step faults. Each step is harmless alone, but the sequence exposes a specific class of bug.
 
 use super::{Undo, Weakness};
 use crate::history::Time;
@@ -12,8 +12,10 @@ use scatter_core::message::PeerMessage;
 use scatter_core::types::{GroupId, NodeId};
 
 impl World {
-    /// Those whom the leader loses stand for election once their grants have ended; the restarted one is the vote they lack,
-    /// and only its wait protects the leader's lease.
+    /// Leaves a leader with a bare majority, then disturbs one follower in that majority.
+    ///
+    /// The partitioned voters campaign once their lease grants expire and need only that follower's vote. The leader's
+    /// lease is safe only if the follower honours its grant.
     pub(super) fn usurp(&mut self) {
         let groups = self.groups();
         let led = groups.iter().filter_map(|group| {
@@ -31,7 +33,7 @@ impl World {
         }
         let (leader, mut others) = self.nemesis.random.pick(&led).clone();
         self.nemesis.random.shuffle(&mut others);
-        // A majority with the leader in it.
+        // The remaining followers and the leader form a bare majority.
         let lost = others.split_off(others.len().div_ceil(2));
         let Some(victim) = others.first().copied().filter(|_| !lost.is_empty()) else { return };
         let patience = u64::try_from(self.plan.config.election_max.as_nanos()).unwrap_or(SECOND);
@@ -51,7 +53,8 @@ impl World {
         self.at(at, Event::Undo(Undo::Usurp(leader, victim, weakness, until)));
     }
 
-    /// The founder comes back as another node, which may propose another cluster: whoever is bound must not follow.
+    /// Wipes an initial member during bootstrap. It returns as a new node and may propose a different cluster, which
+    /// members with a binding must reject.
     pub(super) fn spoil(&mut self) {
         let in_birth = self.groups().is_empty()
             && self.hosts.iter().all(|host| host.disk.log.node.as_ref().is_none_or(|record| record.cluster.is_none()));
@@ -64,11 +67,11 @@ impl World {
         }
     }
 
-    /// Whether the cluster never had a majority, since founders lost their disks so shortly before it was born that nobody could
-    /// know.
+    /// Returns true if the first group never had a live majority. This happens when initial members lose their disks
+    /// too shortly before bootstrap completes for their peers to notice.
     #[must_use]
     pub fn is_stillborn(&self) -> bool {
-        // Somebody who was paused may have heard late of what was said before.
+        // A paused host may process messages from before the wipe much later.
         let paused = self.hosts.iter().map(|host| host.paused_until).max().unwrap_or_default();
         self.groups().into_iter().any(|group| {
             let (Some(born), Some((_, genesis))) =
@@ -86,16 +89,16 @@ impl World {
         })
     }
 
-    /// What the first leader proposed stays in its log, undecided, behind what its successor decides.
+    /// Leaves undecided proposals in an old leader's log, at slots beyond those that its successor decides.
     pub(super) fn strand(&mut self) {
         let Some(group) = self.any_group() else { return };
         let Some(leader) = (0..self.hosts.len()).find(|host| self.leads(*host, group)) else { return };
-        // Drawn apart, so that whatever else a seed brings stays as it is.
+        // A separate random stream leaves the rest of the seed's schedule unchanged.
         if !Random::new(self.plan.seed ^ self.now).permille(600) {
             return self.strand_leader(group, leader);
         }
-        // A leader that hears nobody proposes no set of members, nor does one at once that has something undecided. So the disks of the
-        // others stand still, until it does not wait for them any more.
+        // An isolated leader proposes no configuration, and a leader with undecided entries delays the proposal. So
+        // hang the other disks until the leader stops waiting for them.
         let patience = u64::try_from(self.plan.config.election_max.as_nanos()).unwrap_or(SECOND);
         let until = self.now + patience * 5 / 4;
         for other in (0..self.hosts.len()).filter(|other| *other != leader) {
@@ -105,7 +108,8 @@ impl World {
         self.at(until, Event::Undo(Undo::Strand(group, leader)));
     }
 
-    /// The others lose what is not on their disks, and hear no clients while the leader is away.
+    /// Restarts the other hosts so that they lose their queued log writes. Blocks their clients while the leader is
+    /// isolated.
     pub(super) fn strand_backlog(&mut self, group: GroupId, leader: usize) {
         let patience = u64::try_from(self.plan.config.election_max.as_nanos()).unwrap_or(SECOND);
         let others = (0..self.hosts.len()).filter(|other| *other != leader);
@@ -137,7 +141,7 @@ impl World {
         let back = until + self.span(patience, patience * 3);
         self.at(until, Event::Undo(Undo::Part(lagger, back)));
         if self.nemesis.random.permille(600) {
-            // What it hears then takes its time to replace what its disk holds, and a crash may come before.
+            // A slow disk delays overwriting the old leader's stale entries, so a crash may come first.
             let slow = self.now + self.span(MILLISECOND, patience);
             self.at(slow, Event::Undo(Undo::Slow(leader)));
             let crash = until + self.span(10 * MILLISECOND, 2 * SECOND);
@@ -148,7 +152,7 @@ impl World {
         }
     }
 
-    /// A host hears what another proposed to speak for, before it was cut off.
+    /// Isolates a leader's host, then redelivers one of its old heartbeat set proposals.
     pub(super) fn mishear(&mut self) {
         let told: Vec<(usize, usize)> =
             self.nemesis.proposals.keys().copied().filter(|(speaker, _)| self.leads_any(*speaker)).collect();
@@ -157,7 +161,7 @@ impl World {
         }
         let (speaker, hearer) = *self.nemesis.random.pick(&told);
         let others: Vec<usize> = (0..self.hosts.len()).filter(|host| *host != speaker && *host != hearer).collect();
-        // Others lead once its grants have ended, and before it gives up for want of a majority.
+        // Redeliver after the leases have expired and new leaders are elected, but before the old leader steps down.
         let lease = self.lease();
         let heard = self.now + self.span(lease * 9 / 5, lease * 14 / 5);
         self.part(speaker, &others, heard + lease * 3);
@@ -172,7 +176,7 @@ impl World {
         }
     }
 
-    /// A packet leaves.
+    /// Lets the nemesis inspect an outgoing packet.
     pub(crate) fn overhear(&mut self, from: usize, to: usize, packet: &Packet) {
         match packet {
             Packet::Peer { message: PeerMessage::Cover { .. }, .. } => {
@@ -183,12 +187,13 @@ impl World {
         }
     }
 
-    /// A host starts anew with a lease that no other host has granted yet.
+    /// Restarts a host with a longer lease than its peers have granted so far, then makes it a leader.
     pub(super) fn lengthen(&mut self) {
         let host = self.any_host();
         let usual = self.plan.config.lease;
         let config = &mut self.hosts[host].config;
-        // A lease that was made short before is no measure for an election: a leader would depose itself between heartbeats.
+        // Start from at least the normal lease. Election timeouts derived from a shortened lease would make a leader
+        // step down between heartbeats.
         config.lease = (config.lease.max(usual) * 3 / 2).min(config.lease_limit.max(usual));
         config.election_min = config.lease + config.lease / 20;
         config.election_max = config.lease + config.lease / 2;
@@ -215,7 +220,7 @@ impl World {
         Ok(())
     }
 
-    /// A host and some others hear nothing from each other until a time.
+    /// Cuts the links between `host` and `others` in both directions until the given time.
     pub(super) fn part(&mut self, host: usize, others: &[usize], until: Time) {
         let links: Vec<(usize, usize)> = others.iter().flat_map(|other| [(host, *other), (*other, host)]).collect();
         for (from, to) in &links {

@@ -1,6 +1,7 @@
-//! Crashes and partitions placed at a step: a kind of step is drawn, and the next time that any group takes one of that kind,
-//! whoever took it dies at that moment or is cut off, or its leader, or all its members, or those of the other group of the
-//! operation.
+//! Crashes and partitions at an exact step of a group operation.
+//!
+//! The nemesis draws a kind of step and waits until any group takes it. The fault then hits the host that took the
+//! step, or the leader or all voters of either group in the operation.
 
 use super::Undo;
 use crate::history::Time;
@@ -15,26 +16,26 @@ use scatter_core::input::Input;
 use scatter_core::ops::Pending;
 use scatter_core::types::GroupId;
 
-/// A step that a host takes on a group's behalf.
+/// A step that a host takes in a group operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// It proposes an entry of this kind: not even its own disk holds it yet.
+    /// The host proposes an entry of this kind, which is not yet on any disk.
     Proposed(EntryKind),
-    /// It has accepted an entry of this kind, on disk.
+    /// The host has durably accepted an entry of this kind.
     Accepted(EntryKind),
-    /// It has applied one: its store may not hold that durably yet.
+    /// The host has applied an entry of this kind, but may not have flushed it.
     Applied(EntryKind),
-    /// A split gave birth to a machine there.
+    /// A split has created the child's state machine on the host.
     Born,
-    /// Its machine waits for what it is to take over.
+    /// The target's state machine is waiting for the source's data.
     Stalled,
-    /// Its machine was taken over by another one: it has assembled.
+    /// The target's state machine has imported the data of a merged group.
     Assembled,
-    /// It buries a replica.
+    /// The host writes a replica's tombstone.
     Buried,
 }
 
-/// The kinds of entries that operations consist of.
+/// The entry kinds used by group operations, membership changes and recovery.
 const KINDS: [EntryKind; 8] = [
     EntryKind::Split,
     EntryKind::Begin,
@@ -46,49 +47,49 @@ const KINDS: [EntryKind; 8] = [
     EntryKind::Recover,
 ];
 
-/// Whom it befalls.
+/// The hosts that a step fault hits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Victims {
-    /// Whoever took the step.
+    /// The host that took the step.
     Itself,
-    /// The leader of the group, or of the other group of the operation.
+    /// The leader of one group in the operation.
     Leader {
-        /// Whether it is the other group's.
+        /// True to hit the other group instead of the group that took the step.
         other: bool,
     },
-    /// All members of the group, or of the other group.
+    /// All voters of one group in the operation.
     All {
-        /// Whether they are the other group's.
+        /// True to hit the other group instead of the group that took the step.
         other: bool,
     },
 }
 
-/// What becomes of them.
+/// The effect of a step fault on its victims.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fate {
-    /// They die, and come back.
+    /// The victims crash and restart.
     Dead,
-    /// They and the others do not hear each other, for a while.
+    /// The victims are temporarily partitioned from all other hosts.
     Parted,
-    /// They hear nobody else, for a while.
+    /// Messages from other hosts to the victims are temporarily dropped.
     Deaf,
-    /// Nobody else hears them, for a while.
+    /// Messages from the victims to other hosts are temporarily dropped.
     Mute,
 }
 
-/// What becomes of whom at which step.
+/// A fault tied to a step of a group operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Blow {
-    /// The step.
+    /// The step that triggers the fault.
     pub step: Step,
-    /// Whom it befalls.
+    /// The hosts that are hit.
     pub victims: Victims,
-    /// What becomes of them.
+    /// The effect on the victims.
     pub fate: Fate,
 }
 
 impl Blow {
-    /// Each fate of each victim at each step.
+    /// Returns every combination of step, victims and failure mode.
     pub fn all() -> impl Iterator<Item = Self> {
         let ways = || Victims::ALL.into_iter().flat_map(|victims| Fate::ALL.map(|fate| (victims, fate)));
         Step::all().flat_map(move |step| ways().map(move |(victims, fate)| Self { step, victims, fate }))
@@ -100,7 +101,7 @@ impl Fate {
 }
 
 impl Step {
-    /// All of them.
+    /// Returns all steps.
     pub fn all() -> impl Iterator<Item = Self> {
         let entries =
             KINDS.into_iter().flat_map(|kind| [Self::Proposed(kind), Self::Accepted(kind), Self::Applied(kind)]);
@@ -118,16 +119,16 @@ impl Victims {
     ];
 }
 
-/// What the nemesis waits for.
+/// A step fault that waits for its step.
 #[derive(Clone, Copy, Debug)]
 pub struct Armed {
     blow: Blow,
-    /// How long after the step.
+    /// The delay between the step and the fault.
     after: Time,
 }
 
 impl World {
-    /// Draws the step to wait for.
+    /// Draws the next step fault.
     pub(super) fn arm(&mut self) {
         let random = &mut self.nemesis.random;
         let kind = *random.pick(&KINDS);
@@ -154,7 +155,7 @@ impl World {
         self.nemesis.armed = Some(armed);
     }
 
-    /// A host has taken a step of a group. Nothing happens before the event under way has ended.
+    /// Schedules the armed fault if `step` matches it. The fault takes effect after the current event.
     fn step_taken(&mut self, host: usize, group: GroupId, step: Step) {
         let Some(armed) = self.nemesis.armed.filter(|armed| armed.blow.step == step && !self.nemesis.stopped) else {
             return;
@@ -185,7 +186,7 @@ impl World {
         }
     }
 
-    /// The other group of the operation that a group is in.
+    /// Returns the other group in the pending operation, or the successor if no operation is pending.
     fn other_group(&self, group: GroupId) -> Option<GroupId> {
         let state = self.observer.newest(group)?;
         Some(match state.pending.as_ref() {
@@ -195,7 +196,7 @@ impl World {
         })
     }
 
-    /// A host hands writes to its disk; `own` are those that it proposes itself.
+    /// Detects proposals and tombstones among the writes that a host submits to its log.
     pub(crate) fn watch_proposals(&mut self, host: usize, writes: &[Write]) {
         let Some(own) = self.hosts[host].node_id().filter(|_| self.nemesis.armed.is_some()) else { return };
         for write in writes {
@@ -209,7 +210,7 @@ impl World {
         }
     }
 
-    /// A host's disk holds writes.
+    /// Detects accepted entries among the writes that became durable.
     pub(crate) fn watch_synced(&mut self, host: usize, writes: &[Write]) {
         for write in writes {
             if let Write::Accept { group, entries, .. } = write {
@@ -218,7 +219,7 @@ impl World {
         }
     }
 
-    /// A host's apply stage did something.
+    /// Detects steps among the applier's results.
     pub(crate) fn watch_applied(&mut self, host: usize, done: &Done) {
         if self.nemesis.armed.is_none() {
             return;
@@ -236,7 +237,7 @@ impl World {
         }
     }
 
-    /// What was to become of them does.
+    /// Crashes or partitions the victims of a step fault.
     pub(super) fn strike(&mut self, victims: &[usize], blow: Blow) {
         let lives = victims.iter().any(|host| self.hosts[*host].process.is_some());
         if lives && !self.nemesis.struck.contains(&blow) {

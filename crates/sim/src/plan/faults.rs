@@ -1,8 +1,9 @@
-//! Which faults belong to which weather. One that is named twice comes twice as often.
+//! The faults of each profile. A fault that is listed twice is drawn twice as often.
 
 use super::{Fault, Profile};
 
-/// What half of the seeds see beside the faults of their weather. The other half shows what comes of fewer faults at once.
+/// Returns a profile's extra faults. Only half of the seeds use them, so that runs with fewer simultaneous faults are
+/// covered too.
 pub(super) fn further_faults_of(profile: Profile) -> Vec<Fault> {
     use Fault::*;
     match profile {
@@ -43,7 +44,7 @@ pub(super) fn further_faults_of(profile: Profile) -> Vec<Fault> {
     }
 }
 
-/// What may happen in some weather.
+/// Returns the faults of a profile.
 pub(super) fn faults_of(profile: Profile) -> Vec<Fault> {
     use Fault::*;
     match profile {

@@ -1,26 +1,26 @@
-//! Settings that do not fit: to disks and ways, to the settings of others, or to what clients ask for.
+//! Adverse settings: timeouts and limits that are a poor fit for the hardware, the peers' settings or the load.
 
 use super::{MILLISECOND, Plan, Profile, SECOND};
 use crate::random::Random;
 use scatter_core::config::Config;
 use std::time::Duration;
 
-/// Sets their draw apart.
+/// The salt of this module's random stream.
 const MISFITS: u64 = 0x3155_f175;
 
 impl Plan {
-    /// Some plans have them.
+    /// Applies adverse settings, depending on the profile.
     pub(super) fn draw_misfits(&mut self) {
         let mut random = Random::new(self.seed ^ MISFITS);
         match self.profile {
             Profile::Slow => self.slow_down(&mut random),
             Profile::Busy => self.hurry(&mut random),
-            // So few lanes are remembered that some are forgotten while their writes are still on the way.
+            // Retain so few lanes that some are evicted while their writes are still in flight.
             Profile::Ring | Profile::Everything if random.permille(250) => {
                 self.lanes_kept = random.between(2, 8) as usize;
                 self.late_permille = random.between(50, 400) as u32;
             }
-            // Some leaders ask for more than others grant.
+            // Some leaders then request longer leases than their followers grant.
             Profile::Clocks | Profile::HandOver if random.permille(250) => {
                 self.config.lease_limit = self.config.lease * 5 / 4;
             }
@@ -28,7 +28,7 @@ impl Plan {
         }
     }
 
-    /// Syncs, or round trips, take longer than candidates wait by default.
+    /// Makes fsyncs or round trips slower than the default candidate timeout.
     fn slow_down(&mut self, random: &mut Random) {
         let usual = Config::default();
         let mut heartbeat = usual.heartbeat;
@@ -41,7 +41,7 @@ impl Plan {
             heartbeat = Duration::from_nanos(least * 5 / 2);
         }
         self.set_heartbeat(heartbeat);
-        // An operation may wait for the one before it, and for what the disk is at.
+        // An operation may queue behind the previous operation and behind the running fsync.
         let write =
             2 * (self.quality.delay_least + self.quality.delay_spread + self.speed.sync_least + self.speed.sync_spread);
         self.patience = self.patience.max(15 * write);
@@ -52,7 +52,8 @@ impl Plan {
         self.config.snapshot_patience = usual.snapshot_patience;
     }
 
-    /// Clients never pause. A few of them, over ways that take their time, keep something under way all the same.
+    /// Removes the clients' think time. With a network delay of a few milliseconds, a few clients suffice to keep
+    /// requests in flight.
     fn hurry(&mut self, random: &mut Random) {
         (self.sessions, self.lanes) = (random.between(2, 3) as usize, random.between(1, 2) as usize);
         self.think = 0;
@@ -60,11 +61,11 @@ impl Plan {
         self.quality.delay_least = random.spread(MILLISECOND, 5 * MILLISECOND);
         self.quality.delay_spread = self.quality.delay_least / 2;
         self.set_heartbeat(Config::default().heartbeat);
-        // Nothing else is to wake leaders.
+        // Keep neighbour probes rare, so that they do not wake the leaders.
         self.config.look_around = Config::default().look_around;
     }
 
-    /// Times that go by how often leaders speak.
+    /// Sets the heartbeat interval and the timeouts derived from it.
     fn set_heartbeat(&mut self, heartbeat: Duration) {
         let config = &mut self.config;
         config.heartbeat = heartbeat;

@@ -1,4 +1,4 @@
-//! Many replicas want a snapshot of one host at once.
+//! A scenario in which many replicas request a snapshot from one host at once.
 
 use crate::history::Time;
 use crate::invariants::{Checked, voters};
@@ -6,18 +6,18 @@ use crate::plan::SECOND;
 use crate::world::World;
 use scatter_core::types::{GroupId, Slot};
 
-/// How many keys there are then, for snapshots of many pieces.
+/// The number of workload keys, chosen so that snapshots have many chunks.
 const KEYS: u32 = 60;
 
-/// How many slots logs keep, and how large a piece is.
+/// The number of slots that logs retain.
 const RETAINED: u64 = 4;
 const PIECE: usize = 64;
 
-/// How long it may take until nobody needs a snapshot any more.
+/// The time within which all snapshots must be installed.
 const SERVED_WITHIN: Time = 45 * SECOND;
 
 impl World {
-    /// I20: all of them come to hold their groups, though clients do not pause. I51: in turn.
+    /// I20: every replica gets its snapshot despite continuous load. I51: the snapshots are served in request order.
     pub(super) fn serve_a_crowd(&mut self) -> Checked {
         self.workload.widen(KEYS);
         self.workload.hurries = true;
@@ -73,7 +73,7 @@ impl World {
         groups.iter().all(|group| self.hosts[host].disk.log.replicas.contains_key(group))
     }
 
-    /// Whether a host lacks of a group what the log of another does not hold any more.
+    /// Returns true if `host` needs entries that `source` has truncated.
     fn is_behind(&self, group: GroupId, host: usize, source: usize) -> bool {
         let applied = self.hosts[host].process.as_ref().and_then(|process| process.stage.state(group));
         let applied = applied.map_or(Slot(0), |state| state.applied);

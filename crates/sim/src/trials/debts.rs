@@ -1,4 +1,4 @@
-//! A loser waits for a gainer on the same host, which comes late to take it over, or never.
+//! Scenarios in which a source retains data for a target on the same host, and the target imports it late or never.
 
 use super::LEADERLESS;
 use super::probes::STEP;
@@ -12,7 +12,8 @@ use scatter_core::ring::Key;
 use scatter_core::types::GroupId;
 
 impl World {
-    /// I62, I70: a loser that keeps a part for a gainer that was merged away is merged all the same, also when that is replayed.
+    /// I62, I70: a source can be merged while it retains data for a target that no longer exists. The merge also
+    /// succeeds during log replay.
     pub(super) fn merge_a_debtor(&mut self, trio: &Trio) -> Checked {
         let Trio { group: loser, hosts: [.., host], ref keys } = *trio;
         let Some(&newcomer) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
@@ -25,7 +26,7 @@ impl World {
         }
         let Some(last) = self.split_off(loser, &keys[0])? else { return Ok(()) };
         self.quietly_for(self.flush_span())?;
-        // The gainer's burial waits for a member that does not hear of the merge.
+        // A member that misses the merge delays the deletion of the old target.
         let Some(&late) = self.followers_of(heir).first() else { return Ok(()) };
         self.nemesis.deaf.insert((heir, late));
         if !self.merge_in(heir, Side::Predecessor, &keys[2])? {
@@ -37,7 +38,7 @@ impl World {
         self.merge_and_replay(host, last, Side::Predecessor, loser)
     }
 
-    /// I62: a loser keeps nothing for a gainer that was merged away before the host started anew.
+    /// I62: a source retains no data for a target that was merged into another group before the host restarted.
     pub(super) fn resolve_after_the_gainer_is_merged(&mut self, trio: &Trio) -> Checked {
         let Trio { group: loser, hosts: [.., host], ref keys } = *trio;
         let Some(gainer) = self.split_at(loser, &keys[2])? else { return Ok(()) };
@@ -45,7 +46,7 @@ impl World {
         if self.leads(host, loser) {
             return Ok(());
         }
-        // Without the seal the host has its gainer by a snapshot.
+        // The host misses the seal, so its replica of the target must catch up by snapshot.
         self.nemesis.untaught = Some((loser, host));
         if !self.shift_by_snapshot((gainer, loser), &keys[1])? {
             return Ok(());
@@ -63,14 +64,15 @@ impl World {
         self.merge_without_snapshot(host, heir, Side::Predecessor, loser).map(drop)
     }
 
-    /// I62, I71: the machine of a gainer that was removed stays for a debt of its own. Its loser's snapshot does not wait for it, and the
-    /// machine that takes its place is not spent.
+    /// I62, I71: the state machine of a removed target stays because it retains data for a third group. It must not
+    /// block the source's snapshot, and its replacement must not be marked as obsolete.
     pub(super) fn remove_a_debtor(&mut self, trio: &Trio) -> Checked {
         let Trio { group: loser, hosts: [leader, follower, host], ref keys } = *trio;
         let Some(&newcomer) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
         let Some(gainer) = self.split_at(loser, &keys[1])? else { return Ok(()) };
         let Some(creditor) = self.split_at(gainer, &keys[3])? else { return Ok(()) };
-        // The gainer is buried before the loser's snapshot comes, or else named as spent: its burial waits for the store.
+        // Either the target is tombstoned before the source's snapshot arrives, or it is only marked as obsolete while
+        // the tombstone waits for a flush.
         let buries_first = self.random.permille(500);
         self.nemesis.unflushed = (!buries_first).then_some(host);
         if !self.run_into_debt(host, newcomer, (creditor, gainer), &keys[2])? {
@@ -80,7 +82,7 @@ impl World {
         if !self.shift_without(host, (gainer, loser), keys[0].position())? {
             return Ok(());
         }
-        // The loser stays sealed: the one who would make the majority for the outcome hears nothing.
+        // Keep the source sealed: stop replication to the member that it needs to decide the outcome.
         let other = if self.leader_of(loser) == Some(leader) { follower } else { leader };
         self.nemesis.untaught = Some((loser, other));
         if !self.replace(gainer, &[newcomer], &[host])? {
@@ -98,7 +100,8 @@ impl World {
         self.replace(gainer, &[host], &[other]).map(drop)
     }
 
-    /// I70: a merge is replayed though the loser kept nothing for a blank gainer, which after a crash seems yet to be born.
+    /// I70: a merge can be replayed although the source retained no data for an empty replica of its former target.
+    /// After the crash, that replica looks like a child that has yet to be created.
     pub(super) fn merge_beside_a_blank_gainer(&mut self, trio: &Trio) -> Checked {
         let Trio { group: heir, hosts: [.., host], ref keys } = *trio;
         let Some(loser) = self.split_at(heir, &keys[0])? else { return Ok(()) };
@@ -116,7 +119,7 @@ impl World {
         self.merge_and_replay(host, heir, Side::Successor, loser)
     }
 
-    /// I66: a child outlives a crash after its parent was merged here by a gainer that was buried already.
+    /// I66: a child survives a crash after its parent was merged locally into an already tombstoned target.
     pub(super) fn merge_while_buried(&mut self, trio: &Trio) -> Checked {
         let Trio { group: gainer, hosts: [.., host], ref keys } = *trio;
         let Some(&newcomer) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
@@ -133,7 +136,7 @@ impl World {
         while self.now < end && self.hosts[host].live.contains_key(&gainer) {
             self.run_until(self.now + MILLISECOND / 10)?;
         }
-        // The machine is destroyed only when the disk holds the tombstone.
+        // The state machine is destroyed only once the tombstone is durable.
         self.hosts[host].disk_hangs_until = self.now + SECOND / 2;
         for (from, packet) in self.nemesis.withheld.take().into_iter().flat_map(|(.., packets)| packets) {
             self.send(from, host, packet, false);
@@ -145,7 +148,8 @@ impl World {
         require(66, has_child, || format!("host {host} has lost group {child}, which it bore\n{}", describe(self)))
     }
 
-    /// A gainer takes over from its predecessor and replaces a host, where it hears no more. Whether the loser there keeps the part for it.
+    /// Moves a range to the target and replaces `host` in the target, while `host` receives none of the target's
+    /// messages. Returns true if the source on `host` retains the moved data.
     fn run_into_debt(
         &mut self,
         host: usize,
@@ -164,7 +168,8 @@ impl World {
             && self.step_to(keeps)?)
     }
 
-    /// A gainer takes over from its predecessor, and there is time for a member's snapshot. Whether the loser has heard the outcome.
+    /// Moves a range to the target from its predecessor, allowing time for a member's snapshot. Returns true if the
+    /// source has applied the outcome.
     fn shift_by_snapshot(&mut self, (gainer, loser): (GroupId, GroupId), from: &Key) -> Result<bool, Broken> {
         let boundary = from.position();
         self.order_reshape(gainer, Order::TakeOver { from: Side::Predecessor, boundary: Some(boundary.clone()) })?;
@@ -182,7 +187,8 @@ impl World {
         self.quietly_for(2 * SECOND)
     }
 
-    /// I62: a host that has all of a loser assembles its merge from that. Whether the merge came about.
+    /// I62: a host with an up-to-date source applies a merge from local data, without a snapshot. Returns true if the
+    /// merge took place.
     fn merge_without_snapshot(
         &mut self,
         host: usize,

@@ -1,4 +1,4 @@
-//! Disks stay full, and values are so large that the reserves of their logs matter.
+//! Scenarios with full disks and with values large enough to exhaust the log's reserve.
 
 use super::probes::STEP;
 use super::trio::Trio;
@@ -14,17 +14,18 @@ use scatter_core::ops::Decide;
 use scatter_core::ops::admin::{Order, Side};
 use scatter_core::types::{FeatureLevel, GroupId};
 
-/// A reserve holds one such value, and not two.
+/// A value size that fits into the reserve once but not twice.
 const FITS_ONCE: usize = 600 << 10;
 
-/// No reserve holds this one.
+/// A value size that exceeds the reserve.
 pub(super) const FITS_NEVER: usize = 2 << 20;
 
-/// How long a removal may take: a change of members is given up first, or one leader after the other gives way.
+/// The time within which a delete must succeed. A membership change may have to time out first, or several leaders may
+/// have to step down.
 const REMOVED_WITHIN: Time = 60 * SECOND;
 
 impl World {
-    /// I73: full disks take a commit whatever its size, so its lanes are bounded.
+    /// I73: the lanes in a commit entry are bounded in size, because even a full disk must accept that entry.
     pub(crate) fn check_commits(&self, writes: &[Write]) -> Checked {
         for write in writes {
             let Write::Accept { group, entries, .. } = write else { continue };
@@ -38,7 +39,7 @@ impl World {
         Ok(())
     }
 
-    /// I53: a change of members that needs a full disk is decided, or leaves its group as able as it was.
+    /// I53: a membership change that depends on a full disk is either decided or leaves the group available.
     pub(super) fn share_a_reserve(&mut self) -> Checked {
         let Some((parent, keys)) = self.probed_group::<2>()? else { return Ok(()) };
         let Some(child) = self.split_at(parent, &keys[1])? else { return Ok(()) };
@@ -61,7 +62,7 @@ impl World {
         progress(self)
     }
 
-    /// I53: what no reserve holds gives way to a removal that a majority has room for.
+    /// I53: an entry too large for the reserve does not block a delete for which a majority has space.
     pub(super) fn remove_behind_too_much(&mut self) -> Checked {
         let Some((group, [small, large])) = self.probed_group()? else { return Ok(()) };
         if !self.put(&small, 1, None)? {
@@ -86,7 +87,7 @@ impl World {
         progress(self)
     }
 
-    /// I42: no group is held for a gainer whose leader had no room before.
+    /// I42: no source is sealed for a target whose leader already had a full disk.
     pub(super) fn shift_to_a_full_leader(&mut self, trio: &Trio) -> Checked {
         let (gainer, keys) = (trio.group, &trio.keys);
         let Some(loser) = self.split_at(gainer, &keys[1])? else { return Ok(()) };
@@ -95,7 +96,7 @@ impl World {
         self.order_reshape(gainer, Order::TakeOver { from: Side::Successor, boundary: Some(keys[2].position()) })?;
         let has_moved = |world: &Self| world.server_of(&keys[1].position()) == Some(gainer);
         let has_begun = self.quietly_until(STEP, |world| world.is_sealed(loser) || has_moved(world))?;
-        // The end of an earlier fault may have given it room.
+        // The scheduled end of an earlier fault may have freed the disk.
         let is_full = self.hosts[full].room == Room::Reserve;
         require(42, !(has_begun && is_full), || {
             format!("group {loser} is sealed for group {gainer}, whose leader has no room")
@@ -103,7 +104,8 @@ impl World {
         self.leave_room(full, Room::Enough)
     }
 
-    /// A full member may be elected, and refuses everything. In a node it is the shell that hands over then.
+    /// Transfers leadership away from a leader with a full disk, which rejects all writes. In a real node the I/O layer
+    /// does this.
     fn relieve_full_leader(&mut self, group: GroupId) -> Checked {
         let is_full = self.leader_of(group).is_some_and(|host| self.hosts[host].room == Room::Reserve);
         let heir = self.followers_of(group).into_iter().max_by_key(|host| self.hosts[*host].room);

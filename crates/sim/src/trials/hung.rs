@@ -1,4 +1,4 @@
-//! Members answer as ever, while their logs or their machines stand still.
+//! Scenarios in which members still answer messages while their log or state machine hangs.
 
 use super::LEADERLESS;
 use super::full::FITS_NEVER;
@@ -18,11 +18,11 @@ use scatter_core::ring::Position;
 use scatter_core::time::nanos;
 use scatter_core::types::GroupId;
 
-/// Longer than any trial: what hangs does until its process ends.
+/// A duration longer than any scenario, so that a hang lasts until the process crashes.
 pub(super) const HANGS: Time = 3_600 * SECOND;
 
 impl World {
-    /// I59: no set is proposed that needs a member whose log is not written, be that the leader.
+    /// I59: a leader proposes no configuration that depends on a member with a hung log, including itself.
     pub(super) fn change_with_hung_log(&mut self, trio: &Trio) -> Checked {
         let hung = trio.hosts[self.random.index(2)];
         self.quietly_for(SECOND)?;
@@ -31,7 +31,7 @@ impl World {
         self.change_resting_on(trio, hung)
     }
 
-    /// I59: nor one that needs a member that has not applied a split.
+    /// I59: a leader proposes no configuration that depends on a member that has not applied a split.
     pub(super) fn change_with_hung_store(&mut self, trio: &Trio) -> Checked {
         let hung = trio.hosts[1];
         self.hang_store(hung);
@@ -42,7 +42,7 @@ impl World {
         Ok(())
     }
 
-    /// I59: nor one that the present members cannot decide without such a member.
+    /// I59: a leader proposes no configuration if the old majority depends on a member that has not applied a split.
     pub(super) fn replace_beside_hung_store(&mut self, trio: &Trio) -> Checked {
         let Trio { group, hosts: [_, hung, away], ref keys } = *trio;
         let Some(&newcomer) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
@@ -58,7 +58,8 @@ impl World {
         Ok(())
     }
 
-    /// I59: nor one that the present members cannot decide, for one has not applied a split and another cannot write.
+    /// I59: a leader proposes no configuration that the current voters cannot decide. Here one voter has not applied a
+    /// split and another cannot write its log.
     pub(super) fn change_beside_two_weak(&mut self, trio: &Trio) -> Checked {
         let Trio { group, hosts: [leader, hung, third], ref keys } = *trio;
         let Some(&newcomer) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
@@ -82,12 +83,14 @@ impl World {
         Ok(())
     }
 
-    /// Nobody can tell of a disk that wrote a moment ago. How long that is goes by the leader's own settings.
+    /// Returns enough time for any leader to detect a hung disk. The detection time depends on the leader's own
+    /// election timeout.
     fn five_elections(&self) -> Time {
         5 * nanos(self.hosts.iter().map(|host| host.config.election_max).max().unwrap_or_default())
     }
 
-    /// I59: nor one that needs a member that has applied nothing for long, whether or not there was anything to apply.
+    /// I59: a leader proposes no configuration that depends on a member whose store has hung for a long time, even in
+    /// an idle group.
     pub(super) fn leave_to_a_hung_store(&mut self, trio: &Trio) -> Checked {
         let Trio { group, hosts: [leader, follower, hung], ref keys } = *trio;
         self.hang_store(hung);
@@ -100,7 +103,7 @@ impl World {
         require(59, !is_left, || format!("group {group} is left to host {hung}, whose store hangs"))
     }
 
-    /// I59: a change that a hung store keeps from being confirmed does not hold up the next one, which replaces that member.
+    /// I59: a change that cannot be confirmed because of a hung store does not block the replacement of that member.
     pub(super) fn hang_as_a_set_is_decided(&mut self, trio: &Trio) -> Checked {
         let Trio { group, hosts: [leader, follower, hung], .. } = *trio;
         let Some(&newcomer) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
@@ -115,7 +118,8 @@ impl World {
         Ok(())
     }
 
-    /// I72: the successor of a sole voter takes over, though that one's store hangs and its word of the decision is lost.
+    /// I72: the replacement of a sole voter takes over, although the old voter's store hangs and its notice of the
+    /// decision is lost.
     pub(super) fn succeed_a_hung_voter(&mut self, trio: &Trio) -> Checked {
         let Trio { group, hosts: [leader, ref followers @ ..], ref keys } = *trio;
         let Some(&successor) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
@@ -138,7 +142,7 @@ impl World {
         Ok(())
     }
 
-    /// I59: an order that removes the leader is answered, though the store that is to confirm it hangs.
+    /// I59: a request that removes the leader gets a reply, although the remaining voter's store hangs.
     pub(super) fn hang_as_the_leader_leaves(&mut self, trio: &Trio) -> Checked {
         let Trio { group, hosts: [leader, follower, hung], .. } = *trio;
         self.change_members(group, Vec::new(), self.nodes_on(&[leader, follower]))?;
@@ -159,7 +163,8 @@ impl World {
         statuses.any(|status| status.replica.group == group && status.role == "retired")
     }
 
-    /// I50: a split that was carried out is not refused, though its leader applies it only with the news that the child is gone.
+    /// I50: a successful split is not reported as rejected, even if the leader applies it together with the news that
+    /// the child was merged.
     pub(super) fn apply_a_split_late(&mut self, trio: &Trio) -> Checked {
         let Trio { group, hosts: [leader, other, _], ref keys } = *trio;
         let Some(gainer) = self.split_at(group, &keys[2])? else { return Ok(()) };
@@ -176,7 +181,7 @@ impl World {
         self.input(leader, Input::Reshape { request, group, order, range_version: None, loser: None })?;
         self.step_to(|world| world.server_of(&at).is_some_and(|child| child != group))?;
         self.merge_in(gainer, Side::Predecessor, &keys[1])?;
-        // The loop hears of both entries in one burst.
+        // Stall the event loop so that it sees both applied entries in one burst.
         self.run_until(self.now.max(resumes - MILLISECOND))?;
         if let Some(process) = &mut self.hosts[leader].process {
             process.loop_stalled_until = resumes + SECOND / 10;
@@ -193,7 +198,7 @@ impl World {
         require(59, goes_on, || format!("group {group} waits for host {hung}, which hung before\n{}", describe(self)))
     }
 
-    /// I60: what only the leader has assembled is not split off again.
+    /// I60: a range that only the leader has imported cannot be split off again.
     pub(super) fn split_unassembled(&mut self, trio: &Trio) -> Checked {
         let (group, key, followers) = (trio.group, &trio.keys[1], &trio.hosts[1..]);
         if self.split_at(group, key)?.is_none() {
@@ -205,7 +210,7 @@ impl World {
         require(60, !is_split, || format!("group {group} splits off what one of its three members has assembled"))
     }
 
-    /// I66: a group is not merged away while its leader alone holds its child.
+    /// I66: a parent is not merged into another group while only the leader has created its child.
     pub(super) fn merge_a_parent(&mut self, trio: &Trio) -> Checked {
         let (group, keys, followers) = (trio.group, &trio.keys, &trio.hosts[1..]);
         let Some(parent) = self.split_at(group, &keys[1])? else { return Ok(()) };
@@ -216,11 +221,11 @@ impl World {
         require(66, !is_merged, || format!("group {parent} ends while one of its three members holds its child"))
     }
 
-    /// I66: a group does not forget a child that its leader alone holds.
+    /// I66: a group keeps its record of a child that only the leader has created.
     pub(super) fn split_again_and_again(&mut self, trio: &Trio) -> Checked {
         let (group, followers) = (trio.group, &trio.hosts[1..]);
         let mut splits = 0;
-        // Each is right behind the first key, and below the one before.
+        // Each split position is just after the first key and below the previous position.
         for last in (0..=MAX_CHILDREN as u8).rev() {
             followers.iter().for_each(|host| self.hang_store(*host));
             let at = Position([&trio.keys[0].position().0[..], &[last]].concat().into());
@@ -237,7 +242,7 @@ impl World {
         })
     }
 
-    /// I61: while much waits behind a machine that stands still, the other replicas of its host take values.
+    /// I61: the backlog of one stalled state machine does not block writes to the other replicas on its host.
     pub(super) fn write_beside_congested(&mut self, trio: &Trio) -> Checked {
         let Trio { group, hosts: [_, congested, away], ref keys } = *trio;
         let Some(other) = self.split_at(group, &keys[2])? else { return Ok(()) };

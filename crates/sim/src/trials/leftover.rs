@@ -1,4 +1,4 @@
-//! A node returns with only a replica of a group that has removed it and was then merged away.
+//! A scenario in which a node returns with only a leftover replica. Its group removed the node and was then merged.
 
 use super::trio::Trio;
 use crate::invariants::Checked;
@@ -7,7 +7,8 @@ use crate::world::World;
 use scatter_core::ops::admin::Side;
 
 impl World {
-    /// I78: the node is ready, although a dead voter of the merge target delays the deletion of that replica.
+    /// I78: the node becomes ready, although a dead voter of the merge target delays the deletion of the leftover
+    /// replica.
     pub(super) fn return_with_a_leftover(&mut self, trio: &Trio) -> Checked {
         let Trio { group, hosts: [_, dead, removed], keys: [_, ref key, ..] } = *trio;
         let Some(&spare) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };

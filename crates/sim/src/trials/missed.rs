@@ -1,4 +1,4 @@
-//! One member misses what becomes of its groups, and has to find its way afterwards.
+//! Scenarios in which one member misses splits, merges or repartitions and must catch up afterwards.
 
 use super::probes::STEP;
 use super::trio::Trio;
@@ -14,7 +14,7 @@ use scatter_core::ring::Position;
 use scatter_core::types::GroupId;
 
 impl World {
-    /// Runs a trial on a ring of one group, if merges come about, after all hosts have started anew with logs that keep nothing for those who lag.
+    /// Restarts all hosts without log retention, tries to merge the ring into one group, and then runs the scenario.
     pub(super) fn with_short_logs(&mut self, trial: impl FnOnce(&mut Self, &Trio) -> Checked) -> Checked {
         self.plan.config.log_retain_slots = 0;
         for host in 0..self.hosts.len() {
@@ -33,7 +33,7 @@ impl World {
         self.with_trio(trial)
     }
 
-    /// I62: it catches up though a child that went on without it is out of reach.
+    /// I62: a member that missed a split catches up with the parent, although the child is unreachable.
     pub(super) fn miss_a_child(&mut self, trio: &Trio) -> Checked {
         let Some(&heir) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
         let away = trio.hosts[2];
@@ -45,7 +45,8 @@ impl World {
         self.come_back_to(&[trio.group], away, &[heir])
     }
 
-    /// I62: it gets a child that counts on it, though it has as many replicas as it takes, and its replica of the parent bears nothing.
+    /// I62: a member at its replica limit still gets a child that lists it, although its replica of the parent never
+    /// applies the split.
     pub(super) fn miss_a_child_while_full(&mut self, trio: &Trio) -> Checked {
         let away = trio.hosts[2];
         self.send_away(away);
@@ -58,7 +59,7 @@ impl World {
         Ok(())
     }
 
-    /// I66: it does not come past a split of a group that it has never held, as long as it lacks the child.
+    /// I66: a member that is new to a group does not advance past that group's split while it lacks the split's child.
     pub(super) fn miss_a_grandchild(&mut self, trio: &Trio) -> Checked {
         let away = trio.hosts[2];
         self.send_away(away);
@@ -77,10 +78,10 @@ impl World {
         require(66, !lacks, || format!("host {away} counts for {child} without {grandchild}\n{}", describe(self)))
     }
 
-    /// I62: it catches up though two groups have merged each other's child, and replaced all who saw that.
+    /// I62: a member catches up although two groups have merged each other's child and replaced all other members.
     pub(super) fn miss_crossed_children(&mut self, trio: &Trio) -> Checked {
         let Trio { group: first, hosts: [leader, follower, away], ref keys } = *trio;
-        // Only on a ring of two is each next to the other's child.
+        // Each group is adjacent to the other's child only on a ring of two groups.
         let (&[one, other, ..], 1) = (&self.strangers_to(&trio.hosts)[..], self.groups().len()) else { return Ok(()) };
         let Some(second) = self.split_at(first, &keys[2])? else { return Ok(()) };
         self.quietly_for(self.flush_span())?;
@@ -94,7 +95,8 @@ impl World {
         if is_staged { self.come_back_to(&[first, second], away, &[leader, follower]) } else { Ok(()) }
     }
 
-    /// Once the logs of these groups do not reach back to a host, it returns, and others go.
+    /// Waits until `groups` have truncated the entries that `host` needs. Then powers `going` off and `host` on, and
+    /// checks that `host` catches up (I62).
     pub(super) fn come_back_to(&mut self, groups: &[GroupId], host: usize, going: &[usize]) -> Checked {
         self.quietly_until(FORGETS_WITHIN, |world| groups.iter().all(|group| world.has_forgotten(*group, host)))?;
         self.quietly_for(self.flush_span())?;
@@ -109,7 +111,7 @@ impl World {
         Ok(())
     }
 
-    /// I20: two replicas that are left over go, though each knows only that it began to merge the other.
+    /// I20: two leftover replicas are deleted, although each knows only that it began to merge the other.
     pub(super) fn miss_both_outcomes(&mut self, trio: &Trio) -> Checked {
         let Trio { group: first, hosts: [.., host], ref keys } = *trio;
         let Some(second) = self.split_at(first, &keys[1])? else { return Ok(()) };
@@ -131,8 +133,8 @@ impl World {
         self.quietly_for(self.flush_span())
     }
 
-    /// I62: it catches up with a loser that is sealed, though its replica of the gainer is removed, and each knows only that it began to
-    /// take over from the other.
+    /// I62: a member catches up with a sealed source after being removed from the target. Each of its two replicas
+    /// knows only that it began a transfer from the other.
     pub(super) fn miss_an_abort_and_a_shift(&mut self, trio: &Trio) -> Checked {
         let Trio { group: loser, hosts: [leader, follower, host], ref keys } = *trio;
         let Some(&newcomer) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
@@ -147,19 +149,21 @@ impl World {
         if !(is_given_up && self.shift_without(host, (gainer, loser), keys[1].position())?) {
             return Ok(());
         }
-        // The loser stays sealed: the one who would make the majority for the outcome hears nothing, and goes.
+        // Keep the source sealed: stop replication to the member that it needs to decide the outcome, then power that
+        // member off.
         let other = if self.leader_of(loser) == Some(leader) { follower } else { leader };
         self.nemesis.untaught = Some((loser, other));
         if !self.replace(gainer, &[newcomer], &[host])? {
             return Ok(());
         }
         self.send_away(other);
-        // Of the gainer the host hears only that it is removed.
+        // From the target, the host learns only of its removal.
         self.nemesis.untaught = Some((gainer, host));
         self.come_back_to(&[loser], host, &[])
     }
 
-    /// I62: it catches up with a loser that is sealed, though its replica of the gainer has yet to take over, and the gainer is no more.
+    /// I62: a member catches up with a sealed source, although its replica of the target has not imported the range and
+    /// the target no longer exists.
     pub(super) fn miss_a_shift_and_a_merge(&mut self, trio: &Trio) -> Checked {
         let Trio { group: loser, hosts: [leader, follower, host], ref keys } = *trio;
         let Some(&newcomer) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
@@ -176,7 +180,7 @@ impl World {
         if !is_resolved {
             return Ok(());
         }
-        // The gainer's burial waits for the one who is lost.
+        // The absent member delays the deletion of the target.
         self.send_away(lost);
         self.quietly_for(5 * SECOND)?;
         if !self.merge_in(heir, Side::Predecessor, &keys[2])? {
@@ -186,7 +190,8 @@ impl World {
         self.come_back_to(&[loser], host, &[])
     }
 
-    /// A gainer takes over from its predecessor, and a host knows only of the Begin. It is away, and the loser's log no longer reaches back to it.
+    /// Runs a repartition of which `host` sees only the Begin entry. Leaves `host` powered off and the source's log
+    /// truncated past it. Returns true if the range moved.
     pub(super) fn shift_without(
         &mut self,
         host: usize,
@@ -204,7 +209,8 @@ impl World {
         Ok(has_moved)
     }
 
-    /// A takeover begins whose seal is not decided. Whether the host has applied that.
+    /// Begins a range transfer and drops the proposal of its seal. Returns true once `host` has applied the Begin
+    /// entry.
     pub(super) fn begin_unanswered(
         &mut self,
         gainer: GroupId,
@@ -217,7 +223,8 @@ impl World {
         self.quietly_until(STEP, |world| matches!(world.pending_at(host, gainer), Some(Pending::Gains { .. })))
     }
 
-    /// I20: a group outlives a crash of its only member, whose store holds neither a merge nor what the merged group took over before.
+    /// I20: a group survives a crash of its only member, which has flushed neither a merge nor the merged group's
+    /// earlier repartition.
     pub(super) fn crash_after_two_takeovers(&mut self, trio: &Trio) -> Checked {
         let Trio { group: heir, hosts: [leader, follower, host], ref keys } = *trio;
         let Some(gainer) = self.split_at(heir, &keys[1])? else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! Nobody hears anybody, for longer than some keys are to live. What the last leader had left undecided is decided by the next one.
+//! Scenarios for key expiry across an outage that lasts longer than the time-to-live.
 
 use super::trio::Trio;
 use crate::driver::status_of;
@@ -16,24 +16,25 @@ use scatter_core::time::nanos;
 use scatter_core::types::{Ballot, GroupId, Slot};
 use std::collections::BTreeSet;
 
-/// How long keys are to live, in milliseconds.
+/// The minimum and maximum time-to-live, in milliseconds.
 const LIVES_MS: (u64, u64) = (8_000, 12_000);
 
-/// How long nobody hears anybody: all that was written before is due after it.
+/// The duration of the outage. It exceeds the time-to-live of all workload keys.
 const OUTAGE: Time = 32 * SECOND;
 
-/// How long a group may take to lead itself again.
+/// The time within which a group must elect a leader after the outage.
 const LED_WITHIN: Time = 45 * SECOND;
 
-/// How long its leader may take to let go of what is due: less than any key is to live.
+/// The time within which the new leader must delete expired keys. It is shorter than any time-to-live in these
+/// scenarios.
 const EXPIRES_WITHIN: Time = 4 * SECOND;
 
-/// The most time that may count twice: two seconds, and what is slewed meanwhile.
+/// The maximum log time that may be counted twice: two seconds plus slew.
 const MOST_TWICE_MICROS: u64 = 2_100_000;
 
 impl World {
-    /// I63: a new entry that tells of much time lies right behind what is decided. Elsewhere it could be left over behind another leader's
-    /// that tells of the same.
+    /// I63: a new entry that advances log time by a large amount directly follows the decided slot. At a later slot it
+    /// could survive behind another leader's entry for the same period, and the period would count twice.
     pub(crate) fn check_advances(&self, host: usize, writes: &[Write]) -> Checked {
         let target = &self.hosts[host];
         let Some(process) = &target.process else { return Ok(()) };
@@ -42,7 +43,7 @@ impl World {
             for (slot, entry) in (first.0..).zip(entries) {
                 let micros = entry.clock.advance_micros;
                 let is_long = micros > MOST_TWICE_MICROS && ballot.node == process.node.id();
-                // What is adopted keeps the stamp that it was made with.
+                // Skip adopted entries, which keep their original timestamp.
                 if is_long && entry.clock.stamp.0 == target.clock.now(self.now).wall.0 {
                     let is_next = status_of(&process.node, *group).is_none_or(|status| slot <= status.decided.0 + 1);
                     require(63, is_next, || {
@@ -54,7 +55,7 @@ impl World {
         Ok(())
     }
 
-    /// I41: time without a leader counts.
+    /// I41: time without a leader counts towards expiry.
     pub(super) fn be_without_leader(&mut self) -> Checked {
         let Some(group) = self.groups().first().copied() else { return Ok(()) };
         self.workload.lives_ms = LIVES_MS;
@@ -65,7 +66,8 @@ impl World {
         self.workload.hurries = true;
         let hosts = self.hosts.len();
         let others = (0..hosts).filter(|other| *other != leader);
-        // It is heard, and hears nobody: the others have what it proposes, and nobody knows that.
+        // Cut only the links to the leader. The followers accept its proposals, but no host learns that they are
+        // decided.
         others.for_each(|other| self.network.cut(other, leader, Cut::Drop));
         self.run_until(self.now + (2 * nanos(self.plan.config.heartbeat)).max(100 * MILLISECOND))?;
         self.cut_all();
@@ -86,7 +88,8 @@ impl World {
         self.run_until(self.now + EXPIRES_WITHIN - SECOND / 10)?;
         let due = self.workload.take_due(self.now);
         if leaders.len() > 1 || leaders.iter().any(|host| is_excused[*host]) {
-            // The next leader failed at once, or cannot tell how old a deadline is: the outage need not count (docs/reference/http-api.md).
+            // The outage need not count if the next leader fails immediately or cannot determine the age of a deadline.
+            // See docs/reference/http-api.md.
             return Ok(());
         }
         for (key, version) in due {
@@ -105,7 +108,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether a host lacks entries that may set a deadline, has others in their place, or needs a snapshot.
+    /// Returns true if the host lacks entries that may set a deadline, has conflicting entries, or needs a snapshot.
     fn cannot_tell_time(&self, host: usize, group: GroupId) -> bool {
         let Some(own) = self.hosts[host].disk.log.replicas.get(&group) else { return true };
         let last = own.entries.keys().next_back().copied().unwrap_or(own.truncated);
@@ -119,7 +122,7 @@ impl World {
         })
     }
 
-    /// Runs for so long, and notes the hosts that lead meanwhile.
+    /// Runs for `time` and adds every host that leads the group meanwhile to `leaders`.
     fn watch_leaders(&mut self, group: GroupId, time: Time, leaders: &mut BTreeSet<usize>) -> Checked {
         let end = self.now + time;
         while self.now < end {
@@ -129,7 +132,7 @@ impl World {
         Ok(())
     }
 
-    /// I41: time between a seal and its decision counts for what moves, and counts once.
+    /// I41: the time between a seal and its decision counts exactly once towards the expiry of the moved keys.
     pub(super) fn stay_sealed(&mut self) -> Checked {
         let Some((gainer, [short, long, stays])) = self.probed_group()? else { return Ok(()) };
         let Some(loser) = self.split_at(gainer, &short)? else { return Ok(()) };
@@ -157,7 +160,7 @@ impl World {
         self.network.heal();
         self.quietly_until(LED_WITHIN, |world| world.is_settled() && world.is_there(&short).is_some())?;
         self.quietly_for(EXPIRES_WITHIN)?;
-        // A leader that lacked the decision cannot tell when that was made (docs/internals/consensus.md).
+        // A leader that lacked the decision entry cannot know when it was made. See docs/internals/consensus.md.
         let lacked = decided.contains(&true) && self.leader_of(gainer).is_some_and(|host| !decided[host]);
         require(41, lacked || self.is_there(&short) != Some(true), || {
             format!("{short:?} was due while it was sealed")
@@ -166,7 +169,7 @@ impl World {
         require(41, !is_early, || format!("{long:?} has gone before its time"))
     }
 
-    /// I41: time that a leader lost with its restart does not count for what it wrote afterwards.
+    /// I41: idle time that a leader lost track of in a restart does not count towards the expiry of later writes.
     pub(super) fn miss_a_restart(&mut self, trio: &Trio) -> Checked {
         let (&Trio { group, hosts: [first, second, absent], .. }, key) = (trio, &trio.keys[0]);
         self.quietly_for(OUTAGE)?;

@@ -1,4 +1,4 @@
-//! A group has taken over a part of another, which has yet to hear of it: a member that is away may not have it yet.
+//! Scenarios in which a repartition is committed, but the source has not yet received or acknowledged the decision.
 
 use super::LEADERLESS;
 use super::probes::STEP;
@@ -14,11 +14,12 @@ use scatter_core::ring::Key;
 use scatter_core::time::nanos;
 use scatter_core::types::{GroupId, NodeId};
 
-/// How often a busy group is written to.
+/// The interval between writes to the busy group.
 const BUSY_EVERY: Time = 50 * MILLISECOND;
 
 impl World {
-    /// I47: whoever has what was taken over stays while it lives, and only then. `away` is the host that lacks it.
+    /// I47: while the source is sealed, a live member that has the moved data cannot be removed, but a dead member can.
+    /// `away` is the host that lacks the data.
     pub(super) fn owe(&mut self, gainer: GroupId, loser: GroupId, away: usize) -> Checked {
         self.run_until(self.now + SECOND)?;
         let Some(configuration) = self.observer.configuration(gainer).cloned() else { return Ok(()) };
@@ -43,12 +44,13 @@ impl World {
         })
     }
 
-    /// I34: an outcome is settled though its loser is no neighbour any more, and has left the nodes that were known of it and those whom they name.
+    /// I34: a decision is delivered although the source is no longer a neighbour and has replaced all its members
+    /// twice.
     pub(super) fn lose_sight_of_a_loser(&mut self, trio: &Trio) -> Checked {
         let Trio { group: loser, ref hosts, ref keys } = *trio;
         let &[between, last, ..] = &self.strangers_to(hosts)[..] else { return Ok(()) };
         let Some(gainer) = self.split_at(loser, &keys[2])? else { return Ok(()) };
-        // On a ring of two the loser would stay a neighbour, on the other side.
+        // On a ring of two groups the source would remain a neighbour, on the other side.
         let Some(_) = self.split_at(gainer, &keys[3])? else { return Ok(()) };
         let is_staged = self.shift_unacknowledged((gainer, loser), &keys[1])?
             && self.split_off(loser, &keys[0])?.is_some()
@@ -65,7 +67,7 @@ impl World {
         require(34, is_settled, || format!("group {gainer} does not find its loser {loser}\n{}", describe(self)))
     }
 
-    /// I34: an outcome is settled though the loser's store is never level with what is decided.
+    /// I34: a decision is acknowledged although the source's store always lags behind its decided slot.
     pub(super) fn keep_a_loser_busy(&mut self, trio: &Trio) -> Checked {
         let (loser, keys) = (trio.group, &trio.keys);
         let Some(gainer) = self.split_at(loser, &keys[2])? else { return Ok(()) };
@@ -84,7 +86,7 @@ impl World {
         Ok(())
     }
 
-    /// Lets a host's store work until only the last decided entries of a group are left, and holds it until the next call.
+    /// Runs a host's applier until only the group's last batch of entries is left, then stalls it until the next call.
     fn work_but_for_one_entry(&mut self, host: usize, group: GroupId) -> Checked {
         let is_applied = |work: &&Work| matches!(work, Work::Apply(apply) if apply.group == group);
         while let Some(process) = &mut self.hosts[host].process {
@@ -98,7 +100,8 @@ impl World {
         Ok(())
     }
 
-    /// A gainer takes over from its predecessor, whose acknowledgements are lost from then on. Whether the loser has heard the outcome.
+    /// Moves a range to the target from its predecessor and drops the source's acknowledgements. Returns true if the
+    /// source has applied the outcome.
     fn shift_unacknowledged(&mut self, (gainer, loser): (GroupId, GroupId), from: &Key) -> Result<bool, Broken> {
         let Some(leader) = self.leader_of(gainer) else { return Ok(false) };
         let boundary = from.position();
@@ -108,7 +111,7 @@ impl World {
         while self.server_of(&boundary) != Some(gainer) && self.now < end {
             self.run_until(self.now + MILLISECOND / 10)?;
         }
-        // What the two leaders say to each other on one host cannot be lost: both come to be led anew.
+        // Messages between two leaders on the same host cannot be dropped, so force new elections.
         self.crash(leader);
         self.quietly_for(3 * SECOND)?;
         self.start(leader)?;
@@ -119,7 +122,7 @@ impl World {
         self.observer.newest(gainer).is_some_and(|state| !state.outbox.is_empty())
     }
 
-    /// The dead can tell nobody.
+    /// I47: a dead member can be removed while the source is sealed, because it could not deliver the decision anyway.
     fn replace_the_dead(&mut self, gainer: GroupId, dead: NodeId) -> Checked {
         let Some(host) = self.directory.get(&dead).copied() else { return Ok(()) };
         self.send_away(host);

@@ -1,4 +1,4 @@
-//! What trials set their stage with: keys that no client knows, and groups cut between them.
+//! Helpers for scenario setup: waiting for conditions, and reading and writing keys that no client uses.
 
 use crate::history::Time;
 use crate::host::Asked;
@@ -13,11 +13,11 @@ use scatter_core::ops::admin::Order;
 use scatter_core::ring::Key;
 use scatter_core::types::GroupId;
 
-/// How long each step may take; else there is no trial.
+/// The timeout of each setup step. The scenario is skipped if a step times out.
 pub(super) const STEP: Time = 10 * SECOND;
 
 impl World {
-    /// Clients rest until something is so. Whether it came to be.
+    /// Runs with paused clients until `condition` holds. Returns false if that takes longer than `within`.
     pub(crate) fn quietly_until(&mut self, within: Time, is_so: impl Fn(&Self) -> bool) -> Result<bool, Broken> {
         let end = self.now + within;
         while !is_so(self) {
@@ -30,17 +30,17 @@ impl World {
         Ok(true)
     }
 
-    /// Clients rest for so long.
+    /// Runs with paused clients for the duration `span`.
     pub(crate) fn quietly_for(&mut self, span: Time) -> Checked {
         self.quietly_until(span, |_| false).map(drop)
     }
 
-    /// Waits until nothing is under way. Whether it came to that.
+    /// Waits until no client or group operation is in progress. Returns false on timeout.
     pub(crate) fn calm_down(&mut self) -> Result<bool, Broken> {
         self.quietly_until(STEP, |world| world.workload.is_idle() && world.is_settled())
     }
 
-    /// Keys of a group that no client uses, one right behind the other on the ring. Ten at most.
+    /// Returns `N` adjacent keys in the group's range that no client uses. `N` must be at most 10.
     pub(crate) fn probes_in<const N: usize>(&self, group: GroupId) -> Option<[Key; N]> {
         let range = &self.observer.newest(group)?.range;
         self.workload.all_keys().map(key_of).find_map(|near| {
@@ -49,21 +49,22 @@ impl World {
         })
     }
 
-    /// A group of at least three with such keys, once nothing is under way.
+    /// Waits until the cluster is idle, then returns a group with at least three voters and `N` unused keys in its
+    /// range.
     pub(super) fn probed_group<const N: usize>(&mut self) -> Result<Option<(GroupId, [Key; N])>, Broken> {
         let is_calm = self.calm_down()?;
         let mut groups = self.groups().into_iter().filter(|group| is_calm && self.followers_of(*group).len() >= 2);
         Ok(groups.find_map(|group| Some((group, self.probes_in(group)?))))
     }
 
-    /// The hosts of the voters that follow; none if nobody leads.
+    /// Returns the hosts of all voters except the leader. The list is empty if the group has no leader.
     pub(super) fn followers_of(&self, group: GroupId) -> Vec<usize> {
         let Some(leader) = self.leader_of(group) else { return Vec::new() };
         let all = self.observer.configuration(group).map(voters).unwrap_or_default();
         all.iter().filter_map(|node| self.directory.get(node).copied()).filter(|host| *host != leader).collect()
     }
 
-    /// Splits a group. The child, which begins with this key, once the ring is at rest again.
+    /// Splits a group at `key`, waits for the ring to settle, and returns the child.
     pub(crate) fn split_at(&mut self, group: GroupId, key: &Key) -> Result<Option<GroupId>, Broken> {
         let at = key.position();
         self.order_reshape(group, Order::Split { at: at.clone() })?;
@@ -73,19 +74,19 @@ impl World {
         Ok(child(self))
     }
 
-    /// Asks for a value of so many bytes to be written.
+    /// Proposes a put with a value of size `bytes`.
     pub(super) fn propose_put(&mut self, key: &Key, bytes: usize, ttl: Option<Time>) -> Checked {
         let (value, ttl_ms) = (vec![b'x'; bytes].into(), ttl.map(|ttl| ttl / MILLISECOND));
         self.propose(key, None, Operation::Put { key: key.clone(), value, ttl_ms, condition: Condition::Always })
     }
 
-    /// The same for a new key, and waits for it. Whether it was written.
+    /// Proposes a put of a new key. Returns true if the key exists within a second.
     pub(super) fn put(&mut self, key: &Key, bytes: usize, ttl: Option<Time>) -> Result<bool, Broken> {
         self.propose_put(key, bytes, ttl)?;
         self.quietly_until(SECOND, |world| world.is_there(key) == Some(true))
     }
 
-    /// Asks again and again for a key to be removed. Whether it was in time.
+    /// Retries a delete of `key`. Returns false if it does not succeed within the given time.
     pub(super) fn remove(&mut self, key: &Key, within: Time) -> Result<bool, Broken> {
         let end = self.now + within;
         while self.now < end {
@@ -97,14 +98,14 @@ impl World {
         Ok(false)
     }
 
-    /// Whether the leader of the group that serves a key has it; unknown without one.
+    /// Returns whether `key` exists at the leader of its group, or `None` if no leader serves the key.
     pub(super) fn is_there(&self, key: &Key) -> Option<bool> {
         let group = self.server_of(&key.position())?;
         let process = self.hosts[self.leader_of(group)?].process.as_ref()?;
         process.stage.read(group, key).ok().map(|found| found.is_some())
     }
 
-    /// Asks the leader of the group that serves a key, if there is one.
+    /// Proposes an operation at the leader that serves `key`, if there is one.
     pub(super) fn propose(&mut self, key: &Key, lane: Option<LaneUse>, operation: Operation) -> Checked {
         let Some(group) = self.server_of(&key.position()) else { return Ok(()) };
         let Some(host) = self.leader_of(group) else { return Ok(()) };

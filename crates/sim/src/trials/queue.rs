@@ -1,4 +1,4 @@
-//! Several wait for one lock while its group changes hands, and one of them goes.
+//! A scenario in which clients queue for a lock across a leader change, and one of them disconnects.
 
 use super::LEADERLESS;
 use super::trio::Trio;
@@ -9,11 +9,11 @@ use crate::world::World;
 use scatter_core::command::{Condition, Operation};
 use scatter_core::ring::Key;
 
-/// How many wait.
+/// The number of clients that wait for the lock.
 const LOCKERS: usize = 4;
 
 impl World {
-    /// I20: every scan and every long poll that is under way comes to its end.
+    /// I20: every scan and long poll in progress finishes.
     pub(super) fn finish_visits(&mut self) -> Checked {
         let before = self.visitors.done();
         let is_done = |world: &Self| world.visitors.done().iter().zip(&before).all(|(now, before)| now > before);
@@ -21,8 +21,8 @@ impl World {
         require(20, is_done, || format!("a scan or a poll does not end: {:?}", self.visitors))
     }
 
-    /// I69: writers that wait outlast their leader, and have the lock in the order in which they came, soon after it is free; one that has
-    /// gone never has it.
+    /// I69: waiting writers survive a leader change and acquire the lock in arrival order, soon after its release. A
+    /// disconnected client never acquires it.
     pub(super) fn queue_for_a_lock(&mut self, trio: &Trio) -> Checked {
         let key = &trio.keys[0];
         let mut lockers = Vec::new();
@@ -32,7 +32,7 @@ impl World {
         }
         self.send_away(trio.hosts[0]);
         let is_led = self.quietly_until(LEADERLESS, |world| world.is_there(key).is_some())?;
-        // Each notices within one ask that its leader is gone.
+        // Each client notices the leader's failure within one poll timeout.
         self.quietly_for(9 * SECOND)?;
         let gone = lockers.remove(self.random.index(LOCKERS));
         self.abandon(gone);
@@ -49,7 +49,7 @@ impl World {
         Ok(())
     }
 
-    /// The number that the lock holds.
+    /// Returns the index of the client that holds the lock.
     fn holder(&self, key: &Key) -> Option<usize> {
         let group = self.server_of(&key.position())?;
         let process = self.hosts[self.leader_of(group)?].process.as_ref()?;

@@ -1,4 +1,4 @@
-//! Reads at members and read beats, at moments when a leader or a member lacks an acknowledged write.
+//! Scenarios for member reads and batched ReadIndex rounds, while a leader or a member lacks an acknowledged write.
 
 use super::probes::STEP;
 use super::trio::Trio;
@@ -14,11 +14,12 @@ use scatter_core::input::Input;
 use scatter_core::ring::Key;
 use scatter_core::types::GroupId;
 
-/// How many writes each trial has the new leader acknowledge.
+/// The number of writes that the new leader acknowledges in each scenario.
 const WRITES: usize = 20;
 
 impl World {
-    /// I74: a member that has promised a new ballot no longer relies on the old leader, which still receives asks.
+    /// I74: a member that has promised a new ballot no longer trusts the old leader, which still receives ReadIndex
+    /// requests.
     pub(super) fn ask_after_a_promise(&mut self, trio: &Trio) -> Checked {
         let [leader, others @ ..] = trio.hosts;
         others.iter().try_for_each(|host| self.probe(*host, trio.group))?;
@@ -29,7 +30,7 @@ impl World {
         checked
     }
 
-    /// I74: a leader and a learner are no majority.
+    /// I74: a learner does not count towards the majority that confirms a read.
     pub(super) fn ask_as_a_learner(&mut self, trio: &Trio) -> Checked {
         let [leader, others @ ..] = trio.hosts;
         let Some(&learner) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
@@ -44,7 +45,7 @@ impl World {
         Ok(())
     }
 
-    /// I74: former members that missed their removal elect one of themselves, which must not vouch for the other.
+    /// I74: removed members that missed their removal elect a leader, which must not confirm reads.
     pub(super) fn ask_among_former_members(&mut self, trio: &Trio) -> Checked {
         let [leader, former @ ..] = trio.hosts;
         let Some(&heir) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
@@ -57,7 +58,7 @@ impl World {
         self.write_among(trio, &[heir])
     }
 
-    /// I74: a leader and one follower are no majority of five.
+    /// I74: a leader and one follower cannot confirm a read in a group of five.
     pub(super) fn ask_in_a_minority(&mut self, trio: &Trio) -> Checked {
         let [_, _, third] = trio.hosts;
         let [fourth, fifth, ..] = self.strangers_to(&trio.hosts)[..] else { return Ok(()) };
@@ -69,7 +70,7 @@ impl World {
         self.write_among(trio, &majority)
     }
 
-    /// I74: a new leader does not vouch while it cannot know that its predecessor's last write is decided.
+    /// I74: a new leader confirms no reads until it knows that its predecessor's last write is decided.
     pub(super) fn ask_before_the_barrier(&mut self, trio: &Trio) -> Checked {
         let Trio { group, hosts: [leader, one, other], ref keys } = *trio;
         let acknowledged = |world: &Self| world.observer.acknowledged_before(group, Time::MAX);
@@ -83,7 +84,7 @@ impl World {
         self.probe_for(follower, group, SECOND / 10)
     }
 
-    /// I74: a member that applies a split on its way to the vouched slot does not read from the child.
+    /// I74: a member that applies a split while catching up to the read index does not read from the child.
     pub(super) fn ask_across_a_split(&mut self, trio: &Trio) -> Checked {
         let Trio { group, hosts: [_, _, member], ref keys } = *trio;
         let resumes_at = self.now + 4 * SECOND;
@@ -95,12 +96,13 @@ impl World {
         self.nemesis.deaf.insert((child, member));
         self.write_and_probe(leader, child, &keys[1])?;
         self.quietly_until(STEP, |world| world.now + 30 * MILLISECOND > resumes_at)?;
-        // No worker waits for this attempt, so only the invariants see the answer.
+        // No worker waits for this attempt, so only the invariant checks see the reply.
         self.client_request(member, 0, u64::MAX, ClientRequest::Read { key: keys[1].clone(), stale: false })?;
         self.quietly_for(2 * SECOND)
     }
 
-    /// I77: one covered group changes hands, while the reads of another keep read beats in flight.
+    /// I77: one group in a heartbeat set changes its leader, while reads of another group keep batched ReadIndex rounds
+    /// in flight.
     pub(super) fn promise_between_read_beats(&mut self, trio: &Trio) -> Checked {
         let Trio { group, hosts: [leader, next, _], ref keys } = *trio;
         let Some(child) = self.split_at(group, &keys[1])? else { return Ok(()) };
@@ -118,7 +120,7 @@ impl World {
         })
     }
 
-    /// Waits until one of `hosts` leads, and has it acknowledge writes. Every replica is probed after each.
+    /// Waits until one of `hosts` leads, then sends it writes. Every replica is probed after each write.
     fn write_among(&mut self, trio: &Trio, hosts: &[usize]) -> Checked {
         let group = trio.group;
         let leader = |world: &Self| hosts.iter().copied().find(|host| world.leads(*host, group));

@@ -1,4 +1,4 @@
-//! Members that carry ballots between a leader and former members that lead each other.
+//! Scenarios in which a member relays ballots between the leader and removed members that hold their own elections.
 
 use super::LEADERLESS;
 use super::trio::Trio;
@@ -8,11 +8,11 @@ use crate::run::describe;
 use crate::world::World;
 use scatter_core::time::nanos;
 
-/// In so many election timeouts a group is looked at for a new ballot.
+/// The number of election timeouts during which the group is sampled for new ballots.
 const RELAY_LOOKS: u32 = 40;
 
 impl World {
-    /// I72: a learner that cannot learn the set does not let former members depose the leader again and again.
+    /// I72: removed members cannot keep deposing the leader through a learner that does not know the new configuration.
     pub(super) fn relay_ballots(&mut self, trio: &Trio) -> Checked {
         let Trio { group, hosts: [leader, ref former @ ..], .. } = *trio;
         let &[heir, idle, ..] = &self.strangers_to(&trio.hosts)[..] else { return Ok(()) };
@@ -21,7 +21,7 @@ impl World {
         if !self.await_set_at(heir)? {
             return Ok(());
         }
-        // They have the set, and their word of that is on its way.
+        // The removed members have accepted the configuration, and their acknowledgements are in flight.
         self.silence(&[leader, heir], former);
         let is_changed =
             |world: &Self| world.state_at(heir, group).is_some_and(|state| state.configuration.members.len() == 3);
@@ -46,7 +46,8 @@ impl World {
         require(72, elections < RELAY_LOOKS * 3 / 4, || format!("group {group} elects without end\n{}", describe(self)))
     }
 
-    /// I72: a leader that decides nothing gives way, though each of its ballots is outbid before it is found fruitless.
+    /// I72: a leader that decides nothing backs off, even if each of its ballots is preempted before it detects the
+    /// lack of progress.
     pub(super) fn relay_to_a_barren_leader(&mut self, trio: &Trio) -> Checked {
         let Trio { group, hosts: [leader, ref former @ ..], ref keys } = *trio;
         let &[heir, starved, ..] = &self.strangers_to(&trio.hosts)[..] else { return Ok(()) };

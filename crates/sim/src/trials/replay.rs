@@ -1,14 +1,15 @@
-//! A member starts anew, and comes under a cover before its leader has heard that it has to apply again what it had.
+//! A scenario in which a restarted member joins a heartbeat set before the leader learns that it is replaying its log.
 
 use crate::invariants::{Checked, require};
 use crate::plan::SECOND;
 use crate::world::World;
 
-/// How often that is tried: a crash need not take the write from the store, and a leader looks for covers only now and then.
+/// The number of tries. A crash does not always lose the write from the store, and a leader forms heartbeat sets only
+/// periodically.
 const TRIES: usize = 4;
 
 impl World {
-    /// I23: it does not pass for younger than a write that it lacks.
+    /// I23: a replaying member does not claim to be fresher than a write that it lacks.
     pub(super) fn replay_slowly(&mut self) -> Checked {
         let Some((parent, keys)) = self.probed_group::<TRIES>()? else { return Ok(()) };
         let Some(group) = self.split_at(parent, &keys[0])? else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! An operator looks at the ring, the ring changes, and then comes the order.
+//! A scenario in which the ring changes between an operator's inspection and the operator's request.
 
 use crate::host::Asked;
 use crate::invariants::Checked;
@@ -9,7 +9,7 @@ use scatter_core::ops::admin::Order;
 use scatter_core::types::{GroupId, RangeVersion};
 
 impl World {
-    /// I50: an order is for the ranges that whoever gave it had seen.
+    /// I50: an admin operation applies only to the range versions that it names.
     pub(super) fn order_as_seen(&mut self) -> Checked {
         self.come_to_rest()?;
         let Some((group, other, side)) = self.neighbours() else { return Ok(()) };
@@ -21,7 +21,7 @@ impl World {
         if self.range_version(changed) == Some(seen) {
             return Ok(());
         }
-        // Else it is another group that lies there.
+        // The request would otherwise address a different neighbour.
         if concerns_other && !self.neighbours_include(group, other) {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! A group of three, and the steps by which trials take it somewhere. Each step tells whether it came about; else there is no trial.
+//! A scenario fixture: a group of three voters, and setup steps that report whether they succeeded.
 
 use super::probes::STEP;
 use crate::history::Time;
@@ -12,17 +12,18 @@ use scatter_core::ops::admin::{Order, Side};
 use scatter_core::ring::Key;
 use scatter_core::types::{GroupId, NodeId};
 
-/// A group of three voters as a trial finds it.
+/// A group of three voters at the start of a scenario.
 pub(super) struct Trio {
     pub(super) group: GroupId,
-    /// Their hosts, the leader's first.
+    /// The voters' hosts, with the leader first.
     pub(super) hosts: [usize; 3],
-    /// Keys of it that no client uses, in the order of the ring. They are written.
+    /// Existing keys of the group that no client uses, in ring order.
     pub(super) keys: [Key; 4],
 }
 
 impl World {
-    /// Runs a trial on a group of three. However far that gets, all is given back afterwards, and clients must go on (I20).
+    /// Runs a scenario on a group of three voters. Afterwards, ends its faults and checks that clients make progress
+    /// (I20).
     pub(super) fn with_trio(&mut self, trial: impl FnOnce(&mut Self, &Trio) -> Checked) -> Checked {
         self.grow_to_three()?;
         let Some((group, keys)) = self.probed_group()? else { return Ok(()) };
@@ -46,7 +47,7 @@ impl World {
         progress(self)
     }
 
-    /// Changes of members may have left only smaller groups.
+    /// Grows the first group to three voters, because membership changes may have shrunk every group.
     fn grow_to_three(&mut self) -> Checked {
         self.calm_down()?;
         let Some(&group) = self.groups().first() else { return Ok(()) };
@@ -57,17 +58,17 @@ impl World {
         if come.is_empty() { Ok(()) } else { self.replace(group, &come, &[]).map(drop) }
     }
 
-    /// Hosts that could become members beside these.
+    /// Returns the hosts outside `members` that can join a group.
     pub(super) fn strangers_to(&self, members: &[usize]) -> Vec<usize> {
         (0..self.hosts.len()).filter(|host| !members.contains(host) && self.candidate(*host).is_some()).collect()
     }
 
-    /// The nodes that live on these hosts.
+    /// Returns the node IDs of `hosts`.
     pub(super) fn nodes_on(&self, hosts: &[usize]) -> Vec<NodeId> {
         hosts.iter().filter_map(|host| self.hosts[*host].node_id()).collect()
     }
 
-    /// Changes the members of a group.
+    /// Changes the members of a group. Returns true if the change is decided in time.
     pub(super) fn replace(&mut self, group: GroupId, come: &[usize], go: &[usize]) -> Result<bool, Broken> {
         let add = come.iter().filter_map(|host| self.candidate(*host)).collect();
         let (come, go) = (self.nodes_on(come), self.nodes_on(go));
@@ -78,7 +79,7 @@ impl World {
         })
     }
 
-    /// Splits a group, without waiting for every member. The child, which begins with this key.
+    /// Splits a group at `key` and returns the child, without waiting for every member.
     pub(super) fn split_off(&mut self, group: GroupId, key: &Key) -> Result<Option<GroupId>, Broken> {
         let at = key.position();
         self.order_reshape(group, Order::Split { at: at.clone() })?;
@@ -87,36 +88,36 @@ impl World {
         Ok(child(self))
     }
 
-    /// A group merges the neighbour that has this key, without waiting for every member.
+    /// Merges the neighbour that owns `key` into `target`, without waiting for every member. Returns true on success.
     pub(super) fn merge_in(&mut self, gainer: GroupId, from: Side, key: &Key) -> Result<bool, Broken> {
         self.order_reshape(gainer, Order::TakeOver { from, boundary: None })?;
         self.step_to(|world| world.server_of(&key.position()) == Some(gainer))
     }
 
-    /// Nothing that these hosts send reaches those.
+    /// Drops all packets from the first set of hosts to the second.
     pub(super) fn silence(&mut self, these: &[usize], those: &[usize]) {
         these.iter().for_each(|from| those.iter().for_each(|to| self.network.cut(*from, *to, Cut::Drop)));
     }
 
-    /// Nothing passes between these hosts and those, either way.
+    /// Drops all packets between two sets of hosts, in both directions.
     pub(super) fn sever(&mut self, these: &[usize], those: &[usize]) {
         self.silence(these, those);
         self.silence(those, these);
     }
 
-    /// Waits until something is so, and then for word of it to get around.
+    /// Waits until `condition` holds, and one more second for the change to propagate. Returns false on timeout.
     pub(super) fn step_to(&mut self, is_so: impl Fn(&Self) -> bool) -> Result<bool, Broken> {
         let came_about = self.quietly_until(STEP, is_so)?;
         self.quietly_for(SECOND)?;
         Ok(came_about)
     }
 
-    /// What a host's machine of a group has come to.
+    /// Returns the group's applied state on `host`.
     pub(super) fn state_at(&self, host: usize, group: GroupId) -> Option<&GroupState> {
         Some(self.hosts[host].process.as_ref()?.stage.machine(group)?.state())
     }
 
-    /// Within this time every store is flushed.
+    /// Returns a duration within which every store is flushed.
     pub(super) fn flush_span(&self) -> Time {
         self.plan.speed.flush_every * 3 / 2 + SECOND
     }

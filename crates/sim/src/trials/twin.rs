@@ -1,4 +1,4 @@
-//! A write comes once more after a takeover, to a group that does not know its lane as it was.
+//! Scenarios in which a duplicate write arrives after a range transfer, at a group that lacks the lane's latest state.
 
 use super::trio::Trio;
 use crate::invariants::{Broken, Checked};
@@ -10,17 +10,18 @@ use scatter_core::ops::admin::{Order, Side};
 use scatter_core::ring::Key;
 use scatter_core::types::ClientId;
 
-/// With more lanes it would take too long until one is forgotten.
+/// The largest lane limit at which the scenario can force an eviction quickly.
 pub(super) const MOST_LANES: usize = 16;
 
-/// With larger entries it would take too long until lanes fill one.
+/// The largest entry size that the scenario can quickly fill with lanes.
 pub(super) const MOST_ENTRY_BYTES: usize = 2_000;
 
-/// No lane takes fewer bytes.
+/// A lower bound on the encoded size of a lane.
 const LEAST_LANE_BYTES: usize = 32;
 
 impl World {
-    /// I10: the second is not applied again, though its group has forgotten the lane and gains it back as it was after the first.
+    /// I10: a lane's second write is not applied twice. The group evicts the lane, and a merge then restores the lane's
+    /// state after the first write.
     pub(super) fn repeat_after_takeover(&mut self) -> Checked {
         let Some((gainer, [stays, moves])) = self.probed_group()? else { return Ok(()) };
         if self.split_at(gainer, &moves)?.is_none() {
@@ -31,14 +32,14 @@ impl World {
         for lane in (1..).take(self.plan.lanes_kept) {
             self.use_lane(&stays, session, lane, 1)?;
         }
-        // The client has long given up the first when it arrives.
+        // The first write arrives long after the client gave up on it.
         self.use_lane(&moves, session, 0, 1)?;
         self.order_reshape(gainer, Order::TakeOver { from: Side::Successor, boundary: None })?;
         self.come_to_rest()?;
         self.put_in_lane(&stays, second)
     }
 
-    /// I10: a write is not applied again, though the commit that moved its key had no room for its lane.
+    /// I10: a write is not applied twice, although its lane did not fit into the commit entry that moved its key.
     pub(super) fn repeat_after_a_full_commit(&mut self, trio: &Trio) -> Checked {
         let Trio { group: gainer, keys: [_, ref moves, ref stays, _], .. } = *trio;
         if self.split_at(gainer, moves)?.is_none() {
@@ -54,7 +55,7 @@ impl World {
         self.put_in_lane(moves, oldest)
     }
 
-    /// Writes with a stamp that the key's group accepts.
+    /// Writes in the given lane, with a revision that the key's group accepts.
     fn use_lane(&mut self, key: &Key, session: ClientId, lane: u32, sequence: u64) -> Result<LaneUse, Broken> {
         let state = self.server_of(&key.position()).and_then(|group| self.observer.newest(group));
         let stamp = state.map(|state| state.stamp.max(state.forgotten.next())).unwrap_or_default();

@@ -1,18 +1,18 @@
-//! Counting takes long, as it does in a large group, and the ring goes by estimates meanwhile.
+//! A scenario in which counting keys is slow, as in a large group, so that groups work with size estimates.
 
 use super::probes::STEP;
 use crate::invariants::{Checked, require};
 use crate::world::World;
 use scatter_core::ops::admin::{Order, Side};
 
-/// More than all that clients keep: a child that has this value is estimated at less.
+/// A value size larger than all client data. A child that holds such a value is underestimated.
 const LARGE: usize = 64 << 10;
 
-/// More than any run writes.
+/// An upper bound on the bytes that any run writes.
 const MOST_BYTES: u64 = 1 << 32;
 
 impl World {
-    /// I55: an estimate stays near the truth, though it has sunk below zero when a boundary moves.
+    /// I55: a size estimate stays plausible, even if it is negative at the time of a repartition.
     pub(super) fn move_uncounted(&mut self) -> Checked {
         self.nemesis.counts = Some(Vec::new());
         self.shrink_and_move()?;

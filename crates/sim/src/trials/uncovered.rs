@@ -1,4 +1,4 @@
-//! A node speaks for several quiet groups, one of them changes hands, and every proposal to speak for the others is lost.
+//! A scenario in which one group leaves a heartbeat set, and every proposal of a new set is lost.
 
 use crate::invariants::{Checked, require};
 use crate::plan::SECOND;
@@ -7,11 +7,11 @@ use crate::world::World;
 use scatter_core::config::Config;
 use std::time::Duration;
 
-/// Long enough for the slowest disks and ways, so that these depose nobody.
+/// A lease long enough that the slowest disks and networks cause no election.
 const LEASE: Duration = Duration::from_secs(1);
 
 impl World {
-    /// I56: the others keep their leader, though heartbeats are as rare as the settings allow.
+    /// I56: the remaining groups keep their leader, even with the longest heartbeat interval that the settings allow.
     pub(super) fn lose_covers(&mut self) -> Checked {
         for host in 0..self.hosts.len() {
             self.hosts[host].config = Config {
@@ -28,7 +28,7 @@ impl World {
         let Some((group, [first, second])) = self.probed_group()? else { return Ok(()) };
         let Some(quiet) = self.split_at(group, &first)? else { return Ok(()) };
         let Some(handed) = self.split_at(quiet, &second)? else { return Ok(()) };
-        // A node looks for what it might cover every ten heartbeats.
+        // A node tries to form heartbeat sets every ten heartbeats.
         self.quietly_for(8 * SECOND)?;
         let (Some(leader), Some(next)) = (self.leader_of(quiet), self.followers_of(handed).pop()) else {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Leaders that a majority answers, and that get nothing done.
+//! Scenarios in which a leader is connected to a majority but cannot make progress.
 
 use super::LEADERLESS;
 use super::hung::HANGS;
@@ -14,11 +14,11 @@ use scatter_core::entry::{EntryKind, Room};
 use scatter_core::time::nanos;
 use std::time::Duration;
 
-/// Larger pieces of snapshots are not filled.
+/// The largest snapshot chunk size that the scenario fills with data.
 const MOST_PIECE_BYTES: usize = 8 << 10;
 
 impl World {
-    /// I72: a group does not wait for a leader whose store hangs, whatever that has under way.
+    /// I72: a group replaces a leader whose store hangs, even during a membership change.
     pub(super) fn lead_with_hung_store(&mut self, trio: &Trio) -> Checked {
         let (group, leader) = (trio.group, trio.hosts[0]);
         self.hang_store(leader);
@@ -33,7 +33,7 @@ impl World {
         Ok(())
     }
 
-    /// I72: not even if the only follower that it hears has applied no more.
+    /// I72: a leader whose store hangs steps down, even if its only reachable follower has applied no more.
     pub(super) fn hang_without_an_heir(&mut self, trio: &Trio) -> Checked {
         let Trio { group, hosts: [leader, follower, unheard], ref keys } = *trio;
         self.sever(&[leader], &[unheard]);
@@ -45,7 +45,8 @@ impl World {
         Ok(())
     }
 
-    /// I72: a leader gives way whose only follower waits for snapshots behind its own abandoned ones.
+    /// I72: a leader steps down if its only reachable follower stays queued behind that follower's own abandoned
+    /// snapshots.
     pub(super) fn queue_without_end(&mut self, trio: &Trio) -> Checked {
         let Trio { group, hosts: [leader, other, starved], ref keys } = *trio;
         let mut groups = vec![group];
@@ -73,14 +74,14 @@ impl World {
         })
     }
 
-    /// I72: nor for one that cannot reach a majority of the set that it has proposed, while another member can.
+    /// I72: a leader steps down if it cannot reach a majority of its proposed configuration while another member can.
     pub(super) fn propose_out_of_reach(&mut self, trio: &Trio) -> Checked {
         let Trio { group, hosts: [leader, follower, third], ref keys } = *trio;
         let Some(&newcomer) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
         if let Some(&idle) = self.strangers_to(&trio.hosts).get(1) {
             self.leave_a_learner(trio, idle)?;
         }
-        // The third member does not count: it is away, or accepts and has not assembled.
+        // The third member cannot help: it is down, or it accepts entries but has not applied the split.
         if self.random.permille(500) {
             self.send_away(third);
         } else {
@@ -104,7 +105,8 @@ impl World {
         Ok(())
     }
 
-    /// I72: nor for former members that lead each other, and do not hear that they are removed.
+    /// I72: a new voter takes the lead, although removed members have missed their removal and elected their own
+    /// leader.
     pub(super) fn hear_former_members(&mut self, trio: &Trio) -> Checked {
         let Trio { group, hosts: [leader, ref former @ ..], .. } = *trio;
         let Some(&heir) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
@@ -126,21 +128,21 @@ impl World {
         require(72, leads, || format!("group {group} follows its former members\n{}", describe(self)))
     }
 
-    /// Leaves a group a learner that answers, and never gets its state.
+    /// Adds a learner that answers messages but never receives a snapshot.
     pub(super) fn leave_a_learner(&mut self, trio: &Trio, idle: usize) -> Checked {
         self.nemesis.starved = Some(idle);
         self.change_members(trio.group, self.candidate(idle).into_iter().collect(), Vec::new())?;
         self.quietly_for(nanos(self.hosts[trio.hosts[0]].config.change_patience) + 2 * SECOND)
     }
 
-    /// I72: a member that returns follows a leader that knows less, and needs it to decide anything.
+    /// I72: a returning member follows a leader that knows fewer decided slots and needs the member for a majority.
     pub(super) fn return_to_a_lagging_leader(&mut self, trio: &Trio) -> Checked {
         let Trio { group, hosts: [former, one, other], ref keys } = *trio;
         let applied = |world: &Self| world.state_at(former, group).map(|state| state.applied);
         let before = applied(self);
         self.propose_put(&keys[1], 2, None)?;
         self.await_exactly(|world| !world.hosts[one].disk.syncing.is_empty())?;
-        // Nobody hears that the write is decided.
+        // The followers must not learn that the write is decided.
         [one, other].into_iter().for_each(|host| self.network.cut(former, host, Cut::Drop));
         self.await_exactly(|world| applied(world) > before)?;
         let store = self.hosts[former].disk.store.clone();
@@ -152,14 +154,15 @@ impl World {
         let hung = if leader == one { other } else { one };
         self.hosts[hung].disk_hangs_until = self.now + HANGS;
         self.bring_back(former)?;
-        // Later a leader that decides nothing would give way.
+        // Keep the timeout short. A leader without progress would eventually step down and hide the bug.
         let goes_on = self.remove(&keys[0], 5 * SECOND)?;
         require(72, goes_on, || format!("host {former} does not follow host {leader}\n{}", describe(self)))?;
         self.crash(hung);
         Ok(())
     }
 
-    /// I72: a candidate that cannot catch up does not keep the others from standing, however long their timeouts are.
+    /// I72: a candidate that cannot catch up does not stop other members from campaigning, however long their timeouts
+    /// are.
     pub(super) fn stand_without_catching_up(&mut self, trio: &Trio) -> Checked {
         let Trio { group, hosts: [_, _, laggard], ref keys } = *trio;
         self.crash(laggard);
@@ -185,7 +188,7 @@ impl World {
         })
     }
 
-    /// Clients rest until the very moment at which something is so. Whether it came to that.
+    /// Runs with paused clients and stops within 0.1 ms after `condition` holds. Returns false on timeout.
     pub(super) fn await_exactly(&mut self, is_so: impl Fn(&Self) -> bool) -> Result<bool, Broken> {
         let end = self.now + STEP;
         while !is_so(self) && self.now < end {
@@ -195,7 +198,7 @@ impl World {
         Ok(is_so(self))
     }
 
-    /// Waits until a newcomer writes a set of members to its log, and has yet to tell. Whether it came to that.
+    /// Waits until a host is writing a configuration entry and has not yet acknowledged it. Returns false on timeout.
     pub(super) fn await_set_at(&mut self, newcomer: usize) -> Result<bool, Broken> {
         let is_set = |write: &Write| match write {
             Write::Accept { entries, .. } => entries.iter().any(|entry| entry.kind == EntryKind::Configuration),

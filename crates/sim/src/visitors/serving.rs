@@ -1,4 +1,5 @@
-//! What a node does for those who scan and wait: pages beside the loop, lines at the apply stage.
+//! The node's side of scans and long polls. Pages are read outside the event loop, and the applier owns the wait
+//! queues.
 
 use super::{Heard, Question};
 use crate::history::Time;
@@ -22,22 +23,22 @@ use scatter_core::types::GroupId;
 use scatter_core::wait::{Ask, Until, Waits};
 use std::collections::BTreeMap;
 
-/// How often a host with waiters looks at its clock, and at who leads.
+/// The interval at which a host with waiters checks timeouts and leadership.
 const TICK: Time = 25 * MILLISECOND;
 
-/// A visitor, and which of its attempts.
+/// A scan client's index and attempt number.
 pub type Caller = (usize, u64);
 
-/// Work for the apply stage.
+/// Long poll work for the applier.
 #[derive(Debug)]
 pub enum WaitWork {
-    /// An ask of a group.
+    /// Register a long poll with a group.
     Ask(GroupId, Ask, Caller),
-    /// A request waits no more.
+    /// Remove this waiter from the wait queue.
     Leave(u64),
 }
 
-/// A page under way. Once it is allowed it may sleep before it reads.
+/// A page read in progress. It may be descheduled between its admission and the read.
 #[derive(Debug)]
 struct Paging {
     caller: Caller,
@@ -47,12 +48,12 @@ struct Paging {
     allowed: Option<(Served, Glance)>,
 }
 
-/// What a process does for visitors.
+/// The scan pages and long polls in progress in one process.
 #[derive(Default, Debug)]
 pub struct Visits {
-    /// Those who wait.
+    /// The wait queues.
     pub waits: Waits<Caller>,
-    /// The asks that are not answered, kept apart from what is checked.
+    /// The unanswered long polls, tracked independently in order to check `waits`.
     open: BTreeMap<Caller, (GroupId, Key, Until)>,
     is_ticking: bool,
     pages: BTreeMap<u64, Paging>,
@@ -60,7 +61,7 @@ pub struct Visits {
 }
 
 impl World {
-    /// A visitor's question reaches a node.
+    /// Handles a scan client's request at a node.
     pub(crate) fn on_visit(&mut self, host: usize, caller: Caller, question: Question) -> Checked {
         let clock = self.hosts[host].clock.instant(self.now);
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
@@ -100,7 +101,7 @@ impl World {
         self.send(host, self.hosts.len(), Packet::Visited { visitor, attempt, heard }, false);
     }
 
-    /// The loop has let a page be read, or not.
+    /// Handles the event loop's confirmation or rejection of a page read.
     pub(crate) fn page_answered(&mut self, host: usize, number: u64, reply: &Reply) {
         let Some(process) = &mut self.hosts[host].process else { return };
         let Some(paging) = process.visits.pages.get_mut(&number) else { return };
@@ -114,7 +115,7 @@ impl World {
         self.at(self.now + pause, Event::Page(host, self.hosts[host].epoch, number));
     }
 
-    /// Where the data lies is looked up again, the page is read, and the word is asked again.
+    /// Rechecks the data location, reads the page, and then revalidates the read gate.
     pub(crate) fn read_page(&mut self, host: usize, number: u64) -> Checked {
         let view = self.hosts[host].disk.store.view();
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
@@ -132,7 +133,7 @@ impl World {
         Ok(())
     }
 
-    /// The apply stage has come to a request that waits.
+    /// Registers or cancels a long poll in the applier.
     pub(crate) fn wait_at_stage(&mut self, host: usize, work: WaitWork) -> Checked {
         let clocks = self.hosts[host].clock.now(self.now);
         let leads = matches!(&work, WaitWork::Ask(group, ..) if self.believes_it_leads(host, *group));
@@ -153,10 +154,10 @@ impl World {
         node.is_some_and(|node| node.leadership(group).is_some_and(|(leader, _)| leader == Some(node.id())))
     }
 
-    /// The apply stage has done something.
+    /// Wakes the long polls affected by the applier's results.
     ///
     /// # Errors
-    /// I68: a reader goes on waiting though its key has changed.
+    /// I68: a poll keeps waiting although its key has changed.
     pub(crate) fn show_waiters(&mut self, host: usize, done: &Done) -> Checked {
         let clock = self.hosts[host].clock.instant(self.now);
         let Some(process) = self.hosts[host].process.as_mut().filter(|it| !it.visits.waits.is_empty()) else {
@@ -173,10 +174,10 @@ impl World {
         Ok(())
     }
 
-    /// Time has passed for those who wait.
+    /// Ends the long polls that have timed out or whose group has a new leader.
     ///
     /// # Errors
-    /// I68: somebody waits where the group is not led.
+    /// I68: a poll keeps waiting on a host that does not lead its group.
     pub(crate) fn tick_waiters(&mut self, host: usize) -> Checked {
         let clock = self.hosts[host].clock.instant(self.now);
         let deposed = |world: &Self| -> Vec<GroupId> {
@@ -193,8 +194,10 @@ impl World {
         require(68, kept.is_empty(), || format!("host {host} keeps waiters of {kept:?}, which it does not lead"))
     }
 
+    /// Sends the replies of finished long polls.
+    ///
     /// # Errors
-    /// I68: an ask is answered twice.
+    /// I68: a poll is answered twice.
     fn wake_waiters(&mut self, host: usize) -> Checked {
         let epoch = self.hosts[host].epoch;
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };

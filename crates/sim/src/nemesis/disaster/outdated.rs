@@ -1,6 +1,6 @@
-//! A group is lost but for one member that has missed what became of it.
+//! Recovery scenarios, mostly with a sole survivor that has missed the group's latest entries.
 //!
-//! Clients are quiet meanwhile, so nothing that they wrote is lost with the others, and all that they ever heard must hold.
+//! Clients are paused meanwhile. No acknowledged write is lost, so the history must remain linearizable.
 
 use crate::history::Time;
 use crate::host::Asked;
@@ -17,26 +17,26 @@ use scatter_core::ring::{Key, Position};
 use scatter_core::types::{GroupId, NodeId};
 use std::collections::BTreeSet;
 
-/// How long each step may take; else there is no trial.
+/// The timeout of each setup step. The scenario is skipped if a step times out.
 const STEP: Time = 20 * SECOND;
 
-/// How long the operator may take.
+/// The time within which recovery must complete.
 const RECOVERED_WITHIN: Time = 60 * SECOND;
 
-/// What the member has missed.
+/// The event that the survivor has missed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Missed {
-    /// A part went to a group that lives.
+    /// A split whose child group is still healthy.
     Part,
-    /// A member that lives has left.
+    /// The removal of a member that is still running.
     Member,
-    /// Writes, which only a learner has beside those that are lost.
+    /// Writes that only a learner and the lost voters have.
     Writes,
-    /// Nothing: the others are away for a moment, and the operator only asks.
+    /// Nothing. The other voters are down only briefly, and the operator requests a dry run.
     Nothing,
 }
 
-/// Three members of a group.
+/// The three voters of a group, by their role in a scenario.
 #[derive(Clone, Copy, Debug)]
 struct Three {
     group: GroupId,
@@ -46,7 +46,7 @@ struct Three {
 }
 
 impl World {
-    /// The survivor goes on with what is the group's by then, and with nothing else.
+    /// Checks that an outdated survivor recovers exactly the range that its group still owns.
     pub(crate) fn recover_outdated(&mut self) -> Checked {
         self.quietly_until(STEP, |world| world.workload.is_idle() && world.is_settled())?;
         let missed = *self.random.pick(&[Missed::Part, Missed::Member, Missed::Writes, Missed::Nothing]);
@@ -72,7 +72,8 @@ impl World {
         crate::run::progress(self)
     }
 
-    /// I20: a sealed loser can be recovered, whatever was ordered of its gainer since that was. I57: the gainer stays next to it.
+    /// I20: a sealed source group can be recovered, whatever was requested of its target after the target's recovery.
+    /// I57: the target remains the source's neighbour until then.
     pub(crate) fn recover_gainer_first(&mut self) -> Checked {
         let Some(three) = self.gather_three()? else { return Ok(()) };
         let Some([before, first, middle, moves, stays]) = self.probes_in(three.group) else { return Ok(()) };
@@ -105,7 +106,8 @@ impl World {
         crate::run::progress(self)
     }
 
-    /// I54 for a group that remembers a takeover of the one that it was recovered from, until its own take that one's place.
+    /// Checks I54 for a recovered group that inherits a range transfer record. The group makes transfers of its own
+    /// until that record is evicted.
     pub(crate) fn forget_after_recovery(&mut self) -> Checked {
         let Some(three) = self.gather_three()? else { return Ok(()) };
         let Some([key]) = self.probes_in(three.group) else { return Ok(()) };
@@ -127,7 +129,7 @@ impl World {
         self.come_to_rest()
     }
 
-    /// Three members of a group, on a ring where nothing is under way. A group that disasters have left fewer is filled up.
+    /// Waits for the ring to settle and returns a group with three voters. Grows a smaller group if necessary.
     fn gather_three(&mut self) -> Result<Option<Three>, Broken> {
         if !(self.calm_down()? && self.nemesis.lost.groups.is_empty()) {
             return Ok(None);
@@ -139,12 +141,13 @@ impl World {
                 return Ok(None);
             }
         }
-        // Whatever was to expire has gone by then, so that the survivor misses nothing by chance.
+        // Wait for pending keys to expire, so that the survivor does not accidentally miss an expiry.
         self.quietly_for(5 * SECOND)?;
         Ok(self.three_of_a_group().filter(|_| self.is_settled()))
     }
 
-    /// The survivor comes to know that the loser is sealed, and not that the gainer has begun anything. Whether it has.
+    /// Starts a repartition in which the survivor sees the source's seal but not the target's Begin entry. Returns true
+    /// on success.
     fn seal_unheard(&mut self, three: Three, loser: GroupId, boundary: Position) -> Result<bool, Broken> {
         let Some(survivor) = self.home_of(three.survivor) else { return Ok(false) };
         self.nemesis.deprived = Some((three.group, survivor, Time::MAX));
@@ -175,14 +178,14 @@ impl World {
         Some(Three { group, leader, other, survivor })
     }
 
-    /// Nodes that are no members of a group.
+    /// Returns the available nodes that are not members of `group`.
     fn strangers(&self, group: GroupId) -> Vec<(NodeId, String)> {
         let known = self.observer.configuration(group);
         let all = (0..self.hosts.len()).filter_map(|host| self.candidate(host));
         all.filter(|(node, _)| known.is_some_and(|known| known.member(*node).is_none())).collect()
     }
 
-    /// Orders a change of members until it has come about.
+    /// Requests a membership change up to ten times. Returns true once it is decided.
     fn see_members_changed(
         &mut self,
         group: GroupId,
@@ -202,7 +205,7 @@ impl World {
         Ok(false)
     }
 
-    /// A part becomes a group of its own, which moves away from all but one of the old members.
+    /// Splits the group and replaces two of the child's three voters. Returns the nodes to destroy.
     fn move_a_part(&mut self, three: Three) -> Result<Option<Vec<NodeId>>, Broken> {
         let Three { group, leader, other, survivor } = three;
         let (before, mut add) = (self.groups(), self.strangers(group));
@@ -218,7 +221,7 @@ impl World {
         Ok(has_moved.then(|| vec![leader, other]))
     }
 
-    /// Somebody takes the place of a member that lives on, and that has forgotten the group then.
+    /// Replaces a running member and waits until it has deleted its replica. Returns the nodes to destroy.
     fn change_a_member(&mut self, three: Three) -> Result<Option<Vec<NodeId>>, Broken> {
         let Three { group, leader, other, .. } = three;
         let Some(newcomer) = self.strangers(group).into_iter().next() else { return Ok(None) };
@@ -231,7 +234,7 @@ impl World {
         Ok(self.quietly_until(STEP, has_left)?.then(|| vec![leader, node]))
     }
 
-    /// A newcomer learns, and nobody makes it a voter.
+    /// Adds a learner that is never promoted, and lets clients write. Returns the nodes to destroy.
     fn write_to_a_learner(&mut self, three: Three) -> Result<Option<Vec<NodeId>>, Broken> {
         let Three { group, leader, other, .. } = three;
         let Some((node, address)) = self.strangers(group).into_iter().next() else { return Ok(None) };
@@ -259,12 +262,13 @@ impl World {
         Ok(is_ready.then(|| vec![leader, other]))
     }
 
-    /// These are lost, and the operator has the survivor go on; false if too much else would be lost. `outdates`: something decided goes with them.
+    /// Wipes `victims` and schedules recovery. Returns false without doing so unless the survivor would be the only
+    /// voter left in every lost group. `outdates` is true if decided entries are lost with the victims.
     fn lose_for_good(&mut self, three: Three, victims: Vec<NodeId>, outdates: bool) -> Result<bool, Broken> {
         let victims: BTreeSet<NodeId> = victims.into_iter().collect();
         let lost = self.would_be_lost(&victims);
         let hosts: Vec<usize> = victims.iter().filter_map(|node| self.home_of(*node)).collect();
-        // Of whatever else is lost it has missed nothing.
+        // The survivor is up to date in all other groups that lose their majority.
         let is_left = lost.values().all(|left| left[..] == [three.survivor]);
         if !lost.contains_key(&three.group) || !is_left || hosts.len() < victims.len() {
             return Ok(false);
@@ -291,7 +295,7 @@ impl World {
         Ok(())
     }
 
-    /// A question changes nothing: those who are away come back to their group.
+    /// Checks that a dry run of recovery changes nothing: the absent voters can rejoin their group.
     fn only_ask(&mut self, three: Three, survivor: usize) -> Checked {
         let away = [three.leader, three.other];
         let hosts: Vec<usize> = away.iter().filter_map(|node| self.home_of(*node)).collect();
