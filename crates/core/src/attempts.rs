@@ -250,17 +250,17 @@ mod tests {
                 Step::Done(_) => self.done += 1,
                 Step::Failed(Certainty::NotApplied) => {
                     self.not_applied += 1;
-                    assert!(!Self::may_be_applied(world), "said not applied of what may be applied");
+                    assert!(!Self::may_be_applied(world), "reported as not applied, but the write may be applied");
                 }
                 Step::Failed(Certainty::Unknown) => self.unknown += 1,
-                Step::Wait => assert!(world.attempts.open() > 0, "waits for nothing"),
+                Step::Wait => assert!(world.attempts.open() > 0, "waiting with no attempt in flight"),
                 Step::Again => {}
             }
         }
 
         fn check_give_up(&self, world: &World) {
             if world.attempts.give_up() == Certainty::NotApplied {
-                assert!(!Self::may_be_applied(world), "gave up as not applied what may be applied");
+                assert!(!Self::may_be_applied(world), "gave up as not applied, but the write may be applied");
             }
         }
     }
@@ -299,7 +299,7 @@ mod tests {
         assert_eq!(attempts.give_up(), Certainty::NotApplied);
         for answer in [Answer::NotSent, Answer::Refused, Answer::Outcome(Outcome::NotOwner)] {
             attempts.sent();
-            assert_eq!(attempts.give_up(), Certainty::Unknown, "an open attempt may be applied");
+            assert_eq!(attempts.give_up(), Certainty::Unknown, "an attempt in flight may be applied");
             assert_eq!(attempts.ended(answer), Step::Again);
             assert_eq!(attempts.give_up(), Certainty::NotApplied);
         }

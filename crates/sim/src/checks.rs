@@ -46,7 +46,7 @@ impl World {
         let covered = process
             .and_then(|process| process.node.read_gate(envelope.from.group))
             .is_none_or(|word| word.covers(*decided));
-        require(24, covered, || format!("host {host} shows slot {decided} as decided while its readers may not see it"))
+        require(24, covered, || format!("host {host} reveals slot {decided} as decided before its readers wait for it"))
     }
 
     /// I6: a leader steps down before it sends a transfer ticket, because the ticket releases the followers' leases.
@@ -54,7 +54,9 @@ impl World {
         let Message::HandOver { ticket } = &envelope.message else { return Ok(()) };
         let status = self.hosts[host].process.as_ref().and_then(|it| status_of(&it.node, envelope.from.group));
         let leads = status.is_some_and(|status| status.role == "leader" && status.ballot == ticket.ballot);
-        require(6, !leads, || format!("host {host} hands group {} over, and goes on leading it", envelope.from.group))
+        require(6, !leads, || {
+            format!("host {host} transfers leadership of group {} but keeps leading", envelope.from.group)
+        })
     }
 
     /// I65: a member reports a split as applied only once the split would survive a crash.
@@ -66,7 +68,7 @@ impl World {
         let durable = marked.max(target.flushed.get(&group).copied()).unwrap_or_default().max(Slot(1));
         let unsure = state.children.iter().find(|(_, at)| durable < *at && at <= applied);
         require(65, unsure.is_none(), || {
-            format!("host {host} tells of the split {unsure:?} of group {group}; its disk knows slot {durable} decided")
+            format!("host {host} reports split {unsure:?} of group {group}, but only slot {durable} is durable")
         })
     }
 
@@ -82,7 +84,7 @@ impl World {
             let structural = entries.iter().any(|entry| entry.kind.is_structural());
             let turned_back = process.node.read_gate(*group).is_none_or(|word| word.is_withdrawn());
             require(25, !structural || turned_back, || {
-                format!("host {host} proposes a change of group {group} while readers are let through")
+                format!("host {host} proposes a configuration of group {group} while its read gate is open")
             })?;
             self.observer.proposes(host, *group, *ballot, *first, entries)?;
         }
@@ -116,7 +118,7 @@ impl World {
                 let decided = status.map(|status| status.decided).unwrap_or_default();
                 let open = proposed.range(decided.next()..).next().filter(|open| **open < set);
                 require(52, open.is_none(), || {
-                    format!("host {host} proposes a set of members of group {group} at {set}, behind {open:?}")
+                    format!("host {host} proposes a configuration of group {group} at {set}, after undecided {open:?}")
                 })?;
             }
             proposed.extend(slots().map(|(slot, _)| slot));
@@ -162,7 +164,7 @@ impl World {
             _ => true,
         };
         let without = || writes.iter().find(|write| !admits(write));
-        require(44, has_right || without().is_none(), || format!("host {host} has no room for {:?}", without()))
+        require(44, has_right || without().is_none(), || format!("host {host} has no disk space for {:?}", without()))
     }
 
     /// I44: when a disk fills up, a write that may use the reserve must follow the queued writes. Otherwise the queued
@@ -171,7 +173,9 @@ impl World {
         let disk = &self.hosts[host].disk;
         let waits = disk.syncing.iter().chain(&disk.waiting).flat_map(|(_, writes)| writes).next();
         let follows = effects.presses || effects.writes.iter().any(Write::uses_reserve);
-        require(44, waits.is_none() || follows, || format!("host {host} is full, and nothing follows {waits:?}"))
+        require(44, waits.is_none() || follows, || {
+            format!("host {host} is full, and no reserve write follows {waits:?}")
+        })
     }
 
     /// I4: every write for a replica follows its `Create` record, because the log rejects unknown replicas. I30: a
@@ -189,9 +193,11 @@ impl World {
                 }
                 Write::Hard { group, .. } | Write::Accept { group, .. } | Write::Truncate { group, .. } => {
                     let mark = live.get_mut(group);
-                    require(4, mark.is_some(), || format!("host {host} writes of no replica: {write:?}"))?;
+                    require(4, mark.is_some(), || format!("host {host} writes for an unknown replica: {write:?}"))?;
                     if let (Some(mark), Write::Hard { state, .. }) = (mark, write) {
-                        require(30, state.decided >= *mark, || format!("host {host} knew {mark} decided: {write:?}"))?;
+                        require(30, state.decided >= *mark, || {
+                            format!("host {host} lowers decided slot {mark}: {write:?}")
+                        })?;
                         *mark = state.decided;
                     }
                 }
@@ -206,7 +212,7 @@ impl World {
             if let Write::Truncate { group, through } = write {
                 let flushed = self.hosts[host].flushed.get(group).copied().unwrap_or_default();
                 require(14, *through <= flushed, || {
-                    format!("host {host} truncates group {group} through {through}; its store holds {flushed}")
+                    format!("host {host} truncates group {group} through {through}, but has flushed only {flushed}")
                 })?;
             }
         }
@@ -224,7 +230,7 @@ impl World {
             let (Some(process), Some(log)) = (&target.process, target.disk.log.replicas.get(group)) else { continue };
             let read = process.turns.first_read(*group, self.now).filter(|_| !renewed.contains(group));
             require(48, read.is_none_or(|slot| *through <= slot), || {
-                format!("host {host} keeps nothing behind {through} of group {group}; a snapshot of {read:?} is read")
+                format!("host {host} truncates through {through} in group {group} while sending snapshot {read:?}")
             })?;
             let status = process.node.status(target.clock.now(self.now));
             let decided = status.into_iter().find(|status| status.replica.group == *group).map(|status| status.decided);
@@ -232,7 +238,7 @@ impl World {
             let is_few = through.0.saturating_add(target.config.log_retain_slots) > decided.0;
             let is_large = || log.entries.values().map(|(_, entry)| entry.weight()).sum::<usize>() > MOST_KEPT_BYTES;
             require(48, !is_few || renewed.contains(group) || is_large(), || {
-                format!("host {host} keeps nothing behind slot {through} of group {group}, decided through {decided}")
+                format!("host {host} truncates recent slot {through} of group {group}, decided through {decided}")
             })?;
         }
         Ok(())
@@ -268,7 +274,7 @@ impl World {
                 })
         };
         require(18, !binding.founders.iter().any(|(node, _)| unbound(*node)), || {
-            format!("host {host} begins group {group} before all founders are bound to it")
+            format!("host {host} creates group {group} before all initial members have persisted its binding")
         })
     }
 

@@ -141,7 +141,7 @@ impl World {
             self.at(later, Event::LifeEnds(host, life));
             return Ok(());
         }
-        self.note([26, host as u64, node.0], || format!("host {host}, node {node}, ends for good"));
+        self.note([26, host as u64, node.0], || format!("host {host}, node {node}, fails permanently"));
         self.wipe(host);
         self.move_house(host);
         let absence = self.nemesis_random().spread(10 * MILLISECOND, lifetimes.absence);

@@ -161,7 +161,7 @@ impl World {
             self.observer.synced(&self.hosts[host].disk.log, writes);
         }
         self.note([3, host as u64, survived.len() as u64], || {
-            format!("host {host} dies; {kept_batches} batches and {kept_writes} of {unflushed} store writes survive")
+            format!("host {host} crashes; {kept_batches} batches and {kept_writes} of {unflushed} store writes survive")
         });
     }
 
@@ -247,18 +247,18 @@ impl World {
             if let Some((group, ballot)) = overtaken {
                 let leads =
                     status_of(&process.node, group).is_some_and(|it| it.role == "leader" && it.ballot == ballot);
-                require(58, !leads, || format!("host {host} leads group {group} on, though others have decided more"))?;
+                require(58, !leads, || format!("host {host} still leads group {group} after a newer snapshot"))?;
             }
             if let (Some((group, ballot, version)), Some(knew)) = (asked, knew) {
                 let promised = process.node.leadership(group).is_some_and(|(_, promised)| promised == ballot);
                 require(29, !promised || knew <= version, || {
-                    format!("host {host} knows configuration {knew} and promises to a candidate of {version}")
+                    format!("host {host} knows configuration {knew} but promises to a candidate with {version}")
                 })?;
             }
         }
         process.node.flush(clocks, &mut effects);
         self.note([5, (host as u64) << 32 | count, kinds], || {
-            format!("host {host} takes {}", lines.join("\n    and "))
+            format!("host {host} handles {}", lines.join("\n    and "))
         });
         if fills {
             self.check_held_up(host, &effects)?;
@@ -320,7 +320,7 @@ impl World {
             self.hosts[host].disk.waiting.push_back((id, writes));
             self.begin_sync(host);
         } else {
-            require(4, writes.is_empty(), || format!("host {host} has writes that nobody will sync"))?;
+            require(4, writes.is_empty(), || format!("host {host} has writes without a write ID"))?;
         }
         self.attach_words(host);
         for outgoing in messages {
@@ -336,7 +336,7 @@ impl World {
             if let PeerMessage::Beaten { lease_nanos, .. } = &outgoing.message {
                 Observer::grants(&self.hosts[host].disk.log, *lease_nanos)?;
             }
-            self.note([7, host as u64, outgoing.to.0], || format!("host {host} says {:?}", outgoing.message));
+            self.note([7, host as u64, outgoing.to.0], || format!("host {host} sends {:?}", outgoing.message));
             self.send_peer(host, outgoing);
         }
         for apply in applies {
@@ -362,7 +362,10 @@ impl World {
             let replica = self.hosts[host].disk.log.replicas.get(&read.group);
             let marked = replica.map(|replica| replica.hard.decided).unwrap_or_default();
             require(30, read.last <= marked, || {
-                format!("host {host} reads slot {} of group {} back, its disk says {marked}", read.last, read.group)
+                format!(
+                    "host {host} reads slot {} of group {}, past durable decided slot {marked}",
+                    read.last, read.group
+                )
             })?;
             let at = self.now + self.sync_time(host) / 2;
             let epoch = self.hosts[host].epoch;
@@ -378,7 +381,7 @@ impl World {
             return self.is_too_old(host, group, level);
         }
         if give_up {
-            self.note([9, host as u64, 0], || format!("host {host} has given up its id"));
+            self.note([9, host as u64, 0], || format!("host {host} has given up its node ID"));
             // The process exits after persisting that it gave up its ID. The host then restarts empty, as a new node.
             let epoch = self.hosts[host].epoch;
             self.at(self.now + SECOND, Event::GaveUp(host, epoch));
@@ -396,7 +399,7 @@ impl World {
         let is_known =
             self.hosts[host].disk.log.replicas.get(&replica.group).is_some_and(|log| log.replica == *replica);
         require(64, is_known || replica.incarnation.0 == 1, || {
-            format!("host {host} stores a snapshot for {replica:?}, of which its log knows nothing")
+            format!("host {host} stores a snapshot for {replica:?}, which is not in its log")
         })
     }
 
@@ -438,7 +441,7 @@ impl World {
         let told = process.inbox.iter().any(|input| matches!(input, Input::Tick));
         process.idle_ticks += u32::from(!told);
         if process.idle_ticks > MAX_IDLE_TICKS {
-            return Err(self.stuck(format!("the loop of host {host} turns in circles, its deadline stays past")));
+            return Err(self.stuck(format!("host {host} is in a busy loop: ticks do not advance its deadline")));
         }
         let epoch = target.epoch;
         self.at(now + 100 * MICROSECOND, Event::Timer(host, epoch));
@@ -614,7 +617,7 @@ impl World {
 
     /// Requeues work after a store error. As in a real node, all other work waits until the retry succeeds.
     fn work_again(&mut self, host: usize, work: Work, error: &StoreError) -> Checked {
-        require(21, *error == StoreError::NoSpace, || format!("host {host} cannot go on with {work:?}: {error}"))?;
+        require(21, *error == StoreError::NoSpace, || format!("host {host} cannot complete {work:?}: {error}"))?;
         let wait = self.random.spread(10 * MICROSECOND, 50 * MILLISECOND);
         let epoch = self.hosts[host].epoch;
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
@@ -637,7 +640,7 @@ impl World {
             self.note([10, host as u64, *fingerprint], || {
                 let GroupState { group, applied, stamp, forgotten, log_time, keys, bytes, .. } = state;
                 let numbers =
-                    format!("stamp {stamp}, forgotten {forgotten}, time {}, {keys} keys, {bytes} bytes", log_time.0);
+                    format!("revision {stamp}, evicted {forgotten}, time {}, {keys} keys, {bytes} bytes", log_time.0);
                 format!("host {host} applied {group} through {applied}: {numbers}")
             });
             self.observer.machine(host, state, *fingerprint, self.now)?;
@@ -775,25 +778,27 @@ impl World {
                 Ok(())
             }
             Asked::Order => {
-                self.note([12, host as u64, 0], || format!("host {host}: order {reply:?}"));
+                self.note([12, host as u64, 0], || format!("host {host}: admin reply {reply:?}"));
                 Ok(())
             }
             Asked::HandOver { group, to, since } => {
-                self.note([12, host as u64, group.0], || format!("host {host}: {to} is to lead {group}: {reply:?}"));
+                self.note([12, host as u64, group.0], || {
+                    format!("host {host}: make {to} leader of {group}: {reply:?}")
+                });
                 require(49, reply != Reply::Done || self.observer.has_led(group, to, since), || {
-                    format!("who ordered that {to} lead group {group} hears that it does, and it does not")
+                    format!("the leadership transfer to {to} in group {group} was reported as done too early")
                 })
             }
             Asked::Split { group, at } => {
                 let is_split = self.observer.newest(group).is_some_and(|state| state.range.end == at);
                 require(50, !(is_split && matches!(reply, Reply::Refused(_))), || {
-                    format!("host {host} has split group {group}, and answers {reply:?}")
+                    format!("host {host} has split group {group} but replies {reply:?}")
                 })
             }
             Asked::Outdated => {
-                self.note([12, host as u64, 1], || format!("host {host}: outdated order {reply:?}"));
+                self.note([12, host as u64, 1], || format!("host {host}: reply to outdated request: {reply:?}"));
                 require(50, !matches!(reply, Reply::Done | Reply::Born { .. }), || {
-                    format!("host {host} has carried out an order for a range that was another by then: {reply:?}")
+                    format!("host {host} executed a request with an outdated range version: {reply:?}")
                 })
             }
             Asked::Members { group, since, added, removed } => {

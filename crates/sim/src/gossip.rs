@@ -102,7 +102,7 @@ impl World {
         let Some(process) = &mut self.hosts[host].process else { return };
         if let Some(gossip) = &mut process.gossip {
             let heard = gossip.handle(clock, from, datagram);
-            self.note([27, host as u64, from.0], || format!("host {host} hears gossip of {from}: {heard:?}"));
+            self.note([27, host as u64, from.0], || format!("host {host} receives gossip from {from}: {heard:?}"));
             self.gossip_says(host);
         }
     }
@@ -191,7 +191,7 @@ impl World {
             }
         }
         for event in events {
-            self.note([28, host as u64, 0], || format!("host {host} by gossip: {event:?}"));
+            self.note([28, host as u64, 0], || format!("host {host}: gossip event {event:?}"));
         }
         for datagram in outgoing {
             let message = PeerMessage::Gossip { datagram: datagram.bytes };

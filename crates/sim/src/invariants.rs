@@ -152,7 +152,7 @@ impl Observer {
             {
                 let first = self.bindings.entry(record.node).or_insert_with(|| binding.clone());
                 require(18, first == binding, || {
-                    format!("founder {} was bound to {first:?} and is now to {binding:?}", record.node)
+                    format!("initial member {} changed its binding from {first:?} to {binding:?}", record.node)
                 })?;
             }
         }
@@ -220,7 +220,7 @@ impl Observer {
             *known = fingerprint;
         }
         require(7, *known == fingerprint, || {
-            format!("host {host} holds something else than others at slot {slot} of group {group}")
+            format!("host {host} diverges from other replicas at slot {slot} of group {group}")
         })
     }
 
@@ -240,7 +240,11 @@ impl Observer {
         let elapsed_micros = (now - since) / 1_000;
         let most = shown.0 + elapsed_micros * 3 / 2 + 2 * (SECOND / 1_000);
         require(15, state.log_time.0 <= most, || {
-            format!("the clock of group {} ran {} us in {elapsed_micros} us", state.group, state.log_time.0 - shown.0)
+            format!(
+                "log time of group {} advanced {} us in {elapsed_micros} us",
+                state.group,
+                state.log_time.0 - shown.0
+            )
         })
     }
 
@@ -262,7 +266,7 @@ impl Observer {
         let mut remembered = state.gained.iter().map(|gain| gain.operation);
         let wrong = remembered.find(|it| it.coordinator == state.group && it.slot <= state.forgotten_gains);
         require(54, wrong.is_none(), || {
-            format!("group {} has forgotten through {}, and remembers {wrong:?}", state.group, state.forgotten_gains)
+            format!("group {} has evicted transfers through {} but keeps {wrong:?}", state.group, state.forgotten_gains)
         })
     }
 
@@ -274,7 +278,7 @@ impl Observer {
         };
         let (before, after) = (numbers(known), numbers(state));
         let risen = before.0 <= after.0 && before.1 <= after.1 && before.2 <= after.2 && before.3 <= after.3;
-        require(39, risen, || format!("versions of group {} fell from {before:?} to {after:?}", state.group))
+        require(39, risen, || format!("versions of group {} decreased from {before:?} to {after:?}", state.group))
     }
 
     /// I45: when a membership change is decided, a majority of the new voters has imported every range that the group
@@ -288,7 +292,7 @@ impl Observer {
             require(45, state.reshaped >= slot || majority >= state.reshaped, || {
                 let (group, reshaped) = (state.group, state.reshaped);
                 format!(
-                    "the members of group {group} changed at {slot} when they had applied {had:?}; it was reshaped at {reshaped}"
+                    "group {group} changed members at {slot} with applied slots {had:?}; its range changed at {reshaped}"
                 )
             })?;
         }
@@ -302,7 +306,7 @@ impl Observer {
         let now = state.pending.as_ref().map(Pending::operation);
         record.let_go.extend(known.pending.as_ref().map(Pending::operation).filter(|held| Some(*held) != now));
         require(46, now.is_none_or(|held| !record.let_go.contains(&held)), || {
-            format!("operation {now:?} holds group {} once more", state.group)
+            format!("finished operation {now:?} is pending in group {} again", state.group)
         })
     }
 
@@ -433,9 +437,7 @@ impl Observer {
         };
         let shapes = &record.shapes[first..];
         require(32, shapes.is_empty() || shapes.iter().any(serves), || {
-            format!(
-                "host {host} answers for {position}, which group {group} did not serve since {since} ns: {shapes:?}"
-            )
+            format!("host {host} serves {position}, which group {group} has not served since {since} ns: {shapes:?}")
         })
     }
 
@@ -480,7 +482,7 @@ impl Observer {
         let known = record.slot(slot).decided;
         if known != 0 {
             return require(1, known == found, || {
-                format!("host {host} decided {entry:?} at slot {slot} of group {group}, another host something else")
+                format!("host {host} decided {entry:?} at slot {slot} of group {group}; another host disagrees")
             });
         }
         let accepted = std::mem::take(&mut record.slot(slot).accepted);
@@ -514,7 +516,7 @@ impl Observer {
                 })
             });
         require(2, chosen || left, || {
-            format!("host {host} takes slot {slot} of group {group} for decided; on disk: {accepted:?}, sets: {sets:?}")
+            format!("host {host} decided slot {slot} of group {group} without a quorum: {accepted:?} of {sets:?}")
         })?;
         if let Some(next) = next {
             if record.survivors.is_empty() {
@@ -587,7 +589,7 @@ impl Observer {
         let known = self.groups.get(&group).and_then(|record| record.slots.get(slot.0 as usize));
         let decided = known.map_or(0, |record| record.decided);
         require(1, decided == 0 || decided == digest(entry) || self.is_outdated(group), || {
-            format!("the log of host {host} passes {entry:?} for what was decided at slot {slot} of group {group}")
+            format!("host {host} has {entry:?} in its log, but slot {slot} of group {group} was decided differently")
         })
     }
 
@@ -616,7 +618,7 @@ impl Observer {
                 // A deduplicated retry returns the version of the original write.
                 let repeat = version <= record.stamp && (command.lane.is_some() || command.idempotency.is_some());
                 require(8, version > record.stamp || repeat, || {
-                    format!("slot {slot} of group {group} gave version {version} after {}", record.stamp)
+                    format!("slot {slot} of group {group} assigned version {version} after {}", record.stamp)
                 })?;
                 record.stamp = record.stamp.max(version);
             }
@@ -654,7 +656,7 @@ impl Observer {
             })
             .count();
         require(9, holders >= configuration.majority(), || {
-            format!("slot {slot} of group {group} was acknowledged and lies on {holders} of {configuration:?}")
+            format!("acknowledged slot {slot} of group {group} is durable on only {holders} of {configuration:?}")
         })
     }
 
@@ -673,9 +675,7 @@ impl Observer {
     pub fn fresh(&self, group: GroupId, applied: Slot, since: Time) -> Checked {
         let newest = self.acknowledged_before(group, since);
         require(23, applied >= newest, || {
-            format!(
-                "a view of group {group} at slot {applied} passes for newer than slot {newest}, acknowledged before"
-            )
+            format!("a replica of group {group} at slot {applied} claims to be fresh but lacks slot {newest}")
         })
     }
 
@@ -713,7 +713,7 @@ impl Observer {
         let Some(ballot) = needs else { return Ok(()) };
         require(13, !dead, || format!("{name} votes after its tombstone: {:?}", envelope.message))?;
         require(4, promised >= ballot, || {
-            format!("{name} speaks in ballot {ballot} while its disk says {promised}: {:?}", envelope.message)
+            format!("{name} sends in ballot {ballot}, but its durable promise is {promised}: {:?}", envelope.message)
         })?;
         if let Message::Accepted { lease_nanos, .. } = &envelope.message {
             Self::grants(log, *lease_nanos)?;
@@ -732,7 +732,7 @@ impl Observer {
     pub fn grants(log: &Log, lease_nanos: u64) -> Checked {
         let known = log.node.as_ref().map_or(0, |record| record.longest_lease_nanos);
         require(4, lease_nanos <= known, || {
-            format!("a lease of {lease_nanos} ns is granted, the disk knows of {known}")
+            format!("a lease of {lease_nanos} ns is granted, but the longest persisted lease is {known} ns")
         })
     }
 }

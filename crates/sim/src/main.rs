@@ -180,7 +180,7 @@ fn coverage(struck: &[Blow]) -> String {
     let (crashes, spared) = at(&|blow| blow.fate == Fate::Dead);
     let (partitions, _) = at(&|blow| blow.fate != Fate::Dead);
     let mut text = format!(
-        "of {} steps of operations, somebody crashed at {} and was cut off at {}, in {} of {} ways",
+        "of {} group operation steps, {} were hit by a crash and {} by a partition ({} of {} combinations)",
         Step::all().count(),
         crashes.len(),
         partitions.len(),
@@ -189,7 +189,7 @@ fn coverage(struck: &[Blow]) -> String {
     );
     if !spared.is_empty() {
         let spared: Vec<String> = spared.iter().map(|step| format!("{step:?}")).collect();
-        text += &format!("; nobody crashed at {}", spared.join(", "));
+        text += &format!("; no crash at {}", spared.join(", "));
     }
     text
 }
@@ -218,7 +218,7 @@ fn summary(report: &Report) -> String {
 
 #[cfg(not(feature = "planted"))]
 fn run_planted(_: &Planted) -> bool {
-    say("build with `--features planted`: without it no bug can be switched on");
+    say("planted bugs are not compiled in; build with `--features planted`");
     false
 }
 

@@ -133,7 +133,7 @@ impl World {
         match &outgoing.message {
             PeerMessage::Replica { envelope: Envelope { from, message: Message::ReadAsk { ask, .. }, .. } } => {
                 let last = seen.last_asks.insert(*from, *ask).unwrap_or_default();
-                return require(76, *ask > last, || format!("{from} sends ask {ask} after ask {last}"));
+                return require(76, *ask > last, || format!("{from} sends ReadIndex request {ask} after {last}"));
             }
             PeerMessage::Cover { proposal, groups } => drop(seen.proposed.insert((own, *proposal), groups.clone())),
             PeerMessage::Covered { proposal, without, .. } => {
@@ -147,7 +147,7 @@ impl World {
                     log.replicas.get(&covered.group).is_some_and(|it| it.hard.promised > covered.ballot)
                 };
                 let outbid = seen.agreed.get(&(own, other)).into_iter().flatten().find(is_outbid);
-                return require(77, outbid.is_none(), || format!("host {host} answers a beat for {outbid:?}"));
+                return require(77, outbid.is_none(), || format!("host {host} confirms preempted {outbid:?}"));
             }
             _ => {}
         }
@@ -158,7 +158,7 @@ impl World {
     pub(crate) fn check_understood(&self, host: usize, message: &PeerMessage) -> Checked {
         let level = self.hosts[host].config.feature_level;
         require(40, !is_ask_or_vouch(message) || level >= FeatureLevel::MEMBER_READS, || {
-            format!("host {host} knows level {level} and receives {message:?}")
+            format!("host {host} supports only level {level} but receives {message:?}")
         })
     }
 }

@@ -297,7 +297,7 @@ impl World {
             return Ok(());
         }
         let fault = *random.pick(faults);
-        self.note([33, fault as u64, 0], || format!("further fault: {fault:?}"));
+        self.note([33, fault as u64, 0], || format!("extra fault: {fault:?}"));
         std::mem::swap(&mut self.nemesis.random, &mut self.nemesis.further.1);
         let befallen = self.befall(fault);
         std::mem::swap(&mut self.nemesis.random, &mut self.nemesis.further.1);
@@ -605,7 +605,7 @@ impl World {
         self.observer.condemn(node);
         self.nemesis.tampered.insert(node);
         self.nemesis.replaced.push((host, node));
-        self.note([21, host as u64, node.0], || format!("the disk of host {host}, node {node}, is put back"));
+        self.note([21, host as u64, node.0], || format!("the disk of host {host}, node {node}, is rolled back"));
         let up = self.now + self.span(MILLISECOND, SECOND);
         self.at(up, Event::Undo(Undo::Start(host)));
         if missed < 4 && self.nemesis.random.permille(500) {
@@ -674,7 +674,7 @@ impl World {
         if let Undo::Ambush(ambush) = undo {
             return self.look_out(ambush);
         }
-        self.note([23, 0, 0], || format!("undone: {undo:?}"));
+        self.note([23, 0, 0], || format!("nemesis: {undo:?}"));
         match undo {
             Undo::Mend(links, how) => {
                 if !self.nemesis.stopped {
@@ -775,7 +775,7 @@ impl World {
     /// # Errors
     /// Returns the first invariant violation.
     pub fn heal(&mut self) -> Checked {
-        self.note([24, 0, 0], || "everything heals".to_owned());
+        self.note([24, 0, 0], || "all faults end".to_owned());
         self.nemesis.stopped = true;
         self.nemesis.deprived = None;
         self.nemesis.silenced = None;

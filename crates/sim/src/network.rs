@@ -187,7 +187,7 @@ mod tests {
         let mut network = Network::new(2, CALM, Random::new(1));
         let mut last = 0;
         for now in 0..1_000 {
-            let Fate::Arrives(at, None) = network.send(0, 1, now) else { panic!("lost or doubled") };
+            let Fate::Arrives(at, None) = network.send(0, 1, now) else { panic!("lost or duplicated") };
             assert!(at > last && at >= now + 100);
             last = at;
         }

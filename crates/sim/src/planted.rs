@@ -167,12 +167,14 @@ fn read(path: &Path) -> Result<Known, String> {
         Some((name.to_owned(), seed.parse().ok()?))
     };
     let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
-    lines.map(|line| parse(line).ok_or_else(|| format!("{}: not a bug and a seed: {line}", path.display()))).collect()
+    lines
+        .map(|line| parse(line).ok_or_else(|| format!("{}: expected `BUG SEED`, found: {line}", path.display())))
+        .collect()
 }
 
 fn write(path: &Path, known: &Known) -> Result<(), String> {
     let mut text =
-        "# Seeds that caught planted bugs last; `make planted ARGS=\"--note FILE\"` writes them.\n".to_owned();
+        "# The seed that last caught each planted bug. Written by `make planted ARGS=\"--note FILE\"`.\n".to_owned();
     for (name, seed) in known {
         text += &format!("{name} {seed}\n");
     }

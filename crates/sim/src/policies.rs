@@ -247,7 +247,7 @@ impl World {
             runner.poll(now, &SimulatedHost { process, now }, hints, &round_trips)
         });
         for Decision { group, proposal, command } in decisions.unwrap_or_default() {
-            let text = || format!("host {host} wants of {group}: {:?}: {}", proposal.action, proposal.reason);
+            let text = || format!("host {host}: policy for {group}: {:?}: {}", proposal.action, proposal.reason);
             self.note([29, host as u64, group.0], text);
             if let Some(command) = command {
                 self.carry_out_command(host, group, command)?;
@@ -330,7 +330,7 @@ impl World {
             Reply::Refused(_) if change => Outcome::Refused,
             Reply::Refused(_) | Reply::Lost | Reply::ReadNow { .. } => Outcome::Failed,
         };
-        self.note([30, host as u64, group.0], || format!("host {host}: what {group} wanted: {reply:?}"));
+        self.note([30, host as u64, group.0], || format!("host {host}: policy result for {group}: {reply:?}"));
         self.policy_ended(host, group, outcome);
     }
 

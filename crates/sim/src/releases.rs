@@ -95,7 +95,7 @@ impl World {
     pub(crate) fn is_too_old(&self, host: usize, group: GroupId, level: FeatureLevel) -> Checked {
         let own = self.hosts[host].config.feature_level;
         require(40, false, || {
-            format!("host {host} knows level {own} and ends: group {group} has come to level {level}")
+            format!("host {host} supports only level {own} and exits: group {group} uses level {level}")
         })
     }
 

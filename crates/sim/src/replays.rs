@@ -59,7 +59,7 @@ impl World {
             match input {
                 Input::Stalled { group, slot } => drop(self.hosts[host].replay.stalled.insert(*group, *slot)),
                 Input::Installed { group, .. } => require(71, !self.is_spent_member(host, *group), || {
-                    format!("host {host} keeps nothing for its machine of group {group}, which counts on it")
+                    format!("host {host} is a member of group {group} but treats its state machine as obsolete")
                 })?,
                 _ => {}
             }
@@ -98,7 +98,7 @@ impl World {
             };
             let (group, applied) = (name.group, machine.state().applied);
             require(70, applied >= *reached || !stands(group, applied), || {
-                format!("host {host} had applied slot {reached} of group {group}, and its replay stands at {applied}")
+                format!("host {host} had applied slot {reached} of group {group}, but its replay stalls at {applied}")
             })?;
         }
         self.hosts[host].replay.reached.clear();

@@ -33,7 +33,7 @@ impl World {
     pub(crate) fn order_reshape(&mut self, group: GroupId, order: Order) -> Checked {
         let Some(host) = (0..self.hosts.len()).rfind(|host| self.leads(*host, group)) else { return Ok(()) };
         let Some(request) = self.ask(host, Asked::Order) else { return Ok(()) };
-        self.note([25, host as u64, group.0], || format!("order to {group}: {order:?}"));
+        self.note([25, host as u64, group.0], || format!("admin request to {group}: {order:?}"));
         if self.nemesis_random().permille(400) {
             for _ in 0..self.nemesis_random().between(1, 3) {
                 let soon = self.now + self.nemesis_random().spread(MILLISECOND, 2 * SECOND);

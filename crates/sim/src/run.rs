@@ -93,7 +93,7 @@ pub fn run_plan(plan: Plan, text: bool) -> Report {
 
 fn live(world: &mut World) -> Checked {
     let trial = world.plan.trial;
-    world.note([0; 3], || format!("the trial: {trial:?}"));
+    world.note([0; 3], || format!("scenario: {trial:?}"));
     begin(world)?;
     world.run_until(world.plan.duration)?;
     world.heal()?;
@@ -167,7 +167,7 @@ fn resize(world: &mut World) -> Checked {
     while !world.is_at_size() {
         if world.now >= end {
             let status = describe(world);
-            return Err(world.stuck(format!("groups do not come to their size in {PROGRESS_BOUND} ns\n{status}")));
+            return Err(world.stuck(format!("groups are not at their target size after {PROGRESS_BOUND} ns\n{status}")));
         }
         world.run_until(world.now + 200 * MILLISECOND)?;
     }
@@ -199,7 +199,7 @@ fn converge(world: &mut World) -> Checked {
         }
     }
     let status = describe(world);
-    Err(world.stuck(format!("replicas do not become equal\n{status}")))
+    Err(world.stuck(format!("replicas do not converge\n{status}")))
 }
 
 /// I37: every leader's far links eventually become correct.
@@ -262,11 +262,11 @@ pub(crate) fn describe(world: &World) -> String {
         let replicas: Vec<GroupId> = process.node.groups().collect();
         let left = process.stage.marks().into_iter().filter(|(group, _)| !replicas.contains(group));
         left.for_each(|(group, slot)| {
-            text.push_str(&format!("host {index}: a machine of {group} at {slot} is left\n"))
+            text.push_str(&format!("host {index}: leftover state machine of {group} at {slot}\n"))
         });
     }
     for group in world.mistaken() {
-        text.push_str(&format!("group {group} does not know its neighbours as they are\n"));
+        text.push_str(&format!("group {group} has outdated neighbour links\n"));
     }
     for group in world.groups() {
         text.push_str(&format!(
@@ -302,7 +302,7 @@ fn judge(world: &mut World) -> Checked {
                 Err(error) => return require(21, false, || format!("host {host}: {error}")),
             };
             let first = *known.get_or_insert(print);
-            require(7, first == print, || format!("host {host} ends with other data than others of group {group}"))?;
+            require(7, first == print, || format!("the final data on host {host} diverges in group {group}"))?;
             if first == print && known.is_some() {
                 let view = world.hosts[host].disk.store.view();
                 let tablets = machine.tablets().clone();

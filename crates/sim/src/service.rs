@@ -79,7 +79,7 @@ impl World {
             Answer::Refused(Refused::NotLeader { leader: Some((node, _)) }) => self.directory.get(node).copied(),
             _ => None,
         };
-        self.note([13, worker as u64, attempt], || format!("worker {worker} hears {answer:?}"));
+        self.note([13, worker as u64, attempt], || format!("worker {worker} receives {answer:?}"));
         let acts = self.workload.answer(worker, attempt, answer, leader, self.now);
         self.act(worker, acts);
         let complaint = self.workload.complaint.take();
@@ -234,7 +234,7 @@ impl World {
             }
             Reply::Refused(refused) => self.read_refused(host, reader, refused),
             Reply::Lost | Reply::Done | Reply::Born { .. } => {
-                self.read_refused(host, reader, Refused::GivenUp("an answer that reads do not get".to_owned()))
+                self.read_refused(host, reader, Refused::GivenUp("unexpected reply to a read".to_owned()))
             }
         }
     }
@@ -315,7 +315,7 @@ impl World {
                 let found = kv::read(&view, &served.tablets, &reader.key);
                 let owned = served.tablets.find(&reader.key.position().0).is_some();
                 if owned && served.word.confirms(glance) {
-                    require(27, !moved, || format!("host {host} reads group {group} where its data lies no more"))?;
+                    require(27, !moved, || format!("host {host} reads group {group} from an outdated location"))?;
                     return self.read_done(host, number, found);
                 }
                 None
@@ -393,7 +393,7 @@ fn owner_of(process: &Process, command: &Bytes) -> Result<GroupId, Refused> {
     if keys.iter().all(|key| range.is_some_and(|range| range.contains(&key.position()))) {
         Ok(group)
     } else {
-        Err(Refused::Invalid("the keys of a batch belong to one group".to_owned()))
+        Err(Refused::Invalid("the keys of a batch must belong to one group".to_owned()))
     }
 }
 

@@ -46,21 +46,21 @@ impl World {
         let states: BTreeMap<GroupId, &GroupState> = ring.iter().map(|state| (state.group, *state)).collect();
         for (index, state) in ring.iter().enumerate() {
             let group = state.group;
-            let Some(links) = links.get(&group) else { return Some(format!("nobody leads {group}")) };
+            let Some(links) = links.get(&group) else { return Some(format!("group {group} has no leader")) };
             for level in 0..MAX_LEVELS {
                 let ahead = 1 << level;
                 let expected = (ahead < ring.len()).then(|| ring[(index + ahead) % ring.len()]);
                 let expected = expected.filter(|_| level < NEAR_LEVELS || self.plan.far_links);
                 let known = links.level(level).map(|link| (link.group, &link.range));
                 if known != expected.map(|state| (state.group, &state.range)) {
-                    return Some(format!("{group} knows {known:?} at level {level}"));
+                    return Some(format!("group {group} has the wrong far link {known:?} at level {level}"));
                 }
             }
         }
         let most = ring.len().max(1).ilog2() as usize + 1;
         let ways = ring.iter().flat_map(|from| ring.iter().map(|to| (from.group, &to.range.start)));
         let mut lost = ways.filter(|(from, goal)| self.plan.far_links && !leads_on(&states, &links, *from, goal, most));
-        lost.next().map(|(from, goal)| format!("from {from} it is far to {goal:?}"))
+        lost.next().map(|(from, goal)| format!("the lookup from {from} to {goal:?} takes too many hops"))
     }
 }
 

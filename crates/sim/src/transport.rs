@@ -383,7 +383,7 @@ impl World {
         self.carry_out_after_flush(to, effects)?;
         let reply = match known {
             Ok(()) => {
-                require(17, wanted == own, || format!("host {to} answers for {wanted}, which it is not"))?;
+                require(17, wanted == own, || format!("host {to} accepts a hello meant for node {wanted}"))?;
                 self.believes(to, hello, had_seen)?;
                 let Some(process) = &mut self.hosts[to].process else { return Ok(()) };
                 process.book.insert(hello.from, address.clone());
@@ -393,7 +393,7 @@ impl World {
             }
             Err(error) => Packet::Refusal { error, wanted, by: own, to_epoch: from_epoch },
         };
-        self.note([1, to as u64, hello.from.0], || format!("host {to} hears {hello:?}: {known:?}"));
+        self.note([1, to as u64, hello.from.0], || format!("host {to} receives {hello:?}: {known:?}"));
         self.send(to, from, reply, false);
         Ok(())
     }
@@ -404,7 +404,7 @@ impl World {
         let process = self.hosts[host].process.as_ref();
         let forgetful = process.is_some_and(|process| self.nemesis.is_impostor(process.node.hello(None).nonce));
         let forged = had_seen && !forgetful && self.nemesis.is_impostor(hello.nonce);
-        require(17, !forged, || format!("host {host} believes {hello:?}, whose disk was put back"))
+        require(17, !forged, || format!("host {host} accepts {hello:?} from a rolled-back disk"))
     }
 
     fn welcome(&mut self, from: usize, to: usize, hello: &Hello, wanted: NodeId, epoch: u64, to_epoch: u64) -> Checked {
@@ -462,7 +462,7 @@ impl World {
             return Ok(());
         }
         let again = PeerMessage::from_all(message.to_bytes());
-        require(22, again.as_ref() == Ok(message), || format!("{message:?} reads back as {again:?}"))
+        require(22, again.as_ref() == Ok(message), || format!("{message:?} decodes as {again:?}"))
     }
 
     fn arrive_at_client(&mut self, _from: usize, packet: Packet) -> Checked {

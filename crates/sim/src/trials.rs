@@ -417,7 +417,7 @@ impl World {
             let Some(process) = &self.hosts[host].process else { continue };
             let found = process.stage.read(group, &key).ok().flatten();
             require(41, found.is_none_or(|found| found.version != version), || {
-                format!("{key:?} of group {group}, written as {version}, is long due and still there")
+                format!("{key:?} of group {group}, version {version}, should have expired long ago")
             })?;
         }
         Ok(())
@@ -469,7 +469,7 @@ impl World {
         let seal = u64::try_from(self.plan.config.seal_patience.as_nanos()).unwrap_or(SECOND);
         self.run_until(self.now + 2 * seal + 5 * SECOND)?;
         require(42, !self.is_sealed(loser), || {
-            format!("group {loser} is held for a member of group {gainer} that has been gone for long")
+            format!("group {loser} stays sealed for a member of group {gainer} that was already down")
         })?;
         self.bring_back(host)
     }
@@ -493,9 +493,7 @@ impl World {
         }
         let after = pieces(self);
         require(43, after <= before + TURNS / 3, || {
-            format!(
-                "the data of group {group} lay in {before} pieces and lies in {after}, though it has lost and gained nothing"
-            )
+            format!("group {group} fragmented from {before} to {after} pieces, although its range is unchanged")
         })
     }
 
@@ -534,7 +532,7 @@ impl World {
         let end = self.now + LEADERLESS;
         while !self.has_progressed() {
             if self.now > end {
-                return Err(self.stuck(format!("groups are not led while host {host} lacks a snapshot")));
+                return Err(self.stuck(format!("groups have no leader while host {host} lacks a snapshot")));
             }
             self.run_until(self.now + SECOND)?;
             self.crash(host);
@@ -563,7 +561,7 @@ impl World {
         while !self.has_progressed() {
             if self.now > end {
                 let status = crate::run::describe(self);
-                return Err(self.stuck(format!("clients do not go on without host {host}\n{status}")));
+                return Err(self.stuck(format!("clients make no progress without host {host}\n{status}")));
             }
             // Remove the think time eventually. A slow client might otherwise never pick a key of a small group.
             self.workload.hurries = self.now > pauses_end;

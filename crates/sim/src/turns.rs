@@ -44,7 +44,7 @@ impl Turns {
             // A delayed reply may make the replica return to an earlier snapshot.
             let was_read = self.reading.remove(to).is_some_and(|(snapshot, ..)| snapshot == asked);
             require(51, piece.snapshot != 0 || !was_read, || {
-                format!("{to} has lost the snapshot that it reads, and asked for the next piece in time")
+                format!("the snapshot for {to} was evicted, although the next chunk was requested in time")
             })?;
             if piece.snapshot != 0 && piece.after.is_some() {
                 self.reading.insert(*to, (piece.snapshot, piece.slot, now));
@@ -79,7 +79,7 @@ impl Turns {
         }
         self.waiting.insert(to, Waiting { since, first, asked: now, is_passed: false });
         require(51, !known.is_some_and(|waiting| waiting.is_passed), || {
-            format!("{to} has waited for a snapshot since {since} ns, and others that came later have theirs")
+            format!("{to} has waited for a snapshot since {since} ns and was overtaken by later requests")
         })
     }
 

@@ -167,7 +167,7 @@ impl World {
             2 => Scan::between(Some(bounds[0].bytes()), Some(bounds[1].bytes())),
             _ => Ok(Scan::all()),
         };
-        let scan = scan.unwrap_or_else(|_| unreachable!("short bounds of one partition, in order"));
+        let scan = scan.unwrap_or_else(|_| unreachable!("the bounds are short, ordered and in one partition"));
         let [rows, bytes, records] = [12, 8_000, 12].map(|most| random.between(1, most) as u32);
         let limits = PageLimits { rows, bytes, records, keys_only: false };
         Task::Scan { rest: if random.permille(500) { scan.reversed() } else { scan }, limits, last: None }
@@ -209,7 +209,7 @@ impl World {
         let state = &mut self.visitors.all[visitor];
         let Some(task) = state.task.take_if(|_| state.attempt == attempt) else { return Ok(()) };
         let since = state.since;
-        self.note([40, visitor as u64, attempt], || format!("visitor {visitor} hears {heard:?}"));
+        self.note([40, visitor as u64, attempt], || format!("scan client {visitor} receives {heard:?}"));
         let is_refused = matches!(heard, Heard::Refused);
         let task = match (task, heard) {
             (Task::Scan { rest, limits, mut last }, Heard::Page(page)) => {
@@ -265,7 +265,7 @@ impl World {
     /// Every key in the range that the page covers, present or absent, is also recorded as a read for the
     /// linearizability check.
     fn judge_page(&mut self, scan: &Scan, page: &Page, last: &mut Option<Position>, since: Time) -> Checked {
-        require(67, page.rest.as_ref() != Some(scan), || format!("a page leaves all of {scan:?}"))?;
+        require(67, page.rest.as_ref() != Some(scan), || format!("a page does not advance {scan:?}"))?;
         let is_taken = |key: &Key| scan.contains(key) && !page.rest.as_ref().is_some_and(|rest| rest.contains(key));
         for key in page.rows.iter().filter_map(|row| Key::new(row.key.to_vec()).ok()) {
             let position = key.position();

@@ -354,7 +354,7 @@ impl Workload {
 
     fn request_of(&self, worker: usize) -> ClientRequest {
         let lane = &self.workers[worker];
-        let Some(current) = &lane.current else { unreachable!("only called with an operation under way") };
+        let Some(current) = &lane.current else { unreachable!("only called with an operation in progress") };
         match &current.write {
             None => ClientRequest::Read { key: key_of(current.key), stale: current.stale },
             Some((operation, idempotency)) => {
@@ -514,7 +514,7 @@ impl Workload {
             }
             // The workload sends only valid commands and never reuses an idempotency key for a different write.
             Outcome::IdempotencyMismatch | Outcome::NotOwner | Outcome::Malformed => {
-                self.complaint = Some(format!("a sound command was answered with {outcome:?}: {:?}", current.write));
+                self.complaint = Some(format!("a valid command was answered with {outcome:?}: {:?}", current.write));
                 current.open = false;
                 return self.give_up(worker, now);
             }
@@ -526,7 +526,7 @@ impl Workload {
                 // A resent idempotent write must get the same response as the original.
                 End::Answered(_, known) if *known != response => {
                     let first = &self.history[record];
-                    self.complaint = Some(format!("a repeat by another client heard {response:?}: {first}"));
+                    self.complaint = Some(format!("a resent idempotent write returned {response:?}: {first}"));
                 }
                 End::Answered(..) => {}
                 End::Unknown | End::NotApplied => self.history[record].end = End::Answered(at, response),
@@ -772,7 +772,7 @@ fn index_of(key: &Key) -> KeyIndex {
 /// Returns the key with the given index. Several keys share a partition, so that a range boundary can fall inside one.
 #[must_use]
 pub fn key_of(index: KeyIndex) -> Key {
-    Key::new(format!("p{}/{index}", index % 3)).unwrap_or_else(|_| unreachable!("a short text is a key"))
+    Key::new(format!("p{}/{index}", index % 3)).unwrap_or_else(|_| unreachable!("a short string is a valid key"))
 }
 
 fn value_of(bytes: &Bytes) -> ValueId {

@@ -367,7 +367,7 @@ impl World {
             }
             self.step()?;
             if self.trace.events() > MAX_EVENTS || self.sequence > 4 * MAX_EVENTS {
-                return Err(self.stuck(format!("more than {MAX_EVENTS} events: something turns in circles")));
+                return Err(self.stuck(format!("livelock: more than {MAX_EVENTS} events")));
             }
         }
         self.now = self.now.max(end);

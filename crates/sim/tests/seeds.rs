@@ -61,7 +61,7 @@ fn somebody_crashes_at_every_step_of_an_operation() {
             return;
         }
     }
-    panic!("nobody ever crashed at {spared:?}");
+    panic!("no crash hit {spared:?}");
 }
 
 /// A one-way or two-way partition must hit every entry kind of a group operation. Recovery entries are excluded,
@@ -85,7 +85,7 @@ fn somebody_is_cut_off_at_every_kind_of_entry_of_an_operation() {
             return;
         }
     }
-    panic!("nobody was ever cut off at {spared:?}");
+    panic!("no partition hit {spared:?}");
 }
 
 #[test]
@@ -111,5 +111,5 @@ fn a_node_with_only_a_leftover_replica_is_ready() {
         assert_eq!(report.failure, None, "replay: scatter-sim run --seed {seed} --profile membership --trace");
         report.text.contains("is ready with a leftover replica")
     });
-    assert!(is_reached, "no seed completes the trial");
+    assert!(is_reached, "no seed completes the scenario");
 }

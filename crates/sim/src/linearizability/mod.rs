@@ -48,7 +48,7 @@ pub enum Violation {
         second: VersionNumber,
     },
     /// A read returned a value that was never written to that key.
-    #[error("key {key} had value {value}, which nobody wrote: {read}")]
+    #[error("key {key} had value {value}, which was never written: {read}")]
     Phantom {
         /// The key.
         key: KeyIndex,
@@ -58,7 +58,7 @@ pub enum Violation {
         read: String,
     },
     /// A write took effect although it was reported as not applied.
-    #[error("a write that was refused took effect: {write}; seen by: {read}")]
+    #[error("a rejected write took effect: {write}; seen by: {read}")]
     RefusedButApplied {
         /// The write.
         write: String,
@@ -66,7 +66,7 @@ pub enum Violation {
         read: String,
     },
     /// A read returned a value before its write was invoked.
-    #[error("a value from the future: {write}; seen by: {read}")]
+    #[error("a value was read before its write was invoked: {write}; seen by: {read}")]
     Future {
         /// The write.
         write: String,
@@ -74,7 +74,7 @@ pub enum Violation {
         read: String,
     },
     /// No order of the operations explains the responses.
-    #[error("no order explains keys {keys:?}; {done} operations were placed, then none of these fits:\n{stuck}")]
+    #[error("keys {keys:?} are not linearizable; after {done} operations, none of these can come next:\n{stuck}")]
     NoOrder {
         /// The keys of the component.
         keys: Vec<KeyIndex>,
@@ -84,7 +84,7 @@ pub enum Violation {
         stuck: String,
     },
     /// The search exceeded its limit. This counts as a failure, because correct histories need few states.
-    #[error("the search over keys {keys:?} was given up after {limit} configurations; last stuck at:\n{stuck}")]
+    #[error("the search over keys {keys:?} was aborted after {limit} states; last stuck at:\n{stuck}")]
     GivenUp {
         /// The keys of the component.
         keys: Vec<KeyIndex>,

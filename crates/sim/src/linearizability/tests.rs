@@ -348,7 +348,7 @@ fn the_search_agrees_with_brute_force() {
         );
         if expected { good += 1 } else { bad += 1 }
     }
-    assert!(good > 2_000 && bad > 2_000, "{good} good and {bad} bad histories are no test");
+    assert!(good > 2_000 && bad > 2_000, "too few cases: {good} linearizable and {bad} other histories");
 }
 
 #[test]

@@ -327,7 +327,7 @@ impl World {
 
     fn spring(&mut self, ambush: Ambush) -> Checked {
         let Ambush { group, other, mischief, .. } = ambush;
-        self.note([27, group.0, 0], || format!("strikes: {ambush:?}"));
+        self.note([27, group.0, 0], || format!("fired: {ambush:?}"));
         let end = self.now + self.span(50 * MILLISECOND, 6 * SECOND);
         match mischief {
             Mischief::Unseat => return self.undo(Undo::Unseat(group)),

@@ -140,7 +140,7 @@ impl World {
 
     fn turn(&mut self, leader: usize, expected: &Expected, known: &Configuration) {
         let Expected { group, before, set, turn, .. } = expected;
-        self.note([35, leader as u64, group.0], || format!("host {leader} knows a change decided: {expected:?}"));
+        self.note([35, leader as u64, group.0], || format!("host {leader} has decided the change {expected:?}"));
         let hosts = |nodes: &mut dyn Iterator<Item = &NodeId>| -> Vec<usize> {
             nodes.filter_map(|node| self.directory.get(node).copied()).filter(|host| *host != leader).collect()
         };

@@ -155,7 +155,7 @@ impl World {
             }
             let base = *self.nemesis.random.pick(&hosts);
             let Some(request) = self.ask(base, Asked::Order) else { continue };
-            self.note([32, base as u64, group.0], || format!("order to {group}: recover with {survivors:?}"));
+            self.note([32, base as u64, group.0], || format!("admin request to {group}: recover with {survivors:?}"));
             let order = self.recovery_of(group, survivors);
             self.input(base, Input::Recover { request, group, order })?;
         }

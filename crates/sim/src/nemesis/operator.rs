@@ -71,7 +71,7 @@ impl World {
         let Some(host) = (0..self.hosts.len()).rfind(|host| self.leads(*host, group)) else { return Ok(()) };
         let (added, removed) = (add.iter().map(|(node, _)| *node).collect(), remove.clone());
         let Some(request) = self.ask(host, Asked::Members { group, since, added, removed }) else { return Ok(()) };
-        self.note([22, host as u64, group.0], || format!("order to {group}: add {add:?}, remove {remove:?}"));
+        self.note([22, host as u64, group.0], || format!("admin request to {group}: add {add:?}, remove {remove:?}"));
         self.input(host, Input::ChangeMembers { request, group, add, remove, version: None })
     }
 

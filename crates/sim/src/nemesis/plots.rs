@@ -171,7 +171,7 @@ impl World {
 
     pub(super) fn rehear(&mut self, from: usize, to: usize) {
         if let Some(packet) = self.nemesis.proposals.get(&(from, to)).cloned() {
-            self.note([33, from as u64, to as u64], || format!("host {to} hears host {from} once more: {packet:?}"));
+            self.note([33, from as u64, to as u64], || format!("host {to} gets a duplicate from {from}: {packet:?}"));
             self.at(self.now, Event::Arrive { from, to, packet: Box::new(packet) });
         }
     }

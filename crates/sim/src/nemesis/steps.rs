@@ -163,7 +163,7 @@ impl World {
         self.nemesis.armed = None;
         let victims = self.victims(host, group, armed.blow.victims);
         self.note([32, host as u64, group.0], || {
-            format!("struck at {step:?} of group {group} on host {host}: {:?}, hosts {victims:?}", armed.blow)
+            format!("fault at {step:?} of group {group} on host {host}: {:?}, hosts {victims:?}", armed.blow)
         });
         self.at(self.now + armed.after, Event::Undo(Undo::Strike(victims, armed.blow)));
         if self.nemesis.random.permille(600) {

@@ -62,7 +62,7 @@ impl World {
         while let Some(group) = groups.iter().find(|group| self.is_behind(**group, host, source)) {
             if self.now > end {
                 let status = crate::run::describe(self);
-                return Err(self.stuck(format!("host {host} does not come by a snapshot of group {group}\n{status}")));
+                return Err(self.stuck(format!("host {host} gets no snapshot of group {group}\n{status}")));
             }
             self.run_until(self.now + SECOND / 4)?;
         }

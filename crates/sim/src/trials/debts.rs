@@ -145,7 +145,7 @@ impl World {
         self.crash(host);
         self.start(host)?;
         let has_child = self.quietly_until(STEP, |world| world.state_at(host, child).is_some())?;
-        require(66, has_child, || format!("host {host} has lost group {child}, which it bore\n{}", describe(self)))
+        require(66, has_child, || format!("host {host} lost child group {child} in a crash\n{}", describe(self)))
     }
 
     /// Moves a range to the target and replaces `host` in the target, while `host` receives none of the target's

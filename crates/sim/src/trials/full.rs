@@ -55,7 +55,7 @@ impl World {
             let has_changed = |world: &Self| world.followers_of(group) == [full];
             let goes_on = self.quietly_until(3 * SECOND, has_changed)? || self.remove(key, REMOVED_WITHIN)?;
             require(53, goes_on || has_changed(self), || {
-                format!("group {group} stands still, though only host {full} has no room\n{}", describe(self))
+                format!("group {group} is stalled, although only host {full} is full\n{}", describe(self))
             })?;
         }
         self.leave_room(full, Room::Enough)?;
@@ -81,7 +81,7 @@ impl World {
             is_removed = self.remove(&small, SECOND)?;
         }
         require(53, is_removed, || {
-            format!("group {group} removes nothing, though a majority has room for that\n{}", describe(self))
+            format!("group {group} cannot delete, although a majority has enough space\n{}", describe(self))
         })?;
         followers.into_iter().try_for_each(|host| self.leave_room(host, Room::Enough))?;
         progress(self)
@@ -99,7 +99,7 @@ impl World {
         // The scheduled end of an earlier fault may have freed the disk.
         let is_full = self.hosts[full].room == Room::Reserve;
         require(42, !(has_begun && is_full), || {
-            format!("group {loser} is sealed for group {gainer}, whose leader has no room")
+            format!("group {loser} is sealed for group {gainer}, whose leader's disk is full")
         })?;
         self.leave_room(full, Room::Enough)
     }

@@ -100,7 +100,7 @@ impl World {
         self.quietly_for(LEADERLESS)?;
         let is_left = self.replace(group, &[], &[leader, follower])?;
         self.crash(hung);
-        require(59, !is_left, || format!("group {group} is left to host {hung}, whose store hangs"))
+        require(59, !is_left, || format!("the only voter of group {group} is host {hung}, whose store hangs"))
     }
 
     /// I59: a change that cannot be confirmed because of a hung store does not block the replacement of that member.
@@ -136,7 +136,7 @@ impl World {
         self.network.heal();
         if self.has_retired(leader, group) {
             let goes_on = self.remove(&keys[0], 2 * LEADERLESS)?;
-            require(72, goes_on, || format!("host {successor} does not hear that it votes\n{}", describe(self)))?;
+            require(72, goes_on, || format!("host {successor} never learns that it is a voter\n{}", describe(self)))?;
         }
         self.crash(leader);
         Ok(())
@@ -154,7 +154,7 @@ impl World {
         let mut asked = self.hosts[leader].process.iter().flat_map(|process| process.requests.values());
         let waits = asked.any(|asked| matches!(asked, Asked::Members { .. }));
         self.crash(hung);
-        require(59, !waits, || format!("the order that removed host {leader} from group {group} is not answered"))
+        require(59, !waits, || format!("the request that removed host {leader} from group {group} gets no reply"))
     }
 
     fn has_retired(&self, host: usize, group: GroupId) -> bool {
@@ -195,7 +195,7 @@ impl World {
         self.quietly_for(2 * SECOND)?;
         self.send_away(hung);
         let goes_on = self.remove(&trio.keys[0], LEADERLESS)?;
-        require(59, goes_on, || format!("group {group} waits for host {hung}, which hung before\n{}", describe(self)))
+        require(59, goes_on, || format!("group {group} depends on hung host {hung}\n{}", describe(self)))
     }
 
     /// I60: a range that only the leader has imported cannot be split off again.
@@ -207,7 +207,7 @@ impl World {
         followers.iter().for_each(|host| self.hang_store(*host));
         let is_split = self.merge_in(group, Side::Successor, key)? && self.split_off(group, key)?.is_some();
         followers.iter().for_each(|host| self.crash(*host));
-        require(60, !is_split, || format!("group {group} splits off what one of its three members has assembled"))
+        require(60, !is_split, || format!("group {group} splits off a range that only its leader has imported"))
     }
 
     /// I66: a parent is not merged into another group while only the leader has created its child.
@@ -218,7 +218,7 @@ impl World {
         let is_merged =
             self.split_off(parent, &keys[2])?.is_some() && self.merge_in(group, Side::Successor, &keys[1])?;
         followers.iter().for_each(|host| self.crash(*host));
-        require(66, !is_merged, || format!("group {parent} ends while one of its three members holds its child"))
+        require(66, !is_merged, || format!("group {parent} is merged while only its leader has created its child"))
     }
 
     /// I66: a group keeps its record of a child that only the leader has created.
@@ -238,7 +238,7 @@ impl World {
         }
         followers.iter().for_each(|host| self.crash(*host));
         require(66, splits <= MAX_CHILDREN, || {
-            format!("group {group} forgets a child that one of its three members holds")
+            format!("group {group} drops the record of a child that only its leader has created")
         })
     }
 
@@ -254,7 +254,7 @@ impl World {
             self.send_away(away);
             let end = self.now + LEADERLESS;
             while !self.put(&keys[2], 1, None)? {
-                require(61, self.now < end, || format!("group {other} is braked for the sake of group {group}"))?;
+                require(61, self.now < end, || format!("group {other} is throttled by the backlog of group {group}"))?;
             }
         }
         self.nemesis.starved = None;

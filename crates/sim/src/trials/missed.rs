@@ -75,7 +75,9 @@ impl World {
             is_past && world.state_at(away, grandchild).is_none()
         };
         let lacks = self.quietly_until(STEP, lacks)?;
-        require(66, !lacks, || format!("host {away} counts for {child} without {grandchild}\n{}", describe(self)))
+        require(66, !lacks, || {
+            format!("host {away} is past the split of {child} but lacks {grandchild}\n{}", describe(self))
+        })
     }
 
     /// I62: a member catches up although two groups have merged each other's child and replaced all other members.

@@ -47,7 +47,7 @@ impl World {
                 if is_long && entry.clock.stamp.0 == target.clock.now(self.now).wall.0 {
                     let is_next = status_of(&process.node, *group).is_none_or(|status| slot <= status.decided.0 + 1);
                     require(63, is_next, || {
-                        format!("host {host} tells of {micros} µs at {slot} of group {group}, behind what is undecided")
+                        format!("host {host} advances log time {micros} µs at {slot} of {group}, after undecided slots")
                     })?;
                 }
             }
@@ -102,7 +102,7 @@ impl World {
             };
             let found = process.stage.read(group, &key).ok().flatten();
             require(41, found.is_none_or(|found| found.version != version), || {
-                format!("{key:?} of group {group}, written as {version}, was due before the group had a leader again")
+                format!("{key:?} of group {group}, version {version}, should have expired during the outage")
             })?;
         }
         Ok(())
@@ -163,10 +163,10 @@ impl World {
         // A leader that lacked the decision entry cannot know when it was made. See docs/internals/consensus.md.
         let lacked = decided.contains(&true) && self.leader_of(gainer).is_some_and(|host| !decided[host]);
         require(41, lacked || self.is_there(&short) != Some(true), || {
-            format!("{short:?} was due while it was sealed")
+            format!("{short:?} should have expired while it was sealed")
         })?;
         let is_early = self.now < kept_until && self.is_there(&long) == Some(false);
-        require(41, !is_early, || format!("{long:?} has gone before its time"))
+        require(41, !is_early, || format!("{long:?} expired too early"))
     }
 
     /// I41: idle time that a leader lost track of in a restart does not count towards the expiry of later writes.
@@ -188,7 +188,7 @@ impl World {
         self.step_to(|world| world.leader_of(group).is_some())?;
         self.quietly_for(EXPIRES_WITHIN)?;
         let is_early = self.now < kept_until && self.is_there(key) == Some(false);
-        require(41, !is_early, || format!("{key:?} has gone before its time"))
+        require(41, !is_early, || format!("{key:?} expired too early"))
     }
 
     fn cut_all(&mut self) {

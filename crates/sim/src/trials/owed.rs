@@ -40,7 +40,7 @@ impl World {
         self.run_until(self.now + 3 * SECOND)?;
         let stays = self.observer.configuration(gainer).is_some_and(|known| voters(known).contains(&other));
         require(47, stays || !self.is_sealed(loser), || {
-            format!("node {other} has left group {gainer} before group {loser} has heard what was taken over")
+            format!("node {other} left group {gainer} before group {loser} received the decision")
         })
     }
 
@@ -64,7 +64,7 @@ impl World {
         self.send_away(between);
         self.nemesis.unanswered = None;
         let is_settled = self.quietly_until(LEADERLESS, |world| !world.owes_word(gainer))?;
-        require(34, is_settled, || format!("group {gainer} does not find its loser {loser}\n{}", describe(self)))
+        require(34, is_settled, || format!("group {gainer} cannot find source group {loser}\n{}", describe(self)))
     }
 
     /// I34: a decision is acknowledged although the source's store always lags behind its decided slot.
@@ -135,7 +135,7 @@ impl World {
             self.run_until(self.now + SECOND / 2)?;
         }
         require(47, !stays(self), || {
-            format!("node {dead} is dead and stays in group {gainer}, for another group's sake")
+            format!("dead node {dead} cannot be removed from group {gainer} while the source is sealed")
         })?;
         self.bring_back(host)
     }

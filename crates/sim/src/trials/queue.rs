@@ -42,7 +42,10 @@ impl World {
             self.quietly_until(3 * SECOND, |world| world.holder(key).is_some() && world.holder(key) != before)?;
             let holder = self.holder(key);
             require(69, holder == Some(locker), || {
-                format!("visitor {holder:?} has the lock, not {locker}; {gone} has gone\n{}", describe(self))
+                format!(
+                    "client {holder:?} has the lock instead of {locker}; client {gone} disconnected\n{}",
+                    describe(self)
+                )
             })?;
             self.quietly_for(SECOND)?;
         }

@@ -43,7 +43,9 @@ impl World {
             self.quietly_for(span)?;
             elections += u32::from(ballot(self) != before);
         }
-        require(72, elections < RELAY_LOOKS * 3 / 4, || format!("group {group} elects without end\n{}", describe(self)))
+        require(72, elections < RELAY_LOOKS * 3 / 4, || {
+            format!("group {group} keeps holding elections\n{}", describe(self))
+        })
     }
 
     /// I72: a leader that decides nothing backs off, even if each of its ballots is preempted before it detects the

@@ -32,7 +32,7 @@ impl World {
                 let is_young = fresh.is_some_and(|fresh| target.clock.showed(fresh) > written_at);
                 is_young && process.stage.machine(group).is_some() && matches!(process.stage.read(group, key), Ok(None))
             })?;
-            require(23, !is_dishonest, || format!("host {host} lacks {key:?}, and passes for younger"))?;
+            require(23, !is_dishonest, || format!("host {host} lacks {key:?} but claims to be fresher"))?;
         }
         Ok(())
     }

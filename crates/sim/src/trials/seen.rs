@@ -29,7 +29,7 @@ impl World {
         let (range_version, loser) = if concerns_other { (None, Some((other, seen))) } else { (Some(seen), None) };
         let Some(host) = self.leader_of(group) else { return Ok(()) };
         let Some(request) = self.ask(host, Asked::Outdated) else { return Ok(()) };
-        self.note([25, host as u64, group.0], || format!("order to {group} as it was at {seen}: {order:?}"));
+        self.note([25, host as u64, group.0], || format!("admin request to {group} at version {seen}: {order:?}"));
         self.input(host, Input::Reshape { request, group, order, range_version, loser })?;
         self.run_until(self.now + 8 * SECOND)
     }

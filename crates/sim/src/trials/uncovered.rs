@@ -37,6 +37,6 @@ impl World {
         self.hand_over_to(handed, next)?;
         let is_deposed = self.quietly_until(4 * SECOND, |world| !world.leads(leader, quiet))?;
         self.nemesis.uncovers = false;
-        require(56, !is_deposed, || format!("host {leader} has lost group {quiet} with a cover"))
+        require(56, !is_deposed, || format!("host {leader} lost leadership of {quiet} when its heartbeat set ended"))
     }
 }

@@ -169,7 +169,7 @@ impl World {
         for (group, key, until) in process.visits.open.values().filter(|it| matches!(it.2, Until::Differs { .. })) {
             let current = process.stage.read(*group, key).map(|found| found.map(|found| found.version));
             let is_late = current.is_ok_and(|current| until.is_met(current));
-            require(68, !is_late, || format!("host {host} keeps a reader of {key:?} waiting until it {until:?}"))?;
+            require(68, !is_late, || format!("host {host} does not wake a poll of {key:?} although {until:?} holds"))?;
         }
         Ok(())
     }
@@ -210,6 +210,6 @@ impl World {
         for (caller, woken) in answers {
             self.tell_visitor(host, caller, woken.map_or(Heard::Refused, Heard::Woken));
         }
-        require(68, were_open, || format!("host {host} answers an ask that is not open"))
+        require(68, were_open, || format!("host {host} answers a long poll that is not pending"))
     }
 }

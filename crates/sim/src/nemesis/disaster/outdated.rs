@@ -52,7 +52,7 @@ impl World {
         let missed = *self.random.pick(&[Missed::Part, Missed::Member, Missed::Writes, Missed::Nothing]);
         let three = self.three_of_a_group().filter(|_| self.is_settled() && self.nemesis.lost.groups.is_empty());
         let Some(three) = three else { return Ok(()) };
-        self.note([34, three.group.0, 0], || format!("{three:?} is to miss: {missed:?}"));
+        self.note([34, three.group.0, 0], || format!("the survivor of {three:?} will miss: {missed:?}"));
         let Some(survivor) = self.home_of(three.survivor) else { return Ok(()) };
         if missed == Missed::Nothing {
             return self.only_ask(three, survivor);
@@ -101,7 +101,7 @@ impl World {
             let has_stayed = recovered.is_none() || recovered == self.server_of(&boundary);
             self.nemesis.lost.postponed = None;
             self.see_recovered(loser)?;
-            require(57, has_stayed, || format!("what was group {gainer} has left the side of sealed group {loser}"))?;
+            require(57, has_stayed, || format!("recovered group {gainer} is no longer next to sealed group {loser}"))?;
         }
         crate::run::progress(self)
     }
@@ -290,7 +290,7 @@ impl World {
         let is_recovered = |world: &Self| world.nemesis.lost.groups.is_empty();
         if !self.quietly_until(RECOVERED_WITHIN, is_recovered)? {
             let status = crate::run::describe(self);
-            return Err(self.stuck(format!("what is left of group {group} does not go on\n{status}")));
+            return Err(self.stuck(format!("the survivors of group {group} do not recover\n{status}")));
         }
         Ok(())
     }
