@@ -71,7 +71,7 @@ pub struct Attempts {
     /// The stamp that the group offered when it rejected the current stamp.
     fresh_stamp: Option<Version>,
     /// True if retries are useless, because the group cannot determine the outcome or cannot decode the command.
-    barred: bool,
+    retry_is_useless: bool,
 }
 
 impl Attempts {
@@ -94,9 +94,9 @@ impl Attempts {
             Answer::Lost => self.lost = true,
             Answer::Outcome(Outcome::Unknown) => {
                 self.lost = true;
-                self.barred = true;
+                self.retry_is_useless = true;
             }
-            Answer::Outcome(Outcome::Malformed) => self.barred = true,
+            Answer::Outcome(Outcome::Malformed) => self.retry_is_useless = true,
             Answer::Outcome(Outcome::Forgotten { stamp } | Outcome::StampAhead { stamp }) => {
                 self.fresh_stamp = self.fresh_stamp.max(Some(stamp));
             }
@@ -113,13 +113,13 @@ impl Attempts {
     }
 
     fn next(&self) -> Step {
-        if !self.barred && self.fresh_stamp.is_none() {
+        if !self.retry_is_useless && self.fresh_stamp.is_none() {
             return Step::Again;
         }
         if self.open > 0 {
             return Step::Wait;
         }
-        match (self.lost, self.barred, self.fresh_stamp) {
+        match (self.lost, self.retry_is_useless, self.fresh_stamp) {
             (false, false, Some(stamp)) => Step::Renew { stamp },
             _ => Step::Failed(self.give_up()),
         }
@@ -138,17 +138,17 @@ mod tests {
 
     /// A model of a group that applies the write at most once, behind an adversarial network.
     #[derive(Clone, Default)]
-    struct World {
+    struct Model {
         attempts: Attempts,
         /// The attempts with the current sequence number that are in flight or lost.
-        wandering: Vec<Wanderer>,
+        outstanding: Vec<SentAttempt>,
         applied: bool,
         lane_forgotten: bool,
         renewals: u32,
     }
 
     #[derive(Clone, Copy, PartialEq)]
-    struct Wanderer {
+    struct SentAttempt {
         answered: bool,
         arrived: bool,
     }
@@ -158,33 +158,33 @@ mod tests {
 
     /// Explores every interleaving of sends, arrivals, losses and replies up to `depth`. Checks each verdict against
     /// the model, including attempts that may still be applied.
-    fn explore(world: &World, depth: u32, verdicts: &mut Verdicts) {
-        verdicts.check_give_up(world);
+    fn explore(model: &Model, depth: u32, verdicts: &mut Verdicts) {
+        verdicts.check_give_up(model);
         if depth == 0 {
             return;
         }
-        if world.wandering.len() < 3 {
-            let mut next = world.clone();
+        if model.outstanding.len() < 3 {
+            let mut next = model.clone();
             next.attempts.sent();
-            next.wandering.push(Wanderer { answered: false, arrived: false });
+            next.outstanding.push(SentAttempt { answered: false, arrived: false });
             explore(&next, depth - 1, verdicts);
         }
-        if !world.lane_forgotten {
+        if !model.lane_forgotten {
             // The group may evict the lane at any time. It then has no record of an applied write.
-            explore(&World { lane_forgotten: true, ..world.clone() }, depth - 1, verdicts);
+            explore(&Model { lane_forgotten: true, ..model.clone() }, depth - 1, verdicts);
         }
-        for (index, wanderer) in world.wandering.iter().enumerate() {
-            for answer in possible_answers(world, *wanderer) {
-                let mut next = world.clone();
+        for (index, attempt) in model.outstanding.iter().enumerate() {
+            for answer in possible_answers(model, *attempt) {
+                let mut next = model.clone();
                 let refused = matches!(answer, Answer::NotSent | Answer::Refused);
                 let lost = answer == Answer::Lost;
                 if let Answer::Outcome(outcome) = &answer {
                     next.applied |= *outcome == WRITTEN;
                 }
                 if lost {
-                    next.wandering[index].answered = true;
+                    next.outstanding[index].answered = true;
                 } else {
-                    next.wandering.remove(index);
+                    next.outstanding.remove(index);
                 }
                 let step = next.attempts.ended(answer);
                 assert!(!(refused && matches!(step, Step::Done(_))));
@@ -192,34 +192,34 @@ mod tests {
                 match step {
                     Step::Again | Step::Wait => explore(&next, depth - 1, verdicts),
                     Step::Renew { .. } if next.renewals < 1 => {
-                        let renewed = World { renewals: next.renewals + 1, ..World::default() };
+                        let renewed = Model { renewals: next.renewals + 1, ..Model::default() };
                         explore(&renewed, depth - 1, verdicts);
                     }
                     Step::Renew { .. } | Step::Done(_) | Step::Failed(_) => {}
                 }
             }
-            if wanderer.answered && !wanderer.arrived {
+            if attempt.answered && !attempt.arrived {
                 // A lost attempt reaches the group late. It is applied unless the lane was evicted.
-                let mut next = world.clone();
-                next.wandering[index].arrived = true;
-                next.applied |= !world.lane_forgotten;
+                let mut next = model.clone();
+                next.outstanding[index].arrived = true;
+                next.applied |= !model.lane_forgotten;
                 explore(&next, depth - 1, verdicts);
             }
         }
     }
 
     /// Returns the results that a correct node and group can give for an attempt.
-    fn possible_answers(world: &World, wanderer: Wanderer) -> Vec<Answer> {
-        if wanderer.answered {
+    fn possible_answers(model: &Model, attempt: SentAttempt) -> Vec<Answer> {
+        if attempt.answered {
             return Vec::new();
         }
         let mut answers = vec![Answer::NotSent, Answer::Refused, Answer::Lost, Answer::Outcome(Outcome::NotOwner)];
-        if world.lane_forgotten {
+        if model.lane_forgotten {
             answers.push(Answer::Outcome(Outcome::Forgotten { stamp: STAMP }));
         } else {
             answers.push(Answer::Outcome(WRITTEN));
             answers.push(Answer::Outcome(Outcome::Unknown));
-            if !world.applied {
+            if !model.applied {
                 answers.push(Answer::Outcome(Outcome::StampAhead { stamp: STAMP }));
                 answers.push(Answer::Outcome(Outcome::Malformed));
             }
@@ -236,31 +236,31 @@ mod tests {
     }
 
     impl Verdicts {
-        fn may_be_applied(world: &World) -> bool {
-            world.applied || !world.wandering.is_empty()
+        fn may_be_applied(model: &Model) -> bool {
+            model.applied || !model.outstanding.is_empty()
         }
 
-        fn check(&mut self, world: &World, step: &Step) {
+        fn check(&mut self, model: &Model, step: &Step) {
             match step {
                 Step::Renew { stamp } => {
                     self.renewed += 1;
                     assert_eq!(*stamp, STAMP);
-                    assert!(!Self::may_be_applied(world), "a renewed write could be applied twice");
+                    assert!(!Self::may_be_applied(model), "a renewed write could be applied twice");
                 }
                 Step::Done(_) => self.done += 1,
                 Step::Failed(Certainty::NotApplied) => {
                     self.not_applied += 1;
-                    assert!(!Self::may_be_applied(world), "reported as not applied, but the write may be applied");
+                    assert!(!Self::may_be_applied(model), "reported as not applied, but the write may be applied");
                 }
                 Step::Failed(Certainty::Unknown) => self.unknown += 1,
-                Step::Wait => assert!(world.attempts.open() > 0, "waiting with no attempt in flight"),
+                Step::Wait => assert!(model.attempts.open() > 0, "waiting with no attempt in flight"),
                 Step::Again => {}
             }
         }
 
-        fn check_give_up(&self, world: &World) {
-            if world.attempts.give_up() == Certainty::NotApplied {
-                assert!(!Self::may_be_applied(world), "gave up as not applied, but the write may be applied");
+        fn check_give_up(&self, model: &Model) {
+            if model.attempts.give_up() == Certainty::NotApplied {
+                assert!(!Self::may_be_applied(model), "gave up as not applied, but the write may be applied");
             }
         }
     }
@@ -268,7 +268,7 @@ mod tests {
     #[test]
     fn no_interleaving_ends_in_a_false_verdict() {
         let mut verdicts = Verdicts::default();
-        explore(&World::default(), 8, &mut verdicts);
+        explore(&Model::default(), 8, &mut verdicts);
         // The exploration must reach every kind of verdict to be meaningful.
         assert!(verdicts.not_applied > 0 && verdicts.unknown > 0 && verdicts.renewed > 0 && verdicts.done > 0);
     }
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clean_refusal_after_a_lost_attempt_stays_unknown() {
+    fn rejection_after_lost_attempt_stays_unknown() {
         let mut attempts = Attempts::default();
         attempts.sent();
         assert_eq!(attempts.ended(Answer::Lost), Step::Again);
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_alone_are_not_applied() {
+    fn rejections_alone_mean_not_applied() {
         let mut attempts = Attempts::default();
         assert_eq!(attempts.give_up(), Certainty::NotApplied);
         for answer in [Answer::NotSent, Answer::Refused, Answer::Outcome(Outcome::NotOwner)] {
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_first_attempt_takes_a_new_stamp_and_a_repeat_does_not() {
+    fn renews_only_if_no_attempt_was_lost() {
         let forgotten = Answer::Outcome(Outcome::Forgotten { stamp: STAMP });
         let ahead = Answer::Outcome(Outcome::StampAhead { stamp: STAMP });
         assert_eq!(answered(std::slice::from_ref(&forgotten)), Step::Renew { stamp: STAMP });
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forgotten_repeat_waits_for_the_attempt_that_may_still_answer() {
+    fn evicted_lane_waits_for_attempt_in_flight() {
         let mut attempts = Attempts::default();
         attempts.sent();
         attempts.sent();
@@ -327,14 +327,14 @@ mod tests {
     }
 
     #[test]
-    fn what_the_group_does_not_understand_is_not_repeated() {
+    fn malformed_and_unknown_are_not_retried() {
         assert_eq!(answered(&[Answer::Outcome(Outcome::Malformed)]), Step::Failed(Certainty::NotApplied));
         assert_eq!(answered(&[Answer::Lost, Answer::Outcome(Outcome::Malformed)]), Step::Failed(Certainty::Unknown));
         assert_eq!(answered(&[Answer::Outcome(Outcome::Unknown)]), Step::Failed(Certainty::Unknown));
     }
 
     #[test]
-    fn recorded_outcomes_are_final_whatever_came_before() {
+    fn recorded_outcomes_are_final() {
         for outcome in [
             WRITTEN,
             Outcome::Deleted { version: Version(1) },

@@ -1,15 +1,15 @@
 //! Churn: each host fails permanently after a random lifetime and is replaced by a host with an empty disk.
 
 use crate::history::Time;
-use crate::invariants::Checked;
-use crate::nemesis::Undo;
+use crate::invariants::CheckResult;
+use crate::nemesis::Action;
 use crate::plan::{MILLISECOND, Plan, Profile, SECOND};
-use crate::policies::Rules;
+use crate::policies::PolicyPlan;
 use crate::random::Random;
 use crate::world::{Event, World};
 
 /// The salt of this module's random stream.
-const STREAM: u64 = 0xc4a2_15c4_a215;
+const SALT: u64 = 0xc4a2_15c4_a215;
 
 /// The distribution of host lifetimes. It is log-normal, roughly like that of real nodes: most lifetimes are short and
 /// a few are very long.
@@ -43,19 +43,19 @@ impl Lifetimes {
 
 /// Returns true for the 3 % of seeds that select the churn profile.
 pub(crate) fn is_drawn(seed: u64) -> bool {
-    Random::new(seed ^ STREAM).permille(30)
+    Random::new(seed ^ SALT).permille(30)
 }
 
 /// Adds large rings and automatic policies to the plans whose profile allows them.
 pub(crate) fn draw(plan: &mut Plan) {
-    let mut random = Random::new(plan.seed ^ STREAM ^ 1);
+    let mut random = Random::new(plan.seed ^ SALT ^ 1);
     match plan.profile {
         Profile::Churn => {
             draw_ring(plan, &mut random);
-            plan.policies = random.permille(900).then(|| Rules::draw(&mut random, plan));
+            plan.policies = random.permille(900).then(|| PolicyPlan::draw(&mut random, plan));
         }
         Profile::Ring | Profile::Everything if random.permille(100) => {
-            plan.policies = Some(Rules::draw(&mut random, plan));
+            plan.policies = Some(PolicyPlan::draw(&mut random, plan));
         }
         _ => {}
     }
@@ -67,15 +67,15 @@ pub(crate) fn draw(plan: &mut Plan) {
 /// Gives about 3 % of the plans 30 to 60 permanent hosts. Most of these plans also get policies, because otherwise only
 /// admin operations would move groups to the extra hosts.
 fn widen(plan: &mut Plan) {
-    let mut random = Random::new(plan.seed ^ STREAM ^ 2);
+    let mut random = Random::new(plan.seed ^ SALT ^ 2);
     if !random.permille(33) {
         return;
     }
     plan.hosts = random.between(30, 60) as usize;
-    plan.most_groups = random.between(7, 30) as usize;
-    plan.keys = random.between(8, 16) as u32 + plan.most_groups as u32;
+    plan.max_groups = random.between(7, 30) as usize;
+    plan.keys = random.between(8, 16) as u32 + plan.max_groups as u32;
     if random.permille(700) && plan.policies.is_none() {
-        plan.policies = Some(Rules::draw(&mut random, plan));
+        plan.policies = Some(PolicyPlan::draw(&mut random, plan));
     }
     slow_down(plan);
 }
@@ -87,10 +87,10 @@ fn draw_ring(plan: &mut Plan, random: &mut Random) {
         92..98 => random.between(17, 30),
         _ => random.between(31, 60),
     } as usize;
-    plan.most_groups = (plan.hosts * random.between(1, 3) as usize / 2).clamp(4, 30);
-    plan.keys = random.between(8, 16) as u32 + plan.most_groups as u32;
-    plan.think = random.spread(20 * MILLISECOND, 200 * MILLISECOND);
-    plan.patience = plan.patience.max(SECOND);
+    plan.max_groups = (plan.hosts * random.between(1, 3) as usize / 2).clamp(4, 30);
+    plan.keys = random.between(8, 16) as u32 + plan.max_groups as u32;
+    plan.think_time = random.spread(20 * MILLISECOND, 200 * MILLISECOND);
+    plan.client_timeout = plan.client_timeout.max(SECOND);
     plan.duration = random.between(15, 45) * SECOND;
     plan.fault_gap = random.spread(600 * MILLISECOND, 4 * SECOND);
     plan.lifetimes = Some(Lifetimes::draw(random));
@@ -109,54 +109,54 @@ fn slow_down(plan: &mut Plan) {
 
 impl World {
     /// Schedules the permanent failure of every host, if the plan has lifetimes.
-    pub(crate) fn begin_lives(&mut self) {
+    pub(crate) fn schedule_host_failures(&mut self) {
         for host in 0..self.hosts.len() {
-            self.begin_life(host, self.now);
+            self.schedule_host_failure(host, self.now);
         }
     }
 
-    fn begin_life(&mut self, host: usize, from: Time) {
+    fn schedule_host_failure(&mut self, host: usize, from: Time) {
         let Some(lifetimes) = self.plan.lifetimes else { return };
         let end = from + lifetimes.lifetime(self.nemesis_random());
-        self.hosts[host].life += 1;
-        let life = self.hosts[host].life;
-        self.at(end, Event::LifeEnds(host, life));
+        self.hosts[host].generation += 1;
+        let generation = self.hosts[host].generation;
+        self.at(end, Event::HostFails(host, generation));
         // A quarter of the hosts start draining shortly before they fail.
         if self.nemesis_random().permille(250) {
             let warned = end.saturating_sub(self.nemesis_random().spread(SECOND, 8 * SECOND)).max(from);
-            self.at(warned, Event::Undo(Undo::Drain(host, true)));
+            self.at(warned, Event::Action(Action::Drain(host, true)));
         }
     }
 
     /// Fails a host permanently and schedules its replacement. Postpones the failure if a group would lose its
     /// majority.
-    pub(crate) fn life_ends(&mut self, host: usize, life: u64) -> Checked {
+    pub(crate) fn fail_host(&mut self, host: usize, generation: u64) -> CheckResult {
         let Some(lifetimes) = self.plan.lifetimes else { return Ok(()) };
-        if self.nemesis.stopped || self.hosts[host].life != life {
+        if self.nemesis.stopped || self.hosts[host].generation != generation {
             return Ok(());
         }
         let Some(node) = self.hosts[host].disk.log.node.as_ref().map(|record| record.node) else { return Ok(()) };
         if !self.may_lose(node) {
             let later = self.now + self.nemesis_random().spread(200 * MILLISECOND, 2 * SECOND);
-            self.at(later, Event::LifeEnds(host, life));
+            self.at(later, Event::HostFails(host, generation));
             return Ok(());
         }
         self.note([26, host as u64, node.0], || format!("host {host}, node {node}, fails permanently"));
         self.wipe(host);
-        self.move_house(host);
+        self.assign_new_address(host);
         let absence = self.nemesis_random().spread(10 * MILLISECOND, lifetimes.absence);
-        self.at(self.now + absence, Event::Undo(Undo::Start(host)));
-        self.begin_life(host, self.now + absence);
+        self.at(self.now + absence, Event::Action(Action::Start(host)));
+        self.schedule_host_failure(host, self.now + absence);
         Ok(())
     }
 
     /// Gives a replacement host a new address, three times out of four.
-    fn move_house(&mut self, host: usize) {
+    fn assign_new_address(&mut self, host: usize) {
         self.hosts[host].draining = false;
         if self.hosts[host].address != self.hosts[host].home || self.nemesis_random().permille(250) {
             return;
         }
-        let home = format!("host-{host}-{}:7000", self.hosts[host].life);
+        let home = format!("host-{host}-{}:7000", self.hosts[host].generation);
         self.addresses.remove(&self.hosts[host].home);
         self.addresses.insert(home.clone(), host);
         self.hosts[host].address.clone_from(&home);
@@ -170,23 +170,24 @@ impl World {
     pub(crate) fn seeds(&self, host: usize) -> Vec<String> {
         let all = 0..self.hosts.len();
         let seeds: Vec<usize> = if self.plan.lifetimes.is_some() {
-            all.filter(|host| self.belongs(*host)).take(4).collect()
-        } else if self.plan.seed.is_multiple_of(2) && self.belongs(host) {
+            all.filter(|host| self.is_in_cluster(*host)).take(4).collect()
+        } else if self.plan.seed.is_multiple_of(2) && self.is_in_cluster(host) {
             // Simulates an outdated seed list.
             vec![(host + 1) % self.hosts.len()]
         } else {
-            all.filter(|host| *host < self.plan.founders || self.belongs(*host)).collect()
+            all.filter(|host| *host < self.plan.founders || self.is_in_cluster(*host)).collect()
         };
         seeds.into_iter().map(|host| self.hosts[host].home.clone()).collect()
     }
 
-    fn belongs(&self, host: usize) -> bool {
+    fn is_in_cluster(&self, host: usize) -> bool {
         self.hosts[host].disk.log.node.as_ref().is_some_and(|node| node.cluster.is_some())
     }
 
     /// Dials a random cluster member, in place of a peer that gossip would suggest.
-    pub(crate) fn dial_anybody(&mut self, host: usize) {
-        let known: Vec<usize> = (0..self.hosts.len()).filter(|other| *other != host && self.belongs(*other)).collect();
+    pub(crate) fn dial_random_member(&mut self, host: usize) {
+        let known: Vec<usize> =
+            (0..self.hosts.len()).filter(|other| *other != host && self.is_in_cluster(*other)).collect();
         if !known.is_empty() {
             let address = self.hosts[*self.random.pick(&known)].address.clone();
             self.dial(host, address);

@@ -12,9 +12,9 @@ const MILLION: i128 = 1_000_000;
 #[derive(Clone, Debug)]
 pub struct Clock {
     /// The current segment of the boot clock.
-    line: Line,
+    segment: Segment,
     /// The earlier segments, oldest first.
-    former: Vec<Line>,
+    former: Vec<Segment>,
     /// The error of the wall clock, in microseconds.
     wall_offset_micros: i64,
 }
@@ -22,14 +22,14 @@ pub struct Clock {
 /// A period in which the boot clock runs at a constant rate. The clock shows `reading` until true time `since` and
 /// advances from there.
 #[derive(Clone, Copy, Debug)]
-struct Line {
+struct Segment {
     since: Time,
     reading: u64,
     /// The drift relative to true time, in parts per million.
     rate_ppm: i64,
 }
 
-impl Line {
+impl Segment {
     fn at(&self, now: Time) -> u64 {
         let elapsed = i128::from(now.saturating_sub(self.since));
         let shown = elapsed * (MILLION + i128::from(self.rate_ppm)) / MILLION;
@@ -48,13 +48,13 @@ impl Clock {
     /// Creates a clock that shows `reading` at true time `now`.
     #[must_use]
     pub fn new(now: Time, reading: u64, rate_ppm: i64, wall_offset_micros: i64) -> Self {
-        Self { line: Line { since: now, reading, rate_ppm }, former: Vec::new(), wall_offset_micros }
+        Self { segment: Segment { since: now, reading, rate_ppm }, former: Vec::new(), wall_offset_micros }
     }
 
     /// Returns the boot clock's reading at true time `now`.
     #[must_use]
     pub fn instant(&self, now: Time) -> Instant {
-        Instant(self.line.at(now))
+        Instant(self.segment.at(now))
     }
 
     /// Returns the readings of both clocks at true time `now`.
@@ -67,7 +67,7 @@ impl Clock {
     /// Returns the first true time, not before `now`, at which the boot clock shows at least `instant`.
     #[must_use]
     pub fn when(&self, instant: Instant, now: Time) -> Time {
-        let mut at = self.line.when(instant.0).max(now);
+        let mut at = self.segment.when(instant.0).max(now);
         while self.instant(at) < instant && at < u64::MAX {
             at += 1;
         }
@@ -77,10 +77,11 @@ impl Clock {
     /// Returns the first true time at which the boot clock showed the past reading `instant`.
     #[must_use]
     pub fn showed(&self, instant: Instant) -> Time {
-        let later = self.former.iter().skip(1).chain([&self.line]);
-        let mut lines = self.former.iter().zip(later);
-        let line = lines.find(|(_, next)| instant.0 <= next.reading).map_or(&self.line, |(line, _)| line);
-        line.when(instant.0)
+        let later = self.former.iter().skip(1).chain([&self.segment]);
+        let mut segments = self.former.iter().zip(later);
+        let segment =
+            segments.find(|(_, next)| instant.0 <= next.reading).map_or(&self.segment, |(segment, _)| segment);
+        segment.when(instant.0)
     }
 
     /// Converts a replica's freshness timestamp to true time.
@@ -89,43 +90,43 @@ impl Clock {
     /// clock that is frozen at that moment reaches them only when it resumes. The conversion subtracts a margin to
     /// allow for this.
     #[must_use]
-    pub fn vouched(&self, fresh: Instant) -> Time {
-        const MOST_AHEAD_NANOS: u64 = 1_000;
-        self.showed(Instant(fresh.0.saturating_sub(MOST_AHEAD_NANOS)))
+    pub fn freshness_time(&self, fresh: Instant) -> Time {
+        const MAX_AHEAD_NANOS: u64 = 1_000;
+        self.showed(Instant(fresh.0.saturating_sub(MAX_AHEAD_NANOS)))
     }
 
     /// Changes the boot clock's rate from `now` on, without a jump.
     pub fn set_rate(&mut self, now: Time, rate_ppm: i64) {
-        self.change(now, now.max(self.line.since), rate_ppm);
+        self.change(now, now.max(self.segment.since), rate_ppm);
     }
 
     /// Freezes both clocks from `now` to `until`.
-    pub fn hold(&mut self, now: Time, until: Time) {
-        let from = now.max(self.line.since);
+    pub fn freeze(&mut self, now: Time, until: Time) {
+        let from = now.max(self.segment.since);
         if until > from {
-            self.change(now, until, self.line.rate_ppm);
+            self.change(now, until, self.segment.rate_ppm);
             self.wall_offset_micros -= i64::try_from((until - from) / 1_000).unwrap_or(0);
         }
     }
 
     /// Resumes both clocks if they are frozen.
-    pub fn go_on(&mut self, now: Time) {
-        if self.line.since > now {
-            self.wall_offset_micros += i64::try_from((self.line.since - now) / 1_000).unwrap_or(0);
-            self.line.since = now;
+    pub fn resume(&mut self, now: Time) {
+        if self.segment.since > now {
+            self.wall_offset_micros += i64::try_from((self.segment.since - now) / 1_000).unwrap_or(0);
+            self.segment.since = now;
         }
     }
 
     /// Returns the true time at which the frozen clocks resume, or 0 if they are running.
     #[must_use]
-    pub fn held_until(&self, now: Time) -> Time {
-        if self.line.since > now { self.line.since } else { 0 }
+    pub fn frozen_until(&self, now: Time) -> Time {
+        if self.segment.since > now { self.segment.since } else { 0 }
     }
 
     fn change(&mut self, now: Time, since: Time, rate_ppm: i64) {
-        let reading = self.line.at(now);
-        self.former.push(self.line);
-        self.line = Line { since, reading, rate_ppm };
+        let reading = self.segment.at(now);
+        self.former.push(self.segment);
+        self.segment = Segment { since, reading, rate_ppm };
     }
 
     /// Sets the error of the wall clock.
@@ -146,13 +147,13 @@ mod tests {
     use crate::random::Random;
 
     #[test]
-    fn when_is_the_first_moment_at_which_the_reading_is_reached() {
+    fn when_returns_earliest_time() {
         let mut random = Random::new(5);
         for _ in 0..2_000 {
             let rate = random.between(0, 40_000) as i64 - 20_000;
             let clock = Clock::new(random.below(1 << 40), random.below(1 << 50), rate, 0);
-            let now = clock.line.since + random.below(1 << 35);
-            let wanted = Instant(clock.line.reading + random.below(1 << 36));
+            let now = clock.segment.since + random.below(1 << 35);
+            let wanted = Instant(clock.segment.reading + random.below(1 << 36));
             let at = clock.when(wanted, now);
             assert!(at >= now && clock.instant(at) >= wanted);
             assert!(at == now || clock.instant(at - 1) < wanted, "{clock:?} {wanted:?} {at}");
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_rate_does_not_jump() {
+    fn rate_change_does_not_jump() {
         let mut clock = Clock::new(0, 100, 5_000, 0);
         let before = clock.instant(1_000_000);
         clock.set_rate(1_000_000, -5_000);
@@ -168,14 +169,14 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_was_held_goes_on_where_it_stood() {
+    fn frozen_clock_resumes_at_same_reading() {
         let mut clock = Clock::new(0, 100, 0, 0);
-        clock.hold(1_000, 5_000);
+        clock.freeze(1_000, 5_000);
         assert_eq!(
             (clock.instant(1_000), clock.instant(5_000), clock.instant(5_010)),
             (Instant(1_100), Instant(1_100), Instant(1_110))
         );
-        assert_eq!((clock.held_until(2_000), clock.held_until(5_000)), (5_000, 0));
+        assert_eq!((clock.frozen_until(2_000), clock.frozen_until(5_000)), (5_000, 0));
         let past = [Instant(600), Instant(1_100), Instant(1_110)].map(|instant| clock.showed(instant));
         assert_eq!(past, [500, 1_000, 5_010]);
         clock.set_rate(6_000, 500_000);

@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_keeps_a_prefix_of_what_the_device_had() {
+    fn crash_keeps_prefix_of_running_fsync() {
         let mut disk = Disk::default();
         disk.waiting.push_back((WriteId(1), vec![create()]));
         assert_eq!(disk.begin_sync(), 1);
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn truncation_forgets_and_reading_stops_at_gaps() {
+    fn read_stops_at_truncation_and_gaps() {
         let mut log = Log::default();
         [create(), accept(1, 6), accept(8, 1)].iter().for_each(|write| log.add(write));
         log.add(&Write::Truncate { group: GROUP, through: Slot(2) });
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_put_back_whole() {
+    fn image_restores_log_and_store() {
         let mut disk = Disk::default();
         disk.log.add(&create());
         let mut batch = MapBatch::default();

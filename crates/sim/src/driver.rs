@@ -4,12 +4,12 @@
 //! executes the effects. It writes batches to the log in order and reports `Synced` once they are durable.
 
 use crate::history::Time;
-use crate::host::{Asked, Process, Work};
-use crate::invariants::{Checked, Observer, holds, require};
+use crate::host::{PendingRequest, Process, Work};
+use crate::invariants::snapshot_queue::SnapshotRequests;
+use crate::invariants::{CheckResult, Observer, holds, require};
 use crate::plan::{MICROSECOND, MILLISECOND, SECOND};
 use crate::policies::Policies;
-use crate::turns::Turns;
-use crate::visitors::Heard;
+use crate::scan_clients::ScanReply;
 use crate::world::{Event, World};
 use scatter_core::applier::{Answered, AppliedEntry, Done, Stage};
 use scatter_core::command::Outcome;
@@ -28,15 +28,15 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// The number of consecutive ticks that may leave a deadline expired before the run fails as a busy loop.
 const MAX_IDLE_TICKS: u32 = 200;
 /// The delay before a suppressed flush is retried.
-const FLUSH_LATER: Time = 50 * MILLISECOND;
+const FLUSH_RETRY_DELAY: Time = 50 * MILLISECOND;
 
 impl World {
     /// Starts a host's process from the contents of its disk.
     ///
     /// # Errors
     /// Recovery fails, or the recovered state violates an invariant.
-    pub fn start(&mut self, host: usize) -> Checked {
-        if self.hosts[host].process.is_some() || self.is_away(host) {
+    pub fn start(&mut self, host: usize) -> CheckResult {
+        if self.hosts[host].process.is_some() || self.is_powered_off(host) {
             return Ok(());
         }
         self.hosts[host].begin_replay();
@@ -50,21 +50,21 @@ impl World {
         let rules = self.plan.policies.is_some().then(|| self.random.next());
         let boot = Boot { fresh_id, nonce, seed, origin: self.origin(host) };
         let store = self.hosts[host].disk.store.clone();
-        let patience = self.plan.config.snapshot_patience;
+        let timeout = self.plan.config.snapshot_patience;
         let replicas = self.hosts[host].disk.log.replicas.keys().copied().collect();
-        let stage = match Stage::open(store, self.limits.clone(), &replicas, nonce >> 16, patience) {
-            Ok(stage) => stage,
+        let applier = match Stage::open(store, self.limits.clone(), &replicas, nonce >> 16, timeout) {
+            Ok(applier) => applier,
             Err(error) => return require(21, false, || format!("host {host}: {error}")),
         };
-        let reports = stage.reports();
-        let flushed: BTreeMap<GroupId, Slot> = stage.marks().into_iter().collect();
+        let reports = applier.reports();
+        let flushed: BTreeMap<GroupId, Slot> = applier.marks().into_iter().collect();
         if let Some(record) = &self.hosts[host].disk.log.node {
-            self.observer.lives(host, record.node);
+            self.observer.on_start(host, record.node);
         }
-        for machine in flushed.keys().filter_map(|group| stage.machine(*group)) {
-            self.observer.machine(host, machine.state(), machine.fingerprint(), now)?;
+        for machine in flushed.keys().filter_map(|group| applier.machine(*group)) {
+            self.observer.check_machine(host, machine.state(), machine.fingerprint(), now)?;
         }
-        self.observer.ring_is_whole()?;
+        self.observer.check_ring_coverage()?;
         let mut recovered = self.hosts[host].disk.log.recovered();
         recovered.leave_out_applied(&reports);
         let clocks = self.hosts[host].clock.now(now);
@@ -74,12 +74,12 @@ impl World {
                 self.wipe(host);
                 return self.start(host);
             }
-            Err(RecoverError::TooNew { group, level, .. }) => return self.is_too_old(host, group, level),
+            Err(RecoverError::TooNew { group, level, .. }) => return self.fail_too_old(host, group, level),
             Err(error) => return require(21, false, || format!("host {host} does not start: {error}")),
         };
         node.seek_far_links(self.plan.far_links);
         self.check_recovered(host, &flushed, &effects)?;
-        let stunned_until = self.stunned_until(host);
+        let stalled_on_start_until = self.stalled_on_start_until(host);
         let target = &mut self.hosts[host];
         let known = target.disk.log.replicas.iter();
         target.live = known.map(|(group, replica)| (*group, replica.hard.decided)).collect();
@@ -88,33 +88,33 @@ impl World {
         let epoch = target.epoch;
         let policies = rules.map(|seed| Policies::new(seed, clocks.instant));
         let (id, boot) = (node.id(), node.record().boot);
-        self.observer.lives(host, id);
+        self.observer.on_start(host, id);
         target.process = Some(Process {
             catching_up: CatchingUp::new(node.groups()),
             node,
-            stage,
+            applier,
             served: BTreeMap::new(),
-            ages: BTreeMap::new(),
-            words: BTreeMap::new(),
+            freshness: BTreeMap::new(),
+            read_gates: BTreeMap::new(),
             attached: BTreeSet::new(),
             inbox: VecDeque::new(),
             loop_scheduled: false,
             loop_stalled_until: 0,
             work: VecDeque::new(),
             work_scheduled: false,
-            work_stalled_until: stunned_until,
+            work_stalled_until: stalled_on_start_until,
             room: Room::Enough,
             timer: None,
             idle_ticks: 0,
             requests: BTreeMap::new(),
             next_request: 1,
             readers: BTreeMap::new(),
-            visits: Default::default(),
+            scans: Default::default(),
             next_reader: 1,
-            turns: Turns::default(),
+            snapshot_requests: SnapshotRequests::default(),
             proposed: BTreeMap::new(),
             connections: BTreeMap::new(),
-            book: BTreeMap::new(),
+            address_book: BTreeMap::new(),
             gossip: None,
             gossip_timer: None,
             policies,
@@ -123,7 +123,7 @@ impl World {
         self.directory.insert(id, host);
         self.nemesis.started(id, boot, nonce);
         self.note([2, host as u64, id.0], || format!("host {host} starts as node {id}, boot {boot}"));
-        let flush_at = now + self.random.below(self.plan.speed.flush_every);
+        let flush_at = now + self.random.below(self.plan.speed.flush_interval);
         self.at(flush_at, Event::FlushBegin(host, epoch));
         let first = now + self.random.below(SECOND);
         self.at(first, Event::Neighbours(host, epoch));
@@ -133,12 +133,12 @@ impl World {
             self.at(first, Event::Policies(host, epoch));
         }
         let room = self.hosts[host].room;
-        self.carry_out(host, effects)?;
-        if room < Room::Enough { self.tell_room(host, room) } else { Ok(()) }
+        self.execute(host, effects)?;
+        if room < Room::Enough { self.report_disk_space(host, room) } else { Ok(()) }
     }
 
     /// Reports a change in free disk space to a host's event loop.
-    pub(crate) fn tell_room(&mut self, host: usize, room: Room) -> Checked {
+    pub(crate) fn report_disk_space(&mut self, host: usize, room: Room) -> CheckResult {
         self.input(host, Input::Room { room })?;
         self.input(host, Input::Short { short: room < Room::Enough })
     }
@@ -146,7 +146,7 @@ impl World {
     /// Crashes a host's process. A random prefix of the writes in progress survives.
     pub fn crash(&mut self, host: usize) {
         let unflushed = self.hosts[host].disk.store.unflushed();
-        let kept_writes = if self.is_forgetful(host) { 0 } else { self.random.index(unflushed + 1) };
+        let kept_writes = if self.is_flush_suppressed(host) { 0 } else { self.random.index(unflushed + 1) };
         let kept_batches = self.random.index(self.hosts[host].disk.syncing.len() + 1);
         let target = &mut self.hosts[host];
         target.note_reached();
@@ -158,7 +158,7 @@ impl World {
         target.disk_hangs_until = 0;
         let survived = target.disk.crash(kept_batches, kept_writes);
         for (_, writes) in &survived {
-            self.observer.synced(&self.hosts[host].disk.log, writes);
+            self.observer.on_durable(&self.hosts[host].disk.log, writes);
         }
         self.note([3, host as u64, survived.len() as u64], || {
             format!("host {host} crashes; {kept_batches} batches and {kept_writes} of {unflushed} store writes survive")
@@ -169,7 +169,7 @@ impl World {
     pub fn wipe(&mut self, host: usize) {
         self.crash(host);
         if let Some(node) = self.hosts[host].node_id() {
-            self.observer.condemn(node);
+            self.observer.mark_disk_lost(node);
             self.nemesis.replaced.push((host, node));
         }
         self.hosts[host].disk = crate::disk::Disk::default();
@@ -184,7 +184,7 @@ impl World {
     ///
     /// # Errors
     /// Returns the first invariant violation.
-    pub fn input(&mut self, host: usize, input: Input) -> Checked {
+    pub fn input(&mut self, host: usize, input: Input) -> CheckResult {
         if let (Some(counts), Input::Counted { .. }) = (&mut self.nemesis.counts, &input) {
             counts.push((host, input));
             return Ok(());
@@ -196,7 +196,7 @@ impl World {
         if process.loop_scheduled {
             return Ok(());
         }
-        let stalled = process.loop_stalled_until.max(self.hosts[host].clock.held_until(self.now));
+        let stalled = process.loop_stalled_until.max(self.hosts[host].clock.frozen_until(self.now));
         if stalled <= self.now && !self.hosts[host].busy && self.random.permille(700) {
             return self.run_loop(host);
         }
@@ -213,7 +213,7 @@ impl World {
     ///
     /// # Errors
     /// Returns the first invariant violation.
-    pub fn run_loop(&mut self, host: usize) -> Checked {
+    pub fn run_loop(&mut self, host: usize) -> CheckResult {
         let clocks = self.hosts[host].clock.now(self.now);
         let keeps_text = self.trace.keeps_text();
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
@@ -231,17 +231,17 @@ impl World {
         let fills = process.room == Room::Reserve && before > Room::Reserve;
         let lines: Vec<String> =
             if keeps_text { inputs.iter().map(|input| format!("{input:?}")).collect() } else { vec![] };
-        let renewed = |input: &Input| if let Input::Installed { group, .. } = input { Some(*group) } else { None };
-        let renewed: Vec<GroupId> = inputs.iter().filter_map(renewed).collect();
+        let installed = |input: &Input| if let Input::Installed { group, .. } = input { Some(*group) } else { None };
+        let installed: Vec<GroupId> = inputs.iter().filter_map(installed).collect();
         let (kinds, count) = inputs
             .iter()
             .fold((0_u64, 0), |(sum, count), input| (sum.wrapping_mul(31).wrapping_add(kind_of(input)), count + 1));
         for input in inputs {
-            let asked = prepared(&input);
+            let pending = prepared(&input);
             let had_not =
                 |(group, ballot, _): &_| process.node.leadership(*group).is_some_and(|(_, had)| had < *ballot);
-            let asked = asked.filter(had_not);
-            let knew = asked.and_then(|(group, ..)| configuration_of(&process.node, group));
+            let pending = pending.filter(had_not);
+            let knew = pending.and_then(|(group, ..)| configuration_of(&process.node, group));
             let overtaken = overtaken_by(&process.node, &input);
             process.step(clocks, input, &mut effects);
             if let Some((group, ballot)) = overtaken {
@@ -249,7 +249,7 @@ impl World {
                     status_of(&process.node, group).is_some_and(|it| it.role == "leader" && it.ballot == ballot);
                 require(58, !leads, || format!("host {host} still leads group {group} after a newer snapshot"))?;
             }
-            if let (Some((group, ballot, version)), Some(knew)) = (asked, knew) {
+            if let (Some((group, ballot, version)), Some(knew)) = (pending, knew) {
                 let promised = process.node.leadership(group).is_some_and(|(_, promised)| promised == ballot);
                 require(29, !promised || knew <= version, || {
                     format!("host {host} knows configuration {knew} but promises to a candidate with {version}")
@@ -261,10 +261,10 @@ impl World {
             format!("host {host} handles {}", lines.join("\n    and "))
         });
         if fills {
-            self.check_held_up(host, &effects)?;
+            self.check_queued_writes(host, &effects)?;
         }
-        self.check_kept(host, &effects.writes, &renewed)?;
-        self.carry_out(host, effects)?;
+        self.check_retention(host, &effects.writes, &installed)?;
+        self.execute(host, effects)?;
         self.check_replay(host)
     }
 
@@ -272,27 +272,27 @@ impl World {
     ///
     /// # Errors
     /// Returns the first invariant violation.
-    pub fn carry_out_after_flush(&mut self, host: usize, mut effects: Effects) -> Checked {
+    pub fn flush_and_execute(&mut self, host: usize, mut effects: Effects) -> CheckResult {
         let clocks = self.hosts[host].clock.now(self.now);
         if let Some(process) = &mut self.hosts[host].process {
             process.node.flush(clocks, &mut effects);
         }
-        self.carry_out(host, effects)
+        self.execute(host, effects)
     }
 
     /// Checks and executes the core's effects.
     ///
     /// # Errors
     /// Returns the first invariant violation.
-    pub fn carry_out(&mut self, host: usize, effects: Effects) -> Checked {
+    pub fn execute(&mut self, host: usize, effects: Effects) -> CheckResult {
         // Inputs caused by these effects must wait for the next event loop iteration.
         let busy = std::mem::replace(&mut self.hosts[host].busy, true);
-        let checked = self.carry_out_now(host, effects);
+        let checked = self.execute_effects(host, effects);
         self.hosts[host].busy = busy;
         checked
     }
 
-    fn carry_out_now(&mut self, host: usize, effects: Effects) -> Checked {
+    fn execute_effects(&mut self, host: usize, effects: Effects) -> CheckResult {
         let Effects {
             writes,
             write,
@@ -311,7 +311,7 @@ impl World {
         let accepts: Vec<Write> = writes.iter().filter(accepts).cloned().collect();
         if let Some(id) = write {
             self.check_live(host, &writes)?;
-            self.check_room(host, &writes, presses)?;
+            self.check_disk_space(host, &writes, presses)?;
             self.check_truncations(host, &writes)?;
             self.check_clusters(host, &writes)?;
             let digest = writes.len() as u64;
@@ -322,41 +322,41 @@ impl World {
         } else {
             require(4, writes.is_empty(), || format!("host {host} has writes without a write ID"))?;
         }
-        self.attach_words(host);
+        self.attach_read_gates(host);
         for outgoing in messages {
             if let PeerMessage::Replica { envelope } = &outgoing.message {
                 let flushed = self.hosts[host].flushed.get(&envelope.from.group).copied();
-                self.observer.sends(&self.hosts[host].disk.log, flushed.unwrap_or_default(), envelope)?;
+                self.observer.check_message(&self.hosts[host].disk.log, flushed.unwrap_or_default(), envelope)?;
                 self.check_floor(host, envelope)?;
                 self.check_elected(host, envelope)?;
-                self.check_told_splits(host, envelope)?;
+                self.check_reported_splits(host, envelope)?;
                 self.check_ticket(host, envelope)?;
             }
             self.check_read_message(host, &outgoing)?;
             if let PeerMessage::Beaten { lease_nanos, .. } = &outgoing.message {
-                Observer::grants(&self.hosts[host].disk.log, *lease_nanos)?;
+                Observer::check_lease_grant(&self.hosts[host].disk.log, *lease_nanos)?;
             }
             self.note([7, host as u64, outgoing.to.0], || format!("host {host} sends {:?}", outgoing.message));
             self.send_peer(host, outgoing);
         }
         for apply in applies {
             for (slot, entry) in &apply.entries {
-                self.observer.revealed(host, apply.group, *slot, entry)?;
+                self.observer.on_decided(host, apply.group, *slot, entry)?;
             }
             self.recheck_acknowledged(apply.group)?;
             self.queue_work(host, Work::Apply(apply));
         }
         self.check_proposals(host, &accepts)?;
-        self.check_behind(host, &accepts)?;
+        self.check_configuration_slot(host, &accepts)?;
         self.check_advances(host, &accepts)?;
         self.check_commits(&accepts)?;
         for order in orders {
             self.check_created(host, &order)?;
-            self.queue_work(host, Work::Order(order));
+            self.queue_work(host, Work::Command(order));
         }
         for (request, reply) in replies {
             self.note([8, host as u64, request.0], || format!("host {host} answers {request}: {reply:?}"));
-            self.reply(host, request, reply)?;
+            self.on_reply(host, request, reply)?;
         }
         for read in log_reads {
             let replica = self.hosts[host].disk.log.replicas.get(&read.group);
@@ -375,10 +375,10 @@ impl World {
             self.dial(host, address);
         }
         if seeks {
-            self.dial_anybody(host);
+            self.dial_random_member(host);
         }
         if let Some((group, level)) = too_new {
-            return self.is_too_old(host, group, level);
+            return self.fail_too_old(host, group, level);
         }
         if give_up {
             self.note([9, host as u64, 0], || format!("host {host} has given up its node ID"));
@@ -387,14 +387,14 @@ impl World {
             self.at(self.now + SECOND, Event::GaveUp(host, epoch));
         }
         self.check_leases(host)?;
-        self.check_ages(host)?;
+        self.check_freshness(host)?;
         self.arm_timer(host);
         Ok(())
     }
 
     /// I64: a snapshot is stored only after its replica is durably recorded in the log. A group's initial members are
     /// exempt, because a restart creates them again.
-    fn check_created(&self, host: usize, order: &MachineOrder) -> Checked {
+    fn check_created(&self, host: usize, order: &MachineOrder) -> CheckResult {
         let MachineOrder::StoreSnapshot { replica, .. } = order else { return Ok(()) };
         let is_known =
             self.hosts[host].disk.log.replicas.get(&replica.group).is_some_and(|log| log.replica == *replica);
@@ -421,7 +421,7 @@ impl World {
     ///
     /// # Errors
     /// Returns the first invariant violation.
-    pub fn timer(&mut self, host: usize) -> Checked {
+    pub fn on_timer(&mut self, host: usize) -> CheckResult {
         let now = self.now;
         let target = &mut self.hosts[host];
         let clock = target.clock.instant(now);
@@ -450,7 +450,7 @@ impl World {
 
     fn sync_time(&mut self, host: usize) -> Time {
         let speed = self.plan.speed;
-        (speed.sync_least + self.random.below(speed.sync_spread + 1)) * self.hosts[host].disk_slowness
+        (speed.min_fsync + self.random.below(speed.fsync_jitter + 1)) * self.hosts[host].disk_slowness
     }
 
     fn begin_sync(&mut self, host: usize) {
@@ -465,7 +465,7 @@ impl World {
     ///
     /// # Errors
     /// Returns the first invariant violation.
-    pub fn sync_end(&mut self, host: usize) -> Checked {
+    pub fn sync_end(&mut self, host: usize) -> CheckResult {
         let (hangs, epoch) = (self.hosts[host].disk_hangs_until, self.hosts[host].epoch);
         if hangs > self.now {
             self.at(hangs, Event::SyncEnd(host, epoch));
@@ -475,13 +475,13 @@ impl World {
             // The disk's contents are unknown after a failed fsync, so the process exits.
             self.crash(host);
             let at = self.now + self.random.below(2 * SECOND);
-            self.at(at, Event::Undo(crate::nemesis::Undo::Start(host)));
+            self.at(at, Event::Action(crate::nemesis::Action::Start(host)));
             return Ok(());
         }
         let done = self.hosts[host].disk.end_sync();
         for (_, writes) in &done {
-            self.observer.synced(&self.hosts[host].disk.log, writes);
-            self.observer.binds(writes)?;
+            self.observer.on_durable(&self.hosts[host].disk.log, writes);
+            self.observer.on_bindings(writes)?;
             self.watch_synced(host, writes);
         }
         self.begin_sync(host);
@@ -493,7 +493,7 @@ impl World {
 
     /// Queues work for a host's applier.
     pub fn queue_work(&mut self, host: usize, work: Work) {
-        let spread = self.plan.speed.apply_spread;
+        let spread = self.plan.speed.apply_jitter;
         let wait = self.random.below(spread + 1);
         let now = self.now;
         let target = &mut self.hosts[host];
@@ -515,8 +515,8 @@ impl World {
     ///
     /// # Errors
     /// Returns the first invariant violation.
-    pub fn work(&mut self, host: usize) -> Checked {
-        let spread = self.plan.speed.apply_spread;
+    pub fn run_applier(&mut self, host: usize) -> CheckResult {
+        let spread = self.plan.speed.apply_jitter;
         let wait = self.random.below(spread + 1);
         let now = self.now;
         let epoch = self.hosts[host].epoch;
@@ -534,89 +534,89 @@ impl World {
         let Some(work) = work else { return Ok(()) };
         match work {
             Work::Apply(apply) => self.apply(host, apply),
-            Work::Order(order) => self.order(host, order),
-            Work::Attach(group, word) => {
+            Work::Command(order) => self.run_command(host, order),
+            Work::Attach(group, gate) => {
                 let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
-                process.stage.attach(group, word.clone());
-                process.words.insert(group, word);
+                process.applier.attach(group, gate.clone());
+                process.read_gates.insert(group, gate);
                 process.publish();
                 Ok(())
             }
-            Work::Read(reader) => self.read_at_stage(host, reader),
-            Work::Wait(work) => self.wait_at_stage(host, work),
+            Work::Read(reader) => self.read_in_applier(host, reader),
+            Work::Wait(work) => self.wait_in_applier(host, work),
             Work::Publish(groups, inputs) => {
                 let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
                 process.publish();
-                groups.iter().for_each(|group| process.stage.published(*group));
+                groups.iter().for_each(|group| process.applier.published(*group));
                 inputs.into_iter().try_for_each(|input| self.input(host, input))
             }
         }
     }
 
     /// Makes a few of the next store calls fail, if that fault is pending on the host.
-    fn begin_to_fail(&mut self, host: usize) {
+    fn arm_store_errors(&mut self, host: usize) {
         if std::mem::take(&mut self.hosts[host].calls_fail) {
             let (good, bad) = (self.random.below(16), 1 + self.random.below(4));
             self.hosts[host].disk.store.fail(good, bad);
         }
     }
 
-    fn apply(&mut self, host: usize, apply: Apply) -> Checked {
+    fn apply(&mut self, host: usize, apply: Apply) -> CheckResult {
         if apply.entries.iter().any(|(_, entry)| entry.kind.moves_positions()) {
-            self.begin_to_fail(host);
+            self.arm_store_errors(host);
         }
         let store = self.hosts[host].disk.store.clone();
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
-        let done = store.at_work(|| process.stage.apply(&apply));
+        let done = store.in_applier(|| process.applier.apply(&apply));
         match done {
-            Ok(done) => self.done(host, done),
-            Err(error) => self.work_again(host, Work::Apply(apply), &error),
+            Ok(done) => self.on_work_done(host, done),
+            Err(error) => self.retry_work(host, Work::Apply(apply), &error),
         }
     }
 
-    fn order(&mut self, host: usize, order: MachineOrder) -> Checked {
+    fn run_command(&mut self, host: usize, order: MachineOrder) -> CheckResult {
         let group = order.group();
         if matches!(
             order,
             MachineOrder::StoreSnapshot { .. } | MachineOrder::Destroy { .. } | MachineOrder::Create { .. }
         ) {
-            self.begin_to_fail(host);
+            self.arm_store_errors(host);
         }
         let clock = self.hosts[host].clock.instant(self.now);
         let store = self.hosts[host].disk.store.clone();
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
-        let done = match store.at_work(|| process.stage.order(&order, clock)) {
+        let done = match store.in_applier(|| process.applier.order(&order, clock)) {
             Ok(done) => done,
             Err(error) => {
                 let given_up = match &order {
                     // A real node retries for a while before it abandons the chunk.
                     MachineOrder::StoreSnapshot { replica, snapshot, .. } if self.random.below(4) == 0 => {
-                        store.at_work(|| process.stage.give_up_piece(replica.group, *snapshot))
+                        store.in_applier(|| process.applier.give_up_piece(replica.group, *snapshot))
                     }
                     _ => None,
                 };
                 match given_up {
                     Some(done) => done,
-                    None => return self.work_again(host, Work::Order(order), &error),
+                    None => return self.retry_work(host, Work::Command(order), &error),
                 }
             }
         };
         if let MachineOrder::ReadSnapshot { snapshot, .. } = order
-            && process.stage.machine(group).is_some()
+            && process.applier.machine(group).is_some()
         {
             match self.nemesis.stopped {
-                true => process.turns.on_done(snapshot, &done, self.now)?,
-                false => process.turns.on_done_under_faults(&done),
+                true => process.snapshot_requests.on_done(snapshot, &done, self.now)?,
+                false => process.snapshot_requests.on_done_under_faults(&done),
             }
         }
-        if matches!(order, MachineOrder::Destroy { .. }) && process.stage.machine(group).is_none() {
+        if matches!(order, MachineOrder::Destroy { .. }) && process.applier.machine(group).is_none() {
             self.hosts[host].flushed.remove(&group);
         }
-        self.done(host, done)
+        self.on_work_done(host, done)
     }
 
     /// Requeues work after a store error. As in a real node, all other work waits until the retry succeeds.
-    fn work_again(&mut self, host: usize, work: Work, error: &StoreError) -> Checked {
+    fn retry_work(&mut self, host: usize, work: Work, error: &StoreError) -> CheckResult {
         require(21, *error == StoreError::NoSpace, || format!("host {host} cannot complete {work:?}: {error}"))?;
         let wait = self.random.spread(10 * MICROSECOND, 50 * MILLISECOND);
         let epoch = self.hosts[host].epoch;
@@ -629,11 +629,11 @@ impl World {
     }
 
     /// Checks the applier's results, replies to clients, and reports the results to the event loop.
-    fn done(&mut self, host: usize, done: Done) -> Checked {
+    fn on_work_done(&mut self, host: usize, done: Done) -> CheckResult {
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
         let mut states = Vec::new();
         for group in done.inputs.iter().filter_map(reported) {
-            let Some(machine) = process.stage.machine(group) else { continue };
+            let Some(machine) = process.applier.machine(group) else { continue };
             states.push((machine.state().clone(), machine.fingerprint()));
         }
         for (state, fingerprint) in &states {
@@ -643,30 +643,30 @@ impl World {
                     format!("revision {stamp}, evicted {forgotten}, time {}, {keys} keys, {bytes} bytes", log_time.0);
                 format!("host {host} applied {group} through {applied}: {numbers}")
             });
-            self.observer.machine(host, state, *fingerprint, self.now)?;
+            self.observer.check_machine(host, state, *fingerprint, self.now)?;
         }
         for input in &done.inputs {
             if let Input::Installed { group, report } = input {
                 self.hosts[host].flushed.insert(*group, report.applied);
             }
         }
-        self.observer.ring_is_whole()?;
+        self.observer.check_ring_coverage()?;
         self.watch_applied(host, &done);
         self.watch_machines(host, &done)?;
-        self.show_waiters(host, &done)?;
+        self.notify_waiters(host, &done)?;
         let takes_over =
             |applied: &AppliedEntry| applied.entry.kind == EntryKind::Decide && self.leads(host, applied.group);
         if !self.late_writes.is_empty() && done.results.iter().any(takes_over) {
-            self.hear_late_writes(host);
+            self.deliver_late_writes(host);
         }
         for applied in &done.results {
             let AppliedEntry { group, slot, entry, outcomes } = applied;
-            if self.observer.applied(*group, *slot, entry, outcomes)? {
+            if self.observer.on_applied(*group, *slot, entry, outcomes)? {
                 self.applied_puts.extend(crate::workload::puts_of(entry, outcomes));
             }
         }
         for Answered { request, group, slot, outcome } in done.outcomes {
-            self.written(host, group, slot, request, outcome.unwrap_or(Outcome::Unknown))?;
+            self.on_write_applied(host, group, slot, request, outcome.unwrap_or(Outcome::Unknown))?;
         }
         if done.moved.is_empty() {
             return done.inputs.into_iter().try_for_each(|input| self.input(host, input));
@@ -676,7 +676,7 @@ impl World {
     }
 
     /// Sends the read gates of new replicas to the applier, ahead of their first entries.
-    fn attach_words(&mut self, host: usize) {
+    fn attach_read_gates(&mut self, host: usize) {
         let Some(process) = &mut self.hosts[host].process else { return };
         let groups: BTreeSet<GroupId> = process.node.groups().collect();
         let new: Vec<Work> = groups
@@ -691,11 +691,11 @@ impl World {
     ///
     /// # Errors
     /// Returns the first invariant violation.
-    pub fn log_read(&mut self, host: usize, read: LogRead) -> Checked {
+    pub fn log_read(&mut self, host: usize, read: LogRead) -> CheckResult {
         let LogRead { group, to, first, last, bytes } = read;
         let entries = self.hosts[host].disk.log.read(group, first, last, bytes);
         for (slot, entry) in (first.0..).zip(&entries) {
-            self.observer.holds_decided(host, group, Slot(slot), entry)?;
+            self.observer.check_log_entry(host, group, Slot(slot), entry)?;
         }
         self.input(host, Input::LogRead { group, to, first, entries })
     }
@@ -704,15 +704,15 @@ impl World {
     ///
     /// # Errors
     /// Never fails.
-    pub fn flush_begin(&mut self, host: usize) -> Checked {
+    pub fn flush_begin(&mut self, host: usize) -> CheckResult {
         let epoch = self.hosts[host].epoch;
         let mark = self.hosts[host].disk.store.written();
         let Some(process) = &self.hosts[host].process else { return Ok(()) };
-        if self.is_forgetful(host) {
-            self.at(self.now + FLUSH_LATER, Event::FlushBegin(host, epoch));
+        if self.is_flush_suppressed(host) {
+            self.at(self.now + FLUSH_RETRY_DELAY, Event::FlushBegin(host, epoch));
             return Ok(());
         }
-        let slots = process.stage.marks();
+        let slots = process.applier.marks();
         let took = self.random.spread(MILLISECOND, 300 * MILLISECOND);
         self.at(self.now + took, Event::FlushEnd(host, epoch, mark, slots));
         Ok(())
@@ -722,16 +722,16 @@ impl World {
     ///
     /// # Errors
     /// Returns the first invariant violation.
-    pub fn flush_end(&mut self, host: usize, mark: u64, slots: Vec<(GroupId, Slot)>) -> Checked {
+    pub fn flush_end(&mut self, host: usize, mark: u64, slots: Vec<(GroupId, Slot)>) -> CheckResult {
         let epoch = self.hosts[host].epoch;
         if let Err(error) = self.hosts[host].disk.store.flush_through(mark) {
             return require(21, false, || format!("host {host} cannot flush: {error}"));
         }
-        let next = self.now + self.plan.speed.flush_every / 2 + self.random.below(self.plan.speed.flush_every);
+        let next = self.now + self.plan.speed.flush_interval / 2 + self.random.below(self.plan.speed.flush_interval);
         self.at(next, Event::FlushBegin(host, epoch));
         for (group, slot) in slots {
             let Some(process) = &self.hosts[host].process else { return Ok(()) };
-            if process.stage.machine(group).is_some() {
+            if process.applier.machine(group).is_some() {
                 let flushed = self.hosts[host].flushed.entry(group).or_default();
                 *flushed = (*flushed).max(slot);
                 self.input(host, Input::Flushed { group, slot })?;
@@ -741,7 +741,7 @@ impl World {
     }
 
     /// Checks I9 again for the newest acknowledged slot of a group.
-    fn recheck_acknowledged(&mut self, group: GroupId) -> Checked {
+    fn recheck_acknowledged(&mut self, group: GroupId) -> CheckResult {
         self.acknowledged(group, Slot(0))
     }
 
@@ -749,7 +749,7 @@ impl World {
     ///
     /// # Errors
     /// I9: the write is not durable on a majority of the voters.
-    pub fn acknowledged(&mut self, group: GroupId, slot: Slot) -> Checked {
+    pub fn acknowledged(&mut self, group: GroupId, slot: Slot) -> CheckResult {
         let hosts = &self.hosts;
         let on_disk = |name: scatter_core::types::ReplicaName, slot: Slot| {
             hosts.iter().any(|host| {
@@ -757,31 +757,31 @@ impl World {
                     && holds(&host.disk.log, host.flushed.get(&name.group).copied().unwrap_or_default(), name, slot)
             })
         };
-        self.observer.acknowledged(group, slot, self.now, &on_disk)
+        self.observer.on_acknowledged(group, slot, self.now, &on_disk)
     }
 
     /// Handles a reply that comes directly from the event loop, without passing through the state machine.
-    fn reply(&mut self, host: usize, request: RequestId, reply: Reply) -> Checked {
+    fn on_reply(&mut self, host: usize, request: RequestId, reply: Reply) -> CheckResult {
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
-        let Some(asked) = process.requests.remove(&request) else { return Ok(()) };
-        self.check_read_allowed(host, &asked, &reply)?;
-        match asked {
-            Asked::Probe { .. } | Asked::ProbedWrite => Ok(()),
-            Asked::Write { worker, attempt, .. } => self.write_refused(host, worker, attempt, reply),
-            Asked::Read { reader, .. } => self.read_answered(host, reader, reply),
-            Asked::Page { page, .. } => {
+        let Some(pending) = process.requests.remove(&request) else { return Ok(()) };
+        self.check_read_allowed(host, &pending, &reply)?;
+        match pending {
+            PendingRequest::Probe { .. } | PendingRequest::ProbedWrite => Ok(()),
+            PendingRequest::Write { worker, attempt, .. } => self.reject_write(host, worker, attempt, reply),
+            PendingRequest::Read { reader, .. } => self.read_answered(host, reader, reply),
+            PendingRequest::Page { page, .. } => {
                 self.page_answered(host, page, &reply);
                 Ok(())
             }
-            Asked::Lock(caller) => {
-                self.tell_visitor(host, caller, Heard::Refused);
+            PendingRequest::Lock(reply_to) => {
+                self.reply_to_scan_client(host, reply_to, ScanReply::Refused);
                 Ok(())
             }
-            Asked::Order => {
+            PendingRequest::Admin => {
                 self.note([12, host as u64, 0], || format!("host {host}: admin reply {reply:?}"));
                 Ok(())
             }
-            Asked::HandOver { group, to, since } => {
+            PendingRequest::TransferLeader { group, to, since } => {
                 self.note([12, host as u64, group.0], || {
                     format!("host {host}: make {to} leader of {group}: {reply:?}")
                 });
@@ -789,26 +789,26 @@ impl World {
                     format!("the leadership transfer to {to} in group {group} was reported as done too early")
                 })
             }
-            Asked::Split { group, at } => {
+            PendingRequest::Split { group, at } => {
                 let is_split = self.observer.newest(group).is_some_and(|state| state.range.end == at);
                 require(50, !(is_split && matches!(reply, Reply::Refused(_))), || {
                     format!("host {host} has split group {group} but replies {reply:?}")
                 })
             }
-            Asked::Outdated => {
+            PendingRequest::Outdated => {
                 self.note([12, host as u64, 1], || format!("host {host}: reply to outdated request: {reply:?}"));
                 require(50, !matches!(reply, Reply::Done | Reply::Born { .. }), || {
                     format!("host {host} executed a request with an outdated range version: {reply:?}")
                 })
             }
-            Asked::Members { group, since, added, removed } => {
+            PendingRequest::Members { group, since, added, removed } => {
                 self.note([12, host as u64, group.0], || format!("host {host}: members of {group}: {reply:?}"));
                 if reply == Reply::Done {
                     self.on_members_changed(group, since, &added, &removed);
                 }
                 Ok(())
             }
-            Asked::Policy { group, change } => {
+            PendingRequest::Policy { group, change } => {
                 self.policy_answered(host, group, change, &reply);
                 Ok(())
             }

@@ -1,7 +1,7 @@
 //! Runs the real gossip engine over the simulated network.
 
 use crate::history::Time;
-use crate::invariants::Checked;
+use crate::invariants::CheckResult;
 use crate::plan::{MILLISECOND, SECOND};
 use crate::world::{Event, World};
 use bytes::Bytes;
@@ -15,10 +15,10 @@ use scatter_core::types::{GroupId, NodeId};
 use scatter_gossip::{Flags, Gossip, Identity, Profile, ZoneTrip};
 
 /// The interval at which a process without a cluster checks whether it can start gossip.
-const BEGIN_PERIOD: Time = 100 * MILLISECOND;
+const START_INTERVAL: Time = 100 * MILLISECOND;
 
 /// The capacity of a host's routing table, in groups.
-const MOST_ROUTES: usize = 10_000;
+const MAX_ROUTES: usize = 10_000;
 
 impl World {
     /// Returns the profile that a host gossips about itself.
@@ -41,10 +41,10 @@ impl World {
     }
 
     /// Handles a gossip timer event: ticks the engine if its deadline has passed.
-    pub(crate) fn gossip_due(&mut self, host: usize) -> Checked {
+    pub(crate) fn on_gossip_timer(&mut self, host: usize) -> CheckResult {
         if !self.begin_gossip(host) {
             let epoch = self.hosts[host].epoch;
-            self.at(self.now + BEGIN_PERIOD, Event::Gossip(host, epoch));
+            self.at(self.now + START_INTERVAL, Event::Gossip(host, epoch));
             return Ok(());
         }
         let clock = self.hosts[host].clock.instant(self.now);
@@ -56,7 +56,7 @@ impl World {
         if let Some(gossip) = &mut process.gossip {
             gossip.tick(clock);
         }
-        self.gossip_says(host);
+        self.flush_gossip(host);
         Ok(())
     }
 
@@ -67,7 +67,7 @@ impl World {
         if self.hosts[host].process.as_ref().is_some_and(|process| process.gossip.is_some()) {
             return true;
         }
-        if !self.hosts[host].speaks() {
+        if !self.hosts[host].is_online() {
             return false;
         }
         let (profile, seed) = (self.profile(host), self.random.next());
@@ -79,7 +79,7 @@ impl World {
         let record = process.node.record();
         let identity = Identity::new(record.node, record.boot, &target.address);
         let Ok(mut gossip) = Gossip::new(identity, profile, settings, seed, clock) else { return false };
-        for (node, address) in &process.book {
+        for (node, address) in &process.address_book {
             gossip.meet(clock, *node, address);
         }
         process.gossip = Some(gossip);
@@ -87,38 +87,38 @@ impl World {
     }
 
     /// Introduces a peer to the gossip engine, after a handshake or a reply from a seed address.
-    pub(crate) fn gossip_meets(&mut self, host: usize, node: NodeId, address: &str) {
+    pub(crate) fn add_gossip_peer(&mut self, host: usize, node: NodeId, address: &str) {
         let clock = self.hosts[host].clock.instant(self.now);
         let Some(process) = &mut self.hosts[host].process else { return };
         if let Some(gossip) = &mut process.gossip {
             gossip.meet(clock, node, address);
-            self.gossip_says(host);
+            self.flush_gossip(host);
         }
     }
 
     /// Passes a received datagram to the gossip engine.
-    pub(crate) fn gossip_hears(&mut self, host: usize, from: NodeId, datagram: Bytes) {
+    pub(crate) fn on_gossip_datagram(&mut self, host: usize, from: NodeId, datagram: Bytes) {
         let clock = self.hosts[host].clock.instant(self.now);
         let Some(process) = &mut self.hosts[host].process else { return };
         if let Some(gossip) = &mut process.gossip {
             let heard = gossip.handle(clock, from, datagram);
             self.note([27, host as u64, from.0], || format!("host {host} receives gossip from {from}: {heard:?}"));
-            self.gossip_says(host);
+            self.flush_gossip(host);
         }
     }
 
     /// Updates the profile, load and group descriptors that a host gossips.
-    pub(crate) fn gossip_tells(&mut self, host: usize) {
+    pub(crate) fn update_gossip(&mut self, host: usize) {
         let profile = self.profile(host);
         let clock = self.hosts[host].clock.instant(self.now);
         let (load, usage) = self.load_of(host);
         let Some(process) = &mut self.hosts[host].process else { return };
         let own = process.node.id();
-        let led = process.stage.marks().into_iter().filter_map(|(group, _)| {
+        let led = process.applier.marks().into_iter().filter_map(|(group, _)| {
             let (leader, ballot) = process.node.leadership(group)?;
             Some(
                 process
-                    .stage
+                    .applier
                     .state(group)?
                     .descriptor(leader, if leader.is_some() { ballot } else { Default::default() }),
             )
@@ -130,7 +130,7 @@ impl World {
         gossip.set_load(clock, load);
         gossip.set_usage(usage);
         gossip.learn_descriptors(clock, &descriptors);
-        self.gossip_says(host);
+        self.flush_gossip(host);
     }
 
     /// Sends routing hints to the host's leaders that have lost contact with a neighbour group. Without gossip, the
@@ -138,11 +138,11 @@ impl World {
     ///
     /// # Errors
     /// Returns the first invariant violation.
-    pub(crate) fn suggest_neighbours(&mut self, host: usize) -> Checked {
+    pub(crate) fn suggest_neighbours(&mut self, host: usize) -> CheckResult {
         let epoch = self.hosts[host].epoch;
         let next = self.now + SECOND / 2 + self.random.below(SECOND);
         self.at(next, Event::Neighbours(host, epoch));
-        let level = self.tell_common_level();
+        let level = self.update_common_level();
         if let Some(process) = &mut self.hosts[host].process {
             process.node.note_cluster_level(level);
         }
@@ -151,7 +151,7 @@ impl World {
         if seeking.is_empty() {
             return Ok(());
         }
-        let mut routes = RoutingTable::new(MOST_ROUTES);
+        let mut routes = RoutingTable::new(MAX_ROUTES);
         match &process.gossip {
             Some(gossip) => {
                 for heard in gossip.descriptors() {
@@ -159,8 +159,8 @@ impl World {
                 }
             }
             None => {
-                for stage in self.hosts.iter().filter_map(|host| Some(&host.process.as_ref()?.stage)) {
-                    for state in stage.marks().into_iter().filter_map(|(group, _)| stage.state(group)) {
+                for applier in self.hosts.iter().filter_map(|host| Some(&host.process.as_ref()?.applier)) {
+                    for state in applier.marks().into_iter().filter_map(|(group, _)| applier.state(group)) {
                         routes.learn(&state.link().descriptor());
                     }
                 }
@@ -175,7 +175,7 @@ impl World {
     }
 
     /// Sends the engine's outgoing datagrams and schedules its next timer.
-    fn gossip_says(&mut self, host: usize) {
+    fn flush_gossip(&mut self, host: usize) {
         let now = self.now;
         let target = &mut self.hosts[host];
         let Some(process) = &mut target.process else { return };

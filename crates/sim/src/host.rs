@@ -3,11 +3,11 @@
 use crate::clock::Clock;
 use crate::disk::{Disk, DiskCopy};
 use crate::history::Time;
+use crate::invariants::replay::Replay;
+use crate::invariants::snapshot_queue::SnapshotRequests;
 use crate::policies::Policies;
-use crate::replays::Replay;
+use crate::scan_clients::serving::{ReplyTo, ScanService, WaitWork};
 use crate::store::HostStore;
-use crate::turns::Turns;
-use crate::visitors::serving::{Caller, Visits, WaitWork};
 use scatter_core::applier::Stage as Machines;
 use scatter_core::config::Config;
 use scatter_core::effects::{Apply, MachineOrder};
@@ -32,7 +32,7 @@ pub enum Work {
     /// Apply decided entries.
     Apply(Apply),
     /// Execute a command from the core, such as storing a snapshot.
-    Order(MachineOrder),
+    Command(MachineOrder),
     /// Start updating this replica's read gate.
     Attach(GroupId, Arc<ReadGate>),
     /// Read a key for a reader that the event loop has confirmed.
@@ -45,7 +45,7 @@ pub enum Work {
 
 /// The view of a replica that is published to readers outside the event loop.
 #[derive(Clone, Debug)]
-pub struct Served {
+pub struct ReplicaView {
     /// The location of the readable data.
     pub tablets: TabletMap,
     /// The group's key range.
@@ -53,12 +53,12 @@ pub struct Served {
     /// The version of the key range.
     pub range_version: RangeVersion,
     /// The gate that admits reads.
-    pub word: Arc<ReadGate>,
+    pub gate: Arc<ReadGate>,
 }
 
 /// A request that waits for a reply from the event loop.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Asked {
+pub enum PendingRequest {
     /// A client's write.
     Write {
         /// The client worker's index.
@@ -92,11 +92,11 @@ pub enum Asked {
     /// A write whose acknowledgement triggers a probe read at every replica.
     ProbedWrite,
     /// A write that acquires a lock after a long poll.
-    Lock(Caller),
+    Lock(ReplyTo),
     /// An admin operation or a scenario's write. Its reply is only traced.
-    Order,
+    Admin,
     /// An operator's leadership transfer.
-    HandOver {
+    TransferLeader {
         /// The group.
         group: GroupId,
         /// The transferee.
@@ -133,7 +133,7 @@ pub enum Asked {
     },
 }
 
-impl Asked {
+impl PendingRequest {
     /// Returns the submission time if the request is a read.
     #[must_use]
     pub fn read_since(&self) -> Option<Time> {
@@ -160,37 +160,37 @@ pub struct Reader {
     /// True if the event loop has confirmed the read. If the data moves afterwards, the applier performs the read.
     pub is_confirmed: bool,
     /// The last completed step.
-    pub stage: Stage,
+    pub step: ReadStep,
 }
 
 /// The progress of a reader. The reader may be descheduled between any two steps.
 #[derive(Debug)]
-pub enum Stage {
+pub enum ReadStep {
     /// The read has not started.
-    Fresh {
+    New {
         /// True if the read may return stale data.
         stale: bool,
     },
     /// The reader has looked up the replica.
     Found {
         /// The view that was published at the time of the lookup.
-        served: Served,
+        served: ReplicaView,
         /// True if the read may return stale data.
         stale: bool,
     },
     /// The reader has noted the gate's generation and lease deadline.
-    Glanced(Served, Glance),
+    GateRead(ReplicaView, Glance),
     /// The reader has checked that the lease has not expired.
-    Clocked(Served, Glance),
+    LeaseChecked(ReplicaView, Glance),
     /// The replica has applied every slot that the read needs. A stale read instead carries the replica's freshness
     /// timestamp.
-    Settled(Served, Glance, Option<Instant>),
+    CaughtUp(ReplicaView, Glance, Option<Instant>),
     /// The reader has checked that the data location is still current.
-    Current(Served, Glance, Option<Instant>),
+    LocationChecked(ReplicaView, Glance, Option<Instant>),
     /// The reader has pinned a view of the store. The flag is true if the data had already moved.
-    Pinned(Served, Glance, MapView, bool),
+    Pinned(ReplicaView, Glance, MapView, bool),
     /// The reader is waiting for the event loop.
-    Asked,
+    AwaitingLoop,
     /// The event loop has confirmed the read.
     Confirmed,
 }
@@ -221,13 +221,13 @@ pub struct Process {
     /// The state of the readiness check.
     pub catching_up: CatchingUp,
     /// The applier, which owns the state machines.
-    pub stage: Machines<HostStore>,
+    pub applier: Machines<HostStore>,
     /// The replica views published to readers.
-    pub served: BTreeMap<GroupId, Served>,
+    pub served: BTreeMap<GroupId, ReplicaView>,
     /// The read gates that the applier has received.
-    pub words: BTreeMap<GroupId, Arc<ReadGate>>,
+    pub read_gates: BTreeMap<GroupId, Arc<ReadGate>>,
     /// The last checked freshness timestamp of each replica.
-    pub ages: BTreeMap<GroupId, Instant>,
+    pub freshness: BTreeMap<GroupId, Instant>,
     /// The groups whose read gate has been sent to the applier.
     pub attached: BTreeSet<GroupId>,
     /// The inputs queued for the event loop.
@@ -249,7 +249,7 @@ pub struct Process {
     /// The number of consecutive ticks that left the deadline expired.
     pub idle_ticks: u32,
     /// The requests that the event loop has not answered yet.
-    pub requests: BTreeMap<RequestId, Asked>,
+    pub requests: BTreeMap<RequestId, PendingRequest>,
     /// The next request's number.
     pub next_request: u64,
     /// The reads in progress.
@@ -257,15 +257,15 @@ pub struct Process {
     /// The next reader's number.
     pub next_reader: u64,
     /// The scan pages and long polls in progress.
-    pub visits: Visits,
+    pub scans: ScanService,
     /// The replicas that are queued for a snapshot from this host, or are fetching one.
-    pub turns: Turns,
+    pub snapshot_requests: SnapshotRequests,
     /// For each group, this node's latest ballot as leader and the slots most recently proposed in it.
     pub proposed: BTreeMap<GroupId, (Ballot, BTreeSet<Slot>)>,
     /// The outgoing connections, by peer.
     pub connections: BTreeMap<NodeId, Connection>,
     /// The last known address of each peer.
-    pub book: BTreeMap<NodeId, String>,
+    pub address_book: BTreeMap<NodeId, String>,
     /// The gossip engine, once the node has joined a cluster.
     pub gossip: Option<Gossip>,
     /// The time of the next gossip tick.
@@ -281,7 +281,7 @@ pub struct Host {
     /// The permanent address. It differs from `address` during an address swap.
     pub home: String,
     /// The number of hosts that churn has placed at this index so far.
-    pub life: u64,
+    pub generation: u64,
     /// True if the host is being drained.
     pub draining: bool,
     /// The log and the data store.
@@ -337,13 +337,13 @@ impl Process {
 
     /// Publishes the current view of every local replica to readers.
     pub fn publish(&mut self) {
-        let groups = self.stage.marks().into_iter().map(|(group, _)| group);
+        let groups = self.applier.marks().into_iter().map(|(group, _)| group);
         let served = groups.filter_map(|group| {
-            let tablets = self.stage.served(group)?;
-            let state = self.stage.state(group)?;
+            let tablets = self.applier.served(group)?;
+            let state = self.applier.state(group)?;
             let (range, range_version) = (state.range.clone(), state.range_version);
-            let word = self.words.get(&group).cloned().unwrap_or_else(|| Arc::new(ReadGate::shut()));
-            Some((group, Served { tablets, range, range_version, word }))
+            let gate = self.read_gates.get(&group).cloned().unwrap_or_else(|| Arc::new(ReadGate::shut()));
+            Some((group, ReplicaView { tablets, range, range_version, gate }))
         });
         self.served = served.collect();
     }
@@ -361,7 +361,7 @@ impl Host {
 
     /// Returns true if the process may communicate: its boot record is durable and it has not given up its ID.
     #[must_use]
-    pub fn speaks(&self) -> bool {
+    pub fn is_online(&self) -> bool {
         let durable = self.disk.log.node.as_ref().map(|record| (record.node, record.boot));
         self.process.as_ref().is_some_and(|process| {
             let record = process.node.record();

@@ -1,6 +1,12 @@
 //! The invariants that the simulator checks during a run. `docs/internals/invariants.md` describes each one under the
 //! same number, such as I9.
 
+mod far_links;
+mod host;
+mod readiness;
+pub mod replay;
+pub mod snapshot_queue;
+
 use crate::disk::Log;
 use crate::history::Time;
 use crate::plan::SECOND;
@@ -20,7 +26,7 @@ use xxhash_rust::xxh3::xxh3_64;
 /// A violated invariant.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("invariant I{number}: {text}")]
-pub struct Broken {
+pub struct InvariantViolation {
     /// The invariant's number in `docs/internals/invariants.md`.
     pub number: u32,
     /// A description of the violation.
@@ -28,14 +34,14 @@ pub struct Broken {
 }
 
 /// The result of an invariant check.
-pub type Checked = Result<(), Broken>;
+pub type CheckResult = Result<(), InvariantViolation>;
 
 /// Asserts invariant `number`.
 ///
 /// # Errors
 /// Returns a violation described by `text` if `holds` is false.
-pub fn require(number: u32, holds: bool, text: impl FnOnce() -> String) -> Checked {
-    if holds { Ok(()) } else { Err(Broken { number, text: text() }) }
+pub fn require(number: u32, holds: bool, text: impl FnOnce() -> String) -> CheckResult {
+    if holds { Ok(()) } else { Err(InvariantViolation { number, text: text() }) }
 }
 
 /// The observer's record of one slot of one group.
@@ -56,7 +62,7 @@ struct GroupRecord {
     /// Each configuration with the slot that decided it, oldest first.
     configurations: Vec<(Slot, Configuration)>,
     /// The last slot whose outcomes were checked.
-    judged: Slot,
+    checked: Slot,
     /// The highest version assigned so far.
     stamp: Version,
     /// The true time and the log time at which the group was first observed.
@@ -73,18 +79,18 @@ struct GroupRecord {
     /// The state at the highest slot that any replica has applied.
     state: Option<GroupState>,
     /// The history of the key range, as (start time, range, sealed part).
-    shapes: Vec<(Time, KeyRange, Option<KeyRange>)>,
+    range_history: Vec<(Time, KeyRange, Option<KeyRange>)>,
     /// True if the group was merged into another group.
     ended: bool,
     /// The surviving voters, if the group has permanently lost its majority.
     survivors: Vec<NodeId>,
     /// The highest slot that each node has applied.
-    had: BTreeMap<NodeId, Slot>,
+    applied_by: BTreeMap<NodeId, Slot>,
     /// The decided membership changes that await the I45 check. Each has its slot and the applied slots of its voters
     /// at the time of the decision.
-    unproven: Vec<(Slot, Vec<Slot>)>,
+    unchecked_changes: Vec<(Slot, Vec<Slot>)>,
     /// The group operations that were pending in this group and have ended.
-    let_go: BTreeSet<OperationId>,
+    finished_operations: BTreeSet<OperationId>,
     /// True if the survivor of a disaster has missed decided entries.
     outdated: bool,
 }
@@ -112,7 +118,7 @@ pub struct Observer {
     lanes: BTreeMap<(ClientId, u32, u64), Outcome>,
     /// The nodes whose disk was wiped, rolled back or cloned. Durability checks do not hold the lost data against the
     /// protocol.
-    condemned: BTreeSet<NodeId>,
+    lost_disks: BTreeSet<NodeId>,
     /// The ID of the bootstrapped cluster.
     cluster: Option<ClusterId>,
     /// The bootstrap binding of each initial member.
@@ -136,7 +142,7 @@ impl Observer {
     ///
     /// # Errors
     /// I18: another host belongs to a different cluster.
-    pub fn cluster(&mut self, host: usize, cluster: ClusterId) -> Checked {
+    pub fn check_cluster(&mut self, host: usize, cluster: ClusterId) -> CheckResult {
         let first = *self.cluster.get_or_insert(cluster);
         require(18, first == cluster, || format!("host {host} belongs to cluster {cluster}, others to {first}"))
     }
@@ -145,10 +151,10 @@ impl Observer {
     ///
     /// # Errors
     /// I18: an initial member has changed its binding.
-    pub fn binds(&mut self, writes: &[Write]) -> Checked {
+    pub fn on_bindings(&mut self, writes: &[Write]) -> CheckResult {
         for write in writes {
             if let Write::Node { record } = write
-                && let Some(binding) = record.binding.as_ref().filter(|_| !self.condemned.contains(&record.node))
+                && let Some(binding) = record.binding.as_ref().filter(|_| !self.lost_disks.contains(&record.node))
             {
                 let first = self.bindings.entry(record.node).or_insert_with(|| binding.clone());
                 require(18, first == binding, || {
@@ -160,13 +166,13 @@ impl Observer {
     }
 
     /// Records that `node` runs on `host`.
-    pub fn lives(&mut self, host: usize, node: NodeId) {
+    pub fn on_start(&mut self, host: usize, node: NodeId) {
         self.nodes.insert(host, node);
     }
 
     /// Records that a node's disk was lost or rolled back.
-    pub fn condemn(&mut self, node: NodeId) {
-        self.condemned.insert(node);
+    pub fn mark_disk_lost(&mut self, node: NodeId) {
+        self.lost_disks.insert(node);
     }
 
     /// Returns all configurations of a group with their slots, oldest first.
@@ -177,7 +183,7 @@ impl Observer {
 
     /// Returns the time at which a group was first observed.
     #[must_use]
-    pub fn seen(&self, group: GroupId) -> Option<Time> {
+    pub fn first_seen(&self, group: GroupId) -> Option<Time> {
         Some(self.groups.get(&group)?.clock?.0)
     }
 
@@ -191,7 +197,7 @@ impl Observer {
     ///
     /// # Errors
     /// I7: its fingerprint differs from another replica's at the same slot.
-    pub fn machine(&mut self, host: usize, state: &GroupState, fingerprint: u64, now: Time) -> Checked {
+    pub fn check_machine(&mut self, host: usize, state: &GroupState, fingerprint: u64, now: Time) -> CheckResult {
         let group = state.group;
         if self.is_outdated(group) {
             return Ok(());
@@ -199,22 +205,22 @@ impl Observer {
         let record = self.group(group);
         if record.configurations.is_empty() {
             record.configurations.push((state.applied, state.configuration.clone()));
-            record.judged = state.applied;
+            record.checked = state.applied;
             record.stamp = state.stamp;
         }
         if let Some(node) = self.nodes.get(&host).copied() {
-            let had = self.group(group).had.entry(node).or_default();
-            *had = state.applied.max(*had);
+            let applied_by = self.group(group).applied_by.entry(node).or_default();
+            *applied_by = state.applied.max(*applied_by);
         }
-        self.fingerprint(host, group, state.applied, fingerprint)?;
-        self.state(state, now)
+        self.check_fingerprint(host, group, state.applied, fingerprint)?;
+        self.check_state(state, now)
     }
 
     /// Records a replica's fingerprint at `slot`.
     ///
     /// # Errors
     /// I7: another replica had a different fingerprint at that slot.
-    pub fn fingerprint(&mut self, host: usize, group: GroupId, slot: Slot, fingerprint: u64) -> Checked {
+    pub fn check_fingerprint(&mut self, host: usize, group: GroupId, slot: Slot, fingerprint: u64) -> CheckResult {
         let known = &mut self.group(group).slot(slot).fingerprint;
         if *known == 0 {
             *known = fingerprint;
@@ -228,12 +234,12 @@ impl Observer {
     ///
     /// # Errors
     /// Returns the first invariant violation.
-    pub fn state(&mut self, state: &GroupState, now: Time) -> Checked {
-        self.check_held_still(state)?;
+    pub fn check_state(&mut self, state: &GroupState, now: Time) -> CheckResult {
+        self.check_members_frozen(state)?;
         self.check_versions(state)?;
-        self.check_assembled(state)?;
-        self.check_held_once(state)?;
-        Self::check_forgotten(state)?;
+        self.check_imported(state)?;
+        self.check_pending_once(state)?;
+        Self::check_evicted_transfers(state)?;
         self.keep(state, now);
         let record = self.group(state.group);
         let (since, shown) = *record.clock.get_or_insert((now, state.log_time));
@@ -249,7 +255,7 @@ impl Observer {
     }
 
     /// I38: the configuration does not change while a group operation is pending, except through unsafe recovery.
-    fn check_held_still(&self, state: &GroupState) -> Checked {
+    fn check_members_frozen(&self, state: &GroupState) -> CheckResult {
         let Some(record) = self.groups.get(&state.group).filter(|record| record.survivors.is_empty()) else {
             return Ok(());
         };
@@ -262,7 +268,7 @@ impl Observer {
     }
 
     /// I54: a group evicts the records of its own range transfers oldest first.
-    fn check_forgotten(state: &GroupState) -> Checked {
+    fn check_evicted_transfers(state: &GroupState) -> CheckResult {
         let mut remembered = state.gained.iter().map(|gain| gain.operation);
         let wrong = remembered.find(|it| it.coordinator == state.group && it.slot <= state.forgotten_gains);
         require(54, wrong.is_none(), || {
@@ -271,7 +277,7 @@ impl Observer {
     }
 
     /// I39: a group's version counters never decrease.
-    fn check_versions(&self, state: &GroupState) -> Checked {
+    fn check_versions(&self, state: &GroupState) -> CheckResult {
         let Some(known) = self.newest(state.group).filter(|known| known.applied < state.applied) else { return Ok(()) };
         let numbers = |state: &GroupState| {
             (state.configuration.version, state.range_version, state.links.version, state.operations)
@@ -283,16 +289,16 @@ impl Observer {
 
     /// I45: when a membership change is decided, a majority of the new voters has imported every range that the group
     /// gained.
-    fn check_assembled(&mut self, state: &GroupState) -> Checked {
+    fn check_imported(&mut self, state: &GroupState) -> CheckResult {
         let record = self.group(state.group);
-        let proven = record.unproven.extract_if(.., |(slot, _)| *slot <= state.applied);
-        for (slot, mut had) in proven.collect::<Vec<_>>() {
-            had.sort_unstable_by(|a, b| b.cmp(a));
-            let majority = had.get(had.len() / 2).copied().unwrap_or_default();
+        let proven = record.unchecked_changes.extract_if(.., |(slot, _)| *slot <= state.applied);
+        for (slot, mut applied_by) in proven.collect::<Vec<_>>() {
+            applied_by.sort_unstable_by(|a, b| b.cmp(a));
+            let majority = applied_by.get(applied_by.len() / 2).copied().unwrap_or_default();
             require(45, state.reshaped >= slot || majority >= state.reshaped, || {
                 let (group, reshaped) = (state.group, state.reshaped);
                 format!(
-                    "group {group} changed members at {slot} with applied slots {had:?}; its range changed at {reshaped}"
+                    "group {group} changed members at {slot} with applied slots {applied_by:?}; its range changed at {reshaped}"
                 )
             })?;
         }
@@ -300,12 +306,14 @@ impl Observer {
     }
 
     /// I46: a group operation that has ended in a group never becomes pending there again.
-    fn check_held_once(&mut self, state: &GroupState) -> Checked {
+    fn check_pending_once(&mut self, state: &GroupState) -> CheckResult {
         let record = self.group(state.group);
         let Some(known) = record.state.as_ref().filter(|known| known.applied < state.applied) else { return Ok(()) };
         let now = state.pending.as_ref().map(Pending::operation);
-        record.let_go.extend(known.pending.as_ref().map(Pending::operation).filter(|held| Some(*held) != now));
-        require(46, now.is_none_or(|held| !record.let_go.contains(&held)), || {
+        record
+            .finished_operations
+            .extend(known.pending.as_ref().map(Pending::operation).filter(|held| Some(*held) != now));
+        require(46, now.is_none_or(|held| !record.finished_operations.contains(&held)), || {
             format!("finished operation {now:?} is pending in group {} again", state.group)
         })
     }
@@ -321,7 +329,7 @@ impl Observer {
         if record.state.as_ref().map(shape) != Some(shape(state)) {
             self.reshaped = true;
             let sealed = state.pending.as_ref().and_then(Pending::sealed).cloned();
-            record.shapes.push((now, state.range.clone(), sealed));
+            record.range_history.push((now, state.range.clone(), sealed));
         }
         record.state = Some(state.clone());
         for obligation in &state.outbox {
@@ -333,7 +341,7 @@ impl Observer {
 
     /// Records that a group's survivor has missed decided entries. From now on the observer keeps the group's earlier
     /// history and ignores its new decisions.
-    pub fn outdates(&mut self, group: GroupId) {
+    pub fn mark_outdated(&mut self, group: GroupId) {
         self.group(group).outdated = true;
     }
 
@@ -342,7 +350,7 @@ impl Observer {
     }
 
     /// Records that a group has permanently lost its majority, and which voters survive.
-    pub fn loses(&mut self, group: GroupId, survivors: &[NodeId]) {
+    pub fn on_majority_lost(&mut self, group: GroupId, survivors: &[NodeId]) {
         self.group(group).survivors = survivors.to_vec();
     }
 
@@ -356,14 +364,14 @@ impl Observer {
 
     /// Returns true if the group has lost its majority and every survivor satisfies `counted`.
     #[must_use]
-    pub fn is_left_to(&self, group: GroupId, counted: impl Fn(NodeId) -> bool) -> bool {
+    pub fn all_survivors(&self, group: GroupId, counted: impl Fn(NodeId) -> bool) -> bool {
         let survivors = self.groups.get(&group).map(|record| &record.survivors);
         survivors.is_some_and(|survivors| !survivors.is_empty() && survivors.iter().all(|node| counted(*node)))
     }
 
     /// Returns the groups that currently exist.
     #[must_use]
-    pub fn living(&self) -> Vec<GroupId> {
+    pub fn live_groups(&self) -> Vec<GroupId> {
         let living = self.groups.iter().filter(|(_, record)| record.state.is_some() && !record.ended);
         living.map(|(group, _)| *group).collect()
     }
@@ -399,7 +407,7 @@ impl Observer {
     ///
     /// # Errors
     /// I16: a position has no owner, or an earlier owner still claims it without a seal.
-    pub fn ring_is_whole(&mut self) -> Checked {
+    pub fn check_ring_coverage(&mut self) -> CheckResult {
         if !std::mem::take(&mut self.reshaped) {
             return Ok(());
         }
@@ -428,21 +436,23 @@ impl Observer {
     ///
     /// # Errors
     /// I32: the group had sealed or given away the position for the entire duration of the request.
-    pub fn answers(&self, host: usize, group: GroupId, position: &Position, since: Time) -> Checked {
+    pub fn check_ownership(&self, host: usize, group: GroupId, position: &Position, since: Time) -> CheckResult {
         let Some(record) = self.groups.get(&group) else { return Ok(()) };
         // Consider the range in force when the request arrived, and all later ranges.
-        let first = record.shapes.partition_point(|(from, ..)| *from < since).saturating_sub(1);
+        let first = record.range_history.partition_point(|(from, ..)| *from < since).saturating_sub(1);
         let serves = |(_, range, sealed): &(Time, KeyRange, Option<KeyRange>)| {
             range.contains(position) && !sealed.as_ref().is_some_and(|sealed| sealed.contains(position))
         };
-        let shapes = &record.shapes[first..];
-        require(32, shapes.is_empty() || shapes.iter().any(serves), || {
-            format!("host {host} serves {position}, which group {group} has not served since {since} ns: {shapes:?}")
+        let range_history = &record.range_history[first..];
+        require(32, range_history.is_empty() || range_history.iter().any(serves), || {
+            format!(
+                "host {host} serves {position}, which group {group} has not served since {since} ns: {range_history:?}"
+            )
         })
     }
 
     /// Records that `writes` have become durable in `log`.
-    pub fn synced(&mut self, log: &Log, writes: &[Write]) {
+    pub fn on_durable(&mut self, log: &Log, writes: &[Write]) {
         for write in writes {
             match write {
                 Write::Accept { group, ballot, first, entries } => {
@@ -472,11 +482,11 @@ impl Observer {
     /// # Errors
     /// I1: a different entry was decided at that slot. I2: no majority has accepted the entry in one ballot. I11:
     /// configuration versions are not consecutive.
-    pub fn revealed(&mut self, host: usize, group: GroupId, slot: Slot, entry: &Entry) -> Checked {
+    pub fn on_decided(&mut self, host: usize, group: GroupId, slot: Slot, entry: &Entry) -> CheckResult {
         if self.is_outdated(group) {
             return Ok(());
         }
-        let condemned = &self.condemned;
+        let lost_disks = &self.lost_disks;
         let record = self.groups.entry(group).or_default();
         let found = digest(entry);
         let known = record.slot(slot).decided;
@@ -520,10 +530,14 @@ impl Observer {
         })?;
         if let Some(next) = next {
             if record.survivors.is_empty() {
-                let had = |node| {
-                    if condemned.contains(&node) { slot } else { record.had.get(&node).copied().unwrap_or_default() }
+                let applied_by = |node| {
+                    if lost_disks.contains(&node) {
+                        slot
+                    } else {
+                        record.applied_by.get(&node).copied().unwrap_or_default()
+                    }
                 };
-                record.unproven.push((slot, next.voters().map(|member| had(member.node)).collect()));
+                record.unchecked_changes.push((slot, next.voters().map(|member| applied_by(member.node)).collect()));
             }
             let last = record.configurations.last().map(|(_, last)| last.version).unwrap_or_default();
             require(11, next.version == last.next(), || format!("configuration {} follows {last}", next.version))?;
@@ -534,19 +548,19 @@ impl Observer {
 
     /// Returns true if `node` has tombstoned a replica of `group`.
     #[must_use]
-    pub fn has_buried(&self, group: GroupId, node: NodeId) -> bool {
+    pub fn has_tombstoned(&self, group: GroupId, node: NodeId) -> bool {
         self.groups.get(&group).is_some_and(|record| record.tombstoned.iter().any(|gone| gone.node == node))
     }
 
     /// Returns true if the node's disk was lost or rolled back.
     #[must_use]
-    pub fn is_condemned(&self, node: NodeId) -> bool {
-        self.condemned.contains(&node)
+    pub fn has_lost_disk(&self, node: NodeId) -> bool {
+        self.lost_disks.contains(&node)
     }
 
     /// Records an Accept in `ballot`. For the ballot's first Accept, returns the configuration that must have elected
     /// the leader.
-    pub fn begins(&mut self, group: GroupId, ballot: Ballot, first: Slot) -> Option<Configuration> {
+    pub fn on_accept_sent(&mut self, group: GroupId, ballot: Ballot, first: Slot) -> Option<Configuration> {
         let record = self.group(group);
         if !record.led.insert(ballot) || record.outdated {
             return None;
@@ -565,7 +579,14 @@ impl Observer {
     ///
     /// # Errors
     /// I26: an entry follows an undecided configuration entry.
-    pub fn proposes(&mut self, host: usize, group: GroupId, ballot: Ballot, first: Slot, entries: &[Entry]) -> Checked {
+    pub fn on_proposal(
+        &mut self,
+        host: usize,
+        group: GroupId,
+        ballot: Ballot,
+        first: Slot,
+        entries: &[Entry],
+    ) -> CheckResult {
         let record = self.group(group);
         for (slot, entry) in (first.0..).map(Slot).zip(entries) {
             if let Some(before) = record.proposed.get(&ballot).copied().filter(|before| *before < slot) {
@@ -585,7 +606,7 @@ impl Observer {
     ///
     /// # Errors
     /// I1: a different entry was decided at that slot.
-    pub fn holds_decided(&self, host: usize, group: GroupId, slot: Slot, entry: &Entry) -> Checked {
+    pub fn check_log_entry(&self, host: usize, group: GroupId, slot: Slot, entry: &Entry) -> CheckResult {
         let known = self.groups.get(&group).and_then(|record| record.slots.get(slot.0 as usize));
         let decided = known.map_or(0, |record| record.decided);
         require(1, decided == 0 || decided == digest(entry) || self.is_outdated(group), || {
@@ -597,13 +618,19 @@ impl Observer {
     ///
     /// # Errors
     /// I8: versions do not increase. I10: a request was applied twice.
-    pub fn applied(&mut self, group: GroupId, slot: Slot, entry: &Entry, outcomes: &[Outcome]) -> Result<bool, Broken> {
+    pub fn on_applied(
+        &mut self,
+        group: GroupId,
+        slot: Slot,
+        entry: &Entry,
+        outcomes: &[Outcome],
+    ) -> Result<bool, InvariantViolation> {
         let record = self.groups.entry(group).or_default();
-        if slot <= record.judged || entry.kind != EntryKind::Commands || record.outdated {
-            record.judged = record.judged.max(slot);
+        if slot <= record.checked || entry.kind != EntryKind::Commands || record.outdated {
+            record.checked = record.checked.max(slot);
             return Ok(false);
         }
-        record.judged = slot;
+        record.checked = slot;
         let Ok(commands) = Vec::<bytes::Bytes>::from_all(entry.body.clone()) else { return Ok(false) };
         for (command, outcome) in commands.into_iter().zip(outcomes) {
             let Ok(command) = Command::from_all(command) else { continue };
@@ -630,13 +657,13 @@ impl Observer {
     ///
     /// # Errors
     /// I9: the newest acknowledged slot is not durable on a majority of the current voters.
-    pub fn acknowledged(
+    pub fn on_acknowledged(
         &mut self,
         group: GroupId,
         slot: Slot,
         now: Time,
         held: &dyn Fn(ReplicaName, Slot) -> bool,
-    ) -> Checked {
+    ) -> CheckResult {
         let record = self.groups.entry(group).or_default();
         if slot > record.acknowledged {
             record.acknowledged = slot;
@@ -652,7 +679,7 @@ impl Observer {
             .voters()
             .filter(|member| {
                 let name = ReplicaName { group, node: member.node, incarnation: member.incarnation };
-                self.condemned.contains(&member.node) || held(name, slot)
+                self.lost_disks.contains(&member.node) || held(name, slot)
             })
             .count();
         require(9, holders >= configuration.majority(), || {
@@ -672,7 +699,7 @@ impl Observer {
     ///
     /// # Errors
     /// I23: the replica lacks such a write.
-    pub fn fresh(&self, group: GroupId, applied: Slot, since: Time) -> Checked {
+    pub fn check_freshness(&self, group: GroupId, applied: Slot, since: Time) -> CheckResult {
         let newest = self.acknowledged_before(group, since);
         require(23, applied >= newest, || {
             format!("a replica of group {group} at slot {applied} claims to be fresh but lacks slot {newest}")
@@ -683,7 +710,7 @@ impl Observer {
     ///
     /// # Errors
     /// I4: the message depends on state that is not yet durable. I13: the sender is tombstoned.
-    pub fn sends(&self, log: &Log, flushed: Slot, envelope: &Envelope) -> Checked {
+    pub fn check_message(&self, log: &Log, flushed: Slot, envelope: &Envelope) -> CheckResult {
         let name = envelope.from;
         let dead = log
             .tombstones
@@ -716,7 +743,7 @@ impl Observer {
             format!("{name} sends in ballot {ballot}, but its durable promise is {promised}: {:?}", envelope.message)
         })?;
         if let Message::Accepted { lease_nanos, .. } = &envelope.message {
-            Self::grants(log, *lease_nanos)?;
+            Self::check_lease_grant(log, *lease_nanos)?;
         }
         if let (Message::Accepted { through, .. }, Some(replica)) = (&envelope.message, replica) {
             // The data store covers all slots up to `floor`, so the log may have gaps there.
@@ -729,7 +756,7 @@ impl Observer {
     }
 
     /// I4: a node grants a lease only after persisting its duration, so that a restart waits long enough.
-    pub fn grants(log: &Log, lease_nanos: u64) -> Checked {
+    pub fn check_lease_grant(log: &Log, lease_nanos: u64) -> CheckResult {
         let known = log.node.as_ref().map_or(0, |record| record.longest_lease_nanos);
         require(4, lease_nanos <= known, || {
             format!("a lease of {lease_nanos} ns is granted, but the longest persisted lease is {known} ns")

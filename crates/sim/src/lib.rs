@@ -4,7 +4,6 @@
 //! injects faults while the [`workload`] reads and writes. After the faults end, a run may play one of the scripted
 //! [`scenarios`]. The [`invariants`] are checked throughout, and [`linearizability`] is checked at the end.
 
-pub mod checks;
 pub mod churn;
 pub mod clock;
 pub mod disk;
@@ -20,18 +19,14 @@ pub mod network;
 pub mod plan;
 pub mod policies;
 pub mod random;
-pub mod readiness;
 pub mod releases;
-pub mod replays;
 pub mod ring;
 pub mod run;
+pub mod scan_clients;
+pub mod scenarios;
 pub mod service;
 pub mod store;
-pub mod surroundings;
 pub mod trace;
 pub mod transport;
-pub mod trials;
-pub mod turns;
-pub mod visitors;
 pub mod workload;
 pub mod world;

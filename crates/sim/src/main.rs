@@ -5,7 +5,7 @@ mod planted;
 
 use clap::{Parser, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
-use scatter_sim::nemesis::steps::{Blow, Fate, Step};
+use scatter_sim::nemesis::steps::{FailureMode, Step, StepFault};
 use scatter_sim::plan::Profile;
 use scatter_sim::run::{Report, catch_panics, run};
 use std::io::Write;
@@ -27,7 +27,7 @@ enum Command {
     /// Run many seeds, or replay one.
     Run(Run),
     /// Verify that every planted bug is caught (requires the `planted` feature).
-    Planted(Planted),
+    Planted(PlantedArguments),
 }
 
 #[derive(clap::Args)]
@@ -56,7 +56,7 @@ struct Run {
 }
 
 #[derive(clap::Args)]
-struct Planted {
+struct PlantedArguments {
     /// Test only this bug.
     #[arg(long)]
     bug: Option<String>,
@@ -93,7 +93,7 @@ fn main() -> ExitCode {
 }
 
 /// Prints a line and ignores errors such as a closed pipe.
-fn say(text: &str) {
+fn print_line(text: &str) {
     let _ = writeln!(std::io::stdout().lock(), "{text}");
 }
 
@@ -110,9 +110,9 @@ fn run_seeds(arguments: &Run) -> bool {
     if let Some(seed) = arguments.seed {
         let report = run(seed, arguments.profile, arguments.trace);
         if arguments.trace {
-            say(&report.text);
+            print_line(&report.text);
         }
-        say(&summary(&report));
+        print_line(&summary(&report));
         return report.failure.is_none();
     }
     let from = arguments.from.unwrap_or_else(|| {
@@ -120,13 +120,13 @@ fn run_seeds(arguments: &Run) -> bool {
             .duration_since(std::time::UNIX_EPOCH)
             .map_or(1, |since| since.as_secs().wrapping_mul(1_000_003) & 0xffff_ffff)
     });
-    say(&format!("seeds {from} to {}", from + arguments.seeds - 1));
+    print_line(&format!("seeds {from} to {}", from + arguments.seeds - 1));
     let bar = progress_bar(arguments.seeds);
     let next = AtomicU64::new(from);
     let stop = AtomicBool::new(false);
     let failed: Mutex<Vec<Report>> = Mutex::new(Vec::new());
     let totals: Mutex<(u64, u64, u64)> = Mutex::new((0, 0, 0));
-    let struck: Mutex<Vec<Blow>> = Mutex::new(Vec::new());
+    let step_faults: Mutex<Vec<StepFault>> = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
         for _ in 0..threads(arguments.threads) {
             scope.spawn(|| {
@@ -142,15 +142,15 @@ fn run_seeds(arguments: &Run) -> bool {
                         totals.1 += report.answered as u64;
                         totals.2 += report.time / 1_000_000_000;
                     }
-                    if let Ok(mut struck) = struck.lock() {
-                        let new: Vec<Blow> =
-                            report.struck.iter().filter(|blow| !struck.contains(blow)).copied().collect();
-                        struck.extend(new);
+                    if let Ok(mut step_faults) = step_faults.lock() {
+                        let new: Vec<StepFault> =
+                            report.step_faults.iter().filter(|fault| !step_faults.contains(fault)).copied().collect();
+                        step_faults.extend(new);
                     }
                     if report.failure.is_some()
                         && let Ok(mut failed) = failed.lock()
                     {
-                        bar.suspend(|| say(&summary(&report)));
+                        bar.suspend(|| print_line(&summary(&report)));
                         failed.push(report);
                         stop.store(failed.len() >= arguments.failures, Ordering::Relaxed);
                     }
@@ -160,32 +160,33 @@ fn run_seeds(arguments: &Run) -> bool {
     });
     bar.finish_and_clear();
     let (events, answered, seconds) = totals.into_inner().unwrap_or_default();
-    say(&format!("{events} events, {answered} answered operations, {seconds} virtual seconds"));
-    say(&coverage(&struck.into_inner().unwrap_or_default()));
+    print_line(&format!("{events} events, {answered} answered operations, {seconds} virtual seconds"));
+    print_line(&coverage(&step_faults.into_inner().unwrap_or_default()));
     let failed = failed.into_inner().unwrap_or_default();
     for report in &failed {
-        say(&format!("replay: {}", replay(report, arguments.profile)));
+        print_line(&format!("replay: {}", replay(report, arguments.profile)));
     }
     if failed.is_empty() {
-        say(&format!("{} seeds passed", arguments.seeds));
+        print_line(&format!("{} seeds passed", arguments.seeds));
     }
     failed.is_empty()
 }
 
 /// Summarises which steps of group operations were hit by a crash or a partition.
-fn coverage(struck: &[Blow]) -> String {
-    let at = |is_meant: &dyn Fn(&Blow) -> bool| {
-        Step::all().partition::<Vec<Step>, _>(|step| struck.iter().any(|blow| blow.step == *step && is_meant(blow)))
+fn coverage(step_faults: &[StepFault]) -> String {
+    let at = |is_meant: &dyn Fn(&StepFault) -> bool| {
+        Step::all()
+            .partition::<Vec<Step>, _>(|step| step_faults.iter().any(|fault| fault.step == *step && is_meant(fault)))
     };
-    let (crashes, spared) = at(&|blow| blow.fate == Fate::Dead);
-    let (partitions, _) = at(&|blow| blow.fate != Fate::Dead);
+    let (crashes, spared) = at(&|fault| fault.mode == FailureMode::Crash);
+    let (partitions, _) = at(&|fault| fault.mode != FailureMode::Crash);
     let mut text = format!(
         "of {} group operation steps, {} were hit by a crash and {} by a partition ({} of {} combinations)",
         Step::all().count(),
         crashes.len(),
         partitions.len(),
-        struck.len(),
-        Blow::all().count()
+        step_faults.len(),
+        StepFault::all().count()
     );
     if !spared.is_empty() {
         let spared: Vec<String> = spared.iter().map(|step| format!("{step:?}")).collect();
@@ -203,9 +204,9 @@ fn progress_bar(length: u64) -> ProgressBar {
 }
 
 fn summary(report: &Report) -> String {
-    let judgement = report.failure.as_deref().map_or("passed".to_owned(), |failure| format!("FAILED: {failure}"));
+    let verdict = report.failure.as_deref().map_or("passed".to_owned(), |failure| format!("FAILED: {failure}"));
     format!(
-        "seed {} ({}): {} events in {:.3} s of virtual time, {} of {} operations answered, digest {:016x}: {judgement}",
+        "seed {} ({}): {} events in {:.3} s of virtual time, {} of {} operations answered, digest {:016x}: {verdict}",
         report.seed,
         report.profile.name(),
         report.events,
@@ -217,15 +218,15 @@ fn summary(report: &Report) -> String {
 }
 
 #[cfg(not(feature = "planted"))]
-fn run_planted(_: &Planted) -> bool {
-    say("planted bugs are not compiled in; build with `--features planted`");
+fn run_planted(_: &PlantedArguments) -> bool {
+    print_line("planted bugs are not compiled in; build with `--features planted`");
     false
 }
 
 #[cfg(feature = "planted")]
-fn run_planted(arguments: &Planted) -> bool {
+fn run_planted(arguments: &PlantedArguments) -> bool {
     planted::run_all(arguments).unwrap_or_else(|error| {
-        say(&error);
+        print_line(&error);
         false
     })
 }

@@ -2,8 +2,8 @@
 
 use crate::driver::status_of;
 use crate::history::Time;
-use crate::host::Asked;
-use crate::invariants::{Checked, require};
+use crate::host::PendingRequest;
+use crate::invariants::{CheckResult, require};
 use crate::plan::{Plan, SECOND};
 use crate::random::Random;
 use crate::world::World;
@@ -16,10 +16,10 @@ use scatter_core::types::{FeatureLevel, GroupId, NodeId, ReplicaName, RequestId,
 use std::collections::BTreeMap;
 
 /// The salt of this module's random stream.
-const STREAM: u64 = 0x3e3b_e44e;
+const SALT: u64 = 0x3e3b_e44e;
 
 /// The maximum time that a read may stay unanswered in a healed cluster.
-const LONGEST_WAIT: Time = 10 * SECOND;
+const MAX_READ_WAIT: Time = 10 * SECOND;
 
 /// The replicas that serve the linearizable reads of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -43,12 +43,12 @@ impl Reads {
 
 /// Enables probe reads in a third of the plans. The other plans have none, so that their groups can become idle.
 pub(crate) fn draw(plan: &mut Plan) {
-    let mut random = Random::new(plan.seed ^ STREAM);
-    plan.probes_every = (plan.reads == Reads::AtVoters && random.permille(333)).then(|| random.between(1, 8));
+    let mut random = Random::new(plan.seed ^ SALT);
+    plan.probe_slot_interval = (plan.reads == Reads::AtVoters && random.permille(333)).then(|| random.between(1, 8));
 }
 
 /// Returns true if `message` is a ReadIndex request or reply.
-pub(crate) fn is_ask_or_vouch(message: &PeerMessage) -> bool {
+pub(crate) fn is_read_index_message(message: &PeerMessage) -> bool {
     let PeerMessage::Replica { envelope } = message else { return false };
     matches!(envelope.message, Message::ReadAsk { .. } | Message::ReadVouch { .. })
 }
@@ -57,7 +57,7 @@ pub(crate) fn is_ask_or_vouch(message: &PeerMessage) -> bool {
 #[derive(Debug, Default)]
 pub struct ReadMessages {
     /// The number of each replica's last ReadIndex request.
-    last_asks: BTreeMap<ReplicaName, u64>,
+    last_requests: BTreeMap<ReplicaName, u64>,
     /// The proposed heartbeat sets, by proposer and proposal number.
     proposed: BTreeMap<(NodeId, u64), Vec<Covered>>,
     /// The last accepted heartbeat set, by accepting node and proposer.
@@ -66,34 +66,36 @@ pub struct ReadMessages {
 
 impl World {
     /// Sends a probe read to every replica of the group, in any role, if the plan selects the acknowledged `slot`.
-    pub(crate) fn probe_after_write(&mut self, group: GroupId, slot: Slot) -> Checked {
-        if self.plan.probes_every.is_none_or(|every| !slot.0.is_multiple_of(every)) {
+    pub(crate) fn probe_after_write(&mut self, group: GroupId, slot: Slot) -> CheckResult {
+        if self.plan.probe_slot_interval.is_none_or(|every| !slot.0.is_multiple_of(every)) {
             return Ok(());
         }
         self.probe_all(group)
     }
 
     /// Sends a probe read to every replica of a group.
-    pub(crate) fn probe_all(&mut self, group: GroupId) -> Checked {
+    pub(crate) fn probe_all(&mut self, group: GroupId) -> CheckResult {
         (0..self.hosts.len()).try_for_each(|host| self.probe(host, group))
     }
 
     /// Sends a probe read to one replica. The read has no client and serves only to check I74 and I75.
-    pub(crate) fn probe(&mut self, host: usize, group: GroupId) -> Checked {
+    pub(crate) fn probe(&mut self, host: usize, group: GroupId) -> CheckResult {
         if self.hosts[host].process.as_ref().is_none_or(|process| process.node.leadership(group).is_none()) {
             return Ok(());
         }
         // Add 1 ns so that the probe must also see the writes acknowledged at this instant.
-        let Some(request) = self.ask(host, Asked::Probe { since: self.now + 1 }) else { return Ok(()) };
+        let Some(request) = self.register_request(host, PendingRequest::Probe { since: self.now + 1 }) else {
+            return Ok(());
+        };
         self.input(host, Input::MemberRead { request, group, reads: 1 })
     }
 
     /// I74: a replica that allows a read has applied every write acknowledged before the read arrived. With several
     /// voters and no leases, confirming this takes at least one round trip.
-    pub(crate) fn check_read_allowed(&self, host: usize, asked: &Asked, reply: &Reply) -> Checked {
-        let (Some(since), Reply::ReadNow { group }) = (asked.read_since(), reply) else { return Ok(()) };
+    pub(crate) fn check_read_allowed(&self, host: usize, pending: &PendingRequest, reply: &Reply) -> CheckResult {
+        let (Some(since), Reply::ReadNow { group }) = (pending.read_since(), reply) else { return Ok(()) };
         let Some(process) = &self.hosts[host].process else { return Ok(()) };
-        let is_early = self.now + 1 < since + 2 * self.plan.quality.delay_least;
+        let is_early = self.now + 1 < since + 2 * self.plan.quality.min_delay;
         if is_early && self.plan.config.read_mode == ReadMode::Quorum {
             let configuration = status_of(&process.node, *group).and_then(|status| status.configuration);
             require(74, configuration.is_none_or(|it| it.majority() == 1), || {
@@ -104,8 +106,8 @@ impl World {
     }
 
     /// I74: a host's replica has applied every write that was acknowledged before `since`.
-    pub(crate) fn check_current(&self, host: usize, group: GroupId, since: Time) -> Checked {
-        let Some(state) = self.hosts[host].process.as_ref().and_then(|process| process.stage.state(group)) else {
+    pub(crate) fn check_current(&self, host: usize, group: GroupId, since: Time) -> CheckResult {
+        let Some(state) = self.hosts[host].process.as_ref().and_then(|process| process.applier.state(group)) else {
             return Ok(());
         };
         let (applied, needed) = (state.applied, self.observer.acknowledged_before(group, since));
@@ -115,11 +117,12 @@ impl World {
     }
 
     /// I75: every read gets a reply.
-    pub(crate) fn check_reads_answered(&self) -> Checked {
+    pub(crate) fn check_reads_answered(&self) -> CheckResult {
         for (host, target) in self.hosts.iter().enumerate() {
             let mut requests = target.process.iter().flat_map(|process| process.requests.values());
-            let lost = requests
-                .find(|asked| asked.read_since().is_some_and(|since| self.now.saturating_sub(since) > LONGEST_WAIT));
+            let lost = requests.find(|pending| {
+                pending.read_since().is_some_and(|since| self.now.saturating_sub(since) > MAX_READ_WAIT)
+            });
             require(75, lost.is_none(), || format!("host {host} never answers {lost:?}"))?;
         }
         Ok(())
@@ -127,12 +130,12 @@ impl World {
 
     /// I76: no replica reuses a ReadIndex request number, even across restarts. I77: a node acknowledges a node
     /// heartbeat only if it has promised no higher ballot in any group of the heartbeat set.
-    pub(crate) fn check_read_message(&mut self, host: usize, outgoing: &Outgoing) -> Checked {
+    pub(crate) fn check_read_message(&mut self, host: usize, outgoing: &Outgoing) -> CheckResult {
         let Some(own) = self.hosts[host].node_id() else { return Ok(()) };
         let (seen, other) = (&mut self.read_messages, outgoing.to);
         match &outgoing.message {
             PeerMessage::Replica { envelope: Envelope { from, message: Message::ReadAsk { ask, .. }, .. } } => {
-                let last = seen.last_asks.insert(*from, *ask).unwrap_or_default();
+                let last = seen.last_requests.insert(*from, *ask).unwrap_or_default();
                 return require(76, *ask > last, || format!("{from} sends ReadIndex request {ask} after {last}"));
             }
             PeerMessage::Cover { proposal, groups } => drop(seen.proposed.insert((own, *proposal), groups.clone())),
@@ -143,11 +146,11 @@ impl World {
             }
             PeerMessage::Beaten { .. } => {
                 let log = &self.hosts[host].disk.log;
-                let is_outbid = |covered: &&Covered| {
+                let is_preempted = |covered: &&Covered| {
                     log.replicas.get(&covered.group).is_some_and(|it| it.hard.promised > covered.ballot)
                 };
-                let outbid = seen.agreed.get(&(own, other)).into_iter().flatten().find(is_outbid);
-                return require(77, outbid.is_none(), || format!("host {host} confirms preempted {outbid:?}"));
+                let preempted = seen.agreed.get(&(own, other)).into_iter().flatten().find(is_preempted);
+                return require(77, preempted.is_none(), || format!("host {host} confirms preempted {preempted:?}"));
             }
             _ => {}
         }
@@ -155,9 +158,9 @@ impl World {
     }
 
     /// I40: a release without member reads never receives their messages, which it could not decode.
-    pub(crate) fn check_understood(&self, host: usize, message: &PeerMessage) -> Checked {
+    pub(crate) fn check_understood(&self, host: usize, message: &PeerMessage) -> CheckResult {
         let level = self.hosts[host].config.feature_level;
-        require(40, !is_ask_or_vouch(message) || level >= FeatureLevel::MEMBER_READS, || {
+        require(40, !is_read_index_message(message) || level >= FeatureLevel::MEMBER_READS, || {
             format!("host {host} supports only level {level} but receives {message:?}")
         })
     }

@@ -4,24 +4,24 @@
 //! Except in the disaster profile, every group keeps a majority. A disk is rolled back only to before a boot that all
 //! peers have recorded.
 
-mod absence;
-mod ambush;
-mod changes;
 mod disaster;
-mod losses;
+mod fault_model;
+mod membership;
 mod operator;
-mod plots;
+mod power;
+mod sequences;
 pub mod steps;
+mod triggers;
 
 use crate::disk::Disk;
 use crate::history::Time;
-use crate::invariants::Checked;
+use crate::invariants::CheckResult;
 use crate::network::{Cut, Quality};
 use crate::plan::{Fault, MICROSECOND, MILLISECOND, Plan, SECOND};
 use crate::random::Random;
 use crate::transport::Packet;
 use crate::world::{Event, World};
-use losses::Ordered;
+use fault_model::RequestedVoters;
 use scatter_core::bootstrap::Origin;
 use scatter_core::config::ReadMode;
 use scatter_core::entry::Room;
@@ -33,66 +33,66 @@ use std::time::Duration;
 
 /// A scheduled action of the nemesis: the end of a fault, or the next step of a multi-step fault.
 #[derive(Clone, Debug)]
-pub enum Undo {
+pub enum Action {
     /// Restore these links.
-    Mend(Vec<(usize, usize)>, Cut),
+    RestoreLinks(Vec<(usize, usize)>, Cut),
     /// Toggle a link the given number of times.
     Flap(usize, usize, u32),
     /// Restore the normal network quality.
-    Network,
+    RestoreNetwork,
     /// Start a host's process.
     Start(usize),
     /// Restore a disk's normal speed.
-    Disk(usize),
+    RestoreDiskSpeed(usize),
     /// Restore a disk's free space.
-    Space(usize),
+    RestoreDiskSpace(usize),
     /// Correct a host's wall clock.
-    Wall(usize),
+    RestoreWallClock(usize),
     /// Swap the addresses of two hosts back.
-    Addresses(usize, usize),
+    RestoreAddresses(usize, usize),
     /// Partition a leader (the first host) from a follower that granted it a lease, until the given time.
-    Usurp(usize, usize, Weakness, Time),
+    CutOffGrantor(usize, usize, LeaseHazard, Time),
     /// Request a random membership change.
-    Order(GroupId),
+    ChangeMembers(GroupId),
     /// Crash the leader of a group.
-    Unseat(GroupId),
+    CrashLeader(GroupId),
     /// Isolate a leader so that its undecided proposals exist only on its own disk.
-    Strand(GroupId, usize),
+    IsolateWithBacklog(GroupId, usize),
     /// Request a membership change in a group that was just split off.
-    Rebirth,
+    ChangeChildMembers,
     /// Isolate a host until the given time.
-    Part(usize, Time),
+    Isolate(usize, Time),
     /// Make a host's fsyncs very slow.
-    Slow(usize),
+    SlowDisk(usize),
     /// Crash a process and restart it immediately.
     Restart(usize),
     /// Add a host's node back to a group, with the given number of retries.
-    Add(GroupId, usize, u32),
+    AddMember(GroupId, usize, u32),
     /// Crash or partition these hosts.
-    Strike(Vec<usize>, steps::Blow),
+    InjectStepFault(Vec<usize>, steps::StepFault),
     /// Start or stop draining a host.
     Drain(usize, bool),
     /// Check whether a trigger's condition holds.
-    Ambush(ambush::Ambush),
+    PollTrigger(triggers::Trigger),
     /// Run unsafe recovery for the groups that lost their majority.
     Recover,
     /// Restart a fenced host with its old disk.
-    ComeBack(usize),
+    RestartFenced(usize),
     /// Deliver the first host's last heartbeat set proposal to the second host again.
-    Rehear(usize, usize),
+    RedeliverProposal(usize, usize),
     /// Make a host the leader of every group in which it votes.
-    Crown(usize),
+    LeadAllGroups(usize),
     /// Power these hosts on again.
-    BringBack(Vec<usize>),
+    PowerOn(Vec<usize>),
     /// Keep removed members powered off until all members that know of the removal have been replaced.
-    Exile(changes::Exile),
+    ReplaceWitnesses(membership::UnawareMembers),
     /// Wipe a node's disk, unless a group still needs the node.
-    Destroy(NodeId),
+    WipeNode(NodeId),
 }
 
 /// A reason why a follower might stop honouring a lease too early.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Weakness {
+pub enum LeaseHazard {
     /// The follower restarts.
     Restart,
     /// The follower restarts with a shorter lease duration in its settings.
@@ -110,78 +110,78 @@ pub struct Nemesis {
     random: Random,
     faults: Vec<Fault>,
     /// The plan's extra faults and their separate random stream.
-    further: (Vec<Fault>, Random),
+    extra: (Vec<Fault>, Random),
     gap: Time,
     /// True once random fault injection has ended.
     pub stopped: bool,
     /// The initial members that were wiped during bootstrap, with the time. Bootstrap may then never complete.
-    pub spoiled: Vec<(NodeId, Time)>,
+    pub wiped_in_bootstrap: Vec<(NodeId, Time)>,
     /// The nodes that lost their disk, each with its former host.
     pub replaced: Vec<(usize, NodeId)>,
     /// The requested voter sets. Recent ones may still be decided.
-    ordered: Vec<Ordered>,
+    requested: Vec<RequestedVoters>,
     /// The newest boot of each node, with its nonce.
     boots: BTreeMap<NodeId, (u64, u64)>,
     /// The fault that waits for a specific step of a group operation.
-    armed: Option<steps::Armed>,
+    armed: Option<steps::ArmedFault>,
     /// The distinct step faults injected so far.
-    pub struck: Vec<steps::Blow>,
+    pub step_faults: Vec<steps::StepFault>,
     /// The nodes whose disk was rolled back.
-    tampered: BTreeSet<NodeId>,
+    rolled_back: BTreeSet<NodeId>,
     /// The boot nonces of the processes that run on a rolled-back disk.
-    impostors: BTreeSet<u64>,
+    rolled_back_nonces: BTreeSet<u64>,
     /// The time until which messages between groups are duplicated.
-    echoes_until: Time,
+    duplicate_until: Time,
     /// The time until which data stores are not flushed.
-    forgetful_until: Time,
+    no_flush_until: Time,
     /// The hosts whose applier is stalled after a restart, and the end of the stall.
-    stunned: (BTreeSet<usize>, Time),
+    stall_on_start: (BTreeSet<usize>, Time),
     /// A host that still flushes its store while flushes are suppressed elsewhere.
-    remembers: Option<usize>,
+    still_flushing: Option<usize>,
     /// The groups and nodes lost in disasters.
-    lost: disaster::Lost,
+    lost: disaster::Losses,
     /// Drops the first group's votes on the second group's operations, until the given time.
-    silenced: Option<(GroupId, GroupId, Time)>,
+    drop_votes: Option<(GroupId, GroupId, Time)>,
     /// Drops this host's `Accepted` messages until the given time.
-    pub(crate) hushed: Option<(usize, Time)>,
+    pub(crate) drop_acks_from: Option<(usize, Time)>,
     /// Drops all of a group's replica messages to this host, until the given time.
-    deprived: Option<(GroupId, usize, Time)>,
+    drop_group_until: Option<(GroupId, usize, Time)>,
     /// Drops a group's entries and snapshots to this host. Other messages still arrive.
-    pub(crate) untaught: Option<(GroupId, usize)>,
+    pub(crate) drop_replication: Option<(GroupId, usize)>,
     /// For each (group, host), drops all of the group's replica messages to the host.
-    pub(crate) deaf: BTreeSet<(GroupId, usize)>,
+    pub(crate) drop_group: BTreeSet<(GroupId, usize)>,
     /// Buffers a group's replica messages to this host for later delivery.
     pub(crate) withheld: Option<(GroupId, usize, Withheld)>,
     /// Stops replication to this host after the group's next Resolve entry. The host accepts the entry but never learns
     /// that it is decided.
-    pub(crate) unresolved: Option<(GroupId, usize)>,
+    pub(crate) drop_after_resolve: Option<(GroupId, usize)>,
     /// A host whose store is not flushed.
     pub(crate) unflushed: Option<usize>,
     /// Drops the `Resolved` and `Moved` replies to this group, so its decisions stay undelivered.
-    pub(crate) unanswered: Option<GroupId>,
+    pub(crate) drop_decision_acks: Option<GroupId>,
     /// True if Accepts that carry a seal are dropped.
-    pub(crate) loses_seals: bool,
+    pub(crate) drop_seals: bool,
     /// The last heartbeat set proposal sent on each link.
     proposals: BTreeMap<(usize, usize), Packet>,
     /// The hosts that are powered off and must not be restarted.
-    away: BTreeSet<usize>,
+    powered_off: BTreeSet<usize>,
     /// The membership change whose decision triggers a fault.
-    expected: Option<changes::Expected>,
+    armed_change: Option<membership::ArmedChange>,
     /// The last configuration of each group that was confirmed to the operator.
-    told: BTreeMap<GroupId, ConfigurationVersion>,
+    confirmed: BTreeMap<GroupId, ConfigurationVersion>,
     has_filled: bool,
     /// Drops all snapshot chunks to this host.
-    pub(crate) starved: Option<usize>,
+    pub(crate) drop_snapshots_to: Option<usize>,
     /// Drops all catch-up entries to this host.
-    pub(crate) unfed: Option<usize>,
+    pub(crate) drop_catch_up_to: Option<usize>,
     /// True if heartbeat set proposals are dropped.
-    pub(crate) uncovers: bool,
+    pub(crate) drop_heartbeat_sets: bool,
     /// Drops all peer messages to and from this host, except ReadIndex requests and replies.
-    pub(crate) asks_only: Option<usize>,
+    pub(crate) read_index_only: Option<usize>,
     /// If set, buffers the results of key counts with their hosts, to simulate slow counting.
     pub(crate) counts: Option<Vec<(usize, Input)>>,
     /// The highest feature level that all nodes have supported at the same time.
-    pub(crate) level_told: FeatureLevel,
+    pub(crate) common_level: FeatureLevel,
 }
 
 impl Nemesis {
@@ -191,50 +191,50 @@ impl Nemesis {
         Self {
             random,
             faults: plan.faults.clone(),
-            further: (plan.further.clone(), Random::new(plan.further_seed)),
+            extra: (plan.extra.clone(), Random::new(plan.extra_seed)),
             gap: plan.fault_gap,
             stopped: false,
-            spoiled: Vec::new(),
+            wiped_in_bootstrap: Vec::new(),
             replaced: Vec::new(),
-            ordered: Vec::new(),
+            requested: Vec::new(),
             armed: None,
-            struck: Vec::new(),
+            step_faults: Vec::new(),
             boots: BTreeMap::new(),
-            tampered: BTreeSet::new(),
-            impostors: BTreeSet::new(),
-            echoes_until: 0,
-            forgetful_until: 0,
-            stunned: (BTreeSet::new(), 0),
-            remembers: None,
-            lost: disaster::Lost::default(),
-            silenced: None,
-            hushed: None,
-            deprived: None,
-            untaught: None,
+            rolled_back: BTreeSet::new(),
+            rolled_back_nonces: BTreeSet::new(),
+            duplicate_until: 0,
+            no_flush_until: 0,
+            stall_on_start: (BTreeSet::new(), 0),
+            still_flushing: None,
+            lost: disaster::Losses::default(),
+            drop_votes: None,
+            drop_acks_from: None,
+            drop_group_until: None,
+            drop_replication: None,
             withheld: None,
-            unanswered: None,
-            deaf: BTreeSet::new(),
-            unresolved: None,
+            drop_decision_acks: None,
+            drop_group: BTreeSet::new(),
+            drop_after_resolve: None,
             unflushed: None,
-            loses_seals: false,
+            drop_seals: false,
             proposals: BTreeMap::new(),
-            away: BTreeSet::new(),
-            expected: None,
-            told: BTreeMap::new(),
+            powered_off: BTreeSet::new(),
+            armed_change: None,
+            confirmed: BTreeMap::new(),
             has_filled: false,
-            starved: None,
-            unfed: None,
-            uncovers: false,
-            asks_only: None,
+            drop_snapshots_to: None,
+            drop_catch_up_to: None,
+            drop_heartbeat_sets: false,
+            read_index_only: None,
             counts: None,
-            level_told: FeatureLevel::default(),
+            common_level: FeatureLevel::default(),
         }
     }
 
     /// Records the start of a process.
     pub fn started(&mut self, node: NodeId, boot: u64, nonce: u64) {
-        if self.tampered.contains(&node) {
-            self.impostors.insert(nonce);
+        if self.rolled_back.contains(&node) {
+            self.rolled_back_nonces.insert(nonce);
         }
         let newest = self.boots.entry(node).or_insert((boot, nonce));
         if boot > newest.0 {
@@ -250,8 +250,8 @@ impl Nemesis {
 
     /// Returns true if the process with this boot nonce runs on a rolled-back disk.
     #[must_use]
-    pub fn is_impostor(&self, nonce: u64) -> bool {
-        self.impostors.contains(&nonce)
+    pub fn is_rolled_back(&self, nonce: u64) -> bool {
+        self.rolled_back_nonces.contains(&nonce)
     }
 }
 
@@ -260,7 +260,7 @@ impl World {
     #[must_use]
     pub fn origin(&self, host: usize) -> Origin {
         let founders: Vec<String> = (0..self.plan.founders).map(|founder| self.hosts[founder].home.clone()).collect();
-        let founds = self.plan.birth && self.hosts[host].founder;
+        let founds = self.plan.bootstrap && self.hosts[host].founder;
         Origin {
             address: self.hosts[host].address.clone(),
             founders: if founds { founders } else { Vec::new() },
@@ -272,7 +272,7 @@ impl World {
     ///
     /// # Errors
     /// Returns the first invariant violation.
-    pub fn nemesis_acts(&mut self) -> Checked {
+    pub fn inject_next_fault(&mut self) -> CheckResult {
         if self.nemesis.stopped || self.nemesis.faults.is_empty() {
             return Ok(());
         }
@@ -286,22 +286,22 @@ impl World {
             *nemesis.random.pick(&nemesis.faults)
         };
         self.note([20, fault as u64, 0], || format!("fault: {fault:?}"));
-        self.befall(fault)?;
-        self.befall_further()
+        self.inject(fault)?;
+        self.inject_extra()
     }
 
     /// Injects an extra fault with a probability of 30 %. Extra faults draw from a separate random stream.
-    fn befall_further(&mut self) -> Checked {
-        let (faults, random) = &mut self.nemesis.further;
+    fn inject_extra(&mut self) -> CheckResult {
+        let (faults, random) = &mut self.nemesis.extra;
         if faults.is_empty() || !random.permille(300) {
             return Ok(());
         }
         let fault = *random.pick(faults);
         self.note([33, fault as u64, 0], || format!("extra fault: {fault:?}"));
-        std::mem::swap(&mut self.nemesis.random, &mut self.nemesis.further.1);
-        let befallen = self.befall(fault);
-        std::mem::swap(&mut self.nemesis.random, &mut self.nemesis.further.1);
-        befallen
+        std::mem::swap(&mut self.nemesis.random, &mut self.nemesis.extra.1);
+        let result = self.inject(fault);
+        std::mem::swap(&mut self.nemesis.random, &mut self.nemesis.extra.1);
+        result
     }
 
     /// Returns the random stream for faults.
@@ -310,13 +310,13 @@ impl World {
     }
 
     /// Returns true if the group's replica messages to `host` are currently dropped.
-    pub(crate) fn is_deprived(&self, host: usize, group: GroupId) -> bool {
-        self.nemesis.deprived.is_some_and(|(of, who, until)| of == group && who == host && self.now < until)
+    pub(crate) fn drops_group_messages(&self, host: usize, group: GroupId) -> bool {
+        self.nemesis.drop_group_until.is_some_and(|(of, who, until)| of == group && who == host && self.now < until)
     }
 
     /// Returns true if the host's `Accepted` messages are currently dropped.
-    pub(crate) fn is_hushed(&self, host: usize) -> bool {
-        self.nemesis.hushed.is_some_and(|(hushed, until)| hushed == host && self.now < until)
+    pub(crate) fn drops_acks_from(&self, host: usize) -> bool {
+        self.nemesis.drop_acks_from.is_some_and(|(drop_acks_from, until)| drop_acks_from == host && self.now < until)
     }
 
     fn any_host(&mut self) -> usize {
@@ -340,34 +340,34 @@ impl World {
         })
     }
 
-    fn span(&mut self, least: Time, most: Time) -> Time {
-        self.nemesis.random.spread(least, most)
+    fn random_duration(&mut self, min: Time, max: Time) -> Time {
+        self.nemesis.random.spread(min, max)
     }
 
     fn lease(&self) -> Time {
         u64::try_from(self.plan.config.lease.as_nanos()).unwrap_or(SECOND)
     }
 
-    fn befall(&mut self, fault: Fault) -> Checked {
-        let end = self.now + self.span(50 * MILLISECOND, 6 * SECOND);
+    fn inject(&mut self, fault: Fault) -> CheckResult {
+        let end = self.now + self.random_duration(50 * MILLISECOND, 6 * SECOND);
         match fault {
-            Fault::Halves | Fault::Isolate | Fault::OneWay => self.cut(fault, end),
+            Fault::Partition | Fault::Isolate | Fault::OneWay => self.cut(fault, end),
             Fault::Flap => {
                 let (from, to) = (self.any_host(), self.any_host());
                 let times = self.nemesis.random.between(3, 20) as u32 * 2;
-                self.at(self.now, Event::Undo(Undo::Flap(from, to, times)));
+                self.at(self.now, Event::Action(Action::Flap(from, to, times)));
             }
             Fault::BadNetwork => {
                 let usual = self.network.usual();
                 self.network.worsen(Quality {
                     loss_permille: self.nemesis.random.between(50, 500) as u32,
-                    double_permille: self.nemesis.random.below(200) as u32,
+                    duplicate_permille: self.nemesis.random.below(200) as u32,
                     reorder_permille: self.nemesis.random.below(800) as u32,
                     straggle_permille: self.nemesis.random.below(200) as u32,
-                    straggle_most: 2 * SECOND,
+                    max_straggle: 2 * SECOND,
                     ..usual
                 });
-                self.at(end, Event::Undo(Undo::Network));
+                self.at(end, Event::Action(Action::RestoreNetwork));
             }
             Fault::Crash => {
                 let host = self.any_host();
@@ -385,23 +385,23 @@ impl World {
                     self.crash_and_start(host);
                 }
             }
-            Fault::Replay => {
+            Fault::SlowReplay => {
                 let host = self.any_host();
-                let until = self.now + self.span(SECOND, 8 * SECOND);
-                self.nemesis.stunned = (BTreeSet::from([host]), until);
+                let until = self.now + self.random_duration(SECOND, 8 * SECOND);
+                self.nemesis.stall_on_start = (BTreeSet::from([host]), until);
                 if self.nemesis.random.permille(500) {
                     // Pause the clients: in an idle group the leader assumes that every member is up to date.
-                    self.workload.rests_until = until;
+                    self.workload.paused_until = until;
                 }
                 // A separate random stream leaves the rest of the seed's schedule unchanged.
                 if Random::new(self.plan.seed ^ self.now).permille(500) {
                     // Drop the host's acknowledgements, so that its peers do not notice the restart.
-                    self.nemesis.hushed = Some((host, self.now + self.lease()));
-                    return self.undo(Undo::Restart(host));
+                    self.nemesis.drop_acks_from = Some((host, self.now + self.lease()));
+                    return self.run_action(Action::Restart(host));
                 }
                 self.crash_and_start(host);
             }
-            Fault::Absence => self.absence(),
+            Fault::LongOutage => self.start_long_outage(),
             Fault::Pause | Fault::Suspend | Fault::StallLoop | Fault::StallApply => self.pause(fault),
             Fault::FailCalls => {
                 let host = self.any_host();
@@ -410,33 +410,33 @@ impl World {
             Fault::SlowDisk | Fault::HangDisk | Fault::FailSync | Fault::FullDisk => {
                 return self.disk_fault(fault, end);
             }
-            Fault::WallJump | Fault::WallYears | Fault::Rate => self.clock_fault(fault, end),
-            Fault::LeaseTerm => self.resettle(),
+            Fault::WallJump | Fault::WallYears | Fault::ClockRate => self.clock_fault(fault, end),
+            Fault::LeaseDuration => self.restart_with_new_lease(),
             Fault::Upgrade => {
                 let host = self.any_host();
                 self.change_release(host);
             }
             Fault::Rollback => self.roll_back(),
             Fault::Wipe => self.lose_disk(),
-            Fault::Usurp => self.usurp(),
-            Fault::Strand => self.strand(),
-            Fault::Mishear => self.mishear(),
-            Fault::Lengthen => self.lengthen(),
-            Fault::Spoil => self.spoil(),
-            Fault::CrashAtStep => self.arm(),
+            Fault::ChallengeLease => self.challenge_lease(),
+            Fault::StaleProposals => self.leave_stale_proposals(),
+            Fault::StaleHeartbeatSet => self.replay_heartbeat_set(),
+            Fault::LongerLease => self.lengthen_lease(),
+            Fault::WipeInBootstrap => self.wipe_in_bootstrap(),
+            Fault::CrashAtStep => self.arm_step_fault(),
             Fault::Drain => {
                 let host = self.any_host();
                 self.hosts[host].draining = true;
-                self.at(end, Event::Undo(Undo::Drain(host, false)));
+                self.at(end, Event::Action(Action::Drain(host, false)));
             }
-            Fault::Members => return self.order_members(),
-            Fault::RemoveAndAdd => return self.order_removal(),
-            Fault::Turn => return self.order_turn(),
-            Fault::HandOver => return self.order_hand_over(),
-            Fault::Split => return self.order_split(),
-            Fault::Merge => return self.order_takeover(true),
-            Fault::Repartition => return self.order_takeover(false),
-            Fault::Ambush => return self.ambush(),
+            Fault::Members => return self.request_random_members(),
+            Fault::RemoveAndAdd => return self.request_removal(),
+            Fault::AtMembershipDecision => return self.arm_decision_fault(),
+            Fault::TransferLeader => return self.request_leader_transfer(),
+            Fault::Split => return self.request_split(),
+            Fault::Merge => return self.request_transfer(true),
+            Fault::Repartition => return self.request_transfer(false),
+            Fault::Triggered => return self.start_triggered_operation(),
             Fault::Disaster => self.disaster(),
             Fault::SwapAddresses => {
                 let (a, b) = (self.any_host(), self.any_host());
@@ -446,7 +446,7 @@ impl World {
                 };
                 if a != b && (0..self.hosts.len()).all(born) {
                     self.swap_addresses(a, b);
-                    self.at(end, Event::Undo(Undo::Addresses(a, b)));
+                    self.at(end, Event::Action(Action::RestoreAddresses(a, b)));
                 }
             }
         }
@@ -476,7 +476,7 @@ impl World {
         // Clients can usually still reach all hosts, in particular a deposed leader.
         if self.nemesis.random.permille(250) {
             for host in (0..hosts).filter(|host| side[*host]) {
-                for client in hosts..hosts + self.workload.sessions() {
+                for client in hosts..hosts + self.workload.clients() {
                     links.extend([(client, host), (host, client)]);
                 }
             }
@@ -484,7 +484,7 @@ impl World {
         for (from, to) in &links {
             self.network.cut(*from, *to, how);
         }
-        self.at(end, Event::Undo(Undo::Mend(links, how)));
+        self.at(end, Event::Action(Action::RestoreLinks(links, how)));
     }
 
     fn crash_and_start(&mut self, host: usize) {
@@ -492,20 +492,20 @@ impl World {
         if self.hosts[host].copy.is_none() && self.nemesis.random.permille(300) {
             self.hosts[host].copy = Some(self.hosts[host].disk.copy());
         }
-        let down = if self.nemesis.random.permille(300) { 0 } else { self.span(MILLISECOND, 4 * SECOND) };
-        self.at(self.now + down, Event::Undo(Undo::Start(host)));
+        let down = if self.nemesis.random.permille(300) { 0 } else { self.random_duration(MILLISECOND, 4 * SECOND) };
+        self.at(self.now + down, Event::Action(Action::Start(host)));
     }
 
     fn pause(&mut self, fault: Fault) {
         let host = self.any_host();
         let lease = self.lease();
-        let until = self.now + self.span(lease / 8, lease * 8);
+        let until = self.now + self.random_duration(lease / 8, lease * 8);
         match fault {
             Fault::Pause => self.hosts[host].paused_until = until,
             Fault::Suspend => {
                 // Leases assume that clocks keep running, so freeze the clocks only in quorum mode.
                 if self.plan.config.read_mode == ReadMode::Quorum {
-                    self.hosts[host].clock.hold(self.now, until);
+                    self.hosts[host].clock.freeze(self.now, until);
                 }
                 self.hosts[host].paused_until = until;
             }
@@ -521,12 +521,12 @@ impl World {
         }
     }
 
-    fn disk_fault(&mut self, fault: Fault, end: Time) -> Checked {
+    fn disk_fault(&mut self, fault: Fault, end: Time) -> CheckResult {
         let host = self.any_host();
         match fault {
             Fault::SlowDisk => {
                 self.hosts[host].disk_slowness = self.nemesis.random.between(5, 100);
-                self.at(end, Event::Undo(Undo::Disk(host)));
+                self.at(end, Event::Action(Action::RestoreDiskSpeed(host)));
             }
             Fault::HangDisk => self.hosts[host].disk_hangs_until = end,
             Fault::FailSync => self.hosts[host].sync_fails = true,
@@ -539,8 +539,8 @@ impl World {
                     // Odd-numbered hosts keep enough space for deletes.
                     let room = if host.is_multiple_of(2) { Room::Reserve } else { Room::Removals };
                     self.hosts[host].room = room;
-                    self.at(end, Event::Undo(Undo::Space(host)));
-                    self.tell_room(host, room)?;
+                    self.at(end, Event::Action(Action::RestoreDiskSpace(host)));
+                    self.report_disk_space(host, room)?;
                 }
             }
         }
@@ -557,7 +557,7 @@ impl World {
             }
             Fault::WallYears => {
                 self.hosts[host].clock.set_wall_offset(75 * 365 * 86_400 * 1_000_000);
-                self.at(end, Event::Undo(Undo::Wall(host)));
+                self.at(end, Event::Action(Action::RestoreWallClock(host)));
             }
             _ => {
                 let rate = self.draw_rate();
@@ -578,7 +578,7 @@ impl World {
     }
 
     /// Restarts a random host with a different lease duration.
-    fn resettle(&mut self) {
+    fn restart_with_new_lease(&mut self) {
         let host = self.any_host();
         let lease = self.lease();
         let config = &mut self.hosts[host].config;
@@ -589,8 +589,8 @@ impl World {
         config.election_min = Duration::from_nanos(term + term / 20);
         config.election_max = Duration::from_nanos(term + term / 2);
         self.crash(host);
-        let down = self.span(MILLISECOND, SECOND);
-        self.at(self.now + down, Event::Undo(Undo::Start(host)));
+        let down = self.random_duration(MILLISECOND, SECOND);
+        self.at(self.now + down, Event::Action(Action::Start(host)));
     }
 
     /// Rolls a disk back to before a boot that all peers have recorded.
@@ -602,19 +602,19 @@ impl World {
         let newest = self.nemesis.newest_boot(node).map_or(0, |(newest, _)| newest);
         let missed = newest.saturating_sub(copy.node().map_or(0, |record| record.boot));
         self.hosts[host].disk = Disk::restore(&copy);
-        self.observer.condemn(node);
-        self.nemesis.tampered.insert(node);
+        self.observer.mark_disk_lost(node);
+        self.nemesis.rolled_back.insert(node);
         self.nemesis.replaced.push((host, node));
         self.note([21, host as u64, node.0], || format!("the disk of host {host}, node {node}, is rolled back"));
-        let up = self.now + self.span(MILLISECOND, SECOND);
-        self.at(up, Event::Undo(Undo::Start(host)));
+        let up = self.now + self.random_duration(MILLISECOND, SECOND);
+        self.at(up, Event::Action(Action::Start(host)));
         if missed < 4 && self.nemesis.random.permille(500) {
             // Restart the host in isolation until its boot counter exceeds the one that its peers recorded.
             let others: Vec<usize> = (0..self.hosts.len()).filter(|other| *other != host).collect();
             let quiet = up + (missed + 1) * 100 * MILLISECOND;
-            self.part(host, &others, quiet);
+            self.partition(host, &others, quiet);
             for again in 1..=missed {
-                self.at(up + again * 100 * MILLISECOND, Event::Undo(Undo::Restart(host)));
+                self.at(up + again * 100 * MILLISECOND, Event::Action(Action::Restart(host)));
             }
         }
     }
@@ -644,8 +644,8 @@ impl World {
         let Some(node) = self.hosts[host].node_id() else { return };
         if self.hosts[host].disk.log.node.is_some() && self.may_lose(node) {
             self.wipe(host);
-            let down = self.span(MILLISECOND, 2 * SECOND);
-            self.at(self.now + down, Event::Undo(Undo::Start(host)));
+            let down = self.random_duration(MILLISECOND, 2 * SECOND);
+            self.at(self.now + down, Event::Action(Action::Start(host)));
         }
     }
 
@@ -662,101 +662,110 @@ impl World {
         self.hosts[a].address.clone_from(&second);
         self.addresses.insert(first, b);
         self.addresses.insert(second, a);
-        self.at(self.now + MILLISECOND, Event::Undo(Undo::Start(a)));
-        self.at(self.now + MILLISECOND, Event::Undo(Undo::Start(b)));
+        self.at(self.now + MILLISECOND, Event::Action(Action::Start(a)));
+        self.at(self.now + MILLISECOND, Event::Action(Action::Start(b)));
     }
 
     /// Runs a scheduled action.
     ///
     /// # Errors
     /// Returns the first invariant violation.
-    pub fn undo(&mut self, undo: Undo) -> Checked {
-        if let Undo::Ambush(ambush) = undo {
-            return self.look_out(ambush);
+    pub fn run_action(&mut self, action: Action) -> CheckResult {
+        if let Action::PollTrigger(ambush) = action {
+            return self.poll_trigger(ambush);
         }
-        self.note([23, 0, 0], || format!("nemesis: {undo:?}"));
-        match undo {
-            Undo::Mend(links, how) => {
+        self.note([23, 0, 0], || format!("nemesis: {action:?}"));
+        match action {
+            Action::RestoreLinks(links, how) => {
                 if !self.nemesis.stopped {
-                    links.iter().for_each(|(from, to)| self.network.mend(*from, *to, how));
+                    links.iter().for_each(|(from, to)| self.network.restore(*from, *to, how));
                 }
                 self.release_held();
             }
-            Undo::Flap(from, to, times) => {
+            Action::Flap(from, to, times) => {
                 let down = times % 2 == 0;
                 if down && times > 0 && !self.nemesis.stopped {
                     self.network.cut(from, to, Cut::Drop);
                 } else if !down {
-                    self.network.mend(from, to, Cut::Drop);
+                    self.network.restore(from, to, Cut::Drop);
                 }
                 if times > 0 {
-                    let next = self.now + self.span(MILLISECOND, 400 * MILLISECOND);
-                    self.at(next, Event::Undo(Undo::Flap(from, to, times - 1)));
+                    let next = self.now + self.random_duration(MILLISECOND, 400 * MILLISECOND);
+                    self.at(next, Event::Action(Action::Flap(from, to, times - 1)));
                 }
             }
-            Undo::Network => self.network.recover(),
-            Undo::Start(host) => return self.start(host),
-            Undo::Disk(host) => self.hosts[host].disk_slowness = 1,
-            Undo::Space(host) => {
+            Action::RestoreNetwork => self.network.recover(),
+            Action::Start(host) => return self.start(host),
+            Action::RestoreDiskSpeed(host) => self.hosts[host].disk_slowness = 1,
+            Action::RestoreDiskSpace(host) => {
                 self.hosts[host].room = Room::Enough;
-                return self.tell_room(host, Room::Enough);
+                return self.report_disk_space(host, Room::Enough);
             }
-            Undo::Wall(host) => self.hosts[host].clock.set_wall_offset(0),
-            Undo::Strike(victims, blow) if !self.nemesis.stopped => self.strike(&victims, blow),
-            Undo::Order(group) if !self.nemesis.stopped => return self.order_members_of(group),
-            Undo::Unseat(group) if !self.nemesis.stopped => {
+            Action::RestoreWallClock(host) => self.hosts[host].clock.set_wall_offset(0),
+            Action::InjectStepFault(victims, fault) if !self.nemesis.stopped => self.inject_step_fault(&victims, fault),
+            Action::ChangeMembers(group) if !self.nemesis.stopped => return self.request_random_members_of(group),
+            Action::CrashLeader(group) if !self.nemesis.stopped => {
                 if let Some(host) = (0..self.hosts.len()).rfind(|host| self.leads(*host, group)) {
                     self.crash_and_start(host);
                 }
             }
-            Undo::Strand(group, leader) if !self.nemesis.stopped => self.strand_backlog(group, leader),
-            Undo::Restart(host) if !self.nemesis.stopped => {
+            Action::IsolateWithBacklog(group, leader) if !self.nemesis.stopped => {
+                self.isolate_with_backlog(group, leader)
+            }
+            Action::Restart(host) if !self.nemesis.stopped => {
                 self.crash(host);
                 return self.start(host);
             }
-            Undo::Slow(host) if !self.nemesis.stopped => {
+            Action::SlowDisk(host) if !self.nemesis.stopped => {
                 self.hosts[host].disk_slowness = self.nemesis.random.between(20, 400);
             }
-            Undo::Part(host, until) if !self.nemesis.stopped => {
+            Action::Isolate(host, until) if !self.nemesis.stopped => {
                 let others: Vec<usize> = (0..self.hosts.len()).filter(|other| *other != host).collect();
-                self.part(host, &others, until);
+                self.partition(host, &others, until);
             }
-            Undo::Order(_) | Undo::Unseat(_) | Undo::Strand(..) | Undo::Restart(_) | Undo::Slow(_) | Undo::Part(..) => {
-            }
-            Undo::Recover => return self.recover_lost(),
-            Undo::ComeBack(host) => return self.come_back(host),
-            Undo::Rehear(from, to) if !self.nemesis.stopped => self.rehear(from, to),
-            Undo::Crown(host) if !self.nemesis.stopped => return self.crown(host),
-            Undo::BringBack(hosts) => return hosts.into_iter().try_for_each(|host| self.bring_back(host)),
-            Undo::Exile(exile) if !self.nemesis.stopped => return self.exile(exile),
-            Undo::Rebirth if !self.nemesis.stopped => return self.order_rebirth(),
-            Undo::Destroy(node) if !self.nemesis.stopped => self.destroy(node),
-            Undo::Strike(..) | Undo::Ambush(_) | Undo::Rehear(..) | Undo::Crown(_) => {}
-            Undo::Exile(_) | Undo::Destroy(_) | Undo::Rebirth => {}
-            Undo::Usurp(leader, victim, weakness, until) => {
+            Action::ChangeMembers(_)
+            | Action::CrashLeader(_)
+            | Action::IsolateWithBacklog(..)
+            | Action::Restart(_)
+            | Action::SlowDisk(_)
+            | Action::Isolate(..) => {}
+            Action::Recover => return self.recover_lost(),
+            Action::RestartFenced(host) => return self.restart_fenced(host),
+            Action::RedeliverProposal(from, to) if !self.nemesis.stopped => self.redeliver_proposal(from, to),
+            Action::LeadAllGroups(host) if !self.nemesis.stopped => return self.lead_all_groups(host),
+            Action::PowerOn(hosts) => return hosts.into_iter().try_for_each(|host| self.power_on(host)),
+            Action::ReplaceWitnesses(unaware) if !self.nemesis.stopped => return self.replace_witnesses(unaware),
+            Action::ChangeChildMembers if !self.nemesis.stopped => return self.change_child_members(),
+            Action::WipeNode(node) if !self.nemesis.stopped => self.wipe_node(node),
+            Action::InjectStepFault(..)
+            | Action::PollTrigger(_)
+            | Action::RedeliverProposal(..)
+            | Action::LeadAllGroups(_) => {}
+            Action::ReplaceWitnesses(_) | Action::WipeNode(_) | Action::ChangeChildMembers => {}
+            Action::CutOffGrantor(leader, victim, hazard, until) => {
                 if !self.nemesis.stopped {
-                    self.part(leader, &[victim], until);
-                    if weakness == Weakness::RestartShorter {
+                    self.partition(leader, &[victim], until);
+                    if hazard == LeaseHazard::RestartShorter {
                         self.hosts[victim].config.lease /= 8;
                     }
-                    if weakness != Weakness::FastClock {
+                    if hazard != LeaseHazard::FastClock {
                         self.crash(victim);
-                        let down = self.span(10 * MICROSECOND, 5 * MILLISECOND);
-                        self.at(self.now + down, Event::Undo(Undo::Start(victim)));
+                        let down = self.random_duration(10 * MICROSECOND, 5 * MILLISECOND);
+                        self.at(self.now + down, Event::Action(Action::Start(victim)));
                     }
                 }
             }
-            Undo::Drain(host, draining) => self.hosts[host].draining = draining && !self.nemesis.stopped,
-            Undo::Addresses(a, b) => {
+            Action::Drain(host, draining) => self.hosts[host].draining = draining && !self.nemesis.stopped,
+            Action::RestoreAddresses(a, b) => {
                 // Healing or another swap may already have restored the address.
                 if self.hosts[a].address != self.hosts[a].home {
                     self.swap_addresses(a, b);
                 }
             }
-            Undo::Add(group, host, times) => {
+            Action::AddMember(group, host, times) => {
                 if times > 0 && !self.nemesis.stopped {
-                    let next = self.now + self.span(20 * MILLISECOND, SECOND);
-                    self.at(next, Event::Undo(Undo::Add(group, host, times - 1)));
+                    let next = self.now + self.random_duration(20 * MILLISECOND, SECOND);
+                    self.at(next, Event::Action(Action::AddMember(group, host, times - 1)));
                 }
                 let Some((node, address)) = self.candidate(host) else { return Ok(()) };
                 let votes = self.observer.configuration(group).is_some_and(|configuration| {
@@ -774,19 +783,19 @@ impl World {
     ///
     /// # Errors
     /// Returns the first invariant violation.
-    pub fn heal(&mut self) -> Checked {
+    pub fn heal(&mut self) -> CheckResult {
         self.note([24, 0, 0], || "all faults end".to_owned());
         self.nemesis.stopped = true;
-        self.nemesis.deprived = None;
-        self.nemesis.silenced = None;
-        self.nemesis.hushed = None;
+        self.nemesis.drop_group_until = None;
+        self.nemesis.drop_votes = None;
+        self.nemesis.drop_acks_from = None;
         self.network.heal();
         self.release_held();
-        self.workload.rests_until = 0;
-        self.nemesis.away.clear();
+        self.workload.paused_until = 0;
+        self.nemesis.powered_off.clear();
         self.finish_upgrade();
         for host in 0..self.hosts.len() {
-            self.hosts[host].clock.go_on(self.now);
+            self.hosts[host].clock.resume(self.now);
             self.hosts[host].calls_fail = false;
             self.hosts[host].disk.store.fail(0, 0);
             self.hosts[host].disk_slowness = 1;
@@ -801,7 +810,7 @@ impl World {
                 self.hosts[host].address.clone_from(&home);
             }
             self.addresses.insert(home, host);
-            self.tell_room(host, Room::Enough)?;
+            self.report_disk_space(host, Room::Enough)?;
         }
         for host in 0..self.hosts.len() {
             self.start(host)?;

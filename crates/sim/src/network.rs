@@ -7,17 +7,17 @@ use crate::random::Random;
 #[derive(Clone, Copy, Debug)]
 pub struct Quality {
     /// The minimum one-way delay, in nanoseconds.
-    pub delay_least: Time,
+    pub min_delay: Time,
     /// The maximum jitter added to the delay.
-    pub delay_spread: Time,
+    pub delay_jitter: Time,
     /// The probability of a long extra delay, in thousandths.
     pub straggle_permille: u32,
     /// The maximum extra delay of a straggling packet.
-    pub straggle_most: Time,
+    pub max_straggle: Time,
     /// The probability that a packet is lost, in thousandths.
     pub loss_permille: u32,
     /// The probability that a packet is duplicated, in thousandths.
-    pub double_permille: u32,
+    pub duplicate_permille: u32,
     /// The probability that a packet ignores FIFO order, in thousandths.
     pub reorder_permille: u32,
 }
@@ -44,7 +44,7 @@ struct Link {
 
 /// The network's decision about one packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Fate {
+pub enum Delivery {
     /// The packet is dropped.
     Lost,
     /// The packet arrives at the first time, and a duplicate may arrive at the second.
@@ -75,17 +75,17 @@ impl Network {
     }
 
     /// Decides whether and when a packet sent at `now` arrives.
-    pub fn send(&mut self, from: usize, to: usize, now: Time) -> Fate {
+    pub fn send(&mut self, from: usize, to: usize, now: Time) -> Delivery {
         let quality = self.quality;
         let link = &self.links[from * self.hosts + to];
         if link.dropping > 0 {
-            return Fate::Lost;
+            return Delivery::Lost;
         }
         if link.holding > 0 {
-            return Fate::Held;
+            return Delivery::Held;
         }
         if self.random.permille(quality.loss_permille) {
-            return Fate::Lost;
+            return Delivery::Lost;
         }
         let mut arrival = now + self.delay(quality);
         if !self.random.permille(quality.reorder_permille) {
@@ -93,17 +93,17 @@ impl Network {
             arrival = arrival.max(link.last_arrival + 1);
             link.last_arrival = arrival;
         }
-        let second = self.random.permille(quality.double_permille).then(|| {
-            let again = if self.random.permille(200) { quality.straggle_most } else { quality.delay_spread };
+        let second = self.random.permille(quality.duplicate_permille).then(|| {
+            let again = if self.random.permille(200) { quality.max_straggle } else { quality.delay_jitter };
             arrival + self.random.below(again + 1)
         });
-        Fate::Arrives(arrival, second)
+        Delivery::Arrives(arrival, second)
     }
 
     fn delay(&mut self, quality: Quality) -> Time {
-        let usual = quality.delay_least + self.random.below(quality.delay_spread + 1);
+        let usual = quality.min_delay + self.random.below(quality.delay_jitter + 1);
         if self.random.permille(quality.straggle_permille) {
-            usual + self.random.spread(quality.delay_spread.max(1), quality.straggle_most.max(2))
+            usual + self.random.spread(quality.delay_jitter.max(1), quality.max_straggle.max(2))
         } else {
             usual
         }
@@ -131,7 +131,7 @@ impl Network {
     }
 
     /// Undoes one cut.
-    pub fn mend(&mut self, from: usize, to: usize, how: Cut) {
+    pub fn restore(&mut self, from: usize, to: usize, how: Cut) {
         let link = self.link(from, to);
         match how {
             Cut::Drop => link.dropping = link.dropping.saturating_sub(1),
@@ -162,7 +162,7 @@ impl Network {
             link.holding = 0;
         }
         self.usual.loss_permille = 0;
-        self.usual.double_permille = 0;
+        self.usual.duplicate_permille = 0;
         self.usual.straggle_permille = 0;
         self.recover();
     }
@@ -173,21 +173,21 @@ mod tests {
     use super::*;
 
     const CALM: Quality = Quality {
-        delay_least: 100,
-        delay_spread: 50,
+        min_delay: 100,
+        delay_jitter: 50,
         straggle_permille: 0,
-        straggle_most: 0,
+        max_straggle: 0,
         loss_permille: 0,
-        double_permille: 0,
+        duplicate_permille: 0,
         reorder_permille: 0,
     };
 
     #[test]
-    fn a_calm_network_keeps_order() {
+    fn fault_free_network_keeps_order() {
         let mut network = Network::new(2, CALM, Random::new(1));
         let mut last = 0;
         for now in 0..1_000 {
-            let Fate::Arrives(at, None) = network.send(0, 1, now) else { panic!("lost or duplicated") };
+            let Delivery::Arrives(at, None) = network.send(0, 1, now) else { panic!("lost or duplicated") };
             assert!(at > last && at >= now + 100);
             last = at;
         }
@@ -198,12 +198,12 @@ mod tests {
         let mut network = Network::new(2, CALM, Random::new(1));
         network.cut(0, 1, Cut::Drop);
         network.cut(0, 1, Cut::Hold);
-        assert_eq!(network.send(0, 1, 0), Fate::Lost);
-        assert!(matches!(network.send(1, 0, 0), Fate::Arrives(..)));
-        network.mend(0, 1, Cut::Drop);
-        assert_eq!(network.send(0, 1, 0), Fate::Held);
-        network.mend(0, 1, Cut::Hold);
+        assert_eq!(network.send(0, 1, 0), Delivery::Lost);
+        assert!(matches!(network.send(1, 0, 0), Delivery::Arrives(..)));
+        network.restore(0, 1, Cut::Drop);
+        assert_eq!(network.send(0, 1, 0), Delivery::Held);
+        network.restore(0, 1, Cut::Hold);
         assert!(!network.is_cut(0, 1));
-        assert!(matches!(network.send(0, 1, 0), Fate::Arrives(..)));
+        assert!(matches!(network.send(0, 1, 0), Delivery::Arrives(..)));
     }
 }

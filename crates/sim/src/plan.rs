@@ -3,18 +3,18 @@
 //! Several choices use their own random stream, seeded with the run's seed XOR a salt. Adding such a choice leaves the
 //! other draws of existing seeds unchanged.
 
+mod adverse;
 mod faults;
-mod misfits;
 
 use crate::churn::Lifetimes;
 use crate::history::Time;
 use crate::member_reads::Reads;
 use crate::network::Quality;
-use crate::policies::Rules;
+use crate::policies::PolicyPlan;
 use crate::random::Random;
 use crate::releases::Releases;
-use crate::trials::Trial;
-use faults::{faults_of, further_faults_of};
+use crate::scenarios::Scenario;
+use faults::{extra_faults_of, faults_of};
 use scatter_core::config::{Config, ReadMode};
 use std::time::Duration;
 
@@ -26,16 +26,16 @@ pub const MILLISECOND: Time = 1_000_000;
 pub const SECOND: Time = 1_000_000_000;
 
 /// The salt of the random stream that selects the disaster profile.
-const DISASTERS: u64 = 0xd15a_57e2;
+const DISASTER_SALT: u64 = 0xd15a_57e2;
 
 /// The salt of the random stream that selects the listing profile.
-const LISTINGS: u64 = 0x115f_1295;
+const LISTING_SALT: u64 = 0x115f_1295;
 
 /// The salt of the random streams for extra faults.
-const FURTHER: u64 = 0xfa17_5e7d;
+const EXTRA_FAULTS_SALT: u64 = 0xfa17_5e7d;
 
 /// The salt of the random stream for the neighbour probe settings.
-const LOOKS: u64 = 0x100c_a400;
+const PROBES_SALT: u64 = 0x100c_a400;
 
 macro_rules! profiles {
     ($($(#[$doc:meta])* $profile:ident => $name:literal,)*) => {
@@ -126,7 +126,7 @@ impl std::str::FromStr for Profile {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
     /// The hosts are partitioned into two random sets.
-    Halves,
+    Partition,
     /// One host is isolated.
     Isolate,
     /// One direction between some hosts is cut.
@@ -140,9 +140,9 @@ pub enum Fault {
     /// Several processes crash at once.
     CrashMany,
     /// A process crashes and is slow to replay its log.
-    Replay,
+    SlowReplay,
     /// A host is down for so long that its groups may replace it.
-    Absence,
+    LongOutage,
     /// A whole process is temporarily paused.
     Pause,
     /// A process is paused and its clocks freeze, as in a suspended virtual machine. In lease mode the clocks keep
@@ -167,9 +167,9 @@ pub enum Fault {
     /// A wall clock is years ahead.
     WallYears,
     /// A boot clock changes its rate.
-    Rate,
+    ClockRate,
     /// A process restarts with a different lease duration.
-    LeaseTerm,
+    LeaseDuration,
     /// A process restarts with a different release.
     Upgrade,
     /// A host's disk is rolled back to an earlier boot.
@@ -181,9 +181,9 @@ pub enum Fault {
     /// A member is removed and immediately added again.
     RemoveAndAdd,
     /// A fault hits while only the leader knows that a membership change is decided.
-    Turn,
+    AtMembershipDecision,
     /// A leader transfers leadership.
-    HandOver,
+    TransferLeader,
     /// A group splits.
     Split,
     /// A group merges a neighbour into itself.
@@ -195,38 +195,38 @@ pub enum Fault {
     /// A host is temporarily drained.
     Drain,
     /// A split, merge or repartition starts, and faults are injected at chosen phases.
-    Ambush,
+    Triggered,
     /// Groups permanently lose their majority.
     Disaster,
     /// Two hosts swap their addresses for a while.
     SwapAddresses,
     /// A leader has a bare majority for longer than a lease. Then one follower in that majority is cut off from the
     /// leader, and either restarts or has a fast clock.
-    Usurp,
+    ChallengeLease,
     /// An initial member is wiped during bootstrap, which may then never complete.
-    Spoil,
+    WipeInBootstrap,
     /// An isolated leader and its successor each receive a membership change. The successor crashes when the old leader
     /// reconnects.
-    Strand,
+    StaleProposals,
     /// A host that leads several groups is isolated until they elect new leaders. Then a peer receives one of the
     /// host's old heartbeat set proposals again.
-    Mishear,
+    StaleHeartbeatSet,
     /// A host with a longer lease than its peers have persisted becomes the leader of all its groups. The peers' disks
     /// are slow meanwhile.
-    Lengthen,
+    LongerLease,
 }
 
 /// The speed of a host's disk and applier.
 #[derive(Clone, Copy, Debug)]
 pub struct Speed {
     /// The minimum duration of an fsync.
-    pub sync_least: Time,
+    pub min_fsync: Time,
     /// The maximum jitter added to an fsync.
-    pub sync_spread: Time,
+    pub fsync_jitter: Time,
     /// The maximum delay before each work item of the applier.
-    pub apply_spread: Time,
+    pub apply_jitter: Time,
     /// The mean interval between flushes of the data store.
-    pub flush_every: Time,
+    pub flush_interval: Time,
 }
 
 /// All parameters of one run.
@@ -241,19 +241,19 @@ pub struct Plan {
     /// The number of initial members. They run on the lowest-numbered hosts.
     pub founders: usize,
     /// True if the run starts with cluster bootstrap. Otherwise the groups exist from the start.
-    pub birth: bool,
+    pub bootstrap: bool,
     /// The initial number of groups.
     pub groups: usize,
     /// The number of keys in the workload.
     pub keys: u32,
     /// The number of clients.
-    pub sessions: usize,
+    pub clients: usize,
     /// The number of lanes per client.
     pub lanes: usize,
     /// The maximum think time between two operations of a worker.
-    pub think: Time,
+    pub think_time: Time,
     /// The time after which a client gives up an operation.
-    pub patience: Time,
+    pub client_timeout: Time,
     /// The duration of the fault phase.
     pub duration: Time,
     /// The scale of the interval between faults. Each interval is 0.25 to 1.25 times this value.
@@ -262,9 +262,9 @@ pub struct Plan {
     pub faults: Vec<Fault>,
     /// Extra faults, drawn from a separate random stream. If there are any, step faults include partitions as well as
     /// crashes.
-    pub further: Vec<Fault>,
+    pub extra: Vec<Fault>,
     /// The seed of the random stream for extra faults.
-    pub further_seed: u64,
+    pub extra_seed: u64,
     /// The protocol's settings.
     pub config: Config,
     /// The network's latency and error rates.
@@ -278,27 +278,27 @@ pub struct Plan {
     /// The maximum padding of a value, in bytes.
     pub value_bytes: usize,
     /// The number of lanes that a group retains for deduplication.
-    pub lanes_kept: usize,
+    pub max_lanes: usize,
     /// The number of groups at which the operator stops requesting splits.
-    pub most_groups: usize,
+    pub max_groups: usize,
     /// True if leaders maintain far links.
     pub far_links: bool,
     /// The distribution of host lifetimes, or `None` without churn.
     pub lifetimes: Option<Lifetimes>,
     /// The settings of policies and gossip, or `None` if both are disabled.
-    pub policies: Option<Rules>,
+    pub policies: Option<PolicyPlan>,
     /// The releases that the hosts run.
     pub releases: Releases,
     /// The scripted scenario to run after the fault phase.
-    pub trial: Option<Trial>,
+    pub scenario: Option<Scenario>,
     /// True if one host stays down for a while after the fault phase.
-    pub misses_one: bool,
+    pub keeps_one_down: bool,
     /// The probability that a write is delayed until after its client has retried, in thousandths.
     pub late_permille: u32,
     /// The replicas that serve linearizable reads.
     pub reads: Reads,
     /// If set, every replica is probed after each acknowledged write whose slot is a multiple of this number.
-    pub probes_every: Option<u64>,
+    pub probe_slot_interval: Option<u64>,
     /// True if nodes track and persist how long members have been absent.
     pub counts_absences: bool,
 }
@@ -309,7 +309,7 @@ impl Plan {
     pub fn draw(seed: u64, profile: Option<Profile>) -> Self {
         let plan = Self::draw_with(seed, profile, Reads::AtVoters);
         let fits = plan.profile == Profile::Membership && plan.policies.is_none();
-        Self { counts_absences: true, trial: plan.trial.or(fits.then_some(Trial::OnlyLeftover)), ..plan }
+        Self { counts_absences: true, scenario: plan.scenario.or(fits.then_some(Scenario::OnlyLeftover)), ..plan }
     }
 
     /// Returns the plan used to search for planted bugs. It omits the additions of [`Self::draw`], which would change
@@ -318,15 +318,19 @@ impl Plan {
     pub fn draw_with(seed: u64, profile: Option<Profile>, reads: Reads) -> Self {
         let mut random = Random::new(seed);
         let drawn = if random.permille(350) { Profile::Everything } else { *random.pick(&Profile::drawn()) };
-        let drawn = if Random::new(seed ^ DISASTERS).permille(25) { Profile::Disaster } else { drawn };
+        let drawn = if Random::new(seed ^ DISASTER_SALT).permille(25) { Profile::Disaster } else { drawn };
         let drawn = if crate::churn::is_drawn(seed) { Profile::Churn } else { drawn };
-        let drawn = if Random::new(seed ^ LISTINGS).permille(60) { Profile::Listing } else { drawn };
+        let drawn = if Random::new(seed ^ LISTING_SALT).permille(60) { Profile::Listing } else { drawn };
         let profile = profile.unwrap_or(drawn);
         if profile == Profile::Listing {
-            return Self { profile, trial: Some(Trial::Queue), ..Self::draw_with(seed, Some(Profile::Ring), reads) };
+            return Self {
+                profile,
+                scenario: Some(Scenario::LockQueue),
+                ..Self::draw_with(seed, Some(Profile::Ring), reads)
+            };
         }
         let everything = profile == Profile::Everything;
-        let birth = profile == Profile::Birth || (everything && random.permille(150));
+        let bootstrap = profile == Profile::Birth || (everything && random.permille(150));
         let founders = if random.permille(250) { 5 } else { 3 };
         let spare = match profile {
             Profile::Membership | Profile::Everything | Profile::Disks | Profile::Releases => {
@@ -335,7 +339,7 @@ impl Plan {
             Profile::Ring | Profile::Disaster => random.between(1, 3) as usize,
             _ => random.below(2) as usize,
         };
-        let groups = if birth || random.permille(600) { 1 } else { random.between(2, 3) as usize };
+        let groups = if bootstrap || random.permille(600) { 1 } else { random.between(2, 3) as usize };
         let quality = draw_quality(&mut random, profile);
         let config = draw_config(&mut random, profile, &quality);
         let quorum = config.read_mode == ReadMode::Quorum;
@@ -350,54 +354,58 @@ impl Plan {
             profile,
             hosts: founders + spare,
             founders,
-            birth,
+            bootstrap,
             groups,
             keys: random.between(1, 5) as u32
                 + groups as u32
                 + if matches!(profile, Profile::Ring | Profile::Disaster) { 4 } else { 0 },
-            sessions: random.between(2, 4) as usize,
+            clients: random.between(2, 4) as usize,
             lanes: random.between(1, 3) as usize,
-            think: random.spread(20 * MILLISECOND, 500 * MILLISECOND),
-            patience: random.spread(500 * MILLISECOND, 4 * SECOND),
+            think_time: random.spread(20 * MILLISECOND, 500 * MILLISECOND),
+            client_timeout: random.spread(500 * MILLISECOND, 4 * SECOND),
             duration: random.between(6, 25) * SECOND,
             fault_gap: random.spread(300 * MILLISECOND, 4 * SECOND),
             faults: faults_of(profile),
-            further: if Random::new(seed ^ FURTHER).permille(500) { further_faults_of(profile) } else { Vec::new() },
-            further_seed: seed.rotate_left(32) ^ FURTHER,
+            extra: if Random::new(seed ^ EXTRA_FAULTS_SALT).permille(500) {
+                extra_faults_of(profile)
+            } else {
+                Vec::new()
+            },
+            extra_seed: seed.rotate_left(32) ^ EXTRA_FAULTS_SALT,
             config,
             quality,
             speed: draw_speed(&mut random, profile),
             rate_ppm,
             reader_pause_permille: if random.permille(500) { 0 } else { random.spread(5, 300) as u32 },
             value_bytes: random.spread(16, 2_000) as usize,
-            lanes_kept: if random.permille(300) { random.between(4, 10) as usize } else { 10_000 },
-            most_groups: 7,
+            max_lanes: if random.permille(300) { random.between(4, 10) as usize } else { 10_000 },
+            max_groups: 7,
             far_links: false,
             lifetimes: None,
             policies: None,
             reads,
             releases: Releases::one(reads),
-            trial: None,
-            misses_one: false,
+            scenario: None,
+            keeps_one_down: false,
             late_permille: 0,
-            probes_every: None,
+            probe_slot_interval: None,
             counts_absences: false,
         };
         // Derived from the seed directly, because another draw would shift all later draws.
         plan.config.max_incoming = 1 + usize::try_from(seed % 4).unwrap_or_default();
         crate::churn::draw(&mut plan);
-        plan.draw_looks();
-        plan.draw_misfits();
+        plan.draw_probes();
+        plan.draw_adverse_settings();
         crate::releases::draw(&mut plan);
-        crate::trials::draw(&mut plan);
+        crate::scenarios::draw(&mut plan);
         crate::member_reads::draw(&mut plan);
-        plan.patience = plan.patience.max(plan.longest_queue());
+        plan.client_timeout = plan.client_timeout.max(plan.longest_queue());
         plan
     }
 
     /// Draws the neighbour probe interval and whether far links are used. Static rings are probed less often.
-    fn draw_looks(&mut self) {
-        let mut random = Random::new(self.seed ^ LOOKS);
+    fn draw_probes(&mut self) {
+        let mut random = Random::new(self.seed ^ PROBES_SALT);
         let changes = matches!(self.profile, Profile::Ring | Profile::Churn | Profile::Disaster | Profile::Everything);
         self.far_links = changes && random.permille(800);
         let most = if changes { SECOND } else { 8 * SECOND };
@@ -408,31 +416,31 @@ impl Plan {
     /// few retries per operation and one entry each. With a shorter timeout, clients would fill the queue with
     /// abandoned requests.
     fn longest_queue(&self) -> Time {
-        let round = 2 * (self.quality.delay_least + self.quality.delay_spread);
-        let entry = round + self.speed.sync_least + self.speed.sync_spread;
-        let workers = (self.sessions * self.lanes) as u64;
+        let round = 2 * (self.quality.min_delay + self.quality.delay_jitter);
+        let entry = round + self.speed.min_fsync + self.speed.fsync_jitter;
+        let workers = (self.clients * self.lanes) as u64;
         4 * workers * entry / self.config.pipeline_entries.max(1)
     }
 }
 
 fn draw_quality(random: &mut Random, profile: Profile) -> Quality {
-    let delay_least = random.spread(20 * MICROSECOND, 10 * MILLISECOND);
+    let min_delay = random.spread(20 * MICROSECOND, 10 * MILLISECOND);
     let bad = matches!(profile, Profile::Lossy | Profile::Everything | Profile::Birth);
     let chance = |random: &mut Random, most: u64| if bad { random.below(most) as u32 } else { 0 };
     Quality {
-        delay_least,
-        delay_spread: random.spread(delay_least / 4 + 1, delay_least * 3),
+        min_delay,
+        delay_jitter: random.spread(min_delay / 4 + 1, min_delay * 3),
         straggle_permille: chance(random, 30),
-        straggle_most: random.spread(50 * MILLISECOND, 3 * SECOND),
+        max_straggle: random.spread(50 * MILLISECOND, 3 * SECOND),
         loss_permille: if profile == Profile::Lossy { random.below(200) as u32 } else { chance(random, 40) },
-        double_permille: chance(random, 60),
+        duplicate_permille: chance(random, 60),
         reorder_permille: chance(random, 300),
     }
 }
 
 fn draw_config(random: &mut Random, profile: Profile, quality: &Quality) -> Config {
     let mut config = Config::default();
-    let round = 2 * (quality.delay_least + quality.delay_spread);
+    let round = 2 * (quality.min_delay + quality.delay_jitter);
     let heartbeat = (round * 2).max(random.spread(20 * MILLISECOND, 100 * MILLISECOND));
     let lease = heartbeat * random.between(3, 8);
     config.heartbeat = Duration::from_nanos(heartbeat);
@@ -466,12 +474,12 @@ fn draw_config(random: &mut Random, profile: Profile, quality: &Quality) -> Conf
 }
 
 fn draw_speed(random: &mut Random, profile: Profile) -> Speed {
-    let sync_least = random.spread(20 * MICROSECOND, 8 * MILLISECOND);
+    let min_fsync = random.spread(20 * MICROSECOND, 8 * MILLISECOND);
     let flush = if profile == Profile::Snapshots { SECOND } else { 8 * SECOND };
     Speed {
-        sync_least,
-        sync_spread: random.spread(sync_least / 2 + 1, sync_least * 4),
-        apply_spread: if random.permille(300) { random.spread(MICROSECOND, 30 * MILLISECOND) } else { 0 },
-        flush_every: random.spread(200 * MILLISECOND, flush),
+        min_fsync,
+        fsync_jitter: random.spread(min_fsync / 2 + 1, min_fsync * 4),
+        apply_jitter: if random.permille(300) { random.spread(MICROSECOND, 30 * MILLISECOND) } else { 0 },
+        flush_interval: random.spread(200 * MILLISECOND, flush),
     }
 }

@@ -1,6 +1,6 @@
 //! The `planted` subcommand: enables each planted bug in turn and searches for a seed that catches it.
 
-use crate::{Planted, progress_bar, say, threads};
+use crate::{PlantedArguments, print_line, progress_bar, threads};
 use indicatif::ProgressBar;
 use scatter_core::planted::{Bug, plant};
 use scatter_sim::member_reads::Reads;
@@ -12,7 +12,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Returns the profile that exposes `bug`, or `None` if any profile can.
-fn habitat(bug: Bug) -> Option<Profile> {
+fn profile_for(bug: Bug) -> Option<Profile> {
     match bug {
         Bug::RecoveryPresumesAbort
         | Bug::RecoveryAsksNobody
@@ -154,13 +154,13 @@ fn plan(bug: Bug, seed: u64) -> Plan {
         | Bug::ReadBeatIgnoresPromise => Reads::AtVoters,
         _ => Reads::AtLeader,
     };
-    Plan::draw_with(seed, habitat(bug), reads)
+    Plan::draw_with(seed, profile_for(bug), reads)
 }
 
 /// The seed that caught each bug, by bug name. The file has one line per bug.
-type Known = BTreeMap<String, u64>;
+type KnownSeeds = BTreeMap<String, u64>;
 
-fn read(path: &Path) -> Result<Known, String> {
+fn read(path: &Path) -> Result<KnownSeeds, String> {
     let text = std::fs::read_to_string(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
     let parse = |line: &str| {
         let (name, seed) = line.split_once(' ')?;
@@ -172,7 +172,7 @@ fn read(path: &Path) -> Result<Known, String> {
         .collect()
 }
 
-fn write(path: &Path, known: &Known) -> Result<(), String> {
+fn write(path: &Path, known: &KnownSeeds) -> Result<(), String> {
     let mut text =
         "# The seed that last caught each planted bug. Written by `make planted ARGS=\"--note FILE\"`.\n".to_owned();
     for (name, seed) in known {
@@ -182,7 +182,7 @@ fn write(path: &Path, known: &Known) -> Result<(), String> {
 }
 
 /// Tests each selected bug and prints the results. Returns true if all were caught.
-pub(crate) fn run_all(arguments: &Planted) -> Result<bool, String> {
+pub(crate) fn run_all(arguments: &PlantedArguments) -> Result<bool, String> {
     let known = arguments.known.as_deref().map(read).transpose()?.unwrap_or_default();
     let noted = arguments.note.as_deref().filter(|path| path.exists());
     let mut noted = noted.map(read).transpose()?.unwrap_or_default();
@@ -201,25 +201,25 @@ pub(crate) fn run_all(arguments: &Planted) -> Result<bool, String> {
         let from = known.get(bug.name()).copied().unwrap_or(arguments.from);
         let caught = catch(*bug, from, arguments, &bar);
         bar.finish_and_clear();
-        let profile = habitat(*bug).map_or("any", Profile::name);
+        let profile = profile_for(*bug).map_or("any", Profile::name);
         match caught {
             Some((tried, report)) => {
                 let (name, invariant) = (bug.name(), report.invariant.unwrap_or_default());
                 noted.insert(name.to_owned(), report.seed);
-                say(&format!(
+                print_line(&format!(
                     "{name}: caught after {tried} seeds (profile {profile}, seed {}, I{invariant})",
                     report.seed
                 ));
             }
             None => {
-                say(&format!("{}: SURVIVED {} seeds (profile {profile})", bug.name(), arguments.seeds));
+                print_line(&format!("{}: SURVIVED {} seeds (profile {profile})", bug.name(), arguments.seeds));
                 survivors.push(bug.name());
             }
         }
     }
-    say(&format!("{} of {} planted bugs caught", bugs.len() - survivors.len(), bugs.len()));
+    print_line(&format!("{} of {} planted bugs caught", bugs.len() - survivors.len(), bugs.len()));
     if !survivors.is_empty() {
-        say(&format!("survivors: {}", survivors.join(", ")));
+        print_line(&format!("survivors: {}", survivors.join(", ")));
     }
     if let Some(path) = &arguments.note {
         write(path, &noted)?;
@@ -236,7 +236,7 @@ fn passes_without(bug: Bug, seed: u64) -> bool {
 }
 
 /// Runs consecutive seeds with `bug` enabled. Returns the number of seeds tried and the first failure.
-fn catch(bug: Bug, from: u64, arguments: &Planted, bar: &ProgressBar) -> Option<(u64, Report)> {
+fn catch(bug: Bug, from: u64, arguments: &PlantedArguments, bar: &ProgressBar) -> Option<(u64, Report)> {
     let next = AtomicU64::new(from);
     let caught: Mutex<Option<Report>> = Mutex::new(None);
     let stop = AtomicBool::new(false);
@@ -252,7 +252,7 @@ fn catch(bug: Bug, from: u64, arguments: &Planted, bar: &ProgressBar) -> Option<
                     let report = run_plan(plan(bug, seed), arguments.trace);
                     bar.inc(1);
                     if arguments.trace {
-                        say(&report.text);
+                        print_line(&report.text);
                     }
                     if report.failure.is_some() && passes_without(bug, seed) {
                         stop.store(true, Ordering::Relaxed);

@@ -1,8 +1,8 @@
 //! Drives the real policy runner, which splits, merges, rebalances and repairs the groups that a host leads.
 
 use crate::history::Time;
-use crate::host::{Asked, Process};
-use crate::invariants::{Checked, voters};
+use crate::host::{PendingRequest, Process};
+use crate::invariants::{CheckResult, voters};
 use crate::plan::{MILLISECOND, Plan, SECOND};
 use crate::random::Random;
 use crate::world::{Event, World};
@@ -24,14 +24,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The maximum number of keys read to find the middle of a group.
-const MOST_KEYS: usize = 1_000;
+const MAX_KEYS: usize = 1_000;
 
-/// The units of work that a single-core host can do per unit of [`Rules::capacity`].
+/// The units of work that a single-core host can do per unit of [`PolicyPlan::capacity`].
 const WORK_PER_OPERATION: u64 = 50;
 
 /// The policy and gossip settings of a plan.
 #[derive(Clone, Debug)]
-pub struct Rules {
+pub struct PolicyPlan {
     /// The policy settings.
     pub settings: Settings,
     /// The gossip settings.
@@ -46,14 +46,14 @@ pub struct Rules {
     pub round_trips: bool,
 }
 
-impl Rules {
+impl PolicyPlan {
     /// Draws settings whose delays fit into a run and whose thresholds the workload reaches.
     pub(crate) fn draw(random: &mut Random, plan: &Plan) -> Self {
-        let span = |random: &mut Random, least, most| Duration::from_millis(random.spread(least, most));
+        let span = |random: &mut Random, min, max| Duration::from_millis(random.spread(min, max));
         let target_size = if plan.hosts >= 6 && random.permille(250) { 5 } else { 3 };
         let bytes = u64::from(plan.keys) * (plan.value_bytes as u64 / 2 + 10);
-        let workers = (plan.sessions * plan.lanes) as u64;
-        let operations = workers * SECOND / (plan.think / 2 + 30 * MILLISECOND);
+        let workers = (plan.clients * plan.lanes) as u64;
+        let operations = workers * SECOND / (plan.think_time / 2 + 30 * MILLISECOND);
         let split_bytes = bytes / random.between(1, 8) + 2;
         let split_operations_per_second = operations / random.between(1, 8) + 2;
         let settings = Settings {
@@ -142,8 +142,8 @@ impl SimulatedHost<'_> {
     /// Returns the traffic of each replica. A request counts as a read at the host that receives it, and an applied
     /// slot counts as a write at every replica.
     fn counters(&self) -> impl Iterator<Item = ReplicaCounters> {
-        self.process.stage.marks().into_iter().filter_map(|(group, applied)| {
-            let voters = self.process.stage.state(group)?.configuration.voters().count();
+        self.process.applier.marks().into_iter().filter_map(|(group, applied)| {
+            let voters = self.process.applier.state(group)?.configuration.voters().count();
             let member_reads = self.process.node.member_reads(group);
             let total =
                 Traffic { writes: applied.0, member_reads, ..self.requests(group).map(|it| it.1).unwrap_or_default() };
@@ -162,8 +162,8 @@ impl Host for SimulatedHost<'_> {
     }
 
     fn group(&self, group: GroupId) -> Option<LedGroup> {
-        let Process { node, stage, .. } = self.process;
-        let state = stage.state(group).filter(|_| self.leads(group))?;
+        let Process { node, applier, .. } = self.process;
+        let state = applier.state(group).filter(|_| self.leads(group))?;
         Some(LedGroup {
             descriptor: state.descriptor(Some(node.id()), node.leadership(group)?.1),
             links: state.links.clone(),
@@ -175,7 +175,7 @@ impl Host for SimulatedHost<'_> {
     }
 
     fn owner(&self, position: &Position) -> Option<GroupId> {
-        let states = self.process.node.groups().filter_map(|group| self.process.stage.state(group));
+        let states = self.process.node.groups().filter_map(|group| self.process.applier.state(group));
         let owners = states.filter(|state| state.range.contains(position));
         owners.max_by_key(|state| state.range_version).map(|state| state.group)
     }
@@ -202,7 +202,7 @@ impl World {
             replicas: statuses.len() as u32,
             incoming: process.node.incoming() as u32,
             leaders: statuses.iter().filter(|status| status.role == "leader").count() as u32,
-            bytes: groups().filter_map(|group| Some(process.stage.state(group)?.shown_bytes())).sum(),
+            bytes: groups().filter_map(|group| Some(process.applier.state(group)?.shown_bytes())).sum(),
             operations_per_second: groups().map(|group| runner.meter.answered(group)).sum(),
             free_disk_bytes: 1 << 40,
             uptime_seconds: clock.since(*started).as_secs(),
@@ -219,7 +219,7 @@ impl World {
     ///
     /// # Errors
     /// Returns the first invariant violation.
-    pub(crate) fn policies_due(&mut self, host: usize) -> Checked {
+    pub(crate) fn poll_policies(&mut self, host: usize) -> CheckResult {
         let Some(rules) = self.plan.policies.clone() else { return Ok(()) };
         let epoch = self.hosts[host].epoch;
         let next = self.now + rules.period / 2 + self.random.below(rules.period);
@@ -227,13 +227,13 @@ impl World {
         self.with_runner(host, &rules, |runner, process, now| {
             runner.meter.update(now, SimulatedHost { process, now }.counters());
             for group in process.node.groups().collect::<Vec<_>>() {
-                if let Some(state) = process.stage.state(group) {
+                if let Some(state) = process.applier.state(group) {
                     process.node.note_load(group, runner.load(group, state.shown_keys(), state.shown_bytes()));
                 }
             }
         });
-        self.gossip_tells(host);
-        if self.policies_rest {
+        self.update_gossip(host);
+        if self.policies_stopped {
             return Ok(());
         }
         let counts_absences = self.plan.counts_absences;
@@ -250,7 +250,7 @@ impl World {
             let text = || format!("host {host}: policy for {group}: {:?}: {}", proposal.action, proposal.reason);
             self.note([29, host as u64, group.0], text);
             if let Some(command) = command {
-                self.carry_out_command(host, group, command)?;
+                self.submit_command(host, group, command)?;
             }
         }
         Ok(())
@@ -260,7 +260,7 @@ impl World {
     fn with_runner<T>(
         &mut self,
         host: usize,
-        rules: &Rules,
+        rules: &PolicyPlan,
         call: impl FnOnce(&mut Runner, &mut Process, Instant) -> T,
     ) -> Option<T> {
         let now = self.hosts[host].clock.instant(self.now);
@@ -282,20 +282,24 @@ impl World {
     }
 
     /// Submits a policy's command through the same inputs as an admin operation.
-    fn carry_out_command(&mut self, host: usize, group: GroupId, command: Command) -> Checked {
+    fn submit_command(&mut self, host: usize, group: GroupId, command: Command) -> CheckResult {
         let (order, range_version) = match command {
             Command::ChangeMembers { add, remove, version } => {
                 if let Some(configuration) = self.observer.configuration(group) {
                     let mut set = voters(configuration);
                     set.retain(|node| !remove.contains(node));
                     set.extend(add.iter().map(|(node, _)| *node));
-                    self.note_ordered(group, set);
+                    self.record_requested_voters(group, set);
                 }
-                let Some(request) = self.ask(host, Asked::Policy { group, change: true }) else { return Ok(()) };
+                let Some(request) = self.register_request(host, PendingRequest::Policy { group, change: true }) else {
+                    return Ok(());
+                };
                 return self.input(host, Input::ChangeMembers { request, group, add, remove, version: Some(version) });
             }
             Command::TransferLeader { to } => {
-                let Some(request) = self.ask(host, Asked::Policy { group, change: false }) else { return Ok(()) };
+                let Some(request) = self.register_request(host, PendingRequest::Policy { group, change: false }) else {
+                    return Ok(());
+                };
                 return self.input(host, Input::HandOver { request, group, to });
             }
             Command::Merge => (Order::TakeOver { from: Side::Successor, boundary: None }, None),
@@ -307,17 +311,20 @@ impl World {
                 (Command::cut(from, at), Some(range_version))
             }
         };
-        let Some(request) = self.ask(host, Asked::Policy { group, change: false }) else { return Ok(()) };
+        let Some(request) = self.register_request(host, PendingRequest::Policy { group, change: false }) else {
+            return Ok(());
+        };
         self.input(host, Input::Reshape { request, group, order, range_version, loser: None })
     }
 
     fn position_of(&self, host: usize, boundary: Boundary) -> Option<Position> {
         let target = &self.hosts[host];
-        let stage = &target.process.as_ref()?.stage;
+        let applier = &target.process.as_ref()?.applier;
         match boundary {
             Boundary::At(at) => Some(at),
             Boundary::Middle(group) => {
-                middle(&target.disk.store.view(), stage.tablets(group)?, &stage.state(group)?.range, MOST_KEYS).ok()?
+                middle(&target.disk.store.view(), applier.tablets(group)?, &applier.state(group)?.range, MAX_KEYS)
+                    .ok()?
             }
         }
     }
@@ -341,7 +348,7 @@ impl World {
     }
 
     /// Disables all policies except the one that keeps groups at their target size.
-    pub(crate) fn calm_policies(&mut self) {
+    pub(crate) fn restrict_policies_to_repair(&mut self) {
         if let Some(rules) = &mut self.plan.policies {
             rules.settings.switches = Switches { resilience: true, ..Switches::OFF };
         }

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_names_one_stream() {
+    fn seed_determines_stream() {
         let mut random = Random::new(7);
         let first: Vec<u64> = (0..4).map(|_| random.next()).collect();
         assert_eq!(first, (0..4).scan(Random::new(7), |r, _| Some(r.next())).collect::<Vec<_>>());

@@ -1,15 +1,15 @@
 //! Mixed-release clusters. Nodes with different feature levels must be able to run together indefinitely.
 
-use crate::invariants::{Checked, require};
+use crate::invariants::{CheckResult, require};
 use crate::member_reads::Reads;
-use crate::nemesis::Undo;
+use crate::nemesis::Action;
 use crate::plan::{Fault, MILLISECOND, Plan, Profile, SECOND};
 use crate::random::Random;
 use crate::world::{Event, World};
 use scatter_core::types::{FeatureLevel, GroupId};
 
 /// The salt of this module's random stream.
-const STREAM: u64 = 0x4e1e_a5e5;
+const SALT: u64 = 0x4e1e_a5e5;
 
 /// The releases that the hosts of a cluster run.
 #[derive(Clone, Copy, Debug)]
@@ -19,7 +19,7 @@ pub struct Releases {
     /// The feature level of the newest release.
     pub newest: FeatureLevel,
     /// True if host 0 is not upgraded during the fault phase.
-    pub lasting: bool,
+    pub keeps_one_old: bool,
 }
 
 impl Releases {
@@ -29,7 +29,7 @@ impl Releases {
             Reads::AtLeader => FeatureLevel::CORRECTED,
             Reads::AtVoters => FeatureLevel::MEMBER_READS,
         };
-        Self { oldest: level, newest: level, lasting: false }
+        Self { oldest: level, newest: level, keeps_one_old: false }
     }
 
     fn draw(random: &mut Random) -> Self {
@@ -39,13 +39,13 @@ impl Releases {
             (FeatureLevel::CORRECTED, FeatureLevel::MEMBER_READS),
             (FeatureLevel::FIRST, FeatureLevel::MEMBER_READS),
         ]);
-        Self { oldest, newest, lasting: random.permille(500) }
+        Self { oldest, newest, keeps_one_old: random.permille(500) }
     }
 }
 
 /// Gives some plans a mix of releases.
 pub(crate) fn draw(plan: &mut Plan) {
-    let mut random = Random::new(plan.seed ^ STREAM);
+    let mut random = Random::new(plan.seed ^ SALT);
     let permille = match plan.profile {
         Profile::Releases => 1_000,
         Profile::Everything | Profile::Ring | Profile::Membership | Profile::Snapshots | Profile::Churn => 120,
@@ -71,7 +71,7 @@ pub(crate) fn draw(plan: &mut Plan) {
     }
     if plan.releases.oldest < FeatureLevel::CORRECTED {
         // At the first feature level, a group may apply a late write twice after evicting its lane.
-        (plan.lanes_kept, plan.late_permille) = (10_000, 0);
+        (plan.max_lanes, plan.late_permille) = (10_000, 0);
     }
 }
 
@@ -85,14 +85,14 @@ impl World {
 
     /// Returns and records the highest feature level that all hosts support. Real nodes learn this level through
     /// gossip.
-    pub(crate) fn tell_common_level(&mut self) -> FeatureLevel {
+    pub(crate) fn update_common_level(&mut self) -> FeatureLevel {
         let common = self.hosts.iter().map(|host| host.config.feature_level).min().unwrap_or_default();
-        self.nemesis.level_told = self.nemesis.level_told.max(common);
+        self.nemesis.common_level = self.nemesis.common_level.max(common);
         common
     }
 
     /// Reports a violation of I40: a process has to exit because a group uses an unsupported feature level.
-    pub(crate) fn is_too_old(&self, host: usize, group: GroupId, level: FeatureLevel) -> Checked {
+    pub(crate) fn fail_too_old(&self, host: usize, group: GroupId, level: FeatureLevel) -> CheckResult {
         let own = self.hosts[host].config.feature_level;
         require(40, false, || {
             format!("host {host} supports only level {own} and exits: group {group} uses level {level}")
@@ -101,11 +101,11 @@ impl World {
 
     /// Restarts a host with a different release, usually a newer one.
     pub(crate) fn change_release(&mut self, host: usize) {
-        let Releases { oldest, newest, lasting } = self.plan.releases;
+        let Releases { oldest, newest, keeps_one_old } = self.plan.releases;
         let level = self.hosts[host].config.feature_level;
         // Never downgrade below a level that groups may already use.
-        let back = level > oldest.max(self.nemesis.level_told) && self.nemesis_random().permille(300);
-        let forth = level < newest && (host > 0 || !lasting);
+        let back = level > oldest.max(self.nemesis.common_level) && self.nemesis_random().permille(300);
+        let forth = level < newest && (host > 0 || !keeps_one_old);
         self.hosts[host].config.feature_level = match (back, forth) {
             (true, _) => FeatureLevel(level.0 - 1),
             (false, true) => FeatureLevel(level.0 + 1),
@@ -113,14 +113,14 @@ impl World {
         };
         self.crash(host);
         let down = self.nemesis_random().spread(MILLISECOND, SECOND);
-        self.at(self.now + down, Event::Undo(Undo::Start(host)));
+        self.at(self.now + down, Event::Action(Action::Start(host)));
     }
 
     /// Upgrades every host to at least the level that groups may use, and usually to the newest release.
     pub(crate) fn finish_upgrade(&mut self) {
         let Releases { oldest, newest, .. } = self.plan.releases;
         let newest =
-            if oldest < newest && self.nemesis_random().permille(300) { self.nemesis.level_told } else { newest };
+            if oldest < newest && self.nemesis_random().permille(300) { self.nemesis.common_level } else { newest };
         for host in 0..self.hosts.len() {
             if self.hosts[host].config.feature_level < newest {
                 self.hosts[host].config.feature_level = newest;

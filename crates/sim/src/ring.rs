@@ -1,8 +1,8 @@
 //! Requests splits, merges and repartitions, and checks whether the ring has settled.
 
-use crate::host::Asked;
-use crate::invariants::{Checked, voters};
-use crate::nemesis::Undo;
+use crate::host::PendingRequest;
+use crate::invariants::{CheckResult, voters};
+use crate::nemesis::Action;
 use crate::plan::{MILLISECOND, SECOND};
 use crate::workload::key_of;
 use crate::world::{Event, World};
@@ -30,49 +30,49 @@ impl World {
     }
 
     /// Sends a split, merge or repartition to a group's leader. In 40 % of the cases, also schedules leader crashes.
-    pub(crate) fn order_reshape(&mut self, group: GroupId, order: Order) -> Checked {
+    pub(crate) fn request_operation(&mut self, group: GroupId, order: Order) -> CheckResult {
         let Some(host) = (0..self.hosts.len()).rfind(|host| self.leads(*host, group)) else { return Ok(()) };
-        let Some(request) = self.ask(host, Asked::Order) else { return Ok(()) };
+        let Some(request) = self.register_request(host, PendingRequest::Admin) else { return Ok(()) };
         self.note([25, host as u64, group.0], || format!("admin request to {group}: {order:?}"));
         if self.nemesis_random().permille(400) {
             for _ in 0..self.nemesis_random().between(1, 3) {
                 let soon = self.now + self.nemesis_random().spread(MILLISECOND, 2 * SECOND);
-                self.at(soon, Event::Undo(Undo::Unseat(group)));
+                self.at(soon, Event::Action(Action::CrashLeader(group)));
             }
         }
         self.input(host, Input::Reshape { request, group, order, range_version: None, loser: None })
     }
 
-    pub(crate) fn order_split(&mut self) -> Checked {
+    pub(crate) fn request_split(&mut self) -> CheckResult {
         let groups = self.groups();
         if groups.is_empty() {
             return Ok(());
         }
         let group = *self.nemesis_random().pick(&groups);
-        self.order_split_of(group)
+        self.request_split_of(group)
     }
 
-    pub(crate) fn order_split_of(&mut self, group: GroupId) -> Checked {
-        if self.groups().len() >= self.plan.most_groups {
+    pub(crate) fn request_split_of(&mut self, group: GroupId) -> CheckResult {
+        if self.groups().len() >= self.plan.max_groups {
             return Ok(());
         }
         let Some(range) = self.observer.newest(group).map(|state| state.range.clone()) else { return Ok(()) };
         let Some(at) = self.position_in(&range) else { return Ok(()) };
-        self.order_reshape(group, Order::Split { at })
+        self.request_operation(group, Order::Split { at })
     }
 
-    pub(crate) fn order_takeover(&mut self, merge: bool) -> Checked {
+    pub(crate) fn request_transfer(&mut self, merge: bool) -> CheckResult {
         let groups = self.groups();
         if groups.len() < 2 {
-            return self.order_split();
+            return self.request_split();
         }
         let group = *self.nemesis_random().pick(&groups);
         let from = if self.nemesis_random().permille(500) { Side::Successor } else { Side::Predecessor };
-        self.order_takeover_from(group, from, merge)
+        self.request_transfer_from(group, from, merge)
     }
 
     /// Asks a group to take over all or part of the range of its neighbour on side `from`.
-    pub(crate) fn order_takeover_from(&mut self, group: GroupId, from: Side, merge: bool) -> Checked {
+    pub(crate) fn request_transfer_from(&mut self, group: GroupId, from: Side, merge: bool) -> CheckResult {
         let Some(state) = self.observer.newest(group) else { return Ok(()) };
         let link = match from {
             Side::Predecessor => &state.links.predecessor,
@@ -83,7 +83,7 @@ impl World {
         if !merge && boundary.is_none() {
             return Ok(());
         }
-        self.order_reshape(group, Order::TakeOver { from, boundary })
+        self.request_operation(group, Order::TakeOver { from, boundary })
     }
 
     /// I20: returns true if every client has completed a write in every group that has workload keys.
@@ -109,12 +109,12 @@ impl World {
         let once = self.observer.configurations(group).iter().flat_map(|(_, configuration)| &configuration.members);
         let mut lost = once.filter(|member| was_replaced(member.node));
         lost.next().is_some() && !others.into_iter().any(|(_, other)| tells(&other.disk.log))
-            || self.asks_the_lost(host, group, was_replaced)
+            || self.awaits_lost_majority(host, group, was_replaced)
     }
 
     /// Returns true if a retired replica waits for a majority that has lost its disks, and none of the voters it asks
     /// knows of a merge.
-    fn asks_the_lost(&self, host: usize, group: GroupId, was_replaced: impl Fn(NodeId) -> bool) -> bool {
+    fn awaits_lost_majority(&self, host: usize, group: GroupId, was_replaced: impl Fn(NodeId) -> bool) -> bool {
         let target = &self.hosts[host];
         let now = target.clock.now(self.now);
         let statuses = target.process.iter().flat_map(|process| process.node.status(now));
@@ -134,7 +134,7 @@ impl World {
 
     /// Returns the groups that have an outdated link to a neighbour.
     #[must_use]
-    pub fn mistaken(&self) -> Vec<GroupId> {
+    pub fn groups_with_stale_links(&self) -> Vec<GroupId> {
         let groups = self.groups();
         let states: Vec<&GroupState> = groups.iter().filter_map(|group| self.observer.newest(*group)).collect();
         let linked = |state: &&&GroupState| {
@@ -164,10 +164,10 @@ impl World {
         let groups = self.groups();
         let states: Vec<&GroupState> = groups.iter().filter_map(|group| self.observer.newest(*group)).collect();
         let at_rest = states.iter().all(|state| state.pending.is_none() && state.outbox.is_empty());
-        let linked = self.mistaken().is_empty();
+        let linked = self.groups_with_stale_links().is_empty();
         let buried = self.hosts.iter().enumerate().all(|(host, target)| {
             let Some(process) = &target.process else { return true };
-            let marks = process.stage.marks();
+            let marks = process.applier.marks();
             let mut held = process.node.groups().chain(marks.into_iter().map(|(group, _)| group));
             held.all(|group| {
                 let serves = groups.contains(&group) && !self.is_former_member(host, group);

@@ -1,9 +1,9 @@
 //! The phases of one run: faults under load, healing, liveness checks, convergence and the linearizability check.
 
 use crate::history::Time;
-use crate::invariants::{Broken, Checked, require};
+use crate::invariants::{CheckResult, InvariantViolation, require};
 use crate::linearizability;
-use crate::nemesis::steps::Blow;
+use crate::nemesis::steps::StepFault;
 use crate::plan::{MILLISECOND, Plan, Profile, SECOND};
 use crate::world::{Event, World};
 use scatter_core::group::{Configuration, Role, kv};
@@ -35,7 +35,7 @@ pub struct Report {
     /// The number of client operations that received a response.
     pub answered: usize,
     /// The faults that were injected at a step of a group operation.
-    pub struck: Vec<Blow>,
+    pub step_faults: Vec<StepFault>,
     /// A hash of the traced events, for comparing runs.
     pub digest: u64,
     /// The failure message, if the run failed.
@@ -71,9 +71,9 @@ pub fn run(seed: u64, profile: Option<Profile>, text: bool) -> Report {
 pub fn run_plan(plan: Plan, text: bool) -> Report {
     let (seed, profile) = (plan.seed, plan.profile);
     let mut world = World::new(plan, text);
-    let result = catch_unwind(AssertUnwindSafe(|| live(&mut world))).unwrap_or_else(|_| {
+    let result = catch_unwind(AssertUnwindSafe(|| run_phases(&mut world))).unwrap_or_else(|_| {
         let text = PANIC.with_borrow_mut(Option::take).unwrap_or_else(|| "a panic".to_owned());
-        Err(Broken { number: 22, text })
+        Err(InvariantViolation { number: 22, text })
     });
     let history = &world.workload.history;
     Report {
@@ -83,48 +83,48 @@ pub fn run_plan(plan: Plan, text: bool) -> Report {
         time: world.now,
         operations: history.len(),
         answered: history.iter().filter(|operation| operation.response().is_some()).count(),
-        struck: world.nemesis.struck.clone(),
+        step_faults: world.nemesis.step_faults.clone(),
         digest: world.trace.digest(),
         failure: result.as_ref().err().map(ToString::to_string),
-        invariant: result.as_ref().err().map(|broken| broken.number),
+        invariant: result.as_ref().err().map(|violation| violation.number),
         text: world.trace.text().to_owned(),
     }
 }
 
-fn live(world: &mut World) -> Checked {
-    let trial = world.plan.trial;
-    world.note([0; 3], || format!("scenario: {trial:?}"));
+fn run_phases(world: &mut World) -> CheckResult {
+    let scenario = world.plan.scenario;
+    world.note([0; 3], || format!("scenario: {scenario:?}"));
     begin(world)?;
     world.run_until(world.plan.duration)?;
     world.heal()?;
-    if !world.nemesis.spoiled.is_empty() {
+    if !world.nemesis.wiped_in_bootstrap.is_empty() {
         // If an initial member lost its disk during bootstrap, the cluster may legitimately never form.
         world.run_until(world.now + 20 * SECOND)?;
-        if world.groups().is_empty() || world.is_stillborn() {
+        if world.groups().is_empty() || world.never_had_majority() {
             return Ok(());
         }
     }
-    world.calm_policies();
-    world.go_on_without_one()?;
+    world.restrict_policies_to_repair();
+    world.progress_with_one_down()?;
     progress(world)?;
     resize(world)?;
-    world.try_out()?;
+    world.run_scenario()?;
     quiesce(world)?;
     converge(world)?;
-    look_around(world)?;
+    check_far_links(world)?;
     world.check_reads_answered()?;
-    judge(world)?;
+    check_final_state(world)?;
     (0..world.hosts.len()).try_for_each(|host| world.check_ready(host))
 }
 
-fn begin(world: &mut World) -> Checked {
-    if !world.plan.birth {
-        world.found();
+fn begin(world: &mut World) -> CheckResult {
+    if !world.plan.bootstrap {
+        world.create_initial_groups();
     }
     for host in 0..world.hosts.len() {
-        if world.plan.birth && world.random.permille(400) {
+        if world.plan.bootstrap && world.random.permille(400) {
             let late = world.random.below(3 * SECOND);
-            world.at(late, Event::Undo(crate::nemesis::Undo::Start(host)));
+            world.at(late, Event::Action(crate::nemesis::Action::Start(host)));
         } else {
             world.start(host)?;
         }
@@ -135,25 +135,25 @@ fn begin(world: &mut World) -> Checked {
     }
     let first = world.random.below(SECOND);
     world.at(first, Event::Nemesis);
-    world.begin_lives();
-    world.begin_visits();
+    world.schedule_host_failures();
+    world.start_scan_clients();
     Ok(())
 }
 
 /// I20: after healing, every client completes a write in every group, and lost members are replaced.
-pub(crate) fn progress(world: &mut World) -> Checked {
+pub(crate) fn progress(world: &mut World) -> CheckResult {
     world.workload.reset_progress();
     let end = world.now + PROGRESS_BOUND;
     while world.now < end {
         world.run_until(world.now + 500 * MILLISECOND)?;
         let groups = !world.groups().is_empty();
         if groups && world.has_progressed() && world.is_repaired() {
-            world.workload.hurries = false;
+            world.workload.continuous = false;
             return Ok(());
         }
         // Remove the think time halfway through. A slow client might otherwise never pick a key of a small group.
-        world.workload.hurries = world.now + PROGRESS_BOUND / 2 > end;
-        if world.plan.policies.is_none() || world.policies_rest {
+        world.workload.continuous = world.now + PROGRESS_BOUND / 2 > end;
+        if world.plan.policies.is_none() || world.policies_stopped {
             world.repair()?;
         }
     }
@@ -162,7 +162,7 @@ pub(crate) fn progress(world: &mut World) -> Checked {
 }
 
 /// I36: after healing, the policies bring every group to its target size if there are enough nodes.
-fn resize(world: &mut World) -> Checked {
+fn resize(world: &mut World) -> CheckResult {
     let end = world.now + PROGRESS_BOUND;
     while !world.is_at_size() {
         if world.now >= end {
@@ -171,14 +171,14 @@ fn resize(world: &mut World) -> Checked {
         }
         world.run_until(world.now + 200 * MILLISECOND)?;
     }
-    world.policies_rest = true;
+    world.policies_stopped = true;
     Ok(())
 }
 
 /// Stops the clients and waits for their operations to end.
-fn quiesce(world: &mut World) -> Checked {
+fn quiesce(world: &mut World) -> CheckResult {
     world.workload.stopped = true;
-    let end = world.now + 2 * world.plan.patience + 5 * SECOND;
+    let end = world.now + 2 * world.plan.client_timeout + 5 * SECOND;
     while world.now < end && !world.workload.is_idle() {
         world.run_until(world.now + 100 * MILLISECOND)?;
     }
@@ -186,7 +186,7 @@ fn quiesce(world: &mut World) -> Checked {
 }
 
 /// I20: all members of each group reach the same applied slot, and the ring settles.
-fn converge(world: &mut World) -> Checked {
+fn converge(world: &mut World) -> CheckResult {
     let end = world.now + CONVERGENCE_BOUND;
     while world.now < end {
         world.run_until(world.now + 500 * MILLISECOND)?;
@@ -203,10 +203,10 @@ fn converge(world: &mut World) -> Checked {
 }
 
 /// I37: every leader's far links eventually become correct.
-fn look_around(world: &mut World) -> Checked {
-    let end = world.now + world.plan.longest_look();
+fn check_far_links(world: &mut World) -> CheckResult {
+    let end = world.now + world.plan.far_link_timeout();
     let turn = nanos(world.plan.config.look_around);
-    while let Some(wrong) = world.misguided() {
+    while let Some(wrong) = world.far_link_error() {
         require(37, world.now < end, || format!("{wrong}\n{}", describe(world)))?;
         world.run_until(world.now + turn)?;
         // Keys may have expired in the meantime.
@@ -221,7 +221,7 @@ fn equal_slot(world: &World, group: GroupId) -> Option<Slot> {
     let mut slots = configuration.members.iter().map(|member| {
         let host = &world.hosts[*world.directory.get(&member.node)?];
         let process = host.process.as_ref().filter(|process| process.node.id() == member.node)?;
-        process.stage.machine(group).map(|machine| machine.state().applied)
+        process.applier.machine(group).map(|machine| machine.state().applied)
     });
     let first = slots.next()??;
     slots.all(|slot| slot == Some(first)).then_some(first)
@@ -260,12 +260,12 @@ pub(crate) fn describe(world: &World) -> String {
     for (index, host) in world.hosts.iter().enumerate() {
         let Some(process) = &host.process else { continue };
         let replicas: Vec<GroupId> = process.node.groups().collect();
-        let left = process.stage.marks().into_iter().filter(|(group, _)| !replicas.contains(group));
+        let left = process.applier.marks().into_iter().filter(|(group, _)| !replicas.contains(group));
         left.for_each(|(group, slot)| {
             text.push_str(&format!("host {index}: leftover state machine of {group} at {slot}\n"))
         });
     }
-    for group in world.mistaken() {
+    for group in world.groups_with_stale_links() {
         text.push_str(&format!("group {group} has outdated neighbour links\n"));
     }
     for group in world.groups() {
@@ -288,7 +288,7 @@ fn members(configuration: Option<&Configuration>) -> String {
 }
 
 /// Checks that all replicas have the same data, adds a final read of every key, and checks linearizability.
-fn judge(world: &mut World) -> Checked {
+fn check_final_state(world: &mut World) -> CheckResult {
     let groups = world.groups();
     for group in groups {
         let Some(configuration) = world.observer.configuration(group).cloned() else { continue };
@@ -296,7 +296,7 @@ fn judge(world: &mut World) -> Checked {
         for member in &configuration.members {
             let Some(host) = world.directory.get(&member.node).copied() else { continue };
             let Some(process) = &world.hosts[host].process else { continue };
-            let Some(machine) = process.stage.machine(group) else { continue };
+            let Some(machine) = process.applier.machine(group) else { continue };
             let print = match machine.full_fingerprint() {
                 Ok(print) => print,
                 Err(error) => return require(21, false, || format!("host {host}: {error}")),
@@ -321,7 +321,7 @@ fn judge(world: &mut World) -> Checked {
         }
     }
     let history = &world.workload.history;
-    let linear = linearizability::check_knowing(history, &world.applied_puts)
+    let linear = linearizability::check_with_applied(history, &world.applied_puts)
         .and_then(|()| linearizability::check_stale(history, &world.workload.stale));
     require(19, linear.is_ok(), || linear.err().map(|error| error.to_string()).unwrap_or_default())
 }

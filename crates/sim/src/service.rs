@@ -1,12 +1,12 @@
 //! The simulated request handling of a node: proposes writes and serves reads outside the event loop.
 
-use crate::host::{Asked, Process, Reader, Stage, Work};
-use crate::invariants::{Broken, Checked, is_recorded, require};
+use crate::host::{PendingRequest, Process, ReadStep, Reader, Work};
+use crate::invariants::{CheckResult, InvariantViolation, is_recorded, require};
 use crate::member_reads::Reads;
 use crate::plan::{MICROSECOND, MILLISECOND, SECOND};
+use crate::scan_clients::ScanReply;
 use crate::transport::Packet;
-use crate::visitors::Heard;
-use crate::workload::{Act, Answer, ClientRequest};
+use crate::workload::{Answer, ClientAction, ClientRequest};
 use crate::world::{Event, World};
 use bytes::Bytes;
 use scatter_core::codec::Decode;
@@ -27,35 +27,35 @@ impl World {
     ///
     /// # Errors
     /// Never fails.
-    pub fn worker(&mut self, worker: usize, token: u64) -> Checked {
+    pub fn wake_worker(&mut self, worker: usize, token: u64) -> CheckResult {
         if !self.learn_groups() {
             self.at(self.now + SECOND / 10, Event::Worker(worker, token));
             return Ok(());
         }
-        let acts = self.workload.wake(worker, token, self.now);
-        self.act(worker, acts);
+        let actions = self.workload.wake(worker, token, self.now);
+        self.run_client_actions(worker, actions);
         Ok(())
     }
 
     /// Returns true once the first group exists, so that clients can start.
     fn learn_groups(&mut self) -> bool {
-        self.workload.begun |= !self.observer.living().is_empty();
+        self.workload.begun |= !self.observer.live_groups().is_empty();
         self.workload.begun
     }
 
-    fn act(&mut self, worker: usize, acts: Vec<Act>) {
-        for act in acts {
-            match act {
-                Act::Wake(at, token) => self.at(at, Event::Worker(worker, token)),
-                Act::Send { session, host, attempt, request } => {
-                    let place = self.hosts.len() + session;
+    fn run_client_actions(&mut self, worker: usize, actions: Vec<ClientAction>) {
+        for action in actions {
+            match action {
+                ClientAction::Wake(at, token) => self.at(at, Event::Worker(worker, token)),
+                ClientAction::Send { client, host, attempt, request } => {
+                    let endpoint = self.hosts.len() + client;
                     let writes = matches!(request, ClientRequest::Write { .. });
                     let packet = Packet::Request { worker, attempt, request };
-                    if writes && self.random.permille(self.plan.late_permille) && !self.workload.hurries {
+                    if writes && self.random.permille(self.plan.late_permille) && !self.workload.continuous {
                         // Hold the write back. The client retries before the write arrives, if it arrives at all.
-                        self.late_writes.push((place, packet));
+                        self.late_writes.push((endpoint, packet));
                     } else {
-                        self.send(place, host, packet, false);
+                        self.send(endpoint, host, packet, false);
                     }
                 }
             }
@@ -63,10 +63,10 @@ impl World {
     }
 
     /// Delivers the held-back writes to a leader that has just applied a range transfer.
-    pub(crate) fn hear_late_writes(&mut self, host: usize) {
-        for (place, packet) in std::mem::take(&mut self.late_writes) {
+    pub(crate) fn deliver_late_writes(&mut self, host: usize) {
+        for (endpoint, packet) in std::mem::take(&mut self.late_writes) {
             let at = self.now + self.random.spread(MICROSECOND, 50 * MILLISECOND);
-            self.at(at, Event::Arrive { from: place, to: host, packet: Box::new(packet) });
+            self.at(at, Event::Arrive { from: endpoint, to: host, packet: Box::new(packet) });
         }
     }
 
@@ -74,50 +74,50 @@ impl World {
     ///
     /// # Errors
     /// I10: a correct cluster could not have sent this reply.
-    pub fn client_reply(&mut self, worker: usize, attempt: u64, answer: Answer) -> Checked {
+    pub fn client_reply(&mut self, worker: usize, attempt: u64, answer: Answer) -> CheckResult {
         let leader = match &answer {
             Answer::Refused(Refused::NotLeader { leader: Some((node, _)) }) => self.directory.get(node).copied(),
             _ => None,
         };
         self.note([13, worker as u64, attempt], || format!("worker {worker} receives {answer:?}"));
-        let acts = self.workload.answer(worker, attempt, answer, leader, self.now);
-        self.act(worker, acts);
-        let complaint = self.workload.complaint.take();
-        require(10, complaint.is_none(), || complaint.unwrap_or_default())
+        let actions = self.workload.answer(worker, attempt, answer, leader, self.now);
+        self.run_client_actions(worker, actions);
+        let invalid_reply = self.workload.invalid_reply.take();
+        require(10, invalid_reply.is_none(), || invalid_reply.unwrap_or_default())
     }
 
-    fn tell(&mut self, host: usize, worker: usize, attempt: u64, answer: Answer) {
-        let place = self.hosts.len() + self.workload.session_of(worker);
-        self.send(host, place, Packet::Reply { worker, attempt, answer }, false);
+    fn reply_to_client(&mut self, host: usize, worker: usize, attempt: u64, answer: Answer) {
+        let endpoint = self.hosts.len() + self.workload.client_of(worker);
+        self.send(host, endpoint, Packet::Reply { worker, attempt, answer }, false);
     }
 
     /// Handles a client's request at a node.
     ///
     /// # Errors
     /// Returns the first invariant violation.
-    pub fn client_request(&mut self, host: usize, worker: usize, attempt: u64, request: ClientRequest) -> Checked {
+    pub fn client_request(&mut self, host: usize, worker: usize, attempt: u64, request: ClientRequest) -> CheckResult {
         match request {
             ClientRequest::Write { command } => {
                 let Some(process) = &self.hosts[host].process else { return Ok(()) };
                 let group = match owner_of(process, &command) {
                     Ok(group) => group,
                     Err(refused) => {
-                        let refused = self.elsewhere(host, first_position(&command), refused);
-                        self.tell(host, worker, attempt, Answer::Refused(refused));
+                        let refused = self.with_redirect(host, first_position(&command), refused);
+                        self.reply_to_client(host, worker, attempt, Answer::Refused(refused));
                         return Ok(());
                     }
                 };
                 let position = first_position(&command);
-                self.is_used(host, group, position.clone());
-                let asked = Asked::Write { worker, attempt, since: self.now, position };
-                let Some(request) = self.ask(host, asked) else { return Ok(()) };
+                self.record_traffic(host, group, position.clone());
+                let pending = PendingRequest::Write { worker, attempt, since: self.now, position };
+                let Some(request) = self.register_request(host, pending) else { return Ok(()) };
                 self.input(host, Input::Propose { request, group, command })
             }
             ClientRequest::Read { key, stale } => {
                 let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
                 let Some(group) = process.find(&key) else {
-                    let refused = self.elsewhere(host, Some(key.position()), Refused::NoReplica);
-                    self.tell(host, worker, attempt, Answer::Refused(refused));
+                    let refused = self.with_redirect(host, Some(key.position()), Refused::NoReplica);
+                    self.reply_to_client(host, worker, attempt, Answer::Refused(refused));
                     return Ok(());
                 };
                 let number = process.next_reader;
@@ -125,10 +125,10 @@ impl World {
                 let position = key.position();
                 let since = (!stale).then_some(self.now);
                 let reader =
-                    Reader { worker, attempt, group, key, since, is_confirmed: false, stage: Stage::Fresh { stale } };
+                    Reader { worker, attempt, group, key, since, is_confirmed: false, step: ReadStep::New { stale } };
                 process.readers.insert(number, reader);
-                self.is_used(host, group, Some(position));
-                self.reader(host, number)
+                self.record_traffic(host, group, Some(position));
+                self.run_reader(host, number)
             }
         }
     }
@@ -137,7 +137,7 @@ impl World {
     ///
     /// A large cluster without gossip uses the simulator's global view instead. Most of its hosts have no replica, so a
     /// client that tries random hosts would time out.
-    fn elsewhere(&self, host: usize, position: Option<Position>, refused: Refused) -> Refused {
+    fn with_redirect(&self, host: usize, position: Option<Position>, refused: Refused) -> Refused {
         let Some(position) = position.filter(|_| refused == Refused::NoReplica) else { return refused };
         let process = self.hosts[host].process.as_ref();
         let Some(gossip) = process.and_then(|process| process.gossip.as_ref()) else {
@@ -153,7 +153,7 @@ impl World {
     }
 
     /// Records a request in the load statistics of the host's policies.
-    fn is_used(&mut self, host: usize, group: GroupId, position: Option<Position>) {
+    fn record_traffic(&mut self, host: usize, group: GroupId, position: Option<Position>) {
         let policies = self.hosts[host].process.as_mut().and_then(|process| process.policies.as_mut());
         if let (Some(policies), Some(position)) = (policies, position) {
             policies.used(group, &position);
@@ -161,11 +161,11 @@ impl World {
     }
 
     /// Registers a pending request and returns its ID. Returns `None` if the host is down.
-    pub fn ask(&mut self, host: usize, asked: Asked) -> Option<RequestId> {
+    pub fn register_request(&mut self, host: usize, pending: PendingRequest) -> Option<RequestId> {
         let process = self.hosts[host].process.as_mut()?;
         let request = RequestId(process.next_request);
         process.next_request += 1;
-        process.requests.insert(request, asked);
+        process.requests.insert(request, pending);
         Some(request)
     }
 
@@ -173,29 +173,29 @@ impl World {
     ///
     /// # Errors
     /// I9: the write is not durable on a majority. I32: its position was sealed or owned by another group.
-    pub fn written(
+    pub fn on_write_applied(
         &mut self,
         host: usize,
         group: GroupId,
         slot: Slot,
         request: RequestId,
         outcome: Outcome,
-    ) -> Checked {
+    ) -> CheckResult {
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
-        let asked = process.requests.remove(&request);
-        if let Some(Asked::Lock(caller)) = asked {
-            self.tell_visitor(host, caller, Heard::Locked(matches!(outcome, Outcome::Written { .. })));
+        let pending = process.requests.remove(&request);
+        if let Some(PendingRequest::Lock(reply_to)) = pending {
+            self.reply_to_scan_client(host, reply_to, ScanReply::Locked(matches!(outcome, Outcome::Written { .. })));
         }
-        if asked == Some(Asked::ProbedWrite) {
+        if pending == Some(PendingRequest::ProbedWrite) {
             self.acknowledged(group, slot)?;
             return self.probe_all(group);
         }
-        let Some(Asked::Write { worker, attempt, since, position }) = asked else { return Ok(()) };
+        let Some(PendingRequest::Write { worker, attempt, since, position }) = pending else { return Ok(()) };
         self.acknowledged(group, slot)?;
         if let Some(position) = position.filter(|_| is_recorded(&outcome)) {
-            self.observer.answers(host, group, &position, since)?;
+            self.observer.check_ownership(host, group, &position, since)?;
         }
-        self.tell(host, worker, attempt, Answer::Outcome(outcome));
+        self.reply_to_client(host, worker, attempt, Answer::Outcome(outcome));
         self.probe_after_write(group, slot)
     }
 
@@ -203,7 +203,7 @@ impl World {
     ///
     /// # Errors
     /// I9: the write was acknowledged without being applied.
-    pub fn write_refused(&mut self, host: usize, worker: usize, attempt: u64, reply: Reply) -> Checked {
+    pub fn reject_write(&mut self, host: usize, worker: usize, attempt: u64, reply: Reply) -> CheckResult {
         let answer = match reply {
             Reply::Refused(refused) => Answer::Refused(refused),
             Reply::Lost => Answer::Lost,
@@ -211,7 +211,7 @@ impl World {
                 return require(9, false, || format!("host {host} answered a write that was not applied"));
             }
         };
-        self.tell(host, worker, attempt, answer);
+        self.reply_to_client(host, worker, attempt, answer);
         Ok(())
     }
 
@@ -219,7 +219,7 @@ impl World {
     ///
     /// # Errors
     /// Returns the first invariant violation.
-    pub fn read_answered(&mut self, host: usize, reader: u64, reply: Reply) -> Checked {
+    pub fn read_answered(&mut self, host: usize, reader: u64, reply: Reply) -> CheckResult {
         match reply {
             Reply::ReadNow { .. } if self.plan.reads == Reads::AtLeader => {
                 self.queue_work(host, Work::Read(reader));
@@ -228,21 +228,21 @@ impl World {
             Reply::ReadNow { .. } => {
                 let process = self.hosts[host].process.as_mut();
                 if let Some(waiting) = process.and_then(|process| process.readers.get_mut(&reader)) {
-                    (waiting.is_confirmed, waiting.stage) = (true, Stage::Confirmed);
+                    (waiting.is_confirmed, waiting.step) = (true, ReadStep::Confirmed);
                 }
-                self.reader(host, reader)
+                self.run_reader(host, reader)
             }
-            Reply::Refused(refused) => self.read_refused(host, reader, refused),
+            Reply::Refused(refused) => self.reject_read(host, reader, refused),
             Reply::Lost | Reply::Done | Reply::Born { .. } => {
-                self.read_refused(host, reader, Refused::GivenUp("unexpected reply to a read".to_owned()))
+                self.reject_read(host, reader, Refused::GivenUp("unexpected reply to a read".to_owned()))
             }
         }
     }
 
-    fn read_refused(&mut self, host: usize, reader: u64, refused: Refused) -> Checked {
+    fn reject_read(&mut self, host: usize, reader: u64, refused: Refused) -> CheckResult {
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
         if let Some(reader) = process.readers.remove(&reader) {
-            self.tell(host, reader.worker, reader.attempt, Answer::Refused(refused));
+            self.reply_to_client(host, reader.worker, reader.attempt, Answer::Refused(refused));
         }
         Ok(())
     }
@@ -251,11 +251,11 @@ impl World {
     ///
     /// # Errors
     /// Returns the first invariant violation.
-    pub fn reader(&mut self, host: usize, number: u64) -> Checked {
+    pub fn run_reader(&mut self, host: usize, number: u64) -> CheckResult {
         loop {
             match self.reader_step(host, number)? {
-                Progress::Gone => return Ok(()),
-                Progress::On => {}
+                Progress::Stop => return Ok(()),
+                Progress::Continue => {}
             }
             if self.random.permille(self.plan.reader_pause_permille) {
                 let at = self.now + self.random.spread(5 * MICROSECOND, SECOND);
@@ -266,90 +266,96 @@ impl World {
         }
     }
 
-    fn reader_step(&mut self, host: usize, number: u64) -> Result<Progress, Broken> {
+    fn reader_step(&mut self, host: usize, number: u64) -> Result<Progress, InvariantViolation> {
         let target = &mut self.hosts[host];
         let clock = target.clock.instant(self.now);
         let store = &target.disk.store;
-        let Some(process) = &mut target.process else { return Ok(Progress::Gone) };
-        let confirmed = process.readers.get(&number).filter(|reader| matches!(reader.stage, Stage::Confirmed));
+        let Some(process) = &mut target.process else { return Ok(Progress::Stop) };
+        let confirmed = process.readers.get(&number).filter(|reader| matches!(reader.step, ReadStep::Confirmed));
         let owner = confirmed.filter(|_| planted::on(Bug::VouchServesOtherGroup)).and_then(|it| process.find(&it.key));
-        let Some(reader) = process.readers.get_mut(&number) else { return Ok(Progress::Gone) };
+        let Some(reader) = process.readers.get_mut(&number) else { return Ok(Progress::Stop) };
         reader.group = owner.unwrap_or(reader.group);
         let group = reader.group;
-        let next = match std::mem::replace(&mut reader.stage, Stage::Asked) {
-            Stage::Asked => return Ok(Progress::Gone),
-            Stage::Confirmed => process.served.get(&group).and_then(|served| {
-                served.word.glance_at_rest().map(|glance| Stage::Settled(served.clone(), glance, None))
+        let next = match std::mem::replace(&mut reader.step, ReadStep::AwaitingLoop) {
+            ReadStep::AwaitingLoop => return Ok(Progress::Stop),
+            ReadStep::Confirmed => process.served.get(&group).and_then(|served| {
+                served.gate.glance_at_rest().map(|glance| ReadStep::CaughtUp(served.clone(), glance, None))
             }),
-            Stage::Fresh { stale } => match process.served.get(&group).cloned() {
-                Some(served) => Some(Stage::Found { served, stale }),
+            ReadStep::New { stale } => match process.served.get(&group).cloned() {
+                Some(served) => Some(ReadStep::Found { served, stale }),
                 None => {
-                    self.read_refused(host, number, Refused::NoReplica)?;
-                    return Ok(Progress::Gone);
+                    self.reject_read(host, number, Refused::NoReplica)?;
+                    return Ok(Progress::Stop);
                 }
             },
-            Stage::Found { served, stale: true } => {
-                let fresh = served.word.fresh();
-                served.word.glance_at_rest().map(|glance| Stage::Settled(served, glance, fresh))
+            ReadStep::Found { served, stale: true } => {
+                let fresh = served.gate.fresh();
+                served.gate.glance_at_rest().map(|glance| ReadStep::CaughtUp(served, glance, fresh))
             }
-            Stage::Found { served, stale: false } => {
-                let glance = served.word.glance();
-                Some(Stage::Glanced(served, glance))
+            ReadStep::Found { served, stale: false } => {
+                let glance = served.gate.glance();
+                Some(ReadStep::GateRead(served, glance))
             }
-            Stage::Glanced(served, glance) => glance.holds(clock).then_some(Stage::Clocked(served, glance)),
-            Stage::Clocked(served, glance) => served.word.settled().then_some(Stage::Settled(served, glance, None)),
-            Stage::Settled(served, glance, fresh) => {
+            ReadStep::GateRead(served, glance) => glance.holds(clock).then_some(ReadStep::LeaseChecked(served, glance)),
+            ReadStep::LeaseChecked(served, glance) => {
+                served.gate.settled().then_some(ReadStep::CaughtUp(served, glance, None))
+            }
+            ReadStep::CaughtUp(served, glance, fresh) => {
                 let current = process.served.get(&group).is_some_and(|current| current.tablets == served.tablets);
                 let may = current || planted::on(Bug::TabletsNotChecked);
-                may.then_some(Stage::Current(served, glance, fresh))
+                may.then_some(ReadStep::LocationChecked(served, glance, fresh))
             }
-            Stage::Current(served, glance, fresh) => {
-                if let (Some(fresh), Some(machine)) = (fresh, process.stage.machine(group)) {
-                    self.observer.fresh(group, machine.state().applied, target.clock.vouched(fresh))?;
+            ReadStep::LocationChecked(served, glance, fresh) => {
+                if let (Some(fresh), Some(machine)) = (fresh, process.applier.machine(group)) {
+                    self.observer.check_freshness(
+                        group,
+                        machine.state().applied,
+                        target.clock.freshness_time(fresh),
+                    )?;
                 }
                 // If the data has moved, the read gate must reject this reader in the next step.
-                let moved = process.stage.served(group).as_ref() != Some(&served.tablets);
-                Some(Stage::Pinned(served, glance, store.view(), moved))
+                let moved = process.applier.served(group).as_ref() != Some(&served.tablets);
+                Some(ReadStep::Pinned(served, glance, store.view(), moved))
             }
-            Stage::Pinned(served, glance, view, moved) => {
+            ReadStep::Pinned(served, glance, view, moved) => {
                 let found = kv::read(&view, &served.tablets, &reader.key);
                 let owned = served.tablets.find(&reader.key.position().0).is_some();
-                if owned && served.word.confirms(glance) {
+                if owned && served.gate.confirms(glance) {
                     require(27, !moved, || format!("host {host} reads group {group} from an outdated location"))?;
                     return self.read_done(host, number, found);
                 }
                 None
             }
         };
-        if let Some(stage) = next {
-            reader.stage = stage;
-            return Ok(Progress::On);
+        if let Some(step) = next {
+            reader.step = step;
+            return Ok(Progress::Continue);
         }
         if reader.is_confirmed {
             self.queue_work(host, Work::Read(number));
-            return Ok(Progress::Gone);
+            return Ok(Progress::Stop);
         }
         // The read gate did not admit the read, so fall back to the event loop. A stale read then needs the leader.
         let is_stale = reader.since.is_none();
-        let asked = Asked::Read { reader: number, since: self.now };
-        let Some(request) = self.ask(host, asked) else { return Ok(Progress::Gone) };
+        let pending = PendingRequest::Read { reader: number, since: self.now };
+        let Some(request) = self.register_request(host, pending) else { return Ok(Progress::Stop) };
         let reads = if is_stale { Reads::AtLeader } else { self.plan.reads };
         self.input(host, reads.input(request, group))?;
-        Ok(Progress::Gone)
+        Ok(Progress::Stop)
     }
 
     /// Performs a confirmed read in the applier.
     ///
     /// # Errors
     /// I21: the store returns an error.
-    pub fn read_at_stage(&mut self, host: usize, number: u64) -> Checked {
+    pub fn read_in_applier(&mut self, host: usize, number: u64) -> CheckResult {
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
         let Some(reader) = process.readers.get(&number) else { return Ok(()) };
-        let served = process.stage.served(reader.group);
+        let served = process.applier.served(reader.group);
         if served.is_none_or(|served| served.find(&reader.key.position().0).is_none()) {
-            return self.read_refused(host, number, Refused::NoReplica);
+            return self.reject_read(host, number, Refused::NoReplica);
         }
-        let found = process.stage.read(reader.group, &reader.key);
+        let found = process.applier.read(reader.group, &reader.key);
         self.read_done(host, number, found).map(|_| ())
     }
 
@@ -358,7 +364,7 @@ impl World {
         host: usize,
         number: u64,
         found: Result<Option<Found>, StoreError>,
-    ) -> Result<Progress, Broken> {
+    ) -> Result<Progress, InvariantViolation> {
         let found = match found {
             Ok(found) => found,
             Err(error) => {
@@ -366,15 +372,15 @@ impl World {
                 None
             }
         };
-        let Some(process) = &mut self.hosts[host].process else { return Ok(Progress::Gone) };
+        let Some(process) = &mut self.hosts[host].process else { return Ok(Progress::Stop) };
         if let Some(reader) = process.readers.remove(&number) {
             if let Some(since) = reader.since {
-                self.observer.answers(host, reader.group, &reader.key.position(), since)?;
+                self.observer.check_ownership(host, reader.group, &reader.key.position(), since)?;
                 self.check_current(host, reader.group, since)?;
             }
-            self.tell(host, reader.worker, reader.attempt, Answer::Found(found));
+            self.reply_to_client(host, reader.worker, reader.attempt, Answer::Found(found));
         }
-        Ok(Progress::Gone)
+        Ok(Progress::Stop)
     }
 }
 
@@ -399,6 +405,6 @@ fn owner_of(process: &Process, command: &Bytes) -> Result<GroupId, Refused> {
 
 /// Whether a reader can take its next step immediately.
 enum Progress {
-    On,
-    Gone,
+    Continue,
+    Stop,
 }

@@ -10,49 +10,49 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 #[derive(Clone, Default, Debug)]
 pub struct HostStore {
     store: MapStore,
-    trouble: Arc<Mutex<Trouble>>,
+    failures: Arc<Mutex<Failures>>,
 }
 
 /// The schedule of injected errors.
 #[derive(Clone, Copy, Default, Debug)]
-struct Trouble {
+struct Failures {
     /// The number of calls that succeed before the first error.
     good: u64,
     /// The number of calls that then fail.
     bad: u64,
     /// True while the applier is running. Calls from other components never fail.
-    at_work: bool,
+    in_applier: bool,
 }
 
 impl HostStore {
     /// Lets the applier's next `good` calls succeed and the following `bad` calls fail.
     pub fn fail(&self, good: u64, bad: u64) {
-        let mut trouble = self.trouble();
-        (trouble.good, trouble.bad) = (good, bad);
+        let mut failures = self.failures();
+        (failures.good, failures.bad) = (good, bad);
     }
 
     /// Runs `work` with error injection enabled.
-    pub fn at_work<T>(&self, work: impl FnOnce() -> T) -> T {
-        self.trouble().at_work = true;
+    pub fn in_applier<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.failures().in_applier = true;
         let done = work();
-        self.trouble().at_work = false;
+        self.failures().in_applier = false;
         done
     }
 
-    fn trouble(&self) -> MutexGuard<'_, Trouble> {
-        self.trouble.lock().unwrap_or_else(PoisonError::into_inner)
+    fn failures(&self) -> MutexGuard<'_, Failures> {
+        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn admit(&self) -> Result<(), StoreError> {
-        let mut trouble = self.trouble();
-        match *trouble {
-            Trouble { at_work: false, .. } | Trouble { bad: 0, .. } => Ok(()),
-            Trouble { good: 0, .. } => {
-                trouble.bad -= 1;
+        let mut failures = self.failures();
+        match *failures {
+            Failures { in_applier: false, .. } | Failures { bad: 0, .. } => Ok(()),
+            Failures { good: 0, .. } => {
+                failures.bad -= 1;
                 Err(StoreError::NoSpace)
             }
-            Trouble { .. } => {
-                trouble.good -= 1;
+            Failures { .. } => {
+                failures.good -= 1;
                 Ok(())
             }
         }
@@ -75,7 +75,7 @@ impl Read for HostStore {
 
     /// Reports a cache miss while errors are pending, so that the caller makes a read that can fail.
     fn recall(&self, key: &[u8]) -> Option<Summary> {
-        self.store.recall(key).filter(|_| self.trouble().bad == 0)
+        self.store.recall(key).filter(|_| self.failures().bad == 0)
     }
 
     fn scan(&self, start: &[u8], end: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit) -> Result<(), StoreError> {
@@ -113,11 +113,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_apply_stage_is_refused_and_only_for_so_many_calls() {
+    fn only_scheduled_applier_calls_fail() {
         let store = HostStore::default();
         store.fail(1, 2);
         assert_eq!(store.flush(), Ok(()));
-        let calls: Vec<bool> = (0..5).map(|_| store.at_work(|| store.flush()).is_ok()).collect();
+        let calls: Vec<bool> = (0..5).map(|_| store.in_applier(|| store.flush()).is_ok()).collect();
         assert_eq!(calls, [true, false, false, true, true]);
     }
 }

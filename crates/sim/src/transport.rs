@@ -5,11 +5,11 @@
 
 use crate::history::Time;
 use crate::host::Connection;
-use crate::invariants::{Checked, require};
-use crate::member_reads::is_ask_or_vouch;
-use crate::network::Fate;
+use crate::invariants::{CheckResult, require};
+use crate::member_reads::is_read_index_message;
+use crate::network::Delivery;
 use crate::plan::MILLISECOND;
-use crate::visitors::{Heard, Question};
+use crate::scan_clients::{ScanReply, ScanRequest};
 use crate::workload::{Answer, ClientRequest};
 use crate::world::{Event, World};
 use scatter_core::codec::{Decode, Encode};
@@ -24,7 +24,7 @@ use std::collections::VecDeque;
 /// The maximum number of messages queued during a handshake.
 const MAX_WAITING: usize = 64;
 /// The time after which an unanswered hello is resent.
-const HELLO_PATIENCE: Time = 300 * MILLISECOND;
+const HELLO_TIMEOUT: Time = 300 * MILLISECOND;
 /// One in this many messages is encoded and decoded to test the codec.
 const CODEC_CHECK: u64 = 64;
 
@@ -52,7 +52,7 @@ pub enum Packet {
         to_epoch: u64,
     },
     /// The reply that rejects a hello.
-    Refusal {
+    Rejection {
         /// The reason for the rejection.
         error: HelloError,
         /// The node that the hello was addressed to.
@@ -74,7 +74,7 @@ pub enum Packet {
         message: PeerMessage,
     },
     /// A request for the identity of the node at an address.
-    Ask {
+    Identify {
         /// The dialled address.
         address: String,
         /// The sender's ID and address.
@@ -83,7 +83,7 @@ pub enum Packet {
         epoch: u64,
     },
     /// The reply to an identity request.
-    Told {
+    Identity {
         /// The dialled address.
         address: String,
         /// The node at that address.
@@ -103,22 +103,22 @@ pub enum Packet {
         request: ClientRequest,
     },
     /// A scan client's request.
-    Visit {
+    ScanRequest {
         /// The scan client's index.
-        visitor: usize,
+        client: usize,
         /// The attempt's number.
         attempt: u64,
         /// The request.
-        question: Question,
+        request: ScanRequest,
     },
     /// The reply to a scan client.
-    Visited {
+    ScanReply {
         /// The scan client's index.
-        visitor: usize,
+        client: usize,
         /// The attempt's number.
         attempt: u64,
         /// The reply.
-        heard: Heard,
+        reply: ScanReply,
     },
     /// The reply to a client's read or write.
     Reply {
@@ -136,12 +136,12 @@ impl World {
     pub fn send(&mut self, from: usize, to: usize, packet: Packet, twice: bool) {
         if let Packet::Peer { message: PeerMessage::Group { envelope }, .. } = &packet
             && matches!(envelope.message, GroupMessage::Voted { .. })
-            && self.is_silenced(envelope.from, envelope.to)
+            && self.drops_votes(envelope.from, envelope.to)
         {
             return;
         }
         if let Packet::Peer { message: PeerMessage::Group { envelope }, .. } = &packet
-            && self.nemesis.unanswered == Some(envelope.to)
+            && self.nemesis.drop_decision_acks == Some(envelope.to)
             && matches!(envelope.message, GroupMessage::Resolved { .. } | GroupMessage::Moved { .. })
         {
             return;
@@ -152,25 +152,26 @@ impl World {
         {
             return packets.push((from, packet));
         }
-        if self.nemesis.unfed == Some(to)
+        if self.nemesis.drop_catch_up_to == Some(to)
             && let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
             && matches!(envelope.message, Message::Decided { .. })
         {
             return;
         }
-        if self.nemesis.starved == Some(to)
+        if self.nemesis.drop_snapshots_to == Some(to)
             && let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
             && matches!(envelope.message, Message::SnapshotChunk { .. })
         {
             return;
         }
         if let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
-            && (self.is_deprived(to, envelope.from.group) || self.nemesis.deaf.contains(&(envelope.from.group, to)))
+            && (self.drops_group_messages(to, envelope.from.group)
+                || self.nemesis.drop_group.contains(&(envelope.from.group, to)))
         {
             return;
         }
         if let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
-            && self.nemesis.untaught == Some((envelope.from.group, to))
+            && self.nemesis.drop_replication == Some((envelope.from.group, to))
             && matches!(
                 envelope.message,
                 Message::Accept { .. } | Message::Decided { .. } | Message::SnapshotChunk { .. }
@@ -179,43 +180,44 @@ impl World {
             return;
         }
         if let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
-            && self.nemesis.unresolved == Some((envelope.from.group, to))
+            && self.nemesis.drop_after_resolve == Some((envelope.from.group, to))
             && let Message::Accept { entries, .. } = &envelope.message
             && entries.iter().any(|entry| entry.kind == EntryKind::Resolve)
         {
-            self.nemesis.untaught = self.nemesis.unresolved.take();
+            self.nemesis.drop_replication = self.nemesis.drop_after_resolve.take();
         }
-        if self.nemesis.loses_seals
+        if self.nemesis.drop_seals
             && let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
             && let Message::Accept { entries, .. } = &envelope.message
             && entries.iter().any(|entry| entry.kind == EntryKind::Prepare)
         {
             return;
         }
-        if self.nemesis.uncovers && matches!(packet, Packet::Peer { message: PeerMessage::Cover { .. }, .. }) {
-            return;
-        }
-        if self.nemesis.asks_only.is_some_and(|host| host == from || host == to)
-            && matches!(&packet, Packet::Peer { message, .. } if !is_ask_or_vouch(message))
+        if self.nemesis.drop_heartbeat_sets && matches!(packet, Packet::Peer { message: PeerMessage::Cover { .. }, .. })
         {
             return;
         }
-        if self.is_hushed(from)
+        if self.nemesis.read_index_only.is_some_and(|host| host == from || host == to)
+            && matches!(&packet, Packet::Peer { message, .. } if !is_read_index_message(message))
+        {
+            return;
+        }
+        if self.drops_acks_from(from)
             && let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
             && matches!(envelope.message, Message::Accepted { .. })
         {
             return;
         }
-        self.overhear(from, to, &packet);
+        self.watch_packet(from, to, &packet);
         match self.network.send(from, to, self.now) {
-            Fate::Lost => {}
-            Fate::Held => self.held.push((from, to, Box::new(packet))),
-            Fate::Arrives(at, again) => {
+            Delivery::Lost => {}
+            Delivery::Held => self.held.push((from, to, Box::new(packet))),
+            Delivery::Arrives(at, again) => {
                 if let Some(again) = again.filter(|_| twice) {
                     self.at(again, Event::Arrive { from, to, packet: Box::new(packet.clone()) });
                 }
                 if let Packet::Peer { message: PeerMessage::Group { .. }, .. } = &packet
-                    && let Some(late) = self.echo()
+                    && let Some(late) = self.duplicate_delay()
                 {
                     self.at(at + late, Event::Arrive { from, to, packet: Box::new(packet.clone()) });
                 }
@@ -245,12 +247,13 @@ impl World {
         if let Some(address) = address {
             // Replace an address that no host has any more. No reply from there would ever reveal that the node has
             // moved.
-            let lives = process.book.get(&to).is_some_and(|known| self.addresses.contains_key(known));
+            let lives = process.address_book.get(&to).is_some_and(|known| self.addresses.contains_key(known));
             if !lives {
-                process.book.insert(to, address);
+                process.address_book.insert(to, address);
             }
         }
-        let Some(target) = process.book.get(&to).and_then(|address| self.addresses.get(address).copied()) else {
+        let Some(target) = process.address_book.get(&to).and_then(|address| self.addresses.get(address).copied())
+        else {
             return;
         };
         let from = process.node.id();
@@ -263,7 +266,7 @@ impl World {
                 if waiting.len() < MAX_WAITING {
                     waiting.push_back(message);
                 }
-                if now - *since < HELLO_PATIENCE {
+                if now - *since < HELLO_TIMEOUT {
                     return;
                 }
                 *since = now;
@@ -284,14 +287,14 @@ impl World {
         let epoch = self.hosts[host].epoch;
         let Some(process) = &self.hosts[host].process else { return };
         let by = (process.node.id(), self.hosts[host].address.clone());
-        self.send(host, target, Packet::Ask { address, by, epoch }, false);
+        self.send(host, target, Packet::Identify { address, by, epoch }, false);
     }
 
     /// Delivers a packet.
     ///
     /// # Errors
     /// Returns the first invariant violation.
-    pub fn arrive(&mut self, from: usize, to: usize, packet: Box<Packet>) -> Checked {
+    pub fn arrive(&mut self, from: usize, to: usize, packet: Box<Packet>) -> CheckResult {
         if to >= self.hosts.len() {
             return self.arrive_at_client(from, *packet);
         }
@@ -300,16 +303,16 @@ impl World {
             self.at(paused, Event::Arrive { from, to, packet });
             return Ok(());
         }
-        if !self.hosts[to].speaks() {
+        if !self.hosts[to].is_online() {
             self.disconnected(from, to, &packet);
             return Ok(());
         }
         match *packet {
-            Packet::Hello { hello, address, epoch } => self.hello(from, to, &hello, address, epoch),
+            Packet::Hello { hello, address, epoch } => self.on_hello(from, to, &hello, address, epoch),
             Packet::Welcome { hello, wanted, epoch, to_epoch } => {
-                self.welcome(from, to, &hello, wanted, epoch, to_epoch)
+                self.on_welcome(from, to, &hello, wanted, epoch, to_epoch)
             }
-            Packet::Refusal { error, wanted, by, to_epoch } => self.refusal(to, error, wanted, by, to_epoch),
+            Packet::Rejection { error, wanted, by, to_epoch } => self.on_rejection(to, error, wanted, by, to_epoch),
             Packet::Peer { from: node, to_epoch, ref message, .. } => {
                 let process = self.hosts[to].process.as_ref();
                 let condemned = process.is_some_and(|process| process.node.is_condemned(node));
@@ -320,36 +323,36 @@ impl World {
                 self.check_codec(message)?;
                 self.check_understood(to, message)?;
                 if let PeerMessage::Gossip { datagram } = message {
-                    self.gossip_hears(to, node, datagram.clone());
+                    self.on_gossip_datagram(to, node, datagram.clone());
                     return Ok(());
                 }
                 self.input(to, Input::Message { from: node, message: message.clone() })
             }
-            Packet::Ask { address, by, epoch } => {
+            Packet::Identify { address, by, epoch } => {
                 // Ignore a request from a crashed process. It could not complete a connection, and its address may be
                 // outdated.
                 if self.hosts[from].epoch == epoch
                     && let Some(process) = &mut self.hosts[to].process
                 {
-                    process.book.insert(by.0, by.1);
+                    process.address_book.insert(by.0, by.1);
                     let (node, cluster) = (process.node.id(), process.node.cluster());
-                    self.send(to, from, Packet::Told { address, node, cluster, to_epoch: epoch }, false);
+                    self.send(to, from, Packet::Identity { address, node, cluster, to_epoch: epoch }, false);
                 }
                 Ok(())
             }
-            Packet::Told { address, node, cluster, to_epoch } => {
+            Packet::Identity { address, node, cluster, to_epoch } => {
                 if self.hosts[to].epoch == to_epoch {
                     if let Some(process) = &mut self.hosts[to].process {
-                        process.book.insert(node, address.clone());
+                        process.address_book.insert(node, address.clone());
                     }
-                    self.gossip_meets(to, node, &address);
+                    self.add_gossip_peer(to, node, &address);
                     return self.input(to, Input::Answered { address, node, cluster });
                 }
                 Ok(())
             }
             Packet::Request { worker, attempt, request } => self.client_request(to, worker, attempt, request),
-            Packet::Visit { visitor, attempt, question } => self.on_visit(to, (visitor, attempt), question),
-            Packet::Reply { .. } | Packet::Visited { .. } => Ok(()),
+            Packet::ScanRequest { client, attempt, request } => self.on_scan_request(to, (client, attempt), request),
+            Packet::Reply { .. } | Packet::ScanReply { .. } => Ok(()),
         }
     }
 
@@ -370,28 +373,29 @@ impl World {
         }
     }
 
-    fn hello(&mut self, from: usize, to: usize, hello: &Hello, address: String, from_epoch: u64) -> Checked {
+    fn on_hello(&mut self, from: usize, to: usize, hello: &Hello, address: String, from_epoch: u64) -> CheckResult {
         let epoch = self.hosts[to].epoch;
         let mut effects = Effects::default();
         // The first boot that this host saw may already have come from the rolled-back disk.
         let seen = self.hosts[to].disk.log.peers.get(&hello.from).map(|peer| peer.nonce);
         let Some(process) = &mut self.hosts[to].process else { return Ok(()) };
         let own = process.node.id();
-        let had_seen = process.node.has_seen(hello.from) && seen.is_some_and(|nonce| !self.nemesis.is_impostor(nonce));
+        let had_seen =
+            process.node.has_seen(hello.from) && seen.is_some_and(|nonce| !self.nemesis.is_rolled_back(nonce));
         let known = process.node.check_hello(hello, &mut effects);
         let wanted = hello.to.unwrap_or(own);
-        self.carry_out_after_flush(to, effects)?;
+        self.flush_and_execute(to, effects)?;
         let reply = match known {
             Ok(()) => {
                 require(17, wanted == own, || format!("host {to} accepts a hello meant for node {wanted}"))?;
-                self.believes(to, hello, had_seen)?;
+                self.check_not_rolled_back(to, hello, had_seen)?;
                 let Some(process) = &mut self.hosts[to].process else { return Ok(()) };
-                process.book.insert(hello.from, address.clone());
+                process.address_book.insert(hello.from, address.clone());
                 let welcome = process.node.hello(Some(hello.from));
-                self.gossip_meets(to, hello.from, &address);
+                self.add_gossip_peer(to, hello.from, &address);
                 Packet::Welcome { hello: welcome, wanted, epoch, to_epoch: from_epoch }
             }
-            Err(error) => Packet::Refusal { error, wanted, by: own, to_epoch: from_epoch },
+            Err(error) => Packet::Rejection { error, wanted, by: own, to_epoch: from_epoch },
         };
         self.note([1, to as u64, hello.from.0], || format!("host {to} receives {hello:?}: {known:?}"));
         self.send(to, from, reply, false);
@@ -400,21 +404,29 @@ impl World {
 
     /// I17: no node accepts a hello from a process on a rolled-back disk. Nodes whose own disk was lost or rolled back
     /// are exempt, because they no longer know the later boot.
-    fn believes(&mut self, host: usize, hello: &Hello, had_seen: bool) -> Checked {
+    fn check_not_rolled_back(&mut self, host: usize, hello: &Hello, had_seen: bool) -> CheckResult {
         let process = self.hosts[host].process.as_ref();
-        let forgetful = process.is_some_and(|process| self.nemesis.is_impostor(process.node.hello(None).nonce));
-        let forged = had_seen && !forgetful && self.nemesis.is_impostor(hello.nonce);
+        let forgetful = process.is_some_and(|process| self.nemesis.is_rolled_back(process.node.hello(None).nonce));
+        let forged = had_seen && !forgetful && self.nemesis.is_rolled_back(hello.nonce);
         require(17, !forged, || format!("host {host} accepts {hello:?} from a rolled-back disk"))
     }
 
-    fn welcome(&mut self, from: usize, to: usize, hello: &Hello, wanted: NodeId, epoch: u64, to_epoch: u64) -> Checked {
+    fn on_welcome(
+        &mut self,
+        from: usize,
+        to: usize,
+        hello: &Hello,
+        wanted: NodeId,
+        epoch: u64,
+        to_epoch: u64,
+    ) -> CheckResult {
         if self.hosts[to].epoch != to_epoch {
             return Ok(());
         }
         let mut effects = Effects::default();
         let Some(process) = &mut self.hosts[to].process else { return Ok(()) };
         let known = process.node.check_hello(hello, &mut effects);
-        self.carry_out_after_flush(to, effects)?;
+        self.flush_and_execute(to, effects)?;
         if known.is_err() || hello.from != wanted {
             self.close(to, wanted);
             return Ok(());
@@ -432,7 +444,7 @@ impl World {
         Ok(())
     }
 
-    fn refusal(&mut self, to: usize, error: HelloError, wanted: NodeId, by: NodeId, to_epoch: u64) -> Checked {
+    fn on_rejection(&mut self, to: usize, error: HelloError, wanted: NodeId, by: NodeId, to_epoch: u64) -> CheckResult {
         if self.hosts[to].epoch != to_epoch {
             return Ok(());
         }
@@ -442,7 +454,7 @@ impl World {
             HelloError::OtherNode => {
                 // The node has moved. Use the address that comes with the next outgoing message.
                 if let Some(process) = &mut self.hosts[to].process {
-                    process.book.remove(&wanted);
+                    process.address_book.remove(&wanted);
                 }
                 Ok(())
             }
@@ -457,7 +469,7 @@ impl World {
     }
 
     /// Checks for a random sample of messages that encoding and decoding returns the same message.
-    fn check_codec(&mut self, message: &PeerMessage) -> Checked {
+    fn check_codec(&mut self, message: &PeerMessage) -> CheckResult {
         if !self.random.next().is_multiple_of(CODEC_CHECK) {
             return Ok(());
         }
@@ -465,10 +477,10 @@ impl World {
         require(22, again.as_ref() == Ok(message), || format!("{message:?} decodes as {again:?}"))
     }
 
-    fn arrive_at_client(&mut self, _from: usize, packet: Packet) -> Checked {
+    fn arrive_at_client(&mut self, _from: usize, packet: Packet) -> CheckResult {
         match packet {
             Packet::Reply { worker, attempt, answer } => self.client_reply(worker, attempt, answer),
-            Packet::Visited { visitor, attempt, heard } => self.visited(visitor, attempt, heard),
+            Packet::ScanReply { client, attempt, reply } => self.on_scan_reply(client, attempt, reply),
             _ => Ok(()),
         }
     }

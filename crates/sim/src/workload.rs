@@ -10,7 +10,9 @@ use crate::plan::{MILLISECOND, Plan, SECOND};
 use crate::random::Random;
 use bytes::{BufMut, Bytes, BytesMut};
 use scatter_core::codec::{Decode, Encode};
-use scatter_core::command::{Command, Condition, Found, Idempotency, LaneUse, Operation as Asked, Outcome, Write};
+use scatter_core::command::{
+    Command, Condition, Found, Idempotency, LaneUse, Operation as KvOperation, Outcome, Write,
+};
 use scatter_core::effects::Refused;
 use scatter_core::entry::Entry;
 use scatter_core::planted::{self, Bug};
@@ -19,10 +21,10 @@ use scatter_core::types::{ClientId, Version};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The first index of the keys that are written once with a short time-to-live.
-const SHORT_LIVED: KeyIndex = 1 << 20;
+const FIRST_SHORT_LIVED_KEY: KeyIndex = 1 << 20;
 
 /// The grace period, beyond twice its time-to-live, after which a key must be gone.
-const OVERDUE: Time = 4 * SECOND;
+const EXPIRY_GRACE: Time = 4 * SECOND;
 
 /// A client's request to a node.
 #[derive(Clone, Debug)]
@@ -56,15 +58,15 @@ pub enum Answer {
 
 /// An operation in progress.
 #[derive(Clone, Debug)]
-struct Current {
+struct ActiveOperation {
     /// The operation's index in the history, or `None` for a stale read.
     record: Option<usize>,
     key: KeyIndex,
     /// The write; `None` for a read.
-    write: Option<(Asked, Option<Idempotency>)>,
+    write: Option<(KvOperation, Option<Idempotency>)>,
     stale: bool,
     /// The client ID at the start of the operation. Retries must use the same ID.
-    session: ClientId,
+    client: ClientId,
     stamp: Version,
     deadline: Time,
     /// The number of the attempt in flight.
@@ -77,10 +79,10 @@ struct Current {
 /// A sequential stream of operations in one lane of a client.
 #[derive(Debug)]
 struct Worker {
-    session: usize,
+    client: usize,
     lane: u32,
     sequence: u64,
-    current: Option<Current>,
+    current: Option<ActiveOperation>,
     /// The number of the current timer. Timers with a different number are ignored.
     token: u64,
     /// The keys that this worker has written since the last progress reset.
@@ -90,32 +92,32 @@ struct Worker {
 
 /// The state that the workers of one client share.
 #[derive(Debug)]
-struct Session {
+struct Client {
     id: ClientId,
     /// The highest version that the client has seen.
-    held: Version,
+    highest_version: Version,
     /// The cached leader host for each key.
     leaders: BTreeMap<KeyIndex, usize>,
 }
 
 /// A write with an idempotency key, which any worker may resend.
 #[derive(Clone, Debug)]
-struct Repeatable {
+struct IdempotentWrite {
     record: usize,
     key: KeyIndex,
-    write: Asked,
+    write: KvOperation,
     idempotency: Idempotency,
 }
 
 /// An action that a worker asks the simulator to perform.
 #[derive(Clone, Debug)]
-pub enum Act {
+pub enum ClientAction {
     /// Wake the worker at this time with this token.
     Wake(Time, u64),
     /// Send a request from a client to a host.
     Send {
         /// The sending client.
-        session: usize,
+        client: usize,
         /// The destination host.
         host: usize,
         /// The attempt's number, which the reply echoes.
@@ -135,22 +137,22 @@ pub struct Workload {
     /// The results of stale reads, as (key, version, value).
     pub stale: Vec<Applied>,
     workers: Vec<Worker>,
-    sessions: Vec<Session>,
-    repeatable: Vec<Repeatable>,
+    clients: Vec<Client>,
+    idempotent_writes: Vec<IdempotentWrite>,
     /// The history indexes of resent idempotent writes. No single worker can conclude that such a write was not
     /// applied.
-    repeated: BTreeSet<usize>,
+    resent: BTreeSet<usize>,
     /// The description of a reply that a correct cluster could not have sent.
-    pub complaint: Option<String>,
+    pub invalid_reply: Option<String>,
     /// True if clients prefer keys that they have not written since the last progress reset.
-    chasing: bool,
+    prefers_unwritten_keys: bool,
     /// True once the first group exists.
     pub begun: bool,
     hosts: usize,
     keys: u32,
-    think: Time,
-    patience: Time,
-    attempt_patience: Time,
+    think_time: Time,
+    timeout: Time,
+    attempt_timeout: Time,
     value_bytes: usize,
     next_value: ValueId,
     next_attempt: u64,
@@ -158,13 +160,13 @@ pub struct Workload {
     /// True if no new operations may start.
     pub stopped: bool,
     /// True if clients have no think time and also write short-lived keys.
-    pub hurries: bool,
+    pub continuous: bool,
     /// The minimum and maximum time-to-live of short-lived keys, in milliseconds.
-    pub lives_ms: (u64, u64),
+    pub ttl_range_ms: (u64, u64),
     /// True if clients start only reads.
     pub only_reads: bool,
     /// The time before which clients start no operations.
-    pub rests_until: Time,
+    pub paused_until: Time,
     next_short_lived: KeyIndex,
     /// The short-lived keys, as (time by which the key must be gone, key, version).
     due: Vec<(Time, KeyIndex, Version)>,
@@ -183,20 +185,24 @@ struct Mix {
     expiring: u32,
     idempotent: u32,
     conditions: u32,
-    new_sessions: u32,
+    new_client_ids: u32,
 }
 
 impl Workload {
     /// Creates the clients of a plan.
     #[must_use]
     pub fn new(plan: &Plan, mut random: Random) -> Self {
-        let sessions = (0..plan.sessions)
-            .map(|_| Session { id: ClientId(u128::from(random.next())), held: Version(0), leaders: BTreeMap::new() })
+        let clients = (0..plan.clients)
+            .map(|_| Client {
+                id: ClientId(u128::from(random.next())),
+                highest_version: Version(0),
+                leaders: BTreeMap::new(),
+            })
             .collect();
-        let workers = (0..plan.sessions * plan.lanes)
+        let workers = (0..plan.clients * plan.lanes)
             .map(|index| Worker {
-                session: index % plan.sessions,
-                lane: (index / plan.sessions) as u32,
+                client: index % plan.clients,
+                lane: (index / plan.clients) as u32,
                 sequence: 0,
                 current: None,
                 token: 0,
@@ -212,37 +218,37 @@ impl Workload {
             expiring: if random.permille(500) { random.below(200) as u32 } else { 0 },
             idempotent: if random.permille(500) { random.below(200) as u32 } else { 0 },
             conditions: random.below(500) as u32,
-            new_sessions: if random.permille(300) { random.below(40) as u32 } else { 0 },
+            new_client_ids: if random.permille(300) { random.below(40) as u32 } else { 0 },
         };
         // Frequent new client IDs create enough lanes to cause evictions.
-        let mix = if plan.late_permille > 0 { Mix { new_sessions: 150, reads: 200, ..mix } } else { mix };
+        let mix = if plan.late_permille > 0 { Mix { new_client_ids: 150, reads: 200, ..mix } } else { mix };
         Self {
             reads: plan.reads,
             random,
             history: Vec::new(),
             stale: Vec::new(),
             workers,
-            sessions,
-            repeatable: Vec::new(),
-            repeated: BTreeSet::new(),
-            complaint: None,
-            chasing: false,
+            clients,
+            idempotent_writes: Vec::new(),
+            resent: BTreeSet::new(),
+            invalid_reply: None,
+            prefers_unwritten_keys: false,
             begun: false,
             hosts: plan.hosts,
             keys: plan.keys,
-            think: plan.think,
-            patience: plan.patience,
-            attempt_patience: (plan.patience / 3).max(100 * MILLISECOND),
+            think_time: plan.think_time,
+            timeout: plan.client_timeout,
+            attempt_timeout: (plan.client_timeout / 3).max(100 * MILLISECOND),
             value_bytes: plan.value_bytes,
             next_value: 1,
             next_attempt: 1,
             last_time: 0,
             stopped: false,
-            hurries: false,
-            lives_ms: (100, 1_000),
+            continuous: false,
+            ttl_range_ms: (100, 1_000),
             only_reads: false,
-            rests_until: 0,
-            next_short_lived: SHORT_LIVED,
+            paused_until: 0,
+            next_short_lived: FIRST_SHORT_LIVED_KEY,
             due: Vec::new(),
             seen: BTreeMap::new(),
             mix,
@@ -257,18 +263,18 @@ impl Workload {
 
     /// Returns the number of clients. Each client is one network endpoint.
     #[must_use]
-    pub fn sessions(&self) -> usize {
-        self.sessions.len()
+    pub fn clients(&self) -> usize {
+        self.clients.len()
     }
 
     /// Returns the client that a worker belongs to.
     #[must_use]
-    pub fn session_of(&self, worker: usize) -> usize {
-        self.workers[worker].session
+    pub fn client_of(&self, worker: usize) -> usize {
+        self.workers[worker].client
     }
 
     /// Increases the number of keys to at least `keys`.
-    pub fn widen(&mut self, keys: u32) {
+    pub fn grow_keys(&mut self, keys: u32) {
         self.keys = self.keys.max(keys);
     }
 
@@ -277,14 +283,14 @@ impl Workload {
         for worker in &mut self.workers {
             worker.done.clear();
         }
-        self.chasing = true;
+        self.prefers_unwritten_keys = true;
     }
 
     /// Returns true if every client has completed a write to one of `keys` since [`Workload::reset_progress`].
     #[must_use]
     pub fn has_progressed(&self, keys: &[KeyIndex]) -> bool {
-        (0..self.sessions.len()).all(|session| {
-            let workers = self.workers.iter().filter(|worker| worker.session == session);
+        (0..self.clients.len()).all(|client| {
+            let workers = self.workers.iter().filter(|worker| worker.client == client);
             workers.flat_map(|worker| &worker.done).any(|done| keys.contains(done))
         })
     }
@@ -296,13 +302,13 @@ impl Workload {
     }
 
     /// Returns a strictly increasing timestamp for the history.
-    pub(crate) fn stamp_time(&mut self, now: Time) -> Time {
+    pub(crate) fn next_timestamp(&mut self, now: Time) -> Time {
         self.last_time = now.max(self.last_time + 1);
         self.last_time
     }
 
     /// Handles a worker's timer: starts an operation, retries it, or gives up.
-    pub fn wake(&mut self, worker: usize, token: u64, now: Time) -> Vec<Act> {
+    pub fn wake(&mut self, worker: usize, token: u64, now: Time) -> Vec<ClientAction> {
         if self.workers[worker].token != token || self.workers[worker].finished {
             return Vec::new();
         }
@@ -310,8 +316,8 @@ impl Workload {
             if self.stopped {
                 return Vec::new();
             }
-            if self.rests_until > now {
-                return vec![Act::Wake(self.rests_until, token)];
+            if self.paused_until > now {
+                return vec![ClientAction::Wake(self.paused_until, token)];
             }
             self.begin(worker, now);
         } else if let Some(current) = &mut self.workers[worker].current
@@ -319,37 +325,40 @@ impl Workload {
         {
             // The attempt timed out. A late reply will be ignored.
             current.open = true;
-            if self.hurries {
+            if self.continuous {
                 let key = current.key;
-                let session = self.workers[worker].session;
-                self.sessions[session].leaders.remove(&key);
+                let client = self.workers[worker].client;
+                self.clients[client].leaders.remove(&key);
             }
         }
-        self.go_on(worker, now)
+        self.send_attempt(worker, now)
     }
 
     /// Sends the next attempt, or gives up.
-    fn go_on(&mut self, worker: usize, now: Time) -> Vec<Act> {
+    fn send_attempt(&mut self, worker: usize, now: Time) -> Vec<ClientAction> {
         let Some(current) = &self.workers[worker].current else { return Vec::new() };
         if now >= current.deadline {
             return self.give_up(worker, now);
         }
         let attempt = self.next_attempt;
         self.next_attempt += 1;
-        let (session, key) = (self.workers[worker].session, current.key);
+        let (client, key) = (self.workers[worker].client, current.key);
         let request = self.request_of(worker);
-        let hint = self.sessions[session].leaders.get(&key).copied();
+        let hint = self.clients[client].leaders.get(&key).copied();
         // Any voter can serve a read, so half of the first attempts go to a random host.
         let any_member = self.reads == Reads::AtVoters && current.write.is_none() && current.attempts == 0;
-        let stray = self.random.permille(if any_member { 500 } else { 150 });
-        let host = hint.filter(|_| !stray).unwrap_or_else(|| self.random.index(self.hosts));
+        let ignores_hint = self.random.permille(if any_member { 500 } else { 150 });
+        let host = hint.filter(|_| !ignores_hint).unwrap_or_else(|| self.random.index(self.hosts));
         let worker = &mut self.workers[worker];
         worker.token += 1;
         if let Some(current) = &mut worker.current {
             current.attempt = Some(attempt);
             current.attempts += 1;
         }
-        vec![Act::Send { session, host, attempt, request }, Act::Wake(now + self.attempt_patience, worker.token)]
+        vec![
+            ClientAction::Send { client, host, attempt, request },
+            ClientAction::Wake(now + self.attempt_timeout, worker.token),
+        ]
     }
 
     fn request_of(&self, worker: usize) -> ClientRequest {
@@ -360,7 +369,7 @@ impl Workload {
             Some((operation, idempotency)) => {
                 let command = Command {
                     lane: Some(LaneUse {
-                        session: current.session,
+                        session: current.client,
                         lane: lane.lane,
                         sequence: lane.sequence,
                         stamp: current.stamp,
@@ -374,25 +383,25 @@ impl Workload {
     }
 
     /// Ends the current operation without a response.
-    fn give_up(&mut self, worker: usize, now: Time) -> Vec<Act> {
+    fn give_up(&mut self, worker: usize, now: Time) -> Vec<ClientAction> {
         if let Some(current) = self.workers[worker].current.take() {
             let applied_perhaps = current.open && !planted::on(Bug::NotAppliedAfterTimeout);
             if let Some(record) = current.record
                 && !applied_perhaps
-                && !self.repeated.contains(&record)
+                && !self.resent.contains(&record)
                 && matches!(self.history[record].end, End::Unknown)
             {
                 self.history[record].end = End::NotApplied;
             }
         }
-        self.rest(worker, now)
+        self.schedule_next(worker, now)
     }
 
-    fn rest(&mut self, worker: usize, now: Time) -> Vec<Act> {
-        let pause = if self.hurries { 0 } else { self.random.below(self.think + 1) };
+    fn schedule_next(&mut self, worker: usize, now: Time) -> Vec<ClientAction> {
+        let pause = if self.continuous { 0 } else { self.random.below(self.think_time + 1) };
         let worker = &mut self.workers[worker];
         worker.token += 1;
-        vec![Act::Wake(now + pause, worker.token)]
+        vec![ClientAction::Wake(now + pause, worker.token)]
     }
 
     /// Handles a reply. `leader` is the host that the reply redirects to, if any.
@@ -403,8 +412,8 @@ impl Workload {
         answer: Answer,
         leader: Option<usize>,
         now: Time,
-    ) -> Vec<Act> {
-        let session = self.workers[worker].session;
+    ) -> Vec<ClientAction> {
+        let client = self.workers[worker].client;
         let Some(current) = &mut self.workers[worker].current else { return Vec::new() };
         if current.attempt != Some(attempt) {
             return Vec::new();
@@ -413,18 +422,18 @@ impl Workload {
         let key = current.key;
         match answer {
             Answer::Refused(Refused::NotLeader { .. }) => {
-                self.lead(session, key, leader);
+                self.cache_leader(client, key, leader);
                 self.retry_soon(worker, now)
             }
             // No group owns all keys of the batch.
             Answer::Refused(Refused::Invalid(_)) => self.give_up(worker, now),
             Answer::Refused(_) | Answer::Outcome(Outcome::NotOwner) => {
-                self.lead(session, key, None);
+                self.cache_leader(client, key, None);
                 self.retry_soon(worker, now)
             }
             Answer::Lost => {
                 current.open = true;
-                self.lead(session, key, None);
+                self.cache_leader(client, key, None);
                 self.retry_soon(worker, now)
             }
             Answer::Found(found) => self.read_done(worker, found, now),
@@ -432,25 +441,25 @@ impl Workload {
         }
     }
 
-    fn lead(&mut self, session: usize, key: KeyIndex, leader: Option<usize>) {
-        let leaders = &mut self.sessions[session].leaders;
+    fn cache_leader(&mut self, client: usize, key: KeyIndex, leader: Option<usize>) {
+        let leaders = &mut self.clients[client].leaders;
         match leader {
             Some(leader) => leaders.insert(key, leader),
             None => leaders.remove(&key),
         };
     }
 
-    fn retry_soon(&mut self, worker: usize, now: Time) -> Vec<Act> {
+    fn retry_soon(&mut self, worker: usize, now: Time) -> Vec<ClientAction> {
         let pause = self.random.between(2, 40) * MILLISECOND;
         let worker = &mut self.workers[worker];
         worker.token += 1;
-        vec![Act::Wake(now + pause, worker.token)]
+        vec![ClientAction::Wake(now + pause, worker.token)]
     }
 
-    fn read_done(&mut self, worker: usize, found: Option<Found>, now: Time) -> Vec<Act> {
-        let at = self.stamp_time(now);
+    fn read_done(&mut self, worker: usize, found: Option<Found>, now: Time) -> Vec<ClientAction> {
+        let at = self.next_timestamp(now);
         let Some(current) = self.workers[worker].current.take() else { return Vec::new() };
-        let session = self.workers[worker].session;
+        let client = self.workers[worker].client;
         let response = match found {
             None => Response::Absent,
             Some(found) => {
@@ -459,7 +468,7 @@ impl Workload {
                     self.stale.push((current.key, found.version.0, value));
                 } else {
                     self.seen.insert(current.key, found.version.0);
-                    self.hold(session, found.version);
+                    self.observe_version(client, found.version);
                 }
                 Response::Value { version: found.version.0, value }
             }
@@ -467,31 +476,31 @@ impl Workload {
         if let Some(record) = current.record {
             self.history[record].end = End::Answered(at, response);
         }
-        self.rest(worker, now)
+        self.schedule_next(worker, now)
     }
 
-    fn hold(&mut self, session: usize, version: Version) {
-        let held = &mut self.sessions[session].held;
-        *held = (*held).max(version);
+    fn observe_version(&mut self, client: usize, version: Version) {
+        let highest_version = &mut self.clients[client].highest_version;
+        *highest_version = (*highest_version).max(version);
     }
 
-    fn write_done(&mut self, worker: usize, outcome: Outcome, now: Time) -> Vec<Act> {
-        let session = self.workers[worker].session;
+    fn write_done(&mut self, worker: usize, outcome: Outcome, now: Time) -> Vec<ClientAction> {
+        let client = self.workers[worker].client;
         let Some(current) = &mut self.workers[worker].current else { return Vec::new() };
         let key = current.key;
         let response = match outcome.clone() {
             Outcome::Written { version, created } => {
-                if let Some((Asked::Put { ttl_ms: Some(ttl_ms), .. }, _)) = &current.write
-                    && key >= SHORT_LIVED
+                if let Some((KvOperation::Put { ttl_ms: Some(ttl_ms), .. }, _)) = &current.write
+                    && key >= FIRST_SHORT_LIVED_KEY
                 {
-                    self.due.push((now + 2 * ttl_ms * MILLISECOND + OVERDUE, key, version));
+                    self.due.push((now + 2 * ttl_ms * MILLISECOND + EXPIRY_GRACE, key, version));
                 }
                 self.seen.insert(key, version.0);
-                self.hold(session, version);
+                self.observe_version(client, version);
                 Response::Written { version: version.0, created }
             }
             Outcome::Deleted { version } => {
-                self.hold(session, version);
+                self.observe_version(client, version);
                 Response::Deleted { version: version.0 }
             }
             Outcome::NotFound => Response::Absent,
@@ -514,48 +523,48 @@ impl Workload {
             }
             // The workload sends only valid commands and never reuses an idempotency key for a different write.
             Outcome::IdempotencyMismatch | Outcome::NotOwner | Outcome::Malformed => {
-                self.complaint = Some(format!("a valid command was answered with {outcome:?}: {:?}", current.write));
+                self.invalid_reply =
+                    Some(format!("a valid command was answered with {outcome:?}: {:?}", current.write));
                 current.open = false;
                 return self.give_up(worker, now);
             }
         };
-        let at = self.stamp_time(now);
+        let at = self.next_timestamp(now);
         self.workers[worker].done.insert(key);
         if let Some(record) = self.workers[worker].current.take().and_then(|current| current.record) {
             match &self.history[record].end {
                 // A resent idempotent write must get the same response as the original.
                 End::Answered(_, known) if *known != response => {
                     let first = &self.history[record];
-                    self.complaint = Some(format!("a resent idempotent write returned {response:?}: {first}"));
+                    self.invalid_reply = Some(format!("a resent idempotent write returned {response:?}: {first}"));
                 }
                 End::Answered(..) => {}
                 End::Unknown | End::NotApplied => self.history[record].end = End::Answered(at, response),
             }
         }
-        self.rest(worker, now)
+        self.schedule_next(worker, now)
     }
 
     /// Draws a new operation.
     fn begin(&mut self, worker: usize, now: Time) {
-        if self.random.permille(self.mix.new_sessions) {
-            let session = self.workers[worker].session;
-            self.sessions[session].id = ClientId(u128::from(self.random.next()));
-            self.sessions[session].held = Version(0);
+        if self.random.permille(self.mix.new_client_ids) {
+            let client = self.workers[worker].client;
+            self.clients[client].id = ClientId(u128::from(self.random.next()));
+            self.clients[client].highest_version = Version(0);
         }
         if self.only_reads {
             let key = self.any_key();
             let record = self.record(worker, Request::Read(key), now);
             return self.start(worker, Some(record), key, None, false, now);
         }
-        if self.hurries && self.random.permille(100) {
+        if self.continuous && self.random.permille(100) {
             return self.begin_short_lived(worker, now);
         }
         let key = self.any_key();
-        if self.chasing && self.random.permille(500) {
-            let session = self.workers[worker].session;
-            let done = |key: &KeyIndex| {
-                self.workers.iter().any(|worker| worker.session == session && worker.done.contains(key))
-            };
+        if self.prefers_unwritten_keys && self.random.permille(500) {
+            let client = self.workers[worker].client;
+            let done =
+                |key: &KeyIndex| self.workers.iter().any(|worker| worker.client == client && worker.done.contains(key));
             let missing: Vec<KeyIndex> = self.all_keys().filter(|key| !done(key)).collect();
             if !missing.is_empty() {
                 let key = *self.random.pick(&missing);
@@ -569,11 +578,12 @@ impl Workload {
             let record = self.record(worker, Request::Read(key), now);
             return self.start(worker, Some(record), key, None, false, now);
         }
-        if self.random.permille(self.mix.idempotent) && !self.repeatable.is_empty() && self.random.permille(500) {
-            let again = self.repeatable[self.random.index(self.repeatable.len())].clone();
+        if self.random.permille(self.mix.idempotent) && !self.idempotent_writes.is_empty() && self.random.permille(500)
+        {
+            let again = self.idempotent_writes[self.random.index(self.idempotent_writes.len())].clone();
             let write = Some((again.write, Some(again.idempotency)));
             // The resent write may be applied, even if the original was not.
-            self.repeated.insert(again.record);
+            self.resent.insert(again.record);
             if self.history[again.record].end == End::NotApplied {
                 self.history[again.record].end = End::Unknown;
             }
@@ -591,10 +601,10 @@ impl Workload {
             Change::Put { value, .. } => Change::Put { value, expires: true },
             Change::Delete => Change::Delete,
         };
-        let ttl_ms = Some(self.random.between(self.lives_ms.0, self.lives_ms.1));
-        let asked = Asked::Put { key: key_of(key), value, ttl_ms, condition: Condition::Always };
+        let ttl_ms = Some(self.random.between(self.ttl_range_ms.0, self.ttl_range_ms.1));
+        let operation = KvOperation::Put { key: key_of(key), value, ttl_ms, condition: Condition::Always };
         let record = self.record(worker, Request::Single(key, Guard::Always, change), now);
-        self.start(worker, Some(record), key, Some((asked, None)), false, now);
+        self.start(worker, Some(record), key, Some((operation, None)), false, now);
     }
 
     /// Removes and returns the short-lived keys that must have expired by `now`.
@@ -605,33 +615,33 @@ impl Workload {
 
     fn begin_write(&mut self, worker: usize, key: KeyIndex, now: Time) {
         let guard = self.draw_guard(key);
-        let (request, asked) = if self.random.permille(self.mix.batches) {
+        let (request, operation) = if self.random.permille(self.mix.batches) {
             self.draw_batch(key, guard)
         } else if self.random.permille(self.mix.deletes) {
-            let asked = Asked::Delete { key: key_of(key), condition: condition_of(guard) };
-            (Request::Single(key, guard, Change::Delete), asked)
+            let operation = KvOperation::Delete { key: key_of(key), condition: condition_of(guard) };
+            (Request::Single(key, guard, Change::Delete), operation)
         } else {
             let (change, value, ttl_ms) = self.draw_put();
-            let asked = Asked::Put { key: key_of(key), value, ttl_ms, condition: condition_of(guard) };
-            (Request::Single(key, guard, change), asked)
+            let operation = KvOperation::Put { key: key_of(key), value, ttl_ms, condition: condition_of(guard) };
+            (Request::Single(key, guard, change), operation)
         };
         let single = matches!(request, Request::Single(..));
         let record = self.record(worker, request, now);
         let idempotency = (single && self.random.permille(self.mix.idempotent)).then(|| Idempotency {
             // Idempotency keys are unique per key, but deliberately collide across keys.
-            key: Bytes::from(format!("i{}", self.repeatable.iter().filter(|other| other.key == key).count())),
-            method: if matches!(asked, Asked::Delete { .. }) { b'D' } else { b'P' },
+            key: Bytes::from(format!("i{}", self.idempotent_writes.iter().filter(|other| other.key == key).count())),
+            method: if matches!(operation, KvOperation::Delete { .. }) { b'D' } else { b'P' },
             digest: u128::from(record as u64) + 1,
         });
         if let Some(idempotency) = &idempotency {
-            let (write, idempotency) = (asked.clone(), idempotency.clone());
-            self.repeatable.push(Repeatable { record, key, write, idempotency });
+            let (write, idempotency) = (operation.clone(), idempotency.clone());
+            self.idempotent_writes.push(IdempotentWrite { record, key, write, idempotency });
         }
-        self.start(worker, Some(record), key, Some((asked, idempotency)), false, now);
+        self.start(worker, Some(record), key, Some((operation, idempotency)), false, now);
     }
 
     fn record(&mut self, worker: usize, request: Request, now: Time) -> usize {
-        let invoked = self.stamp_time(now);
+        let invoked = self.next_timestamp(now);
         let client = worker as u32;
         self.history.push(Operation { client, invoked, request, end: End::Unknown });
         self.history.len() - 1
@@ -642,24 +652,24 @@ impl Workload {
         worker: usize,
         record: Option<usize>,
         key: KeyIndex,
-        write: Option<(Asked, Option<Idempotency>)>,
+        write: Option<(KvOperation, Option<Idempotency>)>,
         stale: bool,
         now: Time,
     ) {
-        let session = &self.sessions[self.workers[worker].session];
-        let (session, stamp) = (session.id, session.held);
+        let client = &self.clients[self.workers[worker].client];
+        let (client, stamp) = (client.id, client.highest_version);
         let lane = &mut self.workers[worker];
         if write.is_some() {
             lane.sequence += 1;
         }
-        lane.current = Some(Current {
+        lane.current = Some(ActiveOperation {
             record,
             key,
             write,
             stale,
-            session,
+            client,
             stamp,
-            deadline: now + self.patience,
+            deadline: now + self.timeout,
             attempt: None,
             open: false,
             attempts: 0,
@@ -691,7 +701,7 @@ impl Workload {
         (Change::Put { value, expires: ttl_ms.is_some() }, bytes.freeze(), ttl_ms)
     }
 
-    fn draw_batch(&mut self, key: KeyIndex, guard: Guard) -> (Request, Asked) {
+    fn draw_batch(&mut self, key: KeyIndex, guard: Guard) -> (Request, KvOperation) {
         let mut changes = Vec::new();
         let mut writes = Vec::new();
         for _ in 0..self.random.between(1, 3) {
@@ -707,18 +717,18 @@ impl Workload {
         }
         let guards = if guard == Guard::Always { vec![] } else { vec![(key, guard)] };
         let conditions = guards.iter().map(|(key, guard)| (key_of(*key), condition_of(*guard))).collect();
-        (Request::Batch { guards, changes }, Asked::Batch { conditions, writes })
+        (Request::Batch { guards, changes }, KvOperation::Batch { conditions, writes })
     }
 
     /// Records the value of `key` at the end of the run as a read.
     pub fn final_read(&mut self, key: KeyIndex, found: Option<Found>, now: Time) {
-        let invoked = self.stamp_time(now);
-        self.shown(key, found.as_ref(), invoked, now);
+        let invoked = self.next_timestamp(now);
+        self.record_read(key, found.as_ref(), invoked, now);
     }
 
     /// Records a read that was not made by a worker.
-    pub(crate) fn shown(&mut self, key: KeyIndex, found: Option<&Found>, invoked: Time, now: Time) {
-        let at = self.stamp_time(now);
+    pub(crate) fn record_read(&mut self, key: KeyIndex, found: Option<&Found>, invoked: Time, now: Time) {
+        let at = self.next_timestamp(now);
         let response = found.map_or(Response::Absent, |found| Response::Value {
             version: found.version.0,
             value: value_of(&found.value),
@@ -745,10 +755,10 @@ pub fn puts_of(entry: &Entry, outcomes: &[Outcome]) -> Vec<Applied> {
     for (bytes, outcome) in commands.into_iter().zip(outcomes) {
         let Ok(command) = Command::from_all(bytes) else { continue };
         match (command.operation, outcome) {
-            (Asked::Put { key, value, .. }, Outcome::Written { version, .. }) => {
+            (KvOperation::Put { key, value, .. }, Outcome::Written { version, .. }) => {
                 puts.push((index_of(&key), version.0, value_of(&value)));
             }
-            (Asked::Batch { writes, .. }, Outcome::BatchWritten { versions }) => {
+            (KvOperation::Batch { writes, .. }, Outcome::BatchWritten { versions }) => {
                 for (write, version) in writes.iter().zip(versions) {
                     if let Write::Put { key, value, .. } = write {
                         puts.push((index_of(key), version.0, value_of(value)));

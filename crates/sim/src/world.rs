@@ -10,16 +10,16 @@ use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::history::Time;
 use crate::host::Host;
-use crate::invariants::{Broken, Checked, Observer};
+use crate::invariants::{CheckResult, InvariantViolation, Observer};
 use crate::linearizability::Applied;
 use crate::member_reads::ReadMessages;
-use crate::nemesis::{Nemesis, Undo};
+use crate::nemesis::{Action, Nemesis};
 use crate::network::Network;
 use crate::plan::{Plan, SECOND};
 use crate::random::Random;
+use crate::scan_clients::ScanClients;
 use crate::trace::Trace;
 use crate::transport::Packet;
-use crate::visitors::Visitors;
 use crate::workload::{Workload, key_of};
 use scatter_core::config::Config;
 use scatter_core::durable::{NodeRecord, Write};
@@ -75,11 +75,11 @@ pub enum Event {
     /// Leaders that have lost contact with a neighbour receive routing hints.
     Neighbours(usize, u64),
     /// A host of the given generation fails permanently.
-    LifeEnds(usize, u64),
+    HostFails(usize, u64),
     /// A client worker wakes.
     Worker(usize, u64),
     /// A scan client wakes.
-    Visitor(usize, u64),
+    ScanClient(usize, u64),
     /// A scan page is read.
     Page(usize, u64, u64),
     /// The long poll timer fires.
@@ -87,7 +87,7 @@ pub enum Event {
     /// The nemesis injects a random fault.
     Nemesis,
     /// The nemesis ends or continues a fault.
-    Undo(Undo),
+    Action(Action),
 }
 
 impl Event {
@@ -109,11 +109,11 @@ impl Event {
             | Self::Page(host, epoch, _)
             | Self::Reader(host, epoch, _) => Some((*host, *epoch)),
             Self::Arrive { .. }
-            | Self::LifeEnds(..)
+            | Self::HostFails(..)
             | Self::Worker(..)
-            | Self::Visitor(..)
+            | Self::ScanClient(..)
             | Self::Nemesis
-            | Self::Undo(_) => None,
+            | Self::Action(_) => None,
         }
     }
 }
@@ -169,7 +169,7 @@ pub struct World {
     /// The clients that read and write.
     pub workload: Workload,
     /// The clients that scan and long-poll.
-    pub visitors: Visitors,
+    pub scan_clients: ScanClients,
     /// Every put that was applied.
     pub applied_puts: Vec<Applied>,
     /// The writes held back beyond their client's timeout, each with its sending endpoint.
@@ -183,7 +183,7 @@ pub struct World {
     /// Limits of the state machines.
     pub limits: Limits,
     /// True if policies may start no more operations.
-    pub policies_rest: bool,
+    pub policies_stopped: bool,
 }
 
 impl World {
@@ -192,15 +192,15 @@ impl World {
     pub fn new(plan: Plan, text: bool) -> Self {
         let mut random = Random::new(plan.seed ^ 0x5ca7_7e5c);
         let workload = Workload::new(&plan, random.fork());
-        let places = plan.hosts + workload.sessions();
-        let network = Network::new(places, plan.quality, random.fork());
+        let endpoints = plan.hosts + workload.clients();
+        let network = Network::new(endpoints, plan.quality, random.fork());
         let nemesis = Nemesis::new(&plan, random.fork());
         // A small buffer makes snapshots load in several parts.
         let holding = Holding { most: 2 << 10, least: 256 };
         // If all keys fitted into the cache, no write would read from the store.
         let recent_keys = if plan.seed.is_multiple_of(2) { 2 } else { Limits::default().recent_keys };
         let limits =
-            Limits { max_lanes: plan.lanes_kept, lane_log_slack: 32, holding, recent_keys, ..Limits::default() };
+            Limits { max_lanes: plan.max_lanes, lane_log_slack: 32, holding, recent_keys, ..Limits::default() };
         let mut world = Self {
             now: 0,
             queue: BinaryHeap::new(),
@@ -213,14 +213,14 @@ impl World {
             addresses: BTreeMap::new(),
             directory: BTreeMap::new(),
             workload,
-            visitors: Visitors::new(plan.seed),
+            scan_clients: ScanClients::new(plan.seed),
             applied_puts: Vec::new(),
             late_writes: Vec::new(),
             read_messages: ReadMessages::default(),
             nemesis,
             random,
             limits,
-            policies_rest: false,
+            policies_stopped: false,
             plan,
         };
         for index in 0..world.plan.hosts {
@@ -239,7 +239,7 @@ impl World {
         self.hosts.push(Host {
             home: address.clone(),
             address,
-            life: 0,
+            generation: 0,
             draining: false,
             disk: Disk::default(),
             clock: Clock::new(0, reading, rate, wall),
@@ -275,7 +275,7 @@ impl World {
     ///
     /// # Panics
     /// Never: the in-memory store fails only when errors are injected.
-    pub fn found(&mut self) {
+    pub fn create_initial_groups(&mut self) {
         let cluster = ClusterId(u128::from(self.random.next()));
         let ids: Vec<NodeId> = (0..self.plan.founders).map(|_| NodeId(self.random.next())).collect();
         let mut members: Vec<Member> = ids
@@ -347,7 +347,7 @@ impl World {
     /// Returns the groups that exist according to the newest applied states.
     #[must_use]
     pub fn groups(&self) -> Vec<GroupId> {
-        self.observer.living()
+        self.observer.live_groups()
     }
 
     /// Schedules `event` for time `at`.
@@ -360,7 +360,7 @@ impl World {
     ///
     /// # Errors
     /// Returns the first invariant violation.
-    pub fn run_until(&mut self, end: Time) -> Checked {
+    pub fn run_until(&mut self, end: Time) -> CheckResult {
         while let Some(Reverse(next)) = self.queue.peek() {
             if next.at > end {
                 break;
@@ -378,14 +378,14 @@ impl World {
     ///
     /// # Errors
     /// Returns the first invariant violation.
-    pub fn step(&mut self) -> Checked {
+    pub fn step(&mut self) -> CheckResult {
         let Some(Reverse(Scheduled { at, event, .. })) = self.queue.pop() else { return Ok(()) };
         self.now = at;
         if let Some((host, epoch)) = event.process() {
             if self.hosts[host].epoch != epoch || self.hosts[host].process.is_none() {
                 return Ok(());
             }
-            let is_held = self.hosts[host].clock.held_until(at) > at;
+            let is_held = self.hosts[host].clock.frozen_until(at) > at;
             if self.hosts[host].paused_until > at && (is_held || !matches!(event, Event::SyncEnd(..))) {
                 let until = self.hosts[host].paused_until;
                 self.at(until, event);
@@ -395,30 +395,30 @@ impl World {
         match event {
             Event::Arrive { from, to, packet } => self.arrive(from, to, packet),
             Event::Loop(host, _) => self.run_loop(host),
-            Event::Timer(host, _) => self.timer(host),
+            Event::Timer(host, _) => self.on_timer(host),
             Event::SyncEnd(host, _) => self.sync_end(host),
-            Event::Work(host, _) => self.work(host),
+            Event::Work(host, _) => self.run_applier(host),
             Event::LogRead(host, _, read) => self.log_read(host, read),
             Event::FlushBegin(host, _) => self.flush_begin(host),
             Event::FlushEnd(host, _, mark, slots) => self.flush_end(host, mark, slots),
-            Event::Reader(host, _, reader) => self.reader(host, reader),
+            Event::Reader(host, _, reader) => self.run_reader(host, reader),
             Event::GaveUp(host, _) => {
                 self.crash(host);
                 self.start(host)
             }
-            Event::Gossip(host, _) => self.gossip_due(host),
-            Event::Policies(host, _) => self.policies_due(host),
+            Event::Gossip(host, _) => self.on_gossip_timer(host),
+            Event::Policies(host, _) => self.poll_policies(host),
             Event::Neighbours(host, _) => self.suggest_neighbours(host),
-            Event::LifeEnds(host, life) => self.life_ends(host, life),
-            Event::Worker(worker, token) => self.worker(worker, token),
-            Event::Visitor(visitor, attempt) => {
-                self.visit(visitor, attempt);
+            Event::HostFails(host, generation) => self.fail_host(host, generation),
+            Event::Worker(worker, token) => self.wake_worker(worker, token),
+            Event::ScanClient(client, attempt) => {
+                self.wake_scan_client(client, attempt);
                 Ok(())
             }
             Event::Page(host, _, page) => self.read_page(host, page),
             Event::Waiters(host, _) => self.tick_waiters(host),
-            Event::Nemesis => self.nemesis_acts(),
-            Event::Undo(undo) => self.undo(undo),
+            Event::Nemesis => self.inject_next_fault(),
+            Event::Action(action) => self.run_action(action),
         }
     }
 
@@ -435,7 +435,7 @@ impl World {
 
     /// Returns a liveness violation (I20).
     #[must_use]
-    pub fn stuck(&self, text: String) -> Broken {
-        Broken { number: 20, text: format!("at {:.3} s: {text}", self.now as f64 / SECOND as f64) }
+    pub fn stuck(&self, text: String) -> InvariantViolation {
+        InvariantViolation { number: 20, text: format!("at {:.3} s: {text}", self.now as f64 / SECOND as f64) }
     }
 }

@@ -1,22 +1,22 @@
 //! Runs fixed, fresh and regression seeds, and checks determinism and fault coverage.
 
 use scatter_core::entry::EntryKind;
-use scatter_sim::nemesis::steps::{Fate, Step};
+use scatter_sim::nemesis::steps::{FailureMode, Step};
 use scatter_sim::plan::{Plan, Profile};
 use scatter_sim::run::{catch_panics, run};
-use scatter_sim::trials::Trial;
+use scatter_sim::scenarios::Scenario;
 
 /// Seeds that once failed, each with its profile and the bug it exposed.
 const REGRESSIONS: &str = include_str!("regressions.txt");
 
 fn must_pass(seed: u64, profile: Option<Profile>) {
     let report = run(seed, profile, false);
-    let weather = profile.map(|profile| format!(" --profile {}", profile.name())).unwrap_or_default();
-    assert_eq!(report.failure, None, "replay: scatter-sim run --seed {seed}{weather} --trace");
+    let flag = profile.map(|profile| format!(" --profile {}", profile.name())).unwrap_or_default();
+    assert_eq!(report.failure, None, "replay: scatter-sim run --seed {seed}{flag} --trace");
 }
 
 #[test]
-fn fixed_seeds_pass_in_every_weather() {
+fn fixed_seeds_pass_in_every_profile() {
     catch_panics();
     for profile in Profile::ALL {
         for seed in 1..=12 {
@@ -37,7 +37,7 @@ fn fresh_seeds_pass() {
 }
 
 #[test]
-fn seeds_that_once_failed_pass() {
+fn regression_seeds_pass() {
     catch_panics();
     for line in REGRESSIONS.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty()) {
         let mut words = line.split_whitespace();
@@ -48,14 +48,16 @@ fn seeds_that_once_failed_pass() {
 }
 
 #[test]
-fn somebody_crashes_at_every_step_of_an_operation() {
+fn crashes_cover_every_operation_step() {
     catch_panics();
     let mut spared: Vec<Step> = Step::all().collect();
     // The disaster profile reaches every step, including recovery. This seed range covers them quickly.
     for seed in 2001..=3200 {
         let report = run(seed, Some(Profile::Disaster), false);
         assert_eq!(report.failure, None, "replay: scatter-sim run --seed {seed} --profile disaster --trace");
-        let crashed = |step: &Step| report.struck.iter().any(|blow| blow.step == *step && blow.fate == Fate::Dead);
+        let crashed = |step: &Step| {
+            report.step_faults.iter().any(|fault| fault.step == *step && fault.mode == FailureMode::Crash)
+        };
         spared.retain(|step| !crashed(step));
         if spared.is_empty() {
             return;
@@ -67,19 +69,20 @@ fn somebody_crashes_at_every_step_of_an_operation() {
 /// A one-way or two-way partition must hit every entry kind of a group operation. Recovery entries are excluded,
 /// because only the disaster profile has them.
 #[test]
-fn somebody_is_cut_off_at_every_kind_of_entry_of_an_operation() {
+fn partitions_cover_every_entry_kind() {
     catch_panics();
     let kind = |step: &Step| match step {
         Step::Proposed(kind) | Step::Accepted(kind) | Step::Applied(kind) => Some(*kind),
-        Step::Born | Step::Stalled | Step::Assembled | Step::Buried => None,
+        Step::ChildCreated | Step::Stalled | Step::Imported | Step::Tombstoned => None,
     };
     let mut spared: Vec<EntryKind> = Step::all().filter_map(|step| kind(&step)).collect();
     spared.retain(|kind| *kind != EntryKind::Recover);
     for seed in 1..=600 {
         let report = run(seed, Some(Profile::Ring), false);
         assert_eq!(report.failure, None, "replay: scatter-sim run --seed {seed} --profile ring --trace");
-        let cut_off =
-            |at: &EntryKind| report.struck.iter().any(|blow| kind(&blow.step) == Some(*at) && blow.fate != Fate::Dead);
+        let cut_off = |at: &EntryKind| {
+            report.step_faults.iter().any(|fault| kind(&fault.step) == Some(*at) && fault.mode != FailureMode::Crash)
+        };
         spared.retain(|kind| !cut_off(kind));
         if spared.is_empty() {
             return;
@@ -89,7 +92,7 @@ fn somebody_is_cut_off_at_every_kind_of_entry_of_an_operation() {
 }
 
 #[test]
-fn a_seed_is_a_run() {
+fn runs_are_deterministic() {
     catch_panics();
     for profile in [Profile::Everything, Profile::Birth, Profile::Snapshots] {
         let first = run(77, Some(profile), true);
@@ -105,7 +108,7 @@ fn a_seed_is_a_run() {
 #[test]
 fn a_node_with_only_a_leftover_replica_is_ready() {
     let profile = Some(Profile::Membership);
-    let mut seeds = (1..=300).filter(|seed| Plan::draw(*seed, profile).trial == Some(Trial::OnlyLeftover));
+    let mut seeds = (1..=300).filter(|seed| Plan::draw(*seed, profile).scenario == Some(Scenario::OnlyLeftover));
     let is_reached = seeds.any(|seed| {
         let report = run(seed, profile, true);
         assert_eq!(report.failure, None, "replay: scatter-sim run --seed {seed} --profile membership --trace");

@@ -116,7 +116,7 @@ pub fn check(history: &[Operation]) -> Result<(), Violation> {
 ///
 /// # Errors
 /// The first violation found.
-pub fn check_knowing(history: &[Operation], applied: &[Applied]) -> Result<(), Violation> {
+pub fn check_with_applied(history: &[Operation], applied: &[Applied]) -> Result<(), Violation> {
     let mut facts = Facts::gather(history)?;
     facts.complete = true;
     for (key, version, value) in applied {

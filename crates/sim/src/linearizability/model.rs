@@ -77,7 +77,7 @@ pub(super) struct Step {
 
 impl Step {
     /// Returns true if the operation is known to have changed nothing.
-    pub(super) fn only_looks(&self) -> bool {
+    pub(super) fn is_read_only(&self) -> bool {
         self.request.is_read() || matches!(self.response, Some(Response::Absent | Response::ConditionFailed { .. }))
     }
 

@@ -30,11 +30,11 @@ struct Candidate {
 }
 
 /// A known version of a key.
-struct Made {
+struct KnownVersion {
     version: VersionNumber,
     by: usize,
     /// The number of unplaced operations that observed this version.
-    watchers: usize,
+    observers: usize,
 }
 
 /// One frame of the search stack.
@@ -47,7 +47,7 @@ struct Frame {
 struct Search {
     candidates: Vec<Candidate>,
     /// The known versions of each key, ascending.
-    made: Vec<Vec<Made>>,
+    made: Vec<Vec<KnownVersion>>,
     /// The number of placed versions of each key.
     cursor: Vec<usize>,
     placed: Vec<bool>,
@@ -59,7 +59,7 @@ struct Search {
     remaining: usize,
     /// An order-independent digest of the set of placed operations.
     digest: u128,
-    visited: HashSet<u128>,
+    on_scan_reply: HashSet<u128>,
 }
 
 /// Searches for a linearization of the operations on `keys`.
@@ -87,10 +87,10 @@ impl Search {
             .filter_map(|(source, operation)| prepare(source, operation, &local, facts))
             .collect();
         candidates.sort_by_key(|candidate| (candidate.invoked, candidate.source));
-        let mut made: Vec<Vec<Made>> = keys.iter().map(|_| Vec::new()).collect();
+        let mut made: Vec<Vec<KnownVersion>> = keys.iter().map(|_| Vec::new()).collect();
         for (by, candidate) in candidates.iter().enumerate() {
             for (key, version) in &candidate.makes {
-                made[*key as usize].push(Made { version: *version, by, watchers: 0 });
+                made[*key as usize].push(KnownVersion { version: *version, by, observers: 0 });
             }
         }
         for versions in &mut made {
@@ -107,7 +107,7 @@ impl Search {
             candidates,
             made,
             digest: 0,
-            visited: HashSet::new(),
+            on_scan_reply: HashSet::new(),
         };
         for index in 0..search.candidates.len() {
             search.watch(index, true);
@@ -120,7 +120,7 @@ impl Search {
         if let Some((key, version)) = self.candidates[index].sees {
             let versions = &mut self.made[key as usize];
             if let Ok(at) = versions.binary_search_by_key(&version, |made| made.version) {
-                versions[at].watchers = if waiting { versions[at].watchers + 1 } else { versions[at].watchers - 1 };
+                versions[at].observers = if waiting { versions[at].observers + 1 } else { versions[at].observers - 1 };
             }
         }
     }
@@ -133,7 +133,7 @@ impl Search {
             if self.remaining == 0 {
                 return Some(true);
             }
-            if self.visited.len() > limit {
+            if self.on_scan_reply.len() > limit {
                 return None;
             }
             if self.remaining < best.0 {
@@ -153,7 +153,7 @@ impl Search {
                 frame.next += 1;
                 frame.placed = index;
                 self.place(index, true);
-                if self.visited.insert(self.digest ^ digest_of(&next)) {
+                if self.on_scan_reply.insert(self.digest ^ digest_of(&next)) {
                     break next;
                 }
             };
@@ -202,7 +202,7 @@ impl Search {
 
     /// Returns true if operation `index` produces the next versions of its keys, and all observers of the current
     /// versions are placed.
-    fn in_line(&self, index: usize, state: &State) -> bool {
+    fn is_next_version(&self, index: usize, state: &State) -> bool {
         let candidate = &self.candidates[index];
         let mut nth = 0;
         candidate.makes.iter().enumerate().all(|(position, (key, _))| {
@@ -214,20 +214,20 @@ impl Search {
             .request
             .changes()
             .iter()
-            .all(|(key, _)| self.seen_enough(*key, &state[*key as usize], index))
+            .all(|(key, _)| self.observers_placed(*key, &state[*key as usize], index))
     }
 
     /// Returns true if operation `index` would not overwrite a version that an unplaced operation observed.
-    fn seen_enough(&self, key: KeyIndex, cell: &Cell, index: usize) -> bool {
-        if !cell.present || cell.version == 0 || self.candidates[index].step.only_looks() {
+    fn observers_placed(&self, key: KeyIndex, cell: &Cell, index: usize) -> bool {
+        if !cell.present || cell.version == 0 || self.candidates[index].step.is_read_only() {
             return true;
         }
         let versions = &self.made[key as usize];
-        versions.binary_search_by_key(&cell.version, |made| made.version).map_or(true, |at| versions[at].watchers == 0)
+        versions.binary_search_by_key(&cell.version, |made| made.version).map_or(true, |at| versions[at].observers == 0)
     }
 
     fn outcomes(&self, index: usize, state: &State) -> Vec<State> {
-        if self.in_line(index, state) { self.candidates[index].step.outcomes(state) } else { Vec::new() }
+        if self.is_next_version(index, state) { self.candidates[index].step.outcomes(state) } else { Vec::new() }
     }
 
     /// Returns the operations that may be placed next and their resulting states, most likely first.
@@ -241,7 +241,7 @@ impl Search {
                 continue;
             }
             let outcomes = self.outcomes(index, state);
-            if candidate.step.only_looks() && outcomes.iter().any(|next| next == state) {
+            if candidate.step.is_read_only() && outcomes.iter().any(|next| next == state) {
                 return vec![(index, state.clone())];
             }
             if outcomes.is_empty() {
@@ -355,7 +355,7 @@ fn prepare(
     let response = operation.response().cloned();
     let step = Step { request, response, versions };
     let mut makes: Vec<(KeyIndex, VersionNumber)> = Vec::new();
-    if !step.only_looks() {
+    if !step.is_read_only() {
         let changes = step.request.changes();
         makes.extend(changes.iter().zip(&step.versions).filter(|(_, v)| **v != 0).map(|((key, _), v)| (*key, *v)));
         makes.sort_by_key(|(key, _)| *key);

@@ -24,7 +24,7 @@ fn value(version: VersionNumber, value: ValueId) -> Response {
 }
 
 #[test]
-fn one_after_the_other_is_fine() {
+fn sequential_history_passes() {
     check(&[
         at(0, 1, Request::Read(0), Response::Absent),
         at(2, 3, put(0, 7), written(10, true)),
@@ -47,7 +47,7 @@ fn a_stale_read_is_found() {
 }
 
 #[test]
-fn a_read_beside_a_write_may_see_either() {
+fn concurrent_read_sees_old_or_new_value() {
     for (version, seen) in [(10, 7), (11, 8)] {
         check(&[
             at(0, 1, put(0, 7), written(10, true)),
@@ -59,7 +59,7 @@ fn a_read_beside_a_write_may_see_either() {
 }
 
 #[test]
-fn two_reads_never_go_back() {
+fn reads_are_monotonic() {
     let back = [
         at(0, 1, put(0, 7), written(10, true)),
         at(2, 20, put(0, 8), written(11, false)),
@@ -116,7 +116,7 @@ fn a_write_that_happened_twice_is_found() {
 }
 
 #[test]
-fn a_refused_write_must_not_show() {
+fn rejected_write_must_not_be_visible() {
     let refused = Operation { client: 0, invoked: 0, request: put(0, 7), end: End::NotApplied };
     let history = [refused, at(2, 3, Request::Read(0), value(10, 7))];
     assert!(matches!(check(&history), Err(Violation::RefusedButApplied { .. })));
@@ -136,7 +136,7 @@ fn phantoms_and_values_from_the_future_are_found() {
 }
 
 #[test]
-fn conditions_are_judged() {
+fn conditions_are_checked() {
     let swap = |version, value| Request::Single(0, Guard::VersionIs(version), Change::Put { value, expires: false });
     let first = at(0, 1, put(0, 7), written(10, true));
     check(&[first.clone(), at(2, 3, swap(10, 8), written(11, false))]).unwrap();
@@ -199,7 +199,7 @@ fn random_history(random: &mut Random) -> Vec<Operation> {
         history.push(Operation { client: nth as u32, invoked, request, end });
     }
     for _ in 0..random.below(5) {
-        spoil(random, &mut history);
+        mutate(random, &mut history);
     }
     history
 }
@@ -268,7 +268,7 @@ fn random_answer(
     if matches!(request, Request::Batch { .. }) { Response::BatchWritten { versions } } else { single }
 }
 
-fn spoil(random: &mut Random, history: &mut [Operation]) {
+fn mutate(random: &mut Random, history: &mut [Operation]) {
     let seen: Vec<Response> = history
         .iter()
         .filter_map(|operation| operation.response().filter(|_| operation.request.is_read()).cloned())
@@ -379,15 +379,15 @@ fn a_long_history_with_many_unknown_outcomes_is_quick() {
 }
 
 #[test]
-fn what_is_known_of_unanswered_writes_narrows_the_orders() {
+fn applied_puts_constrain_unanswered_writes() {
     let seen = at(2, 3, Request::Read(0), value(10, 7));
     let history = [unknown(0, put(0, 7)), unknown(0, put(0, 8)), seen, at(4, 5, Request::Read(0), value(10, 7))];
-    check_knowing(&history, &[(0, 10, 7)]).unwrap();
+    check_with_applied(&history, &[(0, 10, 7)]).unwrap();
     // The second write may precede or follow the first, but cannot share its version.
-    check_knowing(&history, &[(0, 9, 8), (0, 10, 7)]).unwrap();
-    check_knowing(&history, &[(0, 10, 7), (0, 11, 8)]).unwrap();
-    assert!(matches!(check_knowing(&history, &[(0, 10, 8)]), Err(Violation::TwoValues { .. })));
+    check_with_applied(&history, &[(0, 9, 8), (0, 10, 7)]).unwrap();
+    check_with_applied(&history, &[(0, 10, 7), (0, 11, 8)]).unwrap();
+    assert!(matches!(check_with_applied(&history, &[(0, 10, 8)]), Err(Violation::TwoValues { .. })));
     // A read must not miss a write that was applied earlier.
     let gone = [at(0, 1, put(0, 8), written(9, true)), at(2, 3, Request::Read(0), Response::Absent)];
-    assert!(check_knowing(&gone, &[(0, 9, 8)]).is_err());
+    assert!(check_with_applied(&gone, &[(0, 9, 8)]).is_err());
 }

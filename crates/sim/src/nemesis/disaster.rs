@@ -8,9 +8,9 @@
 
 mod outdated;
 
-use super::Undo;
-use crate::host::Asked;
-use crate::invariants::{Checked, holds, voters};
+use super::Action;
+use crate::host::PendingRequest;
+use crate::invariants::{CheckResult, holds, voters};
 use crate::plan::{MILLISECOND, SECOND};
 use crate::world::{Event, World};
 use scatter_core::group::{GroupState, Link, Role};
@@ -20,15 +20,15 @@ use scatter_core::types::{GroupId, NodeId, Slot};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of disasters per run. More would leave no survivors.
-const MOST: usize = 2;
+const MAX_DISASTERS: usize = 2;
 
 /// The groups and nodes lost in disasters.
 #[derive(Debug, Default)]
-pub(super) struct Lost {
+pub(super) struct Losses {
     /// The groups without a majority, each with its surviving voters.
     groups: BTreeMap<GroupId, Vec<NodeId>>,
     /// The nodes that the operator must fence.
-    condemned: BTreeSet<NodeId>,
+    fenced: BTreeSet<NodeId>,
     /// A group whose recovery the operator delays.
     postponed: Option<GroupId>,
     disasters: usize,
@@ -47,13 +47,13 @@ impl World {
     pub(super) fn disaster_of(&mut self, group: GroupId) {
         let Some(configuration) = self.observer.configuration(group).cloned() else { return };
         let mut all = voters(&configuration);
-        if all.len() < 2 || !self.nemesis.lost.groups.is_empty() || self.nemesis.lost.disasters >= MOST {
+        if all.len() < 2 || !self.nemesis.lost.groups.is_empty() || self.nemesis.lost.disasters >= MAX_DISASTERS {
             return;
         }
         self.nemesis.random.shuffle(&mut all);
         let left = self.nemesis.random.between(1, configuration.majority() as u64 - 1) as usize;
         let victims: BTreeSet<NodeId> = all.split_off(left).into_iter().collect();
-        let hosts: Vec<usize> = victims.iter().filter_map(|node| self.home_of(*node)).collect();
+        let hosts: Vec<usize> = victims.iter().filter_map(|node| self.host_of(*node)).collect();
         let lost = self.would_be_lost(&victims);
         if hosts.len() < victims.len() || !lost.contains_key(&group) || !self.is_survivable(&lost, &victims) {
             return;
@@ -62,7 +62,7 @@ impl World {
             format!("disaster: {victims:?} are lost, and so are {lost:?}")
         });
         self.nemesis.lost.disasters += 1;
-        self.nemesis.lost.condemned.extend(&victims);
+        self.nemesis.lost.fenced.extend(&victims);
         self.lose(lost);
         for (index, (host, node)) in hosts.into_iter().zip(victims).enumerate() {
             if index == 0 {
@@ -70,55 +70,55 @@ impl World {
                 // fenced it.
                 self.crash(host);
                 self.hosts[host].copy = None;
-                self.observer.condemn(node);
+                self.observer.mark_disk_lost(node);
                 self.nemesis.replaced.push((host, node));
-                self.come_back_later(host);
+                self.restart_fenced_later(host);
             } else {
                 self.wipe(host);
-                let late = self.span(SECOND, 10 * SECOND);
-                self.at(self.now + late, Event::Undo(Undo::Start(host)));
+                let late = self.random_duration(SECOND, 10 * SECOND);
+                self.at(self.now + late, Event::Action(Action::Start(host)));
             }
         }
-        let soon = self.now + self.span(10 * MILLISECOND, 4 * SECOND);
-        self.at(soon, Event::Undo(Undo::Recover));
+        let soon = self.now + self.random_duration(10 * MILLISECOND, 4 * SECOND);
+        self.at(soon, Event::Action(Action::Recover));
     }
 
     fn lose(&mut self, lost: BTreeMap<GroupId, Vec<NodeId>>) {
         for (group, survivors) in &lost {
-            self.observer.loses(*group, survivors);
+            self.observer.on_majority_lost(*group, survivors);
             // Also fence the voters that were lost earlier, while the group still had a majority.
             let voters: BTreeSet<NodeId> = self.in_force(*group, None).into_iter().flat_map(voters).collect();
             let gone = self.nemesis.replaced.iter().map(|(_, gone)| *gone).filter(|gone| voters.contains(gone));
-            self.nemesis.lost.condemned.extend(gone);
+            self.nemesis.lost.fenced.extend(gone);
         }
         self.nemesis.lost.groups.extend(lost);
     }
 
-    fn come_back_later(&mut self, host: usize) {
-        let late = self.span(200 * MILLISECOND, 8 * SECOND);
-        self.at(self.now + late, Event::Undo(Undo::ComeBack(host)));
+    fn restart_fenced_later(&mut self, host: usize) {
+        let late = self.random_duration(200 * MILLISECOND, 8 * SECOND);
+        self.at(self.now + late, Event::Action(Action::RestartFenced(host)));
     }
 
     /// Restarts a lost node with its old disk, once all other nodes have fenced it.
-    pub(super) fn come_back(&mut self, host: usize) -> Checked {
-        if self.hosts.iter().enumerate().any(|(other, _)| other != host && !self.knows_condemned(other)) {
-            self.come_back_later(host);
+    pub(super) fn restart_fenced(&mut self, host: usize) -> CheckResult {
+        if self.hosts.iter().enumerate().any(|(other, _)| other != host && !self.has_fenced_lost_nodes(other)) {
+            self.restart_fenced_later(host);
             return Ok(());
         }
         self.start(host)
     }
 
     /// Returns true if the host has durably fenced all lost nodes, or is itself lost or outside the cluster.
-    fn knows_condemned(&self, host: usize) -> bool {
+    fn has_fenced_lost_nodes(&self, host: usize) -> bool {
         let log = &self.hosts[host].disk.log;
         let belongs = log.node.as_ref().is_some_and(|node| node.cluster.is_some());
-        let lost = log.node.as_ref().is_some_and(|node| self.nemesis.lost.condemned.contains(&node.node));
+        let lost = log.node.as_ref().is_some_and(|node| self.nemesis.lost.fenced.contains(&node.node));
         let knows = |node| log.peers.get(node).is_some_and(|peer| peer.condemned);
-        !belongs || lost || self.nemesis.lost.condemned.iter().all(knows)
+        !belongs || lost || self.nemesis.lost.fenced.iter().all(knows)
     }
 
     /// Fences the lost nodes and requests recovery from the survivors. Reschedules itself until both are complete.
-    pub(super) fn recover_lost(&mut self) -> Checked {
+    pub(super) fn recover_lost(&mut self) -> CheckResult {
         // A group needs recovery as long as any disk still has its log. A split in progress can also create children
         // without a majority.
         let hosts = &self.hosts;
@@ -128,38 +128,38 @@ impl World {
         let still = self.without_majority(had.clone(), &BTreeSet::new());
         for group in had.into_iter().filter(|group| !still.contains_key(group)) {
             self.nemesis.lost.groups.remove(&group);
-            self.observer.loses(group, &[]);
+            self.observer.on_majority_lost(group, &[]);
         }
         let mut known = self.groups();
         known.extend(self.hosts.iter().flat_map(|host| host.disk.log.replicas.keys().copied()));
         self.lose(self.without_majority(known, &BTreeSet::new()));
-        let condemned: Vec<NodeId> = self.nemesis.lost.condemned.iter().copied().collect();
-        let all_know = (0..self.hosts.len()).all(|host| self.knows_condemned(host));
+        let fenced: Vec<NodeId> = self.nemesis.lost.fenced.iter().copied().collect();
+        let all_know = (0..self.hosts.len()).all(|host| self.has_fenced_lost_nodes(host));
         if self.nemesis.lost.groups.is_empty() && all_know {
             return Ok(());
         }
-        let again = self.now + self.span(200 * MILLISECOND, 3 * SECOND);
-        self.at(again, Event::Undo(Undo::Recover));
+        let again = self.now + self.random_duration(200 * MILLISECOND, 3 * SECOND);
+        self.at(again, Event::Action(Action::Recover));
         for host in 0..self.hosts.len() {
-            if !self.knows_condemned(host)
-                && let Some(request) = self.ask(host, Asked::Order)
+            if !self.has_fenced_lost_nodes(host)
+                && let Some(request) = self.register_request(host, PendingRequest::Admin)
             {
-                self.input(host, Input::Condemn { request, nodes: condemned.clone() })?;
+                self.input(host, Input::Condemn { request, nodes: fenced.clone() })?;
             }
         }
         for (group, survivors) in self.nemesis.lost.groups.clone() {
-            let hosts: Vec<usize> = survivors.iter().filter_map(|node| self.home_of(*node)).collect();
+            let hosts: Vec<usize> = survivors.iter().filter_map(|node| self.host_of(*node)).collect();
             let waits = self.nemesis.lost.postponed == Some(group);
-            if waits || hosts.is_empty() || !hosts.iter().all(|host| self.knows_condemned(*host)) {
+            if waits || hosts.is_empty() || !hosts.iter().all(|host| self.has_fenced_lost_nodes(*host)) {
                 continue;
             }
             let base = *self.nemesis.random.pick(&hosts);
-            let Some(request) = self.ask(base, Asked::Order) else { continue };
+            let Some(request) = self.register_request(base, PendingRequest::Admin) else { continue };
             self.note([32, base as u64, group.0], || format!("admin request to {group}: recover with {survivors:?}"));
             let order = self.recovery_of(group, survivors);
             self.input(base, Input::Recover { request, group, order })?;
         }
-        self.recover_the_living()
+        self.request_needless_recovery()
     }
 
     /// Builds a recovery request for `survivors` from everything that the cluster knows about the group.
@@ -169,7 +169,7 @@ impl World {
             let status = host.process.as_ref()?.node.status(host.clock.now(self.now));
             status.into_iter().find(|status| status.replica.group == group)
         });
-        let living = statuses.filter(|status| !self.nemesis.lost.condemned.contains(&status.replica.node));
+        let living = statuses.filter(|status| !self.nemesis.lost.fenced.contains(&status.replica.node));
         let ahead = living.max_by_key(|status| status.decided).map(|status| (status.replica, status.decided));
         RecoveryOrder {
             survivors,
@@ -183,16 +183,18 @@ impl World {
 
     /// Simulates an operator error: requests recovery of a healthy group. The node must reject the request, because the
     /// other voters are not fenced.
-    fn recover_the_living(&mut self) -> Checked {
+    fn request_needless_recovery(&mut self) -> CheckResult {
         let group = self.any_group().filter(|group| !self.nemesis.lost.groups.contains_key(group));
         let Some(group) = group else { return Ok(()) };
         let voters = self.observer.configuration(group).map(voters).unwrap_or_default();
-        let hosts: Vec<usize> = voters.iter().filter_map(|node| self.home_of(*node)).collect();
+        let hosts: Vec<usize> = voters.iter().filter_map(|node| self.host_of(*node)).collect();
         if hosts.is_empty() {
             return Ok(());
         }
         let base = *self.nemesis.random.pick(&hosts);
-        let (Some(node), Some(request)) = (self.hosts[base].node_id(), self.ask(base, Asked::Order)) else {
+        let (Some(node), Some(request)) =
+            (self.hosts[base].node_id(), self.register_request(base, PendingRequest::Admin))
+        else {
             return Ok(());
         };
         // Send a complete request, because the group may in fact be lost and have an outdated survivor.
@@ -203,12 +205,13 @@ impl World {
     /// Returns the range claims known to running nodes. For up-to-date survivors, these claims must not change the
     /// result of recovery.
     fn claims(&self) -> Vec<Claim> {
-        let stages = self.hosts.iter().filter_map(|host| Some(&host.process.as_ref()?.stage));
-        let states = stages.flat_map(|stage| stage.marks().into_iter().filter_map(|(group, _)| stage.state(group)));
+        let appliers = self.hosts.iter().filter_map(|host| Some(&host.process.as_ref()?.applier));
+        let states =
+            appliers.flat_map(|applier| applier.marks().into_iter().filter_map(|(group, _)| applier.state(group)));
         let links = |state: &GroupState| [state.link(), state.links.predecessor.clone(), state.links.successor.clone()];
         let lives = |link: &Link| {
             let voters = || link.members.iter().filter(|member| member.role == Role::Voter);
-            let left = |node| self.home_of(node).is_some() && !self.nemesis.lost.condemned.contains(&node);
+            let left = |node| self.host_of(node).is_some() && !self.nemesis.lost.fenced.contains(&node);
             voters().filter(|member| left(member.node)).count() > voters().count() / 2
         };
         let claims = states.flat_map(links).map(|link| (lives(&link), link));
@@ -216,7 +219,7 @@ impl World {
     }
 
     /// Returns the host that currently has this node's disk.
-    fn home_of(&self, node: NodeId) -> Option<usize> {
+    fn host_of(&self, node: NodeId) -> Option<usize> {
         self.directory.get(&node).copied().filter(|host| self.hosts[*host].node_id() == Some(node))
     }
 
@@ -246,7 +249,7 @@ impl World {
     /// entries on disk, and no pending membership change may involve a victim.
     fn is_survivable(&self, lost: &BTreeMap<GroupId, Vec<NodeId>>, victims: &BTreeSet<NodeId>) -> bool {
         let moving = |set: &Vec<NodeId>| set.iter().any(|node| victims.contains(node));
-        if self.nemesis.ordered.iter().any(|ordered| self.may_come_to_be(ordered) && moving(&ordered.set)) {
+        if self.nemesis.requested.iter().any(|requested| self.may_be_decided(requested) && moving(&requested.set)) {
             return false;
         }
         let joins = |group: GroupId| {
@@ -266,8 +269,8 @@ impl World {
             let replica = self.hosts[host].disk.log.replicas.get(group);
             began || replica.is_some_and(|replica| replica.hard.decided.max(flushed) >= newest)
         };
-        let mut able = lost.values().flatten().filter(|node| shared(node)).filter_map(|node| self.home_of(*node));
-        able.any(|host| self.holds_all(host) && lost.keys().all(|group| knows(host, group)))
+        let mut available = lost.values().flatten().filter(|node| shared(node)).filter_map(|node| self.host_of(*node));
+        available.any(|host| self.holds_all(host) && lost.keys().all(|group| knows(host, group)))
     }
 
     /// Returns true if the host's disk has every decided entry of all its groups.
@@ -278,7 +281,7 @@ impl World {
             let last = self.observer.last_decided(*group);
             let floor = replica.truncated.max(flushed);
             let decided = replica.entries.range(floor.next()..).all(|(slot, (_, entry))| {
-                *slot > last || self.observer.holds_decided(host, *group, *slot, entry).is_ok()
+                *slot > last || self.observer.check_log_entry(host, *group, *slot, entry).is_ok()
             });
             decided && (floor.0 + 1..=last.0).all(|slot| holds(&target.disk.log, flushed, replica.replica, Slot(slot)))
         })

@@ -1,8 +1,8 @@
 //! The simulated operator: changes membership, transfers leadership and replaces lost nodes.
 
-use super::Undo;
-use crate::host::Asked;
-use crate::invariants::{Checked, voters};
+use super::Action;
+use crate::host::PendingRequest;
+use crate::invariants::{CheckResult, voters};
 use crate::plan::{MILLISECOND, SECOND};
 use crate::world::{Event, World};
 use scatter_core::input::Input;
@@ -12,7 +12,7 @@ impl World {
     ///
     /// # Errors
     /// Returns the first invariant violation.
-    pub fn repair(&mut self) -> Checked {
+    pub fn repair(&mut self) -> CheckResult {
         for group in self.groups() {
             let Some(configuration) = self.observer.configuration(group).cloned() else { continue };
             let members: Vec<NodeId> = configuration.members.iter().map(|member| member.node).collect();
@@ -46,7 +46,7 @@ impl World {
         let target = &self.hosts[host];
         // An operator adds a node only under its permanent address.
         let home = target.address == target.home;
-        let process = target.process.as_ref().filter(|_| target.speaks() && home)?;
+        let process = target.process.as_ref().filter(|_| target.is_online() && home)?;
         process.node.cluster()?;
         let lost = self.nemesis.replaced.iter().any(|(_, node)| *node == process.node.id());
         (!lost).then(|| (process.node.id(), target.address.clone()))
@@ -58,49 +58,54 @@ impl World {
         group: GroupId,
         add: Vec<(NodeId, String)>,
         remove: Vec<NodeId>,
-    ) -> Checked {
+    ) -> CheckResult {
         let Some(configuration) = self.observer.configuration(group) else { return Ok(()) };
         let (since, mut set) = (configuration.version, voters(configuration));
         set.retain(|node| !remove.contains(node));
         set.extend(add.iter().map(|(node, _)| *node));
-        if !self.lives_without(&set, None) {
+        if !self.has_majority_without(&set, None) {
             // A configuration without a live majority could be neither decided nor replaced.
             return Ok(());
         }
-        self.note_ordered(group, set);
+        self.record_requested_voters(group, set);
         let Some(host) = (0..self.hosts.len()).rfind(|host| self.leads(*host, group)) else { return Ok(()) };
         let (added, removed) = (add.iter().map(|(node, _)| *node).collect(), remove.clone());
-        let Some(request) = self.ask(host, Asked::Members { group, since, added, removed }) else { return Ok(()) };
+        let Some(request) = self.register_request(host, PendingRequest::Members { group, since, added, removed })
+        else {
+            return Ok(());
+        };
         self.note([22, host as u64, group.0], || format!("admin request to {group}: add {add:?}, remove {remove:?}"));
         self.input(host, Input::ChangeMembers { request, group, add, remove, version: None })
     }
 
-    pub(super) fn order_members(&mut self) -> Checked {
+    pub(super) fn request_random_members(&mut self) -> CheckResult {
         let Some(group) = self.any_group() else { return Ok(()) };
-        self.order_members_of(group)
+        self.request_random_members_of(group)
     }
 
-    pub(super) fn order_members_of(&mut self, group: GroupId) -> Checked {
+    pub(super) fn request_random_members_of(&mut self, group: GroupId) -> CheckResult {
         let Some(configuration) = self.observer.configuration(group).cloned() else { return Ok(()) };
         let now_voting = voters(&configuration);
-        let mut able: Vec<(NodeId, String)> = (0..self.hosts.len()).filter_map(|host| self.candidate(host)).collect();
-        self.nemesis.random.shuffle(&mut able);
-        let size = self.nemesis.random.between(1, able.len().clamp(1, 5) as u64) as usize;
-        able.truncate(size);
-        let add: Vec<(NodeId, String)> = able.iter().filter(|(node, _)| !now_voting.contains(node)).cloned().collect();
+        let mut available: Vec<(NodeId, String)> =
+            (0..self.hosts.len()).filter_map(|host| self.candidate(host)).collect();
+        self.nemesis.random.shuffle(&mut available);
+        let size = self.nemesis.random.between(1, available.len().clamp(1, 5) as u64) as usize;
+        available.truncate(size);
+        let add: Vec<(NodeId, String)> =
+            available.iter().filter(|(node, _)| !now_voting.contains(node)).cloned().collect();
         let remove: Vec<NodeId> = configuration
             .members
             .iter()
             .map(|member| member.node)
-            .filter(|node| able.iter().all(|(kept, _)| kept != node))
+            .filter(|node| available.iter().all(|(kept, _)| kept != node))
             .collect();
-        if able.is_empty() || (add.is_empty() && remove.is_empty()) {
+        if available.is_empty() || (add.is_empty() && remove.is_empty()) {
             return Ok(());
         }
         self.change_members(group, add, remove)
     }
 
-    pub(super) fn order_removal(&mut self) -> Checked {
+    pub(super) fn request_removal(&mut self) -> CheckResult {
         let Some(group) = self.any_group() else { return Ok(()) };
         let Some(configuration) = self.observer.configuration(group).cloned() else { return Ok(()) };
         let all = voters(&configuration);
@@ -109,29 +114,29 @@ impl World {
         }
         let victim = *self.nemesis.random.pick(&all);
         let Some(host) = self.directory.get(&victim).copied() else { return Ok(()) };
-        let soon = self.now + self.span(20 * MILLISECOND, 2 * SECOND);
-        self.at(soon, Event::Undo(Undo::Add(group, host, 5)));
+        let soon = self.now + self.random_duration(20 * MILLISECOND, 2 * SECOND);
+        self.at(soon, Event::Action(Action::AddMember(group, host, 5)));
         self.change_members(group, Vec::new(), vec![victim])
     }
 
-    pub(super) fn order_hand_over(&mut self) -> Checked {
+    pub(super) fn request_leader_transfer(&mut self) -> CheckResult {
         let Some(group) = self.any_group() else { return Ok(()) };
         let Some(configuration) = self.observer.configuration(group).cloned() else { return Ok(()) };
         let all = voters(&configuration);
         let to = *self.nemesis.random.pick(&all);
         let Some(host) = self.leader_of(group) else { return Ok(()) };
-        self.ask_to_hand_over(host, group, to)
+        self.submit_leader_transfer(host, group, to)
     }
 
     /// Asks the leader on `host` to transfer leadership to node `to`.
-    pub(super) fn ask_to_hand_over(&mut self, host: usize, group: GroupId, to: NodeId) -> Checked {
+    pub(super) fn submit_leader_transfer(&mut self, host: usize, group: GroupId, to: NodeId) -> CheckResult {
         let Some(process) = &self.hosts[host].process else { return Ok(()) };
         let promised = process.node.leadership(group).map(|(_, promised)| promised);
-        let asked = match promised.filter(|_| process.node.id() != to) {
-            Some(since) => Asked::HandOver { group, to, since },
-            None => Asked::Order,
+        let pending = match promised.filter(|_| process.node.id() != to) {
+            Some(since) => PendingRequest::TransferLeader { group, to, since },
+            None => PendingRequest::Admin,
         };
-        let Some(request) = self.ask(host, asked) else { return Ok(()) };
+        let Some(request) = self.register_request(host, pending) else { return Ok(()) };
         self.input(host, Input::HandOver { request, group, to })
     }
 }

@@ -3,7 +3,7 @@
 //! The nemesis draws a kind of step and waits until any group takes it. The fault then hits the host that took the
 //! step, or the leader or all voters of either group in the operation.
 
-use super::Undo;
+use super::Action;
 use crate::history::Time;
 use crate::invariants::voters;
 use crate::network::Cut;
@@ -26,13 +26,13 @@ pub enum Step {
     /// The host has applied an entry of this kind, but may not have flushed it.
     Applied(EntryKind),
     /// A split has created the child's state machine on the host.
-    Born,
+    ChildCreated,
     /// The target's state machine is waiting for the source's data.
     Stalled,
     /// The target's state machine has imported the data of a merged group.
-    Assembled,
+    Imported,
     /// The host writes a replica's tombstone.
-    Buried,
+    Tombstoned,
 }
 
 /// The entry kinds used by group operations, membership changes and recovery.
@@ -66,38 +66,38 @@ pub enum Victims {
 
 /// The effect of a step fault on its victims.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Fate {
+pub enum FailureMode {
     /// The victims crash and restart.
-    Dead,
+    Crash,
     /// The victims are temporarily partitioned from all other hosts.
-    Parted,
+    Partition,
     /// Messages from other hosts to the victims are temporarily dropped.
-    Deaf,
+    DropInbound,
     /// Messages from the victims to other hosts are temporarily dropped.
-    Mute,
+    DropOutbound,
 }
 
 /// A fault tied to a step of a group operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Blow {
+pub struct StepFault {
     /// The step that triggers the fault.
     pub step: Step,
     /// The hosts that are hit.
     pub victims: Victims,
     /// The effect on the victims.
-    pub fate: Fate,
+    pub mode: FailureMode,
 }
 
-impl Blow {
+impl StepFault {
     /// Returns every combination of step, victims and failure mode.
     pub fn all() -> impl Iterator<Item = Self> {
-        let ways = || Victims::ALL.into_iter().flat_map(|victims| Fate::ALL.map(|fate| (victims, fate)));
-        Step::all().flat_map(move |step| ways().map(move |(victims, fate)| Self { step, victims, fate }))
+        let ways = || Victims::ALL.into_iter().flat_map(|victims| FailureMode::ALL.map(|mode| (victims, mode)));
+        Step::all().flat_map(move |step| ways().map(move |(victims, mode)| Self { step, victims, mode }))
     }
 }
 
-impl Fate {
-    const ALL: [Self; 4] = [Self::Dead, Self::Parted, Self::Deaf, Self::Mute];
+impl FailureMode {
+    const ALL: [Self; 4] = [Self::Crash, Self::Partition, Self::DropInbound, Self::DropOutbound];
 }
 
 impl Step {
@@ -105,7 +105,7 @@ impl Step {
     pub fn all() -> impl Iterator<Item = Self> {
         let entries =
             KINDS.into_iter().flat_map(|kind| [Self::Proposed(kind), Self::Accepted(kind), Self::Applied(kind)]);
-        entries.chain([Self::Born, Self::Stalled, Self::Assembled, Self::Buried])
+        entries.chain([Self::ChildCreated, Self::Stalled, Self::Imported, Self::Tombstoned])
     }
 }
 
@@ -121,25 +121,25 @@ impl Victims {
 
 /// A step fault that waits for its step.
 #[derive(Clone, Copy, Debug)]
-pub struct Armed {
-    blow: Blow,
+pub struct ArmedFault {
+    fault: StepFault,
     /// The delay between the step and the fault.
     after: Time,
 }
 
 impl World {
     /// Draws the next step fault.
-    pub(super) fn arm(&mut self) {
+    pub(super) fn arm_step_fault(&mut self) {
         let random = &mut self.nemesis.random;
         let kind = *random.pick(&KINDS);
         let step = match random.below(13) {
             0..3 => Step::Proposed(kind),
             3..6 => Step::Accepted(kind),
             6..9 => Step::Applied(kind),
-            9 => Step::Born,
+            9 => Step::ChildCreated,
             10 => Step::Stalled,
-            11 => Step::Assembled,
-            _ => Step::Buried,
+            11 => Step::Imported,
+            _ => Step::Tombstoned,
         };
         let other = random.permille(300);
         let victims = match random.below(3) {
@@ -148,26 +148,30 @@ impl World {
             _ => Victims::All { other },
         };
         let after = if random.permille(500) { 0 } else { random.spread(MICROSECOND, 100 * MILLISECOND) };
-        let (further, random) = &mut self.nemesis.further;
-        let fate = if !further.is_empty() && random.permille(500) { *random.pick(&Fate::ALL) } else { Fate::Dead };
-        let armed = Armed { blow: Blow { step, victims, fate }, after };
+        let (extra, random) = &mut self.nemesis.extra;
+        let mode = if !extra.is_empty() && random.permille(500) {
+            *random.pick(&FailureMode::ALL)
+        } else {
+            FailureMode::Crash
+        };
+        let armed = ArmedFault { fault: StepFault { step, victims, mode }, after };
         self.note([31, 0, 0], || format!("armed: {armed:?}"));
         self.nemesis.armed = Some(armed);
     }
 
     /// Schedules the armed fault if `step` matches it. The fault takes effect after the current event.
     fn step_taken(&mut self, host: usize, group: GroupId, step: Step) {
-        let Some(armed) = self.nemesis.armed.filter(|armed| armed.blow.step == step && !self.nemesis.stopped) else {
+        let Some(armed) = self.nemesis.armed.filter(|armed| armed.fault.step == step && !self.nemesis.stopped) else {
             return;
         };
         self.nemesis.armed = None;
-        let victims = self.victims(host, group, armed.blow.victims);
+        let victims = self.victims(host, group, armed.fault.victims);
         self.note([32, host as u64, group.0], || {
-            format!("fault at {step:?} of group {group} on host {host}: {:?}, hosts {victims:?}", armed.blow)
+            format!("fault at {step:?} of group {group} on host {host}: {:?}, hosts {victims:?}", armed.fault)
         });
-        self.at(self.now + armed.after, Event::Undo(Undo::Strike(victims, armed.blow)));
+        self.at(self.now + armed.after, Event::Action(Action::InjectStepFault(victims, armed.fault)));
         if self.nemesis.random.permille(600) {
-            self.arm();
+            self.arm_step_fault();
         }
     }
 
@@ -204,7 +208,7 @@ impl World {
                 Write::Accept { group, ballot, entries, .. } if ballot.node == own => {
                     entries.iter().for_each(|entry| self.step_taken(host, *group, Step::Proposed(entry.kind)));
                 }
-                Write::Tombstone { replica, .. } => self.step_taken(host, replica.group, Step::Buried),
+                Write::Tombstone { replica, .. } => self.step_taken(host, replica.group, Step::Tombstoned),
                 _ => {}
             }
         }
@@ -229,33 +233,33 @@ impl World {
         }
         for input in &done.inputs {
             match input {
-                Input::Born { child, .. } => self.step_taken(host, child.group, Step::Born),
+                Input::Born { child, .. } => self.step_taken(host, child.group, Step::ChildCreated),
                 Input::Stalled { group, .. } => self.step_taken(host, *group, Step::Stalled),
-                Input::Merged { into, .. } => self.step_taken(host, *into, Step::Assembled),
+                Input::Merged { into, .. } => self.step_taken(host, *into, Step::Imported),
                 _ => {}
             }
         }
     }
 
     /// Crashes or partitions the victims of a step fault.
-    pub(super) fn strike(&mut self, victims: &[usize], blow: Blow) {
+    pub(super) fn inject_step_fault(&mut self, victims: &[usize], fault: StepFault) {
         let lives = victims.iter().any(|host| self.hosts[*host].process.is_some());
-        if lives && !self.nemesis.struck.contains(&blow) {
-            self.nemesis.struck.push(blow);
+        if lives && !self.nemesis.step_faults.contains(&fault) {
+            self.nemesis.step_faults.push(fault);
         }
-        if blow.fate == Fate::Dead {
+        if fault.mode == FailureMode::Crash {
             victims.iter().for_each(|host| self.crash_and_start(*host));
             return;
         }
         let others: Vec<usize> = (0..self.hosts.len()).filter(|host| !victims.contains(host)).collect();
         let pairs = || victims.iter().flat_map(|victim| others.iter().map(move |other| (*victim, *other)));
-        let hear = pairs().filter(|_| blow.fate != Fate::Mute).map(|(victim, other)| (other, victim));
-        let speak = pairs().filter(|_| blow.fate != Fate::Deaf);
+        let hear = pairs().filter(|_| fault.mode != FailureMode::DropOutbound).map(|(victim, other)| (other, victim));
+        let speak = pairs().filter(|_| fault.mode != FailureMode::DropInbound);
         let links: Vec<(usize, usize)> = hear.chain(speak).collect();
         for (from, to) in &links {
             self.network.cut(*from, *to, Cut::Drop);
         }
-        let end = self.now + self.nemesis.further.1.spread(50 * MILLISECOND, 6 * SECOND);
-        self.at(end, Event::Undo(Undo::Mend(links, Cut::Drop)));
+        let end = self.now + self.nemesis.extra.1.spread(50 * MILLISECOND, 6 * SECOND);
+        self.at(end, Event::Action(Action::RestoreLinks(links, Cut::Drop)));
     }
 }

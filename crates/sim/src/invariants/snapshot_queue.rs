@@ -1,0 +1,92 @@
+//! Checks that a host serves snapshots fairly: later requests neither overtake nor evict earlier ones.
+
+use crate::history::Time;
+use crate::invariants::{CheckResult, require};
+use crate::plan::SECOND;
+use scatter_core::applier::Done;
+use scatter_core::input::Input;
+use scatter_core::message::Piece;
+use scatter_core::types::{GroupId, ReplicaName, Slot};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A replica that sends no request for this long may lose its queue position or its snapshot.
+const TIMEOUT: Time = SECOND / 2;
+
+/// A replica that requested a snapshot and was asked to retry.
+#[derive(Clone, Copy, Debug)]
+struct QueueEntry {
+    /// The latest time at which the replica may have joined the queue.
+    since: Time,
+    /// The earliest time at which the replica may have joined. A host may keep a position for longer than [`TIMEOUT`].
+    first: Time,
+    requested: Time,
+    /// True if a later requester was admitted since this replica's last request.
+    is_overtaken: bool,
+}
+
+/// The observed snapshot requests at one host.
+#[derive(Clone, Default, Debug)]
+pub struct SnapshotRequests {
+    waiting: BTreeMap<ReplicaName, QueueEntry>,
+    /// The replicas that were queued before the faults ended. They are ahead of all later requesters.
+    early: BTreeSet<ReplicaName>,
+    /// The transfers in progress, as (snapshot ID, slot, time of the last request).
+    reading: BTreeMap<ReplicaName, (u64, Slot, Time)>,
+}
+
+impl SnapshotRequests {
+    /// I51: queued replicas are admitted in order, and an active transfer is not evicted. `requested` is the ID of the
+    /// requested snapshot, or 0 for a new one.
+    pub(crate) fn on_done(&mut self, requested: u64, done: &Done, now: Time) -> CheckResult {
+        self.reading.retain(|_, (.., requested)| now - *requested < TIMEOUT);
+        for input in &done.inputs {
+            let Input::SnapshotRead { to, piece, .. } = input else { continue };
+            // A delayed reply may make the replica return to an earlier snapshot.
+            let was_read = self.reading.remove(to).is_some_and(|(snapshot, ..)| snapshot == requested);
+            require(51, piece.snapshot != 0 || !was_read, || {
+                format!("the snapshot for {to} was evicted, although the next chunk was requested in time")
+            })?;
+            if piece.snapshot != 0 && piece.after.is_some() {
+                self.reading.insert(*to, (piece.snapshot, piece.slot, now));
+            }
+            if piece.cursor.is_none() {
+                self.on_first(*to, piece, now)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Records which replicas are queued. Checks nothing, because faults may delay any replica.
+    pub(crate) fn on_done_under_faults(&mut self, done: &Done) {
+        for input in &done.inputs {
+            match input {
+                Input::SnapshotRead { to, piece, .. } if piece.snapshot == 0 => drop(self.early.insert(*to)),
+                Input::SnapshotRead { to, .. } => drop(self.early.remove(to)),
+                _ => {}
+            }
+        }
+    }
+
+    fn on_first(&mut self, to: ReplicaName, piece: &Piece, now: Time) -> CheckResult {
+        let known = self.waiting.remove(&to);
+        let first = if self.early.remove(&to) { 0 } else { known.map_or(now, |waiting| waiting.first) };
+        let known = known.filter(|waiting| now - waiting.requested < TIMEOUT);
+        let since = known.map_or(now, |waiting| waiting.since);
+        if piece.snapshot != 0 {
+            let earlier = self.waiting.values_mut().filter(|waiting| waiting.since < first);
+            earlier.for_each(|waiting| waiting.is_overtaken = true);
+            return Ok(());
+        }
+        self.waiting.insert(to, QueueEntry { since, first, requested: now, is_overtaken: false });
+        require(51, !known.is_some_and(|waiting| waiting.is_overtaken), || {
+            format!("{to} has waited for a snapshot since {since} ns and was overtaken by later requests")
+        })
+    }
+
+    /// Returns the lowest slot among the group's snapshots that are being transferred.
+    pub(crate) fn first_read(&self, group: GroupId, now: Time) -> Option<Slot> {
+        let of_group =
+            self.reading.iter().filter(|(to, (.., requested))| to.group == group && now - *requested < TIMEOUT);
+        of_group.map(|(_, (_, slot, _))| *slot).min()
+    }
+}

@@ -1,0 +1,220 @@
+//! The node's side of scans and long polls. Pages are read outside the event loop, and the applier owns the wait
+//! queues.
+
+use super::{ScanReply, ScanRequest};
+use crate::history::Time;
+use crate::host::{PendingRequest, ReplicaView, Work};
+use crate::invariants::{CheckResult, require};
+use crate::plan::{MICROSECOND, MILLISECOND, SECOND};
+use crate::transport::Packet;
+use crate::world::{Event, World};
+use scatter_core::applier::Done;
+use scatter_core::codec::Encode;
+use scatter_core::command::{Command, Condition, Operation};
+use scatter_core::effects::Reply;
+use scatter_core::group::read_gate::Glance;
+use scatter_core::group::read_page;
+use scatter_core::input::Input;
+use scatter_core::ring::Key;
+use scatter_core::scan::{PageLimits, Scan};
+use scatter_core::store::Store;
+use scatter_core::time::LogTime;
+use scatter_core::types::GroupId;
+use scatter_core::wait::{Ask, Until, Waits};
+use std::collections::BTreeMap;
+
+/// The interval at which a host with waiters checks timeouts and leadership.
+const TICK: Time = 25 * MILLISECOND;
+
+/// A scan client's index and attempt number.
+pub type ReplyTo = (usize, u64);
+
+/// Long poll work for the applier.
+#[derive(Debug)]
+pub enum WaitWork {
+    /// Register a long poll with a group.
+    Ask(GroupId, Ask, ReplyTo),
+    /// Remove this waiter from the wait queue.
+    Leave(u64),
+}
+
+/// A page read in progress. It may be descheduled between its admission and the read.
+#[derive(Debug)]
+struct PageRead {
+    reply_to: ReplyTo,
+    group: GroupId,
+    scan: Scan,
+    limits: PageLimits,
+    allowed: Option<(ReplicaView, Glance)>,
+}
+
+/// The scan pages and long polls in progress in one process.
+#[derive(Default, Debug)]
+pub struct ScanService {
+    /// The wait queues.
+    pub waits: Waits<ReplyTo>,
+    /// The unanswered long polls, tracked independently in order to check `waits`.
+    open: BTreeMap<ReplyTo, (GroupId, Key, Until)>,
+    is_ticking: bool,
+    pages: BTreeMap<u64, PageRead>,
+    next_page: u64,
+}
+
+impl World {
+    /// Handles a scan client's request at a node.
+    pub(crate) fn on_scan_request(&mut self, host: usize, reply_to: ReplyTo, request: ScanRequest) -> CheckResult {
+        let clock = self.hosts[host].clock.instant(self.now);
+        let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
+        let group = match &request {
+            ScanRequest::Page(scan, _) => process.find_at(&scan.edge()),
+            ScanRequest::Wait(Ask { key, .. }) | ScanRequest::Lock(key) => process.find(key),
+            ScanRequest::Leave(_) => None,
+        };
+        match (request, group) {
+            (ScanRequest::Leave(waiter), _) => self.queue_work(host, Work::Wait(WaitWork::Leave(waiter))),
+            (_, None) => self.reply_to_scan_client(host, reply_to, ScanReply::Refused),
+            (ScanRequest::Wait(ask), Some(group)) => {
+                self.queue_work(host, Work::Wait(WaitWork::Ask(group, ask, reply_to)))
+            }
+            (ScanRequest::Lock(key), Some(group)) => {
+                let (value, condition) = (vec![reply_to.0 as u8; 2].into(), Condition::Absent);
+                let operation = Operation::Put { key, value, ttl_ms: None, condition };
+                let command = Command { lane: None, idempotency: None, operation }.to_bytes();
+                let Some(request) = self.register_request(host, PendingRequest::Lock(reply_to)) else { return Ok(()) };
+                return self.input(host, Input::Propose { request, group, command });
+            }
+            (ScanRequest::Page(scan, limits), Some(group)) => {
+                let served = process.served.get(&group);
+                let allowed = served.and_then(|served| Some((served.clone(), served.gate.admit(|| clock)?)));
+                let (number, is_leased) = (process.scans.next_page, allowed.is_some());
+                process.scans.next_page += 1;
+                process.scans.pages.insert(number, PageRead { reply_to, group, scan, limits, allowed });
+                if is_leased {
+                    self.read_page_later(host, number);
+                } else if let Some(request) =
+                    self.register_request(host, PendingRequest::Page { page: number, since: self.now })
+                {
+                    return self.input(host, self.plan.reads.input(request, group));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn reply_to_scan_client(&mut self, host: usize, (client, attempt): ReplyTo, reply: ScanReply) {
+        self.send(host, self.hosts.len(), Packet::ScanReply { client, attempt, reply }, false);
+    }
+
+    /// Handles the event loop's confirmation or rejection of a page read.
+    pub(crate) fn page_answered(&mut self, host: usize, number: u64, reply: &Reply) {
+        let Some(process) = &mut self.hosts[host].process else { return };
+        let Some(paging) = process.scans.pages.get_mut(&number) else { return };
+        let served = process.served.get(&paging.group).filter(|_| matches!(reply, Reply::ReadNow { .. }));
+        paging.allowed = served.and_then(|served| Some((served.clone(), served.gate.glance_at_rest()?)));
+        self.read_page_later(host, number);
+    }
+
+    fn read_page_later(&mut self, host: usize, number: u64) {
+        let pause = if self.random.permille(100) { self.random.spread(MICROSECOND, SECOND) } else { 0 };
+        self.at(self.now + pause, Event::Page(host, self.hosts[host].epoch, number));
+    }
+
+    /// Rechecks the data location, reads the page, and then revalidates the read gate.
+    pub(crate) fn read_page(&mut self, host: usize, number: u64) -> CheckResult {
+        let view = self.hosts[host].disk.store.view();
+        let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
+        let Some(PageRead { reply_to, group, scan, limits, allowed }) = process.scans.pages.remove(&number) else {
+            return Ok(());
+        };
+        let is_current =
+            |served: &ReplicaView| process.served.get(&group).is_some_and(|it| it.tablets == served.tablets);
+        let mut reply = ScanReply::Refused;
+        if let Some((served, glance)) = allowed.filter(|(served, _)| is_current(served)) {
+            let page = read_page(&view, &served.tablets, &scan, limits, LogTime(0));
+            require(21, page.is_ok(), || format!("host {host} cannot read a page: {page:?}"))?;
+            reply = page.ok().flatten().filter(|_| served.gate.confirms(glance)).map_or(reply, ScanReply::Page);
+        }
+        self.reply_to_scan_client(host, reply_to, reply);
+        Ok(())
+    }
+
+    /// Registers or cancels a long poll in the applier.
+    pub(crate) fn wait_in_applier(&mut self, host: usize, work: WaitWork) -> CheckResult {
+        let clocks = self.hosts[host].clock.now(self.now);
+        let leads = matches!(&work, WaitWork::Ask(group, ..) if self.believes_it_leads(host, *group));
+        let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
+        match work {
+            WaitWork::Leave(waiter) => process.scans.waits.leave(waiter, clocks.instant),
+            WaitWork::Ask(_, _, reply_to) if !leads => self.reply_to_scan_client(host, reply_to, ScanReply::Refused),
+            WaitWork::Ask(group, ask, reply_to) => {
+                process.scans.open.insert(reply_to, (group, ask.key.clone(), ask.until.clone()));
+                process.scans.waits.ask(&process.applier, group, ask, reply_to, clocks);
+            }
+        }
+        self.wake_waiters(host)
+    }
+
+    fn believes_it_leads(&self, host: usize, group: GroupId) -> bool {
+        let node = self.hosts[host].process.as_ref().map(|process| &process.node);
+        node.is_some_and(|node| node.leadership(group).is_some_and(|(leader, _)| leader == Some(node.id())))
+    }
+
+    /// Wakes the long polls affected by the applier's results.
+    ///
+    /// # Errors
+    /// I68: a poll keeps waiting although its key has changed.
+    pub(crate) fn notify_waiters(&mut self, host: usize, done: &Done) -> CheckResult {
+        let clock = self.hosts[host].clock.instant(self.now);
+        let Some(process) = self.hosts[host].process.as_mut().filter(|it| !it.scans.waits.is_empty()) else {
+            return Ok(());
+        };
+        process.scans.waits.on_done(&process.applier, done, clock);
+        self.wake_waiters(host)?;
+        let Some(process) = &self.hosts[host].process else { return Ok(()) };
+        for (group, key, until) in process.scans.open.values().filter(|it| matches!(it.2, Until::Differs { .. })) {
+            let current = process.applier.read(*group, key).map(|found| found.map(|found| found.version));
+            let is_late = current.is_ok_and(|current| until.is_met(current));
+            require(68, !is_late, || format!("host {host} does not wake a poll of {key:?} although {until:?} holds"))?;
+        }
+        Ok(())
+    }
+
+    /// Ends the long polls that have timed out or whose group has a new leader.
+    ///
+    /// # Errors
+    /// I68: a poll keeps waiting on a host that does not lead its group.
+    pub(crate) fn tick_waiters(&mut self, host: usize) -> CheckResult {
+        let clock = self.hosts[host].clock.instant(self.now);
+        let deposed = |world: &Self| -> Vec<GroupId> {
+            let open = world.hosts[host].process.iter().flat_map(|process| process.scans.open.values());
+            open.map(|(group, ..)| *group).filter(|group| !world.believes_it_leads(host, *group)).collect()
+        };
+        let groups = deposed(self);
+        let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
+        process.scans.is_ticking = false;
+        groups.into_iter().for_each(|group| process.scans.waits.on_deposed(group));
+        process.scans.waits.tick(clock);
+        self.wake_waiters(host)?;
+        let kept = deposed(self);
+        require(68, kept.is_empty(), || format!("host {host} keeps waiters of {kept:?}, which it does not lead"))
+    }
+
+    /// Sends the replies of finished long polls.
+    ///
+    /// # Errors
+    /// I68: a poll is answered twice.
+    fn wake_waiters(&mut self, host: usize) -> CheckResult {
+        let epoch = self.hosts[host].epoch;
+        let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
+        let scans = &mut process.scans;
+        let answers = scans.waits.take_answers();
+        let were_open = answers.iter().all(|(reply_to, _)| scans.open.remove(reply_to).is_some());
+        if !scans.waits.is_empty() && !std::mem::replace(&mut scans.is_ticking, true) {
+            self.at(self.now + TICK, Event::Waiters(host, epoch));
+        }
+        for (reply_to, woken) in answers {
+            self.reply_to_scan_client(host, reply_to, woken.map_or(ScanReply::Refused, ScanReply::Woken));
+        }
+        require(68, were_open, || format!("host {host} answers a long poll that is not pending"))
+    }
+}

@@ -1,0 +1,222 @@
+//! Scenarios in which a source retains data for a target on the same host, and the target imports it late or never.
+
+use super::PROGRESS_TIMEOUT;
+use super::setup::STEP_TIMEOUT;
+use super::trio::Trio;
+use crate::invariants::{CheckResult, InvariantViolation, require};
+use crate::plan::{MILLISECOND, SECOND};
+use crate::run::describe;
+use crate::world::World;
+use scatter_core::ops::admin::{Order, Side};
+use scatter_core::ring::Key;
+use scatter_core::types::GroupId;
+
+impl World {
+    /// I62, I70: a source can be merged while it retains data for a target that no longer exists. The merge also
+    /// succeeds during log replay.
+    pub(super) fn merge_retaining_source(&mut self, trio: &Trio) -> CheckResult {
+        let Trio { group: source, hosts: [.., host], ref keys } = *trio;
+        let Some(&new_member) = self.spare_hosts(&trio.hosts).first() else { return Ok(()) };
+        let Some(target) = self.split_at(source, &keys[2])? else { return Ok(()) };
+        let Some(successor) = self.split_at(target, &keys[3])? else { return Ok(()) };
+        if !(self.make_source_retain_data(host, new_member, (target, source), &keys[1])?
+            && self.replace_members(successor, &[new_member], &[host])?)
+        {
+            return Ok(());
+        }
+        let Some(last) = self.split_off(source, &keys[0])? else { return Ok(()) };
+        self.idle_for(self.flush_bound())?;
+        // A member that misses the merge delays the deletion of the old target.
+        let Some(&late) = self.followers_of(successor).first() else { return Ok(()) };
+        self.nemesis.drop_group.insert((successor, late));
+        if !self.merge_in(successor, Side::Predecessor, &keys[2])? {
+            return Ok(());
+        }
+        self.nemesis.drop_group.remove(&(target, host));
+        self.idle_for(5 * SECOND)?;
+        self.nemesis.unflushed = Some(host);
+        self.merge_and_replay(host, last, Side::Predecessor, source)
+    }
+
+    /// I62: a source retains no data for a target that was merged into another group before the host restarted.
+    pub(super) fn resolve_after_target_is_merged(&mut self, trio: &Trio) -> CheckResult {
+        let Trio { group: source, hosts: [.., host], ref keys } = *trio;
+        let Some(target) = self.split_at(source, &keys[2])? else { return Ok(()) };
+        let Some(successor) = self.split_at(target, &keys[3])? else { return Ok(()) };
+        if self.leads(host, source) {
+            return Ok(());
+        }
+        // The host misses the seal, so its replica of the target must catch up by snapshot.
+        self.nemesis.drop_replication = Some((source, host));
+        if !self.repartition_by_snapshot((target, source), &keys[1])? {
+            return Ok(());
+        }
+        let Some(late) = self.followers_of(successor).into_iter().find(|other| *other != host) else { return Ok(()) };
+        self.nemesis.drop_group.insert((successor, late));
+        if !self.merge_in(successor, Side::Predecessor, &keys[2])? {
+            return Ok(());
+        }
+        self.idle_for(self.flush_bound())?;
+        self.crash(host);
+        self.nemesis.drop_replication = None;
+        self.start(host)?;
+        self.idle_for(3 * SECOND)?;
+        self.merge_without_snapshot(host, successor, Side::Predecessor, source).map(drop)
+    }
+
+    /// I62, I71: the state machine of a removed target stays because it retains data for a third group. It must not
+    /// block the source's snapshot, and its replacement must not be marked as obsolete.
+    pub(super) fn remove_retaining_source(&mut self, trio: &Trio) -> CheckResult {
+        let Trio { group: source, hosts: [leader, follower, host], ref keys } = *trio;
+        let Some(&new_member) = self.spare_hosts(&trio.hosts).first() else { return Ok(()) };
+        let Some(target) = self.split_at(source, &keys[1])? else { return Ok(()) };
+        let Some(third) = self.split_at(target, &keys[3])? else { return Ok(()) };
+        // Either the target is tombstoned before the source's snapshot arrives, or it is only marked as obsolete while
+        // the tombstone waits for a flush.
+        let tombstones_first = self.random.permille(500);
+        self.nemesis.unflushed = (!tombstones_first).then_some(host);
+        if !self.make_source_retain_data(host, new_member, (third, target), &keys[2])? {
+            return Ok(());
+        }
+        self.idle_for(self.flush_bound())?;
+        if !self.repartition_without(host, (target, source), keys[0].position())? {
+            return Ok(());
+        }
+        // Keep the source sealed: stop replication to the member that it needs to decide the outcome.
+        let other = if self.leader_of(source) == Some(leader) { follower } else { leader };
+        self.nemesis.drop_replication = Some((source, other));
+        if !self.replace_members(target, &[new_member], &[host])? {
+            return Ok(());
+        }
+        self.power_off(other);
+        self.nemesis.drop_replication = Some((target, host));
+        self.nemesis.drop_snapshots_to = tombstones_first.then_some(host);
+        self.power_on(host)?;
+        self.idle_for(self.flush_bound() + 10 * SECOND)?;
+        (self.nemesis.drop_snapshots_to, self.nemesis.unflushed) = (None, None);
+        self.check_catch_up(&[source], host, &[])?;
+        self.nemesis.drop_replication = None;
+        self.idle_for(self.flush_bound() + 5 * SECOND)?;
+        self.replace_members(target, &[host], &[other]).map(drop)
+    }
+
+    /// I70: a merge can be replayed although the source retained no data for an empty replica of its former target.
+    /// After the crash, that replica looks like a child that has yet to be created.
+    pub(super) fn merge_with_empty_target(&mut self, trio: &Trio) -> CheckResult {
+        let Trio { group: successor, hosts: [.., host], ref keys } = *trio;
+        let Some(source) = self.split_at(successor, &keys[0])? else { return Ok(()) };
+        let Some(target) = self.split_at(source, &keys[2])? else { return Ok(()) };
+        self.idle_for(self.flush_bound())?;
+        self.nemesis.drop_replication = Some((source, host));
+        if !(self.repartition_by_snapshot((target, source), &keys[1])? && self.replace_members(target, &[], &[host])?) {
+            return Ok(());
+        }
+        self.idle_for(self.flush_bound() + 5 * SECOND)?;
+        (self.nemesis.drop_snapshots_to, self.nemesis.unflushed) = (Some(host), Some(host));
+        self.change_members(target, self.candidate(host).into_iter().collect(), Vec::new())?;
+        self.idle_for(SECOND)?;
+        self.nemesis.drop_replication = None;
+        self.merge_and_replay(host, successor, Side::Successor, source)
+    }
+
+    /// I66: a child survives a crash after its parent was merged locally into an already tombstoned target.
+    pub(super) fn merge_into_tombstoned_target(&mut self, trio: &Trio) -> CheckResult {
+        let Trio { group: target, hosts: [.., host], ref keys } = *trio;
+        let Some(&new_member) = self.spare_hosts(&trio.hosts).first() else { return Ok(()) };
+        let Some(source) = self.split_at(target, &keys[1])? else { return Ok(()) };
+        self.idle_for(self.flush_bound())?;
+        (self.nemesis.unflushed, self.nemesis.drop_snapshots_to) = (Some(host), Some(host));
+        let Some(child) = self.split_at(source, &keys[2])? else { return Ok(()) };
+        self.nemesis.withheld = Some((source, host, Vec::new()));
+        if self.state_at(host, child).is_none() || !self.merge_in(target, Side::Successor, &keys[1])? {
+            return Ok(());
+        }
+        self.change_members(target, self.candidate(new_member).into_iter().collect(), self.nodes_on(&[host]))?;
+        let end = self.now + 2 * STEP_TIMEOUT;
+        while self.now < end && self.hosts[host].live.contains_key(&target) {
+            self.run_until(self.now + MILLISECOND / 10)?;
+        }
+        // The state machine is destroyed only once the tombstone is durable.
+        self.hosts[host].disk_hangs_until = self.now + SECOND / 2;
+        for (from, packet) in self.nemesis.withheld.take().into_iter().flat_map(|(.., packets)| packets) {
+            self.send(from, host, packet, false);
+        }
+        self.idle_for(2 * SECOND)?;
+        self.crash(host);
+        self.start(host)?;
+        let has_child = self.idle_until(STEP_TIMEOUT, |world| world.state_at(host, child).is_some())?;
+        require(66, has_child, || format!("host {host} lost child group {child} in a crash\n{}", describe(self)))
+    }
+
+    /// Moves a range to the target and replaces `host` in the target, while `host` receives none of the target's
+    /// messages. Returns true if the source on `host` retains the moved data.
+    fn make_source_retain_data(
+        &mut self,
+        host: usize,
+        new_member: usize,
+        (target, source): (GroupId, GroupId),
+        from: &Key,
+    ) -> Result<bool, InvariantViolation> {
+        self.nemesis.drop_group.insert((target, host));
+        self.request_operation(target, Order::TakeOver { from: Side::Predecessor, boundary: Some(from.position()) })?;
+        let keeps = |world: &Self| {
+            let machine = world.hosts[host].process.as_ref().and_then(|process| process.applier.machine(source));
+            machine.is_some_and(|machine| machine.parted_for().contains(&target))
+        };
+        Ok(self.await_step(|world| world.server_of(&from.position()) == Some(target))?
+            && self.replace_members(target, &[new_member], &[host])?
+            && self.await_step(keeps)?)
+    }
+
+    /// Moves a range to the target from its predecessor, allowing time for a member's snapshot. Returns true if the
+    /// source has applied the outcome.
+    fn repartition_by_snapshot(
+        &mut self,
+        (target, source): (GroupId, GroupId),
+        from: &Key,
+    ) -> Result<bool, InvariantViolation> {
+        let boundary = from.position();
+        self.request_operation(target, Order::TakeOver { from: Side::Predecessor, boundary: Some(boundary.clone()) })?;
+        let has_moved = |world: &Self| world.server_of(&boundary) == Some(target) && world.has_no_pending(source);
+        let has_moved = self.idle_until(PROGRESS_TIMEOUT, has_moved)?;
+        self.idle_for(SECOND)?;
+        Ok(has_moved)
+    }
+
+    fn merge_and_replay(&mut self, host: usize, target: GroupId, from: Side, source: GroupId) -> CheckResult {
+        if self.merge_without_snapshot(host, target, from, source)? {
+            self.crash(host);
+            self.start(host)?;
+        }
+        self.idle_for(2 * SECOND)
+    }
+
+    /// I62: a host with an up-to-date source applies a merge from local data, without a snapshot. Returns true if the
+    /// merge took place.
+    fn merge_without_snapshot(
+        &mut self,
+        host: usize,
+        target: GroupId,
+        from: Side,
+        source: GroupId,
+    ) -> Result<bool, InvariantViolation> {
+        let is_caught_up = |world: &Self, group| {
+            world.state_at(host, group).map(|state| state.applied) >= world.observer.newest(group).map(|it| it.applied)
+        };
+        if !self.await_step(|world| is_caught_up(world, target) && is_caught_up(world, source))? {
+            return Ok(false);
+        }
+        self.nemesis.drop_snapshots_to = Some(host);
+        self.request_operation(target, Order::TakeOver { from, boundary: None })?;
+        if !self.await_step(|world| !world.observer.live_groups().contains(&source))? {
+            return Ok(false);
+        }
+        let is_stalled = |world: &Self| {
+            let is_sealed = world.pending_at(host, source).is_some();
+            is_sealed && world.pending_at(host, target).is_some()
+        };
+        let proceeds = self.idle_until(PROGRESS_TIMEOUT, |world| !is_stalled(world))?;
+        require(62, proceeds, || format!("host {host} does not merge {source} into {target}\n{}", describe(self)))?;
+        Ok(true)
+    }
+}

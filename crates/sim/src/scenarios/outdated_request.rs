@@ -1,0 +1,44 @@
+//! A scenario in which the ring changes between an operator's inspection and the operator's request.
+
+use crate::host::PendingRequest;
+use crate::invariants::CheckResult;
+use crate::plan::SECOND;
+use crate::world::World;
+use scatter_core::input::Input;
+use scatter_core::ops::admin::Order;
+use scatter_core::types::{GroupId, RangeVersion};
+
+impl World {
+    /// I50: an admin operation applies only to the range versions that it names.
+    pub(super) fn send_outdated_request(&mut self) -> CheckResult {
+        self.await_settled()?;
+        let Some((group, other, side)) = self.neighbours() else { return Ok(()) };
+        let concerns_other = self.random.permille(500);
+        let changed = if concerns_other { other } else { group };
+        let Some(seen) = self.range_version(changed) else { return Ok(()) };
+        self.request_split_of(changed)?;
+        self.await_settled()?;
+        if self.range_version(changed) == Some(seen) {
+            return Ok(());
+        }
+        // The request would otherwise address a different neighbour.
+        if concerns_other && !self.neighbours_include(group, other) {
+            return Ok(());
+        }
+        let order = Order::TakeOver { from: side, boundary: None };
+        let (range_version, loser) = if concerns_other { (None, Some((other, seen))) } else { (Some(seen), None) };
+        let Some(host) = self.leader_of(group) else { return Ok(()) };
+        let Some(request) = self.register_request(host, PendingRequest::Outdated) else { return Ok(()) };
+        self.note([25, host as u64, group.0], || format!("admin request to {group} at version {seen}: {order:?}"));
+        self.input(host, Input::Reshape { request, group, order, range_version, loser })?;
+        self.run_until(self.now + 8 * SECOND)
+    }
+
+    fn range_version(&self, group: GroupId) -> Option<RangeVersion> {
+        self.observer.newest(group).map(|state| state.range_version)
+    }
+
+    fn neighbours_include(&self, group: GroupId, other: GroupId) -> bool {
+        self.observer.newest(group).is_some_and(|state| state.links.successor.group == other)
+    }
+}
