@@ -169,7 +169,6 @@ pub struct Nemesis {
     armed_change: Option<membership::ArmedChange>,
     /// The last configuration of each group that was confirmed to the operator.
     confirmed: BTreeMap<GroupId, ConfigurationVersion>,
-    has_filled: bool,
     /// Drops all snapshot chunks to this host.
     pub(crate) drop_snapshots_to: Option<usize>,
     /// Drops all catch-up entries to this host.
@@ -221,7 +220,6 @@ impl Nemesis {
             powered_off: BTreeSet::new(),
             armed_change: None,
             confirmed: BTreeMap::new(),
-            has_filled: false,
             drop_snapshots_to: None,
             drop_catch_up_to: None,
             drop_heartbeat_sets: false,
@@ -531,7 +529,6 @@ impl World {
             Fault::HangDisk => self.hosts[host].disk_hangs_until = end,
             Fault::FailSync => self.hosts[host].sync_fails = true,
             _ => {
-                self.nemesis.has_filled = true;
                 // In about a third of the cases, a majority of the disks fills up.
                 let all = self.hosts.len();
                 let count = if host % 3 == 2 { all / 2 + 1 } else { 1 };

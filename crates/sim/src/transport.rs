@@ -296,7 +296,7 @@ impl World {
     /// Returns the first invariant violation.
     pub fn arrive(&mut self, from: usize, to: usize, packet: Box<Packet>) -> CheckResult {
         if to >= self.hosts.len() {
-            return self.arrive_at_client(from, *packet);
+            return self.arrive_at_client(*packet);
         }
         let paused = self.hosts[to].paused_until;
         if self.hosts[to].process.is_some() && paused > self.now {
@@ -477,7 +477,7 @@ impl World {
         require(22, again.as_ref() == Ok(message), || format!("{message:?} decodes as {again:?}"))
     }
 
-    fn arrive_at_client(&mut self, _from: usize, packet: Packet) -> CheckResult {
+    fn arrive_at_client(&mut self, packet: Packet) -> CheckResult {
         match packet {
             Packet::Reply { worker, attempt, answer } => self.client_reply(worker, attempt, answer),
             Packet::ScanReply { client, attempt, reply } => self.on_scan_reply(client, attempt, reply),

@@ -87,7 +87,6 @@ struct Worker {
     token: u64,
     /// The keys that this worker has written since the last progress reset.
     done: BTreeSet<KeyIndex>,
-    finished: bool,
 }
 
 /// The state that the workers of one client share.
@@ -207,7 +206,6 @@ impl Workload {
                 current: None,
                 token: 0,
                 done: BTreeSet::new(),
-                finished: false,
             })
             .collect();
         let mix = Mix {
@@ -309,7 +307,7 @@ impl Workload {
 
     /// Handles a worker's timer: starts an operation, retries it, or gives up.
     pub fn wake(&mut self, worker: usize, token: u64, now: Time) -> Vec<ClientAction> {
-        if self.workers[worker].token != token || self.workers[worker].finished {
+        if self.workers[worker].token != token {
             return Vec::new();
         }
         if self.workers[worker].current.is_none() {
