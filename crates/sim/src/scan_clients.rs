@@ -13,7 +13,7 @@ use crate::transport::Packet;
 use crate::workload::key_of;
 use crate::world::{Event, World};
 use scatter_core::command::{Condition, Found};
-use scatter_core::planted::{self, Bug};
+use scatter_core::planted::{Bug, OrBug};
 use scatter_core::ring::{Key, Position};
 use scatter_core::scan::{Page, PageLimits, Scan};
 use scatter_core::time::Instant;
@@ -192,9 +192,12 @@ impl World {
                 let ask = until.as_ref().and_then(|until| waiting.ask(until, now));
                 (key.position(), ask.map_or(ScanRequest::Page(only, limits), ScanRequest::Wait))
             }
-            Task::Lock { is_gone: true, .. } if !planted::on(Bug::ParkedWriteApplied) => return None,
+            Task::Lock { is_gone, has_turn, .. }
+                if (*is_gone).or_bug(Bug::ParkedWriteApplied, || *is_gone && !has_turn) =>
+            {
+                return None;
+            }
             Task::Lock { key, has_turn: true, .. } => (key.position(), ScanRequest::Lock(key.clone())),
-            Task::Lock { is_gone: true, .. } => return None,
             Task::Lock { key, waiting, .. } => {
                 let until = Until::Holds { condition: Condition::Absent, idempotency: None };
                 (key.position(), ScanRequest::Wait(waiting.ask(&until, now)?))
@@ -227,7 +230,10 @@ impl World {
             }
             (Task::Poll { key, mut waiting, seen, until }, ScanReply::Woken(woken)) => {
                 let may_hold = waiting.hear(woken);
-                if !may_hold && waiting.left(Instant(self.now)).is_zero() && planted::on(Bug::UnchangedUnread) {
+                // A poll that times out must read the key again before it reports the key as unchanged.
+                let skips_read =
+                    false.or_bug(Bug::UnchangedUnread, || !may_hold && waiting.left(Instant(self.now)).is_zero());
+                if skips_read {
                     let now = self.workload.next_timestamp(self.now);
                     self.workload.record_read(key, seen.clone().flatten().as_ref(), now, now);
                 }

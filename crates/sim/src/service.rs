@@ -14,7 +14,7 @@ use scatter_core::command::{Command, Found, Outcome};
 use scatter_core::effects::{Refused, Reply};
 use scatter_core::group::kv;
 use scatter_core::input::Input;
-use scatter_core::planted::{self, Bug};
+use scatter_core::planted::{Bug, OrBug};
 use scatter_core::ring::Position;
 use scatter_core::store::{Store, StoreError};
 use scatter_core::types::{GroupId, RequestId, Slot};
@@ -271,11 +271,12 @@ impl World {
         let clock = target.clock.instant(self.now);
         let store = &target.disk.store;
         let Some(process) = &mut target.process else { return Ok(Progress::Stop) };
-        let confirmed = process.readers.get(&number).filter(|reader| matches!(reader.step, ReadStep::Confirmed));
-        let owner = confirmed.filter(|_| planted::on(Bug::VouchServesOtherGroup)).and_then(|it| process.find(&it.key));
+        let Some(reader) = process.readers.get(&number) else { return Ok(Progress::Stop) };
+        let group = reader.group.or_bug(Bug::VouchServesOtherGroup, || {
+            process.find(&reader.key).filter(|_| matches!(reader.step, ReadStep::Confirmed)).unwrap_or(reader.group)
+        });
         let Some(reader) = process.readers.get_mut(&number) else { return Ok(Progress::Stop) };
-        reader.group = owner.unwrap_or(reader.group);
-        let group = reader.group;
+        reader.group = group;
         let next = match std::mem::replace(&mut reader.step, ReadStep::AwaitingLoop) {
             ReadStep::AwaitingLoop => return Ok(Progress::Stop),
             ReadStep::Confirmed => process.served.get(&group).and_then(|served| {
@@ -302,8 +303,9 @@ impl World {
             }
             ReadStep::CaughtUp(served, glance, fresh) => {
                 let current = process.served.get(&group).is_some_and(|current| current.tablets == served.tablets);
-                let may = current || planted::on(Bug::TabletsNotChecked);
-                may.then_some(ReadStep::LocationChecked(served, glance, fresh))
+                current
+                    .or_bug(Bug::TabletsNotChecked, || true)
+                    .then_some(ReadStep::LocationChecked(served, glance, fresh))
             }
             ReadStep::LocationChecked(served, glance, fresh) => {
                 if let (Some(fresh), Some(machine)) = (fresh, process.applier.machine(group)) {

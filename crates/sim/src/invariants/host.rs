@@ -100,6 +100,7 @@ impl World {
 
     /// I52: a leader proposes a configuration only when all its earlier proposals are decided.
     pub(crate) fn check_configuration_slot(&mut self, host: usize, writes: &[Write]) -> CheckResult {
+        // This planted bug must be caught by the damage it does, not by this preventive rule.
         if planted::on(Bug::AdoptsStaleConfiguration) {
             return Ok(());
         }
