@@ -101,8 +101,8 @@ impl World {
         let clock = self.hosts[host].clock.instant(self.now);
         let Some(process) = &mut self.hosts[host].process else { return };
         if let Some(gossip) = &mut process.gossip {
-            let heard = gossip.handle(clock, from, datagram);
-            self.note([27, host as u64, from.0], || format!("host {host} receives gossip from {from}: {heard:?}"));
+            let result = gossip.handle(clock, from, datagram);
+            self.note([27, host as u64, from.0], || format!("host {host} receives gossip from {from}: {result:?}"));
             self.flush_gossip(host);
         }
     }
@@ -154,8 +154,8 @@ impl World {
         let mut routes = RoutingTable::new(MAX_ROUTES);
         match &process.gossip {
             Some(gossip) => {
-                for heard in gossip.descriptors() {
-                    routes.learn(heard);
+                for descriptor in gossip.descriptors() {
+                    routes.learn(descriptor);
                 }
             }
             None => {

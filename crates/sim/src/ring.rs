@@ -9,6 +9,7 @@ use crate::world::{Event, World};
 use bytes::{BufMut, BytesMut};
 use scatter_core::group::{Configuration, GroupState};
 use scatter_core::input::Input;
+use scatter_core::ops::Pending;
 use scatter_core::ops::admin::{Order, Side};
 use scatter_core::ring::{KeyRange, Position};
 use scatter_core::types::{GroupId, NodeId, Slot};
@@ -175,5 +176,16 @@ impl World {
             })
         });
         at_rest && linked && buried
+    }
+
+    /// Returns the group that owns `position` and has not sealed it.
+    pub(crate) fn server_of(&self, position: &Position) -> Option<GroupId> {
+        let serves = |state: &&GroupState| {
+            let sealed = state.pending.as_ref().and_then(Pending::sealed);
+            state.range.contains(position) && !sealed.is_some_and(|sealed| sealed.contains(position))
+        };
+        let groups = self.groups();
+        let mut states = groups.iter().filter_map(|group| self.observer.newest(*group));
+        states.find(serves).map(|state| state.group)
     }
 }

@@ -4,9 +4,11 @@
 //! setup does not succeed. In a merge or repartition, the *target* group takes over a key range from the *source*
 //! group.
 
+mod absent_member;
 mod ballot_relay;
 mod duplicate_write;
 mod expiry;
+mod fragmentation;
 mod full_disk;
 mod hung_member;
 mod late_transfer;
@@ -16,6 +18,7 @@ mod lost_heartbeat_set;
 mod member_reads;
 mod missed_operations;
 mod outdated_request;
+mod selection;
 mod setup;
 mod size_estimate;
 mod slow_replay;
@@ -24,43 +27,18 @@ mod stuck_leader;
 mod trio;
 mod undelivered_decision;
 
+pub(crate) use selection::draw;
+
 use crate::history::Time;
-use crate::invariants::{CheckResult, require, voters};
-use crate::member_reads::Reads;
-use crate::plan::{MILLISECOND, Plan, Profile, SECOND};
-use crate::random::Random;
-use crate::workload::key_of;
+use crate::invariants::CheckResult;
+use crate::plan::SECOND;
 use crate::world::World;
-use bytes::Bytes;
-use scatter_core::group::GroupState;
-use scatter_core::ops::Pending;
-use scatter_core::ops::admin::{Order, Side};
-use scatter_core::ring::Position;
-use scatter_core::types::{GroupId, NodeId};
-
-/// The salt of the first random stream that selects a scenario.
-const SALT: u64 = 0x7e1a_1000;
-
-/// The salt of the random stream that selects a profile's default scenario.
-const DEFAULT_SALT: u64 = 0x7e1a_2000;
-
-/// The salt of the random stream that selects scenarios with their own groups and keys.
-const STAGED_SALT: u64 = 0x7e1a_3000;
-
-/// The salt of the random stream that selects member read scenarios.
-const READS_SALT: u64 = 0x7e1a_4000;
-
-/// The duration of each phase of continuous load.
-const LOAD_DURATION: Time = 8 * SECOND;
 
 /// The time within which a group with an up-to-date majority must elect a leader and serve clients.
 const PROGRESS_TIMEOUT: Time = 45 * SECOND;
 
 /// The maximum time to wait for a group to truncate its log past an absent member.
 const TRUNCATION_TIMEOUT: Time = 20 * SECOND;
-
-/// The number of times that a group is split and merged again.
-const SPLIT_MERGE_CYCLES: usize = 16;
 
 /// A scripted scenario.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -202,122 +180,6 @@ pub enum Scenario {
     OnlyLeftover,
 }
 
-/// Selects the plan's scenario, if any, and adjusts the settings that it depends on.
-pub(crate) fn draw(plan: &mut Plan) {
-    let mut random = Random::new(plan.seed ^ SALT);
-    plan.scenario = match plan.profile {
-        Profile::Busy if plan.groups > 1 => Some(*random.pick(&[
-            Scenario::ExpiryUnderLoad,
-            Scenario::MemberDownDuringTransfer,
-            Scenario::MemberDownBeforeTransfer,
-            Scenario::RepeatedSplitAndMerge,
-        ])),
-        Profile::Busy => Some(Scenario::ExpiryUnderLoad),
-        Profile::Snapshots if random.permille(300) => Some(Scenario::LaggingCandidate),
-        _ => None,
-    };
-    plan.scenario =
-        plan.scenario.or_else(|| draw_default(plan)).or_else(|| draw_staged(plan)).or_else(|| draw_reads(plan));
-    let may_miss =
-        !matches!(plan.profile, Profile::Birth | Profile::Disaster | Profile::Churn) && plan.policies.is_none();
-    plan.keeps_one_down = may_miss && !plan.bootstrap && random.permille(200);
-    if plan.scenario == Some(Scenario::LaggingCandidate) {
-        plan.config.log_retain_slots = random.spread(1, 16);
-    }
-    if plan.scenario == Some(Scenario::LeftOutLane) {
-        plan.config.entry_bytes = plan.config.entry_bytes.min(duplicate_write::MAX_ENTRY_BYTES);
-    }
-}
-
-fn draw_default(plan: &Plan) -> Option<Scenario> {
-    let mut random = Random::new(plan.seed ^ DEFAULT_SALT);
-    let scenario = match plan.profile {
-        Profile::Snapshots => Scenario::SnapshotQueue,
-        Profile::Partitions => Scenario::Outage,
-        Profile::Ring => Scenario::OutdatedRequest,
-        Profile::Disaster => Scenario::OutdatedSurvivor,
-        _ => return None,
-    };
-    (plan.policies.is_none() && random.permille(300)).then_some(scenario)
-}
-
-fn draw_reads(plan: &Plan) -> Option<Scenario> {
-    let mut random = Random::new(plan.seed ^ READS_SALT);
-    let fits = plan.profile == Profile::Ring && plan.policies.is_none() && plan.reads == Reads::AtVoters;
-    let scenarios = [
-        Scenario::ReadAfterPromise,
-        Scenario::ReadAtLearner,
-        Scenario::ReadAtFormerMembers,
-        Scenario::ReadInMinority,
-        Scenario::ReadBeforeBarrier,
-        Scenario::ReadAcrossSplit,
-        Scenario::PromiseBetweenRounds,
-    ];
-    (fits && random.permille(600)).then(|| *random.pick(&scenarios))
-}
-
-fn draw_staged(plan: &Plan) -> Option<Scenario> {
-    let mut random = Random::new(plan.seed ^ STAGED_SALT);
-    let scenarios: &[Scenario] = match plan.profile {
-        Profile::Crashes => &[Scenario::SlowReplay],
-        Profile::Disks => &[Scenario::SharedReserve, Scenario::TooLarge, Scenario::Uncounted],
-        Profile::Partitions if plan.max_lanes <= duplicate_write::MAX_LANES => &[Scenario::LateDuplicate],
-        Profile::Partitions => &[Scenario::LongSeal, Scenario::LostHeartbeatSet],
-        Profile::Disaster => &[Scenario::HalfRecovered, Scenario::TransfersAfterRecovery],
-        Profile::HandOver if plan.policies.is_none() => {
-            &[Scenario::HungLog, Scenario::HungStore, Scenario::EarlySplit, Scenario::Congested]
-        }
-        Profile::Membership if plan.policies.is_none() => {
-            &[Scenario::LostChild, Scenario::CrossedChildren, Scenario::Leftovers, Scenario::TwoUnflushedTransfers]
-        }
-        _ => return None,
-    };
-    let scenario = random.permille(500).then(|| *random.pick(scenarios));
-    let extra: &[Scenario] = match plan.profile {
-        Profile::Membership => &[Scenario::Grandchild, Scenario::StaleBegin, Scenario::MergedTarget],
-        Profile::HandOver => &[Scenario::ManyChildren, Scenario::TwoImpairedVoters, Scenario::BusySource],
-        Profile::Partitions if plan.policies.is_none() => {
-            let extra = [Scenario::DroppedTime, Scenario::LeftOutLane];
-            return scenario.or_else(|| random.permille(500).then(|| *random.pick(&extra)));
-        }
-        Profile::Disks if plan.policies.is_none() => {
-            return scenario.or_else(|| random.permille(200).then_some(Scenario::FullTarget));
-        }
-        _ => return scenario,
-    };
-    let scenario = scenario.or_else(|| random.permille(500).then(|| *random.pick(extra)));
-    let last: &[Scenario] = match plan.profile {
-        Profile::Membership => &[
-            Scenario::MergeRetainingSource,
-            Scenario::LateResolve,
-            Scenario::RemoveRetainingSource,
-            Scenario::UnreachableSource,
-            Scenario::TombstonedTarget,
-            Scenario::EmptyTarget,
-            Scenario::FullMember,
-        ],
-        _ => &[
-            Scenario::EarlyMerge,
-            Scenario::HungLeader,
-            Scenario::LateSplit,
-            Scenario::UnreachableNewMajority,
-            Scenario::UnawareFormerMembers,
-            Scenario::HungOldMajority,
-            Scenario::LaggingLeader,
-            Scenario::ShrinkToHung,
-            Scenario::HungAtDecision,
-            Scenario::HungSoleVoter,
-            Scenario::HungSuccessor,
-            Scenario::EndlessQueue,
-            Scenario::HungWithoutTransferee,
-            Scenario::BallotRelay,
-            Scenario::RelayToStuckLeader,
-            Scenario::StuckCandidate,
-        ],
-    };
-    scenario.or_else(|| random.permille(700).then(|| *random.pick(last)))
-}
-
 impl World {
     /// Runs the plan's scenario, if it has one.
     ///
@@ -394,216 +256,5 @@ impl World {
             Some(Scenario::Leftovers) => self.with_trio(Self::miss_both_outcomes),
             Some(Scenario::TwoUnflushedTransfers) => self.with_trio(Self::crash_after_two_transfers),
         }
-    }
-
-    /// I41: keys expire on time under continuous load, first with reads and writes and then with reads only.
-    fn expire_under_load(&mut self) -> CheckResult {
-        self.workload.continuous = true;
-        for only_reads in [false, true] {
-            // Every applied entry makes the leader check for expired keys. Without writes, only its timer does.
-            self.workload.only_reads = only_reads;
-            let end = self.now + LOAD_DURATION;
-            while self.now < end {
-                self.run_until(self.now + SECOND / 4)?;
-                self.check_expired()?;
-            }
-        }
-        (self.workload.continuous, self.workload.only_reads) = (false, false);
-        Ok(())
-    }
-
-    fn check_expired(&mut self) -> CheckResult {
-        for (key, version) in self.workload.take_due(self.now) {
-            let (key, position) = (key_of(key), key_of(key).position());
-            // Keys in a sealed range do not expire until the transfer is decided.
-            let Some(group) = self.server_of(&position) else { continue };
-            let Some(host) = (0..self.hosts.len()).rfind(|host| self.leads(*host, group)) else { continue };
-            let Some(process) = &self.hosts[host].process else { continue };
-            let found = process.applier.read(group, &key).ok().flatten();
-            require(41, found.is_none_or(|found| found.version != version), || {
-                format!("{key:?} of group {group}, version {version}, should have expired long ago")
-            })?;
-        }
-        Ok(())
-    }
-
-    /// Returns the group that owns `position` and has not sealed it.
-    pub(crate) fn server_of(&self, position: &Position) -> Option<GroupId> {
-        let serves = |state: &&GroupState| {
-            let sealed = state.pending.as_ref().and_then(Pending::sealed);
-            state.range.contains(position) && !sealed.is_some_and(|sealed| sealed.contains(position))
-        };
-        let groups = self.groups();
-        let mut states = groups.iter().filter_map(|group| self.observer.newest(*group));
-        states.find(serves).map(|state| state.group)
-    }
-
-    /// Keeps a source sealed by powering off a member of the target. The source is unsealed only after every member of
-    /// the target has the moved data.
-    fn keep_source_sealed(&mut self) -> CheckResult {
-        let Some((target, source, side)) = self.neighbours() else { return self.expire_under_load() };
-        self.request_transfer_from(target, side, false)?;
-        let end = self.now + 5 * SECOND;
-        while self.now < end && !self.is_sealed(source) {
-            self.run_until(self.now + MILLISECOND / 10)?;
-        }
-        let Some(host) = self.expendable_follower(target).filter(|_| self.is_sealed(source)) else {
-            return self.expire_under_load();
-        };
-        self.power_off(host);
-        if Random::new(self.plan.seed ^ DEFAULT_SALT).permille(500) {
-            self.remove_member_while_sealed(target, source, host)?;
-        } else {
-            self.expire_under_load()?;
-        }
-        self.power_on(host)
-    }
-
-    /// I42: a source does not stay sealed for a member of the target that was down before the repartition began.
-    fn transfer_with_member_down(&mut self) -> CheckResult {
-        let Some((target, source, side)) = self.neighbours() else { return Ok(()) };
-        let Some(host) = self.expendable_follower(target) else { return Ok(()) };
-        self.power_off(host);
-        let timeout = u64::try_from(self.plan.config.election_max.as_nanos()).unwrap_or(SECOND);
-        self.run_until(self.now + 4 * timeout)?;
-        if self.is_sealed(source) {
-            // A transfer that began before the failure could be detected may wait for the member.
-            return self.power_on(host);
-        }
-        self.request_transfer_from(target, side, false)?;
-        // Even if a vote times out, the seal must be released within this time.
-        let seal = u64::try_from(self.plan.config.seal_patience.as_nanos()).unwrap_or(SECOND);
-        self.run_until(self.now + 2 * seal + 5 * SECOND)?;
-        require(42, !self.is_sealed(source), || {
-            format!("group {source} stays sealed for a member of group {target} that was already down")
-        })?;
-        self.power_on(host)
-    }
-
-    /// I43: repeated splits and merges do not fragment a group's data into ever more tablet pieces.
-    fn split_and_merge_repeatedly(&mut self) -> CheckResult {
-        let Some(group) = self.groups().first().copied() else { return Ok(()) };
-        let pieces = |world: &Self| {
-            let host = world.hosts.iter().rev().filter_map(|host| host.process.as_ref());
-            host.filter_map(|process| process.applier.tablets(group)).map(|tablets| tablets.0.len()).max().unwrap_or(0)
-        };
-        let before = pieces(self);
-        for _ in 0..SPLIT_MERGE_CYCLES {
-            let Some(range) = self.observer.newest(group).map(|state| state.range.clone()) else { return Ok(()) };
-            let mut drawn = (0..100).map(|_| Position(Bytes::copy_from_slice(&self.random.next().to_be_bytes()[..4])));
-            let Some(at) = drawn.find(|at| *at != range.start && range.contains(at)) else { return Ok(()) };
-            self.request_operation(group, Order::Split { at })?;
-            self.await_settled()?;
-            self.request_operation(group, Order::TakeOver { from: Side::Successor, boundary: None })?;
-            self.await_settled()?;
-        }
-        let after = pieces(self);
-        require(43, after <= before + SPLIT_MERGE_CYCLES / 3, || {
-            format!("group {group} fragmented from {before} to {after} pieces, although its range is unchanged")
-        })
-    }
-
-    /// Pauses the clients and waits up to 5 s for all group operations to finish.
-    pub(crate) fn await_settled(&mut self) -> CheckResult {
-        let end = self.now + 5 * SECOND;
-        self.workload.paused_until = end;
-        self.run_until(self.now + SECOND / 2)?;
-        while self.now < end && !self.is_settled() {
-            self.run_until(self.now + SECOND / 10)?;
-        }
-        Ok(())
-    }
-
-    /// I20: a group with an up-to-date majority elects a leader, even if a lagging member keeps campaigning.
-    fn elect_despite_lagging_member(&mut self) -> CheckResult {
-        let mut groups = self.groups();
-        groups.retain(|group| self.observer.configuration(*group).is_some_and(|known| voters(known).len() > 2));
-        let Some(group) = groups.first().copied() else { return Ok(()) };
-        let Some(host) = self.expendable_follower(group) else { return Ok(()) };
-        self.power_off(host);
-        let end = self.now + TRUNCATION_TIMEOUT;
-        while self.now < end && !self.has_truncated_past(group, host) {
-            self.run_until(self.now + SECOND / 2)?;
-        }
-        if !self.has_truncated_past(group, host) {
-            return self.power_on(host);
-        }
-        self.nemesis.drop_snapshots_to = Some(host);
-        self.power_on(host)?;
-        self.run_until(self.now + SECOND)?;
-        let others = (0..self.hosts.len()).filter(|other| *other != host);
-        others.clone().for_each(|other| self.crash(other));
-        others.clone().try_for_each(|other| self.start(other))?;
-        self.workload.reset_progress();
-        let end = self.now + PROGRESS_TIMEOUT;
-        while !self.has_progressed() {
-            if self.now > end {
-                return Err(self.stuck(format!("groups have no leader while host {host} lacks a snapshot")));
-            }
-            self.run_until(self.now + SECOND)?;
-            self.crash(host);
-            self.start(host)?;
-        }
-        self.nemesis.drop_snapshots_to = None;
-        Ok(())
-    }
-
-    /// Keeps one host down, if the plan says so and every group has a majority without it.
-    ///
-    /// # Errors
-    /// I20: the clients make no progress. Other invariants are checked as usual.
-    pub(crate) fn progress_with_one_down(&mut self) -> CheckResult {
-        if !self.plan.keeps_one_down {
-            return Ok(());
-        }
-        let count = self.hosts.len();
-        let first = self.random.index(count);
-        let spared = |host: &usize| self.hosts[*host].node_id().is_some_and(|node| self.may_lose(node));
-        let Some(host) = (first..first + count).map(|host| host % count).find(spared) else { return Ok(()) };
-        self.power_off(host);
-        self.workload.reset_progress();
-        // Allow extra time, because clients keep trying the absent host and wait for a timeout each time.
-        let (pauses_end, end) = (self.now + PROGRESS_TIMEOUT, self.now + 4 * PROGRESS_TIMEOUT);
-        while !self.has_progressed() {
-            if self.now > end {
-                let status = crate::run::describe(self);
-                return Err(self.stuck(format!("clients make no progress without host {host}\n{status}")));
-            }
-            // Remove the think time eventually. A slow client might otherwise never pick a key of a small group.
-            self.workload.continuous = self.now > pauses_end;
-            self.run_until(self.now + SECOND / 2)?;
-        }
-        self.workload.continuous = false;
-        self.power_on(host)
-    }
-
-    /// Returns two adjacent groups, and the side of the first on which the second is.
-    fn neighbours(&self) -> Option<(GroupId, GroupId, Side)> {
-        let groups = self.groups();
-        let mut states = groups.iter().filter_map(|group| self.observer.newest(*group));
-        let found = states.find(|state| state.links.successor.group != state.group && state.pending.is_none())?;
-        Some((found.group, found.links.successor.group, Side::Successor))
-    }
-
-    fn is_sealed(&self, group: GroupId) -> bool {
-        self.observer.newest(group).is_some_and(|state| matches!(state.pending, Some(Pending::Loses { .. })))
-    }
-
-    /// Returns the host of a follower of `group` whose loss leaves every group a majority.
-    fn expendable_follower(&self, group: GroupId) -> Option<usize> {
-        let members = voters(self.observer.configuration(group)?);
-        let hosts = members.iter().filter_map(|node| self.directory.get(node).copied());
-        let mut followers = hosts.filter(|host| !self.leads(*host, group));
-        followers.find(|host| self.hosts[*host].node_id().is_some_and(|node| self.may_lose(node)))
-    }
-
-    /// Returns true if all other voters have truncated entries that `host` needs to catch up.
-    fn has_truncated_past(&self, group: GroupId, host: usize) -> bool {
-        let Some(configuration) = self.observer.configuration(group) else { return false };
-        let known = |host: usize| self.hosts[host].disk.log.replicas.get(&group);
-        let Some(lacks) = known(host).map(|replica| replica.hard.decided) else { return false };
-        let lacks = lacks.max(self.hosts[host].flushed.get(&group).copied().unwrap_or_default());
-        let has = |node: &NodeId| self.directory.get(node).copied().filter(|other| *other != host).and_then(known);
-        voters(configuration).iter().filter_map(has).all(|replica| replica.truncated > lacks)
     }
 }

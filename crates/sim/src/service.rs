@@ -1,8 +1,9 @@
 //! The simulated request handling of a node: proposes writes and serves reads outside the event loop.
 
-use crate::host::{PendingRequest, Process, ReadStep, Reader, Work};
-use crate::invariants::{CheckResult, InvariantViolation, is_recorded, require};
-use crate::member_reads::Reads;
+mod reads;
+
+use crate::host::{PendingRequest, Process, ReadStep, Reader};
+use crate::invariants::{CheckResult, is_recorded, require};
 use crate::plan::{MICROSECOND, MILLISECOND, SECOND};
 use crate::scan_clients::ScanReply;
 use crate::transport::Packet;
@@ -10,13 +11,10 @@ use crate::workload::{Answer, ClientAction, ClientRequest};
 use crate::world::{Event, World};
 use bytes::Bytes;
 use scatter_core::codec::Decode;
-use scatter_core::command::{Command, Found, Outcome};
+use scatter_core::command::{Command, Outcome};
 use scatter_core::effects::{Refused, Reply};
-use scatter_core::group::kv;
 use scatter_core::input::Input;
-use scatter_core::planted::{Bug, OrBug};
 use scatter_core::ring::Position;
-use scatter_core::store::{Store, StoreError};
 use scatter_core::types::{GroupId, RequestId, Slot};
 
 /// The cluster size above which a client cannot find a leader by trying random hosts.
@@ -214,176 +212,6 @@ impl World {
         self.reply_to_client(host, worker, attempt, answer);
         Ok(())
     }
-
-    /// Passes the event loop's reply to a waiting reader.
-    ///
-    /// # Errors
-    /// Returns the first invariant violation.
-    pub fn read_answered(&mut self, host: usize, reader: u64, reply: Reply) -> CheckResult {
-        match reply {
-            Reply::ReadNow { .. } if self.plan.reads == Reads::AtLeader => {
-                self.queue_work(host, Work::Read(reader));
-                Ok(())
-            }
-            Reply::ReadNow { .. } => {
-                let process = self.hosts[host].process.as_mut();
-                if let Some(waiting) = process.and_then(|process| process.readers.get_mut(&reader)) {
-                    (waiting.is_confirmed, waiting.step) = (true, ReadStep::Confirmed);
-                }
-                self.run_reader(host, reader)
-            }
-            Reply::Refused(refused) => self.reject_read(host, reader, refused),
-            Reply::Lost | Reply::Done | Reply::Born { .. } => {
-                self.reject_read(host, reader, Refused::GivenUp("unexpected reply to a read".to_owned()))
-            }
-        }
-    }
-
-    fn reject_read(&mut self, host: usize, reader: u64, refused: Refused) -> CheckResult {
-        let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
-        if let Some(reader) = process.readers.remove(&reader) {
-            self.reply_to_client(host, reader.worker, reader.attempt, Answer::Refused(refused));
-        }
-        Ok(())
-    }
-
-    /// Runs a reader step by step until it pauses or finishes.
-    ///
-    /// # Errors
-    /// Returns the first invariant violation.
-    pub fn run_reader(&mut self, host: usize, number: u64) -> CheckResult {
-        loop {
-            match self.reader_step(host, number)? {
-                Progress::Stop => return Ok(()),
-                Progress::Continue => {}
-            }
-            if self.random.permille(self.plan.reader_pause_permille) {
-                let at = self.now + self.random.spread(5 * MICROSECOND, SECOND);
-                let epoch = self.hosts[host].epoch;
-                self.at(at, Event::Reader(host, epoch, number));
-                return Ok(());
-            }
-        }
-    }
-
-    fn reader_step(&mut self, host: usize, number: u64) -> Result<Progress, InvariantViolation> {
-        let target = &mut self.hosts[host];
-        let clock = target.clock.instant(self.now);
-        let store = &target.disk.store;
-        let Some(process) = &mut target.process else { return Ok(Progress::Stop) };
-        let Some(reader) = process.readers.get(&number) else { return Ok(Progress::Stop) };
-        let group = reader.group.or_bug(Bug::VouchServesOtherGroup, || {
-            process.find(&reader.key).filter(|_| matches!(reader.step, ReadStep::Confirmed)).unwrap_or(reader.group)
-        });
-        let Some(reader) = process.readers.get_mut(&number) else { return Ok(Progress::Stop) };
-        reader.group = group;
-        let next = match std::mem::replace(&mut reader.step, ReadStep::AwaitingLoop) {
-            ReadStep::AwaitingLoop => return Ok(Progress::Stop),
-            ReadStep::Confirmed => process.served.get(&group).and_then(|served| {
-                served.gate.glance_at_rest().map(|glance| ReadStep::CaughtUp(served.clone(), glance, None))
-            }),
-            ReadStep::New { stale } => match process.served.get(&group).cloned() {
-                Some(served) => Some(ReadStep::Found { served, stale }),
-                None => {
-                    self.reject_read(host, number, Refused::NoReplica)?;
-                    return Ok(Progress::Stop);
-                }
-            },
-            ReadStep::Found { served, stale: true } => {
-                let fresh = served.gate.fresh();
-                served.gate.glance_at_rest().map(|glance| ReadStep::CaughtUp(served, glance, fresh))
-            }
-            ReadStep::Found { served, stale: false } => {
-                let glance = served.gate.glance();
-                Some(ReadStep::GateRead(served, glance))
-            }
-            ReadStep::GateRead(served, glance) => glance.holds(clock).then_some(ReadStep::LeaseChecked(served, glance)),
-            ReadStep::LeaseChecked(served, glance) => {
-                served.gate.settled().then_some(ReadStep::CaughtUp(served, glance, None))
-            }
-            ReadStep::CaughtUp(served, glance, fresh) => {
-                let current = process.served.get(&group).is_some_and(|current| current.tablets == served.tablets);
-                current
-                    .or_bug(Bug::TabletsNotChecked, || true)
-                    .then_some(ReadStep::LocationChecked(served, glance, fresh))
-            }
-            ReadStep::LocationChecked(served, glance, fresh) => {
-                if let (Some(fresh), Some(machine)) = (fresh, process.applier.machine(group)) {
-                    self.observer.check_freshness(
-                        group,
-                        machine.state().applied,
-                        target.clock.freshness_time(fresh),
-                    )?;
-                }
-                // If the data has moved, the read gate must reject this reader in the next step.
-                let moved = process.applier.served(group).as_ref() != Some(&served.tablets);
-                Some(ReadStep::Pinned(served, glance, store.view(), moved))
-            }
-            ReadStep::Pinned(served, glance, view, moved) => {
-                let found = kv::read(&view, &served.tablets, &reader.key);
-                let owned = served.tablets.find(&reader.key.position().0).is_some();
-                if owned && served.gate.confirms(glance) {
-                    require(27, !moved, || format!("host {host} reads group {group} from an outdated location"))?;
-                    return self.read_done(host, number, found);
-                }
-                None
-            }
-        };
-        if let Some(step) = next {
-            reader.step = step;
-            return Ok(Progress::Continue);
-        }
-        if reader.is_confirmed {
-            self.queue_work(host, Work::Read(number));
-            return Ok(Progress::Stop);
-        }
-        // The read gate did not admit the read, so fall back to the event loop. A stale read then needs the leader.
-        let is_stale = reader.since.is_none();
-        let pending = PendingRequest::Read { reader: number, since: self.now };
-        let Some(request) = self.register_request(host, pending) else { return Ok(Progress::Stop) };
-        let reads = if is_stale { Reads::AtLeader } else { self.plan.reads };
-        self.input(host, reads.input(request, group))?;
-        Ok(Progress::Stop)
-    }
-
-    /// Performs a confirmed read in the applier.
-    ///
-    /// # Errors
-    /// I21: the store returns an error.
-    pub fn read_in_applier(&mut self, host: usize, number: u64) -> CheckResult {
-        let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
-        let Some(reader) = process.readers.get(&number) else { return Ok(()) };
-        let served = process.applier.served(reader.group);
-        if served.is_none_or(|served| served.find(&reader.key.position().0).is_none()) {
-            return self.reject_read(host, number, Refused::NoReplica);
-        }
-        let found = process.applier.read(reader.group, &reader.key);
-        self.read_done(host, number, found).map(|_| ())
-    }
-
-    fn read_done(
-        &mut self,
-        host: usize,
-        number: u64,
-        found: Result<Option<Found>, StoreError>,
-    ) -> Result<Progress, InvariantViolation> {
-        let found = match found {
-            Ok(found) => found,
-            Err(error) => {
-                require(21, false, || format!("host {host} cannot read: {error}"))?;
-                None
-            }
-        };
-        let Some(process) = &mut self.hosts[host].process else { return Ok(Progress::Stop) };
-        if let Some(reader) = process.readers.remove(&number) {
-            if let Some(since) = reader.since {
-                self.observer.check_ownership(host, reader.group, &reader.key.position(), since)?;
-                self.check_current(host, reader.group, since)?;
-            }
-            self.reply_to_client(host, reader.worker, reader.attempt, Answer::Found(found));
-        }
-        Ok(Progress::Stop)
-    }
 }
 
 /// Returns the ring position of a command's first key.
@@ -403,10 +231,4 @@ fn owner_of(process: &Process, command: &Bytes) -> Result<GroupId, Refused> {
     } else {
         Err(Refused::Invalid("the keys of a batch must belong to one group".to_owned()))
     }
-}
-
-/// Whether a reader can take its next step immediately.
-enum Progress {
-    Continue,
-    Stop,
 }

@@ -6,7 +6,6 @@
 use crate::history::Time;
 use crate::host::Connection;
 use crate::invariants::{CheckResult, require};
-use crate::member_reads::is_read_index_message;
 use crate::network::Delivery;
 use crate::plan::MILLISECOND;
 use crate::scan_clients::{ScanReply, ScanRequest};
@@ -14,10 +13,8 @@ use crate::workload::{Answer, ClientRequest};
 use crate::world::{Event, World};
 use scatter_core::codec::{Decode, Encode};
 use scatter_core::effects::{Effects, Outgoing};
-use scatter_core::entry::EntryKind;
 use scatter_core::input::Input;
-use scatter_core::message::{Hello, HelloError, Message, PeerMessage};
-use scatter_core::ops::messages::GroupMessage;
+use scatter_core::message::{Hello, HelloError, PeerMessage};
 use scatter_core::types::{ClusterId, NodeId};
 use std::collections::VecDeque;
 
@@ -134,80 +131,7 @@ pub enum Packet {
 impl World {
     /// Sends a packet, unless the nemesis intercepts it. `twice` allows the network to duplicate the packet.
     pub fn send(&mut self, from: usize, to: usize, packet: Packet, twice: bool) {
-        if let Packet::Peer { message: PeerMessage::Group { envelope }, .. } = &packet
-            && matches!(envelope.message, GroupMessage::Voted { .. })
-            && self.drops_votes(envelope.from, envelope.to)
-        {
-            return;
-        }
-        if let Packet::Peer { message: PeerMessage::Group { envelope }, .. } = &packet
-            && self.nemesis.drop_decision_acks == Some(envelope.to)
-            && matches!(envelope.message, GroupMessage::Resolved { .. } | GroupMessage::Moved { .. })
-        {
-            return;
-        }
-        if let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
-            && let Some((group, host, packets)) = &mut self.nemesis.withheld
-            && (*group, *host) == (envelope.from.group, to)
-        {
-            return packets.push((from, packet));
-        }
-        if self.nemesis.drop_catch_up_to == Some(to)
-            && let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
-            && matches!(envelope.message, Message::Decided { .. })
-        {
-            return;
-        }
-        if self.nemesis.drop_snapshots_to == Some(to)
-            && let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
-            && matches!(envelope.message, Message::SnapshotChunk { .. })
-        {
-            return;
-        }
-        if let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
-            && (self.drops_group_messages(to, envelope.from.group)
-                || self.nemesis.drop_group.contains(&(envelope.from.group, to)))
-        {
-            return;
-        }
-        if let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
-            && self.nemesis.drop_replication == Some((envelope.from.group, to))
-            && matches!(
-                envelope.message,
-                Message::Accept { .. } | Message::Decided { .. } | Message::SnapshotChunk { .. }
-            )
-        {
-            return;
-        }
-        if let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
-            && self.nemesis.drop_after_resolve == Some((envelope.from.group, to))
-            && let Message::Accept { entries, .. } = &envelope.message
-            && entries.iter().any(|entry| entry.kind == EntryKind::Resolve)
-        {
-            self.nemesis.drop_replication = self.nemesis.drop_after_resolve.take();
-        }
-        if self.nemesis.drop_seals
-            && let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
-            && let Message::Accept { entries, .. } = &envelope.message
-            && entries.iter().any(|entry| entry.kind == EntryKind::Prepare)
-        {
-            return;
-        }
-        if self.nemesis.drop_heartbeat_sets && matches!(packet, Packet::Peer { message: PeerMessage::Cover { .. }, .. })
-        {
-            return;
-        }
-        if self.nemesis.read_index_only.is_some_and(|host| host == from || host == to)
-            && matches!(&packet, Packet::Peer { message, .. } if !is_read_index_message(message))
-        {
-            return;
-        }
-        if self.drops_acks_from(from)
-            && let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
-            && matches!(envelope.message, Message::Accepted { .. })
-        {
-            return;
-        }
+        let Some(packet) = self.filter_packet(from, to, packet) else { return };
         self.watch_packet(from, to, &packet);
         match self.network.send(from, to, self.now) {
             Delivery::Lost => {}

@@ -438,4 +438,15 @@ impl World {
     pub fn stuck(&self, text: String) -> InvariantViolation {
         InvariantViolation { number: 20, text: format!("at {:.3} s: {text}", self.now as f64 / SECOND as f64) }
     }
+
+    pub(crate) fn leads(&self, host: usize, group: GroupId) -> bool {
+        let now = self.hosts[host].clock.now(self.now);
+        self.hosts[host].process.as_ref().is_some_and(|process| {
+            process.node.status(now).iter().any(|status| status.replica.group == group && status.role == "leader")
+        })
+    }
+
+    pub(crate) fn leader_of(&self, group: GroupId) -> Option<usize> {
+        (0..self.hosts.len()).rfind(|host| self.leads(*host, group))
+    }
 }

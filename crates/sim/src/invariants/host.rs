@@ -2,10 +2,10 @@
 
 use crate::driver::status_of;
 use crate::host::Process;
-use crate::invariants::{CheckResult, require, voters};
+use crate::invariants::{CheckResult, holds, require, voters};
 use crate::world::World;
 use scatter_core::durable::Write;
-use scatter_core::effects::Effects;
+use scatter_core::effects::{Effects, MachineOrder};
 use scatter_core::entry::{EntryKind, Room};
 use scatter_core::message::{Envelope, Message};
 use scatter_core::planted::{self, Bug};
@@ -325,5 +325,36 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    /// I64: a snapshot is stored only after its replica is durably recorded in the log. A group's initial members are
+    /// exempt, because a restart creates them again.
+    pub(crate) fn check_created(&self, host: usize, order: &MachineOrder) -> CheckResult {
+        let MachineOrder::StoreSnapshot { replica, .. } = order else { return Ok(()) };
+        let is_known =
+            self.hosts[host].disk.log.replicas.get(&replica.group).is_some_and(|log| log.replica == *replica);
+        require(64, is_known || replica.incarnation.0 == 1, || {
+            format!("host {host} stores a snapshot for {replica:?}, which is not in its log")
+        })
+    }
+
+    /// Checks I9 again for the newest acknowledged slot of a group.
+    pub(crate) fn recheck_acknowledged(&mut self, group: GroupId) -> CheckResult {
+        self.acknowledged(group, Slot(0))
+    }
+
+    /// Records that a write at `slot` was acknowledged to a client.
+    ///
+    /// # Errors
+    /// I9: the write is not durable on a majority of the voters.
+    pub fn acknowledged(&mut self, group: GroupId, slot: Slot) -> CheckResult {
+        let hosts = &self.hosts;
+        let on_disk = |name: scatter_core::types::ReplicaName, slot: Slot| {
+            hosts.iter().any(|host| {
+                host.disk.log.node.as_ref().is_some_and(|record| record.node == name.node)
+                    && holds(&host.disk.log, host.flushed.get(&name.group).copied().unwrap_or_default(), name, slot)
+            })
+        };
+        self.observer.on_acknowledged(group, slot, self.now, &on_disk)
     }
 }

@@ -1,4 +1,4 @@
-//! Scenarios for key expiry across an outage that lasts longer than the time-to-live.
+//! Scenarios for key expiry under load, and across an outage that lasts longer than the time-to-live.
 
 use super::trio::Trio;
 use crate::driver::status_of;
@@ -31,6 +31,9 @@ const EXPIRES_WITHIN: Time = 4 * SECOND;
 
 /// The maximum log time that may be counted twice: two seconds plus slew.
 const MAX_DOUBLE_COUNT_MICROS: u64 = 2_100_000;
+
+/// The duration of each phase of continuous load.
+const LOAD_DURATION: Time = 8 * SECOND;
 
 impl World {
     /// I63: a new entry that advances log time by a large amount directly follows the decided slot. At a later slot it
@@ -196,5 +199,36 @@ impl World {
         for from in 0..hosts {
             (0..hosts).filter(|to| *to != from).for_each(|to| self.network.cut(from, to, Cut::Drop));
         }
+    }
+
+    /// I41: keys expire on time under continuous load, first with reads and writes and then with reads only.
+    pub(super) fn expire_under_load(&mut self) -> CheckResult {
+        self.workload.continuous = true;
+        for only_reads in [false, true] {
+            // Every applied entry makes the leader check for expired keys. Without writes, only its timer does.
+            self.workload.only_reads = only_reads;
+            let end = self.now + LOAD_DURATION;
+            while self.now < end {
+                self.run_until(self.now + SECOND / 4)?;
+                self.check_expired()?;
+            }
+        }
+        (self.workload.continuous, self.workload.only_reads) = (false, false);
+        Ok(())
+    }
+
+    fn check_expired(&mut self) -> CheckResult {
+        for (key, version) in self.workload.take_due(self.now) {
+            let (key, position) = (key_of(key), key_of(key).position());
+            // Keys in a sealed range do not expire until the transfer is decided.
+            let Some(group) = self.server_of(&position) else { continue };
+            let Some(host) = (0..self.hosts.len()).rfind(|host| self.leads(*host, group)) else { continue };
+            let Some(process) = &self.hosts[host].process else { continue };
+            let found = process.applier.read(group, &key).ok().flatten();
+            require(41, found.is_none_or(|found| found.version != version), || {
+                format!("{key:?} of group {group}, version {version}, should have expired long ago")
+            })?;
+        }
+        Ok(())
     }
 }

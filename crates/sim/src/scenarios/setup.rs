@@ -8,10 +8,13 @@ use crate::workload::key_of;
 use crate::world::World;
 use scatter_core::codec::Encode;
 use scatter_core::command::{Command, Condition, LaneUse, Operation};
+use scatter_core::durable::Write;
+use scatter_core::entry::EntryKind;
 use scatter_core::input::Input;
-use scatter_core::ops::admin::Order;
+use scatter_core::ops::Pending;
+use scatter_core::ops::admin::{Order, Side};
 use scatter_core::ring::Key;
-use scatter_core::types::GroupId;
+use scatter_core::types::{GroupId, NodeId};
 
 /// The timeout of each setup step. The scenario is skipped if a step times out.
 pub(super) const STEP_TIMEOUT: Time = 10 * SECOND;
@@ -118,5 +121,67 @@ impl World {
         let Some(request) = self.register_request(host, PendingRequest::Admin) else { return Ok(()) };
         let command = Command { lane, idempotency: None, operation }.to_bytes();
         self.input(host, Input::Propose { request, group, command })
+    }
+
+    /// Pauses the clients and waits up to 5 s for all group operations to finish.
+    pub(crate) fn await_settled(&mut self) -> CheckResult {
+        let end = self.now + 5 * SECOND;
+        self.workload.paused_until = end;
+        self.run_until(self.now + SECOND / 2)?;
+        while self.now < end && !self.is_settled() {
+            self.run_until(self.now + SECOND / 10)?;
+        }
+        Ok(())
+    }
+
+    /// Returns two adjacent groups, and the side of the first on which the second is.
+    pub(super) fn neighbours(&self) -> Option<(GroupId, GroupId, Side)> {
+        let groups = self.groups();
+        let mut states = groups.iter().filter_map(|group| self.observer.newest(*group));
+        let found = states.find(|state| state.links.successor.group != state.group && state.pending.is_none())?;
+        Some((found.group, found.links.successor.group, Side::Successor))
+    }
+
+    pub(super) fn is_sealed(&self, group: GroupId) -> bool {
+        self.observer.newest(group).is_some_and(|state| matches!(state.pending, Some(Pending::Loses { .. })))
+    }
+
+    /// Returns the host of a follower of `group` whose loss leaves every group a majority.
+    pub(super) fn expendable_follower(&self, group: GroupId) -> Option<usize> {
+        let members = voters(self.observer.configuration(group)?);
+        let hosts = members.iter().filter_map(|node| self.directory.get(node).copied());
+        let mut followers = hosts.filter(|host| !self.leads(*host, group));
+        followers.find(|host| self.hosts[*host].node_id().is_some_and(|node| self.may_lose(node)))
+    }
+
+    /// Returns true if all other voters have truncated entries that `host` needs to catch up.
+    pub(super) fn has_truncated_past(&self, group: GroupId, host: usize) -> bool {
+        let Some(configuration) = self.observer.configuration(group) else { return false };
+        let known = |host: usize| self.hosts[host].disk.log.replicas.get(&group);
+        let Some(lacks) = known(host).map(|replica| replica.hard.decided) else { return false };
+        let lacks = lacks.max(self.hosts[host].flushed.get(&group).copied().unwrap_or_default());
+        let has = |node: &NodeId| self.directory.get(node).copied().filter(|other| *other != host).and_then(known);
+        voters(configuration).iter().filter_map(has).all(|replica| replica.truncated > lacks)
+    }
+
+    /// Runs with paused clients and stops within 0.1 ms after `condition` holds. Returns false on timeout.
+    pub(super) fn await_exactly(&mut self, condition: impl Fn(&Self) -> bool) -> Result<bool, InvariantViolation> {
+        let end = self.now + STEP_TIMEOUT;
+        while !condition(self) && self.now < end {
+            self.workload.paused_until = self.now + SECOND;
+            self.run_until(self.now + MILLISECOND / 10)?;
+        }
+        Ok(condition(self))
+    }
+
+    /// Waits until a host is writing a configuration entry and has not yet acknowledged it. Returns false on timeout.
+    pub(super) fn await_configuration_at(&mut self, new_member: usize) -> Result<bool, InvariantViolation> {
+        let is_set = |write: &Write| match write {
+            Write::Accept { entries, .. } => entries.iter().any(|entry| entry.kind == EntryKind::Configuration),
+            _ => false,
+        };
+        self.await_exactly(|world| {
+            world.hosts[new_member].disk.syncing.iter().flat_map(|(_, writes)| writes).any(is_set)
+        })
     }
 }

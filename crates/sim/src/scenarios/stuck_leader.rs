@@ -2,15 +2,13 @@
 
 use super::PROGRESS_TIMEOUT;
 use super::hung_member::HANG_DURATION;
-use super::setup::STEP_TIMEOUT;
 use super::trio::Trio;
-use crate::invariants::{CheckResult, InvariantViolation, require};
+use crate::invariants::{CheckResult, require};
 use crate::network::Cut;
-use crate::plan::{MILLISECOND, SECOND};
+use crate::plan::SECOND;
 use crate::run::describe;
 use crate::world::World;
-use scatter_core::durable::Write;
-use scatter_core::entry::{EntryKind, Room};
+use scatter_core::entry::Room;
 use scatter_core::time::nanos;
 use std::time::Duration;
 
@@ -185,27 +183,6 @@ impl World {
         trio.hosts.into_iter().zip(timeouts).try_for_each(|(host, timeouts)| {
             (self.hosts[host].config.election_min, self.hosts[host].config.election_max) = timeouts;
             self.start(host)
-        })
-    }
-
-    /// Runs with paused clients and stops within 0.1 ms after `condition` holds. Returns false on timeout.
-    pub(super) fn await_exactly(&mut self, condition: impl Fn(&Self) -> bool) -> Result<bool, InvariantViolation> {
-        let end = self.now + STEP_TIMEOUT;
-        while !condition(self) && self.now < end {
-            self.workload.paused_until = self.now + SECOND;
-            self.run_until(self.now + MILLISECOND / 10)?;
-        }
-        Ok(condition(self))
-    }
-
-    /// Waits until a host is writing a configuration entry and has not yet acknowledged it. Returns false on timeout.
-    pub(super) fn await_configuration_at(&mut self, new_member: usize) -> Result<bool, InvariantViolation> {
-        let is_set = |write: &Write| match write {
-            Write::Accept { entries, .. } => entries.iter().any(|entry| entry.kind == EntryKind::Configuration),
-            _ => false,
-        };
-        self.await_exactly(|world| {
-            world.hosts[new_member].disk.syncing.iter().flat_map(|(_, writes)| writes).any(is_set)
         })
     }
 }
