@@ -16,9 +16,10 @@
 //! - A write gets a new stamp and sequence number only if no earlier attempt can still be applied. Otherwise its
 //!   outcome is *unknown*.
 //!
-//! The state machine uses no clock and does no I/O.
+//! The state machine uses no clock and does no I/O. Both `scatter-client` and the simulator drive it.
 
 use crate::command::Outcome;
+use crate::planted::{Bug, OrBug};
 use crate::types::Version;
 
 /// The result of one attempt.
@@ -128,7 +129,8 @@ impl Attempts {
     /// Returns the certainty to report if the caller stops waiting now.
     #[must_use]
     pub fn give_up(&self) -> Certainty {
-        if self.lost || self.open > 0 { Certainty::Unknown } else { Certainty::NotApplied }
+        let lost = self.lost.or_bug(Bug::NotAppliedAfterTimeout, || false);
+        if lost || self.open > 0 { Certainty::Unknown } else { Certainty::NotApplied }
     }
 }
 

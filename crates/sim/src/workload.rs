@@ -1,7 +1,7 @@
 //! The simulated clients.
 //!
-//! Each worker owns one lane of a client and runs one operation at a time. It retries the operation with the same
-//! sequence number until it learns the outcome or times out.
+//! Each worker owns one lane of a client and runs one operation at a time. The real client's [`Attempts`] state
+//! machine decides whether to retry, and whether a failed write may have been applied.
 
 mod generator;
 mod keys;
@@ -16,6 +16,7 @@ use crate::plan::{MILLISECOND, Plan, SECOND};
 use crate::random::Random;
 use bytes::Bytes;
 use keys::value_of;
+use scatter_core::attempts::Attempts;
 use scatter_core::command::{Found, Idempotency, Operation as KvOperation, Outcome};
 use scatter_core::effects::Refused;
 use scatter_core::ring::Key;
@@ -73,9 +74,10 @@ struct ActiveOperation {
     deadline: Time,
     /// The number of the attempt in flight.
     attempt: Option<u64>,
-    /// True if an attempt ended without a reply.
-    open: bool,
-    attempts: u32,
+    /// The retry state machine that the real client uses.
+    attempts: Attempts,
+    /// True once the first attempt has been sent.
+    was_sent: bool,
 }
 
 /// A sequential stream of operations in one lane of a client.

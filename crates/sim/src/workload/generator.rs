@@ -3,6 +3,7 @@
 use super::{ActiveOperation, IdempotentWrite, Workload, key_of};
 use crate::history::{Change, End, Guard, KeyIndex, Operation, Request, Time};
 use bytes::{BufMut, Bytes, BytesMut};
+use scatter_core::attempts::Attempts;
 use scatter_core::command::{Condition, Idempotency, Operation as KvOperation, Write};
 use scatter_core::types::{ClientId, Version};
 
@@ -127,8 +128,8 @@ impl Workload {
             stamp,
             deadline: now + self.timeout,
             attempt: None,
-            open: false,
-            attempts: 0,
+            attempts: Attempts::default(),
+            was_sent: false,
         });
     }
 

@@ -5,10 +5,10 @@ use super::{Answer, ClientAction, ClientRequest, EXPIRY_GRACE, FIRST_SHORT_LIVED
 use crate::history::{End, KeyIndex, Response, Time};
 use crate::member_reads::Reads;
 use crate::plan::MILLISECOND;
+use scatter_core::attempts::{Answer as AttemptResult, Attempts, Certainty, Step};
 use scatter_core::codec::Encode;
 use scatter_core::command::{Command, Found, LaneUse, Operation as KvOperation, Outcome};
 use scatter_core::effects::Refused;
-use scatter_core::planted::{self, Bug};
 use scatter_core::types::Version;
 
 impl Workload {
@@ -29,7 +29,10 @@ impl Workload {
             && current.attempt.take().is_some()
         {
             // The attempt timed out. A late reply will be ignored.
-            current.open = true;
+            let step = current.attempts.ended(AttemptResult::Lost);
+            if step != Step::Again {
+                return self.take_step(worker, step, now);
+            }
             if self.continuous {
                 let key = current.key;
                 let client = self.workers[worker].client;
@@ -43,7 +46,7 @@ impl Workload {
     fn send_attempt(&mut self, worker: usize, now: Time) -> Vec<ClientAction> {
         let Some(current) = &self.workers[worker].current else { return Vec::new() };
         if now >= current.deadline {
-            return self.give_up(worker, now);
+            return self.give_up(worker, current.attempts.give_up(), now);
         }
         let attempt = self.next_attempt;
         self.next_attempt += 1;
@@ -51,14 +54,15 @@ impl Workload {
         let request = self.request_of(worker);
         let hint = self.clients[client].leaders.get(&key).copied();
         // Any voter can serve a read, so half of the first attempts go to a random host.
-        let any_member = self.reads == Reads::AtVoters && current.write.is_none() && current.attempts == 0;
+        let any_member = self.reads == Reads::AtVoters && current.write.is_none() && !current.was_sent;
         let ignores_hint = self.random.permille(if any_member { 500 } else { 150 });
         let host = hint.filter(|_| !ignores_hint).unwrap_or_else(|| self.random.index(self.hosts));
         let worker = &mut self.workers[worker];
         worker.token += 1;
         if let Some(current) = &mut worker.current {
             current.attempt = Some(attempt);
-            current.attempts += 1;
+            current.attempts.sent();
+            current.was_sent = true;
         }
         vec![
             ClientAction::Send { client, host, attempt, request },
@@ -88,16 +92,13 @@ impl Workload {
     }
 
     /// Ends the current operation without a response.
-    fn give_up(&mut self, worker: usize, now: Time) -> Vec<ClientAction> {
-        if let Some(current) = self.workers[worker].current.take() {
-            let applied_perhaps = current.open && !planted::on(Bug::NotAppliedAfterTimeout);
-            if let Some(record) = current.record
-                && !applied_perhaps
-                && !self.resent.contains(&record)
-                && matches!(self.history[record].end, End::Unknown)
-            {
-                self.history[record].end = End::NotApplied;
-            }
+    fn give_up(&mut self, worker: usize, certainty: Certainty, now: Time) -> Vec<ClientAction> {
+        if let Some(record) = self.workers[worker].current.take().and_then(|current| current.record)
+            && certainty == Certainty::NotApplied
+            && !self.resent.contains(&record)
+            && self.history[record].end == End::Unknown
+        {
+            self.history[record].end = End::NotApplied;
         }
         self.schedule_next(worker, now)
     }
@@ -125,24 +126,42 @@ impl Workload {
         }
         current.attempt = None;
         let key = current.key;
-        match answer {
-            Answer::Refused(Refused::NotLeader { .. }) => {
-                self.cache_leader(client, key, leader);
+        // No group owns all keys of such a batch, so a retry cannot succeed.
+        let is_invalid = matches!(answer, Answer::Refused(Refused::Invalid(_)));
+        // The workload sends only valid commands and never reuses an idempotency key for a different write.
+        if let Answer::Outcome(outcome @ (Outcome::IdempotencyMismatch | Outcome::Malformed)) = &answer {
+            self.invalid_reply = Some(format!("a valid command was answered with {outcome:?}: {:?}", current.write));
+        }
+        let result = match answer {
+            Answer::Found(found) => return self.read_done(worker, found, now),
+            Answer::Outcome(outcome) => AttemptResult::Outcome(outcome),
+            Answer::Refused(_) => AttemptResult::Refused,
+            Answer::Lost => AttemptResult::Lost,
+        };
+        let step = match current.attempts.ended(result) {
+            Step::Again if is_invalid => Step::Failed(current.attempts.give_up()),
+            step => step,
+        };
+        if step == Step::Again {
+            self.cache_leader(client, key, leader);
+        }
+        self.take_step(worker, step, now)
+    }
+
+    /// Executes a decision of the retry state machine.
+    fn take_step(&mut self, worker: usize, step: Step, now: Time) -> Vec<ClientAction> {
+        match step {
+            Step::Again => self.retry_soon(worker, now),
+            Step::Renew { stamp } => {
+                let lane = &mut self.workers[worker];
+                if let Some(current) = &mut lane.current {
+                    (current.stamp, current.attempts) = (stamp, Attempts::default());
+                }
                 self.retry_soon(worker, now)
             }
-            // No group owns all keys of the batch.
-            Answer::Refused(Refused::Invalid(_)) => self.give_up(worker, now),
-            Answer::Refused(_) | Answer::Outcome(Outcome::NotOwner) => {
-                self.cache_leader(client, key, None);
-                self.retry_soon(worker, now)
-            }
-            Answer::Lost => {
-                current.open = true;
-                self.cache_leader(client, key, None);
-                self.retry_soon(worker, now)
-            }
-            Answer::Found(found) => self.read_done(worker, found, now),
-            Answer::Outcome(outcome) => self.write_done(worker, outcome, now),
+            Step::Wait => unreachable!("a worker has at most one attempt in flight"),
+            Step::Done(outcome) => self.write_done(worker, outcome, now),
+            Step::Failed(certainty) => self.give_up(worker, certainty, now),
         }
     }
 
@@ -193,7 +212,7 @@ impl Workload {
         let client = self.workers[worker].client;
         let Some(current) = &mut self.workers[worker].current else { return Vec::new() };
         let key = current.key;
-        let response = match outcome.clone() {
+        let response = match outcome {
             Outcome::Written { version, created } => {
                 if let Some((KvOperation::Put { ttl_ms: Some(ttl_ms), .. }, _)) = &current.write
                     && key >= FIRST_SHORT_LIVED_KEY
@@ -218,21 +237,12 @@ impl Workload {
                 }
                 Response::ConditionFailed { index, current: current.map(|version| version.0) }
             }
-            Outcome::Forgotten { stamp } | Outcome::StampAhead { stamp } if !current.open => {
-                current.stamp = stamp;
-                return self.retry_soon(worker, now);
-            }
-            Outcome::Unknown | Outcome::Forgotten { .. } | Outcome::StampAhead { .. } => {
-                current.open = true;
-                return self.give_up(worker, now);
-            }
-            // The workload sends only valid commands and never reuses an idempotency key for a different write.
-            Outcome::IdempotencyMismatch | Outcome::NotOwner | Outcome::Malformed => {
-                self.invalid_reply =
-                    Some(format!("a valid command was answered with {outcome:?}: {:?}", current.write));
-                current.open = false;
-                return self.give_up(worker, now);
-            }
+            Outcome::IdempotencyMismatch => return self.give_up(worker, Certainty::NotApplied, now),
+            Outcome::Unknown
+            | Outcome::Forgotten { .. }
+            | Outcome::StampAhead { .. }
+            | Outcome::NotOwner
+            | Outcome::Malformed => unreachable!("only a recorded outcome completes a write"),
         };
         let at = self.next_timestamp(now);
         self.workers[worker].done.insert(key);
