@@ -1,88 +1,93 @@
-//! One write and its attempts: what may be said of it at every moment.
+//! The client's retry state machine for one write: decides whether to retry, and whether a failed write may have been
+//! applied.
 //!
 //! ```text
-//!   send ──► open ──┬─ never left / refused / not owner ──► as if it had not been sent
-//!                   ├─ no answer ─────────────────────────► lost: it may be applied, also much later
-//!                   ├─ forgotten / stamp ahead ───────────► not applied, and no repeat under this stamp would be
-//!                   └─ an outcome ────────────────────────► done
+//!   send ──► in flight ──┬─ not sent / rejected / not owner ──► no effect; retry
+//!                        ├─ no reply ─────────────────────────► lost; may be applied, even much later
+//!                        ├─ forgotten / stamp ahead ──────────► not applied; a retry needs a new stamp
+//!                        └─ a recorded outcome ───────────────► done
 //! ```
 //!
-//! All attempts of a write carry the same lane, sequence and stamp, so the group applies at most one of them and answers
-//! the others with the recorded outcome. Two rules follow. *Not applied* is said only if every attempt was definitely
-//! refused: a clean refusal of the second attempt says nothing about the first one. And a write takes a new stamp (and a
-//! new sequence) only while no earlier attempt can still be applied; otherwise the outcome is *unknown*.
+//! All attempts of a write carry the same lane, sequence number and `stamp` (a revision of the group). The group
+//! applies at most one attempt and answers the others with the recorded outcome. Two rules follow:
 //!
-//! The machine is pure: it knows neither clock nor network.
+//! - A write is reported as *not applied* only if every attempt was definitely rejected. The rejection of a retry
+//!   proves nothing about an earlier attempt.
+//! - A write gets a new stamp and sequence number only if no earlier attempt can still be applied. Otherwise its
+//!   outcome is *unknown*.
+//!
+//! The state machine uses no clock and does no I/O. Both `scatter-client` and the simulator drive it.
 
 use crate::command::Outcome;
+use crate::planted::{Bug, OrBug};
 use crate::types::Version;
 
-/// How one attempt ended.
+/// The result of one attempt.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
-    /// It never left this process: the connection was refused, or reached another node.
+    /// The attempt was never sent, because the connection failed or reached the wrong node.
     NotSent,
-    /// The node says that it neither applied nor will apply this attempt.
+    /// The node rejected the attempt and will never apply it.
     Refused,
-    /// It was sent and will not be answered, or its node cannot tell what became of it.
+    /// The attempt was sent, but no reply will arrive or the node does not know the outcome.
     Lost,
-    /// What the group's log says of it.
+    /// The outcome that the group's state machine returned.
     Outcome(Outcome),
 }
 
-/// What a failed write is known to be.
+/// Whether a failed write may have been applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Certainty {
-    /// Every attempt was definitely refused; nothing changed and nothing will.
+    /// Every attempt was definitely rejected. The write was not applied and never will be.
     NotApplied,
     /// At least one attempt may have been applied, or may still be.
     Unknown,
 }
 
-/// What to do next.
+/// The caller's next action.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// Another attempt may be sent, the same in every byte.
+    /// Retry with an identical request.
     Again,
-    /// Nothing was applied: begin anew, with the next sequence of the lane and this stamp.
+    /// No attempt was applied. Start over with the lane's next sequence number and a new stamp.
     Renew {
-        /// A stamp that the group said it would accept.
+        /// A revision that the group has offered to accept.
         stamp: Version,
     },
-    /// No attempt can help any more, but one that is still open may yet bring the answer.
+    /// Stop retrying, but wait: an attempt in flight may still return the outcome.
     Wait,
-    /// The group's answer.
+    /// The write completed with this outcome.
     Done(Outcome),
-    /// No attempt can help any more.
+    /// The write failed, and a retry cannot help.
     Failed(Certainty),
 }
 
-/// The attempts of one write.
+/// The retry state of one write.
 #[derive(Clone, Default, Debug)]
 pub struct Attempts {
-    /// Sent and not answered yet.
+    /// The number of attempts in flight.
     open: u32,
-    /// Some attempt is lost: it may be applied at any time.
+    /// True if an attempt was lost and may be applied at any time.
     lost: bool,
-    /// The group will not take this lane use any more, and offered this stamp instead.
+    /// The stamp that the group offered when it rejected the current stamp.
     fresh_stamp: Option<Version>,
-    /// The group cannot tell, or does not understand: repeating is of no use.
-    barred: bool,
+    /// True if retries are useless, because the group cannot determine the outcome or cannot decode the command.
+    retry_is_useless: bool,
 }
 
 impl Attempts {
-    /// Notes that an attempt is on its way.
+    /// Records that an attempt was sent.
     pub fn sent(&mut self) {
         self.open = self.open.saturating_add(1);
     }
 
-    /// How many attempts are on their way.
+    /// Returns the number of attempts in flight.
     #[must_use]
     pub fn open(&self) -> u32 {
         self.open
     }
 
-    /// Takes in how one open attempt ended, and says what is to be done.
+    /// Records the result of an attempt in flight and returns the next action.
     pub fn ended(&mut self, answer: Answer) -> Step {
         self.open = self.open.saturating_sub(1);
         match answer {
@@ -90,9 +95,9 @@ impl Attempts {
             Answer::Lost => self.lost = true,
             Answer::Outcome(Outcome::Unknown) => {
                 self.lost = true;
-                self.barred = true;
+                self.retry_is_useless = true;
             }
-            Answer::Outcome(Outcome::Malformed) => self.barred = true,
+            Answer::Outcome(Outcome::Malformed) => self.retry_is_useless = true,
             Answer::Outcome(Outcome::Forgotten { stamp } | Outcome::StampAhead { stamp }) => {
                 self.fresh_stamp = self.fresh_stamp.max(Some(stamp));
             }
@@ -109,22 +114,23 @@ impl Attempts {
     }
 
     fn next(&self) -> Step {
-        if !self.barred && self.fresh_stamp.is_none() {
+        if !self.retry_is_useless && self.fresh_stamp.is_none() {
             return Step::Again;
         }
         if self.open > 0 {
             return Step::Wait;
         }
-        match (self.lost, self.barred, self.fresh_stamp) {
+        match (self.lost, self.retry_is_useless, self.fresh_stamp) {
             (false, false, Some(stamp)) => Step::Renew { stamp },
             _ => Step::Failed(self.give_up()),
         }
     }
 
-    /// What must be said if no more is waited for.
+    /// Returns the certainty to report if the caller stops waiting now.
     #[must_use]
     pub fn give_up(&self) -> Certainty {
-        if self.lost || self.open > 0 { Certainty::Unknown } else { Certainty::NotApplied }
+        let lost = self.lost.or_bug(Bug::NotAppliedAfterTimeout, || false);
+        if lost || self.open > 0 { Certainty::Unknown } else { Certainty::NotApplied }
     }
 }
 
@@ -132,19 +138,19 @@ impl Attempts {
 mod tests {
     use super::*;
 
-    /// A group that has this one write in its log at most once, as lanes promise, and a network that does its worst.
+    /// A model of a group that applies the write at most once, behind an adversarial network.
     #[derive(Clone, Default)]
-    struct World {
+    struct Model {
         attempts: Attempts,
-        /// For each attempt of this lane use that is open or lost: whether it may still reach the group.
-        wandering: Vec<Wanderer>,
+        /// The attempts with the current sequence number that are in flight or lost.
+        outstanding: Vec<SentAttempt>,
         applied: bool,
         lane_forgotten: bool,
         renewals: u32,
     }
 
     #[derive(Clone, Copy, PartialEq)]
-    struct Wanderer {
+    struct SentAttempt {
         answered: bool,
         arrived: bool,
     }
@@ -152,35 +158,35 @@ mod tests {
     const WRITTEN: Outcome = Outcome::Written { version: Version(7), created: true };
     const STAMP: Version = Version(9);
 
-    /// Walks every interleaving of sending, arriving, losing and answering up to a depth, and checks every verdict
-    /// against what the group really did, including what wandering attempts may still do.
-    fn explore(world: &World, depth: u32, verdicts: &mut Verdicts) {
-        verdicts.check_give_up(world);
+    /// Explores every interleaving of sends, arrivals, losses and replies up to `depth`. Checks each verdict against
+    /// the model, including attempts that may still be applied.
+    fn explore(model: &Model, depth: u32, verdicts: &mut Verdicts) {
+        verdicts.check_give_up(model);
         if depth == 0 {
             return;
         }
-        if world.wandering.len() < 3 {
-            let mut next = world.clone();
+        if model.outstanding.len() < 3 {
+            let mut next = model.clone();
             next.attempts.sent();
-            next.wandering.push(Wanderer { answered: false, arrived: false });
+            next.outstanding.push(SentAttempt { answered: false, arrived: false });
             explore(&next, depth - 1, verdicts);
         }
-        if !world.lane_forgotten {
-            // The group may evict the lane at any time; it then remembers nothing of an applied write.
-            explore(&World { lane_forgotten: true, ..world.clone() }, depth - 1, verdicts);
+        if !model.lane_forgotten {
+            // The group may evict the lane at any time. It then has no record of an applied write.
+            explore(&Model { lane_forgotten: true, ..model.clone() }, depth - 1, verdicts);
         }
-        for (index, wanderer) in world.wandering.iter().enumerate() {
-            for answer in possible_answers(world, *wanderer) {
-                let mut next = world.clone();
+        for (index, attempt) in model.outstanding.iter().enumerate() {
+            for answer in possible_answers(model, *attempt) {
+                let mut next = model.clone();
                 let refused = matches!(answer, Answer::NotSent | Answer::Refused);
                 let lost = answer == Answer::Lost;
                 if let Answer::Outcome(outcome) = &answer {
                     next.applied |= *outcome == WRITTEN;
                 }
                 if lost {
-                    next.wandering[index].answered = true;
+                    next.outstanding[index].answered = true;
                 } else {
-                    next.wandering.remove(index);
+                    next.outstanding.remove(index);
                 }
                 let step = next.attempts.ended(answer);
                 assert!(!(refused && matches!(step, Step::Done(_))));
@@ -188,34 +194,34 @@ mod tests {
                 match step {
                     Step::Again | Step::Wait => explore(&next, depth - 1, verdicts),
                     Step::Renew { .. } if next.renewals < 1 => {
-                        let renewed = World { renewals: next.renewals + 1, ..World::default() };
+                        let renewed = Model { renewals: next.renewals + 1, ..Model::default() };
                         explore(&renewed, depth - 1, verdicts);
                     }
                     Step::Renew { .. } | Step::Done(_) | Step::Failed(_) => {}
                 }
             }
-            if wanderer.answered && !wanderer.arrived {
-                // A lost attempt reaches the group late. It is applied unless the lane was forgotten.
-                let mut next = world.clone();
-                next.wandering[index].arrived = true;
-                next.applied |= !world.lane_forgotten;
+            if attempt.answered && !attempt.arrived {
+                // A lost attempt reaches the group late. It is applied unless the lane was evicted.
+                let mut next = model.clone();
+                next.outstanding[index].arrived = true;
+                next.applied |= !model.lane_forgotten;
                 explore(&next, depth - 1, verdicts);
             }
         }
     }
 
-    /// What an open attempt can hear from an honest node and group.
-    fn possible_answers(world: &World, wanderer: Wanderer) -> Vec<Answer> {
-        if wanderer.answered {
+    /// Returns the results that a correct node and group can give for an attempt.
+    fn possible_answers(model: &Model, attempt: SentAttempt) -> Vec<Answer> {
+        if attempt.answered {
             return Vec::new();
         }
         let mut answers = vec![Answer::NotSent, Answer::Refused, Answer::Lost, Answer::Outcome(Outcome::NotOwner)];
-        if world.lane_forgotten {
+        if model.lane_forgotten {
             answers.push(Answer::Outcome(Outcome::Forgotten { stamp: STAMP }));
         } else {
             answers.push(Answer::Outcome(WRITTEN));
             answers.push(Answer::Outcome(Outcome::Unknown));
-            if !world.applied {
+            if !model.applied {
                 answers.push(Answer::Outcome(Outcome::StampAhead { stamp: STAMP }));
                 answers.push(Answer::Outcome(Outcome::Malformed));
             }
@@ -232,31 +238,31 @@ mod tests {
     }
 
     impl Verdicts {
-        fn may_be_applied(world: &World) -> bool {
-            world.applied || !world.wandering.is_empty()
+        fn may_be_applied(model: &Model) -> bool {
+            model.applied || !model.outstanding.is_empty()
         }
 
-        fn check(&mut self, world: &World, step: &Step) {
+        fn check(&mut self, model: &Model, step: &Step) {
             match step {
                 Step::Renew { stamp } => {
                     self.renewed += 1;
                     assert_eq!(*stamp, STAMP);
-                    assert!(!Self::may_be_applied(world), "a renewed write could be applied twice");
+                    assert!(!Self::may_be_applied(model), "a renewed write could be applied twice");
                 }
                 Step::Done(_) => self.done += 1,
                 Step::Failed(Certainty::NotApplied) => {
                     self.not_applied += 1;
-                    assert!(!Self::may_be_applied(world), "said not applied of what may be applied");
+                    assert!(!Self::may_be_applied(model), "reported as not applied, but the write may be applied");
                 }
                 Step::Failed(Certainty::Unknown) => self.unknown += 1,
-                Step::Wait => assert!(world.attempts.open() > 0, "waits for nothing"),
+                Step::Wait => assert!(model.attempts.open() > 0, "waiting with no attempt in flight"),
                 Step::Again => {}
             }
         }
 
-        fn check_give_up(&self, world: &World) {
-            if world.attempts.give_up() == Certainty::NotApplied {
-                assert!(!Self::may_be_applied(world), "gave up as not applied what may be applied");
+        fn check_give_up(&self, model: &Model) {
+            if model.attempts.give_up() == Certainty::NotApplied {
+                assert!(!Self::may_be_applied(model), "gave up as not applied, but the write may be applied");
             }
         }
     }
@@ -264,8 +270,8 @@ mod tests {
     #[test]
     fn no_interleaving_ends_in_a_false_verdict() {
         let mut verdicts = Verdicts::default();
-        explore(&World::default(), 8, &mut verdicts);
-        // The walk is worth something only if every kind of verdict was reached.
+        explore(&Model::default(), 8, &mut verdicts);
+        // The exploration must reach every kind of verdict to be meaningful.
         assert!(verdicts.not_applied > 0 && verdicts.unknown > 0 && verdicts.renewed > 0 && verdicts.done > 0);
     }
 
@@ -280,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clean_refusal_after_a_lost_attempt_stays_unknown() {
+    fn rejection_after_lost_attempt_stays_unknown() {
         let mut attempts = Attempts::default();
         attempts.sent();
         assert_eq!(attempts.ended(Answer::Lost), Step::Again);
@@ -290,19 +296,19 @@ mod tests {
     }
 
     #[test]
-    fn refusals_alone_are_not_applied() {
+    fn rejections_alone_mean_not_applied() {
         let mut attempts = Attempts::default();
         assert_eq!(attempts.give_up(), Certainty::NotApplied);
         for answer in [Answer::NotSent, Answer::Refused, Answer::Outcome(Outcome::NotOwner)] {
             attempts.sent();
-            assert_eq!(attempts.give_up(), Certainty::Unknown, "an open attempt may be applied");
+            assert_eq!(attempts.give_up(), Certainty::Unknown, "an attempt in flight may be applied");
             assert_eq!(attempts.ended(answer), Step::Again);
             assert_eq!(attempts.give_up(), Certainty::NotApplied);
         }
     }
 
     #[test]
-    fn a_first_attempt_takes_a_new_stamp_and_a_repeat_does_not() {
+    fn renews_only_if_no_attempt_was_lost() {
         let forgotten = Answer::Outcome(Outcome::Forgotten { stamp: STAMP });
         let ahead = Answer::Outcome(Outcome::StampAhead { stamp: STAMP });
         assert_eq!(answered(std::slice::from_ref(&forgotten)), Step::Renew { stamp: STAMP });
@@ -313,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forgotten_repeat_waits_for_the_attempt_that_may_still_answer() {
+    fn evicted_lane_waits_for_attempt_in_flight() {
         let mut attempts = Attempts::default();
         attempts.sent();
         attempts.sent();
@@ -323,14 +329,14 @@ mod tests {
     }
 
     #[test]
-    fn what_the_group_does_not_understand_is_not_repeated() {
+    fn malformed_and_unknown_are_not_retried() {
         assert_eq!(answered(&[Answer::Outcome(Outcome::Malformed)]), Step::Failed(Certainty::NotApplied));
         assert_eq!(answered(&[Answer::Lost, Answer::Outcome(Outcome::Malformed)]), Step::Failed(Certainty::Unknown));
         assert_eq!(answered(&[Answer::Outcome(Outcome::Unknown)]), Step::Failed(Certainty::Unknown));
     }
 
     #[test]
-    fn recorded_outcomes_are_final_whatever_came_before() {
+    fn recorded_outcomes_are_final() {
         for outcome in [
             WRITTEN,
             Outcome::Deleted { version: Version(1) },

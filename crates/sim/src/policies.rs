@@ -1,8 +1,8 @@
-//! Groups that look after themselves: each host's leaders decide now and then what their group should do, and order it.
+//! Drives the real policy runner, which splits, merges, rebalances and repairs the groups that a host leads.
 
 use crate::history::Time;
-use crate::host::{Asked, Process};
-use crate::invariants::{Checked, voters};
+use crate::host::{PendingRequest, Process};
+use crate::invariants::{CheckResult, voters};
 use crate::plan::{MILLISECOND, Plan, SECOND};
 use crate::random::Random;
 use crate::world::{Event, World};
@@ -23,37 +23,37 @@ use scatter_gossip::Load;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The most keys that are looked at to find the middle of a group.
-const MOST_KEYS: usize = 1_000;
+/// The maximum number of keys read to find the middle of a group.
+const MAX_KEYS: usize = 1_000;
 
-/// The work that a host of one core can do for each operation per second of [`Rules::capacity`].
+/// The units of work that a single-core host can do per unit of [`PolicyPlan::capacity`].
 const WORK_PER_OPERATION: u64 = 50;
 
-/// By what rules groups look after themselves, in a plan.
+/// The policy and gossip settings of a plan.
 #[derive(Clone, Debug)]
-pub struct Rules {
-    /// The policies'.
+pub struct PolicyPlan {
+    /// The policy settings.
     pub settings: Settings,
-    /// The gossip's.
+    /// The gossip settings.
     pub gossip: scatter_gossip::Settings,
-    /// How often leaders decide.
+    /// The mean interval between polls of the policy runner.
     pub period: Time,
-    /// How many zones the hosts lie in; none if that is not told.
+    /// The number of zones, or 0 if hosts have no zone.
     pub zones: usize,
-    /// How many operations a second a node takes itself for able to answer.
+    /// The nominal capacity of a node, in operations per second.
     pub capacity: u64,
-    /// Whether leaders know how long messages take.
+    /// True if leaders know the round-trip times to other nodes.
     pub round_trips: bool,
 }
 
-impl Rules {
-    /// Rules whose times fit into a run, and whose thresholds the workload reaches.
+impl PolicyPlan {
+    /// Draws settings whose delays fit into a run and whose thresholds the workload reaches.
     pub(crate) fn draw(random: &mut Random, plan: &Plan) -> Self {
-        let span = |random: &mut Random, least, most| Duration::from_millis(random.spread(least, most));
+        let span = |random: &mut Random, min, max| Duration::from_millis(random.spread(min, max));
         let target_size = if plan.hosts >= 6 && random.permille(250) { 5 } else { 3 };
         let bytes = u64::from(plan.keys) * (plan.value_bytes as u64 / 2 + 10);
-        let workers = (plan.sessions * plan.lanes) as u64;
-        let operations = workers * SECOND / (plan.think / 2 + 30 * MILLISECOND);
+        let workers = (plan.clients * plan.lanes) as u64;
+        let operations = workers * SECOND / (plan.think_time / 2 + 30 * MILLISECOND);
         let split_bytes = bytes / random.between(1, 8) + 2;
         let split_operations_per_second = operations / random.between(1, 8) + 2;
         let settings = Settings {
@@ -101,16 +101,16 @@ impl Rules {
 /// The policy state of a process.
 #[derive(Debug)]
 pub struct Policies {
-    /// Started at the first poll, and taken out during each poll.
+    /// The runner, which is created at the first poll. `None` while a poll is using it.
     runner: Option<Runner>,
     rng: Rng,
-    /// For each group: the positions and the number of the requests that reached this host.
+    /// For each group, a sample of the requested positions and the request count at this host.
     requests: BTreeMap<GroupId, (Sampler, Traffic)>,
     started: Instant,
 }
 
 impl Policies {
-    /// The state of a process that has just started.
+    /// Creates the state for a process that has just started.
     #[must_use]
     pub fn new(seed: u64, started: Instant) -> Self {
         Self { runner: None, rng: Rng::new(seed), requests: BTreeMap::new(), started }
@@ -124,7 +124,7 @@ impl Policies {
     }
 }
 
-/// A process, as the runner sees it.
+/// The adapter through which the policy runner reads a simulated process.
 struct SimulatedHost<'a> {
     process: &'a Process,
     now: Instant,
@@ -139,10 +139,11 @@ impl SimulatedHost<'_> {
         self.process.policies.as_ref()?.requests.get(&group)
     }
 
-    /// Requests count as reads at the host that they reach, and each applied slot as a write at every replica.
+    /// Returns the traffic of each replica. A request counts as a read at the host that receives it, and an applied
+    /// slot counts as a write at every replica.
     fn counters(&self) -> impl Iterator<Item = ReplicaCounters> {
-        self.process.stage.marks().into_iter().filter_map(|(group, applied)| {
-            let voters = self.process.stage.state(group)?.configuration.voters().count();
+        self.process.applier.marks().into_iter().filter_map(|(group, applied)| {
+            let voters = self.process.applier.state(group)?.configuration.voters().count();
             let member_reads = self.process.node.member_reads(group);
             let total =
                 Traffic { writes: applied.0, member_reads, ..self.requests(group).map(|it| it.1).unwrap_or_default() };
@@ -161,8 +162,8 @@ impl Host for SimulatedHost<'_> {
     }
 
     fn group(&self, group: GroupId) -> Option<LedGroup> {
-        let Process { node, stage, .. } = self.process;
-        let state = stage.state(group).filter(|_| self.leads(group))?;
+        let Process { node, applier, .. } = self.process;
+        let state = applier.state(group).filter(|_| self.leads(group))?;
         Some(LedGroup {
             descriptor: state.descriptor(Some(node.id()), node.leadership(group)?.1),
             links: state.links.clone(),
@@ -174,7 +175,7 @@ impl Host for SimulatedHost<'_> {
     }
 
     fn owner(&self, position: &Position) -> Option<GroupId> {
-        let states = self.process.node.groups().filter_map(|group| self.process.stage.state(group));
+        let states = self.process.node.groups().filter_map(|group| self.process.applier.state(group));
         let owners = states.filter(|state| state.range.contains(position));
         owners.max_by_key(|state| state.range_version).map(|state| state.group)
     }
@@ -189,7 +190,7 @@ impl Host for SimulatedHost<'_> {
 }
 
 impl World {
-    /// The load and the measurements that a host gossips.
+    /// Returns the load and resource usage that a host gossips.
     pub(crate) fn load_of(&self, host: usize) -> (Load, Usage) {
         let target = &self.hosts[host];
         let clock = target.clock.instant(self.now);
@@ -201,7 +202,7 @@ impl World {
             replicas: statuses.len() as u32,
             incoming: process.node.incoming() as u32,
             leaders: statuses.iter().filter(|status| status.role == "leader").count() as u32,
-            bytes: groups().filter_map(|group| Some(process.stage.state(group)?.shown_bytes())).sum(),
+            bytes: groups().filter_map(|group| Some(process.applier.state(group)?.shown_bytes())).sum(),
             operations_per_second: groups().map(|group| runner.meter.answered(group)).sum(),
             free_disk_bytes: 1 << 40,
             uptime_seconds: clock.since(*started).as_secs(),
@@ -214,11 +215,11 @@ impl World {
         (load, runner.usage(clock, measured))
     }
 
-    /// Polls the runner of a host, and carries out its commands.
+    /// Polls a host's policy runner and executes its commands.
     ///
     /// # Errors
-    /// The invariant that a command violates.
-    pub(crate) fn policies_due(&mut self, host: usize) -> Checked {
+    /// Returns the first invariant violation.
+    pub(crate) fn poll_policies(&mut self, host: usize) -> CheckResult {
         let Some(rules) = self.plan.policies.clone() else { return Ok(()) };
         let epoch = self.hosts[host].epoch;
         let next = self.now + rules.period / 2 + self.random.below(rules.period);
@@ -226,13 +227,13 @@ impl World {
         self.with_runner(host, &rules, |runner, process, now| {
             runner.meter.update(now, SimulatedHost { process, now }.counters());
             for group in process.node.groups().collect::<Vec<_>>() {
-                if let Some(state) = process.stage.state(group) {
+                if let Some(state) = process.applier.state(group) {
                     process.node.note_load(group, runner.load(group, state.shown_keys(), state.shown_bytes()));
                 }
             }
         });
-        self.gossip_tells(host);
-        if self.policies_rest {
+        self.update_gossip(host);
+        if self.policies_stopped {
             return Ok(());
         }
         let counts_absences = self.plan.counts_absences;
@@ -246,20 +247,20 @@ impl World {
             runner.poll(now, &SimulatedHost { process, now }, hints, &round_trips)
         });
         for Decision { group, proposal, command } in decisions.unwrap_or_default() {
-            let text = || format!("host {host} wants of {group}: {:?}: {}", proposal.action, proposal.reason);
+            let text = || format!("host {host}: policy for {group}: {:?}: {}", proposal.action, proposal.reason);
             self.note([29, host as u64, group.0], text);
             if let Some(command) = command {
-                self.carry_out_command(host, group, command)?;
+                self.submit_command(host, group, command)?;
             }
         }
         Ok(())
     }
 
-    /// Calls `call` with the runner of a host, its process and its clock, if the host runs.
+    /// Calls `call` with a host's runner, process and clock reading. Returns `None` if the host is down.
     fn with_runner<T>(
         &mut self,
         host: usize,
-        rules: &Rules,
+        rules: &PolicyPlan,
         call: impl FnOnce(&mut Runner, &mut Process, Instant) -> T,
     ) -> Option<T> {
         let now = self.hosts[host].clock.instant(self.now);
@@ -280,21 +281,25 @@ impl World {
         Some(result)
     }
 
-    /// A policy's command takes the same way as an operator's.
-    fn carry_out_command(&mut self, host: usize, group: GroupId, command: Command) -> Checked {
+    /// Submits a policy's command through the same inputs as an admin operation.
+    fn submit_command(&mut self, host: usize, group: GroupId, command: Command) -> CheckResult {
         let (order, range_version) = match command {
             Command::ChangeMembers { add, remove, version } => {
                 if let Some(configuration) = self.observer.configuration(group) {
                     let mut set = voters(configuration);
                     set.retain(|node| !remove.contains(node));
                     set.extend(add.iter().map(|(node, _)| *node));
-                    self.note_ordered(group, set);
+                    self.record_requested_voters(group, set);
                 }
-                let Some(request) = self.ask(host, Asked::Policy { group, change: true }) else { return Ok(()) };
+                let Some(request) = self.register_request(host, PendingRequest::Policy { group, change: true }) else {
+                    return Ok(());
+                };
                 return self.input(host, Input::ChangeMembers { request, group, add, remove, version: Some(version) });
             }
             Command::TransferLeader { to } => {
-                let Some(request) = self.ask(host, Asked::Policy { group, change: false }) else { return Ok(()) };
+                let Some(request) = self.register_request(host, PendingRequest::Policy { group, change: false }) else {
+                    return Ok(());
+                };
                 return self.input(host, Input::HandOver { request, group, to });
             }
             Command::Merge => (Order::TakeOver { from: Side::Successor, boundary: None }, None),
@@ -306,30 +311,33 @@ impl World {
                 (Command::cut(from, at), Some(range_version))
             }
         };
-        let Some(request) = self.ask(host, Asked::Policy { group, change: false }) else { return Ok(()) };
+        let Some(request) = self.register_request(host, PendingRequest::Policy { group, change: false }) else {
+            return Ok(());
+        };
         self.input(host, Input::Reshape { request, group, order, range_version, loser: None })
     }
 
     fn position_of(&self, host: usize, boundary: Boundary) -> Option<Position> {
         let target = &self.hosts[host];
-        let stage = &target.process.as_ref()?.stage;
+        let applier = &target.process.as_ref()?.applier;
         match boundary {
             Boundary::At(at) => Some(at),
             Boundary::Middle(group) => {
-                middle(&target.disk.store.view(), stage.tablets(group)?, &stage.state(group)?.range, MOST_KEYS).ok()?
+                middle(&target.disk.store.view(), applier.tablets(group)?, &applier.state(group)?.range, MAX_KEYS)
+                    .ok()?
             }
         }
     }
 
-    /// What a policy ordered came to an end.
+    /// Reports the result of a policy's command to the runner.
     pub(crate) fn policy_answered(&mut self, host: usize, group: GroupId, change: bool, reply: &Reply) {
         let outcome = match reply {
             Reply::Done | Reply::Born { .. } => Outcome::Done,
-            // Another node may do.
+            // The runner may retry with a different node.
             Reply::Refused(_) if change => Outcome::Refused,
             Reply::Refused(_) | Reply::Lost | Reply::ReadNow { .. } => Outcome::Failed,
         };
-        self.note([30, host as u64, group.0], || format!("host {host}: what {group} wanted: {reply:?}"));
+        self.note([30, host as u64, group.0], || format!("host {host}: policy result for {group}: {reply:?}"));
         self.policy_ended(host, group, outcome);
     }
 
@@ -339,14 +347,15 @@ impl World {
         }
     }
 
-    /// From now on groups are only kept at their size.
-    pub(crate) fn calm_policies(&mut self) {
+    /// Disables all policies except the one that keeps groups at their target size.
+    pub(crate) fn restrict_policies_to_repair(&mut self) {
         if let Some(rules) = &mut self.plan.policies {
             rules.settings.switches = Switches { resilience: true, ..Switches::OFF };
         }
     }
 
-    /// I36: whether every group has as many members as it should, all of them alive, as far as there are nodes for it.
+    /// I36: returns true if every group has its target number of voters, all running. The target is capped at the
+    /// number of hosts.
     #[must_use]
     pub fn is_at_size(&self) -> bool {
         let Some(rules) = &self.plan.policies else { return true };
@@ -364,7 +373,7 @@ impl World {
     }
 }
 
-/// The round trips that a node has measured to others. They are arbitrary but constant.
+/// Returns simulated round-trip times from one node to its peers. The values are arbitrary but constant.
 fn round_trips(own: NodeId, others: impl Iterator<Item = NodeId>) -> RoundTrips {
     let mut known = RoundTrips::default();
     for other in others {

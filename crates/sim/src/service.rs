@@ -1,123 +1,121 @@
-//! What a node does for clients: proposes their writes, reads for them on threads of their own.
+//! The simulated request handling of a node: proposes writes and serves reads outside the event loop.
 
-use crate::host::{Asked, Process, Reader, Stage, Work};
-use crate::invariants::{Broken, Checked, is_recorded, require};
-use crate::member_reads::Reads;
+mod reads;
+
+use crate::host::{PendingRequest, Process, ReadStep, Reader};
+use crate::invariants::{CheckResult, is_recorded, require};
 use crate::plan::{MICROSECOND, MILLISECOND, SECOND};
+use crate::scan_clients::ScanReply;
 use crate::transport::Packet;
-use crate::visitors::Heard;
-use crate::workload::{Act, Answer, ClientRequest};
+use crate::workload::{Answer, ClientAction, ClientRequest};
 use crate::world::{Event, World};
 use bytes::Bytes;
 use scatter_core::codec::Decode;
-use scatter_core::command::{Command, Found, Outcome};
+use scatter_core::command::{Command, Outcome};
 use scatter_core::effects::{Refused, Reply};
-use scatter_core::group::kv;
 use scatter_core::input::Input;
-use scatter_core::planted::{self, Bug};
 use scatter_core::ring::Position;
-use scatter_core::store::{Store, StoreError};
 use scatter_core::types::{GroupId, RequestId, Slot};
 
-/// More hosts than a client finds a leader among by chance.
+/// The cluster size above which a client cannot find a leader by trying random hosts.
 const MANY_HOSTS: usize = 16;
 
 impl World {
-    /// A worker's timer has come.
+    /// Handles a client worker's timer.
     ///
     /// # Errors
-    /// None of its own.
-    pub fn worker(&mut self, worker: usize, token: u64) -> Checked {
+    /// Never fails.
+    pub fn wake_worker(&mut self, worker: usize, token: u64) -> CheckResult {
         if !self.learn_groups() {
             self.at(self.now + SECOND / 10, Event::Worker(worker, token));
             return Ok(());
         }
-        let acts = self.workload.wake(worker, token, self.now);
-        self.act(worker, acts);
+        let actions = self.workload.wake(worker, token, self.now);
+        self.run_client_actions(worker, actions);
         Ok(())
     }
 
-    /// Clients find out which groups there are once one was born.
+    /// Returns true once the first group exists, so that clients can start.
     fn learn_groups(&mut self) -> bool {
-        self.workload.begun |= !self.observer.living().is_empty();
+        self.workload.begun |= !self.observer.live_groups().is_empty();
         self.workload.begun
     }
 
-    fn act(&mut self, worker: usize, acts: Vec<Act>) {
-        for act in acts {
-            match act {
-                Act::Wake(at, token) => self.at(at, Event::Worker(worker, token)),
-                Act::Send { session, host, attempt, request } => {
-                    let place = self.hosts.len() + session;
+    fn run_client_actions(&mut self, worker: usize, actions: Vec<ClientAction>) {
+        for action in actions {
+            match action {
+                ClientAction::Wake(at, token) => self.at(at, Event::Worker(worker, token)),
+                ClientAction::Send { client, host, attempt, request } => {
+                    let endpoint = self.hosts.len() + client;
                     let writes = matches!(request, ClientRequest::Write { .. });
                     let packet = Packet::Request { worker, attempt, request };
-                    if writes && self.random.permille(self.plan.late_permille) && !self.workload.hurries {
-                        // The client asks again before it arrives, if it ever does.
-                        self.late_writes.push((place, packet));
+                    if writes && self.random.permille(self.plan.late_permille) && !self.workload.continuous {
+                        // Hold the write back. The client retries before the write arrives, if it arrives at all.
+                        self.late_writes.push((endpoint, packet));
                     } else {
-                        self.send(place, host, packet, false);
+                        self.send(endpoint, host, packet, false);
                     }
                 }
             }
         }
     }
 
-    /// A takeover has come about, and whoever leads the group hears what clients have long asked again.
-    pub(crate) fn hear_late_writes(&mut self, host: usize) {
-        for (place, packet) in std::mem::take(&mut self.late_writes) {
+    /// Delivers the held-back writes to a leader that has just applied a range transfer.
+    pub(crate) fn deliver_late_writes(&mut self, host: usize) {
+        for (endpoint, packet) in std::mem::take(&mut self.late_writes) {
             let at = self.now + self.random.spread(MICROSECOND, 50 * MILLISECOND);
-            self.at(at, Event::Arrive { from: place, to: host, packet: Box::new(packet) });
+            self.at(at, Event::Arrive { from: endpoint, to: host, packet: Box::new(packet) });
         }
     }
 
-    /// An answer reaches a client.
+    /// Delivers a reply to a client.
     ///
     /// # Errors
-    /// I10: the answer is none that a sound cluster gives.
-    pub fn client_reply(&mut self, worker: usize, attempt: u64, answer: Answer) -> Checked {
+    /// I10: a correct cluster could not have sent this reply.
+    pub fn client_reply(&mut self, worker: usize, attempt: u64, answer: Answer) -> CheckResult {
         let leader = match &answer {
             Answer::Refused(Refused::NotLeader { leader: Some((node, _)) }) => self.directory.get(node).copied(),
             _ => None,
         };
-        self.note([13, worker as u64, attempt], || format!("worker {worker} hears {answer:?}"));
-        let acts = self.workload.answer(worker, attempt, answer, leader, self.now);
-        self.act(worker, acts);
-        let complaint = self.workload.complaint.take();
-        require(10, complaint.is_none(), || complaint.unwrap_or_default())
+        self.note([13, worker as u64, attempt], || format!("worker {worker} receives {answer:?}"));
+        let actions = self.workload.answer(worker, attempt, answer, leader, self.now);
+        self.run_client_actions(worker, actions);
+        let invalid_reply = self.workload.invalid_reply.take();
+        require(10, invalid_reply.is_none(), || invalid_reply.unwrap_or_default())
     }
 
-    fn tell(&mut self, host: usize, worker: usize, attempt: u64, answer: Answer) {
-        let place = self.hosts.len() + self.workload.session_of(worker);
-        self.send(host, place, Packet::Reply { worker, attempt, answer }, false);
+    fn reply_to_client(&mut self, host: usize, worker: usize, attempt: u64, answer: Answer) {
+        let endpoint = self.hosts.len() + self.workload.client_of(worker);
+        self.send(host, endpoint, Packet::Reply { worker, attempt, answer }, false);
     }
 
-    /// A client's request reaches a node.
+    /// Handles a client's request at a node.
     ///
     /// # Errors
-    /// The invariant that does not hold after it.
-    pub fn client_request(&mut self, host: usize, worker: usize, attempt: u64, request: ClientRequest) -> Checked {
+    /// Returns the first invariant violation.
+    pub fn client_request(&mut self, host: usize, worker: usize, attempt: u64, request: ClientRequest) -> CheckResult {
         match request {
             ClientRequest::Write { command } => {
                 let Some(process) = &self.hosts[host].process else { return Ok(()) };
                 let group = match owner_of(process, &command) {
                     Ok(group) => group,
                     Err(refused) => {
-                        let refused = self.elsewhere(host, first_position(&command), refused);
-                        self.tell(host, worker, attempt, Answer::Refused(refused));
+                        let refused = self.with_redirect(host, first_position(&command), refused);
+                        self.reply_to_client(host, worker, attempt, Answer::Refused(refused));
                         return Ok(());
                     }
                 };
                 let position = first_position(&command);
-                self.is_used(host, group, position.clone());
-                let asked = Asked::Write { worker, attempt, since: self.now, position };
-                let Some(request) = self.ask(host, asked) else { return Ok(()) };
+                self.record_traffic(host, group, position.clone());
+                let pending = PendingRequest::Write { worker, attempt, since: self.now, position };
+                let Some(request) = self.register_request(host, pending) else { return Ok(()) };
                 self.input(host, Input::Propose { request, group, command })
             }
             ClientRequest::Read { key, stale } => {
                 let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
                 let Some(group) = process.find(&key) else {
-                    let refused = self.elsewhere(host, Some(key.position()), Refused::NoReplica);
-                    self.tell(host, worker, attempt, Answer::Refused(refused));
+                    let refused = self.with_redirect(host, Some(key.position()), Refused::NoReplica);
+                    self.reply_to_client(host, worker, attempt, Answer::Refused(refused));
                     return Ok(());
                 };
                 let number = process.next_reader;
@@ -125,17 +123,19 @@ impl World {
                 let position = key.position();
                 let since = (!stale).then_some(self.now);
                 let reader =
-                    Reader { worker, attempt, group, key, since, is_confirmed: false, stage: Stage::Fresh { stale } };
+                    Reader { worker, attempt, group, key, since, is_confirmed: false, step: ReadStep::New { stale } };
                 process.readers.insert(number, reader);
-                self.is_used(host, group, Some(position));
-                self.reader(host, number)
+                self.record_traffic(host, group, Some(position));
+                self.run_reader(host, number)
             }
         }
     }
 
-    /// A refusal, with whoever leads the owner instead, if gossip tells. Where none runs and most hosts have no replica, what it would
-    /// spread is taken from the hosts themselves: a client that tries one after the other comes to nothing.
-    fn elsewhere(&self, host: usize, position: Option<Position>, refused: Refused) -> Refused {
+    /// Turns a `NoReplica` rejection into a redirect if gossip knows the owning group's leader.
+    ///
+    /// A large cluster without gossip uses the simulator's global view instead. Most of its hosts have no replica, so a
+    /// client that tries random hosts would time out.
+    fn with_redirect(&self, host: usize, position: Option<Position>, refused: Refused) -> Refused {
         let Some(position) = position.filter(|_| refused == Refused::NoReplica) else { return refused };
         let process = self.hosts[host].process.as_ref();
         let Some(gossip) = process.and_then(|process| process.gossip.as_ref()) else {
@@ -150,58 +150,58 @@ impl World {
         leader.map_or(refused, |leader| Refused::NotLeader { leader: Some((leader, String::new())) })
     }
 
-    /// A group that is served here was asked for a position.
-    fn is_used(&mut self, host: usize, group: GroupId, position: Option<Position>) {
+    /// Records a request in the load statistics of the host's policies.
+    fn record_traffic(&mut self, host: usize, group: GroupId, position: Option<Position>) {
         let policies = self.hosts[host].process.as_mut().and_then(|process| process.policies.as_mut());
         if let (Some(policies), Some(position)) = (policies, position) {
             policies.used(group, &position);
         }
     }
 
-    /// Numbers a request to the loop.
-    pub fn ask(&mut self, host: usize, asked: Asked) -> Option<RequestId> {
+    /// Registers a pending request and returns its ID. Returns `None` if the host is down.
+    pub fn register_request(&mut self, host: usize, pending: PendingRequest) -> Option<RequestId> {
         let process = self.hosts[host].process.as_mut()?;
         let request = RequestId(process.next_request);
         process.next_request += 1;
-        process.requests.insert(request, asked);
+        process.requests.insert(request, pending);
         Some(request)
     }
 
-    /// A write was applied, and its client hears the outcome.
+    /// Sends the outcome of an applied write to its client.
     ///
     /// # Errors
-    /// I9: it does not lie on a majority. I32: its position was another group's or sealed.
-    pub fn written(
+    /// I9: the write is not durable on a majority. I32: its position was sealed or owned by another group.
+    pub fn on_write_applied(
         &mut self,
         host: usize,
         group: GroupId,
         slot: Slot,
         request: RequestId,
         outcome: Outcome,
-    ) -> Checked {
+    ) -> CheckResult {
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
-        let asked = process.requests.remove(&request);
-        if let Some(Asked::Lock(caller)) = asked {
-            self.tell_visitor(host, caller, Heard::Locked(matches!(outcome, Outcome::Written { .. })));
+        let pending = process.requests.remove(&request);
+        if let Some(PendingRequest::Lock(reply_to)) = pending {
+            self.reply_to_scan_client(host, reply_to, ScanReply::Locked(matches!(outcome, Outcome::Written { .. })));
         }
-        if asked == Some(Asked::ProbedWrite) {
+        if pending == Some(PendingRequest::ProbedWrite) {
             self.acknowledged(group, slot)?;
             return self.probe_all(group);
         }
-        let Some(Asked::Write { worker, attempt, since, position }) = asked else { return Ok(()) };
+        let Some(PendingRequest::Write { worker, attempt, since, position }) = pending else { return Ok(()) };
         self.acknowledged(group, slot)?;
         if let Some(position) = position.filter(|_| is_recorded(&outcome)) {
-            self.observer.answers(host, group, &position, since)?;
+            self.observer.check_ownership(host, group, &position, since)?;
         }
-        self.tell(host, worker, attempt, Answer::Outcome(outcome));
+        self.reply_to_client(host, worker, attempt, Answer::Outcome(outcome));
         self.probe_after_write(group, slot)
     }
 
-    /// The loop did not take a write, or lost it.
+    /// Informs a client that the event loop rejected its write or lost track of it.
     ///
     /// # Errors
-    /// I9: a write was answered though it was never applied.
-    pub fn write_refused(&mut self, host: usize, worker: usize, attempt: u64, reply: Reply) -> Checked {
+    /// I9: the write was acknowledged without being applied.
+    pub fn reject_write(&mut self, host: usize, worker: usize, attempt: u64, reply: Reply) -> CheckResult {
         let answer = match reply {
             Reply::Refused(refused) => Answer::Refused(refused),
             Reply::Lost => Answer::Lost,
@@ -209,180 +209,18 @@ impl World {
                 return require(9, false, || format!("host {host} answered a write that was not applied"));
             }
         };
-        self.tell(host, worker, attempt, answer);
+        self.reply_to_client(host, worker, attempt, answer);
         Ok(())
-    }
-
-    /// A reader that asked the loop hears its answer.
-    ///
-    /// # Errors
-    /// The invariant that does not hold after it.
-    pub fn read_answered(&mut self, host: usize, reader: u64, reply: Reply) -> Checked {
-        match reply {
-            Reply::ReadNow { .. } if self.plan.reads == Reads::AtLeader => {
-                self.queue_work(host, Work::Read(reader));
-                Ok(())
-            }
-            Reply::ReadNow { .. } => {
-                let process = self.hosts[host].process.as_mut();
-                if let Some(waiting) = process.and_then(|process| process.readers.get_mut(&reader)) {
-                    (waiting.is_confirmed, waiting.stage) = (true, Stage::Confirmed);
-                }
-                self.reader(host, reader)
-            }
-            Reply::Refused(refused) => self.read_refused(host, reader, refused),
-            Reply::Lost | Reply::Done | Reply::Born { .. } => {
-                self.read_refused(host, reader, Refused::GivenUp("an answer that reads do not get".to_owned()))
-            }
-        }
-    }
-
-    fn read_refused(&mut self, host: usize, reader: u64, refused: Refused) -> Checked {
-        let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
-        if let Some(reader) = process.readers.remove(&reader) {
-            self.tell(host, reader.worker, reader.attempt, Answer::Refused(refused));
-        }
-        Ok(())
-    }
-
-    /// A reader goes on, step by step, until it sleeps or is done.
-    ///
-    /// # Errors
-    /// The invariant that does not hold after it.
-    pub fn reader(&mut self, host: usize, number: u64) -> Checked {
-        loop {
-            match self.reader_step(host, number)? {
-                Progress::Gone => return Ok(()),
-                Progress::On => {}
-            }
-            if self.random.permille(self.plan.reader_pause_permille) {
-                let at = self.now + self.random.spread(5 * MICROSECOND, SECOND);
-                let epoch = self.hosts[host].epoch;
-                self.at(at, Event::Reader(host, epoch, number));
-                return Ok(());
-            }
-        }
-    }
-
-    fn reader_step(&mut self, host: usize, number: u64) -> Result<Progress, Broken> {
-        let target = &mut self.hosts[host];
-        let clock = target.clock.instant(self.now);
-        let store = &target.disk.store;
-        let Some(process) = &mut target.process else { return Ok(Progress::Gone) };
-        let confirmed = process.readers.get(&number).filter(|reader| matches!(reader.stage, Stage::Confirmed));
-        let owner = confirmed.filter(|_| planted::on(Bug::VouchServesOtherGroup)).and_then(|it| process.find(&it.key));
-        let Some(reader) = process.readers.get_mut(&number) else { return Ok(Progress::Gone) };
-        reader.group = owner.unwrap_or(reader.group);
-        let group = reader.group;
-        let next = match std::mem::replace(&mut reader.stage, Stage::Asked) {
-            Stage::Asked => return Ok(Progress::Gone),
-            Stage::Confirmed => process.served.get(&group).and_then(|served| {
-                served.word.glance_at_rest().map(|glance| Stage::Settled(served.clone(), glance, None))
-            }),
-            Stage::Fresh { stale } => match process.served.get(&group).cloned() {
-                Some(served) => Some(Stage::Found { served, stale }),
-                None => {
-                    self.read_refused(host, number, Refused::NoReplica)?;
-                    return Ok(Progress::Gone);
-                }
-            },
-            Stage::Found { served, stale: true } => {
-                let fresh = served.word.fresh();
-                served.word.glance_at_rest().map(|glance| Stage::Settled(served, glance, fresh))
-            }
-            Stage::Found { served, stale: false } => {
-                let glance = served.word.glance();
-                Some(Stage::Glanced(served, glance))
-            }
-            Stage::Glanced(served, glance) => glance.holds(clock).then_some(Stage::Clocked(served, glance)),
-            Stage::Clocked(served, glance) => served.word.settled().then_some(Stage::Settled(served, glance, None)),
-            Stage::Settled(served, glance, fresh) => {
-                let current = process.served.get(&group).is_some_and(|current| current.tablets == served.tablets);
-                let may = current || planted::on(Bug::TabletsNotChecked);
-                may.then_some(Stage::Current(served, glance, fresh))
-            }
-            Stage::Current(served, glance, fresh) => {
-                if let (Some(fresh), Some(machine)) = (fresh, process.stage.machine(group)) {
-                    self.observer.fresh(group, machine.state().applied, target.clock.vouched(fresh))?;
-                }
-                // By now the word lets nobody through who looked in the wrong place.
-                let moved = process.stage.served(group).as_ref() != Some(&served.tablets);
-                Some(Stage::Pinned(served, glance, store.view(), moved))
-            }
-            Stage::Pinned(served, glance, view, moved) => {
-                let found = kv::read(&view, &served.tablets, &reader.key);
-                let owned = served.tablets.find(&reader.key.position().0).is_some();
-                if owned && served.word.confirms(glance) {
-                    require(27, !moved, || format!("host {host} reads group {group} where its data lies no more"))?;
-                    return self.read_done(host, number, found);
-                }
-                None
-            }
-        };
-        if let Some(stage) = next {
-            reader.stage = stage;
-            return Ok(Progress::On);
-        }
-        if reader.is_confirmed {
-            self.queue_work(host, Work::Read(number));
-            return Ok(Progress::Gone);
-        }
-        // The word did not let it through: the loop decides. A stale read that gets here is left to the leader.
-        let is_stale = reader.since.is_none();
-        let asked = Asked::Read { reader: number, since: self.now };
-        let Some(request) = self.ask(host, asked) else { return Ok(Progress::Gone) };
-        let reads = if is_stale { Reads::AtLeader } else { self.plan.reads };
-        self.input(host, reads.input(request, group))?;
-        Ok(Progress::Gone)
-    }
-
-    /// The loop let a reader go on, and its turn at the apply stage has come.
-    ///
-    /// # Errors
-    /// I21: the store does not read.
-    pub fn read_at_stage(&mut self, host: usize, number: u64) -> Checked {
-        let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
-        let Some(reader) = process.readers.get(&number) else { return Ok(()) };
-        let served = process.stage.served(reader.group);
-        if served.is_none_or(|served| served.find(&reader.key.position().0).is_none()) {
-            return self.read_refused(host, number, Refused::NoReplica);
-        }
-        let found = process.stage.read(reader.group, &reader.key);
-        self.read_done(host, number, found).map(|_| ())
-    }
-
-    fn read_done(
-        &mut self,
-        host: usize,
-        number: u64,
-        found: Result<Option<Found>, StoreError>,
-    ) -> Result<Progress, Broken> {
-        let found = match found {
-            Ok(found) => found,
-            Err(error) => {
-                require(21, false, || format!("host {host} cannot read: {error}"))?;
-                None
-            }
-        };
-        let Some(process) = &mut self.hosts[host].process else { return Ok(Progress::Gone) };
-        if let Some(reader) = process.readers.remove(&number) {
-            if let Some(since) = reader.since {
-                self.observer.answers(host, reader.group, &reader.key.position(), since)?;
-                self.check_current(host, reader.group, since)?;
-            }
-            self.tell(host, reader.worker, reader.attempt, Answer::Found(found));
-        }
-        Ok(Progress::Gone)
     }
 }
 
-/// Where a command's first key lies.
+/// Returns the ring position of a command's first key.
 fn first_position(command: &Bytes) -> Option<Position> {
     let command = Command::from_all(command.clone()).ok()?;
     command.operation.keys().first().map(|key| key.position())
 }
 
-/// The group that a command is for, if one here owns all its keys.
+/// Returns the local group that owns all keys of a command.
 fn owner_of(process: &Process, command: &Bytes) -> Result<GroupId, Refused> {
     let Ok(command) = Command::from_all(command.clone()) else { return Err(Refused::NoReplica) };
     let keys = command.operation.keys();
@@ -391,12 +229,6 @@ fn owner_of(process: &Process, command: &Bytes) -> Result<GroupId, Refused> {
     if keys.iter().all(|key| range.is_some_and(|range| range.contains(&key.position()))) {
         Ok(group)
     } else {
-        Err(Refused::Invalid("the keys of a batch belong to one group".to_owned()))
+        Err(Refused::Invalid("the keys of a batch must belong to one group".to_owned()))
     }
-}
-
-/// Whether a reader has another step to do at once.
-enum Progress {
-    On,
-    Gone,
 }

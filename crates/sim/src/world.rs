@@ -1,24 +1,25 @@
-//! The world: virtual time, everything that will happen, and everybody it happens to.
+//! The discrete-event simulation: virtual time, the event queue, and all hosts and clients.
 //!
-//! One queue of events in order of time; whatever is left to chance comes from streams forked off the seed. Nothing else
-//! decides anything, so a seed is a run. What each kind of event does is told where its subject lives: packets in
-//! [`crate::transport`], the inside of a host in [`crate::driver`], readers and requests in [`crate::service`], faults in
-//! [`crate::nemesis`].
+//! Events run in time order, and all randomness comes from streams derived from the seed. The seed therefore determines
+//! the whole run.
+//!
+//! Other modules handle the events: [`crate::transport`] for packets, [`crate::driver`] for processes and disks,
+//! [`crate::service`] for client requests, and [`crate::nemesis`] for faults.
 
 use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::history::Time;
 use crate::host::Host;
-use crate::invariants::{Broken, Checked, Observer};
+use crate::invariants::{CheckResult, InvariantViolation, Observer};
 use crate::linearizability::Applied;
 use crate::member_reads::ReadMessages;
-use crate::nemesis::{Nemesis, Undo};
+use crate::nemesis::{Action, Nemesis};
 use crate::network::Network;
 use crate::plan::{Plan, SECOND};
 use crate::random::Random;
+use crate::scan_clients::ScanClients;
 use crate::trace::Trace;
 use crate::transport::Packet;
-use crate::visitors::Visitors;
 use crate::workload::{Workload, key_of};
 use scatter_core::config::Config;
 use scatter_core::durable::{NodeRecord, Write};
@@ -34,63 +35,63 @@ use scatter_core::types::{
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BinaryHeap};
 
-/// More events than any sound run has.
+/// The number of events at which a run fails as a livelock.
 const MAX_EVENTS: u64 = 3_000_000;
 
-/// Something that will happen.
+/// A scheduled event. Events of a process start with its host index and its epoch.
 #[derive(Debug)]
 pub enum Event {
     /// A packet arrives.
     Arrive {
-        /// Who sent it, as a place in the network.
+        /// The sending endpoint.
         from: usize,
-        /// Who gets it, as a place in the network.
+        /// The receiving endpoint.
         to: usize,
-        /// What it is.
+        /// The packet.
         packet: Box<Packet>,
     },
-    /// The loop of a process runs.
+    /// A process runs one event loop iteration.
     Loop(usize, u64),
-    /// A deadline of a process may have come.
+    /// The core's timer fires.
     Timer(usize, u64),
-    /// A sync of a process ends.
+    /// An fsync completes.
     SyncEnd(usize, u64),
-    /// The apply stage of a process runs.
+    /// The applier runs one work item.
     Work(usize, u64),
-    /// A process has read its log.
+    /// A log read completes.
     LogRead(usize, u64, LogRead),
     /// A process begins to flush its store.
     FlushBegin(usize, u64),
-    /// The flush has ended: what was written up to a mark is durable, and so are these slots.
+    /// A flush completes. The given number of store writes and the given slots are now durable.
     FlushEnd(usize, u64, u64, Vec<(GroupId, Slot)>),
-    /// A reader goes on.
+    /// A paused reader resumes.
     Reader(usize, u64, u64),
-    /// A process that has given up its id ends.
+    /// A process that has given up its node ID exits.
     GaveUp(usize, u64),
-    /// A deadline of a process's gossip may have come.
+    /// The gossip timer fires.
     Gossip(usize, u64),
-    /// The leaders of a process decide what their groups should do.
+    /// The policy runner is polled.
     Policies(usize, u64),
-    /// Groups of a process that seek a neighbour hear of others next to them.
+    /// Leaders that have lost contact with a neighbour receive routing hints.
     Neighbours(usize, u64),
-    /// The machine in a host's place ends for good, if it is still this one.
-    LifeEnds(usize, u64),
+    /// A host of the given generation fails permanently.
+    HostFails(usize, u64),
     /// A client worker wakes.
     Worker(usize, u64),
-    /// A client that scans or waits wakes.
-    Visitor(usize, u64),
-    /// A page is read.
+    /// A scan client wakes.
+    ScanClient(usize, u64),
+    /// A scan page is read.
     Page(usize, u64, u64),
-    /// Time has passed for those who wait at a process.
+    /// The long poll timer fires.
     Waiters(usize, u64),
-    /// The nemesis acts.
+    /// The nemesis injects a random fault.
     Nemesis,
-    /// A fault ends.
-    Undo(Undo),
+    /// The nemesis ends or continues a fault.
+    Action(Action),
 }
 
 impl Event {
-    /// The process it concerns: its host, and the epoch it is of.
+    /// Returns the host and epoch of the process that the event belongs to.
     fn process(&self) -> Option<(usize, u64)> {
         match self {
             Self::Loop(host, epoch)
@@ -108,11 +109,11 @@ impl Event {
             | Self::Page(host, epoch, _)
             | Self::Reader(host, epoch, _) => Some((*host, *epoch)),
             Self::Arrive { .. }
-            | Self::LifeEnds(..)
+            | Self::HostFails(..)
             | Self::Worker(..)
-            | Self::Visitor(..)
+            | Self::ScanClient(..)
             | Self::Nemesis
-            | Self::Undo(_) => None,
+            | Self::Action(_) => None,
         }
     }
 }
@@ -143,63 +144,63 @@ impl Ord for Scheduled {
     }
 }
 
-/// All of it.
+/// The complete state of a simulation.
 pub struct World {
-    /// What the seed stands for.
+    /// The parameters of the run.
     pub plan: Plan,
-    /// The time.
+    /// The current virtual time.
     pub now: Time,
     queue: BinaryHeap<Reverse<Scheduled>>,
     sequence: u64,
-    /// What happened.
+    /// The events so far.
     pub trace: Trace,
-    /// Who watches.
+    /// The checker of global invariants.
     pub observer: Observer,
-    /// Who is connected how.
+    /// The links between hosts and clients.
     pub network: Network,
-    /// Packets that wait for a link.
+    /// The packets held on cut links, with their senders and receivers.
     pub held: Vec<(usize, usize, Box<Packet>)>,
-    /// The machines.
+    /// The hosts.
     pub hosts: Vec<Host>,
-    /// Which host has an address.
+    /// The host at each address.
     pub addresses: BTreeMap<String, usize>,
-    /// Where each node was last seen to live.
+    /// The host on which each node last started.
     pub directory: BTreeMap<NodeId, usize>,
-    /// The clients.
+    /// The clients that read and write.
     pub workload: Workload,
-    /// Those who scan and wait.
-    pub visitors: Visitors,
-    /// Every put that was carried out.
+    /// The clients that scan and long-poll.
+    pub scan_clients: ScanClients,
+    /// Every put that was applied.
     pub applied_puts: Vec<Applied>,
-    /// Writes that are on their way for longer than their clients wait, each with where it comes from.
+    /// The writes held back beyond their client's timeout, each with its sending endpoint.
     pub late_writes: Vec<(usize, Packet)>,
-    /// The asks and covers that were sent.
+    /// The ReadIndex requests and heartbeat sets sent so far.
     pub read_messages: ReadMessages,
-    /// The faults.
+    /// The fault injector.
     pub nemesis: Nemesis,
-    /// Chance for disks and processes.
+    /// The random stream for disks and processes.
     pub random: Random,
     /// Limits of the state machines.
     pub limits: Limits,
-    /// Policies order nothing more.
-    pub policies_rest: bool,
+    /// True if policies may start no more operations.
+    pub policies_stopped: bool,
 }
 
 impl World {
-    /// A world before anything has happened.
+    /// Creates the initial world for a plan. `text` enables the full trace.
     #[must_use]
     pub fn new(plan: Plan, text: bool) -> Self {
         let mut random = Random::new(plan.seed ^ 0x5ca7_7e5c);
         let workload = Workload::new(&plan, random.fork());
-        let places = plan.hosts + workload.sessions();
-        let network = Network::new(places, plan.quality, random.fork());
+        let endpoints = plan.hosts + workload.clients();
+        let network = Network::new(endpoints, plan.quality, random.fork());
         let nemesis = Nemesis::new(&plan, random.fork());
-        // So little that snapshots are loaded in several pieces.
+        // A small buffer makes snapshots load in several parts.
         let holding = Holding { most: 2 << 10, least: 256 };
-        // With room for all keys no write would ask the store.
+        // If all keys fitted into the cache, no write would read from the store.
         let recent_keys = if plan.seed.is_multiple_of(2) { 2 } else { Limits::default().recent_keys };
         let limits =
-            Limits { max_lanes: plan.lanes_kept, lane_log_slack: 32, holding, recent_keys, ..Limits::default() };
+            Limits { max_lanes: plan.max_lanes, lane_log_slack: 32, holding, recent_keys, ..Limits::default() };
         let mut world = Self {
             now: 0,
             queue: BinaryHeap::new(),
@@ -212,14 +213,14 @@ impl World {
             addresses: BTreeMap::new(),
             directory: BTreeMap::new(),
             workload,
-            visitors: Visitors::new(plan.seed),
+            scan_clients: ScanClients::new(plan.seed),
             applied_puts: Vec::new(),
             late_writes: Vec::new(),
             read_messages: ReadMessages::default(),
             nemesis,
             random,
             limits,
-            policies_rest: false,
+            policies_stopped: false,
             plan,
         };
         for index in 0..world.plan.hosts {
@@ -238,7 +239,7 @@ impl World {
         self.hosts.push(Host {
             home: address.clone(),
             address,
-            life: 0,
+            generation: 0,
             draining: false,
             disk: Disk::default(),
             clock: Clock::new(0, reading, rate, wall),
@@ -260,7 +261,7 @@ impl World {
         });
     }
 
-    /// How much a boot clock's rate is off, within the plan's bound.
+    /// Draws the drift of a boot clock within the plan's bound, in parts per million.
     pub fn draw_rate(&mut self) -> i64 {
         let bound = self.plan.rate_ppm;
         match self.random.below(4) {
@@ -270,11 +271,11 @@ impl World {
         }
     }
 
-    /// Writes the first groups onto the founders' disks, as if they had been born there.
+    /// Writes the first groups directly to the initial members' disks, skipping bootstrap.
     ///
     /// # Panics
-    /// Never: a store in memory that was not told to fail does not.
-    pub fn found(&mut self) {
+    /// Never: the in-memory store fails only when errors are injected.
+    pub fn create_initial_groups(&mut self) {
         let cluster = ClusterId(u128::from(self.random.next()));
         let ids: Vec<NodeId> = (0..self.plan.founders).map(|_| NodeId(self.random.next())).collect();
         let mut members: Vec<Member> = ids
@@ -313,7 +314,7 @@ impl World {
         self.workload.begun = true;
     }
 
-    /// The groups that the ring consists of in the beginning, cut between keys.
+    /// Returns the states of the initial groups, with range boundaries at random workload keys.
     fn first_states(&mut self, cluster: ClusterId, configuration: &Configuration) -> Vec<GroupState> {
         let log_time = LogTime(crate::clock::EPOCH_MICROS);
         let mut cuts: Vec<Position> = self.workload.all_keys().map(|key| key_of(key).position()).collect();
@@ -328,7 +329,7 @@ impl World {
         for (index, state) in states.iter_mut().enumerate() {
             state.feature_level = self.plan.releases.oldest;
             if self.plan.late_permille > 0 {
-                // Clocks of former leaders were apart.
+                // Give the groups different revisions, as if earlier leaders had skewed clocks.
                 state.stamp = Version(log_time.0 + self.random.below(60_000_000));
             }
             if count > 1 {
@@ -343,48 +344,48 @@ impl World {
         states
     }
 
-    /// The groups there are, as far as anybody has applied.
+    /// Returns the groups that exist according to the newest applied states.
     #[must_use]
     pub fn groups(&self) -> Vec<GroupId> {
-        self.observer.living()
+        self.observer.live_groups()
     }
 
-    /// Puts an event on the queue.
+    /// Schedules `event` for time `at`.
     pub fn at(&mut self, at: Time, event: Event) {
         self.sequence += 1;
         self.queue.push(Reverse(Scheduled { at: at.max(self.now), sequence: self.sequence, event }));
     }
 
-    /// Lets time go on until `end` or until something is wrong.
+    /// Runs all events up to time `end`.
     ///
     /// # Errors
-    /// The invariant that does not hold.
-    pub fn run_until(&mut self, end: Time) -> Checked {
+    /// Returns the first invariant violation.
+    pub fn run_until(&mut self, end: Time) -> CheckResult {
         while let Some(Reverse(next)) = self.queue.peek() {
             if next.at > end {
                 break;
             }
             self.step()?;
             if self.trace.events() > MAX_EVENTS || self.sequence > 4 * MAX_EVENTS {
-                return Err(self.stuck(format!("more than {MAX_EVENTS} events: something turns in circles")));
+                return Err(self.stuck(format!("livelock: more than {MAX_EVENTS} events")));
             }
         }
         self.now = self.now.max(end);
         Ok(())
     }
 
-    /// One event happens.
+    /// Runs the next event.
     ///
     /// # Errors
-    /// The invariant that does not hold after it.
-    pub fn step(&mut self) -> Checked {
+    /// Returns the first invariant violation.
+    pub fn step(&mut self) -> CheckResult {
         let Some(Reverse(Scheduled { at, event, .. })) = self.queue.pop() else { return Ok(()) };
         self.now = at;
         if let Some((host, epoch)) = event.process() {
             if self.hosts[host].epoch != epoch || self.hosts[host].process.is_none() {
                 return Ok(());
             }
-            let is_held = self.hosts[host].clock.held_until(at) > at;
+            let is_held = self.hosts[host].clock.frozen_until(at) > at;
             if self.hosts[host].paused_until > at && (is_held || !matches!(event, Event::SyncEnd(..))) {
                 let until = self.hosts[host].paused_until;
                 self.at(until, event);
@@ -394,47 +395,58 @@ impl World {
         match event {
             Event::Arrive { from, to, packet } => self.arrive(from, to, packet),
             Event::Loop(host, _) => self.run_loop(host),
-            Event::Timer(host, _) => self.timer(host),
+            Event::Timer(host, _) => self.on_timer(host),
             Event::SyncEnd(host, _) => self.sync_end(host),
-            Event::Work(host, _) => self.work(host),
+            Event::Work(host, _) => self.run_applier(host),
             Event::LogRead(host, _, read) => self.log_read(host, read),
             Event::FlushBegin(host, _) => self.flush_begin(host),
             Event::FlushEnd(host, _, mark, slots) => self.flush_end(host, mark, slots),
-            Event::Reader(host, _, reader) => self.reader(host, reader),
+            Event::Reader(host, _, reader) => self.run_reader(host, reader),
             Event::GaveUp(host, _) => {
                 self.crash(host);
                 self.start(host)
             }
-            Event::Gossip(host, _) => self.gossip_due(host),
-            Event::Policies(host, _) => self.policies_due(host),
+            Event::Gossip(host, _) => self.on_gossip_timer(host),
+            Event::Policies(host, _) => self.poll_policies(host),
             Event::Neighbours(host, _) => self.suggest_neighbours(host),
-            Event::LifeEnds(host, life) => self.life_ends(host, life),
-            Event::Worker(worker, token) => self.worker(worker, token),
-            Event::Visitor(visitor, attempt) => {
-                self.visit(visitor, attempt);
+            Event::HostFails(host, generation) => self.fail_host(host, generation),
+            Event::Worker(worker, token) => self.wake_worker(worker, token),
+            Event::ScanClient(client, attempt) => {
+                self.wake_scan_client(client, attempt);
                 Ok(())
             }
             Event::Page(host, _, page) => self.read_page(host, page),
             Event::Waiters(host, _) => self.tick_waiters(host),
-            Event::Nemesis => self.nemesis_acts(),
-            Event::Undo(undo) => self.undo(undo),
+            Event::Nemesis => self.inject_next_fault(),
+            Event::Action(action) => self.run_action(action),
         }
     }
 
-    /// Notes an event on the record.
+    /// Records an event in the trace.
     pub fn note(&mut self, numbers: [u64; 3], line: impl FnOnce() -> String) {
         self.trace.note(self.now, numbers, line);
     }
 
-    /// The settings that a host's next process starts with.
+    /// Returns the settings that a host's next process starts with.
     #[must_use]
     pub fn config(&self, host: usize) -> Config {
         self.hosts[host].config.clone()
     }
 
-    /// Fails a liveness check.
+    /// Returns a liveness violation (I20).
     #[must_use]
-    pub fn stuck(&self, text: String) -> Broken {
-        Broken { number: 20, text: format!("at {:.3} s: {text}", self.now as f64 / SECOND as f64) }
+    pub fn stuck(&self, text: String) -> InvariantViolation {
+        InvariantViolation { number: 20, text: format!("at {:.3} s: {text}", self.now as f64 / SECOND as f64) }
+    }
+
+    pub(crate) fn leads(&self, host: usize, group: GroupId) -> bool {
+        let now = self.hosts[host].clock.now(self.now);
+        self.hosts[host].process.as_ref().is_some_and(|process| {
+            process.node.status(now).iter().any(|status| status.replica.group == group && status.role == "leader")
+        })
+    }
+
+    pub(crate) fn leader_of(&self, group: GroupId) -> Option<usize> {
+        (0..self.hosts.len()).rfind(|host| self.leads(*host, group))
     }
 }

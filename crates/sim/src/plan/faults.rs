@@ -1,9 +1,10 @@
-//! Which faults belong to which weather. One that is named twice comes twice as often.
+//! The faults of each profile. A fault that is listed twice is drawn twice as often.
 
 use super::{Fault, Profile};
 
-/// What half of the seeds see beside the faults of their weather. The other half shows what comes of fewer faults at once.
-pub(super) fn further_faults_of(profile: Profile) -> Vec<Fault> {
+/// Returns a profile's extra faults. Only half of the seeds use them, so that runs with fewer simultaneous faults are
+/// covered too.
+pub(super) fn extra_faults_of(profile: Profile) -> Vec<Fault> {
     use Fault::*;
     match profile {
         Profile::Ring | Profile::Churn => vec![
@@ -16,45 +17,74 @@ pub(super) fn further_faults_of(profile: Profile) -> Vec<Fault> {
             FullDisk,
             WallJump,
             WallYears,
-            Rate,
-            LeaseTerm,
+            ClockRate,
+            LeaseDuration,
             Upgrade,
             Rollback,
             SwapAddresses,
             StallLoop,
             RemoveAndAdd,
-            Usurp,
-            Strand,
-            Mishear,
-            Lengthen,
+            ChallengeLease,
+            StaleProposals,
+            StaleHeartbeatSet,
+            LongerLease,
             CrashAtStep,
             CrashAtStep,
             CrashAtStep,
             FailCalls,
             FailCalls,
             FailCalls,
-            Absence,
+            LongOutage,
             Suspend,
-            Turn,
-            Replay,
+            AtMembershipDecision,
+            SlowReplay,
         ],
-        Profile::Everything => vec![Ambush, Ambush, CrashAtStep, Drain, Absence, Suspend, Turn, Replay, FailCalls],
+        Profile::Everything => vec![
+            Triggered,
+            Triggered,
+            CrashAtStep,
+            Drain,
+            LongOutage,
+            Suspend,
+            AtMembershipDecision,
+            SlowReplay,
+            FailCalls,
+        ],
         _ => Vec::new(),
     }
 }
 
-/// What may happen in some weather.
+/// Returns the faults of a profile.
 pub(super) fn faults_of(profile: Profile) -> Vec<Fault> {
     use Fault::*;
     match profile {
         Profile::Calm => vec![],
         Profile::Lossy => vec![BadNetwork, Flap, Pause],
-        Profile::Partitions => vec![Halves, Halves, Isolate, Isolate, OneWay, Flap, BadNetwork, Mishear, Mishear],
-        Profile::Crashes => vec![Crash, Crash, Crash, CrashMany, Isolate, FailSync, Usurp, Replay, Replay, Absence],
+        Profile::Partitions => {
+            vec![Partition, Partition, Isolate, Isolate, OneWay, Flap, BadNetwork, StaleHeartbeatSet, StaleHeartbeatSet]
+        }
+        Profile::Crashes => {
+            vec![Crash, Crash, Crash, CrashMany, Isolate, FailSync, ChallengeLease, SlowReplay, SlowReplay, LongOutage]
+        }
         Profile::Clocks => {
             vec![
-                WallJump, WallYears, Rate, Rate, Pause, Pause, StallLoop, LeaseTerm, LeaseTerm, Isolate, Crash, Usurp,
-                Lengthen, Suspend, Suspend, Suspend, Suspend,
+                WallJump,
+                WallYears,
+                ClockRate,
+                ClockRate,
+                Pause,
+                Pause,
+                StallLoop,
+                LeaseDuration,
+                LeaseDuration,
+                Isolate,
+                Crash,
+                ChallengeLease,
+                LongerLease,
+                Suspend,
+                Suspend,
+                Suspend,
+                Suspend,
             ]
         }
         Profile::Membership => {
@@ -66,27 +96,53 @@ pub(super) fn faults_of(profile: Profile) -> Vec<Fault> {
                 RemoveAndAdd,
                 Crash,
                 Isolate,
-                Halves,
-                HandOver,
+                Partition,
+                TransferLeader,
                 Wipe,
                 Pause,
-                Strand,
-                Strand,
-                Turn,
-                Turn,
-                Turn,
-                Turn,
-                Turn,
-                Absence,
+                StaleProposals,
+                StaleProposals,
+                AtMembershipDecision,
+                AtMembershipDecision,
+                AtMembershipDecision,
+                AtMembershipDecision,
+                AtMembershipDecision,
+                LongOutage,
             ]
         }
         Profile::HandOver => {
-            vec![HandOver, HandOver, HandOver, HandOver, Isolate, Pause, OneWay, Crash, BadNetwork, Lengthen, LeaseTerm]
+            vec![
+                TransferLeader,
+                TransferLeader,
+                TransferLeader,
+                TransferLeader,
+                Isolate,
+                Pause,
+                OneWay,
+                Crash,
+                BadNetwork,
+                LongerLease,
+                LeaseDuration,
+            ]
         }
         Profile::Snapshots => {
             vec![
-                Isolate, Isolate, Crash, Crash, Pause, Members, StallApply, CrashMany, OneWay, SlowDisk, Strand,
-                Absence, Absence, FailCalls, FailCalls, FailCalls,
+                Isolate,
+                Isolate,
+                Crash,
+                Crash,
+                Pause,
+                Members,
+                StallApply,
+                CrashMany,
+                OneWay,
+                SlowDisk,
+                StaleProposals,
+                LongOutage,
+                LongOutage,
+                FailCalls,
+                FailCalls,
+                FailCalls,
             ]
         }
         Profile::Disks => {
@@ -96,12 +152,12 @@ pub(super) fn faults_of(profile: Profile) -> Vec<Fault> {
             ]
         }
         Profile::Ring | Profile::Listing => vec![
-            Ambush,
-            Ambush,
-            Ambush,
-            Ambush,
-            Ambush,
-            Ambush,
+            Triggered,
+            Triggered,
+            Triggered,
+            Triggered,
+            Triggered,
+            Triggered,
             Split,
             Split,
             Split,
@@ -115,12 +171,12 @@ pub(super) fn faults_of(profile: Profile) -> Vec<Fault> {
             Crash,
             CrashMany,
             Isolate,
-            Halves,
+            Partition,
             Pause,
             StallApply,
             Members,
             Members,
-            HandOver,
+            TransferLeader,
             Wipe,
             BadNetwork,
             SlowDisk,
@@ -142,11 +198,11 @@ pub(super) fn faults_of(profile: Profile) -> Vec<Fault> {
             Crash,
             CrashMany,
             Isolate,
-            Halves,
+            Partition,
             Pause,
             StallApply,
             Members,
-            HandOver,
+            TransferLeader,
             BadNetwork,
             SlowDisk,
             CrashAtStep,
@@ -158,11 +214,11 @@ pub(super) fn faults_of(profile: Profile) -> Vec<Fault> {
             Fault::Disaster,
             Fault::Disaster,
             Fault::Disaster,
-            Ambush,
-            Ambush,
-            Ambush,
-            Ambush,
-            Ambush,
+            Triggered,
+            Triggered,
+            Triggered,
+            Triggered,
+            Triggered,
             Split,
             Split,
             Merge,
@@ -175,11 +231,13 @@ pub(super) fn faults_of(profile: Profile) -> Vec<Fault> {
             StallApply,
             SlowDisk,
             Members,
-            HandOver,
+            TransferLeader,
             CrashAtStep,
         ],
-        Profile::Slow => vec![Crash, Crash, CrashMany, Isolate, Halves, HandOver, HandOver, Pause, Members],
-        Profile::Busy => vec![Crash, Isolate, HandOver, Pause, Repartition, Split, Members],
+        Profile::Slow => {
+            vec![Crash, Crash, CrashMany, Isolate, Partition, TransferLeader, TransferLeader, Pause, Members]
+        }
+        Profile::Busy => vec![Crash, Isolate, TransferLeader, Pause, Repartition, Split, Members],
         Profile::Releases => vec![
             Upgrade,
             Upgrade,
@@ -196,14 +254,16 @@ pub(super) fn faults_of(profile: Profile) -> Vec<Fault> {
             Split,
             Merge,
             Repartition,
-            HandOver,
-            Absence,
+            TransferLeader,
+            LongOutage,
         ],
-        Profile::Birth => vec![Crash, Crash, Isolate, OneWay, Halves, FailSync, Pause, SwapAddresses, Spoil],
+        Profile::Birth => {
+            vec![Crash, Crash, Isolate, OneWay, Partition, FailSync, Pause, SwapAddresses, WipeInBootstrap]
+        }
         Profile::Everything => vec![
-            Halves,
-            Mishear,
-            Lengthen,
+            Partition,
+            StaleHeartbeatSet,
+            LongerLease,
             Isolate,
             OneWay,
             Flap,
@@ -220,15 +280,15 @@ pub(super) fn faults_of(profile: Profile) -> Vec<Fault> {
             FullDisk,
             WallJump,
             WallYears,
-            Rate,
-            LeaseTerm,
+            ClockRate,
+            LeaseDuration,
             Upgrade,
             Rollback,
             Wipe,
             Members,
             Members,
             RemoveAndAdd,
-            HandOver,
+            TransferLeader,
             Split,
             Split,
             Merge,
@@ -236,13 +296,13 @@ pub(super) fn faults_of(profile: Profile) -> Vec<Fault> {
             Repartition,
             Repartition,
             SwapAddresses,
-            Usurp,
-            Strand,
-            Absence,
+            ChallengeLease,
+            StaleProposals,
+            LongOutage,
             Suspend,
             FailCalls,
-            Turn,
-            Replay,
+            AtMembershipDecision,
+            SlowReplay,
         ],
     }
 }

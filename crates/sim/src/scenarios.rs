@@ -1,0 +1,260 @@
+//! Scripted scenarios, which run after the random faults have ended.
+//!
+//! Each scenario sets up one rare situation and checks that the groups handle it in time. A scenario is skipped if its
+//! setup does not succeed. In a merge or repartition, the *target* group takes over a key range from the *source*
+//! group.
+
+mod absent_member;
+mod ballot_relay;
+mod duplicate_write;
+mod expiry;
+mod fragmentation;
+mod full_disk;
+mod hung_member;
+mod late_transfer;
+mod leftover_replica;
+mod lock_queue;
+mod lost_heartbeat_set;
+mod member_reads;
+mod missed_operations;
+mod outdated_request;
+mod selection;
+mod setup;
+mod size_estimate;
+mod slow_replay;
+mod snapshot_queue;
+mod stuck_leader;
+mod trio;
+mod undelivered_decision;
+
+pub(crate) use selection::draw;
+
+use crate::history::Time;
+use crate::invariants::CheckResult;
+use crate::plan::SECOND;
+use crate::world::World;
+
+/// The time within which a group with an up-to-date majority must elect a leader and serve clients.
+const PROGRESS_TIMEOUT: Time = 45 * SECOND;
+
+/// The maximum time to wait for a group to truncate its log past an absent member.
+const TRUNCATION_TIMEOUT: Time = 20 * SECOND;
+
+/// A scripted scenario.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Scenario {
+    /// Keys expire under continuous load.
+    ExpiryUnderLoad,
+    /// A member goes down during a repartition, so the source stays sealed for a long time.
+    MemberDownDuringTransfer,
+    /// A repartition is requested while a member is down.
+    MemberDownBeforeTransfer,
+    /// A group is repeatedly split and merged again.
+    RepeatedSplitAndMerge,
+    /// All hosts restart while one member needs a snapshot, never gets it, and keeps restarting.
+    LaggingCandidate,
+    /// Many replicas request a snapshot from one host under continuous load.
+    SnapshotQueue,
+    /// All hosts are isolated for a long time while entries are undecided.
+    Outage,
+    /// An admin operation carries an outdated range version.
+    OutdatedRequest,
+    /// A group is recovered from a sole survivor that has missed its latest entries.
+    OutdatedSurvivor,
+    /// Two groups need a member with a full disk, whose log reserve suffices for only one of them.
+    SharedReserve,
+    /// Disks fill up unevenly while a value larger than the log reserve is being replicated.
+    TooLarge,
+    /// A child group shrinks and is repartitioned before its size has been counted.
+    Uncounted,
+    /// All hosts are isolated for a long time in the middle of a range transfer.
+    LongSeal,
+    /// After a long idle period, a member misses its peers' restart and a write with a time-to-live.
+    DroppedTime,
+    /// A heartbeat set ends and cannot be replaced, while the heartbeat interval is long.
+    LostHeartbeatSet,
+    /// Both groups of a range transfer lose their majority, and the target is recovered long before the source.
+    HalfRecovered,
+    /// A recovered group makes more range transfers than it keeps records of.
+    TransfersAfterRecovery,
+    /// A merge restores an old state of an evicted lane, and then a duplicate write in that lane arrives.
+    LateDuplicate,
+    /// A member of idle groups restarts and replays its log slowly, and the leader does not notice the restart.
+    SlowReplay,
+    /// A requested configuration depends on a member whose log hangs.
+    HungLog,
+    /// A requested configuration depends on a member that has not applied a split.
+    HungStore,
+    /// A split is requested for a range that only the leader has imported.
+    EarlySplit,
+    /// A group needs a member whose host has a large backlog for another state machine.
+    Congested,
+    /// A member has missed a split, and the child has moved to an unreachable host.
+    LostChild,
+    /// A member has missed that two groups merged each other's child, and the other original members are gone.
+    CrossedChildren,
+    /// A removed member has two replicas, each of which knows only that it began to merge the other.
+    Leftovers,
+    /// A group's only member crashes with two consecutive range transfers unflushed.
+    TwoUnflushedTransfers,
+    /// A member has missed the creation of a child and of a grandchild, and gets no snapshot of the grandchild.
+    Grandchild,
+    /// A member sees only the Begin entries of two range transfers, and is removed from one of the groups.
+    StaleBegin,
+    /// A member misses a repartition, its own removal from the target, and a merge that ends the target.
+    MergedTarget,
+    /// A source is merged while one member retains data for an earlier target that no longer exists. That member then
+    /// crashes.
+    MergeRetainingSource,
+    /// A member restarts and learns the outcome of a repartition only after a merge has ended the target.
+    LateResolve,
+    /// A member is removed from a group that retains data for a third group, and is then added again.
+    RemoveRetainingSource,
+    /// A source moves to unknown hosts before its acknowledgement of a decision reaches the target.
+    UnreachableSource,
+    /// A merge would end a parent group while only the leader has created its child.
+    EarlyMerge,
+    /// A leader's store hangs, possibly during a membership change.
+    HungLeader,
+    /// A leader applies its split only after the child has been merged into another group.
+    LateSplit,
+    /// A removed member's tombstoned replica applies a merge before its state machine is destroyed.
+    TombstonedTarget,
+    /// A leader loses its link to a new member that its proposed configuration needs.
+    UnreachableNewMajority,
+    /// A source is merged on a host that has an empty replica of its former target. The host then crashes.
+    EmptyTarget,
+    /// A member at its replica limit misses a split and receives no messages from the parent.
+    FullMember,
+    /// Removed members miss their removal and elect a leader. The new voter receives messages only from them.
+    UnawareFormerMembers,
+    /// The replacement of a dead member is requested while another member has not applied a split.
+    HungOldMajority,
+    /// A former leader returns with more decided entries than the new leader, whose other follower's disk hangs.
+    LaggingLeader,
+    /// A membership change would leave only a member whose store has hung for a long time.
+    ShrinkToHung,
+    /// A member's store hangs just as a configuration that needs it is decided. The operator then replaces the member.
+    HungAtDecision,
+    /// The store of a sole voter hangs just as its replacement is decided.
+    HungSoleVoter,
+    /// A member's store hangs just as it becomes the sole voter.
+    HungSuccessor,
+    /// A leader's only reachable follower needs snapshots of several groups and receives none.
+    EndlessQueue,
+    /// A leader's store hangs, and no reachable voter has applied more than the leader.
+    HungWithoutTransferee,
+    /// An empty learner is connected both to the new leader and to removed members that hold their own elections.
+    BallotRelay,
+    /// A leader's only reachable follower gets no snapshot and relays the ballots of removed members.
+    RelayToStuckLeader,
+    /// Election timeouts are long, and the first candidate cannot catch up.
+    StuckCandidate,
+    /// A group splits repeatedly while only its leader applies the splits.
+    ManyChildren,
+    /// A membership change is requested while one member has not applied a split and another cannot write its log.
+    TwoImpairedVoters,
+    /// A repartition is requested while the target's leader has a full disk.
+    FullTarget,
+    /// A source must acknowledge a decision while its store is always one entry behind.
+    BusySource,
+    /// A repartition's commit entry cannot hold all lanes, and then a duplicate write in the oldest lane arrives.
+    LeftOutLane,
+    /// All scans finish, and then several clients queue for a lock across a leader failure.
+    LockQueue,
+    /// A deposed leader exchanges only ReadIndex messages with the members that have elected its successor.
+    ReadAfterPromise,
+    /// A leader and a learner are partitioned from the other voters, and the learner receives reads.
+    ReadAtLearner,
+    /// Removed members miss their removal, elect a leader and receive reads, while the new voter decides writes.
+    ReadAtFormerMembers,
+    /// A leader and one follower are partitioned from the other three voters, and the follower receives reads.
+    ReadInMinority,
+    /// A member receives reads while its new leader cannot decide the barrier entry.
+    ReadBeforeBarrier,
+    /// A read waits at a member that has not applied a split, while the child has already written the key.
+    ReadAcrossSplit,
+    /// One group in a heartbeat set changes its leader while another group serves reads.
+    PromiseBetweenRounds,
+    /// A node has only a leftover replica of a merged group, and a voter of the merge target is down.
+    OnlyLeftover,
+}
+
+impl World {
+    /// Runs the plan's scenario, if it has one.
+    ///
+    /// # Errors
+    /// Returns the first invariant violation.
+    pub(crate) fn run_scenario(&mut self) -> CheckResult {
+        match self.plan.scenario {
+            None => Ok(()),
+            Some(Scenario::ExpiryUnderLoad) => self.expire_under_load(),
+            Some(Scenario::MemberDownDuringTransfer) => self.keep_source_sealed(),
+            Some(Scenario::MemberDownBeforeTransfer) => self.transfer_with_member_down(),
+            Some(Scenario::RepeatedSplitAndMerge) => self.split_and_merge_repeatedly(),
+            Some(Scenario::LaggingCandidate) => self.elect_despite_lagging_member(),
+            Some(Scenario::SnapshotQueue) => self.serve_many_snapshots(),
+            Some(Scenario::Outage) => self.expire_during_outage(),
+            Some(Scenario::OutdatedRequest) => self.send_outdated_request(),
+            Some(Scenario::OutdatedSurvivor) => self.recover_outdated(),
+            Some(Scenario::SharedReserve) => self.share_a_reserve(),
+            Some(Scenario::TooLarge) => self.delete_after_oversized_put(),
+            Some(Scenario::Uncounted) => self.move_uncounted(),
+            Some(Scenario::LongSeal) => self.expire_while_sealed(),
+            Some(Scenario::DroppedTime) => self.with_trio(Self::miss_a_restart),
+            Some(Scenario::LostHeartbeatSet) => self.lose_heartbeat_sets(),
+            Some(Scenario::HalfRecovered) => self.recover_target_first(),
+            Some(Scenario::LateDuplicate) => self.duplicate_after_merge(),
+            Some(Scenario::SlowReplay) => self.replay_slowly(),
+            Some(Scenario::TransfersAfterRecovery) => self.transfer_after_recovery(),
+            Some(Scenario::HungLog) => self.with_trio(Self::change_with_hung_log),
+            Some(Scenario::HungStore) => self.with_trio(Self::change_with_hung_store),
+            Some(Scenario::EarlySplit) => self.with_trio(Self::split_before_import),
+            Some(Scenario::Congested) => self.with_trio(Self::write_on_congested_host),
+            Some(Scenario::LostChild) => self.with_short_logs(Self::miss_a_child),
+            Some(Scenario::CrossedChildren) => self.with_short_logs(Self::miss_crossed_children),
+            Some(Scenario::Grandchild) => self.with_short_logs(Self::miss_a_grandchild),
+            Some(Scenario::LockQueue) => self.finish_scans().and_then(|()| self.with_trio(Self::queue_for_a_lock)),
+            Some(Scenario::StaleBegin) => self.with_short_logs(Self::miss_abort_and_repartition),
+            Some(Scenario::MergedTarget) => self.with_short_logs(Self::miss_repartition_and_merge),
+            Some(Scenario::MergeRetainingSource) => self.with_trio(Self::merge_retaining_source),
+            Some(Scenario::LateResolve) => self.with_trio(Self::resolve_after_target_is_merged),
+            Some(Scenario::RemoveRetainingSource) => self.with_short_logs(Self::remove_retaining_source),
+            Some(Scenario::UnreachableSource) => self.with_trio(Self::deliver_to_moved_source),
+            Some(Scenario::EarlyMerge) => self.with_trio(Self::merge_a_parent),
+            Some(Scenario::HungLeader) => self.with_trio(Self::lead_with_hung_store),
+            Some(Scenario::LateSplit) => self.with_trio(Self::apply_a_split_late),
+            Some(Scenario::TombstonedTarget) => self.with_trio(Self::merge_into_tombstoned_target),
+            Some(Scenario::UnreachableNewMajority) => self.with_trio(Self::propose_out_of_reach),
+            Some(Scenario::EmptyTarget) => self.with_trio(Self::merge_with_empty_target),
+            Some(Scenario::FullMember) => self.with_trio(Self::miss_a_child_while_full),
+            Some(Scenario::UnawareFormerMembers) => self.with_trio(Self::lead_despite_former_members),
+            Some(Scenario::HungOldMajority) => self.with_trio(Self::replace_with_hung_store),
+            Some(Scenario::LaggingLeader) => self.with_trio(Self::return_to_a_lagging_leader),
+            Some(Scenario::ShrinkToHung) => self.with_trio(Self::shrink_to_hung_store),
+            Some(Scenario::HungAtDecision) => self.with_trio(Self::hang_at_decision),
+            Some(Scenario::HungSoleVoter) => self.with_trio(Self::succeed_a_hung_voter),
+            Some(Scenario::HungSuccessor) => self.with_trio(Self::hang_as_the_leader_leaves),
+            Some(Scenario::StuckCandidate) => self.with_trio(Self::campaign_without_catching_up),
+            Some(Scenario::BallotRelay) => self.with_trio(Self::relay_ballots),
+            Some(Scenario::RelayToStuckLeader) => self.with_short_logs(Self::relay_to_stuck_leader),
+            Some(Scenario::HungWithoutTransferee) => self.with_trio(Self::hang_without_transferee),
+            Some(Scenario::EndlessQueue) => self.with_short_logs(Self::block_follower_snapshots),
+            Some(Scenario::ManyChildren) => self.with_trio(Self::split_repeatedly),
+            Some(Scenario::TwoImpairedVoters) => self.with_trio(Self::change_with_two_impaired),
+            Some(Scenario::FullTarget) => self.with_trio(Self::repartition_with_full_leader),
+            Some(Scenario::BusySource) => self.with_trio(Self::deliver_to_busy_source),
+            Some(Scenario::LeftOutLane) => self.with_trio(Self::duplicate_after_full_commit),
+            Some(Scenario::ReadAfterPromise) => self.with_trio(Self::read_after_promise),
+            Some(Scenario::ReadAtLearner) => self.with_trio(Self::read_at_learner),
+            Some(Scenario::ReadAtFormerMembers) => self.with_trio(Self::read_at_former_members),
+            Some(Scenario::ReadInMinority) => self.with_trio(Self::read_in_minority),
+            Some(Scenario::ReadBeforeBarrier) => self.with_trio(Self::read_before_barrier),
+            Some(Scenario::ReadAcrossSplit) => self.with_trio(Self::read_across_split),
+            Some(Scenario::PromiseBetweenRounds) => self.with_trio(Self::promise_between_rounds),
+            Some(Scenario::OnlyLeftover) => self.with_trio(Self::return_with_a_leftover),
+            Some(Scenario::Leftovers) => self.with_trio(Self::miss_both_outcomes),
+            Some(Scenario::TwoUnflushedTransfers) => self.with_trio(Self::crash_after_two_transfers),
+        }
+    }
+}
