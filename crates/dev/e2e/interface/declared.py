@@ -53,7 +53,7 @@ def routes(cluster: Cluster) -> Iterator[str]:
                 yield from message_facts(f"{route} request", operation.get("requestBody", {}))
                 for status, reply in operation["responses"].items():
                     yield f"{route} {status}"
-                    # All errors have one shape, so one status stands for the others.
+                    # All errors have the same shape, so 503 represents the other error statuses.
                     if status < "400" or status == "503":
                         yield from message_facts(f"{route} {status}", resolve(document, reply))
 

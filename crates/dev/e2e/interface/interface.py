@@ -11,7 +11,7 @@ import library
 import observed
 from local_cluster import WAIT_SECONDS, Cluster, running_cluster
 
-# Replies vary with timing. Only facts that hold in all of this many rounds are recorded.
+# Replies vary with timing, so a fact is recorded only if it holds in every round.
 RECORDED_ROUNDS = 5
 
 Source = Callable[[], Iterable[str]]

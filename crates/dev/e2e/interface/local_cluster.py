@@ -14,7 +14,7 @@ from typing import Any
 TOP = Path(__file__).resolve().parents[4]
 WAIT_SECONDS = 60
 PORTS = {"node": 7101, "gateway": 8080, "admin": 8081}
-# With these off, only the test's own operations change the ring.
+# These policies are disabled, so that only the test's own operations change the ring.
 POLICIES = ("resilience", "zones", "split", "merge", "repartition", "migrate", "leaders", "latency")
 
 

@@ -39,7 +39,7 @@ def reply(cluster: Cluster, server: str, line: str, body: bytes | None = None, h
     response = cluster.request(server, line, body, header)
     place = " ".join(filter(None, [server, without_ids(line), header, str(response.status)]))
     yield place
-    # The admin program's other headers are browser policy.
+    # The admin server's headers set browser security policy and are not part of the interface.
     if server != "admin":
         yield from (f"{place} header {name}" for name in response.headers if name not in TRANSPORT_HEADERS)
     yield from document_fields(place, response.read().decode())
@@ -117,6 +117,6 @@ def metrics(cluster: Cluster) -> Iterator[str]:
             for labels in re.findall(rf"^{name}(?:_count)?\{{(.*)\}}", text, re.MULTILINE):
                 for label, value in re.findall(r'(\w+)="(.*?)"', labels):
                     yield f"{server} {name} label {label}"
-                    # Other values are ids, versions and numbers.
+                    # Skip label values that are IDs, versions or numbers.
                     if re.fullmatch(r"[a-z_]+", value) and name != "scatter_build_info":
                         yield f"{server} {name} label {label}: {value}"

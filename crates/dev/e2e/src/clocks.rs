@@ -1,4 +1,4 @@
-//! Clocks of a process that a test sets, or holds while the process stands still, as hypervisors do with machines.
+//! Clock fault injection: skews the clocks of a process, or freezes them as a hypervisor does when it pauses a VM.
 
 use crate::cluster::Member;
 use crate::process::Process;
@@ -8,8 +8,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Stands before the C library. `WALL_SHIFT` shifts the wall clock, and no other, by so many seconds. The file `CLOCKS_BEHIND` holds the
-/// nanoseconds by which every clock is behind at the moment, and whether the thread that speaks to other nodes hears nothing.
+/// C source of an `LD_PRELOAD` library that intercepts `clock_gettime` and `epoll_wait`.
+///
+/// `WALL_SHIFT` is an offset in seconds for the wall clock only. `CLOCKS_BEHIND` names a control file with two values:
+/// the current lag of all clocks in nanoseconds, and a flag that stops the consensus thread from receiving peer
+/// messages.
 const SHIM: &str = r#"
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -60,17 +63,17 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 }
 "#;
 
-/// What a process must load so that its clocks can be set.
+/// The compiled `LD_PRELOAD` library that lets a test control the clocks of a process.
 #[derive(Debug)]
 pub struct Shim {
     library: PathBuf,
 }
 
 impl Shim {
-    /// Builds it for the test that is told; nothing where there is no C compiler.
+    /// Compiles the library. Without a C compiler, reports `test` as skipped and returns `None`.
     ///
     /// # Panics
-    /// If there is no place for it.
+    /// If the source file cannot be written.
     #[must_use]
     pub fn build(folder: &Path, test: &str) -> Option<Self> {
         let (source, library) = (folder.join("clocks.c"), folder.join("clocks.so"));
@@ -84,16 +87,16 @@ impl Shim {
         None
     }
 
-    /// Shifts the wall clock of a process, from its next start on.
+    /// Shifts the member's wall clock. Takes effect at the next start.
     pub fn shift_wall(&self, member: &mut Member, seconds: i64) {
         member.set_variable("LD_PRELOAD", &self.library.display().to_string());
         member.set_variable("WALL_SHIFT", &seconds.to_string());
     }
 
-    /// Takes all clocks of a process in hand, from its next start on. They are ahead by so much.
+    /// Sets all of the member's clocks forward by `ahead` and returns their handle. Takes effect at the next start.
     ///
     /// # Panics
-    /// If there is no place to tell them from.
+    /// If the control file cannot be created.
     #[must_use]
     pub fn take_clocks(&self, member: &mut Member, ahead: Duration) -> Clocks {
         let path = self.library.with_file_name(format!("{}.behind", member.name));
@@ -105,40 +108,41 @@ impl Shim {
     }
 }
 
-/// All clocks of one process.
+/// A handle that controls all clocks of one process.
 #[derive(Debug)]
 pub struct Clocks {
     told: File,
-    /// Nanoseconds.
+    /// Lag behind real time, in nanoseconds.
     behind: i64,
     stopped: Option<Instant>,
 }
 
 impl Clocks {
-    /// Stops the process and its clocks with it.
+    /// Pauses the process and freezes its clocks.
     pub fn pause(&mut self, process: &Process) {
         process.pause();
         self.stopped = Some(Instant::now());
     }
 
-    /// Lets the process go on, and its clocks from where they stood. Until [`Clocks::hear`] it hears nothing of other nodes, as on a machine
-    /// that was moved: there the network comes back last.
+    /// Resumes the process, with its clocks at the time of the pause.
+    ///
+    /// Peer messages stay blocked until the test unblocks them. This models a migrated VM, whose network recovers last.
     ///
     /// # Panics
-    /// If they do not stand.
+    /// If the clocks are not paused.
     pub fn go_on(&mut self, process: &Process) {
         self.behind += nanos(self.stopped.take().expect("clocks that stand").elapsed());
         self.tell(true);
         process.go_on();
     }
 
-    /// Lets it hear other nodes again.
+    /// Lets the process receive peer messages again.
     pub fn hear(&self) {
         self.tell(false);
     }
 
     fn tell(&self, is_deaf: bool) {
-        // Never shorter than it was: the process has it mapped.
+        // Overwrite in place without truncating, because the process has the file mapped.
         let told = [self.behind.to_ne_bytes(), i64::from(is_deaf).to_ne_bytes()].concat();
         self.told.write_all_at(&told, 0).expect("a writable file");
     }

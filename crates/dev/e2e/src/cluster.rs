@@ -1,4 +1,4 @@
-//! A cluster of real processes with data in a folder of its own.
+//! A cluster of real processes that keeps its data in a temporary directory.
 
 use crate::http::{self, Failed, Reply, Request};
 use crate::ports::{self, Port};
@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use tempfile::TempDir;
 
-/// What each node is told beside its addresses: small files, so that tests are not about filling disks with zeroes.
+/// Default settings of test nodes. Small log segments keep the tests from spending their time on zero-filling files.
 const NODE_SETTINGS: [(&str, &str); 2] = [("storage.segment_bytes", "4194304"), ("storage.cache_bytes", "8388608")];
 
-/// With these groups do nothing by themselves: what happens is what an operator orders.
+/// Settings that disable all policies, so that only admin operations change the groups.
 pub const BY_HAND: [(&str, &str); 8] = [
     ("policy.resilience", "false"),
     ("policy.zones", "false"),
@@ -26,9 +26,9 @@ pub const BY_HAND: [(&str, &str); 8] = [
     ("policy.latency", "false"),
 ];
 
-/// With these groups are repaired, grow and are emptied, and nothing else happens by itself.
+/// Settings that enable only the resilience policy, which replaces failed replicas, grows groups and drains nodes.
 pub const REPAIRS: [(&str, &str); 9] = [
-    // Long for a test, short enough for groups to be looked at every two seconds.
+    // Long enough for a test to restart a node, and short enough that groups are evaluated every two seconds.
     ("policy.replace_dead_after_ms", "8000"),
     ("policy.resilience", "true"),
     ("policy.zones", "false"),
@@ -40,19 +40,19 @@ pub const REPAIRS: [(&str, &str); 9] = [
     ("policy.latency", "false"),
 ];
 
-/// How many of the last lines of each log a failed test shows.
+/// Number of lines that a failed test prints from the end of each log.
 const LAST_LINES: usize = 30;
 
-/// One program with its settings, whether it runs or not.
+/// A node, gateway or admin server: its settings, and its process if it is running.
 #[derive(Debug)]
 pub struct Member {
-    /// What it is called in the folder and in messages.
+    /// Name used in file names and failure messages.
     pub name: String,
-    /// Where it serves HTTP.
+    /// HTTP listen address.
     pub http: SocketAddr,
-    /// Where it listens to nodes; unused by programs that are none.
+    /// Peer listen address. Only nodes use it.
     pub peer: SocketAddr,
-    /// What it keeps; unused by programs that keep nothing.
+    /// Data directory. Only nodes use it.
     pub data: PathBuf,
     program: PathBuf,
     settings: Vec<(String, String)>,
@@ -77,35 +77,35 @@ impl Member {
             process: None,
             _ports: ports,
         };
-        // An earlier cluster of this process may have had the address.
+        // Reset the credentials, because an earlier cluster in this process may have used the same address.
         http::prove(member.http, http::Proof::default());
         member.set("http.listen", &member.http.to_string());
         member
     }
 
-    /// Changes a setting from the next start on.
+    /// Changes a setting. Takes effect at the next start.
     pub fn set(&mut self, key: &str, value: &str) {
         self.settings.retain(|(known, _)| known != key);
         self.settings.push((key.to_owned(), value.to_owned()));
     }
 
-    /// Takes out the settings that begin with one of these, from the next start on.
+    /// Removes the settings whose keys start with one of `prefixes`. Takes effect at the next start.
     pub fn unset(&mut self, beginnings: &[&str]) {
         self.settings.retain(|(key, _)| !beginnings.iter().any(|beginning| key.starts_with(beginning)));
     }
 
-    /// Runs as another program from the next start on.
+    /// Replaces the executable. Takes effect at the next start.
     pub fn run_as(&mut self, program: PathBuf) {
         self.program = program;
     }
 
-    /// Adds a variable to its environment from the next start on.
+    /// Sets an environment variable. Takes effect at the next start.
     pub fn set_variable(&mut self, name: &str, value: &str) {
         self.environment.retain(|(known, _)| known != name);
         self.environment.push((name.to_owned(), value.to_owned()));
     }
 
-    /// The command that starts it.
+    /// Returns the command that starts the server.
     #[must_use]
     pub fn command(&self) -> Command {
         let mut command = Command::new(&self.program);
@@ -116,83 +116,83 @@ impl Member {
         command
     }
 
-    /// Starts it.
+    /// Starts the server.
     ///
     /// # Panics
-    /// If it runs.
+    /// If the server is already running.
     pub fn start(&mut self) {
         assert!(self.process.is_none(), "{} runs", self.name);
         self.process = Some(Process::start(&self.name, self.command(), &self.log));
     }
 
-    /// Starts it with its standard error elsewhere than in its log.
+    /// Starts the server with its standard error redirected away from the log file.
     ///
     /// # Panics
-    /// If it runs.
+    /// If the server is already running.
     pub fn start_with_errors(&mut self, errors: Stdio) {
         assert!(self.process.is_none(), "{} runs", self.name);
         self.process = Some(Process::start_with(&self.name, self.command(), &self.log, errors));
     }
 
-    /// Keeps its log in a file of that name from the next start on.
+    /// Changes the path of the log file. Takes effect at the next start.
     pub fn log_to(&mut self, log: PathBuf) {
         self.log = log;
     }
 
-    /// Its process.
+    /// Returns the server's process.
     ///
     /// # Panics
-    /// If it does not run.
+    /// If the server is not running.
     pub fn process(&mut self) -> &mut Process {
         self.process.as_mut().unwrap_or_else(|| panic!("{} does not run", self.name))
     }
 
-    /// Whether it was started and not ended by the test.
+    /// True if the test has started the server and has not stopped it.
     #[must_use]
     pub fn is_running(&self) -> bool {
         self.process.is_some()
     }
 
-    /// Kills it.
+    /// Kills the server with SIGKILL.
     pub fn kill(&mut self) {
         self.process().kill();
         self.process = None;
     }
 
-    /// Asks it to end and waits until it has.
+    /// Sends SIGTERM and waits for the server to exit.
     pub fn terminate(&mut self) -> ExitStatus {
         self.process().terminate();
         self.wait()
     }
 
-    /// Waits until it has ended by itself.
+    /// Waits for the server to exit.
     pub fn wait(&mut self) -> ExitStatus {
         let status = self.process().wait();
         self.process = None;
         status
     }
 
-    /// Kills it and starts it again.
+    /// Kills the server and starts it again.
     pub fn restart(&mut self) {
         self.kill();
         self.start();
     }
 
-    /// All that it has said since it was first started.
+    /// Returns the server's output since its first start.
     #[must_use]
     pub fn said(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
-    /// Waits until these words are in its log, which a thread of its own writes.
+    /// Waits until the log contains `text`. Lines can appear late, because a background thread writes the log.
     pub fn wait_said(&self, words: &str) {
         wait::until_true(&format!("{} says \"{words}\"", self.name), || self.said().contains(words));
     }
 
-    /// Waits until it says it can serve.
+    /// Waits until `/readyz` returns 200.
     ///
     /// # Panics
-    /// If it ends, or is never ready.
+    /// If the server exits or the wait times out.
     pub fn wait_ready(&mut self) {
         let what = format!("{} is ready", self.name);
         wait::until_true(&what, || {
@@ -203,30 +203,30 @@ impl Member {
         });
     }
 
-    /// A node's own account of itself, once it answers.
+    /// Returns the node's `/v1/status`, retrying until the node replies.
     #[must_use]
     pub fn status(&self) -> Value {
         let what = format!("{} tells its status", self.name);
         wait::until(&what, || self.try_status())
     }
 
-    /// A node's own account of itself, if it answers.
+    /// Returns the node's `/v1/status`, or `None` if the request fails.
     #[must_use]
     pub fn try_status(&self) -> Option<Value> {
         let reply = Request { limit: std::time::Duration::from_secs(2), ..Request::new("GET", "/v1/status") };
         reply.ask(self.http).ok().filter(|reply| reply.status == 200).map(|reply| reply.json())
     }
 
-    /// A node's id.
+    /// Returns the node's ID.
     ///
     /// # Panics
-    /// If it tells none.
+    /// If the status contains no ID.
     #[must_use]
     pub fn id(&self) -> String {
         text(&self.status()["node"]["id"])
     }
 
-    /// The role of its only replica; empty if it has none.
+    /// Returns the role of the node's first replica. The result is empty if the node is unreachable or has no replica.
     #[must_use]
     pub fn role(&self) -> String {
         self.try_status()
@@ -235,28 +235,28 @@ impl Member {
     }
 }
 
-/// Nodes, and perhaps a gateway and the admin program.
+/// A set of nodes with an optional gateway and admin server.
 #[derive(Debug)]
 pub struct Cluster {
     /// The nodes.
     pub nodes: Vec<Member>,
     /// The gateway, if there is one.
     pub gateway: Option<Member>,
-    /// The admin program, if there is one.
+    /// The admin server, if there is one.
     pub admin: Option<Member>,
     folder: TempDir,
-    /// How many nodes there have been, for their names.
+    /// Number of nodes ever created, used to give each a unique name.
     named: usize,
 }
 
 impl Cluster {
-    /// A cluster of founders that is ready.
+    /// Bootstraps a cluster and waits until it is ready.
     #[must_use]
     pub fn start(founders: usize) -> Self {
         Self::start_with(founders, &[])
     }
 
-    /// The same with further settings of every node.
+    /// Like [`Self::start`], with additional settings for every node.
     #[must_use]
     pub fn start_with(founders: usize, settings: &[(&str, &str)]) -> Self {
         let mut cluster = Self::prepare(founders, settings);
@@ -265,10 +265,10 @@ impl Cluster {
         cluster
     }
 
-    /// Founders with one list of all of them, none started.
+    /// Configures the initial members of a cluster without starting them.
     ///
     /// # Panics
-    /// If there is no place for their data.
+    /// If the temporary directory cannot be created.
     #[must_use]
     pub fn prepare(founders: usize, settings: &[(&str, &str)]) -> Self {
         let folder = tempfile::tempdir().expect("a folder for data");
@@ -283,7 +283,7 @@ impl Cluster {
         cluster
     }
 
-    /// A node that founds nothing; not started. Returns its index.
+    /// Configures a node that will join the cluster, without starting it. Returns the node's index.
     pub fn push_node(&mut self, settings: &[(&str, &str)]) -> usize {
         self.named += 1;
         let mut node = Member::new("scatter-node", &format!("node-{}", self.named), self.folder.path());
@@ -297,25 +297,25 @@ impl Cluster {
         self.nodes.len() - 1
     }
 
-    /// Kills a node, if it still runs, and removes its data. What it said stays, and nobody gets its ports as long as what is returned
-    /// is kept.
+    /// Kills a node if it is running, and deletes its data but not its log output. The node's ports stay reserved until
+    /// the returned value is dropped.
     pub fn remove_node(&mut self, index: usize) -> Member {
         let mut node = self.nodes.remove(index);
         if node.is_running() {
             node.kill();
         }
-        // A node that had not begun to write has none.
+        // The node may not have created its data directory yet.
         let _ = std::fs::remove_dir_all(&node.data);
         node
     }
 
-    /// Where everything is kept.
+    /// Returns the directory that holds all data and logs.
     #[must_use]
     pub fn folder(&self) -> &Path {
         self.folder.path()
     }
 
-    /// Whether everything stays where it is at the end, for somebody to look at.
+    /// Sets whether the directory is kept for inspection after the cluster is dropped.
     pub fn keep_folder(&mut self, keep: bool) {
         self.folder.disable_cleanup(keep);
     }
@@ -328,7 +328,7 @@ impl Cluster {
         gateway.http
     }
 
-    /// A gateway that is not started.
+    /// Configures a gateway without starting it.
     pub fn prepare_gateway(&mut self) -> &mut Member {
         let seeds = self.peers();
         let gateway = self.gateway.insert(Member::new("scatter-gateway", "gateway", self.folder.path()));
@@ -336,12 +336,12 @@ impl Cluster {
         gateway
     }
 
-    /// Starts the admin program and returns its address.
+    /// Starts the admin server and returns its address.
     pub fn start_admin(&mut self) -> SocketAddr {
         self.start_admin_with(&[])
     }
 
-    /// The same with further settings.
+    /// Like [`Self::start_admin`], with additional settings.
     pub fn start_admin_with(&mut self, settings: &[(&str, &str)]) -> SocketAddr {
         let admin = self.prepare_admin();
         for (key, value) in settings {
@@ -352,23 +352,23 @@ impl Cluster {
         admin.http
     }
 
-    /// An admin program that is not started.
+    /// Configures an admin server without starting it.
     pub fn prepare_admin(&mut self) -> &mut Member {
         let seeds = self.peers();
         let admin = self.admin.insert(Member::new("scatter-admin", "admin", self.folder.path()));
-        // A test looks again because something has changed.
+        // Do not cache the cluster view: tests query it right after a change.
         admin.set("admin.keep_ms", "0");
         admin.set("cluster.seeds", &seeds);
         admin
     }
 
-    /// The nodes' peer addresses, with commas.
+    /// Returns the nodes' peer addresses as a comma-separated list.
     #[must_use]
     pub fn peers(&self) -> String {
         peers(&self.nodes)
     }
 
-    /// Where all nodes serve HTTP.
+    /// Returns the nodes' HTTP addresses.
     #[must_use]
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.nodes.iter().map(|node| node.http).collect()
@@ -379,12 +379,12 @@ impl Cluster {
         self.nodes.iter_mut().for_each(Member::start);
     }
 
-    /// Waits until every node that runs can serve.
+    /// Waits until every running node is ready.
     pub fn wait_ready(&mut self) {
         self.nodes.iter_mut().filter(|node| node.is_running()).for_each(Member::wait_ready);
     }
 
-    /// The node that leads, by its own account, the nodes at `without` not asked.
+    /// Like [`Self::leader`], but ignores the nodes whose indexes are in `without`.
     #[must_use]
     pub fn leader_without(&self, without: &[usize]) -> usize {
         wait::until("somebody leads", || {
@@ -394,13 +394,13 @@ impl Cluster {
         })
     }
 
-    /// The node that leads, by its own account.
+    /// Waits until a node reports that it is the leader, and returns its index.
     #[must_use]
     pub fn leader(&self) -> usize {
         self.leader_without(&[])
     }
 
-    /// The only group's id and its voters' ids, sorted, as its leader says.
+    /// Returns the ID and the sorted voter IDs of the cluster's only group, as reported by its leader.
     #[must_use]
     pub fn group(&self) -> (String, Vec<String>) {
         let status = self.nodes[self.leader()].status();
@@ -418,14 +418,14 @@ fn peers(nodes: &[Member]) -> String {
     list.join(",")
 }
 
-/// Writes a key, repeating what is refused or lost, until it is acknowledged.
+/// Writes a key, retrying until the write is acknowledged.
 pub fn put_patiently(to: SocketAddr, key: &str, value: &[u8]) -> Reply {
     wait::until(&format!("a write of {key} through {to}"), || {
         http::put(to, key, value).ok().filter(|reply| matches!(reply.status, 200 | 201))
     })
 }
 
-/// Reads a key, repeating what is refused or lost, until there is an answer: the value, if there is one.
+/// Reads a key, retrying until the read succeeds. Returns `None` if the key does not exist.
 pub fn get_patiently(from: SocketAddr, key: &str) -> Option<Vec<u8>> {
     wait::until(&format!("a read of {key} through {from}"), || match http::get(from, &format!("/v1/kv/{key}")) {
         Ok(reply) if reply.status == 200 => Some(Some(reply.body)),
@@ -434,10 +434,10 @@ pub fn get_patiently(from: SocketAddr, key: &str) -> Option<Vec<u8>> {
     })
 }
 
-/// A JSON string's text.
+/// Returns the contents of a JSON string.
 ///
 /// # Panics
-/// If it is none.
+/// If the value is not a string.
 #[must_use]
 pub fn text(value: &Value) -> String {
     value.as_str().unwrap_or_else(|| panic!("not a text: {value}")).to_owned()

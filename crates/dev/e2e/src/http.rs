@@ -1,4 +1,4 @@
-//! HTTP/1.1 as far as the tests need it: one request on a connection, read to its end, or one after the other.
+//! A minimal blocking HTTP/1.1 client with one-shot and keep-alive connections.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -6,23 +6,23 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// The way in which a request is sent. The default is plain, without a token.
+/// The TLS configuration and token of a request. The default is plain HTTP without a token.
 #[derive(Clone, Default, Debug)]
 pub struct Proof {
-    /// For HTTPS.
+    /// TLS configuration, or `None` for plain HTTP.
     pub tls: Option<Arc<rustls::ClientConfig>>,
-    /// The line of `Authorization`.
+    /// The complete `Authorization` header line.
     pub header: Option<String>,
 }
 
 static PROOFS: Mutex<BTreeMap<SocketAddr, Proof>> = Mutex::new(BTreeMap::new());
 
-/// Has requests to an address that bring no proof of their own go with this one.
+/// Sets the default credentials for requests to an address.
 pub fn prove(to: SocketAddr, proof: Proof) {
     PROOFS.lock().unwrap_or_else(PoisonError::into_inner).insert(to, proof);
 }
 
-/// A connection, plain or not.
+/// A TCP connection with optional TLS.
 #[derive(Debug)]
 struct Stream {
     socket: TcpStream,
@@ -46,58 +46,58 @@ impl Read for Stream {
     }
 }
 
-/// What came back.
+/// An HTTP response.
 #[derive(Clone, Debug)]
 pub struct Reply {
     /// The status code.
     pub status: u16,
-    /// Names in lower case.
+    /// Header names, in lower case, and their values.
     headers: Vec<(String, String)>,
     /// The body.
     pub body: Vec<u8>,
 }
 
-/// Why nothing came back.
+/// The reason why a request got no response.
 #[derive(Debug)]
 pub enum Failed {
-    /// Nobody listens: nothing was sent.
+    /// The connection failed before anything was sent.
     NotSent(io::Error),
-    /// The request may have arrived.
+    /// The connection failed or timed out, and the server may have received the request.
     Lost(io::Error),
 }
 
 impl Reply {
-    /// A header's value.
+    /// Returns the value of a header. `name` must be in lower case.
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
-    /// The body as text.
+    /// Returns the body as text.
     #[must_use]
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 
-    /// The body as JSON; null if it is none.
+    /// Returns the body as JSON, or null if it is not valid JSON.
     #[must_use]
     pub fn json(&self) -> serde_json::Value {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }
 
-    /// The version in the entity tag.
+    /// Returns the version in the `ETag` header.
     #[must_use]
     pub fn version(&self) -> Option<u64> {
         self.header("etag")?.trim_matches('"').parse().ok()
     }
 
-    /// Whether an error reply says that the write did not happen.
+    /// True if this is an error response with the outcome `not_applied`.
     #[must_use]
     pub fn is_not_applied(&self) -> bool {
         self.json()["outcome"] == "not_applied"
     }
 
-    /// Reads one; `None` while it is not whole, or if it is none.
+    /// Parses a response. Returns `None` if it is incomplete or malformed.
     #[must_use]
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         let end = bytes.windows(4).position(|window| window == b"\r\n\r\n")?;
@@ -116,50 +116,50 @@ impl Reply {
     }
 }
 
-/// A request that was sent and whose reply was not read yet.
+/// A sent request whose response has not been read yet.
 #[derive(Debug)]
 pub struct Sent {
     stream: Stream,
     write_error: Option<io::Error>,
 }
 
-/// What to ask.
+/// An HTTP request.
 #[derive(Clone, Copy, Debug)]
 pub struct Request<'a> {
-    /// GET, PUT and so on.
+    /// The HTTP method.
     pub method: &'a str,
     /// Path and query.
     pub path: &'a str,
-    /// Further headers, each a line without its end.
+    /// Additional header lines, without the trailing CRLF.
     pub headers: &'a [&'a str],
     /// The body.
     pub body: &'a [u8],
-    /// How long the other side may be silent.
+    /// Timeout for each read from and write to the socket.
     pub limit: Duration,
-    /// In the place of the one for its address.
+    /// Credentials that override the default for the server's address.
     pub proof: Option<&'a Proof>,
 }
 
 impl<'a> Request<'a> {
-    /// A request without a body.
+    /// Creates a request without a body.
     #[must_use]
     pub fn new(method: &'a str, path: &'a str) -> Self {
         Self { method, path, headers: &[], body: &[], limit: Duration::from_secs(30), proof: None }
     }
 
-    /// The same with a body.
+    /// Sets the body.
     #[must_use]
     pub fn with_body(self, body: &'a [u8]) -> Self {
         Self { body, ..self }
     }
 
-    /// The same with further headers.
+    /// Sets the additional headers.
     #[must_use]
     pub fn with_headers(self, headers: &'a [&'a str]) -> Self {
         Self { headers, ..self }
     }
 
-    /// The same with a proof of its own.
+    /// Sets the credentials.
     #[must_use]
     pub fn with_proof(self, proof: &'a Proof) -> Self {
         Self { proof: Some(proof), ..self }
@@ -172,11 +172,11 @@ impl<'a> Request<'a> {
             .unwrap_or_default()
     }
 
-    /// Sends it.
+    /// Sends the request on a new connection without waiting for the response.
     pub fn send(self, to: SocketAddr) -> Result<Sent, Failed> {
         let mut stream = self.connect(to).map_err(Failed::NotSent)?;
         let bytes = self.bytes(to, "close");
-        // A refusal may come before all of the body was taken.
+        // A write error is not fatal: the server may reject the request before it has read the whole body.
         let write_error = stream.write_all(&bytes).err();
         Ok(Sent { stream, write_error })
     }
@@ -211,17 +211,17 @@ impl<'a> Request<'a> {
         bytes
     }
 
-    /// Sends it and waits for the reply.
+    /// Sends the request on a new connection and waits for the response.
     pub fn ask(self, to: SocketAddr) -> Result<Reply, Failed> {
         self.send(to)?.reply()
     }
 }
 
 impl Sent {
-    /// Reads a stream as far as some words, and returns all that came.
+    /// Reads a streaming response until it contains `expected`, and returns the text read.
     ///
     /// # Panics
-    /// If they never come.
+    /// If the stream ends or times out first.
     pub fn read_until(&mut self, words: &str) -> String {
         let (mut text, mut piece) = (String::new(), [0; 4096]);
         while !text.contains(words) {
@@ -243,7 +243,7 @@ impl Sent {
     }
 }
 
-/// A connection that is kept for the next request, and made anew when it broke.
+/// A keep-alive connection that reconnects after a failure.
 #[derive(Debug)]
 pub struct Connection {
     to: SocketAddr,
@@ -251,7 +251,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// One that will be made with the first request.
+    /// Creates the connection lazily: the first request opens the socket.
     #[must_use]
     pub const fn new(to: SocketAddr) -> Self {
         Self { to, stream: None }
@@ -266,7 +266,7 @@ impl Connection {
             }
             None => request.connect(self.to).map_err(Failed::NotSent)?,
         };
-        // What was written before an error may have arrived.
+        // Bytes written before an error may have reached the server.
         stream.write_all(&request.bytes(self.to, "keep-alive")).map_err(Failed::Lost)?;
         let (mut bytes, mut piece) = (Vec::new(), [0; 4096]);
         loop {
@@ -285,7 +285,7 @@ impl Connection {
     }
 }
 
-/// Reads a key or a page.
+/// Sends a GET request for `path`.
 pub fn get(from: SocketAddr, path: &str) -> Result<Reply, Failed> {
     Request::new("GET", path).ask(from)
 }
@@ -298,13 +298,13 @@ pub fn put(to: SocketAddr, key: &str, value: &[u8]) -> Result<Reply, Failed> {
 /// Deletes a key.
 ///
 /// # Errors
-/// Without an answer.
+/// If no response arrives.
 pub fn delete(to: SocketAddr, key: &str) -> Result<Reply, Failed> {
     let path = format!("/v1/kv/{key}");
     Request::new("DELETE", &path).ask(to)
 }
 
-/// A whole figure without labels among a program's metrics.
+/// Returns the integer value of a metric series. `name` includes the labels, if there are any.
 #[must_use]
 pub fn metric(from: SocketAddr, name: &str) -> Option<u64> {
     let metrics = get(from, "/metrics").ok()?.text();

@@ -1,7 +1,8 @@
-//! What tests with real processes need: where the programs are, clusters of them, requests, and a workload whose history is
-//! checked for linearizability.
+//! End-to-end test harness: clusters of real processes, an HTTP client, and a workload whose history is checked for
+//! linearizability.
 //!
-//! Everything here waits for a condition, with a limit that only a broken system reaches, and panics with what it saw.
+//! The helpers poll for conditions and panic on a timeout. The timeout is long enough that only a broken system reaches
+//! it.
 
 pub mod clocks;
 pub mod cluster;
@@ -15,10 +16,10 @@ pub mod small_disk;
 pub mod wait;
 pub mod workload;
 
-/// Says that a test cannot run on this machine.
+/// Reports that a test is skipped because it cannot run on this host.
 ///
 /// # Panics
-/// With `SCATTER_RUN_ALL` set, as in continuous integration: there no test may be left out unseen.
+/// If `SCATTER_RUN_ALL` is set. CI sets it so that no test is skipped unnoticed.
 pub fn not_run(test: &str, why: &str) {
     eprintln!("{test}: not run, for {why}");
     assert!(std::env::var_os("SCATTER_RUN_ALL").is_none(), "{test} must run here");

@@ -1,4 +1,4 @@
-//! An operator: looks at the ring through the admin program and gives orders.
+//! A client of the admin API: inspects the ring and runs admin operations.
 
 use crate::http::{self, Failed, Reply, Request};
 use crate::wait;
@@ -6,33 +6,33 @@ use serde_json::Value;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// How long an order may take: longer than the admin program waits for it.
+/// Timeout for an admin operation. It exceeds the admin server's own timeout.
 const ORDER_LIMIT: Duration = Duration::from_secs(90);
 
-/// One group as the ring shows it.
+/// A group as listed by `/v1/ring`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Group {
-    /// Its id.
+    /// The group's ID.
     pub id: String,
-    /// Where its range begins, in hexadecimal.
+    /// Start of the key range, in hexadecimal.
     pub start: String,
-    /// Where it ends; the same for the whole ring.
+    /// End of the key range. Equals `start` if the group owns the whole ring.
     pub end: String,
-    /// The version of its range.
+    /// Version of the key range.
     pub range_version: u64,
-    /// Who leads it; empty if nobody does.
+    /// The leader's node ID. Empty if the group has no leader.
     pub leader: String,
 }
 
-/// Somebody at the admin program.
+/// A client of one admin server.
 #[derive(Clone, Copy, Debug)]
 pub struct Operator {
-    /// Where it serves.
+    /// The admin server's HTTP address.
     pub admin: SocketAddr,
 }
 
 impl Operator {
-    /// The ring.
+    /// Returns `/v1/ring`, retrying until the request succeeds.
     #[must_use]
     pub fn ring(&self) -> Value {
         wait::until("the ring is shown", || {
@@ -40,14 +40,14 @@ impl Operator {
         })
     }
 
-    /// The ring, if it is shown within `limit`.
+    /// Returns `/v1/ring`, or `None` if the request fails or times out.
     #[must_use]
     pub fn try_ring(&self, limit: Duration) -> Option<Value> {
         let reply = Request { limit, ..Request::new("GET", "/v1/ring") }.ask(self.admin).ok()?;
         (reply.status == 200).then(|| reply.json())
     }
 
-    /// The groups in ring order.
+    /// Returns the groups in ring order.
     #[must_use]
     pub fn groups(&self) -> Vec<Group> {
         let ring = self.ring();
@@ -63,7 +63,7 @@ impl Operator {
         groups.iter().map(group).collect()
     }
 
-    /// Waits until the ring is whole, nothing is pending and nothing is wrong; then its groups.
+    /// Waits until the ring has no problems and no pending operations. Returns the groups.
     #[must_use]
     pub fn settled(&self) -> Vec<Group> {
         let mut last = Value::Null;
@@ -83,7 +83,7 @@ impl Operator {
         }
     }
 
-    /// Waits until the ring is at rest with so many groups.
+    /// Like [`Self::settled`], but also waits until there are `count` groups.
     #[must_use]
     pub fn settled_with(&self, count: usize) -> Vec<Group> {
         let mut groups = self.settled();
@@ -95,7 +95,7 @@ impl Operator {
         groups
     }
 
-    /// Waits until the ring has so many groups, each led by somebody; then their ids.
+    /// Waits until there are `count` groups and each has a leader. Returns the group IDs.
     #[must_use]
     pub fn led(&self, count: usize) -> Vec<String> {
         wait::until(&format!("{count} groups are led"), || {
@@ -105,26 +105,26 @@ impl Operator {
         })
     }
 
-    /// Gives an order and waits for the answer, if there is one.
+    /// Requests an admin operation on a group. Returns the response or the connection error.
     pub fn send_order(&self, group: &str, what: &str, body: &str) -> Result<Reply, Failed> {
         let path = format!("/v1/groups/{group}/{what}");
         Request { limit: ORDER_LIMIT, ..Request::new("POST", &path).with_body(body.as_bytes()) }.ask(self.admin)
     }
 
-    /// Gives an order; whatever comes of it.
+    /// Requests an admin operation on a group once. Returns the response regardless of its status.
     ///
     /// # Panics
-    /// If there is no answer.
+    /// If no response arrives.
     #[must_use]
     pub fn try_order(&self, group: &str, what: &str, body: &str) -> Reply {
         self.send_order(group, what, body).unwrap_or_else(|error| panic!("{what} of {group} with {body}: {error:?}"))
     }
 
-    /// Gives an order that must succeed, again as long as the answer calls it retryable and not applied: a group
-    /// between two leaders takes none.
+    /// Runs an admin operation that must succeed. Retries on 503, because a group rejects operations during a leader
+    /// change.
     ///
     /// # Panics
-    /// If it does not.
+    /// If the operation fails with another status, or a 503 is not marked as retryable and not applied.
     pub fn order(&self, group: &str, what: &str, body: &str) -> Value {
         wait::until(&format!("{what} of {group}"), || {
             let reply = self.try_order(group, what, body);
@@ -139,7 +139,7 @@ impl Operator {
         })
     }
 
-    /// A node's state as the admin program shows it; empty if it knows no such node.
+    /// Returns a node's state from `/v1/nodes`, or an empty string if the node is not listed.
     #[must_use]
     pub fn node_state(&self, node: &str) -> String {
         let nodes = wait::until("the nodes are shown", || {
@@ -150,15 +150,16 @@ impl Operator {
         found.and_then(|node| node["state"].as_str()).unwrap_or_default().to_owned()
     }
 
-    /// Waits until a node is in a state.
+    /// Waits until the admin server reports `state` for the node.
     pub fn wait_node_state(&self, node: &str, state: &str) {
         wait::until_true(&format!("node {node} is {state}"), || self.node_state(node) == state);
     }
 
-    /// Gives an order about a node, `what` with its query; whatever comes of it.
+    /// Requests an admin operation on a node once. Returns the response regardless of its status. `operation` may
+    /// include a query string.
     ///
     /// # Panics
-    /// If there is no answer.
+    /// If no response arrives.
     #[must_use]
     pub fn order_node(&self, node: &str, what: &str) -> Reply {
         let path = format!("/v1/nodes/{node}/{what}");
@@ -166,7 +167,7 @@ impl Operator {
         reply.unwrap_or_else(|error| panic!("{what} of node {node}: {error:?}"))
     }
 
-    /// The voters of every group, sorted, in ring order.
+    /// Returns the sorted voter IDs of each group, with the groups in ring order.
     #[must_use]
     pub fn voters(&self) -> Vec<Vec<String>> {
         let ring = self.ring();

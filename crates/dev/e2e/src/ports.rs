@@ -1,7 +1,7 @@
-//! Ports for servers that are started, ended and started again.
+//! Port reservations that last across server restarts.
 //!
-//! They lie below the range from which the system takes ports for outgoing connections, so that nobody gets one while its
-//! server is down; and each is locked through a file, so that tests in other processes choose others.
+//! The ports are below the ephemeral range, so an outgoing connection cannot take a port while its server is down. A
+//! lock file for each port keeps other test processes from choosing it.
 
 use std::fs::{File, OpenOptions};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -9,25 +9,25 @@ use std::ops::Range;
 
 const RANGE: Range<u16> = 12_000..30_000;
 
-/// A port of this machine's own address, held until it is dropped.
+/// A loopback port that stays reserved until this value is dropped.
 #[derive(Debug)]
 pub struct Port {
-    /// The address with the port.
+    /// The loopback address and port.
     pub address: SocketAddr,
     /// Dropping the file releases the lock.
     _lock: File,
 }
 
-/// Takes a free port.
+/// Reserves a free port.
 ///
 /// # Panics
-/// If none of them is free, or the lock files cannot be made.
+/// If no port is free or a lock file cannot be created.
 #[must_use]
 pub fn take() -> Port {
     let folder = std::env::temp_dir().join("scatter-e2e-ports");
     std::fs::create_dir_all(&folder).expect("a folder for lock files");
     let count = RANGE.end - RANGE.start;
-    // Any start will do; different ones for different processes make for fewer tries.
+    // Each process starts its search at a different port, to reduce collisions.
     let first = (std::process::id().wrapping_mul(2_654_435_761) % u32::from(count)) as u16;
     for step in 0..count {
         let port = RANGE.start + (first + step) % count;

@@ -1,4 +1,4 @@
-//! One process that a test started; killed when dropped, and by the kernel should the test itself be killed.
+//! Child processes of a test.
 
 use crate::wait;
 use std::fs::File;
@@ -7,7 +7,7 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 
-/// The process.
+/// A child process that is killed on drop. If the test itself is killed, the kernel kills the child.
 #[derive(Debug)]
 pub struct Process {
     name: String,
@@ -16,8 +16,8 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts `command`, what it says appended to `log`. To be called on the test's own thread: with that thread the kernel
-    /// ends the process.
+    /// Starts `command` and appends its output to `log`. Call this on the test's main thread, because the kernel kills
+    /// the process when the calling thread exits.
     ///
     /// # Panics
     /// If the program cannot be started.
@@ -27,7 +27,7 @@ impl Process {
         Self::start_with(name, command, log, output.into())
     }
 
-    /// The same with its standard error elsewhere than in `log`.
+    /// Like [`Self::start`], but redirects standard error to `stderr`.
     ///
     /// # Panics
     /// If the program cannot be started.
@@ -35,9 +35,9 @@ impl Process {
     pub fn start_with(name: &str, mut command: Command, log: &Path, errors: Stdio) -> Self {
         let output = File::options().create(true).append(true).open(log).expect("a log file");
         command.stdin(Stdio::null()).stdout(output).stderr(errors);
-        // Ctrl-C on the terminal is for whoever started it, who then ends it in order.
+        // A separate process group lets Ctrl-C reach only the parent, which then stops its children cleanly.
         command.process_group(0);
-        // SAFETY: between fork and exec one async-signal-safe call is made, and no memory is allocated.
+        // SAFETY: between fork and exec, the closure makes one async-signal-safe call and does not allocate.
         unsafe {
             command.pre_exec(|| match libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) {
                 0 => Ok(()),
@@ -48,12 +48,12 @@ impl Process {
         Self { name: name.to_owned(), child, log: log.to_owned() }
     }
 
-    /// How it ended, if it has.
+    /// Returns the exit status, or `None` if the process is still running.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().expect("a child of this process")
     }
 
-    /// Kills it at once and waits for its end.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) {
         if self.ended().is_none() {
             self.signal(libc::SIGKILL);
@@ -62,37 +62,37 @@ impl Process {
         }
     }
 
-    /// Stops it where it stands.
+    /// Pauses the process with SIGSTOP.
     pub fn pause(&self) {
         self.signal(libc::SIGSTOP);
     }
 
-    /// Lets it go on.
+    /// Resumes the process with SIGCONT.
     pub fn go_on(&self) {
         self.signal(libc::SIGCONT);
     }
 
-    /// Asks it to end.
+    /// Sends SIGTERM without waiting for the process to exit.
     pub fn terminate(&self) {
         self.signal(libc::SIGTERM);
     }
 
-    /// Waits for its end.
+    /// Waits for the process to exit.
     pub fn wait(&mut self) -> ExitStatus {
         let what = format!("{} ends", self.name);
         wait::until(&what, || self.ended())
     }
 
-    /// All that it has said.
+    /// Returns the process's output so far.
     #[must_use]
     pub fn said(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
-    /// Bytes of memory that it has at the moment.
+    /// Returns the resident set size in bytes.
     ///
     /// # Panics
-    /// If it has ended.
+    /// If the process has exited.
     #[must_use]
     pub fn resident_bytes(&self) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).expect("a living process");
@@ -100,23 +100,23 @@ impl Process {
         line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") * 1024
     }
 
-    /// All that others of its user see of it.
+    /// Returns the command line and environment, which other processes of the same user can read.
     ///
     /// # Panics
-    /// If it has ended.
+    /// If the process has exited.
     #[must_use]
     pub fn command_line_and_environment(&self) -> String {
         let read = |name| std::fs::read(format!("/proc/{}/{name}", self.child.id())).expect("a living process");
         String::from_utf8_lossy(&["cmdline", "environ"].map(read).concat()).into_owned()
     }
 
-    /// Sends it a signal.
+    /// Sends a signal to the process.
     ///
     /// # Panics
-    /// If it has ended.
+    /// If the process has exited.
     pub fn signal(&self, signal: libc::c_int) {
         let pid = libc::pid_t::try_from(self.child.id()).expect("a pid");
-        // SAFETY: kill takes two numbers. The pid is that of a child not yet waited for, so it cannot be another's.
+        // SAFETY: `kill` takes no pointers. The child has not been reaped, so its PID cannot have been reused.
         let result = unsafe { libc::kill(pid, signal) };
         assert_eq!(result, 0, "{}: {}", self.name, io::Error::last_os_error());
     }
@@ -125,7 +125,7 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         if matches!(self.child.try_wait(), Ok(None)) {
-            // Nothing more can be done if it fails.
+            // Errors are ignored because `drop` cannot handle them.
             let _ = self.child.kill();
             let _ = self.child.wait();
         }

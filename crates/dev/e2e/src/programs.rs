@@ -1,8 +1,7 @@
-//! Where the programs are that the tests start.
+//! Locates or builds the executables under test.
 //!
-//! `SCATTER_PROGRAMS` names a folder with programs that are up to date; `make test` sets it, since a build of the whole
-//! workspace makes them. Without it they are built here, once for each run of the tests, into the target directory
-//! that this test lies in.
+//! `SCATTER_PROGRAMS` names a directory of up-to-date executables. `make test` sets it after building the workspace. If
+//! it is unset, this module builds the executables into the test's target directory, once per test run.
 
 use std::fs::OpenOptions;
 use std::io::{Read, Seek, Write};
@@ -14,15 +13,15 @@ const PACKAGES: [&str; 4] = ["scatter-node", "scatter-gateway", "scatter-admin",
 
 static FOLDER: OnceLock<PathBuf> = OnceLock::new();
 
-/// Takes the programs from `folder`, whatever is said elsewhere. Returns whether nobody had asked for a program before.
+/// Overrides the directory of the executables. Returns false, without effect, if a directory was already chosen.
 pub fn take_from(folder: PathBuf) -> bool {
     FOLDER.set(folder).is_ok()
 }
 
-/// The path of a program, which is there and up to date.
+/// Returns the path of an executable, building it first if necessary.
 ///
 /// # Panics
-/// If the programs cannot be built.
+/// If the build fails or the executable does not exist.
 #[must_use]
 pub fn path(name: &str) -> PathBuf {
     let path = FOLDER.get_or_init(folder).join(name);
@@ -41,7 +40,7 @@ fn folder() -> PathBuf {
     folder
 }
 
-/// nextest runs each test in a process of its own and gives all of them the run's id.
+/// Calls `build` once per test run. nextest runs each test in its own process, so a stamp file records the run's ID.
 fn once_a_run(folder: &Path, build: impl FnOnce()) {
     let Ok(run) = std::env::var("NEXTEST_RUN_ID") else { return build() };
     let path = folder.join("scatter-e2e-built-for");

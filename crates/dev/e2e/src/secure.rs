@@ -1,4 +1,4 @@
-//! Certificates and tokens of a cluster, as `scatterctl dev --secure` makes them.
+//! Certificates and tokens for a test cluster, like those that `scatterctl dev --secure` creates.
 
 use crate::cluster::{Cluster, Member};
 use crate::http::{self, Proof};
@@ -7,24 +7,24 @@ use scatter_tls::issue::{self, Authority};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The name that clusters have by default.
+/// The default cluster name.
 pub const CLUSTER: &str = "scatter";
 
-/// All on.
+/// Settings that require TLS and authentication.
 pub const ON: [(&str, &str); 3] = [("tls.peers", "require"), ("tls.http", "require"), ("auth.mode", "on")];
 
-/// A folder of files.
+/// A directory with a cluster's certificates, keys, tokens and auth file.
 pub struct Security {
     folder: PathBuf,
-    /// Its authority.
+    /// The cluster's certificate authority.
     pub authority: Authority,
 }
 
 impl Security {
-    /// Makes the folder.
+    /// Creates the directory and its files.
     ///
     /// # Panics
-    /// If it cannot be written.
+    /// If a file cannot be written.
     #[must_use]
     pub fn create(folder: &Path) -> Self {
         let authority = Authority::create(folder, CLUSTER).expect("a root");
@@ -33,30 +33,30 @@ impl Security {
         Self { folder: folder.to_owned(), authority }
     }
 
-    /// A file in it.
+    /// Returns the path of a file in the directory.
     #[must_use]
     pub fn path(&self, name: &str) -> PathBuf {
         self.folder.join(name)
     }
 
-    /// The text of a file in it.
+    /// Reads a file in the directory.
     ///
     /// # Panics
-    /// If there is none.
+    /// If the file cannot be read.
     #[must_use]
     pub fn read(&self, name: &str) -> String {
         std::fs::read_to_string(self.path(name)).expect(name)
     }
 
-    /// Replaces a file in it.
+    /// Replaces a file in the directory.
     ///
     /// # Panics
-    /// If it cannot be written.
+    /// If the file cannot be written.
     pub fn write(&self, name: &str, text: &str) {
         issue::write(&self.path(name), text, true).expect(name);
     }
 
-    /// Has a program use these files from its next start on, with these modes.
+    /// Configures a server with these files and the given TLS and auth modes. Takes effect at the next start.
     pub fn give(&self, member: &mut Member, modes: &[(&str, &str)]) {
         let stem = member.name.split('-').next().unwrap_or_default().to_owned();
         let (certificate, key) = (format!("{stem}.pem"), format!("{stem}.key"));
@@ -72,24 +72,25 @@ impl Security {
         modes.iter().for_each(|(setting, mode)| member.set(setting, mode));
     }
 
-    /// The proof of the operator, who may do everything, with the roots that the folder has at this moment.
+    /// Returns the credentials of the `operator` user, who has all permissions. They trust the root certificates that
+    /// are currently in the directory.
     ///
     /// # Panics
-    /// If its files are bad.
+    /// If a file is missing or invalid.
     #[must_use]
     pub fn operator(&self) -> Proof {
         let tls = scatter_tls::client::config(Some(&self.path(issue::AUTHORITY)), None).expect("roots");
         Proof { tls: Some(Arc::new(tls)), header: Some(self.read("operator.header").trim().to_owned()) }
     }
 
-    /// Has all requests to a cluster's programs go as the operator's.
+    /// Makes the operator's credentials the default for requests to all of the cluster's servers.
     pub fn call_as_operator(&self, cluster: &mut Cluster) {
         cluster.members().for_each(|member| http::prove(member.http, self.operator()));
     }
 }
 
 impl Cluster {
-    /// Founders, a gateway and the admin program with all on; none started.
+    /// Configures nodes, a gateway and an admin server with TLS and authentication, without starting them.
     #[must_use]
     pub fn prepare_secure(founders: usize) -> (Self, Security) {
         let mut cluster = Self::prepare(founders, &[]);
@@ -101,18 +102,18 @@ impl Cluster {
         (cluster, security)
     }
 
-    /// All its programs, nodes first.
+    /// Returns all servers, nodes first.
     pub fn members(&mut self) -> impl Iterator<Item = &mut Member> {
         self.nodes.iter_mut().chain(&mut self.gateway).chain(&mut self.admin)
     }
 
-    /// Starts them all, and waits until they are ready.
+    /// Starts all servers and waits until they are ready.
     pub fn start_all(&mut self) {
         self.members().for_each(Member::start);
         self.members().for_each(Member::wait_ready);
     }
 
-    /// Has them all read their files.
+    /// Sends SIGHUP to all running servers, which makes them reload their security files.
     pub fn hang_up(&mut self) {
         self.members().filter(|member| member.is_running()).for_each(|member| member.process().signal(libc::SIGHUP));
     }

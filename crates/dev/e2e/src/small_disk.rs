@@ -1,4 +1,4 @@
-//! A tiny file system in a mount namespace of its own, for disks that really fill up.
+//! A small tmpfs in a private mount namespace, for tests that fill a real file system.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -6,11 +6,11 @@ use std::process::Command;
 const DISK: &str = "SCATTER_E2E_DISK";
 const CANNOT: i32 = 99;
 
-/// Runs the named test of this program again, with a disk of so many MiB. Returns the disk inside of that run, and nothing
-/// outside of it. Where the system does not let a test mount anything, nothing is tested: [`crate::not_run`].
+/// Reruns the named test in a child process that has a file system of `mebibytes` MiB. Returns the mount point in the
+/// child and `None` in the parent. Skips the test if the host does not allow mount namespaces.
 ///
 /// # Panics
-/// If the test fails in there.
+/// If the test fails in the child.
 #[must_use]
 pub fn run_again(test: &str, mebibytes: u32) -> Option<PathBuf> {
     if let Some(disk) = std::env::var_os(DISK) {
@@ -26,14 +26,14 @@ pub fn run_again(test: &str, mebibytes: u32) -> Option<PathBuf> {
         .status();
     match status {
         Ok(status) if status.success() => {}
-        // unshare itself ends with 1 when it may not; a test that fails ends with 101.
+        // `unshare` exits with 1 if it lacks permission. A failed test exits with 101.
         Ok(status) if status.code() != Some(CANNOT) && status.code() != Some(1) => panic!("{test}: {status}"),
         Ok(_) | Err(_) => crate::not_run(test, "this system allows no mount namespace"),
     }
     None
 }
 
-/// Bytes that do not compress, the same for the same number.
+/// Returns incompressible pseudo-random bytes, seeded by `number`.
 #[must_use]
 pub fn noise(number: usize, bytes: usize) -> Vec<u8> {
     let mut state = number as u64 + 1;

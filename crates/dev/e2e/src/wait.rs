@@ -1,16 +1,16 @@
-//! Waiting for a condition.
+//! Polling for a condition, with a timeout.
 
 use std::time::{Duration, Instant};
 
-/// How long anything may take. A healthy system on a loaded machine needs a small part of it.
+/// Timeout of every wait. A healthy system needs a small fraction of it, even on a busy host.
 pub const LIMIT: Duration = Duration::from_secs(60);
 
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
-/// Looks until something is seen.
+/// Calls `poll` until it returns a value.
 ///
 /// # Panics
-/// When it is not seen within [`LIMIT`].
+/// If the wait times out.
 pub fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let patience = Instant::now() + LIMIT;
     loop {
@@ -22,10 +22,10 @@ pub fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// Looks until something is true.
+/// Calls `poll` until it returns true.
 ///
 /// # Panics
-/// As [`until`].
+/// If the wait times out.
 pub fn until_true(what: &str, mut look: impl FnMut() -> bool) {
     until(what, || look().then_some(()));
 }

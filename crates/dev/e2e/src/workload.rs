@@ -1,4 +1,4 @@
-//! Clients that write and read while a test does harm, and the check of what they were told.
+//! Clients that read and write while a test injects faults, and a linearizability check of their history.
 
 use crate::http::{Failed, Reply, Request, Sent};
 use crate::wait;
@@ -10,14 +10,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Keys that all clients write and read.
+/// Number of keys that all clients read and write.
 const SHARED_KEYS: u32 = 6;
-/// A client's pause after each operation: what is looked for is order, not load.
+/// A client's pause after each operation. The workload tests ordering and is not meant to generate load.
 const PACE: Duration = Duration::from_millis(2);
-/// How long a request may take, by its own word.
+/// Header that sets the server-side timeout of each request.
 const TIMEOUT: &str = "Request-Timeout: 3s";
 
-/// What clients asked and heard. Each write has a value of its own; keys from `SHARED_KEYS` on are written once.
+/// Sends requests and records their history. Each write has a unique value. Keys with an index of at least
+/// `SHARED_KEYS` are written only once.
 #[derive(Debug)]
 pub struct Recorder {
     began: Instant,
@@ -28,7 +29,7 @@ pub struct Recorder {
     operations: Mutex<Vec<Operation>>,
 }
 
-/// A read under way.
+/// A read in flight.
 #[derive(Debug)]
 pub struct Read {
     client: u32,
@@ -57,10 +58,10 @@ impl Recorder {
         self.operations.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Writes a value of its own. Returns whether it was acknowledged.
+    /// Writes a unique value. Returns true if the write was acknowledged.
     ///
     /// # Panics
-    /// If the reply makes no sense.
+    /// If the reply has an unexpected status or lacks a version.
     pub fn put(&self, client: u32, to: SocketAddr, key: KeyIndex) -> bool {
         let value = self.next.fetch_add(1, Ordering::Relaxed) + 1;
         let (path, body) = (path(key), value.to_string());
@@ -91,13 +92,13 @@ impl Recorder {
         acknowledged
     }
 
-    /// Writes a key that nobody else writes.
+    /// Writes a new key that is never written again. Returns true if the write was acknowledged.
     pub fn put_once(&self, client: u32, to: SocketAddr) -> bool {
         let fresh = self.next.fetch_add(1, Ordering::Relaxed) + 1;
         self.put(client, to, SHARED_KEYS + KeyIndex::try_from(fresh).expect("not that many"))
     }
 
-    /// Asks for a key and does not wait for the answer. `None` if nobody listens.
+    /// Sends a read without waiting for the reply. Returns `None` if the connection fails.
     #[must_use]
     pub fn send_get(&self, client: u32, from: SocketAddr, key: KeyIndex) -> Option<Read> {
         let invoked = self.now();
@@ -105,10 +106,10 @@ impl Recorder {
         Some(Read { client, key, invoked, sent })
     }
 
-    /// Waits for the answer. Returns whether it was one.
+    /// Waits for the reply to a read. Returns true if the read succeeded, even if the key does not exist.
     ///
     /// # Panics
-    /// If the answer makes no sense.
+    /// If the reply has an unexpected status or content.
     pub fn finish_get(&self, read: Read) -> bool {
         let Ok(reply) = read.sent.reply() else { return false };
         let response = match reply.status {
@@ -125,29 +126,29 @@ impl Recorder {
         true
     }
 
-    /// Reads a key. Returns whether there was an answer.
+    /// Reads a key. Returns true if the read succeeded, even if the key does not exist.
     pub fn get(&self, client: u32, from: SocketAddr, key: KeyIndex) -> bool {
         let answered = self.send_get(client, from, key).is_some_and(|read| self.finish_get(read));
         self.failed.fetch_add(u64::from(!answered), Ordering::Relaxed);
         answered
     }
 
-    /// How many requests were refused, lost or too late.
+    /// Returns the number of requests that were rejected, were lost or timed out.
     #[must_use]
     pub fn failed(&self) -> u64 {
         self.failed.load(Ordering::Relaxed)
     }
 
-    /// Keys that all clients write and read.
+    /// Returns the keys that all clients read and write.
     pub fn shared_keys() -> impl Iterator<Item = KeyIndex> {
         0..SHARED_KEYS
     }
 
-    /// Reads everything through each of `addresses`, and checks that the whole history is one that a single store could have
-    /// given, that no acknowledged write is gone and that none happened twice.
+    /// Reads the written keys back through `addresses`. Checks that the history is linearizable, that no acknowledged
+    /// write was lost, and that no write was applied twice.
     ///
     /// # Panics
-    /// If not.
+    /// If a check fails.
     pub fn check(&self, addresses: &[SocketAddr]) {
         let client = u32::MAX;
         for key in Self::shared_keys() {
@@ -177,7 +178,7 @@ fn found(reply: &Reply) -> Response {
     Response::Value { version: reply.version().unwrap_or_else(|| panic!("no version in {reply:?}")), value }
 }
 
-/// The key and value of an acknowledged write to a key of its own.
+/// Returns the key and value if `operation` is an acknowledged write to a write-once key.
 fn written_once(operation: &Operation) -> Option<(KeyIndex, ValueId)> {
     match (&operation.request, &operation.end) {
         (Asked::Single(key, _, Change::Put { value, .. }), End::Answered(..)) if *key >= SHARED_KEYS => {
@@ -191,26 +192,26 @@ fn path(key: KeyIndex) -> String {
     format!("/v1/kv/key-{key}")
 }
 
-/// Clients on threads of their own.
+/// A set of running clients, each on its own thread.
 #[derive(Debug)]
 pub struct Workload {
-    /// What they ask and hear.
+    /// The clients' shared history.
     pub recorder: Arc<Recorder>,
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Workload {
-    /// Starts `clients` of them, who take turns with the addresses.
+    /// Starts the clients. Each client rotates through `addresses`.
     #[must_use]
     pub fn start(clients: u32, addresses: &[SocketAddr]) -> Self {
         Self::resume(Arc::default(), clients, addresses)
     }
 
-    /// Has its clients finish what they ask, and go on with other addresses.
+    /// Lets the clients finish their current requests, then switches them to `addresses`.
     ///
     /// # Panics
-    /// If a client met nonsense.
+    /// If a client has panicked.
     pub fn turn_to(&mut self, addresses: &[SocketAddr]) {
         let clients = self.threads.len() as u32;
         self.halt();
@@ -235,10 +236,10 @@ impl Workload {
         Self { recorder, stop, threads }
     }
 
-    /// Waits until `count` more writes are acknowledged and as many more reads answered.
+    /// Waits until `count` more writes and `count` more reads have succeeded.
     ///
     /// # Panics
-    /// If that never happens.
+    /// If the wait times out.
     pub fn wait_progress(&self, count: u64) {
         let figures =
             || (self.recorder.acknowledged.load(Ordering::Relaxed), self.recorder.found.load(Ordering::Relaxed));
@@ -251,10 +252,10 @@ impl Workload {
         });
     }
 
-    /// Ends the clients and checks what they were told; see [`Recorder::check`].
+    /// Stops the clients and checks their history with [`Recorder::check`].
     ///
     /// # Panics
-    /// If a client met nonsense, or the check fails.
+    /// If a client has panicked or the check fails.
     pub fn finish(mut self, addresses: &[SocketAddr]) {
         self.halt();
         self.recorder.check(addresses);
@@ -280,7 +281,7 @@ fn run(client: u32, recorder: &Recorder, stop: &AtomicBool, addresses: &[SocketA
             1 | 3 => drop(recorder.get(client, address, key)),
             _ => drop(recorder.put_once(client, address)),
         }
-        // A step that shares no factor with the number of kinds or of addresses: every kind meets every address.
+        // The stride is coprime with the numbers of request kinds and of addresses, so a client cycles through both.
         turn = turn.wrapping_add(7);
         std::thread::sleep(PACE);
     }

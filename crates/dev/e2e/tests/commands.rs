@@ -1,4 +1,4 @@
-//! `scatterctl` over real processes: what it says of a cluster, and clusters that it runs itself.
+//! `scatterctl doctor`, `drain` and `dev` against real processes.
 
 use scatter_e2e::cluster::{Cluster, REPAIRS, get_patiently, put_patiently};
 use scatter_e2e::operator::Operator;
@@ -16,7 +16,7 @@ fn scatterctl(admin: SocketAddr, line: &[&str]) -> Output {
     command.args(line).arg("--admin").arg(format!("http://{admin}")).output().expect("it runs")
 }
 
-/// The kinds of trouble that the doctor finds. How full this machine's disk is does not matter here.
+/// Returns the kinds of problems that `scatterctl doctor` finds. Ignores `disk_low`, which depends on the test host.
 fn troubles(admin: SocketAddr) -> Vec<String> {
     let run = scatterctl(admin, &["doctor", "-o", "json"]);
     let found: Value = serde_json::from_slice(&run.stdout).unwrap_or_else(|error| panic!("{error}: {run:?}"));
@@ -60,7 +60,7 @@ fn a_node_that_was_drained_and_stopped_is_no_longer_listed() {
     assert_eq!(operator.order_node(&id, "remove").status, 200);
 }
 
-/// An offset at which all ports of a cluster with two nodes are free, and the locks on some of them.
+/// Returns a port offset at which all ports of a two-node cluster are free, and the reservations made in the search.
 fn free_offset() -> (u16, Vec<Port>) {
     let mut taken = Vec::new();
     loop {
@@ -73,7 +73,7 @@ fn free_offset() -> (u16, Vec<Port>) {
     }
 }
 
-/// `scatterctl dev`. Whatever becomes of the test, the programs that it has started end with it.
+/// A running `scatterctl dev`. Dropping it stops its servers, even if the test has failed.
 struct Dev(Process);
 
 impl Drop for Dev {
@@ -88,7 +88,7 @@ impl Drop for Dev {
     }
 }
 
-/// Starts it and waits until it says that all is ready.
+/// Starts `scatterctl dev` and waits until it reports that the cluster is ready.
 fn dev(folder: &Path, offset: u16, run: u32, more: &[&str]) -> Dev {
     let mut command = Command::new(programs::path("scatterctl"));
     command.args(["dev", "--ports", &offset.to_string(), "--data"]).arg(folder.join("data")).args(more);
@@ -106,7 +106,7 @@ fn pid(folder: &Path, name: &str) -> libc::pid_t {
 }
 
 fn kill(folder: &Path, name: &str) {
-    // SAFETY: kill takes two numbers. The process is one that the command under test has started and watches.
+    // SAFETY: `kill` takes no pointers. The PID belongs to a child that `scatterctl dev` supervises.
     assert_eq!(unsafe { libc::kill(pid(folder, name), libc::SIGKILL) }, 0);
 }
 
@@ -126,7 +126,7 @@ fn a_cluster_runs_without_a_checkout_and_finds_its_data_again() {
     assert!(running.wait().success(), "{}", running.said());
     assert!(!data.join("node-1.pid").exists());
 
-    // One more node joins what one has founded.
+    // A second node joins the existing single-node cluster.
     let Dev(running) = &mut dev(folder, offset, 2, &["--nodes", "2"]);
     assert_eq!(get_patiently(gateway, "greeting"), Some(b"hello".to_vec()));
     kill(folder, "node-2");
@@ -136,7 +136,7 @@ fn a_cluster_runs_without_a_checkout_and_finds_its_data_again() {
     let mut second = Process::start("node 2", command, &folder.join("node-2-again.log"));
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 7102 + offset));
     wait::until_true("node 2 is ready again", || http::get(address, "/readyz").is_ok_and(|reply| reply.status == 200));
-    // What was started by hand ends with the others.
+    // The manually started node stops together with the rest of the cluster.
     running.terminate();
     assert!(running.wait().success() && second.wait().success(), "{}", running.said());
 
@@ -153,7 +153,7 @@ fn a_drain_until_restart_is_forgotten_by_the_next_start() {
     let mut cluster = Cluster::start_with(3, &REPAIRS);
     let admin = cluster.start_admin();
     let operator = Operator { admin };
-    // It can take over what another is to give away.
+    // The spare node receives the replicas of the drained node.
     let spare = cluster.push_node(&REPAIRS);
     cluster.nodes[spare].start();
     operator.wait_node_state(&cluster.nodes[spare].id(), "alive");
@@ -167,7 +167,7 @@ fn a_drain_until_restart_is_forgotten_by_the_next_start() {
     cluster.nodes[0].restart();
     operator.wait_node_state(&id, "alive");
 
-    // One for good outlives a restart, until another order takes its place.
+    // A permanent drain survives restarts until another drain request replaces it.
     drain(&[]);
     cluster.nodes[0].restart();
     operator.wait_node_state(&id, "drained");

@@ -1,4 +1,4 @@
-//! Each program shows the metrics that `docs/reference/metrics.md` lists for it, and no others.
+//! Each server exports exactly the metrics that `docs/reference/metrics.md` lists for it.
 
 use scatter_e2e::cluster::{BY_HAND, Cluster, get_patiently, put_patiently, text};
 use scatter_e2e::operator::Operator;
@@ -15,7 +15,7 @@ fn shown(address: SocketAddr) -> String {
     reply.text()
 }
 
-/// The value of one series.
+/// Returns the value of one series.
 fn value(shown: &str, series: &str) -> f64 {
     let found = shown.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok());
     found.unwrap_or_else(|| panic!("{series} is missing in:\n{shown}"))
@@ -32,7 +32,7 @@ fn the_reference_lists_every_metric() {
     }
     let document = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..").join(DOCUMENT);
     let document = std::fs::read_to_string(document).expect("the document");
-    // What a node shows of its peers is made anew four times a second.
+    // A node refreshes its peer metrics four times per second.
     let node = cluster.nodes[0].http;
     wait::until_true("the round trip to the other node is known", || {
         shown(node).contains("scatter_peer_round_trip_seconds{")
@@ -45,7 +45,7 @@ fn the_reference_lists_every_metric() {
 
 #[test]
 fn what_happened_is_counted() {
-    // So that there are leases to be shown.
+    // The lease metrics need lease reads to be enabled.
     let mut cluster = Cluster::start_with(2, &[("consensus.read_mode", "lease")]);
     let gateway = cluster.start_gateway();
     let admin = cluster.start_admin();
@@ -89,7 +89,7 @@ fn what_happened_is_counted() {
     });
     let lanes = of_nodes("scatter_lanes");
     assert!(lanes >= 2.0, "the gateway's lane is remembered twice, not {lanes} times");
-    // What it leads under a lease it shows the rest of.
+    // A leader that holds a lease exports the remaining lease time.
     wait::until_true("a lease is held", || of_nodes("scatter_lease_margin_seconds") > 0.0);
 }
 
@@ -111,6 +111,6 @@ fn series_do_not_grow_with_groups() {
     (2..SPLITS + 2).fold(second, split);
     assert_eq!(operator.settled_with(SPLITS + 2).len(), SPLITS + 2);
     let many = count();
-    // A status has its series once it was given.
+    // Allow some growth: the series for a status code appears only after the first reply with that code.
     assert!(few.iter().zip(many).all(|(few, many)| many < few + SPLITS / 2), "{few:?}, then {many:?}");
 }

@@ -1,4 +1,5 @@
-//! The last release and this checkout in one cluster. `SCATTER_RELEASED` names the folder of the released programs.
+//! Rolling upgrade and rollback between the last release and this checkout. `SCATTER_RELEASED` names the directory of
+//! the released executables.
 
 use scatter_e2e::cluster::{BY_HAND, Cluster, Member, get_patiently, put_patiently};
 use scatter_e2e::operator::Operator;
@@ -13,7 +14,7 @@ const PROGRESS: u64 = 20;
 /// The number of keys that are written before the upgrade and never changed.
 const FIXED_KEYS: usize = 20;
 
-/// Finds a program of one version by its name.
+/// Maps a program name to the executable of one version.
 type Version = fn(&str) -> PathBuf;
 const CURRENT: Version = programs::path;
 const RELEASED: Version =
@@ -29,7 +30,7 @@ struct Upgrade {
 }
 
 impl Upgrade {
-    /// Starts three released nodes with three groups.
+    /// Starts three nodes of the last release and splits the ring into three groups.
     fn start() -> Self {
         let mut cluster = Cluster::prepare(3, &BY_HAND);
         cluster.nodes.iter_mut().for_each(|node| node.run_as(RELEASED("scatter-node")));
@@ -51,7 +52,7 @@ impl Upgrade {
         Self { workload, cluster, released_gateway, operator, addresses }
     }
 
-    /// Makes a node the leader of every group, and checks that every program is served by it.
+    /// Makes a node the leader of every group, and checks that requests succeed through every node and gateway.
     fn lead_from(&self, node: usize) {
         let id = self.cluster.nodes[node].id();
         wait::until_true("the node leads every group", || {
@@ -130,7 +131,7 @@ impl Upgrade {
         }
     }
 
-    /// Waits until the groups use the current formats. Reads at followers show that: they need feature level 3.
+    /// Waits until the groups use the current formats. A follower read proves this, because it needs feature level 3.
     fn wait_for_new_formats(&self) {
         wait::until_true("a follower serves a linearizable read", || {
             let reads = |node: &Member| http::metric(node.http, "scatter_replica_reads_total{path=\"member\"}");
@@ -171,7 +172,7 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
         upgrade.kill_and_start(node, version);
     }
 
-    // The second voter replays a log that the release left in a crash.
+    // The second voter is upgraded after a crash, so it replays a log that the last release wrote.
     upgrade.kill_and_start(1, CURRENT);
     let admin = upgrade.cluster.admin.as_mut().expect("it was started");
     admin.run_as(CURRENT("scatter-admin"));

@@ -1,4 +1,4 @@
-//! Names and addresses by which nodes are reached.
+//! DNS names, listen addresses and advertised addresses.
 
 use scatter_e2e::cluster::{Cluster, Member, get_patiently, put_patiently, text};
 use scatter_e2e::operator::Operator;
@@ -6,18 +6,19 @@ use scatter_e2e::{http, not_run, programs, wait};
 use std::net::{Ipv4Addr, UdpSocket};
 use std::process::Command;
 
-/// Set in the run of a test that has a network of its own.
+/// Environment variable that is set when a test runs in its own network namespace.
 const INSIDE: &str = "SCATTER_E2E_NETWORK";
 const CANNOT: i32 = 99;
 
-/// Of two name servers the first never answers.
+/// Resolver configuration with two name servers. One test makes the first server unresponsive.
 const RESOLV_CONF: &str = "nameserver 127.0.0.2\nnameserver 127.0.0.3\noptions timeout:2\n";
 
-/// An address for documentation that is another machine's in a test's own network, and the way to it. Nobody is there.
+/// A documentation address (RFC 5737) that represents another host. The test's network namespace has a route to it, but
+/// nothing listens there.
 const ELSEWHERE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 
-/// Runs the named test of this program again in a network that has a loopback and nothing else, with name servers of its own.
-/// Whether this is that run.
+/// Reruns the named test in a child process with a loopback-only network namespace and its own name servers. Returns
+/// true in the child and false in the parent.
 fn has_own_network(test: &str) -> bool {
     if std::env::var_os(INSIDE).is_some() {
         return true;
@@ -39,14 +40,14 @@ fn has_own_network(test: &str) -> bool {
         .status();
     match status {
         Ok(status) if status.success() => {}
-        // unshare itself ends with 1 when it may not; a test that fails ends with 101.
+        // `unshare` exits with 1 if it lacks permission. A failed test exits with 101.
         Ok(status) if status.code() != Some(CANNOT) && status.code() != Some(1) => panic!("{test}: {status}"),
         Ok(_) | Err(_) => not_run(test, "this system allows no network namespace"),
     }
     false
 }
 
-/// The end of the question in a message of the domain name system: after its name, type and class.
+/// Returns the offset at which the question (name, type and class) of a DNS message ends.
 fn end_of_question(message: &[u8]) -> Option<usize> {
     let mut at = 12;
     while *message.get(at)? != 0 {
@@ -55,8 +56,8 @@ fn end_of_question(message: &[u8]) -> Option<usize> {
     (message.len() >= at + 5).then_some(at + 5)
 }
 
-/// Answers that every name has the address 127.0.0.1, and one that begins with `all` also another machine's.
-/// A name that begins with `stale` has only the other machine's.
+/// Runs a mock DNS server. Names that start with `stale` resolve to [`REMOTE_HOST`]. Names that start with `all`
+/// resolve to that address and to 127.0.0.1. All other names resolve to 127.0.0.1.
 fn serve_names(socket: UdpSocket) {
     let mut message = [0; 512];
     while let Ok((length, from)) = socket.recv_from(&mut message) {
@@ -72,7 +73,7 @@ fn serve_names(socket: UdpSocket) {
         let answers = if asks_for_v4 { found } else { Vec::new() };
         let mut reply = message[..end].to_vec();
         let count = u8::try_from(answers.len()).expect("a few");
-        // A reply without error, of one question and, for IPv4, its answers.
+        // Header: a response with no error, one question and `count` answers.
         reply[2..12].copy_from_slice(&[0x81, 0x80, 0, 1, 0, count, 0, 0, 0, 0]);
         for answer in answers {
             reply.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 0, 0, 4]);
@@ -82,7 +83,7 @@ fn serve_names(socket: UdpSocket) {
     }
 }
 
-/// The nodes' peer addresses by name, with commas.
+/// Returns the nodes' peer addresses as a comma-separated list of DNS names and ports.
 fn names(nodes: &[Member]) -> String {
     let name = |node: &Member| format!("{}.example:{}", node.name, node.peer.port());
     nodes.iter().map(name).collect::<Vec<_>>().join(",")
@@ -125,7 +126,7 @@ fn nodes_known_by_name_are_reached_with_the_first_name_server_dead() {
     by_name.start();
     by_name.wait_ready();
     put_patiently(gateway, "a", b"1");
-    // Every connection to it breaks, and is made again.
+    // Restarting the leader forces all other servers to reconnect to it.
     let leader = cluster.leader();
     cluster.nodes[leader].restart();
     cluster.wait_ready();
@@ -152,7 +153,7 @@ fn nodes_that_listen_everywhere_tell_where_they_are() {
         assert_eq!((told(node, "peer"), told(node, "http")), (node.peer.to_string(), node.http.to_string()));
     }
 
-    // A network without a way out: no address of IPv4 leads to this seed.
+    // No local IPv4 address has a route to this seed, so the node cannot determine which address to advertise.
     let lost = cluster.push_node(&[("cluster.seeds", "")]);
     let lost = &mut cluster.nodes[lost];
     listen_everywhere(lost);
@@ -170,7 +171,7 @@ fn who_has_only_dead_founders_and_a_name_of_many_nodes_finds_the_ring() {
     let answering = UdpSocket::bind("127.0.0.2:53").expect("the first name server's address");
     std::thread::spawn(|| serve_names(answering));
     let mut cluster = Cluster::start(3);
-    // Nobody listens on the first three ports, nor at one of the two addresses that the last name has.
+    // Nothing listens on the first three ports. The last name has two addresses, of which only one is reachable.
     let seeds = format!("gone.example:1,gone.example:2,gone.example:3,all.example:{}", cluster.nodes[1].peer.port());
     for program in [Cluster::prepare_gateway, Cluster::prepare_admin] {
         let member = program(&mut cluster);
@@ -232,7 +233,7 @@ fn a_node_that_others_cannot_reach_says_so() {
     }
     let mut cluster = Cluster::prepare(1, &[]);
     let node = &mut cluster.nodes[0];
-    // An address for documentation; nothing leaves this network.
+    // This is a documentation address, and no packet leaves the network namespace.
     node.set("cluster.founders", &format!("{},192.0.2.1:7000", node.peer));
     node.start();
     node.wait_said("others cannot reach this node");
@@ -246,7 +247,7 @@ fn peers_and_clients_reach_a_node_whose_dns_record_is_stale() {
     let answering = UdpSocket::bind("127.0.0.2:53").expect("the first name server's address");
     std::thread::spawn(|| serve_names(answering));
     let mut cluster = Cluster::start(1);
-    // Both start first, so that their seeds lack the second node.
+    // Start the gateway and admin server first, so that their seeds do not include the second node.
     let (gateway, operator) = (cluster.start_gateway(), Operator { admin: cluster.start_admin() });
     let second = cluster.push_node(&[]);
     let node = &mut cluster.nodes[second];

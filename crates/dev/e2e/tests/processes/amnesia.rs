@@ -1,4 +1,4 @@
-//! A node whose disk was wiped is another node, and replaces the old one by policy or on an operator's command.
+//! A node whose disk was wiped gets a new ID. A policy or an admin operation then makes it replace the old member.
 
 use scatter_e2e::cluster::{BY_HAND, Cluster, get_patiently, put_patiently, text};
 use scatter_e2e::http::{self, Request};
@@ -7,7 +7,7 @@ use scatter_e2e::{programs, wait};
 use serde_json::json;
 use std::process::Command;
 
-/// Wipes a node that does not run, and starts it. Returns its id before and after.
+/// Kills a node, deletes its data and restarts it. Returns its old and new IDs.
 fn wipe(cluster: &mut Cluster, index: usize) -> (String, String) {
     let before = cluster.nodes[index].id();
     let node = &mut cluster.nodes[index];
@@ -37,7 +37,7 @@ fn a_wiped_node_does_not_vote_and_replaces_its_former_self_on_order() {
     no_majority_without(&mut cluster, 1, 2);
     replace_through_the_api(&cluster, &group, &old, &new);
     expect_three_voters(&cluster, &old, &new);
-    // The newcomer's vote counts: it is needed for a majority.
+    // With node 1 down, a majority needs the new node's vote.
     cluster.nodes[1].kill();
     put_patiently(addresses[2], "while", b"two of three");
     cluster.nodes[1].start();
@@ -74,7 +74,7 @@ fn a_wiped_node_replaces_its_predecessor_without_the_usual_wait() {
 
 #[test]
 fn the_absence_of_a_member_survives_a_restart_of_all_nodes() {
-    // A count from zero would take longer than the test waits.
+    // If the absence timer restarted from zero, the test would time out.
     let limit = wait::LIMIT + std::time::Duration::from_secs(5);
     let mut cluster = Cluster::start_with(3, &[("policy.replace_dead_after_ms", &limit.as_millis().to_string())]);
     let dead = cluster.nodes[2].id();
@@ -92,7 +92,7 @@ fn the_absence_of_a_member_survives_a_restart_of_all_nodes() {
     expect_three_voters(&cluster, &dead, &cluster.nodes[spare].id());
 }
 
-/// With `down` killed and `wiped` of no account, nobody may acknowledge a write.
+/// Checks that no write is acknowledged while node `down` is stopped, because node `wiped` must not vote.
 fn no_majority_without(cluster: &mut Cluster, down: usize, wiped: usize) {
     cluster.nodes[down].kill();
     for index in (0..3).filter(|index| *index != down) {
@@ -106,7 +106,7 @@ fn no_majority_without(cluster: &mut Cluster, down: usize, wiped: usize) {
     cluster.wait_ready();
 }
 
-/// Waits until the admin program has heard of a node that has just begun.
+/// Waits until the admin server lists the new node as alive.
 fn wait_known(cluster: &Cluster, new: &str) {
     let admin = cluster.admin.as_ref().expect("it was started").http;
     wait::until_true("the admin program knows the new node", || {

@@ -1,11 +1,11 @@
-//! What a browser may change when a site has pointed its own name at one of the programs.
+//! Protection against DNS rebinding, in which a website points its own host name at a Scatter server.
 
 use scatter_e2e::cluster::{Cluster, Member};
 use scatter_e2e::http::Reply;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-/// Sends a request by a name, as a page of that name would; `by` is what tells of the browser.
+/// Sends a request with the given `Host`. `browser_headers` holds the header lines that identify a browser.
 fn ask(member: &Member, request: &str, host: &str, by: &str) -> Reply {
     let mut stream = TcpStream::connect(member.http).expect("a connection");
     let text = format!("{request} HTTP/1.1\r\nHost: {host}\r\n{by}Connection: close\r\nContent-Length: 0\r\n\r\n");
@@ -42,7 +42,7 @@ fn a_site_that_points_its_name_at_a_program_gives_no_orders() {
             let reply = ask(program, request, &format!("{host}:{port}"), &format!("Origin: http://{host}:{port}\r\n"));
             assert_ne!(reply.status, 403, "{}: {}", program.name, reply.text());
         }
-        // What is no browser calls by any name, and looking changes nothing.
+        // Clients other than browsers may use any host name. So may a browser's GET, which changes nothing.
         assert_ne!(ask(program, request, "site.example", "").status, 403);
         assert_eq!(ask(program, "GET /readyz", "site.example", "Origin: http://site.example\r\n").status, 200);
     }

@@ -1,4 +1,4 @@
-//! A node that comes back and lacks much of what was written without it.
+//! Readiness of a restarted node that has missed many writes.
 
 use scatter_e2e::cluster::{BY_HAND, Cluster, Member, put_patiently};
 use scatter_e2e::http;
@@ -8,7 +8,7 @@ use scatter_e2e::wait;
 const WRITES: usize = 48;
 const VALUE_BYTES: usize = 1 << 20;
 
-/// The log is kept for nobody, and the snapshot that takes its place comes slowly: in some seconds.
+/// Settings that truncate the log early and throttle snapshots, so that catching up takes several seconds.
 const SLOWLY: [(&str, &str); 2] =
     [("consensus.log_retain_slots", "1"), ("storage.snapshot_bytes_per_second", "16777216")];
 
@@ -38,7 +38,7 @@ fn a_node_is_not_ready_before_it_has_what_it_missed() {
     assert!(applied >= missed, "it is ready with {applied} of {missed}");
     assert!(told, "it never said what it waited for");
 
-    // Later lags are no reason to send requests elsewhere.
+    // Once the node has caught up, falling behind again does not make it unready.
     cluster.nodes[late].process().pause();
     for number in 0..WRITES {
         put_patiently(cluster.nodes[leader].http, &format!("key-{number}"), &noise(number + 1, VALUE_BYTES));

@@ -7,7 +7,7 @@ use scatter_e2e::operator::Operator;
 use scatter_e2e::wait;
 use scatter_e2e::workload::Workload;
 
-/// Acknowledged writes, and answered reads, that show that a cluster works.
+/// Number of writes and of reads that must succeed to show progress.
 const ENOUGH: u64 = 40;
 
 fn put_for(to: std::net::SocketAddr, key: &str, ttl: &str) {
@@ -42,7 +42,7 @@ fn clocks_that_are_wrong_by_hours_harm_nobody() {
     let workload = Workload::start(3, &addresses);
     put_for(addresses[1], "long", "1h");
     let group = operator.settled_with(1)[0].id.clone();
-    // Each leads in turn, from the fastest to the slowest and back; on the way the ring is reshaped.
+    // Move leadership between the nodes with the most skewed clocks. Split or merge under each leader.
     for (turn, index) in [0, 2, 0, 1].into_iter().enumerate() {
         let id = cluster.nodes[index].id();
         wait::until_true("it leads", || {
@@ -53,7 +53,7 @@ fn clocks_that_are_wrong_by_hours_harm_nobody() {
         let what = if turn % 2 == 0 { ("split", r#"{"at":"80"}"#) } else { ("merge", "") };
         operator.order(&group, what.0, what.1);
         let _ = operator.settled_with(2 - turn % 2);
-        // What is to live for an hour lives, and what is to end ends.
+        // The key with a TTL of one hour survives, and a key with a TTL of one second expires.
         assert!(get_patiently(addresses[index], "long").is_some(), "an hour is over at once with node {index}");
         let short = format!("short/{turn}");
         put_for(addresses[index], &short, "1s");

@@ -3,7 +3,7 @@
 use scatter_e2e::cluster::Cluster;
 use scatter_e2e::workload::Workload;
 
-/// Acknowledged writes, and answered reads, that show that a cluster works.
+/// Number of writes and of reads that must succeed to show progress.
 const ENOUGH: u64 = 40;
 
 #[test]

@@ -1,4 +1,4 @@
-//! Disks that lie: damaged files below what was once reported as synced.
+//! Corruption or loss of data that was already fsynced.
 
 use scatter_e2e::cluster::{Cluster, Member, get_patiently, put_patiently};
 use scatter_e2e::{http, small_disk, wait};
@@ -8,18 +8,18 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 const KEYS: usize = 20;
-/// Each value fills a memtable and a table, so that little data makes a store of many tables.
+/// Each value fills a memtable and an SST file, so that few writes produce many SST files.
 const VALUE_BYTES: usize = 70_000;
 const SETTINGS: [(&str, &str); 3] =
     [("storage.flush_interval_ms", "100"), ("storage.memtable_bytes", "65536"), ("storage.maximum_open_files", "20")];
 /// RocksDB checks at most this many tables when it opens a store.
 const TABLES_CHECKED: u64 = 16;
-/// A key that is written early, so that it is in a deep level.
+/// A key that is written early, so that it ends up in a deep LSM level.
 const OLD_KEY: usize = 5;
-/// So much of a record is there when its end is not.
+/// Length of the surviving prefix of a torn manifest record.
 const TORN_BYTES: u64 = 3;
 
-/// A cluster with data in its logs and its stores, and one of its followers.
+/// Returns a cluster with data in its logs and stores, and the index of a follower.
 fn filled(settings: &[(&str, &str)]) -> (Cluster, usize) {
     let cluster = Cluster::start_with(3, &[&SETTINGS[..], &[("policy.resilience", "false")], settings].concat());
     let victim = (cluster.leader() + 1) % 3;
@@ -27,7 +27,7 @@ fn filled(settings: &[(&str, &str)]) -> (Cluster, usize) {
     (cluster, victim)
 }
 
-/// What a table file does not make smaller.
+/// Returns an incompressible value.
 fn value(number: usize) -> Vec<u8> {
     small_disk::noise(number, VALUE_BYTES)
 }
@@ -39,7 +39,7 @@ fn fill(node: &Member) {
     }
     let mut fillers = 0;
     wait::until_true("a store with many tables in several levels", || {
-        // A follower may apply several values at once, so the data that this takes varies.
+        // A follower may apply several values in one batch, so the number of writes needed varies.
         fillers += 1;
         put_patiently(node.http, &format!("filler/{fillers}"), &value(KEYS + fillers));
         let metrics = http::get(node.http, "/metrics").map(|reply| reply.text()).unwrap_or_default();
@@ -49,7 +49,7 @@ fn fill(node: &Member) {
     });
 }
 
-/// The tables that hold the value of [`OLD_KEY`], each with an offset inside that value.
+/// Returns the SST files that hold the value of [`OLD_KEY`], each with a file offset inside that value.
 fn old_tables(node: &Member) -> Vec<(PathBuf, u64)> {
     let part = &value(OLD_KEY)[1000..1032];
     let find = |path: PathBuf| {
@@ -82,8 +82,8 @@ fn halve(path: &Path) {
     file.set_len(length / 2).expect("a shorter file");
 }
 
-/// Damages a killed node's disk and starts it: it must come back as another node, what it had set aside, while the cluster
-/// goes on.
+/// Kills a follower, corrupts its data and restarts it. The node must set its data aside and take a new ID, and the
+/// cluster must keep serving.
 fn becomes_another_node(damage: impl FnOnce(&Member)) {
     let (mut cluster, victim) = filled(&[]);
     let before = cluster.nodes[victim].id();
@@ -92,7 +92,7 @@ fn becomes_another_node(damage: impl FnOnce(&Member)) {
     expect_another(&mut cluster, victim, &before);
 }
 
-/// Starts a damaged node, which was `before`.
+/// Starts a corrupt node whose ID was `before`, and checks that it rejoins as an empty node with a new ID.
 fn expect_another(cluster: &mut Cluster, victim: usize, before: &str) {
     let voters = cluster.group().1;
     cluster.nodes[victim].start();
@@ -108,13 +108,13 @@ fn expect_another(cluster: &mut Cluster, victim: usize, before: &str) {
         expect_all(address);
         put_patiently(address, "after", b"damage");
     }
-    // It is that node for good.
+    // The new ID survives a restart.
     let id = cluster.nodes[victim].id();
     cluster.nodes[victim].restart();
     assert_eq!(cluster.nodes[victim].id(), id);
 }
 
-/// Where the store writes down which files it consists of.
+/// Returns the path of the current RocksDB manifest, which lists the store's files.
 fn manifest(node: &Member) -> PathBuf {
     let store = node.data.join("store");
     let name = std::fs::read_to_string(store.join("CURRENT")).expect("CURRENT");
@@ -125,7 +125,7 @@ fn slot(node: &Member, name: &str) -> u64 {
     node.status()["replicas"][0][name].as_u64().expect("a slot")
 }
 
-/// How a store was: as much of its manifest as there was, and the table files of that time.
+/// An earlier state of a store: the length of its manifest, and hard links to its SST files.
 struct Old {
     manifest: PathBuf,
     length: u64,
@@ -133,7 +133,7 @@ struct Old {
 }
 
 impl Old {
-    /// Looks at a store in use, without stopping it.
+    /// Captures the store of a running node.
     fn of(node: &Member) -> Self {
         let manifest = manifest(node);
         let tables = node.data.with_extension("old");
@@ -145,13 +145,14 @@ impl Old {
                 let kept = tables.join(path.file_name().expect("a name"));
                 kept.exists() || std::fs::hard_link(path, kept).is_ok()
             });
-            // Files come and go only with records in the manifest.
+            // Every change to the set of SST files extends the manifest, so an unchanged length means a consistent
+            // copy.
             (linked && length() == before).then_some(before)
         });
         Self { manifest, length, tables }
     }
 
-    /// Makes the store of a node that does not run what it was, but for the torn start of one more record.
+    /// Rolls a stopped node's store back to this state, leaving a torn record at the end of the manifest.
     fn bring_back(&self, node: &Member) {
         assert_eq!(manifest(node), self.manifest, "the store went on in the same manifest");
         let file = open(&self.manifest);
@@ -167,17 +168,17 @@ impl Old {
     }
 }
 
-/// Ends a follower and brings its store back to how it was before the last writes were flushed. Returns the
-/// cluster, the follower and its id.
+/// Stops a follower and rolls its store back to before the last writes were flushed. Returns the cluster and the
+/// follower's index and ID.
 fn with_an_old_store(settings: &[(&str, &str)]) -> (Cluster, usize, String) {
     let (mut cluster, victim) = filled(settings);
     let node = &cluster.nodes[victim];
     let (id, old) = (node.id(), Old::of(node));
-    // Whatever the old manifest names was applied by then.
+    // The captured store contains no slot later than this one.
     let applied = slot(node, "applied");
     (0..KEYS).for_each(|number| drop(put_patiently(node.http, &format!("later/{number}"), b"1")));
     wait::until_true("the data is flushed", || slot(node, "flushed") >= applied + KEYS as u64);
-    // In good order: what it wrote to its log is there.
+    // Shut down cleanly, so that the node's log is complete.
     cluster.nodes[victim].terminate();
     old.bring_back(&cluster.nodes[victim]);
     (cluster, victim, id)
@@ -186,7 +187,8 @@ fn with_an_old_store(settings: &[(&str, &str)]) -> (Cluster, usize, String) {
 #[test]
 fn a_damaged_log_record_below_the_mark() {
     becomes_another_node(|node| {
-        // Behind a segment's header (64 bytes) and its first record's header (32): many synced records follow.
+        // Flip a bit just after the segment header (64 bytes) and the first record header (32 bytes). Many fsynced
+        // records follow.
         let damaged = files(&node.data.join("log"), ".segment").into_iter().filter(|path| {
             let file = open(path);
             let mut bytes = [0; 101];
@@ -232,11 +234,11 @@ fn a_changed_value_in_a_table_file() {
         open(&path).write_all_at(&[7; 100], offset).expect("a damaged value");
     }
     node.start();
-    // A write reads the value that it replaces.
+    // A write reads the value that it replaces, so the node detects the corruption.
     put_patiently(other, &format!("key/{OLD_KEY}"), &value(OLD_KEY));
     wait::until_true("the store is open again", || node.said().matches("started node=").count() == 2);
     if node.data.join("set-aside-1").exists() {
-        // The start itself read the damaged block, which depends on the order of compactions.
+        // The node already read the corrupt block at startup. Whether it does depends on the order of compactions.
         node.kill();
     } else {
         assert_eq!(node.wait().code(), Some(1), "{}", node.said());
@@ -252,7 +254,7 @@ fn a_manifest_without_its_end_while_the_log_has_all_of_it() {
     let node = &cluster.nodes[victim];
     assert_eq!(node.id(), id, "nothing is lost, so it is the node it was");
     assert!(!node.data.join("set-aside-1").exists(), "{}", node.said());
-    // Its vote and its data count.
+    // With another node down, a majority needs the restarted node.
     cluster.nodes[(victim + 1) % 3].kill();
     for index in [victim, (victim + 2) % 3] {
         expect_all(cluster.nodes[index].http);
@@ -299,7 +301,8 @@ fn a_disk_that_is_damaged_again_and_again_keeps_one_copy() {
     node.wait_said("data of a former node takes up space");
 }
 
-/// Starts a node that must refuse what it finds, and keep all of it; then undoes that, and expects the node that it was.
+/// Checks that after `change` the node exits with `message` and keeps its data. After `undo`, the node must start with
+/// its old ID and data.
 fn is_refused_and_kept(says: &str, change: impl FnOnce(&Path), undo: impl FnOnce(&Path)) {
     let mut cluster = Cluster::start_with(1, &SETTINGS);
     let node = &mut cluster.nodes[0];
@@ -325,20 +328,20 @@ fn a_store_of_a_newer_release() {
     is_refused_and_kept(
         "written by a newer release: it has format 2 of scatter-node 7.8.9",
         |store| std::fs::write(note(store), newer).expect("a note"),
-        // As the first release left it, which had none.
+        // A store without a FORMAT file is valid, because the first release did not write one.
         |store| std::fs::remove_file(note(store)).expect("no note"),
     );
 }
 
 #[test]
 fn a_table_file_of_a_newer_rocksdb() {
-    // The last bytes of a table file: its format, four bytes, and a number that tells that it is one, eight.
+    // An SST file ends with a 4-byte format version and this 8-byte magic number.
     const TABLE_MAGIC: u64 = 0x88e2_41b7_85f4_cff7;
     let write_format = |store: &Path, format: Option<u32>| {
         let mut found = 0;
         for path in files(store, ".sst") {
             let file = open(&path);
-            // A compaction that the node's end has cut short leaves a file without that end.
+            // A compaction that was interrupted by shutdown leaves a file without a footer.
             let Some(at) = file.metadata().expect("its length").len().checked_sub(12) else { continue };
             let mut end = [0; 12];
             file.read_exact_at(&mut end, at).expect("its end");

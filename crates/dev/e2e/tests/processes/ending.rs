@@ -1,4 +1,4 @@
-//! A node that is told to end, with clients who take their time.
+//! Graceful shutdown of a node that has slow clients.
 
 use scatter_e2e::cluster::{Cluster, Member, get_patiently, put_patiently};
 use scatter_e2e::http::{self, Reply};
@@ -6,18 +6,18 @@ use scatter_e2e::wait;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-/// Times for clients that only the test itself brings to an end.
+/// Timeouts so long that only the test itself ends a client's request.
 const PATIENT: [(&str, &str); 3] =
     [("http.drain_ms", "600000"), ("http.header_read_ms", "600000"), ("http.body_idle_ms", "600000")];
 
-/// A connection that has sent so much and no more.
+/// Opens a connection and sends an incomplete request.
 fn half(node: &Member, text: &str) -> TcpStream {
     let mut stream = TcpStream::connect(node.http).expect("a connection");
     stream.write_all(text.as_bytes()).expect("written");
     stream
 }
 
-/// How many connections have begun a request, or are open at all.
+/// Returns the number of open HTTP connections.
 fn connections(node: &Member) -> u64 {
     http::metric(node.http, "scatter_http_connections").expect("a figure")
 }
@@ -32,14 +32,14 @@ fn others_lead_while_slow_clients_are_waited_for() {
         &cluster.nodes[old],
         "PUT /v1/kv/b HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: 2\r\n\r\nx",
     );
-    // Its own question comes on a third.
+    // The metrics request itself uses a third connection.
     wait::until_true("both have arrived", || connections(&cluster.nodes[old]) >= 3);
     cluster.nodes[old].process().terminate();
 
     let new = cluster.leader_without(&[old]);
     put_patiently(cluster.nodes[new].http, "a", b"2");
     assert!(cluster.nodes[old].process().ended().is_none(), "it waits for its clients");
-    // What is still asked of it is passed on.
+    // The stopping node forwards its remaining requests to the new leader.
     half_a_body.write_all(b"y").expect("written");
     let mut reply = Vec::new();
     half_a_body.read_to_end(&mut reply).expect("a reply");

@@ -1,4 +1,4 @@
-//! Few descriptors, and what a store does after an error that passes.
+//! Recovery from temporary file descriptor exhaustion.
 
 use scatter_e2e::cluster::{Cluster, get_patiently, put_patiently};
 use scatter_e2e::process::Process;
@@ -6,11 +6,11 @@ use scatter_e2e::{http, small_disk, wait};
 use std::net::TcpStream;
 use std::process::Command;
 
-/// What the node may open.
+/// The node's limit on open files.
 const FILES: usize = 300;
 const VALUE_BYTES: usize = 200_000;
 
-/// Starts the only node of a cluster as a process that may open few files.
+/// Starts the cluster's only node with a low limit on open files.
 fn start_with_few_files(cluster: &Cluster) -> Process {
     let node = &cluster.nodes[0];
     let command = node.command();
@@ -24,7 +24,7 @@ fn start_with_few_files(cluster: &Cluster) -> Process {
 
 #[test]
 fn a_node_whose_clients_took_all_descriptors_goes_on_without_them() {
-    // So small that store and log need files all the time.
+    // These small sizes make the store and the log open new files constantly.
     let small = [
         ("storage.memtable_bytes", "1048576"),
         ("storage.segment_bytes", "1048576"),
@@ -35,7 +35,7 @@ fn a_node_whose_clients_took_all_descriptors_goes_on_without_them() {
     let at = cluster.nodes[0].http;
     put_patiently(at, "first", b"1");
     let idle: Vec<TcpStream> = (0..2 * FILES).map(|_| TcpStream::connect(at).expect("connected")).collect();
-    // Beside them little gets through, or nothing, and that is not what this is about.
+    // These writes may fail while the idle connections are open. The test only checks recovery afterwards.
     for number in 0..40 {
         let (path, value) = (format!("/v1/kv/crowded/{number}"), small_disk::noise(number, VALUE_BYTES));
         let put = http::Request::new("PUT", &path).with_body(&value);

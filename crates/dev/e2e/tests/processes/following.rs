@@ -1,4 +1,4 @@
-//! One request on its way: ids in replies and logs, where the time went, and spans for a receiver that is there, slow or gone.
+//! Request tracing: request IDs, timing breakdowns, and OTLP export to a healthy, unresponsive or absent collector.
 
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::common::v1::any_value::Value as Text;
@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex};
 const SENT: &str = "scatter_trace_spans_sent_total";
 const DROPPED: &str = "scatter_trace_spans_dropped_total";
 
-/// A span as the receiver got it.
+/// A span that the collector has received.
 #[derive(Clone, Debug)]
 struct Seen {
     program: String,
@@ -28,7 +28,7 @@ struct Seen {
     kind: SpanKind,
 }
 
-/// A receiver of spans on a port of its own.
+/// A mock OTLP/HTTP collector.
 #[derive(Clone)]
 struct Receiver {
     address: SocketAddr,
@@ -44,7 +44,7 @@ impl Receiver {
         receiver
     }
 
-    /// One request; the connection ends with the answer.
+    /// Serves one export request and closes the connection.
     fn take(&self, stream: TcpStream) {
         let mut reader = BufReader::new(stream);
         let (mut line, mut length) = (String::new(), 0);
@@ -122,7 +122,7 @@ fn the_spans_of_a_request_make_one_trace_over_all_programs() {
     assert_eq!(http::metric(gateway, DROPPED), Some(0));
 }
 
-/// Every request is traced, and the receiver takes none of the spans.
+/// Traces every request to a collector that accepts no spans. Checks that the gateway drops them and keeps serving.
 fn lose_spans(to: SocketAddr) {
     let mut cluster = Cluster::start(1);
     let gateway = cluster.prepare_gateway();
@@ -132,7 +132,7 @@ fn lose_spans(to: SocketAddr) {
     gateway.wait_ready();
     let address = gateway.http;
     wait::until_true("what is lost is counted", || {
-        // Requests go on all the while.
+        // Requests keep succeeding while the export fails.
         put_patiently(address, "a", b"value");
         assert!(get_patiently(address, "a").is_some());
         http::metric(address, DROPPED).is_some_and(|dropped| dropped > 0)
@@ -151,7 +151,7 @@ fn a_receiver_that_never_answers_holds_nobody_up() {
 
 #[test]
 fn a_receiver_that_is_gone_holds_nobody_up() {
-    // Bound and closed to new connections: nobody else gets the port meanwhile.
+    // Reserve a port without listening on it, so that connections are refused.
     let port = scatter_e2e::ports::take();
     lose_spans(port.address);
 }
@@ -200,14 +200,14 @@ fn scatterctl_tells_where_the_time_went() {
     };
     let json = |line: &[&str], to| -> Value { serde_json::from_slice(&run(line, to).stdout).expect("a document") };
     for to in [gateway, cluster.nodes[0].http] {
-        // The first write of a program also learns where the group's time stands.
+        // Warm up: a server's first write may need an extra attempt to learn the group's revision.
         put_patiently(to, "a", b"value");
         let put = json(&["put", "a", "b", "--trace", "-o", "json"], to);
         let trace = &put["trace"];
         assert_eq!((&trace["node"], &trace["attempts"]), (&Value::from(&*leader), &Value::from(1)), "{put}");
         let steps = trace["steps"].as_array().expect("steps");
         let took = |name: &str| steps.iter().find(|step| step["step"] == name).and_then(|step| step["ms"].as_f64());
-        // The leader's own disk may be the last.
+        // Check the sum of both steps, because the leader's own fsync may finish last.
         let on_disks = took("sync").zip(took("agree")).map(|(sync, agree)| sync + agree);
         assert!(on_disks.is_some_and(|took| took > 0.0), "{put}");
         let sum: f64 = steps.iter().filter_map(|step| step["ms"].as_f64()).sum();

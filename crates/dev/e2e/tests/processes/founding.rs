@@ -1,10 +1,10 @@
-//! One ring, whatever the founders were told.
+//! Cluster bootstrap creates at most one cluster, even if `cluster.founders` is misconfigured.
 
 use scatter_e2e::cluster::{Cluster, Member, get_patiently, put_patiently, text};
 use scatter_e2e::http::{self, Request};
 use scatter_e2e::wait;
 
-/// Which cluster a node belongs to, if any.
+/// Returns the ID of the cluster that the node belongs to, if any.
 fn cluster_id(node: &Member) -> Option<String> {
     node.status()["cluster"]["id"].as_str().map(str::to_owned)
 }
@@ -17,7 +17,7 @@ fn problem(node: &Member) -> String {
 fn founders_with_different_lists_found_nothing_until_they_agree() {
     let mut cluster = Cluster::prepare(3, &[]);
     let all = cluster.peers();
-    // No two of them agree. Whoever has the smallest id asks the others to bind themselves, and is refused.
+    // Each node gets a different list. The node with the smallest ID proposes its list, and the others reject it.
     for (index, others) in [[0, 1], [1, 2], [2, 0]].into_iter().enumerate() {
         let list = others.map(|other| cluster.nodes[other].peer.to_string()).join(",");
         cluster.nodes[index].set("cluster.founders", &list);
@@ -31,7 +31,8 @@ fn founders_with_different_lists_found_nothing_until_they_agree() {
         assert_eq!(cluster_id(node), None, "{}", node.said());
         let ready = http::get(node.http, "/readyz").expect("an answer");
         assert_eq!(ready.status, 503, "{}", ready.text());
-        // Nothing was founded, so nothing is lost; and a binding is for life.
+        // A node's commitment to a list is permanent, so its data must be wiped. No cluster exists yet, so nothing is
+        // lost.
         node.kill();
         node.set("cluster.founders", &all);
         std::fs::remove_dir_all(&node.data).expect("data to wipe");
@@ -86,7 +87,8 @@ fn a_founder_that_the_others_do_not_name_joins_them() {
         node.wait_ready();
     }
     put_patiently(cluster.nodes[0].http, "a", b"1");
-    // The third one hears of the cluster and joins, unless chance gave it the smallest id and it was the first to bind itself.
+    // The third node discovers the cluster and joins. It cannot join if it drew the smallest ID and has already
+    // committed to its own list.
     let third = &mut cluster.nodes[2];
     let stays_apart = wait::until("the third one joins, or says what is left to do", || {
         let apart = problem(third).contains("start this node on an empty data directory");
@@ -214,7 +216,7 @@ fn a_node_that_the_founders_do_not_name_says_so() {
 fn founders_need_no_seeds_and_say_whom_they_wait_for() {
     let mut cluster = Cluster::prepare(3, &[]);
     for node in &mut cluster.nodes {
-        // As if nobody had set any.
+        // This is the default value, which counts as unset.
         node.set("cluster.seeds", "127.0.0.1:7001");
     }
     for node in &mut cluster.nodes[..2] {

@@ -14,9 +14,9 @@ fn value(number: usize) -> Vec<u8> {
     small_disk::noise(number, VALUE_BYTES)
 }
 
-/// Writes until a write is refused for lack of space. Returns what was acknowledged.
+/// Writes until a write is rejected for lack of space. Returns the numbers of the acknowledged writes.
 ///
-/// The outcome of the write that meets the end of the disk may be unknown: the log still took it, the store did not yet.
+/// The write that fills the disk may have an unknown outcome: it is in the log, but the store cannot apply it yet.
 fn fill(to: SocketAddr, from: usize) -> Vec<usize> {
     let (mut acknowledged, mut unknown) = (Vec::new(), 0);
     for number in from..from + 10_000 {
@@ -57,7 +57,7 @@ fn take_the_rest(disk: &Path) {
     }
 }
 
-/// Takes what the last block of a log still has room for, as earlier lines would.
+/// Fills the last block of a log file, so that the next line needs more disk space.
 fn fill_last_block(log: &Path) {
     let mut file = std::fs::File::options().append(true).open(log).expect("a log");
     while std::io::Write::write_all(&mut file, b"\n").is_ok() {}
@@ -83,7 +83,7 @@ fn a_full_disk_refuses_writes_reads_on_and_recovers() {
     let mut acknowledged = fill(http, 0);
     let last = *acknowledged.last().expect("a write has fitted");
     take_the_rest(&disk);
-    // A compaction may have given room back in between, and an idle node has not seen it go.
+    // Fill the disk again. A compaction may have freed space, and an idle node does not notice that the space is gone.
     acknowledged.extend(fill(http, last + 1));
     let status = node.status();
     expect_all(http, &acknowledged);
@@ -92,7 +92,7 @@ fn a_full_disk_refuses_writes_reads_on_and_recovers() {
     wait::until_true("the node says its disk is full", || node.status()["disk_full"] == true);
     assert_eq!(status["node"]["id"].as_str(), Some(id.as_str()));
 
-    // A restart on a full disk may fail, but takes nobody's identity and data away.
+    // A restart on a full disk may fail, but the node must keep its ID and data.
     node.kill();
     node.start();
     wait::until_true("the node serves, or says why not", || {
@@ -123,7 +123,7 @@ fn a_log_on_the_full_disk_ends_nobody() {
     let mut cluster = Cluster::prepare(1, &small);
     let node = &mut cluster.nodes[0];
     node.set("node.data_dir", &disk.join("data").display().to_string());
-    // Whoever starts programs by hand has their logs beside their data.
+    // Manually started servers often log to the disk that holds their data.
     let log = disk.join("node.log");
     node.log_to(log.clone());
     node.start();
@@ -131,7 +131,7 @@ fn a_log_on_the_full_disk_ends_nobody() {
     put_patiently(node.http, "kept", b"here");
     take_the_rest(&disk);
     fill_last_block(&log);
-    // It has a lot to tell, and cannot.
+    // The node tries to log warnings about the full disk, but cannot write them.
     let mut number = 0;
     wait::until_true("the node says its disk is full", || {
         number += 1;
@@ -161,7 +161,7 @@ fn removing_keys_makes_room() {
     node.wait_ready();
     let http = node.http;
 
-    // Flushes still give some of the log's room back for a while.
+    // Flushes keep freeing log segments for a while.
     let (mut acknowledged, mut tries) = (Vec::new(), 0);
     wait::until_true("the disk stays full", || {
         let more = fill(http, acknowledged.last().map_or(0, |last| last + 1));
@@ -175,7 +175,7 @@ fn removing_keys_makes_room() {
         let reply = http::delete(http, &format!("fill/{number}")).expect("an answer");
         assert_eq!(reply.status, 204, "{}", reply.text());
     }
-    // Nobody has to do more than that.
+    // The node reclaims the space automatically.
     wait::until_true("there is room again", || node.status()["disk_full"] == false);
     put_patiently(http, "room", b"is there");
     expect_all(http, kept);
@@ -193,7 +193,7 @@ fn writes_go_on_by_themselves_when_space_returns() {
     std::fs::write(&ballast, vec![1; 24 << 20]).expect("the disk is still empty");
     let mut cluster = Cluster::prepare(3, &[]);
     let small = cluster.nodes.len() - 1;
-    // The one with the small disk is the first to stand for election.
+    // Make the node with the small disk campaign first.
     for node in &mut cluster.nodes[..small] {
         node.set("consensus.election_max_ms", "3000");
         node.set("consensus.election_min_ms", "1500");
@@ -203,7 +203,7 @@ fn writes_go_on_by_themselves_when_space_returns() {
     cluster.nodes[small].set("node.data_dir", &disk.join("data").display().to_string());
     cluster.start_nodes();
     cluster.wait_ready();
-    // The others have room and are a majority: the full one lets one of them lead.
+    // The other two nodes have free space and form a majority, so the full node transfers leadership to one of them.
     let to = cluster.nodes[small].http;
     let mut written = Vec::new();
     wait::until_true("the small disk is full", || {

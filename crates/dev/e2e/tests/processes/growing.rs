@@ -27,7 +27,7 @@ fn a_node_measures_its_load_against_its_cpu_limit() {
 
 #[test]
 fn a_busy_cluster_spreads_to_new_nodes_and_keeps_every_write() {
-    // The bound on operations makes the leader busy on a machine of any speed.
+    // This low limit on operations makes the leader count as busy regardless of the host's speed.
     let settings = [("policy.node_operations_per_second", "5")];
     let mut cluster = Cluster::start_with(3, &settings);
     let operator = Operator { admin: cluster.start_admin() };

@@ -1,4 +1,4 @@
-//! What strangers may send to the peer port.
+//! Malformed input on the peer port.
 
 use scatter_e2e::cluster::Cluster;
 use scatter_e2e::workload::Workload;
@@ -7,10 +7,10 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 const MAGIC: &[u8] = b"SCATTER\n";
-/// Versions 1 to 1.
+/// The supported range of protocol versions: 1 to 1.
 const VERSIONS: &[u8] = &[1, 0, 1, 0];
 
-/// Sends and leaves the connection open; a side that hung up early is fine.
+/// Sends `parts` and leaves the connection open. Tolerates an early close by the server.
 fn send(to: SocketAddr, parts: &[&[u8]]) -> TcpStream {
     let mut stream = TcpStream::connect(to).expect("the port is open");
     stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a limit");
@@ -22,7 +22,7 @@ fn send(to: SocketAddr, parts: &[&[u8]]) -> TcpStream {
     stream
 }
 
-/// Whether the other side hangs up, having said whatever it wanted.
+/// Discards any response and returns true if the server closes the connection.
 fn hangs_up(mut stream: TcpStream) -> bool {
     let mut rest = Vec::new();
     match stream.read_to_end(&mut rest) {
@@ -57,17 +57,17 @@ fn garbage_on_the_peer_port_does_no_harm() {
             // A frame of 4 GiB, and one just over the handshake's limit.
             &[MAGIC, VERSIONS, &[255; 4]],
             &[MAGIC, VERSIONS, &[1, 64, 0, 0], &noise],
-            // A version from the future, and versions in the wrong order.
+            // Unsupported future versions, and an inverted version range.
             &[MAGIC, &[9, 0, 12, 0], &[4, 0, 0, 0, 1, 2, 3, 4]],
             &[MAGIC, &[7, 0, 1, 0], &[4, 0, 0, 0, 1, 2, 3, 4]],
-            // An empty first frame, and one that decodes to nothing.
+            // An empty first frame, and a frame that cannot be decoded.
             &[MAGIC, VERSIONS, &[0; 4]],
             &[MAGIC, VERSIONS, &[0, 16, 0, 0], &noise[..4096]],
         ];
         for parts in told {
             assert!(hangs_up(send(node.peer, parts)), "{} keeps a stranger who says {:?}", node.name, &parts[0][..4]);
         }
-        // Those who say little and stay.
+        // These connections stall during the handshake and stay open.
         for _ in 0..50 {
             silent.push(send(node.peer, &[]));
             silent.push(send(node.peer, &[&MAGIC[..3]]));

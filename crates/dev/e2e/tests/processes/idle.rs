@@ -1,4 +1,4 @@
-//! Thousands of clients that connect and say nothing.
+//! Thousands of HTTP connections that send no request.
 
 use scatter_e2e::cluster::Cluster;
 use scatter_e2e::http;
@@ -8,9 +8,9 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 const WANTED: u64 = 10_000;
-/// Files that the test keeps open beside these connections.
+/// File descriptors that the test needs in addition to the idle connections.
 const OTHER_FILES: u64 = 500;
-/// More than a connection may cost the node before its first request.
+/// Upper bound on the node's memory use for a connection that has not sent a request.
 const MOST_BYTES: u64 = 8192;
 
 fn open_connections(at: SocketAddr) -> u64 {
@@ -38,7 +38,7 @@ fn ten_thousand_idle_connections_hold_nobody_up() {
     let workload = Workload::start(3, &addresses);
     workload.wait_progress(40);
     workload.finish(&addresses);
-    // Any of them is as good as a new one.
+    // The idle connections are still usable.
     for stream in idle.iter_mut().step_by(1000) {
         stream.set_read_timeout(Some(wait::LIMIT)).expect("a limit");
         stream.write_all(b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n").expect("sent");

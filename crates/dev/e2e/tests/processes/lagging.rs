@@ -1,4 +1,4 @@
-//! A follower whose data store is slower than its log.
+//! Backpressure from a follower whose data store is slower than its log.
 
 use scatter_e2e::cluster::{BY_HAND, Cluster, Member, get_patiently, put_patiently};
 use scatter_e2e::http;
@@ -7,16 +7,16 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// Such a node has its log wait once 2 MiB wait for the store, and refuses writes from 32 MiB on.
+/// With these settings, a node delays log writes at an apply backlog of 2 MiB and rejects writes at 32 MiB.
 const SMALL: [(&str, &str); 2] = [("node.memory_bytes", "536870912"), ("storage.memtable_bytes", "65536")];
 const VALUE_BYTES: usize = 512 << 10;
-/// Less than it refuses.
+/// Keeps the backlog below the size at which the node rejects writes.
 const MOST_WRITES: usize = 40;
 
-/// Has the next flush wait for ever: whichever name its table gets, that is a pipe which nobody reads. Returns the pipes.
+/// Blocks the next flush indefinitely by creating an unread FIFO at each possible SST file name. Returns the FIFOs.
 fn hang_store(node: &Member) -> Vec<PathBuf> {
     let mut tables: Vec<_> = (1..200).map(|number| node.data.join(format!("store/{number:06}.sst"))).collect();
-    // It complains of tables that are there.
+    // Ignore the exit status: `mkfifo` fails for the SST files that already exist.
     Command::new("mkfifo").args(&tables).output().expect("mkfifo");
     tables.retain(|table| table.metadata().is_ok_and(|file| file.file_type().is_fifo()));
     tables
@@ -36,14 +36,14 @@ fn a_follower_whose_store_is_behind_slows_writes_and_loses_none() {
     cluster.nodes[other].kill();
     let pipes = hang_store(&cluster.nodes[slow]);
     let mut written = 0;
-    // So much comes together only if writes wait, one after the other.
+    // The total delay reaches this value only if several writes in a row are delayed.
     while held_seconds(&cluster.nodes[slow]) < 0.6 {
         assert!(written < MOST_WRITES, "the log runs away from the store");
         put_patiently(cluster.nodes[leader].http, &format!("key-{written}"), &noise(written, VALUE_BYTES));
         written += 1;
     }
 
-    // What was held is now on the slow one's disk alone.
+    // Once the leader is killed, only the slow follower's disk has the delayed writes.
     cluster.nodes[leader].kill();
     cluster.nodes[slow].kill();
     pipes.iter().for_each(|pipe| std::fs::remove_file(pipe).expect("a pipe"));

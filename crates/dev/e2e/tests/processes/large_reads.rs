@@ -1,4 +1,4 @@
-//! Many readers of large values all get them, and a node drops the reads that nobody waits for.
+//! Concurrent reads of large values, and dropping of queued reads whose deadline has passed.
 
 use scatter_core::ring::Key;
 use scatter_core::scan::{PageLimits, Scan};
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const MIB: usize = 1 << 20;
 
-/// One node with a value of 1 MiB at each of `blob/0` to `blob/9`, filled with its number.
+/// Starts one node with the keys `blob/0` to `blob/9`. Each value is 1 MiB, filled with the key's number.
 fn node_with_blobs() -> Cluster {
     let cluster = Cluster::start(1);
     for number in 0..10 {

@@ -1,13 +1,13 @@
-//! A program that is told to end while others still send it requests: nobody tells them in time.
+//! `http.linger_ms`: a server keeps serving after SIGTERM, because clients learn of the shutdown late.
 
 use scatter_e2e::cluster::{Cluster, Member, get_patiently, put_patiently};
 use scatter_e2e::http::{self, Connection, Request};
 use scatter_e2e::wait;
 
-/// Longer than any test takes.
+/// A linger period longer than any test.
 const LINGERS: [(&str, &str); 1] = [("http.linger_ms", "600000")];
 
-/// Tells a program to end, and asks it as one who has not heard of that.
+/// Sends SIGTERM and checks that the server becomes unready but still serves requests.
 fn expect_service(member: &mut Member, key: &str) {
     let mut kept = Connection::new(member.http);
     let read = kept.ask(Request::new("GET", "/v1/kv/before")).expect("an answer");
@@ -28,7 +28,7 @@ fn expect_service(member: &mut Member, key: &str) {
     }
     assert_eq!(http::get(member.http, "/livez").expect("an answer").status, 200);
     assert!(member.process().ended().is_none(), "{}", member.said());
-    // Whoever does not want to wait says so once more.
+    // A second SIGTERM forces an immediate exit.
     member.process().terminate();
     assert_eq!(member.wait().code(), Some(1));
 }
@@ -48,7 +48,7 @@ fn nobody_is_turned_away_before_all_have_noticed() {
     let other = cluster.leader_without(&[leader]);
     assert_eq!(get_patiently(cluster.nodes[other].http, "before").as_deref(), Some(&b"1"[..]));
 
-    // The time has an end, and nobody kills the program before it.
+    // Without a second signal, the server exits cleanly when the linger period ends.
     let node = &mut cluster.nodes[leader];
     node.set("http.linger_ms", "100");
     node.start();

@@ -1,4 +1,4 @@
-//! Programs whose log cannot be written: they go on without.
+//! Servers keep running when their log output cannot be written.
 
 use scatter_e2e::cluster::{Cluster, Member, get_patiently, put_patiently};
 use scatter_e2e::{http, wait};
@@ -9,16 +9,16 @@ use std::process::Stdio;
 
 const LOST: &str = "scatter_log_lines_dropped_total";
 
-/// A pipe that takes nothing more.
+/// Returns a pipe whose buffer is full.
 fn full_pipe() -> (PipeReader, PipeWriter) {
     let (reader, mut writer) = std::io::pipe().expect("a pipe");
-    // SAFETY: asks for a number about a descriptor that is open.
+    // SAFETY: the descriptor is open, and `F_GETPIPE_SZ` takes no pointer.
     let bytes = unsafe { libc::fcntl(writer.as_raw_fd(), libc::F_GETPIPE_SZ) };
     writer.write_all(&vec![b'\n'; usize::try_from(bytes).expect("a size")]).expect("room for that much");
     (reader, writer)
 }
 
-/// A cluster with a gateway and the admin program, each started with such a standard error.
+/// Starts nodes, a gateway and an admin server. `stderr` supplies the standard error of each.
 fn start(nodes: usize, mut errors: impl FnMut() -> Stdio) -> Cluster {
     let mut cluster = Cluster::prepare(nodes, &[]);
     cluster.prepare_gateway();
@@ -28,7 +28,6 @@ fn start(nodes: usize, mut errors: impl FnMut() -> Stdio) -> Cluster {
     cluster
 }
 
-/// All programs, those first that the others need.
 fn members(cluster: &mut Cluster) -> impl Iterator<Item = &mut Member> {
     cluster.nodes.iter_mut().chain(&mut cluster.gateway).chain(&mut cluster.admin)
 }
@@ -39,7 +38,7 @@ fn end_well(cluster: &mut Cluster) {
     }
 }
 
-/// The leader stands still until another one leads, and goes on: everybody has something to tell.
+/// Pauses the leader until another node is elected, which makes every node write log lines.
 fn elect_another(cluster: &mut Cluster) {
     let old = cluster.leader();
     cluster.nodes[old].process().pause();
@@ -68,7 +67,7 @@ fn a_pipe_that_nobody_empties_holds_nobody_up() {
     let mut cluster = start(3, || writer.try_clone().expect("a second handle").into());
     elect_another(&mut cluster);
     end_well(&mut cluster);
-    // Not even what is wrong with the settings can be told.
+    // A node with an invalid setting exits even though it cannot print the error.
     let member = &mut cluster.nodes[0];
     member.set("consensus.lease_ms", "soon");
     member.start_with_errors(writer.into());

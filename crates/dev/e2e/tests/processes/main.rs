@@ -1,4 +1,4 @@
-//! Scatter's programs as real processes, and what users are promised of them.
+//! End-to-end tests of Scatter's guarantees, run against real processes.
 
 mod addresses;
 mod amnesia;

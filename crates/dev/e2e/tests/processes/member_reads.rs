@@ -1,7 +1,7 @@
-//! Linearizable reads at voters other than the leader.
+//! Member reads (follower reads): linearizable reads at voters other than the leader.
 //!
-//! A new cluster serves them only after its feature level has settled, which takes 30 s. The scenarios therefore share
-//! one cluster.
+//! A new cluster serves member reads only after its feature level has settled, which takes 30 s. The scenarios
+//! therefore share one cluster.
 
 use scatter_e2e::cluster::{BY_HAND, Cluster, get_patiently, put_patiently};
 use scatter_e2e::operator::Operator;
@@ -20,7 +20,7 @@ fn count(at: SocketAddr, series: &str) -> u64 {
 
 #[test]
 fn followers_serve_linearizable_reads() {
-    // Long election timeouts keep the leader in place on a busy machine.
+    // Long election timeouts prevent leader changes on a busy host.
     let steady = [("consensus.election_min_ms", "3000"), ("consensus.election_max_ms", "4000")];
     let mut cluster = Cluster::prepare(3, &[&BY_HAND[..], &steady].concat());
     for (index, node) in cluster.nodes.iter_mut().enumerate() {

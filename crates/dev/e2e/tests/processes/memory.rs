@@ -1,9 +1,9 @@
-//! How much memory a node takes for itself.
+//! Sizing of a node's cache from the available memory.
 
 use scatter_e2e::cluster::Cluster;
 use scatter_e2e::wait;
 
-/// A figure that the log tells under a name.
+/// Returns the last logged value of the numeric field `name`.
 fn told(said: &str, name: &str) -> Option<u64> {
     let figure = said.rsplit_once(&format!("{name}="))?.1;
     figure.split(|other: char| !other.is_ascii_digit()).next()?.parse().ok()

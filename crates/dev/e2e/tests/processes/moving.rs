@@ -1,4 +1,4 @@
-//! Nodes that are emptied, removed, filled, and that come back when everything has moved on.
+//! Replica migration: draining, removing and replacing nodes, and nodes that return after their groups have moved.
 
 use scatter_e2e::cluster::{BY_HAND, Cluster, REPAIRS, get_patiently, put_patiently, text};
 use scatter_e2e::http;
@@ -7,7 +7,7 @@ use scatter_e2e::small_disk;
 use scatter_e2e::wait;
 use scatter_e2e::workload::Workload;
 
-/// Acknowledged writes, and answered reads, that show that a cluster works.
+/// Number of writes and of reads that must succeed to show progress.
 const ENOUGH: u64 = 40;
 
 fn start(nodes: usize, settings: &[(&str, &str)]) -> (Cluster, Operator) {
@@ -24,7 +24,7 @@ fn split(operator: Operator) -> String {
     groups[0].id.clone()
 }
 
-/// Starts one more node. Returns its index and id, once it is known and alive.
+/// Starts another node and waits until it is listed as alive. Returns its index and ID.
 fn join(cluster: &mut Cluster, operator: Operator, settings: &[(&str, &str)]) -> (usize, String) {
     let index = cluster.push_node(settings);
     cluster.nodes[index].start();
@@ -50,7 +50,7 @@ fn a_node_is_drained_until_it_hosts_nothing_and_may_stop() {
     let workload = Workload::start(3, &cluster.addresses()[1..]);
     let id = cluster.nodes[0].id();
 
-    // There is nobody to take over what it holds.
+    // The drain is rejected, because no other node can take the replicas.
     let before = operator.voters();
     for what in ["drain?dry_run=true", "drain"] {
         expect_conflict(&operator.order_node(&id, what));
@@ -64,10 +64,10 @@ fn a_node_is_drained_until_it_hosts_nothing_and_may_stop() {
     assert_eq!(cluster.nodes[0].status()["draining"], false, "a dry run does nothing");
     assert_eq!(operator.voters(), before);
 
-    // It is emptied also if it is killed meanwhile.
+    // The drain must complete even if the node is killed and restarted.
     let reply = operator.order_node(&id, "drain");
     assert_eq!(reply.status, 200, "{}", reply.text());
-    // Whoever orders next knows of it: another node could not be spared.
+    // The next request already sees the first drain, and too few nodes remain for a second.
     expect_conflict(&operator.order_node(&cluster.nodes[1].id(), "drain"));
     cluster.nodes[0].restart();
     cluster.nodes[0].wait_ready();
@@ -77,7 +77,7 @@ fn a_node_is_drained_until_it_hosts_nothing_and_may_stop() {
     assert!(operator.voters().iter().all(|voters| voters.len() == 3 && voters.contains(&newcomer)));
     workload.wait_progress(ENOUGH);
 
-    // It may stop, and nobody misses it; what comes back is still not to be used.
+    // Stopping the drained node does not affect clients. After a restart, the node is still drained.
     assert!(cluster.nodes[0].terminate().success());
     workload.wait_progress(ENOUGH);
     cluster.nodes[0].start();
@@ -113,7 +113,7 @@ fn a_dead_node_is_removed_and_what_it_held_is_held_elsewhere() {
     cluster.nodes[0].kill();
     operator.wait_node_state(&dead, "dead");
     workload.wait_progress(ENOUGH);
-    // Nothing is laid upon the dead.
+    // A dead node cannot be drained, undrained or made leader.
     expect_conflict(&operator.order_node(&dead, "drain"));
     expect_conflict(&operator.order_node(&dead, "undrain"));
     let group = operator.groups()[0].id.clone();
@@ -131,12 +131,12 @@ fn a_dead_node_is_removed_and_what_it_held_is_held_elsewhere() {
         assert!(voters.len() == 3 && voters.contains(&newcomer) && !voters.contains(&dead), "{voters:?}");
     }
     expect_conflict(&operator.try_order(&group, "members", &format!(r#"{{"add":["{dead}"]}}"#)));
-    // Of the old ones one more may go: the newcomer counts.
+    // The new node votes, so the groups tolerate the loss of another original node.
     cluster.nodes[1].kill();
     workload.wait_progress(ENOUGH);
     cluster.nodes[1].start();
     cluster.nodes[1].wait_ready();
-    // Should it come back, it finds that it is needed no more.
+    // If the removed node returns, it deletes its replicas.
     cluster.nodes[0].start();
     wait::until_true("the one that was removed hosts nothing", || hosts_nothing(&cluster, 0));
     operator.wait_node_state(&dead, "alive");
@@ -154,7 +154,7 @@ fn nodes_die_one_after_the_other_and_every_group_gets_back_to_its_size() {
     let gateway = cluster.start_gateway();
     put_patiently(gateway, "from", b"the beginning");
     let workload = Workload::start(3, &[gateway]);
-    // Those that founded the cluster go, and those that came first.
+    // Kill the three initial members in turn, then the first replacement.
     for victim in 0..4 {
         let (index, newcomer) = join(&mut cluster, operator, &settings);
         workload.wait_progress(ENOUGH);
@@ -186,7 +186,7 @@ fn a_node_comes_back_after_its_groups_were_split_merged_and_moved_away() {
     workload.wait_progress(ENOUGH);
     cluster.nodes[0].kill();
 
-    // Of what it held one group is split and moved away whole, the other moved away and merged into it.
+    // While the node is down, split its lower group, move all groups off the node, and merge its upper group away.
     let groups = operator.groups();
     let upper = groups.iter().find(|group| group.id != lower).expect("the child").id.clone();
     wait::until_true("the lower group is split", || {
@@ -206,7 +206,7 @@ fn a_node_comes_back_after_its_groups_were_split_merged_and_moved_away() {
     assert!(operator.groups().iter().all(|group| group.id != upper), "it was taken over");
     assert!(operator.voters().iter().all(|voters| voters.len() == 3 && !voters.contains(&away)));
 
-    // What it still has is of use to nobody: it lets go of it, and meanwhile answers with nothing that is old.
+    // The returning node deletes its obsolete replicas, and serves no stale data in the meantime.
     put_patiently(addresses[1], "old/7", b"new");
     cluster.nodes[0].start();
     cluster.nodes[0].wait_ready();
@@ -216,7 +216,7 @@ fn a_node_comes_back_after_its_groups_were_split_merged_and_moved_away() {
     let _ = operator.settled_with(2);
     workload.wait_progress(ENOUGH);
 
-    // It is as good as any other: it may be taken in again, and then counts.
+    // The node can rejoin the groups, and then counts towards their majorities.
     let one = cluster.nodes[1].id();
     for group in operator.settled_with(2) {
         operator.order(&group.id, "members", &format!(r#"{{"add":["{away}"],"remove":["{one}"]}}"#));
@@ -246,7 +246,7 @@ fn a_disk_that_fills_up_on_the_receiving_side_of_a_migration_costs_nothing() {
     let admin = cluster.start_admin_with(&[("admin.order_ms", "15000")]);
     let operator = Operator { admin };
     let addresses = cluster.addresses();
-    // More than there is room for.
+    // Write more data than the new node has space for.
     for number in 0..500 {
         put_patiently(addresses[number % 3], &format!("fill/{number}"), &value(number));
     }
@@ -265,7 +265,7 @@ fn a_disk_that_fills_up_on_the_receiving_side_of_a_migration_costs_nothing() {
     let change = format!(r#"{{"add":["{id}"],"remove":["{gone}"]}}"#);
     let reply = operator.try_order(&group, "members", &change);
     assert!(matches!(reply.status, 409 | 503 | 504), "it does not fit: {} {}", reply.status, reply.text());
-    // The copy is given up, so that it takes no room from others, and tried again after a while.
+    // The node abandons the snapshot to leave space for other groups. The transfer is retried later.
     cluster.nodes[index].wait_said("gave up a copy of a group");
     assert!(cluster.nodes[index].process().ended().is_none(), "it goes on");
     let again = operator.try_order(&group, "members", &change);
@@ -275,13 +275,13 @@ fn a_disk_that_fills_up_on_the_receiving_side_of_a_migration_costs_nothing() {
     assert_eq!(operator.voters(), before, "who cannot hold the data does not become a voter");
     let operations = http::get(admin, "/v1/operations").expect("an answer").json();
     assert!(operations["operations"][0]["reason"].is_string(), "{operations:#}");
-    // The group has lost nothing and goes on.
+    // The group has lost no data and keeps serving.
     put_patiently(addresses[1], "while", b"it is full");
     for number in (0..500).step_by(50) {
         assert_eq!(get_patiently(addresses[2], &format!("fill/{number}")), Some(value(number)));
     }
 
-    // With room it works, whether the node got by or has to be started again.
+    // With free space, the migration succeeds. Restart the node first if it has exited.
     std::fs::remove_file(&ballast).expect("space");
     if cluster.nodes[index].process().ended().is_some() {
         cluster.nodes[index].wait();
@@ -293,7 +293,7 @@ fn a_disk_that_fills_up_on_the_receiving_side_of_a_migration_costs_nothing() {
         assert!(matches!(reply.status, 200 | 409 | 503 | 504), "{}", reply.text());
         operator.voters().iter().all(|voters| voters.contains(&id) && !voters.contains(&gone))
     });
-    // It counts, and has everything.
+    // With another voter down, a majority needs the new node. All data must still be readable.
     cluster.nodes[1].kill();
     for number in 0..500 {
         let found = get_patiently(addresses[2], &format!("fill/{number}"));

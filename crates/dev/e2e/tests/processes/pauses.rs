@@ -1,4 +1,4 @@
-//! Processes that stand still for long, and do not know it.
+//! Long process pauses (SIGSTOP), with running or frozen clocks.
 
 use scatter_e2e::clocks::{Clocks, Shim};
 use scatter_e2e::cluster::Cluster;
@@ -7,13 +7,13 @@ use scatter_e2e::{http, wait};
 use std::time::Duration;
 
 const ENOUGH: u64 = 40;
-/// Rounds, each with another leader.
+/// Number of times that the current leader is paused.
 const ROUNDS: usize = 3;
-/// A client of its own for reads straight to the paused node.
+/// Client ID for the requests that the test sends itself.
 const READER: u32 = 1000;
 
-/// Pauses the leader again and again while others write, and asks it the moment it goes on. Clocks that are in the test's hands stand
-/// still with it.
+/// Repeatedly pauses the leader under load, and reads from it as soon as it resumes. If `clocks` is given, the leader's
+/// clocks are frozen during the pause.
 fn pause_leaders(cluster: &mut Cluster, mut clocks: Option<Vec<Clocks>>) {
     let addresses = cluster.addresses();
     let workload = Workload::start(4, &addresses);
@@ -24,14 +24,14 @@ fn pause_leaders(cluster: &mut Cluster, mut clocks: Option<Vec<Clocks>>) {
         clocks.as_mut().map_or_else(|| process.pause(), |clocks| clocks[paused].pause(process));
         let next = cluster.leader_without(&[paused]);
         assert_ne!(next, paused);
-        // Clients that turn to the paused node wait for it; those who write and read elsewhere are these.
+        // The workload's clients block on the paused node, so the test itself writes and reads through the other nodes.
         let others: Vec<_> = (0..3).filter(|index| *index != paused).map(|index| addresses[index]).collect();
         let elsewhere = Recorder::shared_keys().map(|key| {
             let to = others[key as usize % 2];
             wait::until_true("writes go on elsewhere", || workload.recorder.put(READER, to, key));
             wait::until_true("reads go on elsewhere", || workload.recorder.get(READER, others[0], key));
-            // The kernel takes the request while the process stands still: it is the first thing that the node sees when it
-            // goes on, with what it knew of its group as it was.
+            // The kernel queues this request during the pause. The node handles it right after resuming, while it still
+            // considers itself the leader.
             workload.recorder.send_get(READER, addresses[paused], key)
         });
         let waiting: Vec<_> = elsewhere.flatten().collect();
@@ -39,7 +39,7 @@ fn pause_leaders(cluster: &mut Cluster, mut clocks: Option<Vec<Clocks>>) {
         let process = cluster.nodes[paused].process();
         clocks.as_mut().map_or_else(|| process.go_on(), |clocks| clocks[paused].go_on(process));
         if let Some(clocks) = &clocks {
-            // Once this is answered, so is whatever came before it and can be answered without a word from others.
+            // When this probe returns, the node has answered all earlier requests that it can serve without its peers.
             wait::until_true("it goes on", || http::get(addresses[paused], "/livez").is_ok());
             clocks[paused].hear();
         }
@@ -60,12 +60,12 @@ fn a_leader_that_was_paused_serves_nothing_stale_though_it_had_a_lease() {
     pause_leaders(&mut cluster, None);
 }
 
-/// As a hypervisor pauses a machine, or moves it: to the leader no time has passed. A lease would hold on.
+/// Models a paused or migrated VM. No time passes for the leader, so a lease would still appear valid.
 #[test]
 fn a_leader_whose_clocks_stood_still_with_it_serves_nothing_stale() {
     let mut cluster = Cluster::prepare(3, &[]);
     let Some(shim) = Shim::build(cluster.folder(), "clocks that stand still") else { return };
-    // Each by another hour: nobody compares clocks.
+    // Each node gets a different offset. This is safe because nodes never compare clocks.
     let hours = [1, 2, 3].map(|hours| Duration::from_secs(hours * 3600));
     let clocks = cluster.nodes.iter_mut().zip(hours).map(|(node, ahead)| shim.take_clocks(node, ahead)).collect();
     cluster.start_nodes();
@@ -97,7 +97,7 @@ fn a_follower_that_was_paused_catches_up() {
     assert!(missed.is_some());
     cluster.nodes[paused].process().go_on();
     wait::until_true("it applies what it missed", || applied(&cluster, paused) >= missed);
-    // With one of the others it is a majority.
+    // With another node down, a majority needs the resumed follower.
     let other = (paused + 1) % 3;
     cluster.nodes[other].kill();
     wait::until_true("writes go on with it", || workload.recorder.put(READER, addresses[paused], 0));

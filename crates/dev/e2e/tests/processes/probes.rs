@@ -1,4 +1,4 @@
-//! What container runtimes ask of the programs, and what they hear.
+//! Liveness and readiness probes, as container runtimes use them.
 
 use scatter_e2e::cluster::{Cluster, Member, get_patiently, put_patiently};
 use scatter_e2e::{http, wait};
@@ -9,7 +9,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::{Command, Output};
 
-/// Asks a program as its own image does. Returns whether all is well, and the one line that it prints.
+/// Runs `--check` like the container image's health check. Returns whether it passed, and its single line of output.
 fn check(member: &Member, probe: &str) -> (bool, String) {
     let Output { status, stdout, stderr } = member.command().args(["--check", probe]).output().expect("a program");
     let said = String::from_utf8(stdout).expect("text");
@@ -44,7 +44,7 @@ fn each_program_tells_how_the_running_one_is() {
     cluster.nodes[1].start();
     cluster.wait_ready();
     cluster.start_admin();
-    // Where a program listens on all addresses it is found on its own machine.
+    // The check uses loopback if the server listens on the wildcard address.
     let gateway = cluster.prepare_gateway();
     gateway.set("http.listen", &format!("0.0.0.0:{}", gateway.http.port()));
     gateway.start();
@@ -66,7 +66,7 @@ fn a_program_that_finds_no_cluster_names_its_seeds() {
     node.set("cluster.founders", "");
     for member in cluster.nodes.iter_mut().chain(&mut cluster.gateway).chain(&mut cluster.admin) {
         member.set("cluster.name", "another");
-        // Nobody, and a node of another cluster.
+        // The seeds are a closed port and a node of another cluster.
         member.set("cluster.seeds", &format!("127.0.0.1:1,{theirs}"));
         member.start();
         wait::until_true("it names them", || {
@@ -76,9 +76,9 @@ fn a_program_that_finds_no_cluster_names_its_seeds() {
     }
 }
 
-/// A request that is under way until its connection is dropped.
+/// Starts a request that stays in flight until the returned connection is dropped.
 fn busy(member: &Member) -> TcpStream {
-    // The server may not have noticed yet that the connection of an earlier request has closed.
+    // Retry, because the server may not have noticed yet that an earlier connection has closed.
     wait::until("the server asks for the body", || {
         let mut stream = TcpStream::connect(member.http).expect("a connection");
         let head = "PUT /v1/kv/slow HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n";
@@ -99,7 +99,7 @@ fn a_program_that_has_no_connection_left_is_alive() {
     let all = [busy(node), busy(node)];
     let refused = http::get(node.http, "/v1/status").expect("an answer");
     assert!(refused.status == 503 && refused.text().contains("http.maximum_connections"), "{}", refused.text());
-    // More than have a seat while they say nothing.
+    // Open more idle connections than the server admits beyond its limit.
     let silent: Vec<TcpStream> = (0..100).map(|_| TcpStream::connect(node.http).expect("a connection")).collect();
     for _ in 0..10 {
         let live = http::get(node.http, "/livez").expect("an answer");
@@ -111,9 +111,9 @@ fn a_program_that_has_no_connection_left_is_alive() {
     wait::until_true("there is room again", || check(node, "ready").0);
 }
 
-/// Puts a file's bytes into the named pipe that has taken its place, for each one who comes to read them.
+/// Writes `bytes` to the FIFO if it currently has a reader.
 fn feed(pipe: &Path, bytes: &[u8]) {
-    // Without a reader it does not open.
+    // A non-blocking open fails if the FIFO has no reader.
     if let Ok(mut pipe) = File::options().write(true).custom_flags(libc::O_NONBLOCK).open(pipe) {
         pipe.write_all(bytes).expect("written");
     }
@@ -126,7 +126,8 @@ fn a_node_that_still_opens_its_data_is_alive_and_says_what_it_does() {
     let node = &mut cluster.nodes[0];
     put_patiently(node.http, "a", b"1");
     assert!(node.terminate().success());
-    // Reading this file takes as long as the test likes. Once opened, the store has another.
+    // Replace CURRENT with a FIFO, so that opening the store blocks until the test writes to it. RocksDB then creates a
+    // new CURRENT file.
     let (file, pipe) = (node.data.join("store/CURRENT"), folder.join("pipe"));
     let bytes = std::fs::read(&file).expect("the file");
     assert!(Command::new("mkfifo").arg(&pipe).status().expect("mkfifo").success());

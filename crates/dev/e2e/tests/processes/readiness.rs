@@ -1,4 +1,4 @@
-//! Whether a node is sent requests.
+//! Readiness of a node when some or all of its groups have lost their majority.
 
 use scatter_e2e::cluster::{BY_HAND, Cluster, text};
 use scatter_e2e::http;
@@ -16,7 +16,7 @@ fn a_group_without_a_majority_takes_no_node_from_the_others() {
     let operator = Operator { admin: cluster.start_admin() };
     let parent = operator.settled()[0].id.clone();
     let child = text(&operator.order(&parent, "split", r#"{"at":"80"}"#)["child"]);
-    // The child goes to the newcomers and stays on one node beside its parent.
+    // Move two of the child's replicas to the new nodes. Only node 2 then hosts both groups.
     for (old, new) in newcomers.into_iter().enumerate() {
         let ids = [new, old].map(|index| cluster.nodes[index].id());
         operator.order(&child, "members", &format!(r#"{{"add":["{}"],"remove":["{}"]}}"#, ids[0], ids[1]));
@@ -32,7 +32,7 @@ fn a_group_without_a_majority_takes_no_node_from_the_others() {
     let ready = http::get(both.http, "/readyz").expect("an answer");
     assert_eq!(ready.status, 200, "{}", ready.text());
 
-    // With nothing left that it could serve it says why.
+    // When all of its groups are unavailable, the node becomes unready and lists them.
     for founder in 0..2 {
         cluster.nodes[founder].kill();
     }

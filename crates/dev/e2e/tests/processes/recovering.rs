@@ -1,4 +1,4 @@
-//! Groups that lose their majority for good, and what is left of them.
+//! Unsafe recovery of groups that have permanently lost their majority.
 
 use scatter_e2e::cluster::{Cluster, REPAIRS, get_patiently, put_patiently, text};
 use scatter_e2e::http::{self, Reply, Request};
@@ -26,7 +26,7 @@ fn value(key: usize) -> Vec<u8> {
     format!("value {key}").into_bytes()
 }
 
-/// Three nodes, two groups, and acknowledged writes that all three have applied.
+/// Starts three nodes with two groups, writes keys, and waits until all nodes have applied the writes.
 fn start() -> (Cluster, Operator, Vec<String>) {
     let mut cluster = Cluster::start_with(3, &REPAIRS);
     let operator = Operator { admin: cluster.start_admin() };
@@ -53,7 +53,7 @@ fn a_group_that_lost_its_majority_goes_on_with_its_survivor() {
     let ids: Vec<String> = cluster.nodes.iter().map(|node| node.id()).collect();
     let survivor = ids[2].clone();
 
-    // What makes no sense, or is not called for, is refused and changes nothing.
+    // Invalid or unnecessary recovery requests are rejected.
     let order = |group: &str, more: &str| format!(r#"{{"group":"{group}"{more}}}"#);
     for (query, body, status) in [
         ("?dry_run=true", order(&groups[0], ""), 409),
@@ -71,7 +71,7 @@ fn a_group_that_lost_its_majority_goes_on_with_its_survivor() {
 
     cluster.nodes[0].kill();
     cluster.nodes[1].kill();
-    // The dead are no survivors, and the living are.
+    // A dead node cannot be named as a survivor.
     let dead = format!(r#","survivors":["{}"],"unsafe":true"#, ids[0]);
     assert_eq!(recover(operator, "", &order(&groups[0], &dead)).status, 409);
 
@@ -85,7 +85,7 @@ fn a_group_that_lost_its_majority_goes_on_with_its_survivor() {
         assert_eq!(names(&plan.json()["condemned"]), condemned);
         assert!(plan.json()["may_be_lost"].as_str().is_some_and(|text| text.contains(&survivor)), "{}", plan.text());
 
-        // For a moment nobody can know that they are gone.
+        // Recovery is rejected until the failure of the two nodes has been detected.
         let reply = wait::until("the group is recovered", || {
             let reply = recover(operator, "", &order(group, r#","unsafe":true"#));
             let early = ["has a leader", "have not given it up"].iter().any(|why| reply.text().contains(why));
@@ -105,7 +105,7 @@ fn a_group_that_lost_its_majority_goes_on_with_its_survivor() {
     }
     put_patiently(cluster.addresses()[2], "kept/new", b"1");
 
-    // The deed is on record: in the groups themselves, and where orders are noted.
+    // The recovery is recorded in the new groups and in the admin server's list of operations.
     let status = cluster.nodes[2].status();
     let replicas = status["replicas"].as_array().cloned().unwrap_or_default();
     for replica in
@@ -120,13 +120,13 @@ fn a_group_that_lost_its_majority_goes_on_with_its_survivor() {
     let noted = list.iter().filter(|entry| entry["kind"] == "recover" && entry["state"] == "done");
     assert_eq!(noted.count(), 2, "{operations:#}");
 
-    // Whoever was condemned is not listened to: it gives up its id, and comes back as somebody new.
+    // A fenced node exits when it learns that it is fenced. On its next start it has a new ID.
     cluster.nodes[0].start();
     assert!(!cluster.nodes[0].wait().success());
     cluster.nodes[0].start();
     cluster.nodes[0].wait_ready();
     assert_ne!(cluster.nodes[0].id(), ids[0]);
-    // With it and another new node the groups come to their size by themselves.
+    // With the restarted node and one more, the groups automatically grow back to three voters.
     let index = cluster.push_node(&REPAIRS);
     cluster.nodes[index].start();
     wait::until_true("the groups have three voters", || operator.voters().iter().all(|voters| voters.len() == 3));
@@ -147,7 +147,7 @@ fn what_others_own_by_now_stays_theirs_when_an_outdated_survivor_goes_on() {
     let leader = cluster.leader();
     let (outdated, lost) = ((leader + 1) % 3, [leader, (leader + 2) % 3]);
 
-    // While one node is away, the upper half of the ring goes to nodes that live on, and is written there.
+    // While one node is down, move the upper half of the ring to new nodes and overwrite its keys.
     cluster.nodes[outdated].kill();
     let mut added = Vec::new();
     for _ in 0..2 {
@@ -172,7 +172,8 @@ fn what_others_own_by_now_stays_theirs_when_an_outdated_survivor_goes_on() {
         put_patiently(cluster.addresses()[3], &format!("key-{key}"), b"after");
     }
 
-    // Then the others are lost for good. All that is left of the first group takes the whole ring for its own.
+    // The other two original nodes then fail permanently. The first group's only survivor missed the split, so it still
+    // claims the whole ring.
     for index in lost {
         cluster.nodes[index].kill();
     }

@@ -1,4 +1,4 @@
-//! Requests that no program takes, through a node and through a gateway, and clients that keep connections to themselves.
+//! Invalid, oversized, conditional and stalled HTTP requests, at nodes and at a gateway.
 
 use scatter_e2e::cluster::{Cluster, get_patiently, put_patiently};
 use scatter_e2e::http::{self, Reply, Request};
@@ -8,7 +8,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 const MOST_VALUE_BYTES: usize = 1 << 20;
-/// What is refused while it comes must be refused long before this much of it was taken.
+/// Size at which the test stops sending an endless body. The server must reject the body much earlier.
 const ENDLESS_BYTES: usize = 1 << 30;
 const TAKEN_BYTES: usize = 64 << 20;
 
@@ -20,7 +20,7 @@ fn expect_problem(reply: &Reply, status: u16, kind: &str, part: &str, asked: &st
     assert!(text.contains(part), "{asked} does not hear of {part}: {text}");
 }
 
-/// Everywhere a client can ask: the nodes, leader and followers, and a gateway.
+/// Starts a gateway. Returns the HTTP addresses of all nodes and the gateway.
 fn everywhere(cluster: &mut Cluster) -> Vec<SocketAddr> {
     let mut addresses = cluster.addresses();
     addresses.push(cluster.start_gateway());
@@ -87,7 +87,7 @@ fn bad_requests_are_refused_by_name_and_change_nothing() {
             expect_problem(&reply, status, kind, part, header);
             assert!(reply.is_not_applied(), "{header}: {}", reply.text());
         }
-        // What is just within the limits is fine.
+        // A key and a value of exactly the maximum size are accepted.
         let reply = Request::new("PUT", &longest).with_body(&large[1..]).ask(*address).expect("an answer");
         assert!(matches!(reply.status, 200 | 201), "{}", reply.text());
         assert_eq!(
@@ -120,8 +120,7 @@ fn a_write_takes_any_of_several_versions() {
     }
 }
 
-/// Sends a request whose body has no length, in pieces of 64 KiB, until the other side answers. Returns the answer and how
-/// much was taken.
+/// Sends a body in chunks of 64 KiB until the server replies. Returns the reply and the number of bytes sent.
 fn stream_for_ever(to: SocketAddr, path: &str) -> (Reply, usize) {
     let mut stream = TcpStream::connect(to).expect("connected");
     stream.set_read_timeout(Some(wait::LIMIT)).and(stream.set_write_timeout(Some(wait::LIMIT))).expect("limits");
@@ -137,7 +136,7 @@ fn stream_for_ever(to: SocketAddr, path: &str) -> (Reply, usize) {
     (answer.join().expect("a reader").expect("an answer before the body's end"), taken)
 }
 
-/// Reads one reply; a connection that is reset behind it is fine.
+/// Reads one reply. Tolerates a connection reset after the reply.
 fn read_reply(mut stream: TcpStream) -> Option<Reply> {
     let mut bytes = Vec::new();
     let mut buffer = [0; 4096];

@@ -1,4 +1,4 @@
-//! Groups that split, merge and shift boundaries while clients write.
+//! Splits, merges and repartitions (boundary moves) under client load.
 
 use scatter_e2e::cluster::{BY_HAND, Cluster, text};
 use scatter_e2e::http;
@@ -8,10 +8,10 @@ use scatter_e2e::workload::Workload;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// Acknowledged writes, and answered reads, that show that a cluster works.
+/// Number of writes and of reads that must succeed to show progress.
 const ENOUGH: u64 = 40;
 
-/// Nodes, a gateway and an operator; the addresses of all that serve data, the gateway's last.
+/// Starts nodes, a gateway and an admin server. The returned addresses are those of the nodes, then the gateway's.
 fn start(nodes: usize) -> (Cluster, Vec<SocketAddr>, Operator) {
     let mut cluster = Cluster::start_with(nodes, &BY_HAND);
     let mut addresses = cluster.addresses();
@@ -48,7 +48,8 @@ fn no_request_fails_or_goes_wrong_while_the_ring_is_reshaped() {
     assert!(groups.iter().any(|group| group.id == child), "{groups:?}");
     assert!(groups.iter().all(|group| group.range_version == parent.range_version + 1));
 
-    // The upper one is parted where it is told to, and its leader goes elsewhere: what comes must bring them together again.
+    // Split the upper group at an explicit position and transfer its leadership. The later operations must then
+    // colocate the leaders again.
     let upper = groups.iter().find(|group| group.id == child).expect("it is there");
     operator.order(&child, "split", r#"{"at":"f0"}"#);
     workload.wait_progress(ENOUGH);
@@ -56,7 +57,7 @@ fn no_request_fails_or_goes_wrong_while_the_ring_is_reshaped() {
     let groups = operator.settled_with(3);
     assert!(groups.iter().any(|group| group.start == "f0"));
 
-    // The boundary moves down, up, and down again from the other side.
+    // Move the boundary down and up through the lower group, then down through the upper group.
     for (group, body, boundary) in [
         (&parent.id, r#"{"boundary":"60"}"#, "60"),
         (&parent.id, r#"{"boundary":"a0"}"#, "a0"),
@@ -69,7 +70,7 @@ fn no_request_fails_or_goes_wrong_while_the_ring_is_reshaped() {
     }
     assert_ne!(upper.start, "70");
 
-    // Members move to the other nodes, of each group to another one: those that merge have to be given the same members first.
+    // Move one replica of each group to a different new node. The merges must then align the memberships first.
     for (group, newcomer) in [&parent.id, &child].into_iter().zip(&newcomers) {
         let leader = operator.groups().into_iter().find(|known| known.id == *group).expect("it is there").leader;
         operator.order(group, "members", &format!(r#"{{"add":["{newcomer}"],"remove":["{leader}"]}}"#));
@@ -78,7 +79,7 @@ fn no_request_fails_or_goes_wrong_while_the_ring_is_reshaped() {
         assert!(voters.iter().any(|voters| voters.contains(newcomer) && !voters.contains(&leader)), "{voters:?}");
     }
 
-    // All become one again.
+    // Merge back into a single group.
     for count in [2, 1] {
         operator.order(&parent.id, "merge", "");
         workload.wait_progress(ENOUGH);
@@ -99,7 +100,8 @@ fn a_leader_killed_in_the_middle_of_a_merge_leaves_a_whole_ring() {
     let workload = Workload::start(3, &addresses[3..]);
     workload.wait_progress(ENOUGH);
     let parent = only(&operator.settled()).id.clone();
-    // The gainer asks the loser for its vote a tick of a tenth of a second after it began; what comes then takes milliseconds.
+    // The target group requests the source group's vote one tick (100 ms) after the merge starts. The remaining steps
+    // take milliseconds.
     for delay in [0, 15, 102, 105, 110, 130] {
         if operator.settled().len() == 1 {
             operator.order(&parent, "split", r#"{"at":"80"}"#);
@@ -139,7 +141,7 @@ fn a_node_that_was_away_learns_what_became_of_its_groups() {
     let away = cluster.nodes.iter().position(|node| node.id() != parent.leader && node.id() != upper.leader);
     let away = away.expect("two leaders at most");
     cluster.nodes[away].kill();
-    // Both end while it is away, and another begins.
+    // While the node is down, its two groups merge, and the result splits twice.
     operator.order(&parent.id, "merge", "");
     operator.order(&parent.id, "split", r#"{"at":"40"}"#);
     operator.order(&parent.id, "split", r#"{"at":"20"}"#);
@@ -160,7 +162,7 @@ fn a_node_that_was_away_learns_what_became_of_its_groups() {
         wanted.sort();
         held == wanted
     });
-    // It counts: without it and another one nothing could be read.
+    // With another node down, a majority needs the restarted node.
     let other = (away + 1) % 3;
     cluster.nodes[other].kill();
     workload.wait_progress(ENOUGH);
@@ -188,7 +190,7 @@ fn groups_on_different_nodes_find_each_others_keys_and_are_brought_together_to_m
     let workload = Workload::start(4, &[addresses[0], addresses[3], gateway]);
     workload.wait_progress(ENOUGH);
     operator.order(&upper.id, "members", &format!(r#"{{"add":["{id}"],"remove":["{gone}"]}}"#));
-    // The first node has only the lower group now, the newcomer only the upper one.
+    // The first node now hosts only the lower group, and the new node only the upper group.
     workload.wait_progress(ENOUGH);
     assert_eq!(workload.recorder.failed(), 0, "no request fails while a replica moves");
     operator.order(&parent, "repartition", r#"{"boundary":"a0"}"#);
@@ -210,7 +212,7 @@ fn orders_that_make_no_sense_are_refused_and_change_nothing() {
         (group.id.as_str(), "merge", "", 409),
         (&group.id, "repartition", r#"{"boundary":"80"}"#, 409),
         (&group.id, "repartition", "", 400),
-        // Its only key lies alone.
+        // A group with a single key has no automatic split point.
         (&group.id, "split", "", 409),
         (&group.id, "split", r#"{"at":""}"#, 409),
         (&group.id, "split", r#"{"at":"8"}"#, 400),
@@ -259,7 +261,7 @@ fn what_is_done_is_done_for_the_next_order() {
     let parent = only(&operator.settled()).id.clone();
     let done = operator.order(&parent, "split", r#"{"at":"80"}"#);
     let child = text(&done["child"]);
-    // Each order comes as soon as the one before it is answered, and the group that lost acts next.
+    // Each operation starts as soon as the previous one returns, and involves the group that has just lost a range.
     let _ = operator.settled_with(2);
     for _ in 0..5 {
         operator.order(&parent, "repartition", r#"{"boundary":"60"}"#);
@@ -284,17 +286,18 @@ fn of_two_operators_at_once_one_is_heard() {
             .map(|(group, what, body)| std::thread::spawn(move || operator.try_order(&group, what, &body).status));
         threads.into_iter().map(|thread| thread.join().expect("an answer")).collect()
     };
-    // Both mean the group as they saw it: else the slower one's order may be for what the other has made of it.
+    // Both requests specify the range version. Otherwise the slower request could validly split the group a second
+    // time.
     let version = format!(r#"{{"range_version":{}}}"#, seen.range_version);
     let mut heard = both([(group.clone(), "split", version.clone()), (group.clone(), "split", version)]);
     heard.sort_unstable();
     assert_eq!(heard, [200, 409]);
     let groups = operator.settled_with(2);
     let other = groups.iter().find(|other| other.id != group).expect("the child").id.clone();
-    // Each wants to take over the other.
+    // Each group tries to absorb the other.
     let mut heard = both([(group, "merge", String::new()), (other, "merge", String::new())]);
     heard.sort_unstable();
-    // The other is told that its group is no more, or that it is not known.
+    // The losing request fails because its group has been merged away or is no longer known.
     assert!(matches!(heard[..], [200, 404 | 409]), "{heard:?}");
     let _ = operator.settled_with(1);
     for number in 0..20 {

@@ -1,4 +1,5 @@
-//! Scans: over a ring that changes, without a majority, for clients that do not read; and `scatterctl` on top of them.
+//! Scans during splits and merges, without a majority, and with stalled clients. Also covers the `scatterctl` commands
+//! that use scans.
 
 use scatter_e2e::cluster::{BY_HAND, Cluster, get_patiently, put_patiently};
 use scatter_e2e::http::{self, Connection, Request};
@@ -9,7 +10,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, Output};
 
-/// Sets `count` keys of a partition. Their names, in order.
+/// Writes `count` keys in one partition and returns them in order.
 fn fill(to: SocketAddr, partition: &str, count: usize, value: &[u8]) -> Vec<String> {
     let keys: Vec<String> = (0..count).map(|nth| format!("{partition}/{nth:04}")).collect();
     put_patiently(to, &keys[0], value);
@@ -43,7 +44,7 @@ fn keys_of(page: &Value) -> Vec<String> {
     rows.iter().map(|row| row["key"].as_str().expect("a key").to_owned()).collect()
 }
 
-/// All keys from a cursor on; `between` is called with the number of each page that has another behind it.
+/// Returns all keys from `cursor` on. Calls `between` with the page number after each page except the last.
 fn list(from: SocketAddr, query: &str, cursor: &str, mut between: impl FnMut(usize)) -> Vec<String> {
     let (mut keys, mut cursor) = (Vec::new(), cursor.to_owned());
     for number in 0.. {
@@ -56,7 +57,7 @@ fn list(from: SocketAddr, query: &str, cursor: &str, mut between: impl FnMut(usi
     keys
 }
 
-/// The keys of `users/` in one page, if the node has read it from its own replica.
+/// Scans one page of `users/`. Returns its keys only if the node read the page from its local replica.
 fn own_page(node: SocketAddr, consistency: &str) -> Option<Vec<String>> {
     let listed = || http::metric(node, "scatter_scan_rows_total");
     let before = listed();
@@ -64,7 +65,7 @@ fn own_page(node: SocketAddr, consistency: &str) -> Option<Vec<String>> {
     (listed() > before).then_some(keys)
 }
 
-/// Waits until the node's own replica has these keys of `users/`.
+/// Waits until the node's local replica has exactly these keys under `users/`.
 fn wait_until_held(node: SocketAddr, keys: &[String]) {
     wait::until_true("the node has applied all", || own_page(node, "any").is_some_and(|held| held == keys));
 }
@@ -92,7 +93,7 @@ fn each_key_comes_once_while_groups_split_and_merge_and_a_node_dies() {
     let mut backwards = list(gateway, "prefix=users/&limit=10&reverse", "", merge);
     backwards.reverse();
     assert_eq!(backwards, users);
-    // One of the groups lies around the ring's end by now.
+    // After the merges, one group's range wraps around the end of the ring.
     let leader = cluster.leader();
     let all = list(gateway, "limit=9&keys_only", "", |page| {
         if page == 3 {
@@ -129,7 +130,8 @@ fn a_node_reads_pages_that_may_be_old_from_its_own_replica() {
     let follower = cluster.nodes[(cluster.leader() + 1) % 3].http;
     let keys = fill(follower, "users", 5, b"Ada");
     wait_until_held(follower, &keys);
-    // A slow replica leaves a page to others. Members chosen by chance would make such a run once in three billion tries.
+    // Retry, because another member serves the page if the local replica is slow. A random choice of member would pass
+    // only once in three billion tries.
     wait::until_true("twenty pages in a row are its own", || {
         let mut asked = ["any", "bounded&max_staleness=1h"].repeat(10).into_iter();
         asked.all(|consistency| own_page(follower, consistency).as_ref() == Some(&keys))
@@ -188,7 +190,7 @@ fn scatterctl(gateway: SocketAddr, folder: &Path, line: &[&str]) -> Output {
     command.current_dir(folder).args(line).args(["--gateway", &format!("http://{gateway}")]).output().expect("it runs")
 }
 
-/// What a command prints that ends with this code: standard output, or else standard error.
+/// Asserts the exit code. Returns standard output if the code is 0, and standard error otherwise.
 fn said(run: Output, code: i32) -> String {
     assert_eq!(run.status.code(), Some(code), "{run:?}");
     String::from_utf8(if code == 0 { run.stdout } else { run.stderr }).expect("text")
@@ -258,7 +260,7 @@ fn an_import_and_an_export_that_broke_off_go_on() {
     assert_eq!(run(node, "import in --resume", 0), "imported 2200 keys\n");
     assert_eq!(get_patiently(gateway, "k/0000"), Some(b"since".to_vec()), "what was done is not done again");
 
-    // The file may grow to a page and a half.
+    // Limit the file size to about one and a half scan pages, so that the export fails partway.
     let limited = format!("trap '' XFSZ; ulimit -f 1800; exec \"$0\" export --file out --gateway http://{node}");
     let cut =
         Command::new("bash").arg("-c").arg(limited).arg(programs::path("scatterctl")).current_dir(folder).output();

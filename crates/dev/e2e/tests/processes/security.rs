@@ -1,4 +1,4 @@
-//! TLS, callers, limits and the audit log.
+//! TLS, authentication, authorization, quotas and the audit log.
 
 mod callers;
 mod changing;
@@ -22,7 +22,7 @@ fn admin(cluster: &mut Cluster) -> &mut Member {
     cluster.admin.as_mut().expect("an admin program")
 }
 
-/// Adds a caller with a role of its own to the auth file.
+/// Adds a user with a dedicated role to the auth file. Returns the user's credentials.
 fn add_caller(security: &Security, name: &str, rights: &str, limits: &str) -> Proof {
     let (token, line) = scatter_auth::token::generate(1);
     let entry =
@@ -35,7 +35,7 @@ fn ask(proof: &Proof, to: SocketAddr, method: &str, path: &str) -> Reply {
     Request::new(method, path).with_proof(proof).ask(to).expect("a reply")
 }
 
-/// Has all programs read their files, and waits until each has taken some.
+/// Runs `change`, sends SIGHUP, and waits until every server has reloaded its security files.
 fn reload(cluster: &mut Cluster, change: impl FnOnce()) {
     let taken = |member: &mut Member| member.said().matches("\"files_taken\"").count();
     let before: Vec<usize> = cluster.members().map(taken).collect();
@@ -46,7 +46,7 @@ fn reload(cluster: &mut Cluster, change: impl FnOnce()) {
     });
 }
 
-/// The texts of the ring's problems of a kind.
+/// Returns the messages of the problems of one kind in `/v1/ring`.
 fn problems(admin: SocketAddr, kind: &str) -> Vec<String> {
     let ring = http::get(admin, "/v1/ring").expect("the ring").json();
     let all = ring["problems"].as_array().into_iter().flatten();

@@ -1,4 +1,4 @@
-//! A cluster that is treated well.
+//! Normal operation: reads, writes, clean restarts and stale reads.
 
 use scatter_e2e::cluster::{Cluster, get_patiently, put_patiently};
 use scatter_e2e::http::{self, Request};
@@ -59,7 +59,7 @@ fn boot(status: &serde_json::Value) -> u64 {
 fn a_terminated_leader_hands_over_and_ends_well() {
     let mut cluster = Cluster::start(3);
     put_patiently(cluster.addresses()[0], "a", b"1");
-    // Nobody but a leader that hands over makes these two stand for election.
+    // With these long election timeouts, the followers campaign only on a leadership transfer.
     let leader = cluster.leader();
     for index in (0..3).filter(|index| *index != leader) {
         let node = &mut cluster.nodes[index];
@@ -111,7 +111,7 @@ fn a_follower_answers_reads_that_may_be_a_little_old_and_tells_how_old() {
     assert_eq!(old.header("scatter-consistency"), Some("bounded"));
     let any = read("consistency=any");
     assert_eq!((any.status, any.header("scatter-staleness").is_some()), (200, true));
-    // Nobody vouches for it any more, and nobody else can be asked.
+    // No leader confirms the follower's freshness any more, and no other node can serve the read.
     wait::until_true("its lease on the past has ended", || read("consistency=bounded&max_staleness=1ms").status >= 500);
     assert!(read("").status >= 500);
 }

@@ -1,18 +1,18 @@
-//! Programs that cannot start: what they say, and how they end.
+//! Error messages and exit codes of servers that cannot start.
 
 use scatter_e2e::cluster::{Cluster, Member, get_patiently, put_patiently};
 use scatter_e2e::{programs, wait};
 use std::net::TcpListener;
 use std::process::{Command, Output, Stdio};
 
-/// The exit code of a bad command line or configuration.
+/// Exit code for an invalid command line or configuration.
 const USAGE: i32 = 2;
-/// The exit code of everything else that goes wrong.
+/// Exit code for all other failures.
 const FAILURE: i32 = 1;
 
-/// Runs a command that is to end by itself.
+/// Runs a command that must exit by itself. Returns its exit code and standard error.
 fn run(mut command: Command) -> (i32, String) {
-    // A place of its own, should it start after all and make the default data directory.
+    // Use a temporary working directory, in case the server does start and creates the default data directory.
     let folder = tempfile::tempdir().expect("a folder");
     command.current_dir(&folder).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("a program");
@@ -29,7 +29,7 @@ fn run(mut command: Command) -> (i32, String) {
     (status.code().expect("an exit code"), said)
 }
 
-/// Expects a program to end with `code`, having named each of `words`.
+/// Checks that the command exits with `code` and that its error message contains all of `words`.
 fn refuses(command: Command, code: i32, words: &[&str]) {
     let shown = format!("{command:?}");
     let (found, said) = run(command);
@@ -81,7 +81,6 @@ fn a_bad_configuration_names_key_value_and_what_is_allowed() {
     }
 }
 
-/// A second program's command, on ports of its own.
 fn double(cluster: &mut Cluster) -> usize {
     cluster.push_node(&[])
 }
@@ -135,7 +134,8 @@ fn a_data_directory_that_cannot_be_written_is_named() {
     let file = folder.path().join("a-file");
     std::fs::write(&file, "in the way").expect("a file");
     let mut cluster = Cluster::prepare(0, &[]);
-    // A file in the place of the folder, of its parent, and a file system that takes no files. The superuser too meets these.
+    // The cases: the path is a file, its parent is a file, and its file system allows no new files. All three also fail
+    // for root.
     for place in [file.clone(), file.join("below"), "/proc/scatter".into()] {
         let index = double(&mut cluster);
         let place = place.display().to_string();

@@ -1,4 +1,4 @@
-//! What leaders hear of the groups around theirs: the way on a ring larger than the nodes' tables, and how busy neighbours are.
+//! Neighbour probes: far links on a ring that exceeds the gossip table, and merges based on a neighbour's load.
 
 use scatter_e2e::cluster::{BY_HAND, Cluster, get_patiently, put_patiently, text};
 use scatter_e2e::http;
@@ -7,7 +7,7 @@ use scatter_e2e::wait;
 
 const GROUPS: u32 = 24;
 
-/// Levels of far links on a ring of that many groups: 1, 2, 4, 8 and 16 groups ahead.
+/// Far links per group on a ring of this size. They point 1, 2, 4, 8 and 16 groups ahead.
 const LEVELS: u32 = 5;
 
 #[test]

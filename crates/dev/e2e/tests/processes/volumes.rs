@@ -1,4 +1,4 @@
-//! Volumes on which a node cannot work: it says why, in one line, and touches nothing.
+//! A node on an unusable volume logs one error line and exits without changing its data.
 
 use scatter_e2e::cluster::{Cluster, Member, get_patiently, put_patiently};
 use scatter_e2e::small_disk;
@@ -10,10 +10,10 @@ use std::process::{Command, Stdio};
 
 const DISK_MEBIBYTES: u32 = 64;
 
-/// What lets a node work on so small a disk.
+/// Settings that let a node run on the small disk.
 const SMALL: [(&str, &str); 2] = [("storage.segment_bytes", "1048576"), ("storage.memtable_bytes", "1048576")];
 
-/// All files below a folder, with what is in them.
+/// Returns the paths and contents of all files under a directory.
 fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     for entry in std::fs::read_dir(folder).expect("a folder") {
@@ -28,7 +28,7 @@ fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     found
 }
 
-/// Expects the program to end with one line that says what is wrong, and to leave the data alone.
+/// Checks that the node exits with one error line that contains all of `words`, and leaves its data unchanged.
 fn expect_refusal(mut command: Command, data: &Path, words: &[&str]) {
     let before = files(data);
     let output = command.stdin(Stdio::null()).output().expect("a program");
@@ -39,7 +39,7 @@ fn expect_refusal(mut command: Command, data: &Path, words: &[&str]) {
     assert!(files(data) == before, "it changed files");
 }
 
-/// A node that was there before, with a key, and is ended.
+/// Starts the node, writes one key and stops the node.
 fn prepare(node: &mut Member) {
     node.start();
     node.wait_ready();
@@ -105,7 +105,7 @@ fn a_volume_of_another_user_is_named_and_left_alone() {
     std::fs::set_permissions(cluster.folder(), open.clone()).expect("allowed");
     let node = &mut cluster.nodes[0];
     let (log, own) = (node.data.join("log"), node.command());
-    // The other user may have no way to where the programs lie.
+    // Copy the executable, because the other user may not have access to the build directory.
     let program = node.data.with_file_name("program");
     std::fs::copy(own.get_program(), &program).and_then(|_| std::fs::set_permissions(&program, open)).expect("a copy");
     let mut command = Command::new(program);
@@ -115,7 +115,7 @@ fn a_volume_of_another_user_is_named_and_left_alone() {
         command.uid(65_532);
     }
     let allow = |mode| std::fs::set_permissions(&log, std::fs::Permissions::from_mode(mode)).expect("allowed");
-    // To the superuser its own files are open whatever they say.
+    // Root ignores file modes, so it switches to another user above. Other users remove their own write permission.
     if !is_root {
         allow(0o500);
     }

@@ -1,4 +1,4 @@
-//! `?wait=`: long polls and locks, through changes of leaders, and the examples of the documentation.
+//! Long polls and locks (`?wait=`) across leader changes, and the examples in the docs.
 
 use scatter_e2e::cluster::{BY_HAND, Cluster, get_patiently, put_patiently};
 use scatter_e2e::http::{self, Reply, Request, Sent};
@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 
 const ABSENT: &str = "If-None-Match: *";
 
-/// Sends a request that may wait longer than the test does.
+/// Sends a request whose `wait` exceeds the test's timeout.
 fn begin(to: SocketAddr, method: &str, key: &str, headers: &[&str], body: &[u8]) -> Sent {
     let path = format!("/v1/kv/{key}?wait=5m");
     let request = Request { limit: wait::LIMIT, ..Request::new(method, &path) };
@@ -74,7 +74,7 @@ fn a_lock_goes_round_in_order_of_arrival_and_never_to_a_client_that_is_gone() {
     assert_eq!(decided(&cluster), before, "waiting writes nothing");
     drop(lockers.remove(1));
     until_waiting(&cluster, 4);
-    // Its answer shows that the last one has its ticket too.
+    // By the time this request times out, the last waiter has also received its ticket (its place in the wait queue).
     let late = Request::new("PUT", "/v1/kv/lock?wait=200ms").with_headers(&[ABSENT]).ask(gateway).expect("an answer");
     assert!(late.status == 412 && late.is_not_applied(), "{}", late.text());
     cluster.nodes[leader].kill();
@@ -138,7 +138,7 @@ fn limits_are_named_and_a_program_that_ends_sends_those_away_who_wait() {
     assert_eq!((write.status, write.is_not_applied(), read.status), (503, true, 503));
 }
 
-/// Runs the script that stands behind a heading of `docs/reference/http-api.md`.
+/// Runs the first shell script under `heading` in the docs.
 fn example(heading: &str, gateway: SocketAddr, cluster: &Cluster) -> Child {
     let (_, section) =
         include_str!("../../../../../docs/reference/http-api.md").split_once(&format!("# {heading}\n")).expect(heading);

@@ -1,4 +1,4 @@
-//! Callers at the HTTP ports of all three programs.
+//! Authentication, authorization and quotas on the HTTP ports of the node, gateway and admin server.
 
 use super::{add_caller, admin, ask, gateway, reload};
 use scatter_e2e::cluster::{Cluster, get_patiently, put_patiently};
@@ -25,7 +25,7 @@ fn no_route_of_any_document_is_left_out() {
                 let is_open = ["/", "/livez", "/readyz"].contains(&path.as_str());
                 let takes_a_name = ["/version", "/openapi.json", "/v1/auth"].contains(&path.as_str());
                 let listed = &item[method.to_lowercase()]["responses"];
-                // One world has the key and the group, and one has not.
+                // The status must not reveal whether the key or group exists.
                 let [there, missing] = [("there", group.as_str()), ("other", "ab")].map(|(key, id)| {
                     let path = path.replace("{key}", key).replace("{id}", id);
                     [&nobody, &idle].map(|proof| ask(proof, program, method, &path).status)
@@ -202,6 +202,6 @@ fn requests_go_on_while_the_audits_disk_is_full() {
     let data = gateway(&mut cluster).http;
     assert_eq!(ask(&nobody(&security), data, "GET", "/v1/kv/a").status, 401);
     put_patiently(data, "a", b"1");
-    // That the files were taken, and the refusal.
+    // Two audit events are lost: the loading of the security files and the rejected request.
     wait::until_true("the lines are counted", || http::metric(data, "scatter_audit_lost_total") == Some(2));
 }

@@ -1,4 +1,4 @@
-//! Certificates and modes change under load, and no request fails.
+//! Certificate rotation and changes of the TLS and auth modes under load, without failed requests.
 
 use super::{admin, gateway, reload};
 use scatter_e2e::cluster::{Cluster, Member, get_patiently, put_patiently};
@@ -30,7 +30,7 @@ fn leaves_and_then_the_root_are_replaced() {
         ["node.key", "node.pem", "gateway.key", "gateway.pem", "admin.key", "admin.pem"].into_iter().for_each(take)
     });
     workload.wait_progress(20);
-    // Connections that rest on the old root are cut off, and made anew.
+    // Connections that were verified with the old root are closed and re-established.
     reload(&mut cluster, || take("authority.pem"));
     assert!(
         cluster.nodes[0]
@@ -51,7 +51,8 @@ fn restart(member: &mut Member) {
     member.wait_ready();
 }
 
-/// `SCATTER_RELEASED` names a folder with the programs of the last release. One node then begins and ends as that.
+/// If `SCATTER_RELEASED` names a directory with the last release's executables, one node runs that release at the start
+/// and the end of the test.
 #[test]
 fn a_plain_cluster_becomes_secure_and_plain_again() {
     let mut cluster = Cluster::prepare(3, &[]);
@@ -67,7 +68,7 @@ fn a_plain_cluster_becomes_secure_and_plain_again() {
     let mut workload = Workload::start(3, &cluster.addresses());
     for (step, (tls, auth)) in steps.into_iter().enumerate() {
         for turn in 0..5 {
-            // As behind a balancer, the program that restarts is not asked.
+            // Route requests away from the restarting server, as a load balancer would.
             let asked = [if turn == 3 { cluster.nodes[0].http } else { gateway(&mut cluster).http }];
             workload.turn_to(&asked);
             workload.wait_progress(5);

@@ -1,11 +1,11 @@
-//! `scatterctl`, and the manual's commands for openssl.
+//! The security commands of `scatterctl`, and the `openssl` commands in the docs.
 
 use super::{admin, gateway};
 use scatter_e2e::cluster::Cluster;
 use scatter_e2e::programs;
 use std::process::Command;
 
-/// Runs lines of a shell in the cluster's folder, which is its home too. Returns the exit code, and all that was said.
+/// Runs a shell script with the cluster's directory as working and home directory. Returns the exit code and output.
 fn shell(cluster: &mut Cluster, lines: &str) -> (Option<i32>, String) {
     let programs = programs::path("scatterctl").with_file_name("");
     let mut command = Command::new("sh");

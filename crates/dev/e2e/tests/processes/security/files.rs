@@ -1,4 +1,4 @@
-//! Files that are bad, and ports that stand open.
+//! Invalid security files, expired certificates and unprotected ports.
 
 use super::{admin, gateway, problems};
 use scatter_e2e::cluster::{Cluster, put_patiently};
@@ -41,7 +41,7 @@ fn a_bad_file_ends_a_start_and_is_a_problem_later() {
             put_patiently(cluster.nodes[0].http, "a", b"1");
         });
     }
-    // Without a signal too.
+    // The servers reload the restored files even without SIGHUP.
     wait::until_true("all is taken", || problems(admin, "files_not_taken").is_empty());
 }
 

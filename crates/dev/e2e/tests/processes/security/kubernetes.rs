@@ -1,4 +1,4 @@
-//! Service accounts as callers, against an API server of the test's own.
+//! Authentication of Kubernetes service accounts, against a mock API server.
 
 use super::{admin, ask, gateway, problems};
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
@@ -14,7 +14,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 
-/// A token of a service account.
+/// Returns a signed service account JWT.
 fn token(key: &Ed25519KeyPair, id: &str, account: &str, audience: &str) -> String {
     let end = SystemTime::now().duration_since(UNIX_EPOCH).expect("a time").as_secs() + 3600;
     let subject = format!("system:serviceaccount:shop:{account}");
@@ -24,7 +24,7 @@ fn token(key: &Ed25519KeyPair, id: &str, account: &str, audience: &str) -> Strin
     format!("{text}.{}", URL_SAFE_NO_PAD.encode(key.sign(text.as_bytes())))
 }
 
-/// Tells its keys over TLS, to the holder of one token.
+/// Runs a mock API server that serves its JWKS over TLS to clients that present `token`.
 async fn serve(listener: TcpListener, tls: Tls, token: String, keys: Value) -> std::io::Result<()> {
     loop {
         let Ok(stream) = tls.accept(Port::Http, listener.accept().await?.0).await else { continue };

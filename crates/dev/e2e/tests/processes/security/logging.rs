@@ -1,4 +1,4 @@
-//! The lines that requests cause in the text log.
+//! Request lines and audit events in the text log.
 
 use super::{admin, gateway};
 use scatter_e2e::cluster::Cluster;

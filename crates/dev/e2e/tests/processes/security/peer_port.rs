@@ -1,4 +1,4 @@
-//! Certificates at the peer port, by a client of the test's own.
+//! Certificate-based authorization on the peer port, tested with a raw protocol client.
 
 use super::{admin, gateway, reload};
 use scatter_core::command::{Command, Condition, Operation, Write};
@@ -35,14 +35,14 @@ fn sign(security: &Security, stem: &str, name: &str) {
     security.authority.sign(stem, &names, issue::validity(SystemTime::now(), 1)).expect("signed");
 }
 
-/// Gives the certificate of `edge.example` the keys under `public/`.
+/// Issues a certificate for `edge.example` and grants it access to the keys under `public/`.
 fn add_edge(security: &Security, stem: &str) {
     sign(security, stem, "edge.example");
     let entry = "[role.public]\nread = [\"public/\"]\nwrite = [\"public/\"]\n[who.edge]\nroles = [\"public\"]\ncertificate = \"edge.example\"";
     security.write("auth.toml", &(security.read("auth.toml") + entry));
 }
 
-/// Every kind of request that concerns a key.
+/// Returns one request of every kind that accesses the key `name`.
 fn about(name: &str) -> Vec<ClientBody> {
     let (key, open) = (Key::new(name.to_owned()).expect("a key"), Key::new("public/other").expect("a key"));
     let write = |operation| ClientBody::write(&Command { lane: None, idempotency: None, operation });
@@ -99,7 +99,7 @@ fn a_node_judges_each_request_by_the_certificate() {
             bodies.into_iter().map(|body| runtime.block_on(connection.request(body, 60_000, 0)).expect("a reply")),
         )
     };
-    // Two worlds: one without the key, and one with it.
+    // The rejections must not reveal whether the key exists.
     let refused = || ["edge", "admin"].map(|stem| ask(stem, about("private/1")));
     let without = refused();
     put_patiently(node, "private/1", b"secret");
