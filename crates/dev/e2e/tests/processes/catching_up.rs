@@ -31,7 +31,7 @@ fn a_node_is_not_ready_before_it_has_what_it_missed() {
     let mut told = false;
     wait::until_true("it is ready", || {
         let Ok(ready) = http::get(node.http, "/readyz") else { return false };
-        told |= ready.text().contains("the node catches up");
+        told |= ready.text().contains("the node is catching up");
         ready.status == 200
     });
     let applied = slot(node, "applied");
@@ -48,6 +48,6 @@ fn a_node_is_not_ready_before_it_has_what_it_missed() {
     let missed = slot(&cluster.nodes[leader], "decided");
     while slot(node, "applied") < missed {
         let ready = http::get(node.http, "/readyz").expect("an answer");
-        assert!(ready.status == 200 || !ready.text().contains("catches up"), "{}", ready.text());
+        assert!(ready.status == 200 || !ready.text().contains("is catching up"), "{}", ready.text());
     }
 }

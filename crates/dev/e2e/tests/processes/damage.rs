@@ -100,7 +100,7 @@ fn expect_another(cluster: &mut Cluster, victim: usize, before: &str) {
     let node = &cluster.nodes[victim];
     assert_ne!(node.id(), before, "{}", node.said());
     assert_eq!(node.role(), "", "it votes in no group");
-    node.wait_said("this node starts anew under another id");
+    node.wait_said("starting as an empty node with a new ID");
     let aside = node.data.join("set-aside-1");
     assert!(aside.join("log").is_dir() && aside.join("store").is_dir(), "what was there is kept");
     assert_eq!(cluster.group().1, voters);
@@ -294,11 +294,11 @@ fn a_disk_that_is_damaged_again_and_again_keeps_one_copy() {
         assert_eq!(std::fs::read(newest.join("log/from-round")).expect("the trace"), round.to_string().as_bytes());
     }
     wait::until_true("it is said twice", || {
-        node.said().matches("data set aside earlier gave way to the newest").count() == 2
+        node.said().matches("deleted older set-aside data").count() == 2
     });
     node.restart();
     node.wait_ready();
-    node.wait_said("data of a former node takes up space");
+    node.wait_said("data of a previous node uses disk space");
 }
 
 /// Checks that after `change` the node exits with `message` and keeps its data. After `undo`, the node must start with

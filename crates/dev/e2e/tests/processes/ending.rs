@@ -50,6 +50,6 @@ fn others_lead_while_slow_clients_are_waited_for() {
     drop(half_a_head);
     assert!(cluster.nodes[old].wait().success());
     let said = cluster.nodes[old].said();
-    assert!(!said.contains("the drain is over with requests under way"), "{said}");
+    assert!(!said.contains("drain timed out"), "{said}");
     assert_eq!(cluster.leader_without(&[old]), new, "it was not led by the old one again");
 }

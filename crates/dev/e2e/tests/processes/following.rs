@@ -140,7 +140,7 @@ fn lose_spans(to: SocketAddr) {
     assert_eq!(http::metric(address, SENT), Some(0));
     let gateway = cluster.gateway.as_mut().expect("it runs");
     assert_eq!(gateway.terminate().code(), Some(0), "nor does its end wait for long");
-    assert_eq!(gateway.said().matches("spans are not taken").count(), 1, "{}", gateway.said());
+    assert_eq!(gateway.said().matches("span export failed").count(), 1, "{}", gateway.said());
 }
 
 #[test]

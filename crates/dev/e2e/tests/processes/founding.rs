@@ -162,7 +162,7 @@ fn a_node_of_another_cluster_is_refused() {
     stranger.set("cluster.seeds", &seeds);
     stranger.start();
     wait::until_true("one of the two tells of it", || {
-        cluster.nodes[0].said().contains("another") || stranger.said().contains("refused")
+        cluster.nodes[0].said().contains("another") || stranger.said().contains("rejected")
     });
     assert_eq!(cluster_id(stranger), None, "{}", stranger.said());
     let nodes = cluster.start_admin();
@@ -206,10 +206,10 @@ fn a_node_that_the_founders_do_not_name_says_so() {
     node.start();
     wait::until_true("it says so where it is asked", || {
         let ready = http::get(node.http, "/readyz");
-        let is_told = |text: &str| text.contains("`cluster.founders` does not name this node");
+        let is_told = |text: &str| text.contains("`cluster.founders` does not list this node");
         ready.is_ok_and(|ready| ready.status == 503 && is_told(&ready.text())) && is_told(&problem(node))
     });
-    node.wait_said("`cluster.founders` does not name this node");
+    node.wait_said("`cluster.founders` does not list this node");
 }
 
 #[test]

@@ -15,7 +15,7 @@ fn expect_service(member: &mut Member, key: &str) {
     member.process().terminate();
     wait::until_true("it is not ready any more", || {
         let ready = http::get(member.http, "/readyz").expect("it still takes connections");
-        ready.status == 503 && ready.text().contains("about to end")
+        ready.status == 503 && ready.text().contains("shutting down")
     });
     let path = format!("/v1/kv/{key}");
     for (connection, method, status) in [

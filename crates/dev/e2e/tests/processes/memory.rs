@@ -22,7 +22,7 @@ fn the_cache_is_a_part_of_the_memory_there_is_unless_it_is_set() {
     let machine = machine.lines().find_map(|line| line.strip_prefix("MemTotal:")?.trim().strip_suffix(" kB"));
     assert!(memory <= machine.expect("a total").parse::<u64>().expect("a number") * 1024, "{said}");
     assert_eq!(cache, Some(memory / 4), "{said}");
-    assert!(!said.contains("is more than there is"), "{said}");
+    assert!(!said.contains("exceed the available memory"), "{said}");
 
     node.kill();
     node.set("storage.cache_bytes", "5000000");
@@ -30,7 +30,7 @@ fn the_cache_is_a_part_of_the_memory_there_is_unless_it_is_set() {
     node.start();
     wait::until_true("it warns", || {
         let said = node.said();
-        let mut lines = said.lines().filter(|line| line.contains("WARN") && line.contains("is more than there is"));
+        let mut lines = said.lines().filter(|line| line.contains("WARN") && line.contains("exceed the available memory"));
         lines.any(|line| line.contains("consensus.log_memory_bytes") && line.contains("storage.cache_bytes 5000000"))
     });
     node.wait_ready();

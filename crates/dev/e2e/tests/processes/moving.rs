@@ -266,7 +266,7 @@ fn a_disk_that_fills_up_on_the_receiving_side_of_a_migration_costs_nothing() {
     let reply = operator.try_order(&group, "members", &change);
     assert!(matches!(reply.status, 409 | 503 | 504), "it does not fit: {} {}", reply.status, reply.text());
     // The node abandons the snapshot to leave space for other groups. The transfer is retried later.
-    cluster.nodes[index].wait_said("gave up a copy of a group");
+    cluster.nodes[index].wait_said("abandoned an incoming snapshot");
     assert!(cluster.nodes[index].process().ended().is_none(), "it goes on");
     let again = operator.try_order(&group, "members", &change);
     assert!(matches!(again.status, 409 | 503 | 504), "it does not fit: {} {}", again.status, again.text());

@@ -34,8 +34,8 @@ fn expect_unwell(member: &Member, probe: &str, reason: &str) {
 fn each_program_tells_how_the_running_one_is() {
     let mut cluster = Cluster::prepare(2, &[]);
     let missing = cluster.nodes[1].peer.to_string();
-    expect_unwell(&cluster.nodes[0], "live", "nobody listens");
-    expect_unwell(&cluster.nodes[0], "ready", "nobody listens");
+    expect_unwell(&cluster.nodes[0], "live", "connection refused");
+    expect_unwell(&cluster.nodes[0], "ready", "connection refused");
     cluster.nodes[0].start();
     wait::until_true("it answers, and waits for the other", || {
         check(&cluster.nodes[0], "live").0 && check(&cluster.nodes[0], "ready").1.contains(&missing)
@@ -133,9 +133,9 @@ fn a_node_that_still_opens_its_data_is_alive_and_says_what_it_does() {
     assert!(Command::new("mkfifo").arg(&pipe).status().expect("mkfifo").success());
     std::fs::remove_file(&file).and_then(|()| std::fs::hard_link(&pipe, &file)).expect("the pipe in its place");
     node.start();
-    wait::until_true("it says what it does", || check(node, "ready").1.contains("opens its data store"));
+    wait::until_true("it says what it does", || check(node, "ready").1.contains("opening the data store"));
     expect_well(node, "live");
-    expect_unwell(node, "ready", "opens its data store");
+    expect_unwell(node, "ready", "opening the data store");
     wait::until_true("it is ready", || {
         feed(&pipe, &bytes);
         check(node, "ready").0

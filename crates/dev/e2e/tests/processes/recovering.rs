@@ -88,7 +88,7 @@ fn a_group_that_lost_its_majority_goes_on_with_its_survivor() {
         // Recovery is rejected until the failure of the two nodes has been detected.
         let reply = wait::until("the group is recovered", || {
             let reply = recover(operator, "", &order(group, r#","unsafe":true"#));
-            let early = ["has a leader", "have not given it up"].iter().any(|why| reply.text().contains(why));
+            let early = ["has a leader", "has not declared it dead"].iter().any(|why| reply.text().contains(why));
             assert!(early || reply.status == 200, "{}", reply.text());
             (!early).then_some(reply)
         });

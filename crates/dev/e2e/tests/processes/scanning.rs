@@ -220,7 +220,7 @@ fn scatterctl_lists_exports_deletes_and_imports_any_keys() {
     assert_eq!(run("delete --prefix users --yes", 0), "deleted 131 keys\n");
     assert_eq!(run("delete --prefix . --yes", 0), "deleted 2 keys\n");
     put_patiently(gateway, "users/0007", b"newer");
-    assert_eq!(run("import all.jsonl --create", 0), "imported 132 keys; 2 existed and stay as they were\n");
+    assert_eq!(run("import all.jsonl --create", 0), "imported 132 keys; 2 already existed and were skipped\n");
     assert_eq!(get_patiently(gateway, "users/0007"), Some(b"newer".to_vec()));
     for key in ["?key=..", "..%2F%ff%00", "a+b%20c", "users"] {
         assert_eq!(get_patiently(gateway, key), Some(b"\xff\x1b".to_vec()), "{key}");
@@ -254,9 +254,9 @@ fn an_import_and_an_export_that_broke_off_go_on() {
         .expect("written");
     put_patiently(gateway, "k/0000", b"");
     let failed = run(gateway, "import in", 1);
-    assert!(failed.contains("line 2101, key k/2100") && failed.contains("keys; --resume goes on"), "{failed}");
+    assert!(failed.contains("line 2101, key k/2100") && failed.contains("keys; continue with --resume"), "{failed}");
     put_patiently(gateway, "k/0000", b"since");
-    assert!(run(node, "import in --resume --create", 1).contains("is of another"));
+    assert!(run(node, "import in --resume --create", 1).contains("belongs to a different"));
     assert_eq!(run(node, "import in --resume", 0), "imported 2200 keys\n");
     assert_eq!(get_patiently(gateway, "k/0000"), Some(b"since".to_vec()), "what was done is not done again");
 
@@ -264,9 +264,9 @@ fn an_import_and_an_export_that_broke_off_go_on() {
     let limited = format!("trap '' XFSZ; ulimit -f 1800; exec \"$0\" export --file out --gateway http://{node}");
     let cut =
         Command::new("bash").arg("-c").arg(limited).arg(programs::path("scatterctl")).current_dir(folder).output();
-    assert!(said(cut.expect("it runs"), 1).contains("--resume goes on"));
+    assert!(said(cut.expect("it runs"), 1).contains("continue with --resume"));
     assert!(!folder.join("out").exists());
-    assert!(run(node, "export k/ --file out --resume", 1).contains("is of another"));
+    assert!(run(node, "export k/ --file out --resume", 1).contains("belongs to a different"));
     assert_eq!(run(node, "export --file out --resume", 0), "exported 2200 keys into out\n");
     assert!(std::fs::read_to_string(folder.join("out")).expect("it is there") == run(node, "export", 0));
     assert!(["in.resume", "out.partial", "out.partial.resume"].iter().all(|name| !folder.join(name).exists()));

@@ -30,7 +30,7 @@ fn an_operator_logs_in_and_is_told_what_is_refused() {
         ("scatterctl get a", 2, "--authority"),
         ("scatterctl drain --pods scatter --keep 3 --if-reachable", 2, "--authority"),
         ("scatterctl get a --authority security/authority.pem", 8, "scatterctl login"),
-        (&plain, 2, "HTTPS alone"),
+        (&plain, 2, "requires HTTPS"),
         ("echo wrong | scatterctl login --authority security/authority.pem", 8, "not known"),
         ("scatterctl login --authority security/authority.pem < security/operator.token", 0, "you are operator"),
         (
@@ -42,15 +42,15 @@ fn an_operator_logs_in_and_is_told_what_is_refused() {
         ("stat -c %a .config/scatter/logins.json", 0, "600"),
         ("scatterctl ring --token-file security/app.header", 8, "app may not see the status"),
         ("SCATTER_TOKEN=$(scatterctl auth token) scatterctl get a", 8, "not known"),
-        ("SCATTER_TOKEN=x scatterctl get a --gateway http://gateway.invalid", 2, "by https or to this machine"),
+        ("SCATTER_TOKEN=x scatterctl get a --gateway http://gateway.invalid", 2, "only over https or to localhost"),
         (
             "chmod 644 security/app.token; scatterctl get a --token-file security/app.token",
             0,
-            "every user of this machine",
+            "is world-readable",
         ),
-        ("scatterctl logout; scatterctl get a --authority security/authority.pem", 8, "without a name"),
+        ("scatterctl logout; scatterctl get a --authority security/authority.pem", 8, "anonymous client"),
         ("scatterctl auth explain app write a --file security/auth.toml", 0, "data writes *"),
-        ("scatterctl auth explain app order split --file security/auth.toml", 8, "may not give the order split"),
+        ("scatterctl auth explain app order split --file security/auth.toml", 8, "may not run the admin operation split"),
         ("printf '[who.a]\\nrole = 1' > bad; scatterctl auth check bad", 2, "bad, line 2"),
         ("scatterctl certs new", 2, "not overwritten"),
         ("scatterctl auth new", 2, "not overwritten"),
@@ -62,11 +62,11 @@ fn an_operator_logs_in_and_is_told_what_is_refused() {
         (
             "scatterctl certs sign spiffe://a/b --dir b; scatterctl certs revoke --dir b b/spiffe-a-b.pem",
             0,
-            "which has 1",
+            "(1 in total)",
         ),
-        ("scatterctl certs revoke b/n.pem", 2, "no certificate that this authority has signed"),
+        ("scatterctl certs revoke b/n.pem", 2, "not a leaf certificate signed by this authority"),
         ("scatterctl certs sign gateway --dir b >/dev/null; scatterctl certs show b/gateway.pem", 0, "kv.example"),
-        ("scatterctl certs revoke --dir b b/gateway.*.pem", 0, "which has 2"),
+        ("scatterctl certs revoke --dir b b/gateway.*.pem", 0, "(2 in total)"),
     ] {
         let (ended, said) = shell(&mut cluster, lines);
         assert!(ended == Some(code) && said.contains(words), "{lines}: {ended:?}\n{said}");

@@ -31,8 +31,8 @@ fn a_bad_file_ends_a_start_and_is_a_problem_later() {
     }
     std::fs::set_permissions(security.path("gateway.key"), std::fs::Permissions::from_mode(0o644)).expect("a key");
     cluster.start_all();
-    gateway(&mut cluster).wait_said("may read the key");
-    assert!(!cluster.nodes[0].said().contains("may read the key"));
+    gateway(&mut cluster).wait_said("is world-readable");
+    assert!(!cluster.nodes[0].said().contains("is world-readable"));
     let admin = admin(&mut cluster).http;
     for (name, text, words) in &bad {
         with(name, text, &mut || {

@@ -137,7 +137,7 @@ fn a_node_judges_each_request_by_the_certificate() {
     assert!(connect(Dialler::default()).is_err());
     assert!(
         connect(dialler(&security, "foreign"))
-            .is_err_and(|error| error.to_string().contains("names no program of this cluster"))
+            .is_err_and(|error| error.to_string().contains("matches no program of this cluster"))
     );
 
     let mut browser = std::net::TcpStream::connect(&address).expect("a connection");
@@ -162,7 +162,7 @@ fn a_gateway_is_worth_its_certificate_until_that_is_revoked() {
     put_patiently(data, "public/1", b"1");
     for reply in [http::put(data, "private/1", b"1"), http::get(admin, "/v1/keys?prefix=public/")] {
         let reply = reply.expect("a reply");
-        assert!(reply.status == 403 && reply.text().contains("a node refuses this program"), "{}", reply.text());
+        assert!(reply.status == 403 && reply.text().contains("a node denied this server's request"), "{}", reply.text());
     }
     let identity = [security.path("person.pem"), security.path("person.key")];
     let tls = scatter_tls::client::config(Some(&security.path(issue::AUTHORITY)), Some((&identity[0], &identity[1])));
