@@ -1,4 +1,4 @@
-"""Facts that the programs declare: in their help, their printed settings and their OpenAPI documents."""
+"""Extracts interface facts from the programs' help, printed settings and OpenAPI documents."""
 
 import re
 import subprocess

@@ -1,4 +1,4 @@
-"""Records the public interface of a release as lists of facts, or checks that a build still has all of them."""
+"""Records a release's public interface, one fact per line, or checks that a build is still compatible with it."""
 
 import argparse
 import sys
@@ -18,7 +18,7 @@ Source = Callable[[], Iterable[str]]
 
 
 def sections(cluster: Cluster, doc: Path) -> Iterator[tuple[str, Source, bool]]:
-    """Yields each list's name, the source of its facts, and whether they vary with timing."""
+    """Yields each list's name, the source of its facts, and whether the facts vary with timing."""
     yield "library", lambda: library.items(doc), False
     yield "flags", lambda: declared.flags(cluster.programs), False
     yield "settings", lambda: declared.settings(cluster.programs), False
@@ -56,9 +56,9 @@ def check(file: Path, source: Source, varies: bool) -> bool:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("action", choices=["record", "check"])
-    parser.add_argument("release", help="the name of the lists' folder")
-    parser.add_argument("programs", type=Path, help="the folder of the programs")
-    parser.add_argument("doc", type=Path, help="the folder of scatter-client's rustdoc pages")
+    parser.add_argument("release", help="the release name, used as the directory of its lists")
+    parser.add_argument("programs", type=Path, help="the directory of the programs")
+    parser.add_argument("doc", type=Path, help="the directory of scatter-client's rustdoc pages")
     options = parser.parse_args()
     lists = Path(__file__).parent / options.release
     if options.action == "check" and not lists.is_dir():

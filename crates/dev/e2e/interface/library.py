@@ -10,7 +10,7 @@ UNSTABLE_TRAITS = re.compile(r"\b(Freeze|UnsafeUnpin|StructuralPartialEq) for")
 
 
 def plain(markup: str) -> str:
-    """Returns a declaration on one line, however rustdoc has wrapped or folded it."""
+    """Returns a declaration on one line, regardless of how rustdoc has wrapped or folded it."""
     markup = re.sub(r"<summary.*?</summary>|ⓘ", "", markup).replace("<div", " <div").replace("</div>", " ")
     text = " ".join(html.unescape(re.sub(r"<[^>]*>", "", markup)).split())
     return text.replace("( ", "(").replace(", )", ")").replace(", }", " }").rstrip(",")

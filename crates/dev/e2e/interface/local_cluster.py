@@ -1,4 +1,4 @@
-"""Three voters, a spare node, a gateway and an admin program on loopback."""
+"""Runs three voters, a spare node, a gateway and an admin server on loopback."""
 
 import contextlib
 import http.client
@@ -25,7 +25,7 @@ def wait_until(description: str, condition: Callable[[], bool]) -> None:
             if condition():
                 return
         time.sleep(0.1)
-    raise TimeoutError(f"not within {WAIT_SECONDS} s: {description}")
+    raise TimeoutError(f"timed out after {WAIT_SECONDS} s waiting for: {description}")
 
 
 @dataclass
@@ -46,7 +46,7 @@ class Cluster:
         return ",".join(self.address(port) for port in (7001, 7002, 7003))
 
     def request(self, server: str, line: str, body: bytes | None = None, header: str = "") -> http.client.HTTPResponse:
-        """Sends a request such as "GET /v1/ring", and repeats it while it is refused without effect."""
+        """Sends a request such as "GET /v1/ring", and retries while the status is 503."""
         method, path = line.split()
         headers = dict([header.split(": ")]) if header else {}
         deadline = time.monotonic() + WAIT_SECONDS
@@ -81,7 +81,7 @@ class Cluster:
         return next(str(node["id"]) for node in nodes if node["peer"] == self.address(7000 + number))
 
     def lead_from_first_node(self) -> None:
-        """A node's replies depend on its role, so the node that the test asks must always have the same one."""
+        """Makes the first node the leader. The test queries that node, and its replies depend on its role."""
         node = self.node_id(1)
 
         def leads() -> bool:

@@ -1,4 +1,4 @@
-"""Facts from a running cluster: statuses, headers, JSON fields, exit codes and metrics."""
+"""Collects interface facts from a running cluster: statuses, headers, JSON fields, exit codes and metrics."""
 
 import json
 import re
@@ -28,7 +28,7 @@ def fields(place: str, value: object) -> Iterator[str]:
 
 
 def document_fields(place: str, text: str) -> Iterator[str]:
-    """Reads one JSON document or JSON lines."""
+    """Yields the fields of one JSON document or of JSON lines."""
     while text.startswith(("{", "[")):
         value, end = json.JSONDecoder().raw_decode(text)
         yield from fields(f"{place} ", value)
@@ -104,7 +104,7 @@ def status(cluster: Cluster) -> Iterator[str]:
 
 
 def problems(cluster: Cluster) -> Iterator[str]:
-    """Needs a dead node."""
+    """Yields the fields of problem reports. The cluster must have a dead node."""
     yield from fields("admin GET /v1/ring 200 .problems", cluster.get("admin", "/v1/ring")["problems"])
     yield from output(cluster, "doctor")
 

@@ -83,7 +83,7 @@ impl Shim {
         if built.is_ok_and(|status| status.success()) {
             return Some(Self { library });
         }
-        crate::not_run(test, "there is no C compiler to set clocks with");
+        crate::not_run(test, "the clock shim needs a C compiler");
         None
     }
 
@@ -131,7 +131,7 @@ impl Clocks {
     /// # Panics
     /// If the clocks are not paused.
     pub fn go_on(&mut self, process: &Process) {
-        self.behind += nanos(self.stopped.take().expect("clocks that stand").elapsed());
+        self.behind += nanos(self.stopped.take().expect("the clocks are paused").elapsed());
         self.tell(true);
         process.go_on();
     }
@@ -149,5 +149,5 @@ impl Clocks {
 }
 
 fn nanos(span: Duration) -> i64 {
-    i64::try_from(span.as_nanos()).expect("not that long")
+    i64::try_from(span.as_nanos()).expect("the duration fits in i64")
 }

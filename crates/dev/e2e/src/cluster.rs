@@ -121,7 +121,7 @@ impl Member {
     /// # Panics
     /// If the server is already running.
     pub fn start(&mut self) {
-        assert!(self.process.is_none(), "{} runs", self.name);
+        assert!(self.process.is_none(), "{} is already running", self.name);
         self.process = Some(Process::start(&self.name, self.command(), &self.log));
     }
 
@@ -130,7 +130,7 @@ impl Member {
     /// # Panics
     /// If the server is already running.
     pub fn start_with_errors(&mut self, errors: Stdio) {
-        assert!(self.process.is_none(), "{} runs", self.name);
+        assert!(self.process.is_none(), "{} is already running", self.name);
         self.process = Some(Process::start_with(&self.name, self.command(), &self.log, errors));
     }
 
@@ -144,7 +144,7 @@ impl Member {
     /// # Panics
     /// If the server is not running.
     pub fn process(&mut self) -> &mut Process {
-        self.process.as_mut().unwrap_or_else(|| panic!("{} does not run", self.name))
+        self.process.as_mut().unwrap_or_else(|| panic!("{} is not running", self.name))
     }
 
     /// True if the test has started the server and has not stopped it.
@@ -186,7 +186,7 @@ impl Member {
 
     /// Waits until the log contains `text`. Lines can appear late, because a background thread writes the log.
     pub fn wait_said(&self, words: &str) {
-        wait::until_true(&format!("{} says \"{words}\"", self.name), || self.said().contains(words));
+        wait::until_true(&format!("{} logs \"{words}\"", self.name), || self.said().contains(words));
     }
 
     /// Waits until `/readyz` returns 200.
@@ -197,7 +197,7 @@ impl Member {
         let what = format!("{} is ready", self.name);
         wait::until_true(&what, || {
             if let Some(status) = self.process().ended() {
-                panic!("{} ended by itself: {status}\n{}", self.name, last_lines(&self.said()));
+                panic!("{} exited unexpectedly: {status}\n{}", self.name, last_lines(&self.said()));
             }
             http::get(self.http, "/readyz").is_ok_and(|reply| reply.status == 200)
         });
@@ -206,7 +206,7 @@ impl Member {
     /// Returns the node's `/v1/status`, retrying until the node replies.
     #[must_use]
     pub fn status(&self) -> Value {
-        let what = format!("{} tells its status", self.name);
+        let what = format!("{} returns its status", self.name);
         wait::until(&what, || self.try_status())
     }
 
@@ -271,7 +271,7 @@ impl Cluster {
     /// If the temporary directory cannot be created.
     #[must_use]
     pub fn prepare(founders: usize, settings: &[(&str, &str)]) -> Self {
-        let folder = tempfile::tempdir().expect("a folder for data");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let mut cluster = Self { nodes: Vec::new(), gateway: None, admin: None, folder, named: 0 };
         for _ in 0..founders {
             cluster.push_node(settings);
@@ -387,7 +387,7 @@ impl Cluster {
     /// Like [`Self::leader`], but ignores the nodes whose indexes are in `without`.
     #[must_use]
     pub fn leader_without(&self, without: &[usize]) -> usize {
-        wait::until("somebody leads", || {
+        wait::until("a node is the leader", || {
             let mut asked =
                 self.nodes.iter().enumerate().filter(|(index, node)| node.is_running() && !without.contains(index));
             asked.find(|(_, node)| node.role() == "leader").map(|(index, _)| index)
@@ -440,7 +440,7 @@ pub fn get_patiently(from: SocketAddr, key: &str) -> Option<Vec<u8>> {
 /// If the value is not a string.
 #[must_use]
 pub fn text(value: &Value) -> String {
-    value.as_str().unwrap_or_else(|| panic!("not a text: {value}")).to_owned()
+    value.as_str().unwrap_or_else(|| panic!("not a string: {value}")).to_owned()
 }
 
 fn last_lines(log: &str) -> String {

@@ -226,7 +226,7 @@ impl Sent {
         let (mut text, mut piece) = (String::new(), [0; 4096]);
         while !text.contains(words) {
             let count = self.stream.read(&mut piece).unwrap_or_else(|error| panic!("{error} after: {text}"));
-            assert!(count > 0, "the end after: {text}");
+            assert!(count > 0, "the stream ended after: {text}");
             text.push_str(&String::from_utf8_lossy(&piece[..count]));
         }
         text

@@ -21,6 +21,6 @@ pub mod workload;
 /// # Panics
 /// If `SCATTER_RUN_ALL` is set. CI sets it so that no test is skipped unnoticed.
 pub fn not_run(test: &str, why: &str) {
-    eprintln!("{test}: not run, for {why}");
-    assert!(std::env::var_os("SCATTER_RUN_ALL").is_none(), "{test} must run here");
+    eprintln!("{test}: not run, because {why}");
+    assert!(std::env::var_os("SCATTER_RUN_ALL").is_none(), "{test} must not be skipped: SCATTER_RUN_ALL is set");
 }

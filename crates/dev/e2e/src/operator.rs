@@ -35,7 +35,7 @@ impl Operator {
     /// Returns `/v1/ring`, retrying until the request succeeds.
     #[must_use]
     pub fn ring(&self) -> Value {
-        wait::until("the ring is shown", || {
+        wait::until("/v1/ring succeeds", || {
             http::get(self.admin, "/v1/ring").ok().filter(|reply| reply.status == 200).map(|reply| reply.json())
         })
     }
@@ -78,7 +78,7 @@ impl Operator {
             if ring != last {
                 last = ring;
             }
-            assert!(begun.elapsed() < wait::LIMIT, "the ring does not come to rest: {last:#}");
+            assert!(begun.elapsed() < wait::LIMIT, "the ring did not settle: {last:#}");
             std::thread::sleep(Duration::from_millis(50));
         }
     }
@@ -89,7 +89,7 @@ impl Operator {
         let mut groups = self.settled();
         let begun = std::time::Instant::now();
         while groups.len() != count {
-            assert!(begun.elapsed() < wait::LIMIT, "not {count} groups: {groups:?}");
+            assert!(begun.elapsed() < wait::LIMIT, "expected {count} groups: {groups:?}");
             groups = self.settled();
         }
         groups
@@ -98,7 +98,7 @@ impl Operator {
     /// Waits until there are `count` groups and each has a leader. Returns the group IDs.
     #[must_use]
     pub fn led(&self, count: usize) -> Vec<String> {
-        wait::until(&format!("{count} groups are led"), || {
+        wait::until(&format!("{count} groups have leaders"), || {
             let groups = self.groups();
             let led = groups.len() == count && groups.iter().all(|group| !group.leader.is_empty());
             led.then(|| groups.into_iter().map(|group| group.id).collect())
@@ -142,7 +142,7 @@ impl Operator {
     /// Returns a node's state from `/v1/nodes`, or an empty string if the node is not listed.
     #[must_use]
     pub fn node_state(&self, node: &str) -> String {
-        let nodes = wait::until("the nodes are shown", || {
+        let nodes = wait::until("/v1/nodes succeeds", || {
             http::get(self.admin, "/v1/nodes").ok().filter(|reply| reply.status == 200).map(|reply| reply.json())
         });
         let nodes = nodes["nodes"].as_array().cloned().unwrap_or_default();

@@ -25,7 +25,7 @@ pub struct Port {
 #[must_use]
 pub fn take() -> Port {
     let folder = std::env::temp_dir().join("scatter-e2e-ports");
-    std::fs::create_dir_all(&folder).expect("a folder for lock files");
+    std::fs::create_dir_all(&folder).expect("a directory for lock files");
     let count = RANGE.end - RANGE.start;
     // Each process starts its search at a different port, to reduce collisions.
     let first = (std::process::id().wrapping_mul(2_654_435_761) % u32::from(count)) as u16;

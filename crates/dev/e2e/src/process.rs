@@ -44,7 +44,7 @@ impl Process {
                 _ => Err(io::Error::last_os_error()),
             });
         }
-        let child = command.spawn().unwrap_or_else(|error| panic!("{name} does not start: {error}"));
+        let child = command.spawn().unwrap_or_else(|error| panic!("cannot start {name}: {error}"));
         Self { name: name.to_owned(), child, log: log.to_owned() }
     }
 
@@ -58,7 +58,7 @@ impl Process {
         if self.ended().is_none() {
             self.signal(libc::SIGKILL);
             let status = self.child.wait().expect("a child of this process");
-            assert_eq!(status.signal(), Some(libc::SIGKILL), "{} ended by itself: {status}", self.name);
+            assert_eq!(status.signal(), Some(libc::SIGKILL), "{} exited unexpectedly: {status}", self.name);
         }
     }
 
@@ -79,7 +79,7 @@ impl Process {
 
     /// Waits for the process to exit.
     pub fn wait(&mut self) -> ExitStatus {
-        let what = format!("{} ends", self.name);
+        let what = format!("{} exits", self.name);
         wait::until(&what, || self.ended())
     }
 
@@ -95,8 +95,8 @@ impl Process {
     /// If the process has exited.
     #[must_use]
     pub fn resident_bytes(&self) -> u64 {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).expect("a living process");
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a figure");
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).expect("a running process");
+        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a numeric value");
         line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") * 1024
     }
 
@@ -106,7 +106,7 @@ impl Process {
     /// If the process has exited.
     #[must_use]
     pub fn command_line_and_environment(&self) -> String {
-        let read = |name| std::fs::read(format!("/proc/{}/{name}", self.child.id())).expect("a living process");
+        let read = |name| std::fs::read(format!("/proc/{}/{name}", self.child.id())).expect("a running process");
         String::from_utf8_lossy(&["cmdline", "environ"].map(read).concat()).into_owned()
     }
 

@@ -25,7 +25,7 @@ pub fn take_from(folder: PathBuf) -> bool {
 #[must_use]
 pub fn path(name: &str) -> PathBuf {
     let path = FOLDER.get_or_init(folder).join(name);
-    assert!(path.is_file(), "{} is not there", path.display());
+    assert!(path.is_file(), "{} does not exist", path.display());
     path
 }
 
@@ -35,7 +35,7 @@ fn folder() -> PathBuf {
     }
     let own = std::env::current_exe().expect("this test's own path");
     // <target>/<profile>/deps/<this test>
-    let folder = own.ancestors().nth(2).expect("a folder of the profile").to_owned();
+    let folder = own.ancestors().nth(2).expect("the profile directory").to_owned();
     once_a_run(&folder, || build(&folder));
     folder
 }
@@ -45,15 +45,15 @@ fn once_a_run(folder: &Path, build: impl FnOnce()) {
     let Ok(run) = std::env::var("NEXTEST_RUN_ID") else { return build() };
     let path = folder.join("scatter-e2e-built-for");
     let mut stamp =
-        OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path).expect("a stamp");
-    stamp.lock().expect("the stamp's lock");
+        OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path).expect("the stamp file opens");
+    stamp.lock().expect("the stamp file is locked");
     let mut built_for = String::new();
-    stamp.read_to_string(&mut built_for).expect("a readable stamp");
+    stamp.read_to_string(&mut built_for).expect("the stamp file is read");
     if built_for == run {
         return;
     }
     build();
-    stamp.set_len(0).and_then(|()| stamp.rewind()).and_then(|()| stamp.write_all(run.as_bytes())).expect("a new stamp");
+    stamp.set_len(0).and_then(|()| stamp.rewind()).and_then(|()| stamp.write_all(run.as_bytes())).expect("the stamp file is written");
 }
 
 fn build(folder: &Path) {
@@ -68,5 +68,5 @@ fn build(folder: &Path) {
         command.arg("--release");
     }
     let status = command.status().expect("scripts/cargo.sh");
-    assert!(status.success(), "the programs do not build");
+    assert!(status.success(), "building the programs failed");
 }

@@ -27,7 +27,7 @@ impl Security {
     /// If a file cannot be written.
     #[must_use]
     pub fn create(folder: &Path) -> Self {
-        let authority = Authority::create(folder, CLUSTER).expect("a root");
+        let authority = Authority::create(folder, CLUSTER).expect("a root certificate");
         authority.sign_programs(CLUSTER, &issue::LOCAL_HOSTS.map(str::to_owned)).expect("certificates");
         starter::create(folder, token::DAYS).expect("an auth file");
         Self { folder: folder.to_owned(), authority }
@@ -79,7 +79,7 @@ impl Security {
     /// If a file is missing or invalid.
     #[must_use]
     pub fn operator(&self) -> Proof {
-        let tls = scatter_tls::client::config(Some(&self.path(issue::AUTHORITY)), None).expect("roots");
+        let tls = scatter_tls::client::config(Some(&self.path(issue::AUTHORITY)), None).expect("valid root certificates");
         Proof { tls: Some(Arc::new(tls)), header: Some(self.read("operator.header").trim().to_owned()) }
     }
 

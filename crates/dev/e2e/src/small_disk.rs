@@ -28,7 +28,7 @@ pub fn run_again(test: &str, mebibytes: u32) -> Option<PathBuf> {
         Ok(status) if status.success() => {}
         // `unshare` exits with 1 if it lacks permission. A failed test exits with 101.
         Ok(status) if status.code() != Some(CANNOT) && status.code() != Some(1) => panic!("{test}: {status}"),
-        Ok(_) | Err(_) => crate::not_run(test, "this system allows no mount namespace"),
+        Ok(_) | Err(_) => crate::not_run(test, "this host does not allow mount namespaces"),
     }
     None
 }

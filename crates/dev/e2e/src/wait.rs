@@ -17,7 +17,7 @@ pub fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
         if let Some(seen) = look() {
             return seen;
         }
-        assert!(Instant::now() < patience, "not within {} s: {what}", LIMIT.as_secs());
+        assert!(Instant::now() < patience, "timed out after {} s waiting for: {what}", LIMIT.as_secs());
         std::thread::sleep(LOOK_AGAIN);
     }
 }

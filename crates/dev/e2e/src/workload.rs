@@ -47,7 +47,7 @@ impl Default for Recorder {
 
 impl Recorder {
     fn now(&self) -> Time {
-        u64::try_from(self.began.elapsed().as_nanos()).expect("not that late")
+        u64::try_from(self.began.elapsed().as_nanos()).expect("the time fits in u64")
     }
 
     fn note(&self, operation: Operation) {
@@ -75,7 +75,7 @@ impl Recorder {
             }
             Ok(reply) if reply.is_not_applied() => End::NotApplied,
             Ok(reply) => {
-                assert!(reply.status >= 500, "a good write met {}: {}", reply.status, reply.text());
+                assert!(reply.status >= 500, "a valid write returned {}: {}", reply.status, reply.text());
                 End::Unknown
             }
             Err(Failed::NotSent(_)) => End::NotApplied,
@@ -95,7 +95,7 @@ impl Recorder {
     /// Writes a new key that is never written again. Returns true if the write was acknowledged.
     pub fn put_once(&self, client: u32, to: SocketAddr) -> bool {
         let fresh = self.next.fetch_add(1, Ordering::Relaxed) + 1;
-        self.put(client, to, SHARED_KEYS + KeyIndex::try_from(fresh).expect("not that many"))
+        self.put(client, to, SHARED_KEYS + KeyIndex::try_from(fresh).expect("the key index fits in u32"))
     }
 
     /// Sends a read without waiting for the reply. Returns `None` if the connection fails.
@@ -116,7 +116,7 @@ impl Recorder {
             200 => found(&reply),
             404 => Response::Absent,
             _ => {
-                assert!(reply.status >= 500, "a good read met {}: {}", reply.status, reply.text());
+                assert!(reply.status >= 500, "a valid read returned {}: {}", reply.status, reply.text());
                 return false;
             }
         };
@@ -162,7 +162,7 @@ impl Recorder {
             wait::until_true(&format!("{} is readable", path(*key)), || self.get(client, address, *key));
             let last = self.history().pop().expect("the read");
             let is_there = matches!(last.response(), Some(Response::Value { value: found, .. }) if found == value);
-            assert!(is_there, "the acknowledged write of {value} to {} is gone: {last}", path(*key));
+            assert!(is_there, "the acknowledged write of {value} to {} was lost: {last}", path(*key));
         }
         let history = self.history();
         let unknown = history.iter().filter(|operation| operation.end == End::Unknown).count();
@@ -174,7 +174,7 @@ impl Recorder {
 }
 
 fn found(reply: &Reply) -> Response {
-    let value = reply.text().parse().unwrap_or_else(|_| panic!("a value that nobody wrote: {reply:?}"));
+    let value = reply.text().parse().unwrap_or_else(|_| panic!("read a value that was never written: {reply:?}"));
     Response::Value { version: reply.version().unwrap_or_else(|| panic!("no version in {reply:?}")), value }
 }
 
@@ -221,7 +221,7 @@ impl Workload {
     fn halt(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
-            thread.join().expect("a client that met nothing odd");
+            thread.join().expect("no client panicked");
         }
     }
 
@@ -244,7 +244,7 @@ impl Workload {
         let figures =
             || (self.recorder.acknowledged.load(Ordering::Relaxed), self.recorder.found.load(Ordering::Relaxed));
         let (writes, reads) = figures();
-        wait::until_true("writes and reads go on", || {
+        wait::until_true("writes and reads make progress", || {
             let (writes_by_now, reads_by_now) = figures();
             self.threads.iter().all(|thread| !thread.is_finished())
                 && writes_by_now >= writes + count

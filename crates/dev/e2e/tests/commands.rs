@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 fn scatterctl(admin: SocketAddr, line: &[&str]) -> Output {
     let mut command = Command::new(programs::path("scatterctl"));
-    command.args(line).arg("--admin").arg(format!("http://{admin}")).output().expect("it runs")
+    command.args(line).arg("--admin").arg(format!("http://{admin}")).output().expect("the program starts")
 }
 
 /// Returns the kinds of problems that `scatterctl doctor` finds. Ignores `disk_low`, which depends on the test host.
@@ -30,18 +30,18 @@ fn troubles(admin: SocketAddr) -> Vec<String> {
 fn the_doctor_finds_nothing_until_a_node_is_lost() {
     let mut cluster = Cluster::start(3);
     let admin = cluster.start_admin();
-    wait::until_true("the doctor finds nothing", || troubles(admin).is_empty());
+    wait::until_true("doctor reports no problems", || troubles(admin).is_empty());
     let lost = cluster.nodes[2].id();
     cluster.nodes[2].kill();
-    wait::until_true("the lost node is found to be dead", || troubles(admin).iter().any(|kind| kind == "dead_node"));
+    wait::until_true("doctor reports the dead node", || troubles(admin).iter().any(|kind| kind == "dead_node"));
     let told = String::from_utf8_lossy(&scatterctl(admin, &["doctor"]).stdout).into_owned();
     assert!(told.contains(&format!("scatterctl --admin http://{admin} remove-node {lost}")), "{told}");
     cluster.nodes[1].kill();
     wait::until_true("the last node is not ready", || troubles(admin).iter().any(|kind| kind == "not_ready"));
     cluster.nodes[1].start();
     cluster.nodes[2].start();
-    wait::until_true("the doctor finds nothing again", || troubles(admin).is_empty());
-    cluster.admin.as_mut().expect("it was started").kill();
+    wait::until_true("doctor reports no problems again", || troubles(admin).is_empty());
+    cluster.admin.as_mut().expect("the server was started").kill();
     assert_eq!(troubles(admin), ["no_admin"]);
 }
 
@@ -94,7 +94,7 @@ fn dev(folder: &Path, offset: u16, run: u32, more: &[&str]) -> Dev {
     command.args(["dev", "--ports", &offset.to_string(), "--data"]).arg(folder.join("data")).args(more);
     let mut dev = Dev(Process::start("scatterctl dev", command, &folder.join(format!("run-{run}.log"))));
     wait::until_true("the cluster is ready", || {
-        assert!(dev.0.ended().is_none(), "it ended: {}", dev.0.said());
+        assert!(dev.0.ended().is_none(), "scatterctl dev exited: {}", dev.0.said());
         dev.0.said().contains("\nScatter is ready")
     });
     dev
@@ -112,7 +112,7 @@ fn kill(folder: &Path, name: &str) {
 
 #[test]
 fn a_cluster_runs_without_a_checkout_and_finds_its_data_again() {
-    let scratch = tempfile::tempdir().expect("a folder");
+    let scratch = tempfile::tempdir().expect("a directory");
     let folder = scratch.path();
     let (offset, _ports) = free_offset();
     let gateway = SocketAddr::from((Ipv4Addr::LOCALHOST, 8080 + offset));
@@ -120,8 +120,8 @@ fn a_cluster_runs_without_a_checkout_and_finds_its_data_again() {
     put_patiently(gateway, "greeting", b"hello");
     let data = folder.join("data");
     let again =
-        Command::new(programs::path("scatterctl")).arg("dev").arg("--data").arg(&data).output().expect("it runs");
-    assert_eq!(again.status.code(), Some(1), "one cluster at a time: {again:?}");
+        Command::new(programs::path("scatterctl")).arg("dev").arg("--data").arg(&data).output().expect("the program starts");
+    assert_eq!(again.status.code(), Some(1), "a second cluster must not use the same directory: {again:?}");
     running.terminate();
     assert!(running.wait().success(), "{}", running.said());
     assert!(!data.join("node-1.pid").exists());
@@ -130,7 +130,7 @@ fn a_cluster_runs_without_a_checkout_and_finds_its_data_again() {
     let Dev(running) = &mut dev(folder, offset, 2, &["--nodes", "2"]);
     assert_eq!(get_patiently(gateway, "greeting"), Some(b"hello".to_vec()));
     kill(folder, "node-2");
-    wait::until_true("it says how to start the node again", || running.said().contains("dev --only 2"));
+    wait::until_true("the restart command is printed", || running.said().contains("dev --only 2"));
     let mut command = Command::new(programs::path("scatterctl"));
     command.args(["dev", "--only", "2", "--ports", &offset.to_string(), "--data"]).arg(&data);
     let mut second = Process::start("node 2", command, &folder.join("node-2-again.log"));
@@ -144,7 +144,7 @@ fn a_cluster_runs_without_a_checkout_and_finds_its_data_again() {
     for name in ["node-1", "node-2", "gateway", "admin"] {
         kill(folder, name);
     }
-    assert_eq!(running.wait().code(), Some(1), "that nothing is left is no good end");
+    assert_eq!(running.wait().code(), Some(1), "losing all servers must be a failure");
     assert!(running.said().contains("nothing is left running"), "{}", running.said());
 }
 

@@ -10,7 +10,7 @@ use std::path::Path;
 const DOCUMENT: &str = "docs/reference/metrics.md";
 
 fn shown(address: SocketAddr) -> String {
-    let reply = http::get(address, "/metrics").expect("an answer");
+    let reply = http::get(address, "/metrics").expect("a reply");
     assert_eq!(reply.status, 200);
     reply.text()
 }
@@ -40,7 +40,7 @@ fn the_reference_lists_every_metric() {
     let programs = [("node", node), ("gateway", gateway), ("admin", admin)];
     let differences = programs.map(|(program, address)| check_reference(&document, program, &shown(address)));
     let differences: Vec<String> = differences.into_iter().filter_map(Result::err).collect();
-    assert!(differences.is_empty(), "{DOCUMENT} is to be mended:{}", differences.concat());
+    assert!(differences.is_empty(), "{DOCUMENT} is out of date:{}", differences.concat());
 }
 
 #[test]
@@ -82,13 +82,13 @@ fn what_happened_is_counted() {
     ] {
         wait::until_true(&format!("{series} of both nodes is {sum}"), || of_nodes(series) == sum);
     }
-    wait::until_true("the operations a second of the group are shown", || {
+    wait::until_true("the group's request rate is reported", || {
         put_patiently(gateway, "users/1", b"again");
-        let ring = http::get(admin, "/v1/ring").expect("an answer").json();
+        let ring = http::get(admin, "/v1/ring").expect("a reply").json();
         ring["groups"][0]["ops_per_second"].as_u64().is_some_and(|rate| rate > 0)
     });
     let lanes = of_nodes("scatter_lanes");
-    assert!(lanes >= 2.0, "the gateway's lane is remembered twice, not {lanes} times");
+    assert!(lanes >= 2.0, "both replicas must record the gateway's lane, but the total is {lanes}");
     // A leader that holds a lease exports the remaining lease time.
     wait::until_true("a lease is held", || of_nodes("scatter_lease_margin_seconds") > 0.0);
 }

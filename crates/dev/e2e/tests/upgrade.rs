@@ -37,9 +37,9 @@ impl Upgrade {
         cluster.prepare_admin().run_as(RELEASED("scatter-admin"));
         cluster.prepare_gateway().run_as(RELEASED("scatter-gateway"));
         cluster.start_all();
-        let released_gateway = cluster.gateway.take().expect("it was started");
+        let released_gateway = cluster.gateway.take().expect("the server was started");
         let addresses = [cluster.addresses(), vec![released_gateway.http, cluster.start_gateway()]].concat();
-        let operator = Operator { admin: cluster.admin.as_ref().expect("it was started").http };
+        let operator = Operator { admin: cluster.admin.as_ref().expect("the server was started").http };
         for number in 0..FIXED_KEYS {
             put_patiently(released_gateway.http, &format!("fixed-{number}"), b"value");
         }
@@ -119,7 +119,7 @@ impl Upgrade {
 
     /// Exports with each version of `scatterctl` from the other version's gateway, and imports with the other version.
     fn export_and_import(&self) {
-        let gateway = self.cluster.gateway.as_ref().expect("it was started").http;
+        let gateway = self.cluster.gateway.as_ref().expect("the server was started").http;
         for (writer, reader, gateway) in [(RELEASED, CURRENT, gateway), (CURRENT, RELEASED, self.released_gateway.http)]
         {
             let file = self.cluster.folder().join(format!("export-{}", gateway.port())).display().to_string();
@@ -142,7 +142,7 @@ impl Upgrade {
 
 fn scatterctl(version: Version, gateway: SocketAddr, arguments: &[&str]) {
     let mut command = Command::new(version("scatterctl"));
-    let output = command.args(arguments).args(["--gateway", &gateway.to_string()]).output().expect("it runs");
+    let output = command.args(arguments).args(["--gateway", &gateway.to_string()]).output().expect("the program starts");
     assert!(output.status.success(), "{command:?}: {output:?}");
 }
 
@@ -174,7 +174,7 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
 
     // The second voter is upgraded after a crash, so it replays a log that the last release wrote.
     upgrade.kill_and_start(1, CURRENT);
-    let admin = upgrade.cluster.admin.as_mut().expect("it was started");
+    let admin = upgrade.cluster.admin.as_mut().expect("the server was started");
     admin.run_as(CURRENT("scatter-admin"));
     admin.restart();
     admin.wait_ready();
@@ -199,7 +199,7 @@ fn an_unfinished_upgrade_with_tls_can_be_rolled_back() {
     let (mut cluster, _security) = Cluster::prepare_secure(3);
     cluster.nodes.iter_mut().for_each(|node| node.run_as(RELEASED("scatter-node")));
     cluster.start_all();
-    let addresses = [cluster.addresses(), vec![cluster.gateway.as_ref().expect("it was started").http]].concat();
+    let addresses = [cluster.addresses(), vec![cluster.gateway.as_ref().expect("the server was started").http]].concat();
     let workload = Workload::start(3, &addresses);
     for (node, version) in [(0, CURRENT), (1, CURRENT), (2, RELEASED), (0, RELEASED), (1, RELEASED)] {
         workload.wait_progress(PROGRESS);

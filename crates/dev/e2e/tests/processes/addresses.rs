@@ -23,7 +23,7 @@ fn has_own_network(test: &str) -> bool {
     if std::env::var_os(INSIDE).is_some() {
         return true;
     }
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let file = folder.path().join("resolv.conf");
     std::fs::write(&file, RESOLV_CONF).expect("a file");
     let enter = format!(
@@ -36,13 +36,13 @@ fn has_own_network(test: &str) -> bool {
         .arg(std::env::current_exe().expect("this test's own path"))
         .args(["--exact", test, "--nocapture"])
         .env(INSIDE, &file)
-        .env("SCATTER_PROGRAMS", programs.parent().expect("a folder"))
+        .env("SCATTER_PROGRAMS", programs.parent().expect("a directory"))
         .status();
     match status {
         Ok(status) if status.success() => {}
         // `unshare` exits with 1 if it lacks permission. A failed test exits with 101.
         Ok(status) if status.code() != Some(CANNOT) && status.code() != Some(1) => panic!("{test}: {status}"),
-        Ok(_) | Err(_) => not_run(test, "this system allows no network namespace"),
+        Ok(_) | Err(_) => not_run(test, "this host does not allow network namespaces"),
     }
     false
 }
@@ -72,7 +72,7 @@ fn serve_names(socket: UdpSocket) {
         };
         let answers = if asks_for_v4 { found } else { Vec::new() };
         let mut reply = message[..end].to_vec();
-        let count = u8::try_from(answers.len()).expect("a few");
+        let count = u8::try_from(answers.len()).expect("the count fits in u8");
         // Header: a response with no error, one question and `count` answers.
         reply[2..12].copy_from_slice(&[0x81, 0x80, 0, 1, 0, count, 0, 0, 0, 0]);
         for answer in answers {
@@ -195,11 +195,11 @@ fn a_founder_without_its_name_is_alive_and_waits_for_it() {
     listen_everywhere(node);
     node.set("cluster.founders", &list);
     node.start();
-    wait::until_true("it says what it waits for", || {
+    wait::until_true("/readyz reports the unresolved name", || {
         http::get(node.http, "/readyz").is_ok_and(|ready| ready.status == 503 && ready.text().contains(&list))
     });
-    assert_eq!(http::get(node.http, "/livez").expect("an answer").status, 200);
-    let put = http::put(node.http, "a", b"1").expect("an answer");
+    assert_eq!(http::get(node.http, "/livez").expect("a reply").status, 200);
+    let put = http::put(node.http, "a", b"1").expect("a reply");
     assert!(put.status == 503 && put.is_not_applied(), "{}", put.text());
     std::thread::spawn(|| serve_names(silent));
     node.wait_ready();
@@ -220,7 +220,7 @@ fn a_founder_whose_name_others_have_too_is_refused() {
     for listen in [format!("0.0.0.0:{}", node.peer.port()), shared.clone()] {
         node.set("peer.listen", &listen);
         node.start();
-        assert!(!node.wait().success(), "it founds a cluster of its own");
+        assert!(!node.wait().success(), "the node must not bootstrap its own cluster");
         let said = node.said();
         assert!(said.contains("`cluster.founders`") && said.contains(&shared) && said.contains("192.0.2.1"), "{said}");
     }
@@ -256,10 +256,10 @@ fn peers_and_clients_reach_a_node_whose_dns_record_is_stale() {
     node.start();
     let id = node.id();
     operator.wait_node_state(&id, "alive");
-    wait::until_true("it votes", || operator.voters().iter().any(|voters| voters.contains(&id)));
+    wait::until_true("the second node is a voter", || operator.voters().iter().any(|voters| voters.contains(&id)));
     node.restart();
     node.wait_ready();
     operator.order(&operator.settled()[0].id, "transfer-leader", &format!(r#"{{"to":"{id}"}}"#));
     put_patiently(gateway, "a", b"1");
-    assert!(http::get(operator.admin, "/v1/nodes").expect("an answer").text().contains(&name));
+    assert!(http::get(operator.admin, "/v1/nodes").expect("a reply").text().contains(&name));
 }

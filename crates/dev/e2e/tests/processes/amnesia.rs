@@ -16,7 +16,7 @@ fn wipe(cluster: &mut Cluster, index: usize) -> (String, String) {
     node.start();
     node.wait_ready();
     let after = node.id();
-    assert_ne!(before, after, "an empty disk makes another node");
+    assert_ne!(before, after, "a wiped node must get a new ID");
     (before, after)
 }
 
@@ -33,7 +33,7 @@ fn a_wiped_node_does_not_vote_and_replaces_its_former_self_on_order() {
     let (old, new) = wipe(&mut cluster, 2);
     assert!(before.contains(&old));
     put_patiently(addresses[2], "while", b"wiped");
-    assert_eq!(cluster.group().1, before, "nobody changed the members");
+    assert_eq!(cluster.group().1, before, "the membership must not change");
     no_majority_without(&mut cluster, 1, 2);
     replace_through_the_api(&cluster, &group, &old, &new);
     expect_three_voters(&cluster, &old, &new);
@@ -97,7 +97,7 @@ fn no_majority_without(cluster: &mut Cluster, down: usize, wiped: usize) {
     cluster.nodes[down].kill();
     for index in (0..3).filter(|index| *index != down) {
         let put = Request::new("PUT", "/v1/kv/minority").with_headers(&["Request-Timeout: 1500ms"]).with_body(b"x");
-        let reply = put.ask(cluster.nodes[index].http).expect("an answer");
+        let reply = put.ask(cluster.nodes[index].http).expect("a reply");
         assert!(matches!(reply.status, 503 | 504), "{}: {}", reply.status, reply.text());
         assert_eq!(reply.header("content-type"), Some("application/problem+json"));
     }
@@ -108,9 +108,9 @@ fn no_majority_without(cluster: &mut Cluster, down: usize, wiped: usize) {
 
 /// Waits until the admin server lists the new node as alive.
 fn wait_known(cluster: &Cluster, new: &str) {
-    let admin = cluster.admin.as_ref().expect("it was started").http;
-    wait::until_true("the admin program knows the new node", || {
-        let nodes = http::get(admin, "/v1/nodes").expect("an answer").json();
+    let admin = cluster.admin.as_ref().expect("the server was started").http;
+    wait::until_true("the admin server lists the new node", || {
+        let nodes = http::get(admin, "/v1/nodes").expect("a reply").json();
         nodes["nodes"]
             .as_array()
             .is_some_and(|nodes| nodes.iter().any(|node| text(&node["id"]) == new && node["state"] == "alive"))
@@ -118,7 +118,7 @@ fn wait_known(cluster: &Cluster, new: &str) {
 }
 
 fn replace_through_the_api(cluster: &Cluster, group: &str, old: &str, new: &str) {
-    let admin = cluster.admin.as_ref().expect("it was started").http;
+    let admin = cluster.admin.as_ref().expect("the server was started").http;
     wait_known(cluster, new);
     let operator = Operator { admin };
     let body = json!({ "add": [new], "remove": [old] }).to_string();
@@ -128,7 +128,7 @@ fn replace_through_the_api(cluster: &Cluster, group: &str, old: &str, new: &str)
 }
 
 fn expect_three_voters(cluster: &Cluster, old: &str, new: &str) {
-    wait::until_true("three voters, the new one among them", || {
+    wait::until_true("the new node is one of three voters", || {
         let voters = cluster.group().1;
         voters.len() == 3 && voters.iter().any(|voter| voter == new) && voters.iter().all(|voter| voter != old)
     });

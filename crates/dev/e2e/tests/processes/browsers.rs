@@ -12,7 +12,7 @@ fn ask(member: &Member, request: &str, host: &str, by: &str) -> Reply {
     stream.write_all(text.as_bytes()).expect("written");
     let mut reply = Vec::new();
     stream.read_to_end(&mut reply).expect("a reply");
-    Reply::parse(&reply).expect("a whole reply")
+    Reply::parse(&reply).expect("a complete reply")
 }
 
 #[test]
@@ -27,8 +27,8 @@ fn a_site_that_points_its_name_at_a_program_gives_no_orders() {
     let (put, order) = ("PUT /v1/kv/a", "POST /v1/groups/1/split");
     let programs = [
         (&cluster.nodes[0], put),
-        (cluster.gateway.as_ref().expect("one"), put),
-        (cluster.admin.as_ref().expect("one"), order),
+        (cluster.gateway.as_ref().expect("the server was started"), put),
+        (cluster.admin.as_ref().expect("the server was started"), order),
     ];
     for (program, request) in programs {
         let port = program.http.port();

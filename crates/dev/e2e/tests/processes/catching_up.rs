@@ -29,14 +29,14 @@ fn a_node_is_not_ready_before_it_has_what_it_missed() {
     cluster.nodes[late].start();
     let node = &cluster.nodes[late];
     let mut told = false;
-    wait::until_true("it is ready", || {
+    wait::until_true("the node is ready", || {
         let Ok(ready) = http::get(node.http, "/readyz") else { return false };
         told |= ready.text().contains("the node is catching up");
         ready.status == 200
     });
     let applied = slot(node, "applied");
-    assert!(applied >= missed, "it is ready with {applied} of {missed}");
-    assert!(told, "it never said what it waited for");
+    assert!(applied >= missed, "the node is ready with only {applied} of {missed} slots applied");
+    assert!(told, "/readyz never reported that the node was catching up");
 
     // Once the node has caught up, falling behind again does not make it unready.
     cluster.nodes[late].process().pause();
@@ -47,7 +47,7 @@ fn a_node_is_not_ready_before_it_has_what_it_missed() {
     let node = &cluster.nodes[late];
     let missed = slot(&cluster.nodes[leader], "decided");
     while slot(node, "applied") < missed {
-        let ready = http::get(node.http, "/readyz").expect("an answer");
+        let ready = http::get(node.http, "/readyz").expect("a reply");
         assert!(ready.status == 200 || !ready.text().contains("is catching up"), "{}", ready.text());
     }
 }

@@ -21,7 +21,7 @@ fn put_for(to: std::net::SocketAddr, key: &str, ttl: &str) {
 #[test]
 fn clocks_that_are_wrong_by_hours_harm_nobody() {
     let mut cluster = Cluster::prepare(3, &BY_HAND);
-    let Some(shim) = Shim::build(cluster.folder(), "clocks that are wrong") else { return };
+    let Some(shim) = Shim::build(cluster.folder(), "clock skew") else { return };
     for (node, hours) in cluster.nodes.iter_mut().zip([5, 0, -7]) {
         shim.shift_wall(node, hours * 3600);
     }
@@ -30,13 +30,13 @@ fn clocks_that_are_wrong_by_hours_harm_nobody() {
     let operator = Operator { admin: cluster.start_admin() };
     let addresses = cluster.addresses();
     let dated = |index: usize| {
-        let reply = http::get(addresses[index], "/v1/status").expect("an answer");
+        let reply = http::get(addresses[index], "/v1/status").expect("a reply");
         reply.header("date").map(str::to_owned)
     };
     assert_ne!(
         dated(0).map(|date| date[..19].to_owned()),
         dated(2).map(|date| date[..19].to_owned()),
-        "no clock is wrong"
+        "the clock skew has no effect"
     );
 
     let workload = Workload::start(3, &addresses);
@@ -45,7 +45,7 @@ fn clocks_that_are_wrong_by_hours_harm_nobody() {
     // Move leadership between the nodes with the most skewed clocks. Split or merge under each leader.
     for (turn, index) in [0, 2, 0, 1].into_iter().enumerate() {
         let id = cluster.nodes[index].id();
-        wait::until_true("it leads", || {
+        wait::until_true("the node is the leader", || {
             let _ = operator.try_order(&group, "transfer-leader", &format!(r#"{{"to":"{id}"}}"#));
             operator.groups().iter().any(|known| known.id == group && known.leader == id)
         });
@@ -54,10 +54,10 @@ fn clocks_that_are_wrong_by_hours_harm_nobody() {
         operator.order(&group, what.0, what.1);
         let _ = operator.settled_with(2 - turn % 2);
         // The key with a TTL of one hour survives, and a key with a TTL of one second expires.
-        assert!(get_patiently(addresses[index], "long").is_some(), "an hour is over at once with node {index}");
+        assert!(get_patiently(addresses[index], "long").is_some(), "the key expired early under leader {index}");
         let short = format!("short/{turn}");
         put_for(addresses[index], &short, "1s");
-        wait::until_true("a second is over", || get_patiently(addresses[index], &short).is_none());
+        wait::until_true("the short-lived key expires", || get_patiently(addresses[index], &short).is_none());
     }
     cluster.nodes[0].kill();
     workload.wait_progress(ENOUGH);

@@ -39,7 +39,7 @@ fn a_gateway_that_is_killed_loses_nothing_and_needs_nothing() {
     let workload = Workload::start(3, &[gateway]);
     for _ in 0..2 {
         workload.wait_progress(ENOUGH);
-        let gateway = cluster.gateway.as_mut().expect("it was started");
+        let gateway = cluster.gateway.as_mut().expect("the server was started");
         gateway.restart();
         gateway.wait_ready();
     }

@@ -73,13 +73,13 @@ fn files(folder: &Path, suffix: &str) -> Vec<PathBuf> {
 }
 
 fn open(path: &Path) -> File {
-    OpenOptions::new().read(true).write(true).open(path).expect("a file to damage")
+    OpenOptions::new().read(true).write(true).open(path).expect("the file opens")
 }
 
 fn halve(path: &Path) {
     let file = open(path);
-    let length = file.metadata().expect("its length").len();
-    file.set_len(length / 2).expect("a shorter file");
+    let length = file.metadata().expect("file metadata").len();
+    file.set_len(length / 2).expect("the file is truncated");
 }
 
 /// Kills a follower, corrupts its data and restarts it. The node must set its data aside and take a new ID, and the
@@ -99,10 +99,10 @@ fn expect_another(cluster: &mut Cluster, victim: usize, before: &str) {
     cluster.nodes[victim].wait_ready();
     let node = &cluster.nodes[victim];
     assert_ne!(node.id(), before, "{}", node.said());
-    assert_eq!(node.role(), "", "it votes in no group");
+    assert_eq!(node.role(), "", "the node must have no replica");
     node.wait_said("starting as an empty node with a new ID");
     let aside = node.data.join("set-aside-1");
-    assert!(aside.join("log").is_dir() && aside.join("store").is_dir(), "what was there is kept");
+    assert!(aside.join("log").is_dir() && aside.join("store").is_dir(), "the old data must be set aside");
     assert_eq!(cluster.group().1, voters);
     for address in cluster.addresses() {
         expect_all(address);
@@ -137,9 +137,9 @@ impl Old {
     fn of(node: &Member) -> Self {
         let manifest = manifest(node);
         let tables = node.data.with_extension("old");
-        std::fs::create_dir(&tables).expect("a folder");
+        std::fs::create_dir(&tables).expect("a directory");
         let length = || std::fs::metadata(&manifest).expect("a manifest").len();
-        let length = wait::until("the store is at rest", || {
+        let length = wait::until("the store is idle", || {
             let before = length();
             let linked = files(&node.data.join("store"), ".sst").iter().all(|path| {
                 let kept = tables.join(path.file_name().expect("a name"));
@@ -154,15 +154,15 @@ impl Old {
 
     /// Rolls a stopped node's store back to this state, leaving a torn record at the end of the manifest.
     fn bring_back(&self, node: &Member) {
-        assert_eq!(manifest(node), self.manifest, "the store went on in the same manifest");
+        assert_eq!(manifest(node), self.manifest, "the store must still use the same manifest");
         let file = open(&self.manifest);
         let torn = self.length + TORN_BYTES;
-        assert!(file.metadata().expect("its length").len() > torn, "what was flushed is in the manifest");
-        file.set_len(torn).expect("a shorter manifest");
+        assert!(file.metadata().expect("file metadata").len() > torn, "the flush must have extended the manifest");
+        file.set_len(torn).expect("the manifest is truncated");
         for kept in files(&self.tables, ".sst") {
             let path = node.data.join("store").join(kept.file_name().expect("a name"));
             if !path.exists() {
-                std::fs::rename(kept, path).expect("the table is back");
+                std::fs::rename(kept, path).expect("the SST file is restored");
             }
         }
     }
@@ -194,7 +194,7 @@ fn a_damaged_log_record_below_the_mark() {
             let mut bytes = [0; 101];
             file.read_exact_at(&mut bytes, 0).expect("a segment");
             bytes[100] ^= 0x10;
-            file.write_all_at(&bytes[100..], 100).expect("a damaged segment");
+            file.write_all_at(&bytes[100..], 100).expect("the segment is written");
             bytes.starts_with(b"ScatterL")
         });
         assert!(damaged.count() > 0, "no segment was in use");
@@ -203,7 +203,7 @@ fn a_damaged_log_record_below_the_mark() {
 
 #[test]
 fn a_log_whose_mark_is_gone() {
-    becomes_another_node(|node| std::fs::remove_file(node.data.join("log/mark")).expect("a mark"));
+    becomes_another_node(|node| std::fs::remove_file(node.data.join("log/mark")).expect("the durable mark is removed"));
 }
 
 #[test]
@@ -231,7 +231,7 @@ fn a_changed_value_in_a_table_file() {
     let before = node.id();
     node.kill();
     for (path, offset) in old_tables(node) {
-        open(&path).write_all_at(&[7; 100], offset).expect("a damaged value");
+        open(&path).write_all_at(&[7; 100], offset).expect("the SST file is written");
     }
     node.start();
     // A write reads the value that it replaces, so the node detects the corruption.
@@ -252,7 +252,7 @@ fn a_manifest_without_its_end_while_the_log_has_all_of_it() {
     cluster.nodes[victim].start();
     cluster.nodes[victim].wait_ready();
     let node = &cluster.nodes[victim];
-    assert_eq!(node.id(), id, "nothing is lost, so it is the node it was");
+    assert_eq!(node.id(), id, "the node must keep its ID, because no data was lost");
     assert!(!node.data.join("set-aside-1").exists(), "{}", node.said());
     // With another node down, a majority needs the restarted node.
     cluster.nodes[(victim + 1) % 3].kill();
@@ -281,19 +281,19 @@ fn a_disk_that_is_damaged_again_and_again_keeps_one_copy() {
     let mut ids = vec![node.id()];
     for round in 1..=3 {
         node.kill();
-        std::fs::write(node.data.join("log/from-round"), round.to_string()).expect("a trace");
-        std::fs::remove_file(node.data.join("log/mark")).expect("a mark");
+        std::fs::write(node.data.join("log/from-round"), round.to_string()).expect("the marker file is written");
+        std::fs::remove_file(node.data.join("log/mark")).expect("the durable mark is removed");
         node.start();
         node.wait_ready();
-        assert!(!ids.contains(&node.id()), "ids are never used again");
+        assert!(!ids.contains(&node.id()), "IDs must not be reused");
         ids.push(node.id());
         let newest = node.data.join(format!("set-aside-{round}"));
         let mut kept = files(&node.data, "");
         kept.sort();
         assert_eq!(kept, [node.data.join("log"), newest.clone(), node.data.join("store")], "round {round}");
-        assert_eq!(std::fs::read(newest.join("log/from-round")).expect("the trace"), round.to_string().as_bytes());
+        assert_eq!(std::fs::read(newest.join("log/from-round")).expect("the marker file"), round.to_string().as_bytes());
     }
-    wait::until_true("it is said twice", || {
+    wait::until_true("both deletions are logged", || {
         node.said().matches("deleted older set-aside data").count() == 2
     });
     node.restart();
@@ -327,9 +327,9 @@ fn a_store_of_a_newer_release() {
     let note = |store: &Path| store.join("FORMAT");
     is_refused_and_kept(
         "written by a newer release: it has format 2 of scatter-node 7.8.9",
-        |store| std::fs::write(note(store), newer).expect("a note"),
+        |store| std::fs::write(note(store), newer).expect("FORMAT is written"),
         // A store without a FORMAT file is valid, because the first release did not write one.
-        |store| std::fs::remove_file(note(store)).expect("no note"),
+        |store| std::fs::remove_file(note(store)).expect("FORMAT is removed"),
     );
 }
 
@@ -342,14 +342,14 @@ fn a_table_file_of_a_newer_rocksdb() {
         for path in files(store, ".sst") {
             let file = open(&path);
             // A compaction that was interrupted by shutdown leaves a file without a footer.
-            let Some(at) = file.metadata().expect("its length").len().checked_sub(12) else { continue };
+            let Some(at) = file.metadata().expect("file metadata").len().checked_sub(12) else { continue };
             let mut end = [0; 12];
-            file.read_exact_at(&mut end, at).expect("its end");
+            file.read_exact_at(&mut end, at).expect("the footer is read");
             if end[4..] != TABLE_MAGIC.to_le_bytes() {
                 continue;
             }
             found = u32::from_le_bytes(end[..4].try_into().expect("four bytes"));
-            file.write_all_at(&format.unwrap_or(found).to_le_bytes(), at).expect("another format");
+            file.write_all_at(&format.unwrap_or(found).to_le_bytes(), at).expect("the footer is written");
         }
         found
     };

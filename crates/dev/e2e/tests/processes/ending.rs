@@ -19,7 +19,7 @@ fn half(node: &Member, text: &str) -> TcpStream {
 
 /// Returns the number of open HTTP connections.
 fn connections(node: &Member) -> u64 {
-    http::metric(node.http, "scatter_http_connections").expect("a figure")
+    http::metric(node.http, "scatter_http_connections").expect("a numeric value")
 }
 
 #[test]
@@ -33,17 +33,17 @@ fn others_lead_while_slow_clients_are_waited_for() {
         "PUT /v1/kv/b HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: 2\r\n\r\nx",
     );
     // The metrics request itself uses a third connection.
-    wait::until_true("both have arrived", || connections(&cluster.nodes[old]) >= 3);
+    wait::until_true("both connections are accepted", || connections(&cluster.nodes[old]) >= 3);
     cluster.nodes[old].process().terminate();
 
     let new = cluster.leader_without(&[old]);
     put_patiently(cluster.nodes[new].http, "a", b"2");
-    assert!(cluster.nodes[old].process().ended().is_none(), "it waits for its clients");
+    assert!(cluster.nodes[old].process().ended().is_none(), "the node must wait for its clients");
     // The stopping node forwards its remaining requests to the new leader.
     half_a_body.write_all(b"y").expect("written");
     let mut reply = Vec::new();
     half_a_body.read_to_end(&mut reply).expect("a reply");
-    let reply = Reply::parse(&reply).expect("a whole reply");
+    let reply = Reply::parse(&reply).expect("a complete reply");
     assert_eq!(reply.status, 201, "{}", reply.text());
     assert_eq!(get_patiently(cluster.nodes[new].http, "b").as_deref(), Some(&b"xy"[..]));
 
@@ -51,5 +51,5 @@ fn others_lead_while_slow_clients_are_waited_for() {
     assert!(cluster.nodes[old].wait().success());
     let said = cluster.nodes[old].said();
     assert!(!said.contains("drain timed out"), "{said}");
-    assert_eq!(cluster.leader_without(&[old]), new, "it was not led by the old one again");
+    assert_eq!(cluster.leader_without(&[old]), new, "the leader must not change again");
 }

@@ -60,19 +60,19 @@ impl Receiver {
         let mut body = vec![0; length];
         reader.read_exact(&mut body).expect("a body");
         let batch = ExportTraceServiceRequest::decode(&body[..]).expect("OTLP");
-        self.seen.lock().expect("no panic").extend(batch.resource_spans.into_iter().flat_map(seen));
+        self.seen.lock().expect("the lock is not poisoned").extend(batch.resource_spans.into_iter().flat_map(seen));
         reader.get_mut().write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n").expect("sent");
     }
 
     fn seen(&self) -> Vec<Seen> {
-        self.seen.lock().expect("no panic").clone()
+        self.seen.lock().expect("the lock is not poisoned").clone()
     }
 }
 
 fn seen(from: opentelemetry_proto::tonic::trace::v1::ResourceSpans) -> Vec<Seen> {
-    let resource = from.resource.expect("who sends them");
+    let resource = from.resource.expect("a resource");
     let name = resource.attributes.into_iter().find(|attribute| attribute.key == "service.name");
-    let Some(Text::StringValue(program)) = name.and_then(|name| name.value?.value) else { panic!("no name") };
+    let Some(Text::StringValue(program)) = name.and_then(|name| name.value?.value) else { panic!("service.name is missing") };
     let spans = from.scope_spans.into_iter().flat_map(|scope| scope.spans);
     let seen = spans.map(|span| {
         assert!(0 < span.start_time_unix_nano && span.start_time_unix_nano <= span.end_time_unix_nano, "{span:?}");
@@ -102,10 +102,10 @@ fn the_spans_of_a_request_make_one_trace_over_all_programs() {
     put_patiently(gateway, "a", b"untraced");
     let headers = ["traceparent: 00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"];
     let put =
-        Request::new("PUT", "/v1/kv/a").with_body(b"traced").with_headers(&headers).ask(gateway).expect("an answer");
+        Request::new("PUT", "/v1/kv/a").with_body(b"traced").with_headers(&headers).ask(gateway).expect("a reply");
     assert_eq!((put.status, put.header("x-request-id")), (200, Some("4bf92f3577b34da6a3ce929d0e0e4736")));
     let wanted = ["PUT /v1/kv/{key}", "call node", "write", "queue", "apply"];
-    wait::until_true("all spans have come", || {
+    wait::until_true("all spans have arrived", || {
         let names: BTreeSet<String> = receiver.seen().into_iter().map(|span| span.name).collect();
         wanted.iter().all(|name| names.contains(*name))
     });
@@ -118,7 +118,7 @@ fn the_spans_of_a_request_make_one_trace_over_all_programs() {
     let call = named("call node");
     assert_eq!((&call.parent, &write.parent, &apply.parent), (&whole.span, &call.span, &write.span));
     assert_eq!((call.kind, write.kind), (SpanKind::Client, SpanKind::Server));
-    wait::until_true("they are counted", || http::metric(gateway, SENT).is_some_and(|sent| sent > 0));
+    wait::until_true("the sent spans are counted", || http::metric(gateway, SENT).is_some_and(|sent| sent > 0));
     assert_eq!(http::metric(gateway, DROPPED), Some(0));
 }
 
@@ -131,15 +131,15 @@ fn lose_spans(to: SocketAddr) {
     gateway.start();
     gateway.wait_ready();
     let address = gateway.http;
-    wait::until_true("what is lost is counted", || {
+    wait::until_true("the dropped spans are counted", || {
         // Requests keep succeeding while the export fails.
         put_patiently(address, "a", b"value");
         assert!(get_patiently(address, "a").is_some());
         http::metric(address, DROPPED).is_some_and(|dropped| dropped > 0)
     });
     assert_eq!(http::metric(address, SENT), Some(0));
-    let gateway = cluster.gateway.as_mut().expect("it runs");
-    assert_eq!(gateway.terminate().code(), Some(0), "nor does its end wait for long");
+    let gateway = cluster.gateway.as_mut().expect("the server was started");
+    assert_eq!(gateway.terminate().code(), Some(0), "the exporter must not block shutdown");
     assert_eq!(gateway.said().matches("span export failed").count(), 1, "{}", gateway.said());
 }
 
@@ -164,7 +164,7 @@ fn the_id_of_a_request_is_in_replies_and_logs() {
     let gateway = cluster.start_gateway();
     put_patiently(gateway, "a", b"value");
     let ask = |to, path: &str, id: &str| {
-        Request::new("GET", path).with_headers(&[&format!("X-Request-Id: {id}")]).ask(to).expect("an answer")
+        Request::new("GET", path).with_headers(&[&format!("X-Request-Id: {id}")]).ask(to).expect("a reply")
     };
     for address in [gateway, cluster.nodes[0].http] {
         let missing = ask(address, "/v1/kv/none", "mine-1");
@@ -183,7 +183,7 @@ fn the_id_of_a_request_is_in_replies_and_logs() {
         let mut lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
         lines.any(|line| line["request_id"] == "mine-2" && line["answer"] == "value")
     };
-    wait::until_true("the node that answered has logged it", || cluster.nodes.iter().any(logged));
+    wait::until_true("the serving node logs the request ID", || cluster.nodes.iter().any(logged));
 }
 
 #[test]
@@ -194,7 +194,7 @@ fn scatterctl_tells_where_the_time_went() {
     let run = |line: &[&str], to: SocketAddr| {
         let gateway = format!("http://{to}");
         let run = Command::new(programs::path("scatterctl")).args(line).args(["--gateway", &gateway]).output();
-        let run = run.expect("it runs");
+        let run = run.expect("the program starts");
         assert!(run.status.success(), "{run:?}");
         run
     };
@@ -211,11 +211,11 @@ fn scatterctl_tells_where_the_time_went() {
         let on_disks = took("sync").zip(took("agree")).map(|(sync, agree)| sync + agree);
         assert!(on_disks.is_some_and(|took| took > 0.0), "{put}");
         let sum: f64 = steps.iter().filter_map(|step| step["ms"].as_f64()).sum();
-        let whole = trace["ms"].as_f64().expect("the whole");
+        let whole = trace["ms"].as_f64().expect("the total time");
         assert!((sum - whole).abs() < 0.1, "{sum} of {whole}: {put}");
     }
     let get = run(&["get", "a", "--trace"], gateway);
-    assert_eq!(get.stdout, b"b", "the value is what it was");
-    let told = String::from_utf8(get.stderr).expect("text");
+    assert_eq!(get.stdout, b"b", "--trace must not change standard output");
+    let told = String::from_utf8(get.stderr).expect("UTF-8");
     assert!(told.contains(&format!("node {leader}")) && told.contains("\ntotal "), "{told}");
 }

@@ -24,12 +24,12 @@ fn founders_with_different_lists_found_nothing_until_they_agree() {
         cluster.nodes[index].set("cluster.seeds", &all);
     }
     cluster.start_nodes();
-    wait::until_true("somebody says what is wrong", || {
+    wait::until_true("a node reports the conflicting lists", || {
         cluster.nodes.iter().any(|node| problem(node).contains("founders"))
     });
     for node in &mut cluster.nodes {
         assert_eq!(cluster_id(node), None, "{}", node.said());
-        let ready = http::get(node.http, "/readyz").expect("an answer");
+        let ready = http::get(node.http, "/readyz").expect("a reply");
         assert_eq!(ready.status, 503, "{}", ready.text());
         // A node's commitment to a list is permanent, so its data must be wiped. No cluster exists yet, so nothing is
         // lost.
@@ -46,7 +46,7 @@ fn founders_with_different_lists_found_nothing_until_they_agree() {
 
 fn expect_one_ring(cluster: &Cluster) {
     let ids: Vec<Option<String>> = cluster.nodes.iter().map(cluster_id).collect();
-    assert!(ids[0].is_some() && ids.iter().all(|id| *id == ids[0]), "two rings: {ids:?}");
+    assert!(ids[0].is_some() && ids.iter().all(|id| *id == ids[0]), "the nodes are not in one cluster: {ids:?}");
 }
 
 #[test]
@@ -60,17 +60,17 @@ fn a_newcomer_says_which_seeds_do_not_answer() {
     cluster.nodes[0].kill();
     cluster.nodes[newcomer].start();
     let node = &cluster.nodes[newcomer];
-    wait::until_true("it says so where it is asked", || {
+    wait::until_true("/readyz and /v1/status report the problem", || {
         let ready = http::get(node.http, "/readyz").map(|ready| (ready.status, ready.text().contains(&seed)));
         ready.is_ok_and(|ready| ready == (503, true)) && problem(node).contains(&seed)
     });
-    wait::until_true("it logs it", || {
+    wait::until_true("the node logs a warning", || {
         let said = node.said();
         said.lines().any(|line| line.contains("WARN") && line.contains("its seeds") && line.contains(&seed))
     });
     cluster.nodes[0].start();
     cluster.nodes[newcomer].wait_ready();
-    wait::until_true("nothing is wrong any more", || problem(&cluster.nodes[newcomer]).is_empty());
+    wait::until_true("the problem clears", || problem(&cluster.nodes[newcomer]).is_empty());
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn a_founder_that_the_others_do_not_name_joins_them() {
     // The third node discovers the cluster and joins. It cannot join if it drew the smallest ID and has already
     // committed to its own list.
     let third = &mut cluster.nodes[2];
-    let stays_apart = wait::until("the third one joins, or says what is left to do", || {
+    let stays_apart = wait::until("the third node joins or reports that it must be wiped", || {
         let apart = problem(third).contains("start this node on an empty data directory");
         (apart || cluster_id(third).is_some()).then_some(apart)
     });
@@ -100,7 +100,7 @@ fn a_founder_that_the_others_do_not_name_joins_them() {
         third.start();
     }
     third.wait_ready();
-    assert_eq!(third.role(), "", "it holds nothing until it is told to");
+    assert_eq!(third.role(), "", "the node must join without a replica");
     expect_one_ring(&cluster);
     assert_eq!(get_patiently(cluster.nodes[2].http, "a").as_deref(), Some(&b"1"[..]));
 }
@@ -111,10 +111,10 @@ fn a_founder_alone_founds_nothing_and_says_so() {
     cluster.nodes[0].start();
     let node = &cluster.nodes[0];
     assert_eq!(cluster_id(node), None);
-    let ready = http::get(node.http, "/readyz").expect("an answer");
+    let ready = http::get(node.http, "/readyz").expect("a reply");
     assert_eq!(ready.status, 503, "{}", ready.text());
     let put = Request::new("PUT", "/v1/kv/a").with_headers(&["Request-Timeout: 1s"]).with_body(b"x");
-    let reply = put.ask(node.http).expect("an answer");
+    let reply = put.ask(node.http).expect("a reply");
     assert!(matches!(reply.status, 503 | 504), "{}: {}", reply.status, reply.text());
     assert!(reply.is_not_applied(), "{}", reply.text());
     cluster.nodes[1].start();
@@ -143,10 +143,10 @@ fn a_wiped_single_founder_does_not_found_again() {
     founder.start();
     founder.wait_ready();
     assert_ne!(founder.id(), before);
-    assert_eq!(cluster_id(founder), ring, "a second ring");
-    assert_eq!(founder.role(), "", "the data is gone, and nobody pretends otherwise");
+    assert_eq!(cluster_id(founder), ring, "the node bootstrapped a second cluster");
+    assert_eq!(founder.role(), "", "the wiped node must not create an empty replica");
     let reply = Request::new("GET", "/v1/kv/a").with_headers(&["Request-Timeout: 1s"]).ask(founder.http);
-    let reply = reply.expect("an answer");
+    let reply = reply.expect("a reply");
     assert!(matches!(reply.status, 503 | 504), "{}: {}", reply.status, reply.text());
 }
 
@@ -161,12 +161,12 @@ fn a_node_of_another_cluster_is_refused() {
     stranger.set("cluster.founders", "");
     stranger.set("cluster.seeds", &seeds);
     stranger.start();
-    wait::until_true("one of the two tells of it", || {
+    wait::until_true("either node logs the rejection", || {
         cluster.nodes[0].said().contains("another") || stranger.said().contains("rejected")
     });
     assert_eq!(cluster_id(stranger), None, "{}", stranger.said());
     let nodes = cluster.start_admin();
-    let nodes = http::get(nodes, "/v1/nodes").expect("an answer").json();
+    let nodes = http::get(nodes, "/v1/nodes").expect("a reply").json();
     let ids: Vec<String> = nodes["nodes"].as_array().expect("nodes").iter().map(|node| text(&node["id"])).collect();
     assert_eq!(ids, [cluster.nodes[0].id()]);
 }
@@ -184,14 +184,14 @@ fn a_node_of_another_ring_of_the_same_name_is_refused() {
     stranger.set("cluster.seeds", &cluster.peers());
     stranger.start();
     stranger.wait_ready();
-    wait::until_true("one of the two tells of it", || {
+    wait::until_true("either node logs the rejection", || {
         [&cluster.nodes[0], stranger].iter().any(|node| node.said().contains("the cluster here is "))
     });
     assert_eq!([cluster_id(&cluster.nodes[0]), cluster_id(stranger)], rings);
     assert_eq!(get_patiently(cluster.nodes[0].http, "a").as_deref(), Some(&b"ours"[..]));
     assert_eq!(get_patiently(stranger.http, "a").as_deref(), Some(&b"theirs"[..]));
     let admin = cluster.start_admin();
-    let nodes = http::get(admin, "/v1/nodes").expect("an answer").json();
+    let nodes = http::get(admin, "/v1/nodes").expect("a reply").json();
     let ids: Vec<String> = nodes["nodes"].as_array().expect("nodes").iter().map(|node| text(&node["id"])).collect();
     assert_eq!(ids, [cluster.nodes[0].id()]);
 }
@@ -204,7 +204,7 @@ fn a_node_that_the_founders_do_not_name_says_so() {
     node.set("cluster.founders", &other);
     node.set("cluster.seeds", &other);
     node.start();
-    wait::until_true("it says so where it is asked", || {
+    wait::until_true("/readyz and /v1/status report the problem", || {
         let ready = http::get(node.http, "/readyz");
         let is_told = |text: &str| text.contains("`cluster.founders` does not list this node");
         ready.is_ok_and(|ready| ready.status == 503 && is_told(&ready.text())) && is_told(&problem(node))
@@ -223,7 +223,7 @@ fn founders_need_no_seeds_and_say_whom_they_wait_for() {
         node.start();
     }
     let third = cluster.nodes[2].peer.to_string();
-    wait::until_true("the others say that they wait for the third", || {
+    wait::until_true("two nodes report that they are waiting for the third", || {
         cluster.nodes[..2].iter().all(|node| problem(node).ends_with(&format!(" {third}")))
     });
     cluster.nodes[2].start();

@@ -20,7 +20,7 @@ fn value(number: usize) -> Vec<u8> {
 fn fill(to: SocketAddr, from: usize) -> Vec<usize> {
     let (mut acknowledged, mut unknown) = (Vec::new(), 0);
     for number in from..from + 10_000 {
-        let reply = http::put(to, &format!("fill/{number}"), &value(number)).expect("an answer");
+        let reply = http::put(to, &format!("fill/{number}"), &value(number)).expect("a reply");
         match reply.status {
             200 | 201 => acknowledged.push(number),
             503 => {
@@ -32,9 +32,9 @@ fn fill(to: SocketAddr, from: usize) -> Vec<usize> {
             504 => {
                 assert_eq!(reply.json()["outcome"], "unknown", "{}", reply.text());
                 unknown += 1;
-                assert!(unknown <= 2, "writes are not refused but left to time out");
+                assert!(unknown <= 2, "writes time out instead of being rejected");
             }
-            other => panic!("write {number} met {other}: {}", reply.text()),
+            other => panic!("write {number} returned {other}: {}", reply.text()),
         }
     }
     panic!("the disk never fills up");
@@ -81,27 +81,27 @@ fn a_full_disk_refuses_writes_reads_on_and_recovers() {
     let (id, http) = (node.id(), node.http);
 
     let mut acknowledged = fill(http, 0);
-    let last = *acknowledged.last().expect("a write has fitted");
+    let last = *acknowledged.last().expect("at least one acknowledged write");
     take_the_rest(&disk);
     // Fill the disk again. A compaction may have freed space, and an idle node does not notice that the space is gone.
     acknowledged.extend(fill(http, last + 1));
     let status = node.status();
     expect_all(http, &acknowledged);
-    assert_eq!(http::put(http, "refused", b"").expect("an answer").status, 503);
+    assert_eq!(http::put(http, "refused", b"").expect("a reply").status, 503);
     assert_eq!(get_patiently(http, "refused"), None);
-    wait::until_true("the node says its disk is full", || node.status()["disk_full"] == true);
+    wait::until_true("the node reports a full disk", || node.status()["disk_full"] == true);
     assert_eq!(status["node"]["id"].as_str(), Some(id.as_str()));
 
     // A restart on a full disk may fail, but the node must keep its ID and data.
     node.kill();
     node.start();
-    wait::until_true("the node serves, or says why not", || {
+    wait::until_true("the node serves or exits", || {
         node.process().ended().is_some() || node.try_status().is_some()
     });
     assert!(!node.data.join("set-aside-1").exists() && !disk.join("data/set-aside-1").exists(), "{}", node.said());
 
-    std::fs::remove_file(&ballast).expect("space");
-    std::fs::remove_file(disk.join("ballast-2")).expect("space");
+    std::fs::remove_file(&ballast).expect("the ballast file is removed");
+    std::fs::remove_file(disk.join("ballast-2")).expect("the ballast file is removed");
     if node.process().ended().is_some() {
         node.wait();
         node.start();
@@ -110,8 +110,8 @@ fn a_full_disk_refuses_writes_reads_on_and_recovers() {
     assert_eq!(node.id(), id);
     expect_all(http, &acknowledged);
     put_patiently(http, "refused", b"no more");
-    wait::until_true("the node says there is room", || node.status()["disk_full"] == false);
-    assert!(!fill(http, 10_000 / 2).is_empty(), "the room can be used");
+    wait::until_true("the node reports free space", || node.status()["disk_full"] == false);
+    assert!(!fill(http, 10_000 / 2).is_empty(), "the freed space must be usable");
 }
 
 #[test]
@@ -133,14 +133,14 @@ fn a_log_on_the_full_disk_ends_nobody() {
     fill_last_block(&log);
     // The node tries to log warnings about the full disk, but cannot write them.
     let mut number = 0;
-    wait::until_true("the node says its disk is full", || {
+    wait::until_true("the node reports a full disk", || {
         number += 1;
-        http::put(node.http, &format!("fill/{number}"), &value(number)).expect("an answer");
+        http::put(node.http, &format!("fill/{number}"), &value(number)).expect("a reply");
         node.status()["disk_full"] == true
     });
     assert_eq!(get_patiently(node.http, "kept").as_deref(), Some(&b"here"[..]));
-    std::fs::remove_file(disk.join("ballast-2")).expect("space");
-    wait::until_true("there is room again", || node.status()["disk_full"] == false);
+    std::fs::remove_file(disk.join("ballast-2")).expect("the ballast file is removed");
+    wait::until_true("the node has capacity again", || node.status()["disk_full"] == false);
     put_patiently(node.http, "room", b"is there");
     node.wait_said("could not be written and are lost");
     assert_eq!(node.terminate().code(), Some(0));
@@ -172,15 +172,15 @@ fn removing_keys_makes_room() {
     let (removed, kept) = acknowledged.split_at(acknowledged.len() * 3 / 4);
     assert!(removed.len() > 100, "only {} writes fitted", acknowledged.len());
     for number in removed {
-        let reply = http::delete(http, &format!("fill/{number}")).expect("an answer");
+        let reply = http::delete(http, &format!("fill/{number}")).expect("a reply");
         assert_eq!(reply.status, 204, "{}", reply.text());
     }
     // The node reclaims the space automatically.
-    wait::until_true("there is room again", || node.status()["disk_full"] == false);
+    wait::until_true("the node has capacity again", || node.status()["disk_full"] == false);
     put_patiently(http, "room", b"is there");
     expect_all(http, kept);
     assert_eq!(get_patiently(http, "fill/0"), None);
-    assert!(!fill(http, 20_000).is_empty(), "the room can be used");
+    assert!(!fill(http, 20_000).is_empty(), "the freed space must be usable");
 }
 
 #[test]
@@ -217,10 +217,10 @@ fn writes_go_on_by_themselves_when_space_returns() {
     expect_all(to, &written);
     assert_ne!(cluster.leader_without(&[small]), small);
     put_patiently(to, "through", b"the full one");
-    std::fs::remove_file(&ballast).expect("space");
-    wait::until_true("the node has room", || cluster.nodes[small].status()["disk_full"] == false);
+    std::fs::remove_file(&ballast).expect("the ballast file is removed");
+    wait::until_true("the node reports free space", || cluster.nodes[small].status()["disk_full"] == false);
     let leader = cluster.leader();
-    wait::until_true("it catches up", || {
+    wait::until_true("the node catches up", || {
         let applied = |index: usize| cluster.nodes[index].status()["replicas"][0]["applied"].as_u64();
         applied(small).is_some() && applied(small) >= applied(leader)
     });

@@ -13,7 +13,7 @@ const VERSIONS: &[u8] = &[1, 0, 1, 0];
 /// Sends `parts` and leaves the connection open. Tolerates an early close by the server.
 fn send(to: SocketAddr, parts: &[&[u8]]) -> TcpStream {
     let mut stream = TcpStream::connect(to).expect("the port is open");
-    stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a limit");
+    stream.set_read_timeout(Some(Duration::from_secs(20))).expect("the timeout is set");
     for part in parts {
         if stream.write_all(part).is_err() {
             break;
@@ -65,7 +65,7 @@ fn garbage_on_the_peer_port_does_no_harm() {
             &[MAGIC, VERSIONS, &[0, 16, 0, 0], &noise[..4096]],
         ];
         for parts in told {
-            assert!(hangs_up(send(node.peer, parts)), "{} keeps a stranger who says {:?}", node.name, &parts[0][..4]);
+            assert!(hangs_up(send(node.peer, parts)), "{} kept the connection open after {:?}", node.name, &parts[0][..4]);
         }
         // These connections stall during the handshake and stay open.
         for _ in 0..50 {
@@ -78,8 +78,8 @@ fn garbage_on_the_peer_port_does_no_harm() {
     workload.finish(&addresses);
     drop(silent);
     for (node, before) in cluster.nodes.iter_mut().zip(statuses) {
-        assert!(node.process().ended().is_none(), "{} ended", node.name);
-        assert_eq!(node.status()["node"], before["node"], "the same process");
+        assert!(node.process().ended().is_none(), "{} exited", node.name);
+        assert_eq!(node.status()["node"], before["node"], "the node must not have restarted");
         assert!(!node.said().contains("panicked"), "{}", node.said());
     }
 }

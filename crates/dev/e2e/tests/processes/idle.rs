@@ -19,7 +19,7 @@ fn open_connections(at: SocketAddr) -> u64 {
 
 #[test]
 fn ten_thousand_idle_connections_hold_nobody_up() {
-    let limit = rlimit::increase_nofile_limit(u64::MAX).expect("a limit");
+    let limit = rlimit::increase_nofile_limit(u64::MAX).expect("the open file limit");
     let count = WANTED.min(limit.saturating_sub(OTHER_FILES));
     if count < WANTED {
         eprintln!("only {count} connections: the limit on open files is {limit}");
@@ -32,18 +32,18 @@ fn ten_thousand_idle_connections_hold_nobody_up() {
         (0..count).map(|_| TcpStream::connect(addresses[crowded]).expect("connected")).collect();
     wait::until_true("all connections are accepted", || open_connections(addresses[crowded]) > count);
     let each = cluster.nodes[crowded].process().resident_bytes().saturating_sub(before) / count;
-    eprintln!("{each} bytes for each connection that never spoke");
-    assert!(each < MOST_BYTES, "{each} bytes for each connection that never spoke");
+    eprintln!("{each} bytes per idle connection");
+    assert!(each < MOST_BYTES, "{each} bytes per idle connection");
 
     let workload = Workload::start(3, &addresses);
     workload.wait_progress(40);
     workload.finish(&addresses);
     // The idle connections are still usable.
     for stream in idle.iter_mut().step_by(1000) {
-        stream.set_read_timeout(Some(wait::LIMIT)).expect("a limit");
+        stream.set_read_timeout(Some(wait::LIMIT)).expect("the timeout is set");
         stream.write_all(b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n").expect("sent");
         let mut start = [0; 12];
-        stream.read_exact(&mut start).expect("an answer");
+        stream.read_exact(&mut start).expect("a reply");
         assert_eq!(&start, b"HTTP/1.1 200");
     }
 }

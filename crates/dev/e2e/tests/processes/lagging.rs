@@ -23,7 +23,7 @@ fn hang_store(node: &Member) -> Vec<PathBuf> {
 }
 
 fn held_seconds(node: &Member) -> f64 {
-    let metrics = http::get(node.http, "/metrics").expect("an answer").text();
+    let metrics = http::get(node.http, "/metrics").expect("a reply").text();
     let figure = metrics.lines().find_map(|line| line.strip_prefix("scatter_log_held_seconds_total "));
     figure.and_then(|figure| figure.parse().ok()).expect("the metric")
 }
@@ -38,7 +38,7 @@ fn a_follower_whose_store_is_behind_slows_writes_and_loses_none() {
     let mut written = 0;
     // The total delay reaches this value only if several writes in a row are delayed.
     while held_seconds(&cluster.nodes[slow]) < 0.6 {
-        assert!(written < MOST_WRITES, "the log runs away from the store");
+        assert!(written < MOST_WRITES, "the follower applies no backpressure");
         put_patiently(cluster.nodes[leader].http, &format!("key-{written}"), &noise(written, VALUE_BYTES));
         written += 1;
     }

@@ -42,7 +42,7 @@ fn a_burst_of_large_reads_on_one_connection_is_served_whole() {
     for consistency in [Consistency::Linearizable, Consistency::Any] {
         send_all(&cluster, (0..400).map(|number| read(number, consistency)).collect(), 600_000, |number, reply| {
             let ReplyBody::Value { found: Some(found), .. } = reply else { panic!("read {number}: {reply:?}") };
-            assert!(found.value == vec![(number % 10) as u8; MIB], "read {number} has another value");
+            assert!(found.value == vec![(number % 10) as u8; MIB], "read {number} returned the wrong value");
         });
     }
 }
@@ -57,7 +57,7 @@ fn queued_reads_and_pages_are_dropped_after_their_deadline() {
         send_all(&cluster, vec![body; 500], 0, |_, reply| {
             dropped += u64::from(matches!(reply, ReplyBody::Refused { refusal: Refusal::Deadline, .. }));
         });
-        assert!(dropped > before, "all were read");
+        assert!(dropped > before, "no request was dropped");
     }
     assert_eq!(http::metric(cluster.addresses()[0], "scatter_reads_expired_total"), Some(dropped));
 }

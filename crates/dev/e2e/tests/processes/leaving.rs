@@ -10,11 +10,11 @@ const LINGERS: [(&str, &str); 1] = [("http.linger_ms", "600000")];
 /// Sends SIGTERM and checks that the server becomes unready but still serves requests.
 fn expect_service(member: &mut Member, key: &str) {
     let mut kept = Connection::new(member.http);
-    let read = kept.ask(Request::new("GET", "/v1/kv/before")).expect("an answer");
+    let read = kept.ask(Request::new("GET", "/v1/kv/before")).expect("a reply");
     assert_eq!((read.status, read.header("connection")), (200, None), "{}", read.text());
     member.process().terminate();
-    wait::until_true("it is not ready any more", || {
-        let ready = http::get(member.http, "/readyz").expect("it still takes connections");
+    wait::until_true("the server becomes unready", || {
+        let ready = http::get(member.http, "/readyz").expect("the server still accepts connections");
         ready.status == 503 && ready.text().contains("shutting down")
     });
     let path = format!("/v1/kv/{key}");
@@ -23,10 +23,10 @@ fn expect_service(member: &mut Member, key: &str) {
         (&mut Connection::new(member.http), "GET", 200),
         (&mut Connection::new(member.http), "DELETE", 204),
     ] {
-        let reply = connection.ask(Request::new(method, &path)).expect("an answer");
+        let reply = connection.ask(Request::new(method, &path)).expect("a reply");
         assert_eq!((reply.status, reply.header("connection")), (status, Some("close")), "{method}: {}", reply.text());
     }
-    assert_eq!(http::get(member.http, "/livez").expect("an answer").status, 200);
+    assert_eq!(http::get(member.http, "/livez").expect("a reply").status, 200);
     assert!(member.process().ended().is_none(), "{}", member.said());
     // A second SIGTERM forces an immediate exit.
     member.process().terminate();

@@ -14,7 +14,7 @@ fn full_pipe() -> (PipeReader, PipeWriter) {
     let (reader, mut writer) = std::io::pipe().expect("a pipe");
     // SAFETY: the descriptor is open, and `F_GETPIPE_SZ` takes no pointer.
     let bytes = unsafe { libc::fcntl(writer.as_raw_fd(), libc::F_GETPIPE_SZ) };
-    writer.write_all(&vec![b'\n'; usize::try_from(bytes).expect("a size")]).expect("room for that much");
+    writer.write_all(&vec![b'\n'; usize::try_from(bytes).expect("a size")]).expect("the pipe is filled");
     (reader, writer)
 }
 
@@ -55,7 +55,7 @@ fn whoever_reads_the_logs_may_go_away() {
     let mut cluster = start(3, || writer.try_clone().expect("a second handle").into());
     drop((reader, writer));
     elect_another(&mut cluster);
-    wait::until_true("lines are lost", || {
+    wait::until_true("dropped log lines are counted", || {
         cluster.addresses().into_iter().any(|node| http::metric(node, LOST).is_some_and(|lines| lines > 0))
     });
     end_well(&mut cluster);
@@ -77,7 +77,7 @@ fn a_pipe_that_nobody_empties_holds_nobody_up() {
 
 #[test]
 fn a_log_without_room_from_the_start_is_none() {
-    let mut cluster = start(1, || File::options().write(true).open("/dev/full").expect("a device that is full").into());
+    let mut cluster = start(1, || File::options().write(true).open("/dev/full").expect("/dev/full opens").into());
     for member in members(&mut cluster) {
         assert!(http::metric(member.http, LOST).is_some_and(|lines| lines > 0), "{}", member.name);
     }

@@ -40,7 +40,7 @@ fn followers_serve_linearizable_reads() {
     a_follower_serves_pages(cluster.nodes[followers[0]].http);
     a_gateway_reads_only_in_its_zone(&mut cluster, followers[0]);
 
-    let gateway = cluster.gateway.as_mut().expect("it runs");
+    let gateway = cluster.gateway.as_mut().expect("the server was started");
     gateway.unset(&["client.patience_ms"]);
     gateway.restart();
     gateway.wait_ready();
@@ -85,12 +85,12 @@ fn a_gateway_reads_only_in_its_zone(cluster: &mut Cluster, near: usize) {
     assert_eq!(after.iter().sum::<u64>(), before.iter().sum::<u64>() + PROGRESS);
     assert!(
         after[near] - before[near] >= PROGRESS - 2,
-        "at most two reads are the leader's sample: {before:?} {after:?}"
+        "the gateway may sample the leader at most twice: {before:?} {after:?}"
     );
 }
 
 fn no_request_fails_while_a_member_is_stopped(cluster: &mut Cluster, workload: &Workload, near: usize) {
-    let (gateway, member) = (cluster.gateway.as_ref().expect("it runs").http, cluster.nodes[near].http);
+    let (gateway, member) = (cluster.gateway.as_ref().expect("the server was started").http, cluster.nodes[near].http);
     let member_serves = || {
         let before = count(member, MEMBER_READS);
         wait::until_true("the member serves the gateway's reads", || count(member, MEMBER_READS) > before);

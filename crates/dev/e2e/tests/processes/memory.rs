@@ -17,8 +17,8 @@ fn the_cache_is_a_part_of_the_memory_there_is_unless_it_is_set() {
     node.wait_ready();
     node.wait_said("started");
     let said = node.said();
-    let (cache, memory) = (told(&said, "cache_bytes"), told(&said, "memory_bytes").expect("the memory there is"));
-    let machine = std::fs::read_to_string("/proc/meminfo").expect("what the machine has");
+    let (cache, memory) = (told(&said, "cache_bytes"), told(&said, "memory_bytes").expect("memory_bytes is logged"));
+    let machine = std::fs::read_to_string("/proc/meminfo").expect("/proc/meminfo is readable");
     let machine = machine.lines().find_map(|line| line.strip_prefix("MemTotal:")?.trim().strip_suffix(" kB"));
     assert!(memory <= machine.expect("a total").parse::<u64>().expect("a number") * 1024, "{said}");
     assert_eq!(cache, Some(memory / 4), "{said}");
@@ -28,7 +28,7 @@ fn the_cache_is_a_part_of_the_memory_there_is_unless_it_is_set() {
     node.set("storage.cache_bytes", "5000000");
     node.set("consensus.log_memory_bytes", &(memory + 1).to_string());
     node.start();
-    wait::until_true("it warns", || {
+    wait::until_true("the node logs a warning", || {
         let said = node.said();
         let mut lines = said.lines().filter(|line| line.contains("WARN") && line.contains("exceed the available memory"));
         lines.any(|line| line.contains("consensus.log_memory_bytes") && line.contains("storage.cache_bytes 5000000"))

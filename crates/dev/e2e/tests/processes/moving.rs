@@ -71,7 +71,7 @@ fn a_node_is_drained_until_it_hosts_nothing_and_may_stop() {
     expect_conflict(&operator.order_node(&cluster.nodes[1].id(), "drain"));
     cluster.nodes[0].restart();
     cluster.nodes[0].wait_ready();
-    assert_eq!(cluster.nodes[0].status()["draining"], true, "a restart forgets no drain");
+    assert_eq!(cluster.nodes[0].status()["draining"], true, "the drain must survive a restart");
     operator.wait_node_state(&id, "drained");
     assert!(hosts_nothing(&cluster, 0));
     assert!(operator.voters().iter().all(|voters| voters.len() == 3 && voters.contains(&newcomer)));
@@ -88,7 +88,7 @@ fn a_node_is_drained_until_it_hosts_nothing_and_may_stop() {
     workload.wait_progress(ENOUGH);
     workload.finish(&cluster.addresses()[1..]);
 
-    let operations = http::get(operator.admin, "/v1/operations").expect("an answer").json();
+    let operations = http::get(operator.admin, "/v1/operations").expect("a reply").json();
     let list = operations["operations"].as_array().cloned().unwrap_or_default();
     for kind in ["drain", "undrain"] {
         let noted = list.iter().find(|entry| entry["kind"] == kind && entry["detail"]["node"] == id.as_str());
@@ -107,7 +107,7 @@ fn a_dead_node_is_removed_and_what_it_held_is_held_elsewhere() {
     for what in ["remove?dry_run=true", "remove"] {
         expect_conflict(&operator.order_node(&dead, what));
     }
-    assert_eq!(operator.voters(), before, "who lives and hosts something is not removed");
+    assert_eq!(operator.voters(), before, "a live node with replicas must not be removed");
     assert_eq!(operator.order_node("77", "remove").status, 404);
 
     cluster.nodes[0].kill();
@@ -138,7 +138,7 @@ fn a_dead_node_is_removed_and_what_it_held_is_held_elsewhere() {
     cluster.nodes[1].wait_ready();
     // If the removed node returns, it deletes its replicas.
     cluster.nodes[0].start();
-    wait::until_true("the one that was removed hosts nothing", || hosts_nothing(&cluster, 0));
+    wait::until_true("the removed node has no replicas", || hosts_nothing(&cluster, 0));
     operator.wait_node_state(&dead, "alive");
     workload.finish(&cluster.addresses()[1..]);
 }
@@ -160,7 +160,7 @@ fn nodes_die_one_after_the_other_and_every_group_gets_back_to_its_size() {
         workload.wait_progress(ENOUGH);
         let dead = cluster.nodes[victim].id();
         cluster.nodes[victim].kill();
-        wait::until_true("every group has its size again, without a hand", || {
+        wait::until_true("every group has replaced the dead voter", || {
             let voters = operator.voters();
             voters.len() == 2 && voters.iter().all(|voters| voters.len() == 3 && !voters.contains(&dead))
         });
@@ -200,19 +200,19 @@ fn a_node_comes_back_after_its_groups_were_split_merged_and_moved_away() {
             operator.voters().iter().filter(|voters| voters.contains(&newcomer)).count() > 0 && reply.status == 200
         });
     }
-    let middle = operator.groups().iter().find(|group| group.start == "40").expect("the third").id.clone();
+    let middle = operator.groups().iter().find(|group| group.start == "40").expect("the middle group").id.clone();
     operator.order(&middle, "merge", "");
     workload.wait_progress(ENOUGH);
-    assert!(operator.groups().iter().all(|group| group.id != upper), "it was taken over");
+    assert!(operator.groups().iter().all(|group| group.id != upper), "the upper group must have been merged");
     assert!(operator.voters().iter().all(|voters| voters.len() == 3 && !voters.contains(&away)));
 
     // The returning node deletes its obsolete replicas, and serves no stale data in the meantime.
     put_patiently(addresses[1], "old/7", b"new");
     cluster.nodes[0].start();
     cluster.nodes[0].wait_ready();
-    assert_eq!(cluster.nodes[0].id(), away, "it is the node it was");
+    assert_eq!(cluster.nodes[0].id(), away, "the node must keep its ID");
     assert_eq!(get_patiently(addresses[0], "old/7").as_deref(), Some(&b"new"[..]));
-    wait::until_true("it hosts nothing any more", || hosts_nothing(&cluster, 0));
+    wait::until_true("the node has no replicas", || hosts_nothing(&cluster, 0));
     let _ = operator.settled_with(2);
     workload.wait_progress(ENOUGH);
 
@@ -264,16 +264,16 @@ fn a_disk_that_fills_up_on_the_receiving_side_of_a_migration_costs_nothing() {
     let gone = cluster.nodes[0].id();
     let change = format!(r#"{{"add":["{id}"],"remove":["{gone}"]}}"#);
     let reply = operator.try_order(&group, "members", &change);
-    assert!(matches!(reply.status, 409 | 503 | 504), "it does not fit: {} {}", reply.status, reply.text());
+    assert!(matches!(reply.status, 409 | 503 | 504), "the migration must fail: {} {}", reply.status, reply.text());
     // The node abandons the snapshot to leave space for other groups. The transfer is retried later.
     cluster.nodes[index].wait_said("abandoned an incoming snapshot");
-    assert!(cluster.nodes[index].process().ended().is_none(), "it goes on");
+    assert!(cluster.nodes[index].process().ended().is_none(), "the node is running");
     let again = operator.try_order(&group, "members", &change);
-    assert!(matches!(again.status, 409 | 503 | 504), "it does not fit: {} {}", again.status, again.text());
+    assert!(matches!(again.status, 409 | 503 | 504), "the migration must fail: {} {}", again.status, again.text());
     let problem = reply.json();
     assert!(text(&problem["type"]).starts_with("urn:scatter:problem:"), "{problem}");
-    assert_eq!(operator.voters(), before, "who cannot hold the data does not become a voter");
-    let operations = http::get(admin, "/v1/operations").expect("an answer").json();
+    assert_eq!(operator.voters(), before, "a node without the data must not become a voter");
+    let operations = http::get(admin, "/v1/operations").expect("a reply").json();
     assert!(operations["operations"][0]["reason"].is_string(), "{operations:#}");
     // The group has lost no data and keeps serving.
     put_patiently(addresses[1], "while", b"it is full");
@@ -282,13 +282,13 @@ fn a_disk_that_fills_up_on_the_receiving_side_of_a_migration_costs_nothing() {
     }
 
     // With free space, the migration succeeds. Restart the node first if it has exited.
-    std::fs::remove_file(&ballast).expect("space");
+    std::fs::remove_file(&ballast).expect("the ballast file is removed");
     if cluster.nodes[index].process().ended().is_some() {
         cluster.nodes[index].wait();
         cluster.nodes[index].start();
     }
-    assert_eq!(cluster.nodes[index].id(), id, "it is still the same node");
-    wait::until_true("the node takes the place", || {
+    assert_eq!(cluster.nodes[index].id(), id, "the node must keep its ID");
+    wait::until_true("the new node replaces the old voter", || {
         let reply = operator.try_order(&group, "members", &change);
         assert!(matches!(reply.status, 200 | 409 | 503 | 504), "{}", reply.text());
         operator.voters().iter().all(|voters| voters.contains(&id) && !voters.contains(&gone))

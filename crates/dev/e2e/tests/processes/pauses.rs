@@ -28,8 +28,8 @@ fn pause_leaders(cluster: &mut Cluster, mut clocks: Option<Vec<Clocks>>) {
         let others: Vec<_> = (0..3).filter(|index| *index != paused).map(|index| addresses[index]).collect();
         let elsewhere = Recorder::shared_keys().map(|key| {
             let to = others[key as usize % 2];
-            wait::until_true("writes go on elsewhere", || workload.recorder.put(READER, to, key));
-            wait::until_true("reads go on elsewhere", || workload.recorder.get(READER, others[0], key));
+            wait::until_true("a write succeeds on another node", || workload.recorder.put(READER, to, key));
+            wait::until_true("a read succeeds on another node", || workload.recorder.get(READER, others[0], key));
             // The kernel queues this request during the pause. The node handles it right after resuming, while it still
             // considers itself the leader.
             workload.recorder.send_get(READER, addresses[paused], key)
@@ -40,7 +40,7 @@ fn pause_leaders(cluster: &mut Cluster, mut clocks: Option<Vec<Clocks>>) {
         clocks.as_mut().map_or_else(|| process.go_on(), |clocks| clocks[paused].go_on(process));
         if let Some(clocks) = &clocks {
             // When this probe returns, the node has answered all earlier requests that it can serve without its peers.
-            wait::until_true("it goes on", || http::get(addresses[paused], "/livez").is_ok());
+            wait::until_true("the node is running", || http::get(addresses[paused], "/livez").is_ok());
             clocks[paused].hear();
         }
         for key in Recorder::shared_keys() {
@@ -64,7 +64,7 @@ fn a_leader_that_was_paused_serves_nothing_stale_though_it_had_a_lease() {
 #[test]
 fn a_leader_whose_clocks_stood_still_with_it_serves_nothing_stale() {
     let mut cluster = Cluster::prepare(3, &[]);
-    let Some(shim) = Shim::build(cluster.folder(), "clocks that stand still") else { return };
+    let Some(shim) = Shim::build(cluster.folder(), "frozen clocks") else { return };
     // Each node gets a different offset. This is safe because nodes never compare clocks.
     let hours = [1, 2, 3].map(|hours| Duration::from_secs(hours * 3600));
     let clocks = cluster.nodes.iter_mut().zip(hours).map(|(node, ahead)| shim.take_clocks(node, ahead)).collect();
@@ -72,10 +72,10 @@ fn a_leader_whose_clocks_stood_still_with_it_serves_nothing_stale() {
     cluster.wait_ready();
     let addresses = cluster.addresses();
     let hour = |index: usize| {
-        let reply = http::get(addresses[index], "/v1/status").expect("an answer");
+        let reply = http::get(addresses[index], "/v1/status").expect("a reply");
         reply.header("date").map(|date| date[..19].to_owned())
     };
-    assert_ne!(hour(0), hour(1), "the clocks are not in this test's hands");
+    assert_ne!(hour(0), hour(1), "the clock shim has no effect");
     pause_leaders(&mut cluster, Some(clocks));
 }
 
@@ -96,11 +96,11 @@ fn a_follower_that_was_paused_catches_up() {
     let missed = applied(&cluster, cluster.leader_without(&[paused]));
     assert!(missed.is_some());
     cluster.nodes[paused].process().go_on();
-    wait::until_true("it applies what it missed", || applied(&cluster, paused) >= missed);
+    wait::until_true("the follower catches up", || applied(&cluster, paused) >= missed);
     // With another node down, a majority needs the resumed follower.
     let other = (paused + 1) % 3;
     cluster.nodes[other].kill();
-    wait::until_true("writes go on with it", || workload.recorder.put(READER, addresses[paused], 0));
+    wait::until_true("a write succeeds with the follower's vote", || workload.recorder.put(READER, addresses[paused], 0));
     cluster.nodes[other].start();
     cluster.nodes[other].wait_ready();
     workload.finish(&addresses);

@@ -11,8 +11,8 @@ use std::process::{Command, Output};
 
 /// Runs `--check` like the container image's health check. Returns whether it passed, and its single line of output.
 fn check(member: &Member, probe: &str) -> (bool, String) {
-    let Output { status, stdout, stderr } = member.command().args(["--check", probe]).output().expect("a program");
-    let said = String::from_utf8(stdout).expect("text");
+    let Output { status, stdout, stderr } = member.command().args(["--check", probe]).output().expect("the program starts");
+    let said = String::from_utf8(stdout).expect("UTF-8");
     assert_eq!((said.lines().count(), stderr.len()), (1, 0), "{said}");
     assert!(matches!(status.code(), Some(0 | 1)), "{status}: {said}");
     (status.success(), said)
@@ -37,7 +37,7 @@ fn each_program_tells_how_the_running_one_is() {
     expect_unwell(&cluster.nodes[0], "live", "connection refused");
     expect_unwell(&cluster.nodes[0], "ready", "connection refused");
     cluster.nodes[0].start();
-    wait::until_true("it answers, and waits for the other", || {
+    wait::until_true("the node is live and waits for the other initial member", || {
         check(&cluster.nodes[0], "live").0 && check(&cluster.nodes[0], "ready").1.contains(&missing)
     });
     expect_unwell(&cluster.nodes[0], "ready", &missing);
@@ -69,7 +69,7 @@ fn a_program_that_finds_no_cluster_names_its_seeds() {
         // The seeds are a closed port and a node of another cluster.
         member.set("cluster.seeds", &format!("127.0.0.1:1,{theirs}"));
         member.start();
-        wait::until_true("it names them", || {
+        wait::until_true("the check lists the seeds", || {
             let said = check(member, "ready").1;
             said.contains("127.0.0.1:1,") && said.contains(&theirs)
         });
@@ -84,7 +84,7 @@ fn busy(member: &Member) -> TcpStream {
         let head = "PUT /v1/kv/slow HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n";
         stream.write_all(head.as_bytes()).expect("written");
         let mut start = [0; 12];
-        stream.read_exact(&mut start).expect("an answer");
+        stream.read_exact(&mut start).expect("a reply");
         (&start == b"HTTP/1.1 100").then_some(stream)
     })
 }
@@ -97,18 +97,18 @@ fn a_program_that_has_no_connection_left_is_alive() {
     let mut cluster = Cluster::start_with(1, &settings);
     let node = &mut cluster.nodes[0];
     let all = [busy(node), busy(node)];
-    let refused = http::get(node.http, "/v1/status").expect("an answer");
+    let refused = http::get(node.http, "/v1/status").expect("a reply");
     assert!(refused.status == 503 && refused.text().contains("http.maximum_connections"), "{}", refused.text());
     // Open more idle connections than the server admits beyond its limit.
     let silent: Vec<TcpStream> = (0..100).map(|_| TcpStream::connect(node.http).expect("a connection")).collect();
     for _ in 0..10 {
-        let live = http::get(node.http, "/livez").expect("an answer");
+        let live = http::get(node.http, "/livez").expect("a reply");
         assert_eq!((live.status, live.text().as_str()), (200, "ok\n"));
         expect_well(node, "live");
     }
     expect_unwell(node, "ready", "all connections are busy");
     drop((silent, all));
-    wait::until_true("there is room again", || check(node, "ready").0);
+    wait::until_true("the node has capacity again", || check(node, "ready").0);
 }
 
 /// Writes `bytes` to the FIFO if it currently has a reader.
@@ -131,12 +131,12 @@ fn a_node_that_still_opens_its_data_is_alive_and_says_what_it_does() {
     let (file, pipe) = (node.data.join("store/CURRENT"), folder.join("pipe"));
     let bytes = std::fs::read(&file).expect("the file");
     assert!(Command::new("mkfifo").arg(&pipe).status().expect("mkfifo").success());
-    std::fs::remove_file(&file).and_then(|()| std::fs::hard_link(&pipe, &file)).expect("the pipe in its place");
+    std::fs::remove_file(&file).and_then(|()| std::fs::hard_link(&pipe, &file)).expect("the FIFO replaces the file");
     node.start();
-    wait::until_true("it says what it does", || check(node, "ready").1.contains("opening the data store"));
+    wait::until_true("the check reports the startup phase", || check(node, "ready").1.contains("opening the data store"));
     expect_well(node, "live");
     expect_unwell(node, "ready", "opening the data store");
-    wait::until_true("it is ready", || {
+    wait::until_true("the node is ready", || {
         feed(&pipe, &bytes);
         check(node, "ready").0
     });

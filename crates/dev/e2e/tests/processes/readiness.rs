@@ -26,10 +26,10 @@ fn a_group_without_a_majority_takes_no_node_from_the_others() {
         cluster.nodes[newcomer].kill();
     }
     let both = &cluster.nodes[2];
-    wait::until_true("the loss is told", || {
+    wait::until_true("the node reports the unavailable group", || {
         both.status()["problem"].as_str().is_some_and(|problem| problem.contains(&child))
     });
-    let ready = http::get(both.http, "/readyz").expect("an answer");
+    let ready = http::get(both.http, "/readyz").expect("a reply");
     assert_eq!(ready.status, 200, "{}", ready.text());
 
     // When all of its groups are unavailable, the node becomes unready and lists them.
@@ -37,8 +37,8 @@ fn a_group_without_a_majority_takes_no_node_from_the_others() {
         cluster.nodes[founder].kill();
     }
     let both = &cluster.nodes[2];
-    wait::until_true("it is not ready and names both", || {
-        let ready = http::get(both.http, "/readyz").expect("an answer");
+    wait::until_true("the node is unready and lists both groups", || {
+        let ready = http::get(both.http, "/readyz").expect("a reply");
         ready.status == 503 && [&parent, &child].iter().all(|group| ready.text().contains(group.as_str()))
     });
 }

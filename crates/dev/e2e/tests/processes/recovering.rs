@@ -12,7 +12,7 @@ const KEYS: usize = 40;
 fn recover(operator: Operator, query: &str, body: &str) -> Reply {
     let path = format!("/v1/recover{query}");
     let request = Request { limit: wait::LIMIT, ..Request::new("POST", &path).with_body(body.as_bytes()) };
-    request.ask(operator.admin).expect("an answer")
+    request.ask(operator.admin).expect("a reply")
 }
 
 fn names(value: &Value) -> Vec<String> {
@@ -40,7 +40,7 @@ fn start() -> (Cluster, Operator, Vec<String>) {
         let replicas = status["replicas"].as_array().cloned().unwrap_or_default();
         replicas.iter().map(|replica| replica["applied"].as_u64().unwrap_or(0)).collect::<Vec<_>>()
     };
-    wait::until_true("all have applied the same", || {
+    wait::until_true("all nodes have applied the same slots", || {
         let all: Vec<_> = cluster.nodes.iter().map(|node| applied(&node.status())).collect();
         all.windows(2).all(|pair| pair[0] == pair[1])
     });
@@ -115,7 +115,7 @@ fn a_group_that_lost_its_majority_goes_on_with_its_survivor() {
         assert!(groups.iter().any(|group| record["from"] == group.as_str()), "{replica:#}");
         assert_eq!(names(&record["survivors"]), [survivor.as_str()]);
     }
-    let operations = http::get(operator.admin, "/v1/operations").expect("an answer").json();
+    let operations = http::get(operator.admin, "/v1/operations").expect("a reply").json();
     let list = operations["operations"].as_array().cloned().unwrap_or_default();
     let noted = list.iter().filter(|entry| entry["kind"] == "recover" && entry["state"] == "done");
     assert_eq!(noted.count(), 2, "{operations:#}");
@@ -163,7 +163,7 @@ fn what_others_own_by_now_stays_theirs_when_an_outdated_survivor_goes_on() {
     let change = json!({ "add": added, "remove": [ids[outdated], ids[lost[1]]] });
     operator.order(&moved, "members", &change.to_string());
     let is_above = |key: usize| {
-        let lookup = http::get(operator.admin, &format!("/v1/lookup?key=key-{key}")).expect("an answer").json();
+        let lookup = http::get(operator.admin, &format!("/v1/lookup?key=key-{key}")).expect("a reply").json();
         text(&lookup["group"]) == moved
     };
     let above: BTreeSet<usize> = (0..KEYS).filter(|key| is_above(*key)).collect();
@@ -179,7 +179,7 @@ fn what_others_own_by_now_stays_theirs_when_an_outdated_survivor_goes_on() {
     }
     cluster.nodes[outdated].start();
     let order = format!(r#"{{"group":"{first}","unsafe":true}}"#);
-    let plan = wait::until("the plan is known", || {
+    let plan = wait::until("the dry run succeeds", || {
         let plan = recover(operator, "?dry_run=true", &order);
         let early = plan.status == 409 && plan.json()["retryable"] == true;
         assert!(early || plan.status == 200, "{}", plan.text());
@@ -198,7 +198,7 @@ fn what_others_own_by_now_stays_theirs_when_an_outdated_survivor_goes_on() {
     let mut expected = [child, moved.clone()];
     expected.sort();
     assert_eq!(now, expected);
-    assert!(operator.groups().iter().all(|group| group.start != group.end), "nobody has the whole ring");
+    assert!(operator.groups().iter().all(|group| group.start != group.end), "no group may own the whole ring");
     for key in 0..KEYS {
         let expected = if above.contains(&key) { b"after".to_vec() } else { b"before".to_vec() };
         for address in [cluster.nodes[outdated].http, cluster.nodes[3].http] {

@@ -17,7 +17,7 @@ fn expect_problem(reply: &Reply, status: u16, kind: &str, part: &str, asked: &st
     assert_eq!(reply.status, status, "{asked}: {text}");
     assert_eq!(reply.header("content-type"), Some("application/problem+json"), "{asked}");
     assert_eq!(reply.json()["type"], format!("urn:scatter:problem:{kind}"), "{asked}: {text}");
-    assert!(text.contains(part), "{asked} does not hear of {part}: {text}");
+    assert!(text.contains(part), "the reply to {asked} does not mention {part}: {text}");
 }
 
 /// Starts a gateway. Returns the HTTP addresses of all nodes and the gateway.
@@ -57,23 +57,23 @@ fn bad_requests_are_refused_by_name_and_change_nothing() {
     ];
     for address in &addresses {
         for (path, kind, part) in reads {
-            let reply = http::get(*address, path).expect("an answer");
+            let reply = http::get(*address, path).expect("a reply");
             expect_problem(&reply, 400, kind, part, path);
         }
         for (path, header, part) in writes {
             let headers = [header];
             let headers = if header.is_empty() { &[][..] } else { &headers };
             let reply = Request::new("PUT", path).with_headers(headers).with_body(b"x").ask(*address);
-            let reply = reply.expect("an answer");
+            let reply = reply.expect("a reply");
             expect_problem(&reply, 400, "malformed", part, &format!("{path} {header}"));
             assert!(reply.is_not_applied(), "{path} {header}: {}", reply.text());
         }
         for method in ["POST", "PATCH", "TRACE", "FROBNICATE"] {
-            let reply = Request::new(method, "/v1/kv/bad").with_body(b"x").ask(*address).expect("an answer");
+            let reply = Request::new(method, "/v1/kv/bad").with_body(b"x").ask(*address).expect("a reply");
             expect_problem(&reply, 405, "method-not-allowed", "", method);
             assert_eq!(reply.header("allow"), Some("GET, HEAD, PUT, DELETE"));
         }
-        let reply = http::put(*address, "bad", &large).expect("an answer");
+        let reply = http::put(*address, "bad", &large).expect("a reply");
         expect_problem(&reply, 413, "too-large", "api.maximum_value_bytes", "a large value");
         assert!(reply.is_not_applied());
         for (header, status, kind, part) in [
@@ -83,12 +83,12 @@ fn bad_requests_are_refused_by_name_and_change_nothing() {
         ] {
             let headers = [header];
             let reply = Request::new("PUT", "/v1/kv/bad").with_headers(&headers).with_body(b"x").ask(*address);
-            let reply = reply.expect("an answer");
+            let reply = reply.expect("a reply");
             expect_problem(&reply, status, kind, part, header);
             assert!(reply.is_not_applied(), "{header}: {}", reply.text());
         }
         // A key and a value of exactly the maximum size are accepted.
-        let reply = Request::new("PUT", &longest).with_body(&large[1..]).ask(*address).expect("an answer");
+        let reply = Request::new("PUT", &longest).with_body(&large[1..]).ask(*address).expect("a reply");
         assert!(matches!(reply.status, 200 | 201), "{}", reply.text());
         assert_eq!(
             get_patiently(*address, &longest["/v1/kv/".len()..]).map(|value| value.len()),
@@ -107,7 +107,7 @@ fn a_write_takes_any_of_several_versions() {
             let headers = [format!("If-Match: {tags}")];
             let headers = [headers[0].as_str()];
             let request = Request::new(method, "/v1/kv/several").with_headers(&headers).with_body(b"next");
-            request.ask(address).expect("an answer").status
+            request.ask(address).expect("a reply").status
         };
         let (old, later) = (version - 1, version + 1);
         assert_eq!(ask("PUT", &format!("\"{old}\", W/\"{version}\", \"{later}\"")), 412);
@@ -123,7 +123,7 @@ fn a_write_takes_any_of_several_versions() {
 /// Sends a body in chunks of 64 KiB until the server replies. Returns the reply and the number of bytes sent.
 fn stream_for_ever(to: SocketAddr, path: &str) -> (Reply, usize) {
     let mut stream = TcpStream::connect(to).expect("connected");
-    stream.set_read_timeout(Some(wait::LIMIT)).and(stream.set_write_timeout(Some(wait::LIMIT))).expect("limits");
+    stream.set_read_timeout(Some(wait::LIMIT)).and(stream.set_write_timeout(Some(wait::LIMIT))).expect("the timeouts are set");
     write!(stream, "PUT {path} HTTP/1.1\r\nHost: {to}\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n")
         .expect("sent");
     let reader = stream.try_clone().expect("a second handle");
@@ -133,7 +133,7 @@ fn stream_for_ever(to: SocketAddr, path: &str) -> (Reply, usize) {
     while taken < ENDLESS_BYTES && stream.write_all(&piece).is_ok() && !answer.is_finished() {
         taken += piece.len();
     }
-    (answer.join().expect("a reader").expect("an answer before the body's end"), taken)
+    (answer.join().expect("a reader").expect("a reply before the body ends"), taken)
 }
 
 /// Reads one reply. Tolerates a connection reset after the reply.
@@ -158,7 +158,7 @@ fn a_value_without_end_is_refused_while_it_comes() {
         let (reply, taken) = stream_for_ever(address, "/v1/kv/endless");
         expect_problem(&reply, 413, "too-large", "api.maximum_value_bytes", "an endless value");
         assert!(reply.is_not_applied());
-        assert!(taken < TAKEN_BYTES, "{taken} bytes were taken");
+        assert!(taken < TAKEN_BYTES, "the server accepted {taken} bytes");
         assert_eq!(get_patiently(address, "endless"), None);
     }
 }
@@ -171,14 +171,14 @@ fn bodies_that_stall_are_given_up_and_hold_nobody_up() {
     let stalled: Vec<TcpStream> = (0..200)
         .map(|number| {
             let mut stream = TcpStream::connect(addresses[number % 3]).expect("connected");
-            stream.set_read_timeout(Some(wait::LIMIT)).expect("a limit");
+            stream.set_read_timeout(Some(wait::LIMIT)).expect("the timeout is set");
             stream.write_all(b"PUT /v1/kv/stalled HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\n\r\nhel").expect("sent");
             stream
         })
         .collect();
     workload.wait_progress(40);
     for stream in stalled {
-        let reply = read_reply(stream).expect("an answer");
+        let reply = read_reply(stream).expect("a reply");
         expect_problem(&reply, 408, "body-too-slow", "", "a stalled body");
         assert!(reply.is_not_applied());
     }

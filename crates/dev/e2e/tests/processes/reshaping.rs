@@ -21,7 +21,7 @@ fn start(nodes: usize) -> (Cluster, Vec<SocketAddr>, Operator) {
 }
 
 fn only(groups: &[Group]) -> &Group {
-    let [only] = groups else { panic!("one group, not {groups:?}") };
+    let [only] = groups else { panic!("expected one group: {groups:?}") };
     only
 }
 
@@ -50,7 +50,7 @@ fn no_request_fails_or_goes_wrong_while_the_ring_is_reshaped() {
 
     // Split the upper group at an explicit position and transfer its leadership. The later operations must then
     // colocate the leaders again.
-    let upper = groups.iter().find(|group| group.id == child).expect("it is there");
+    let upper = groups.iter().find(|group| group.id == child).expect("the group exists");
     operator.order(&child, "split", r#"{"at":"f0"}"#);
     workload.wait_progress(ENOUGH);
     operator.order(&child, "transfer-leader", "");
@@ -72,7 +72,7 @@ fn no_request_fails_or_goes_wrong_while_the_ring_is_reshaped() {
 
     // Move one replica of each group to a different new node. The merges must then align the memberships first.
     for (group, newcomer) in [&parent.id, &child].into_iter().zip(&newcomers) {
-        let leader = operator.groups().into_iter().find(|known| known.id == *group).expect("it is there").leader;
+        let leader = operator.groups().into_iter().find(|known| known.id == *group).expect("the group exists").leader;
         operator.order(group, "members", &format!(r#"{{"add":["{newcomer}"],"remove":["{leader}"]}}"#));
         workload.wait_progress(ENOUGH);
         let voters = operator.voters();
@@ -87,7 +87,7 @@ fn no_request_fails_or_goes_wrong_while_the_ring_is_reshaped() {
         assert!(groups.iter().any(|group| group.id == parent.id), "{groups:?}");
     }
     assert_eq!(workload.recorder.failed(), 0, "no request fails");
-    let operations = http::get(operator.admin, "/v1/operations").expect("an answer").json();
+    let operations = http::get(operator.admin, "/v1/operations").expect("a reply").json();
     let list = operations["operations"].as_array().expect("a list");
     let done = list.iter().filter(|entry| entry["origin"] == "ordered" && entry["state"] == "done").count();
     assert_eq!(done, 10, "{operations:#}");
@@ -108,13 +108,13 @@ fn a_leader_killed_in_the_middle_of_a_merge_leaves_a_whole_ring() {
         }
         let groups = operator.settled_with(2);
         workload.wait_progress(ENOUGH);
-        let leader = groups.iter().find(|group| group.id == parent).expect("it is there").leader.clone();
-        let victim = cluster.nodes.iter().position(|node| node.id() == leader).expect("it is one of ours");
+        let leader = groups.iter().find(|group| group.id == parent).expect("the group exists").leader.clone();
+        let victim = cluster.nodes.iter().position(|node| node.id() == leader).expect("the leader is a known node");
         let group = parent.clone();
         let ordered = std::thread::spawn(move || operator.try_order(&group, "merge", ""));
         std::thread::sleep(Duration::from_millis(delay));
         cluster.nodes[victim].kill();
-        let reply = ordered.join().expect("an answer");
+        let reply = ordered.join().expect("a reply");
         eprintln!("after {delay} ms: {} {}", reply.status, reply.text());
         assert!(matches!(reply.status, 200 | 409 | 503 | 504), "{}", reply.text());
         workload.wait_progress(ENOUGH);
@@ -123,7 +123,7 @@ fn a_leader_killed_in_the_middle_of_a_merge_leaves_a_whole_ring() {
         let groups = operator.settled();
         assert!(groups.len() <= 2, "{groups:?}");
         if reply.status == 200 {
-            assert_eq!(groups.len(), 1, "what is said to be done is done: {groups:?}");
+            assert_eq!(groups.len(), 1, "an acknowledged merge must be durable: {groups:?}");
         }
         workload.wait_progress(ENOUGH);
     }
@@ -150,7 +150,7 @@ fn a_node_that_was_away_learns_what_became_of_its_groups() {
     cluster.nodes[away].wait_ready();
     let groups = operator.settled_with(3);
     let wanted: Vec<(String, u64)> = groups.into_iter().map(|group| (group.id, group.range_version)).collect();
-    wait::until_true("it serves the same groups", || {
+    wait::until_true("the node hosts the current groups", || {
         let Some(status) = cluster.nodes[away].try_status() else { return false };
         let replicas = status["replicas"].as_array().cloned().unwrap_or_default();
         let mut held: Vec<(String, u64)> = replicas
@@ -177,11 +177,11 @@ fn groups_on_different_nodes_find_each_others_keys_and_are_brought_together_to_m
     let newcomer = cluster.push_node(&BY_HAND);
     cluster.nodes[newcomer].start();
     let id = cluster.nodes[newcomer].id();
-    wait::until_true("the newcomer is known", || {
-        let nodes = http::get(operator.admin, "/v1/nodes").expect("an answer").json();
+    wait::until_true("the new node is listed", || {
+        let nodes = http::get(operator.admin, "/v1/nodes").expect("a reply").json();
         nodes["nodes"].as_array().is_some_and(|nodes| nodes.iter().any(|node| node["id"] == id.as_str()))
     });
-    let gateway = addresses.pop().expect("the last one");
+    let gateway = addresses.pop().expect("the gateway's address");
     let parent = only(&operator.settled()).id.clone();
     operator.order(&parent, "split", r#"{"at":"80"}"#);
     let upper = operator.settled_with(2).into_iter().find(|group| group.id != parent).expect("the child");
@@ -284,7 +284,7 @@ fn of_two_operators_at_once_one_is_heard() {
     let both = |orders: [(String, &'static str, String); 2]| -> Vec<u16> {
         let threads = orders
             .map(|(group, what, body)| std::thread::spawn(move || operator.try_order(&group, what, &body).status));
-        threads.into_iter().map(|thread| thread.join().expect("an answer")).collect()
+        threads.into_iter().map(|thread| thread.join().expect("a reply")).collect()
     };
     // Both requests specify the range version. Otherwise the slower request could validly split the group a second
     // time.

@@ -32,7 +32,7 @@ fn fill(to: SocketAddr, partition: &str, count: usize, value: &[u8]) -> Vec<Stri
 
 fn page(from: SocketAddr, query: &str, cursor: &str) -> Value {
     let path = format!("/v1/kv?{query}&cursor={cursor}");
-    wait::until("a page comes", || {
+    wait::until("a page is returned", || {
         let reply = http::get(from, &path).ok().filter(|reply| reply.status != 503)?;
         assert_eq!(reply.status, 200, "{}", reply.text());
         Some(reply.json())
@@ -67,12 +67,12 @@ fn own_page(node: SocketAddr, consistency: &str) -> Option<Vec<String>> {
 
 /// Waits until the node's local replica has exactly these keys under `users/`.
 fn wait_until_held(node: SocketAddr, keys: &[String]) {
-    wait::until_true("the node has applied all", || own_page(node, "any").is_some_and(|held| held == keys));
+    wait::until_true("the node has applied all writes", || own_page(node, "any").is_some_and(|held| held == keys));
 }
 
 fn split_at(operator: Operator, key: &str) {
     let count = operator.settled().len();
-    let owner = http::get(operator.admin, &format!("/v1/lookup?key={key}")).expect("an answer").json();
+    let owner = http::get(operator.admin, &format!("/v1/lookup?key={key}")).expect("a reply").json();
     operator.order(owner["group"].as_str().expect("an owner"), "split", &json!({ "key": key }).to_string());
     let _ = operator.settled_with(count + 1);
 }
@@ -107,7 +107,7 @@ fn each_key_comes_once_while_groups_split_and_merge_and_a_node_dies() {
     expected.sort();
     assert_eq!(sorted, expected);
     assert_eq!(list(node, "start=users/0019&end=users/0051", "", |_| ()), users[19..51]);
-    wait::until_true("replicas have all", || list(node, "prefix=users&consistency=any", "", |_| ()).len() == 110);
+    wait::until_true("the replicas have all keys", || list(node, "prefix=users&consistency=any", "", |_| ()).len() == 110);
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn a_node_reads_pages_that_may_be_old_from_its_own_replica() {
     wait_until_held(follower, &keys);
     // Retry, because another member serves the page if the local replica is slow. A random choice of member would pass
     // only once in three billion tries.
-    wait::until_true("twenty pages in a row are its own", || {
+    wait::until_true("the local replica serves twenty pages in a row", || {
         let mut asked = ["any", "bounded&max_staleness=1h"].repeat(10).into_iter();
         asked.all(|consistency| own_page(follower, consistency).as_ref() == Some(&keys))
     });
@@ -144,13 +144,13 @@ fn without_a_majority_a_scan_hears_where_to_go_on() {
     let gateway = cluster.start_gateway();
     let keys = fill(gateway, "users", 20, b"Ada");
     let first = page(gateway, "prefix=users/&limit=8", "");
-    let cursor = first["cursor"].as_str().expect("there is more");
+    let cursor = first["cursor"].as_str().expect("a cursor");
     let survivor = cluster.nodes[0].http;
     let held = || keys_of(&page(survivor, "prefix=users/&consistency=any", cursor));
     wait_until_held(survivor, &keys);
     cluster.nodes[1..].iter_mut().for_each(|node| node.kill());
     let path = format!("/v1/kv?prefix=users/&cursor={cursor}");
-    let refused = Request::new("GET", &path).with_headers(&["Request-Timeout: 500ms"]).ask(gateway).expect("an answer");
+    let refused = Request::new("GET", &path).with_headers(&["Request-Timeout: 500ms"]).ask(gateway).expect("a reply");
     assert_eq!((refused.status, &refused.json()["cursor"]), (503, &first["cursor"]), "{}", refused.text());
     assert_eq!(held(), keys[8..]);
     cluster.nodes[1].start();
@@ -167,33 +167,33 @@ fn a_client_that_reads_nothing_or_goes_gives_its_place_back() {
     gateway.wait_ready();
     let (gateway, node) = (gateway.http, cluster.nodes[0].http);
     fill(gateway, "large", 64, &vec![b'x'; 1 << 20]);
-    let small = || http::get(gateway, "/v1/kv?limit=1&keys_only").expect("an answer");
+    let small = || http::get(gateway, "/v1/kv?limit=1&keys_only").expect("a reply");
     for goes in [true, false] {
-        let before = http::metric(node, "scatter_scan_rows_total").expect("a figure");
+        let before = http::metric(node, "scatter_scan_rows_total").expect("a numeric value");
         let stream = Request::new("GET", "/v1/kv").with_headers(&["Accept: application/x-ndjson"]).send(gateway);
-        wait::until_true("it has begun", || http::metric(node, "scatter_scan_rows_total") > Some(before));
+        wait::until_true("the scan has started", || http::metric(node, "scatter_scan_rows_total") > Some(before));
         if goes {
             drop(stream);
-            wait::until_true("its place is free", || small().status == 200);
+            wait::until_true("the scan permit is released", || small().status == 200);
         } else {
             let ended = |reply: http::Reply| reply.status == 200 || !reply.text().contains("api.maximum_scans");
-            wait::until_true("it is given up", || ended(small()));
+            wait::until_true("the stalled scan is aborted", || ended(small()));
             assert_eq!(small().status, 200);
         }
-        let read = http::metric(node, "scatter_scan_rows_total").expect("a figure") - before;
-        assert!(read < 48, "{read} of 64 MiB were read for a client that took none");
+        let read = http::metric(node, "scatter_scan_rows_total").expect("a numeric value") - before;
+        assert!(read < 48, "{read} of 64 MiB were read for a stalled client");
     }
 }
 
 fn scatterctl(gateway: SocketAddr, folder: &Path, line: &[&str]) -> Output {
     let mut command = Command::new(programs::path("scatterctl"));
-    command.current_dir(folder).args(line).args(["--gateway", &format!("http://{gateway}")]).output().expect("it runs")
+    command.current_dir(folder).args(line).args(["--gateway", &format!("http://{gateway}")]).output().expect("the program starts")
 }
 
 /// Asserts the exit code. Returns standard output if the code is 0, and standard error otherwise.
 fn said(run: Output, code: i32) -> String {
     assert_eq!(run.status.code(), Some(code), "{run:?}");
-    String::from_utf8(if code == 0 { run.stdout } else { run.stderr }).expect("text")
+    String::from_utf8(if code == 0 { run.stdout } else { run.stderr }).expect("UTF-8")
 }
 
 #[test]
@@ -210,13 +210,13 @@ fn scatterctl_lists_exports_deletes_and_imports_any_keys() {
     assert_eq!(run("scan users/ --all --keys-only", 0).lines().collect::<Vec<_>>(), users);
     let first: Value = serde_json::from_str(&run("scan users/ --limit 2 --reverse -o json", 0)).expect("JSON");
     let next =
-        format!("scan users/ --limit 1 --reverse --keys-only --cursor {}", first["cursor"].as_str().expect("more"));
+        format!("scan users/ --limit 1 --reverse --keys-only --cursor {}", first["cursor"].as_str().expect("a cursor"));
     assert_eq!((keys_of(&first)[1].as_str(), run(&next, 0).as_str()), ("users/0128", "users/0127\n"));
     assert_eq!(run("scan none/ -o json", 0), "{\"keys\":[]}\n");
     assert!(run("scan --start a/1 --end b/1", 2).contains("first slash"));
 
     assert_eq!(run("export --file all.jsonl", 0), "exported 134 keys into all.jsonl\n");
-    assert!(run("delete --prefix users", 2).contains("131 keys"), "nobody can be asked");
+    assert!(run("delete --prefix users", 2).contains("131 keys"), "--yes is required without a terminal");
     assert_eq!(run("delete --prefix users --yes", 0), "deleted 131 keys\n");
     assert_eq!(run("delete --prefix . --yes", 0), "deleted 2 keys\n");
     put_patiently(gateway, "users/0007", b"newer");
@@ -225,7 +225,7 @@ fn scatterctl_lists_exports_deletes_and_imports_any_keys() {
     for key in ["?key=..", "..%2F%ff%00", "a+b%20c", "users"] {
         assert_eq!(get_patiently(gateway, key), Some(b"\xff\x1b".to_vec()), "{key}");
     }
-    assert_eq!(run("export users", 0).matches(r#""ttl_ms":null"#).count(), 130, "one has its time to live again");
+    assert_eq!(run("export users", 0).matches(r#""ttl_ms":null"#).count(), 130, "the import must restore the one TTL");
 
     let write = |text: &str| std::fs::write(cluster.folder().join("typed.jsonl"), text).expect("written");
     write("{\"key\":\"t/1\",\"value\":\"x\"}\n{\"key\":\"t/2\"}\n");
@@ -236,7 +236,7 @@ fn scatterctl_lists_exports_deletes_and_imports_any_keys() {
     let again: String = (0..50).map(|nth| format!("{{\"key\": \"t/1\", \"value\": \"{nth}\"}}\r\n\r\n")).collect();
     write(&format!("\u{feff}{}", again.trim_end()));
     assert_eq!(run("import typed.jsonl", 0), "imported 50 keys\n");
-    assert_eq!(get_patiently(gateway, "t/1"), Some(b"49".to_vec()), "the last line of a key counts");
+    assert_eq!(get_patiently(gateway, "t/1"), Some(b"49".to_vec()), "the last line for a key must win");
 }
 
 #[test]
@@ -258,16 +258,16 @@ fn an_import_and_an_export_that_broke_off_go_on() {
     put_patiently(gateway, "k/0000", b"since");
     assert!(run(node, "import in --resume --create", 1).contains("belongs to a different"));
     assert_eq!(run(node, "import in --resume", 0), "imported 2200 keys\n");
-    assert_eq!(get_patiently(gateway, "k/0000"), Some(b"since".to_vec()), "what was done is not done again");
+    assert_eq!(get_patiently(gateway, "k/0000"), Some(b"since".to_vec()), "--resume must skip imported keys");
 
     // Limit the file size to about one and a half scan pages, so that the export fails partway.
     let limited = format!("trap '' XFSZ; ulimit -f 1800; exec \"$0\" export --file out --gateway http://{node}");
     let cut =
         Command::new("bash").arg("-c").arg(limited).arg(programs::path("scatterctl")).current_dir(folder).output();
-    assert!(said(cut.expect("it runs"), 1).contains("continue with --resume"));
+    assert!(said(cut.expect("the program starts"), 1).contains("continue with --resume"));
     assert!(!folder.join("out").exists());
     assert!(run(node, "export k/ --file out --resume", 1).contains("belongs to a different"));
     assert_eq!(run(node, "export --file out --resume", 0), "exported 2200 keys into out\n");
-    assert!(std::fs::read_to_string(folder.join("out")).expect("it is there") == run(node, "export", 0));
+    assert!(std::fs::read_to_string(folder.join("out")).expect("the export file exists") == run(node, "export", 0));
     assert!(["in.resume", "out.partial", "out.partial.resume"].iter().all(|name| !folder.join(name).exists()));
 }

@@ -19,7 +19,7 @@ fn gateway(cluster: &mut Cluster) -> &mut Member {
 }
 
 fn admin(cluster: &mut Cluster) -> &mut Member {
-    cluster.admin.as_mut().expect("an admin program")
+    cluster.admin.as_mut().expect("an admin server")
 }
 
 /// Adds a user with a dedicated role to the auth file. Returns the user's credentials.
@@ -41,7 +41,7 @@ fn reload(cluster: &mut Cluster, change: impl FnOnce()) {
     let before: Vec<usize> = cluster.members().map(taken).collect();
     change();
     cluster.hang_up();
-    wait::until_true("the files are taken", || {
+    wait::until_true("the files are reloaded", || {
         cluster.members().zip(&before).all(|(member, before)| taken(member) > *before)
     });
 }

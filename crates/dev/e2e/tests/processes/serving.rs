@@ -11,7 +11,7 @@ fn three_founders_serve_everywhere_and_find_their_data_again() {
     addresses.push(cluster.start_gateway());
     for (number, address) in addresses.iter().enumerate() {
         let key = format!("from/{number}");
-        let reply = http::put(*address, &key, &[number as u8, 0, 255]).expect("an answer");
+        let reply = http::put(*address, &key, &[number as u8, 0, 255]).expect("a reply");
         assert_eq!((reply.status, reply.version().is_some()), (201, true), "{}", reply.text());
     }
     let everywhere = |addresses: &[std::net::SocketAddr]| {
@@ -30,7 +30,7 @@ fn three_founders_serve_everywhere_and_find_their_data_again() {
     let group = cluster.group();
     assert_eq!(group.1.len(), 3);
     for node in &mut cluster.nodes {
-        assert_eq!(node.terminate().code(), Some(0), "{} drains and ends well", node.name);
+        assert_eq!(node.terminate().code(), Some(0), "{} must exit cleanly", node.name);
         node.start();
         node.wait_ready();
     }
@@ -41,12 +41,12 @@ fn three_founders_serve_everywhere_and_find_their_data_again() {
     cluster.start_nodes();
     cluster.wait_ready();
     everywhere(&addresses);
-    assert_eq!(cluster.nodes.iter().map(|node| node.id()).collect::<Vec<_>>(), ids, "ids are for life");
+    assert_eq!(cluster.nodes.iter().map(|node| node.id()).collect::<Vec<_>>(), ids, "IDs must survive restarts");
     assert_eq!(cluster.group(), group);
     for (node, before) in cluster.nodes.iter().zip(boots) {
-        assert_eq!(boot(&node.status()), before + 2, "each start counts");
+        assert_eq!(boot(&node.status()), before + 2, "each start must increment the boot counter");
     }
-    let deleted = Request::new("DELETE", "/v1/kv/from/0").ask(addresses[3]).expect("an answer");
+    let deleted = Request::new("DELETE", "/v1/kv/from/0").ask(addresses[3]).expect("a reply");
     assert_eq!(deleted.status, 204);
     assert_eq!(get_patiently(addresses[0], "from/0"), None);
 }
@@ -69,13 +69,13 @@ fn a_terminated_leader_hands_over_and_ends_well() {
         node.start();
         node.wait_ready();
     }
-    assert_eq!(cluster.leader(), leader, "the leader was not disturbed");
+    assert_eq!(cluster.leader(), leader, "the leader must not have changed");
     let caught_up = |cluster: &Cluster| {
         let decided: Vec<_> =
             cluster.nodes.iter().map(|node| node.status()["replicas"][0]["applied"].as_u64()).collect();
         decided.iter().all(|slot| slot.is_some() && *slot == decided[0])
     };
-    wait::until_true("all have applied the same", || caught_up(&cluster));
+    wait::until_true("all nodes have applied the same slots", || caught_up(&cluster));
     assert_eq!(cluster.nodes[leader].terminate().code(), Some(0));
     let next = cluster.leader();
     assert_ne!(next, leader);
@@ -94,9 +94,9 @@ fn a_follower_answers_reads_that_may_be_a_little_old_and_tells_how_old() {
     let address = cluster.nodes[follower].http;
     let read = |query: &str| {
         let path = format!("/v1/kv/a?{query}");
-        Request::new("GET", &path).with_headers(&["Request-Timeout: 1s"]).ask(address).expect("an answer")
+        Request::new("GET", &path).with_headers(&["Request-Timeout: 1s"]).ask(address).expect("a reply")
     };
-    wait::until_true("the follower answers by itself", || {
+    wait::until_true("the follower serves the read locally", || {
         let own = || http::metric(address, "scatter_replica_reads_total{path=\"stale\"}");
         let before = own();
         let reply = read("consistency=bounded&max_staleness=1m");
@@ -112,6 +112,6 @@ fn a_follower_answers_reads_that_may_be_a_little_old_and_tells_how_old() {
     let any = read("consistency=any");
     assert_eq!((any.status, any.header("scatter-staleness").is_some()), (200, true));
     // No leader confirms the follower's freshness any more, and no other node can serve the read.
-    wait::until_true("its lease on the past has ended", || read("consistency=bounded&max_staleness=1ms").status >= 500);
+    wait::until_true("the replica exceeds the staleness bound", || read("consistency=bounded&max_staleness=1ms").status >= 500);
     assert!(read("").status >= 500);
 }

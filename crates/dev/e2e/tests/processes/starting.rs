@@ -13,16 +13,16 @@ const FAILURE: i32 = 1;
 /// Runs a command that must exit by itself. Returns its exit code and standard error.
 fn run(mut command: Command) -> (i32, String) {
     // Use a temporary working directory, in case the server does start and creates the default data directory.
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a directory");
     command.current_dir(&folder).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().expect("a program");
+    let mut child = command.spawn().expect("the program starts");
     let waited = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-        wait::until_true("the program ends by itself", || child.try_wait().expect("a child").is_some());
+        wait::until_true("the program exits", || child.try_wait().expect("a child").is_some());
     }));
     if waited.is_err() {
         child.kill().expect("a child of this process");
     }
-    let Output { status, stdout, stderr } = child.wait_with_output().expect("its end");
+    let Output { status, stdout, stderr } = child.wait_with_output().expect("the program exits");
     assert!(stdout.is_empty(), "{}", String::from_utf8_lossy(&stdout));
     let said = String::from_utf8_lossy(&stderr).into_owned();
     assert!(waited.is_ok() && !said.contains("panicked"), "{said}");
@@ -35,7 +35,7 @@ fn refuses(command: Command, code: i32, words: &[&str]) {
     let (found, said) = run(command);
     assert_eq!(found, code, "{shown}: {said}");
     for word in words {
-        assert!(said.contains(word), "{shown} does not speak of {word}: {said}");
+        assert!(said.contains(word), "the output of {shown} does not mention {word}: {said}");
     }
 }
 
@@ -47,7 +47,7 @@ fn program(name: &str, arguments: &[&str]) -> Command {
 
 #[test]
 fn a_bad_configuration_names_key_value_and_what_is_allowed() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let file = |name: &str, text: &str| {
         let path = folder.path().join(name);
         std::fs::write(&path, text).expect("a file");
@@ -86,7 +86,7 @@ fn double(cluster: &mut Cluster) -> usize {
 }
 
 fn is_unharmed(member: &mut Member, id: &str) {
-    assert!(member.process().ended().is_none(), "{} ended", member.name);
+    assert!(member.process().ended().is_none(), "{} exited", member.name);
     assert_eq!(member.id(), id);
     put_patiently(member.http, "still", b"here");
     assert_eq!(get_patiently(member.http, "still").as_deref(), Some(&b"here"[..]));
@@ -130,7 +130,7 @@ fn a_port_in_use_is_named() {
 
 #[test]
 fn a_data_directory_that_cannot_be_written_is_named() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let file = folder.path().join("a-file");
     std::fs::write(&file, "in the way").expect("a file");
     let mut cluster = Cluster::prepare(0, &[]);

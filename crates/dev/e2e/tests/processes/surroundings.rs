@@ -27,9 +27,9 @@ fn a_ring_larger_than_the_gossip_is_crossed_by_far_links() {
     assert_eq!(operator.settled_with(GROUPS as usize).len(), GROUPS as usize);
 
     let sum = |name: &str| -> u64 {
-        cluster.addresses().into_iter().map(|node| http::metric(node, name).expect("a figure")).sum()
+        cluster.addresses().into_iter().map(|node| http::metric(node, name).expect("a numeric value")).sum()
     };
-    wait::until_true("all far links are there", || sum("scatter_far_links") == u64::from(GROUPS * LEVELS));
+    wait::until_true("all far links are established", || sum("scatter_far_links") == u64::from(GROUPS * LEVELS));
     assert!(sum("scatter_looks_total") > sum("scatter_looks_unanswered_total"));
 
     for number in 0..100 {
@@ -58,5 +58,5 @@ fn cold_neighbours_that_are_led_apart_merge() {
     let groups = operator.groups();
     let leader = |id: &str| groups.iter().find(|group| group.id == id).map(|group| group.leader.clone());
     assert_ne!(leader(&parent), leader(&child));
-    wait::until_true("the two have merged", || operator.groups().len() == 1);
+    wait::until_true("the groups have merged", || operator.groups().len() == 1);
 }

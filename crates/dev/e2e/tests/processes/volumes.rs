@@ -16,7 +16,7 @@ const SMALL: [(&str, &str); 2] = [("storage.segment_bytes", "1048576"), ("storag
 /// Returns the paths and contents of all files under a directory.
 fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
-    for entry in std::fs::read_dir(folder).expect("a folder") {
+    for entry in std::fs::read_dir(folder).expect("a directory") {
         let path = entry.expect("an entry").path();
         if path.is_dir() {
             found.append(&mut files(&path));
@@ -31,12 +31,12 @@ fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 /// Checks that the node exits with one error line that contains all of `words`, and leaves its data unchanged.
 fn expect_refusal(mut command: Command, data: &Path, words: &[&str]) {
     let before = files(data);
-    let output = command.stdin(Stdio::null()).output().expect("a program");
+    let output = command.stdin(Stdio::null()).output().expect("the program starts");
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(1), "{said}");
     let wrong: Vec<&str> = said.lines().filter(|line| line.contains("ERROR")).collect();
     assert!(wrong.len() == 1 && words.iter().all(|word| wrong[0].contains(word)), "{said}");
-    assert!(files(data) == before, "it changed files");
+    assert!(files(data) == before, "the node changed its files");
 }
 
 /// Starts the node, writes one key and stops the node.
@@ -78,13 +78,13 @@ fn a_read_only_volume_is_named_and_left_alone() {
 fn a_full_volume_is_named() {
     let Some(disk) = small_disk::run_again("volumes::a_full_volume_is_named", DISK_MEBIBYTES) else { return };
     let data = disk.join("data");
-    std::fs::create_dir(&data).expect("a folder");
+    std::fs::create_dir(&data).expect("a directory");
     let ballast = disk.join("ballast");
     drop(std::fs::write(&ballast, vec![1; (DISK_MEBIBYTES as usize + 1) << 20]));
     let mut cluster = Cluster::prepare(1, &SMALL);
     let node = &mut cluster.nodes[0];
     node.set("node.data_dir", &data.display().to_string());
-    let output = node.command().stdin(Stdio::null()).output().expect("a program");
+    let output = node.command().stdin(Stdio::null()).output().expect("the program starts");
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     let wrong: Vec<&str> = said.lines().filter(|line| line.contains("ERROR")).collect();
     assert_eq!(output.status.code(), Some(1), "{said}");
@@ -92,7 +92,7 @@ fn a_full_volume_is_named() {
         wrong.len() == 1 && wrong[0].contains("is full") && wrong[0].contains(&data.display().to_string()),
         "{said}"
     );
-    std::fs::remove_file(&ballast).expect("space");
+    std::fs::remove_file(&ballast).expect("the ballast file is removed");
     prepare(node);
 }
 
@@ -102,7 +102,7 @@ fn a_volume_of_another_user_is_named_and_left_alone() {
     let node = &mut cluster.nodes[0];
     prepare(node);
     let open = std::fs::Permissions::from_mode(0o755);
-    std::fs::set_permissions(cluster.folder(), open.clone()).expect("allowed");
+    std::fs::set_permissions(cluster.folder(), open.clone()).expect("the mode is set");
     let node = &mut cluster.nodes[0];
     let (log, own) = (node.data.join("log"), node.command());
     // Copy the executable, because the other user may not have access to the build directory.
@@ -114,7 +114,7 @@ fn a_volume_of_another_user_is_named_and_left_alone() {
     if is_root {
         command.uid(65_532);
     }
-    let allow = |mode| std::fs::set_permissions(&log, std::fs::Permissions::from_mode(mode)).expect("allowed");
+    let allow = |mode| std::fs::set_permissions(&log, std::fs::Permissions::from_mode(mode)).expect("the mode is set");
     // Root ignores file modes, so it switches to another user above. Other users remove their own write permission.
     if !is_root {
         allow(0o500);

@@ -17,13 +17,13 @@ fn begin(to: SocketAddr, method: &str, key: &str, headers: &[&str], body: &[u8])
 }
 
 fn reply(sent: Sent) -> Reply {
-    sent.reply().expect("an answer")
+    sent.reply().expect("a reply")
 }
 
 fn until_waiting(cluster: &Cluster, count: u64) {
     let nodes = cluster.nodes.iter().filter(|node| node.is_running());
     let waiting = || nodes.clone().filter_map(|node| http::metric(node.http, "scatter_key_waiters")).sum::<u64>();
-    wait::until_true(&format!("{count} wait"), || waiting() == count);
+    wait::until_true(&format!("{count} requests are waiting"), || waiting() == count);
 }
 
 fn release(at: SocketAddr) {
@@ -34,7 +34,7 @@ fn release(at: SocketAddr) {
 fn long_polls_hear_of_changes_through_a_split_and_the_death_of_the_leader() {
     let mut cluster = Cluster::start_with(3, &BY_HAND);
     let (gateway, operator) = (cluster.start_gateway(), Operator { admin: cluster.start_admin() });
-    let known = |key| format!("If-None-Match: {}", put_patiently(gateway, key, b"old").header("etag").expect("a tag"));
+    let known = |key| format!("If-None-Match: {}", put_patiently(gateway, key, b"old").header("etag").expect("an ETag"));
     let (changes, goes) = (known("k/1"), known("k/3"));
     let (leader, group) = (cluster.leader(), cluster.group().0);
     let polls = [
@@ -48,10 +48,10 @@ fn long_polls_hear_of_changes_through_a_split_and_the_death_of_the_leader() {
     cluster.nodes[leader].kill();
     until_waiting(&cluster, 3);
     let unchanged =
-        Request::new("GET", "/v1/kv/k/1?wait=50ms").with_headers(&[&changes]).ask(gateway).expect("an answer");
+        Request::new("GET", "/v1/kv/k/1?wait=50ms").with_headers(&[&changes]).ask(gateway).expect("a reply");
     assert_eq!((unchanged.status, unchanged.header("scatter-consistency")), (304, Some("linearizable")));
     ["k/1", "k/2"].iter().for_each(|key| drop(put_patiently(gateway, key, b"new")));
-    wait::until_true("it is deleted", || http::delete(gateway, "k/3").is_ok_and(|reply| reply.status < 500));
+    wait::until_true("the key is deleted", || http::delete(gateway, "k/3").is_ok_and(|reply| reply.status < 500));
     let [changed, made, gone] = polls.map(reply);
     assert_eq!((changed.text(), made.text(), gone.status), ("new".into(), "new".into(), 404));
     until_waiting(&cluster, 0);
@@ -71,11 +71,11 @@ fn a_lock_goes_round_in_order_of_arrival_and_never_to_a_client_that_is_gone() {
         lockers.push((number, begin(to, "PUT", "lock", &[ABSENT], &[number])));
         until_waiting(&cluster, u64::from(number) + 1);
     }
-    assert_eq!(decided(&cluster), before, "waiting writes nothing");
+    assert_eq!(decided(&cluster), before, "waiting must not write to the log");
     drop(lockers.remove(1));
     until_waiting(&cluster, 4);
     // By the time this request times out, the last waiter has also received its ticket (its place in the wait queue).
-    let late = Request::new("PUT", "/v1/kv/lock?wait=200ms").with_headers(&[ABSENT]).ask(gateway).expect("an answer");
+    let late = Request::new("PUT", "/v1/kv/lock?wait=200ms").with_headers(&[ABSENT]).ask(gateway).expect("a reply");
     assert!(late.status == 412 && late.is_not_applied(), "{}", late.text());
     cluster.nodes[leader].kill();
     until_waiting(&cluster, 4);
@@ -93,7 +93,7 @@ fn a_lock_goes_round_in_order_of_arrival_and_never_to_a_client_that_is_gone() {
 fn a_silent_leader_is_not_believed_that_nothing_changed() {
     let mut cluster = Cluster::start(3);
     let gateway = cluster.start_gateway();
-    let known = format!("If-None-Match: {}", put_patiently(gateway, "k", b"old").header("etag").expect("a tag"));
+    let known = format!("If-None-Match: {}", put_patiently(gateway, "k", b"old").header("etag").expect("an ETag"));
     let (leader, poll) = (cluster.leader(), begin(gateway, "GET", "k", &[&known], b""));
     until_waiting(&cluster, 1);
     cluster.nodes[leader].process().pause();
@@ -121,10 +121,10 @@ fn limits_are_named_and_a_program_that_ends_sends_those_away_who_wait() {
     let gateway = gateway.http;
     put_patiently(gateway, "lock", b"first");
     for method in ["GET", "PUT"] {
-        let aimless = Request::new(method, "/v1/kv/lock?wait=1s").ask(gateway).expect("an answer");
+        let aimless = Request::new(method, "/v1/kv/lock?wait=1s").ask(gateway).expect("a reply");
         assert!(aimless.status == 400 && aimless.text().contains("If-None-Match"), "{method}");
     }
-    let too_long = Request::new("PUT", "/v1/kv/lock?wait=11m").with_headers(&[ABSENT]).ask(gateway).expect("an answer");
+    let too_long = Request::new("PUT", "/v1/kv/lock?wait=11m").with_headers(&[ABSENT]).ask(gateway).expect("a reply");
     assert!(too_long.status == 400 && too_long.text().contains("api.maximum_wait_ms"));
     assert_eq!(reply(begin(gateway, "PUT", "lock", &[ABSENT, "Request-Timeout: 2s"], b"")).status, 412);
     until_waiting(&cluster, 0);
@@ -133,7 +133,7 @@ fn limits_are_named_and_a_program_that_ends_sends_those_away_who_wait() {
     let third = reply(begin(gateway, "GET", "none", &["If-Match: *"], b""));
     assert!(third.status == 503 && third.text().contains("api.maximum_waiting_requests"), "{}", third.text());
     assert_eq!(get_patiently(gateway, "lock"), Some(b"first".to_vec()));
-    assert_eq!(cluster.gateway.as_mut().expect("it runs").terminate().code(), Some(0));
+    assert_eq!(cluster.gateway.as_mut().expect("the server was started").terminate().code(), Some(0));
     let [write, read] = waiting.map(reply);
     assert_eq!((write.status, write.is_not_applied(), read.status), (503, true, 503));
 }
@@ -149,9 +149,9 @@ fn example(heading: &str, gateway: SocketAddr, cluster: &Cluster) -> Child {
 }
 
 fn printed(mut child: Child) -> String {
-    let status = wait::until("the example ends", || child.try_wait().expect("a child"));
+    let status = wait::until("the example exits", || child.try_wait().expect("a child"));
     assert!(status.success(), "{status}");
-    String::from_utf8(child.wait_with_output().expect("its output").stdout).expect("text")
+    String::from_utf8(child.wait_with_output().expect("the script's output").stdout).expect("UTF-8")
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn the_examples_of_the_documentation_work() {
     put_patiently(gateway, "locks/report", b"another");
     let lock = example("A lock", gateway, &cluster);
     until_waiting(&cluster, 1);
-    assert_eq!(http::delete(gateway, "locks/report").expect("an answer").status, 204);
+    assert_eq!(http::delete(gateway, "locks/report").expect("a reply").status, 204);
     assert!(printed(lock).starts_with("working under \"1"));
     assert_eq!(get_patiently(gateway, "locks/report"), None);
     until_waiting(&cluster, 0);
@@ -173,7 +173,7 @@ fn the_examples_of_the_documentation_work() {
     let poll = example("A long poll", gateway, &cluster);
     until_waiting(&cluster, 1);
     put_patiently(gateway, "config/mode", b"slow");
-    wait::until_true("it has heard", answered);
+    wait::until_true("the first poll returns", answered);
     put_patiently(gateway, "config/mode", b"fast");
     assert_eq!(printed(poll), "slow\nfast\n");
 

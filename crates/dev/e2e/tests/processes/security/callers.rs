@@ -109,7 +109,7 @@ fn canaries_are_found_nowhere() {
     assert_eq!(order.expect("a reply").status, 200);
 
     let read = |name: &str| std::fs::read_to_string(audit(name)).expect("an audit log");
-    wait::until_true("all is audited", || read("gateway").contains(key) && read("admin").contains("order_ended"));
+    wait::until_true("the audit events are written", || read("gateway").contains(key) && read("admin").contains("order_ended"));
     let lines: Vec<Value> = read("admin").lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
     let of = |event: &str| lines.iter().find(|line| line["event"] == event).expect(event);
     assert!(
@@ -178,7 +178,7 @@ fn a_caller_over_a_limit_hears_which_and_others_nothing() {
     let data = gateway(&mut cluster).http;
     for (limit, caller) in limits.iter().zip(&callers) {
         let mut open = Vec::new();
-        let refused = wait::until("a refusal", || {
+        let refused = wait::until("a rejection", || {
             let mut connection = Connection::new(data);
             let reply = connection.ask(Request::new("GET", "/v1/kv/a").with_proof(caller)).expect("a reply");
             open.push(connection);
@@ -203,5 +203,5 @@ fn requests_go_on_while_the_audits_disk_is_full() {
     assert_eq!(ask(&nobody(&security), data, "GET", "/v1/kv/a").status, 401);
     put_patiently(data, "a", b"1");
     // Two audit events are lost: the loading of the security files and the rejected request.
-    wait::until_true("the lines are counted", || http::metric(data, "scatter_audit_lost_total") == Some(2));
+    wait::until_true("the lost audit events are counted", || http::metric(data, "scatter_audit_lost_total") == Some(2));
 }

@@ -17,7 +17,7 @@ fn leaves_and_then_the_root_are_replaced() {
     let workload = Workload::start(4, &addresses);
     workload.wait_progress(20);
     reload(&mut cluster, || {
-        security.authority.sign_programs(CLUSTER, &LOCAL_HOSTS.map(str::to_owned)).expect("new ones")
+        security.authority.sign_programs(CLUSTER, &LOCAL_HOSTS.map(str::to_owned)).expect("new certificates")
     });
     workload.wait_progress(20);
     reload(&mut cluster, || {
@@ -72,7 +72,7 @@ fn a_plain_cluster_becomes_secure_and_plain_again() {
             let asked = [if turn == 3 { cluster.nodes[0].http } else { gateway(&mut cluster).http }];
             workload.turn_to(&asked);
             workload.wait_progress(5);
-            let member = cluster.members().nth(turn).expect("five programs");
+            let member = cluster.members().nth(turn).expect("five servers");
             security.give(member, &[("tls.peers", tls), ("tls.http", tls), ("auth.mode", auth)]);
             if turn == 2 {
                 member.run_as(
@@ -89,11 +89,11 @@ fn a_plain_cluster_becomes_secure_and_plain_again() {
         }
         if step == 0 {
             let count = |node: &Member| http::metric(node.http, "scatter_plain_connections{port=\"peer\"}");
-            wait::until_true("nobody is plain", || cluster.nodes.iter().all(|node| count(node) == Some(0)));
+            wait::until_true("all peer connections use TLS", || cluster.nodes.iter().all(|node| count(node) == Some(0)));
             assert_eq!(
                 super::ask(&Proof::default(), admin(&mut cluster).http, "GET", "/v1/ring").status,
                 200,
-                "it is only observed"
+                "observe mode must not reject requests"
             );
         }
     }
@@ -111,6 +111,6 @@ fn a_large_copy_goes_over_tls() {
     security.call_as_operator(&mut cluster);
     cluster.nodes[newcomer].start();
     let newcomer = &cluster.nodes[newcomer];
-    wait::until_true("the newcomer has all", || newcomer.status()["replicas"][0]["keys"] == 24);
+    wait::until_true("the new node has all keys", || newcomer.status()["replicas"][0]["keys"] == 24);
     assert_eq!(get_patiently(newcomer.http, "large-23?consistency=any"), Some(value));
 }

@@ -76,7 +76,7 @@ fn an_operator_logs_in_and_is_told_what_is_refused() {
 #[test]
 fn the_manuals_commands_for_openssl_make_a_nodes_certificate() {
     if Command::new("openssl").arg("version").output().is_err() {
-        return scatter_e2e::not_run("the commands for openssl", "there is no openssl");
+        return scatter_e2e::not_run("the documented openssl commands", "openssl is not installed");
     }
     let manual = include_str!("../../../../../../docs/how-to/secure.md");
     let lines =

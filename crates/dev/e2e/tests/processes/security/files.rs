@@ -42,7 +42,7 @@ fn a_bad_file_ends_a_start_and_is_a_problem_later() {
         });
     }
     // The servers reload the restored files even without SIGHUP.
-    wait::until_true("all is taken", || problems(admin, "files_not_taken").is_empty());
+    wait::until_true("the files are reloaded", || problems(admin, "files_not_taken").is_empty());
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn a_program_whose_certificate_has_ended_waits_for_a_new_one() {
     sign(Program::Node, Validity { from: now - day * 4, until: now + day });
     cluster.members().for_each(|member| member.start());
     let data = gateway(&mut cluster).http;
-    let ready = wait::until("it answers", || {
+    let ready = wait::until("the gateway replies", || {
         http::Request::new("GET", "/readyz").with_proof(&http::Proof::default()).ask(data).ok()
     });
     assert!(

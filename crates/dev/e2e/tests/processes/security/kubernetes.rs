@@ -68,7 +68,7 @@ fn a_service_account_is_known_by_the_keys_of_the_api_server() {
     let [certificate, secret] = ["admin.pem", "admin.key"].map(|name| account.path(name));
     let settings = TlsSettings { http: Mode::Require, certificate, key: secret, ..TlsSettings::default() };
     let public = json!({ "kty": "OKP", "crv": "Ed25519", "kid": "1", "x": URL_SAFE_NO_PAD.encode(key.public_key()) });
-    let tls = Tls::load(&settings, CLUSTER, false).expect("files");
+    let tls = Tls::load(&settings, CLUSTER, false).expect("valid TLS files");
     runtime.spawn(serve(listener, tls, own, json!({ "keys": [public] })));
     cluster.members().for_each(|member| member.start());
     cluster.nodes[0].wait_ready();
@@ -91,5 +91,5 @@ fn a_service_account_is_known_by_the_keys_of_the_api_server() {
     assert_eq!([get("other", "scatter").status, get("billing", "api").status], [403, 401]);
     gateway(&mut cluster).wait_said("https://cluster.example/keys");
     let admin = admin(&mut cluster).http;
-    wait::until_true("it is a problem", || problems(admin, "files_not_taken").concat().contains("Amazon EKS"));
+    wait::until_true("the ring reports the problem", || problems(admin, "files_not_taken").concat().contains("Amazon EKS"));
 }

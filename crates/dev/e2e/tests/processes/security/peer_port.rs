@@ -27,7 +27,7 @@ fn dialler(security: &Security, stem: &str) -> Dialler {
         authority: security.path(issue::AUTHORITY),
         ..TlsSettings::default()
     };
-    Dialler::default().with_tls(Tls::load(&settings, CLUSTER, false).expect("files"))
+    Dialler::default().with_tls(Tls::load(&settings, CLUSTER, false).expect("valid TLS files"))
 }
 
 fn sign(security: &Security, stem: &str, name: &str) {
@@ -94,7 +94,7 @@ fn a_node_judges_each_request_by_the_certificate() {
         ))
     };
     let ask = |stem, bodies: Vec<ClientBody>| {
-        let connection = connect(dialler(&security, stem)).expect("welcome");
+        let connection = connect(dialler(&security, stem)).expect("the handshake succeeds");
         Vec::from_iter(
             bodies.into_iter().map(|body| runtime.block_on(connection.request(body, 60_000, 0)).expect("a reply")),
         )
@@ -119,7 +119,7 @@ fn a_node_judges_each_request_by_the_certificate() {
         let replies = ask(stem, orders.clone().map(|request| ClientBody::Administer { request }).into());
         assert!(replies.iter().all(|reply| is_forbidden(reply) != may), "{stem}: {replies:?}");
     }
-    let identity = connect(dialler(&security, "node")).expect("welcome").identity().clone();
+    let identity = connect(dialler(&security, "node")).expect("the handshake succeeds").identity().clone();
     let hello = Hello::Peer {
         hello: PeerHello { from: Identity { node: NodeId(7), ..identity }, to: None, channel: Channel::Control },
     };
@@ -143,7 +143,7 @@ fn a_node_judges_each_request_by_the_certificate() {
     let mut browser = std::net::TcpStream::connect(&address).expect("a connection");
     browser.write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").expect("written");
     let mut answer = String::new();
-    browser.read_to_string(&mut answer).expect("an answer");
+    browser.read_to_string(&mut answer).expect("a reply");
     assert!(answer.starts_with("HTTP/1.1 400") && answer.contains("peer port"), "{answer}");
 }
 
@@ -166,7 +166,7 @@ fn a_gateway_is_worth_its_certificate_until_that_is_revoked() {
     }
     let identity = [security.path("person.pem"), security.path("person.key")];
     let tls = scatter_tls::client::config(Some(&security.path(issue::AUTHORITY)), Some((&identity[0], &identity[1])));
-    let person = Proof { tls: Some(tls.expect("files").into()), header: None };
+    let person = Proof { tls: Some(tls.expect("valid TLS files").into()), header: None };
     let mut events = Request::new("GET", "/v1/events").with_proof(&person).send(admin).expect("sent");
     events.read_until("retry:");
     reload(&mut cluster, || {
@@ -178,5 +178,5 @@ fn a_gateway_is_worth_its_certificate_until_that_is_revoked() {
     let cut_off =
         Request::new("GET", "/v1/kv/public/1").with_headers(&["Request-Timeout: 500ms"]).ask(data).expect("a reply");
     assert!(cut_off.status >= 500, "{}", cut_off.text());
-    wait::until_true("it says why", || http::get(data, "/readyz").is_ok_and(|ready| ready.text().contains("revoked")));
+    wait::until_true("/readyz reports the revocation", || http::get(data, "/readyz").is_ok_and(|ready| ready.text().contains("revoked")));
 }
