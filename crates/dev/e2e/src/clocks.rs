@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 /// `WALL_SHIFT` is an offset in seconds for the wall clock only. `CLOCKS_BEHIND` names a control file with two values:
 /// the current lag of all clocks in nanoseconds, and a flag that stops the consensus thread from receiving peer
 /// messages.
-const SHIM: &str = r#"
+const SHIM_SOURCE: &str = r#"
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>
@@ -29,25 +29,25 @@ static long shift(void) {
     const char *text = getenv("WALL_SHIFT");
     return text ? atol(text) : 0;
 }
-struct told { long long behind, deaf; };
-static const volatile struct told *told(void) {
-    static const struct told none;
-    static const volatile struct told *told;
-    if (!told) {
+struct control { long long behind, block_peers; };
+static const volatile struct control *control(void) {
+    static const struct control none;
+    static const volatile struct control *control;
+    if (!control) {
         const char *path = getenv("CLOCKS_BEHIND");
         int file = path ? open(path, O_RDONLY | O_CLOEXEC) : -1;
         void *map = file < 0 ? MAP_FAILED : mmap(0, sizeof none, PROT_READ, MAP_SHARED, file, 0);
         if (file >= 0) close(file);
-        told = map == MAP_FAILED ? &none : map;
+        control = map == MAP_FAILED ? &none : map;
     }
-    return told;
+    return control;
 }
-int epoll_wait(int epoll, struct epoll_event *events, int most, int timeout) {
+int epoll_wait(int epoll, struct epoll_event *events, int max_events, int timeout) {
     static int (*real)(int, struct epoll_event *, int, int);
     if (!real) real = (int (*)(int, struct epoll_event *, int, int))dlsym(RTLD_NEXT, "epoll_wait");
-    int result = real(epoll, events, most, timeout);
+    int result = real(epoll, events, max_events, timeout);
     char name[16] = "";
-    while (told()->deaf && prctl(PR_GET_NAME, name) == 0 && strcmp(name, "consensus") == 0) usleep(1000);
+    while (control()->block_peers && prctl(PR_GET_NAME, name) == 0 && strcmp(name, "consensus") == 0) usleep(1000);
     return result;
 }
 int clock_gettime(clockid_t clock, struct timespec *time) {
@@ -56,7 +56,7 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
     int result = real(clock, time);
     if (result != 0 || clock == CLOCK_PROCESS_CPUTIME_ID || clock == CLOCK_THREAD_CPUTIME_ID) return result;
     if (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE) time->tv_sec += shift();
-    long long nanos = time->tv_sec * SECOND + time->tv_nsec - told()->behind;
+    long long nanos = time->tv_sec * SECOND + time->tv_nsec - control()->behind;
     time->tv_sec = nanos / SECOND;
     time->tv_nsec = nanos % SECOND;
     return 0;
@@ -75,9 +75,9 @@ impl Shim {
     /// # Panics
     /// If the source file cannot be written.
     #[must_use]
-    pub fn build(folder: &Path, test: &str) -> Option<Self> {
-        let (source, library) = (folder.join("clocks.c"), folder.join("clocks.so"));
-        std::fs::write(&source, SHIM).expect("a file");
+    pub fn build(dir: &Path, test: &str) -> Option<Self> {
+        let (source, library) = (dir.join("clocks.c"), dir.join("clocks.so"));
+        std::fs::write(&source, SHIM_SOURCE).expect("a file");
         let built =
             Command::new("cc").args(["-shared", "-fPIC", "-O1", "-o"]).arg(&library).arg(&source).arg("-ldl").status();
         if built.is_ok_and(|status| status.success()) {
@@ -102,8 +102,8 @@ impl Shim {
         let path = self.library.with_file_name(format!("{}.behind", member.name));
         member.set_variable("LD_PRELOAD", &self.library.display().to_string());
         member.set_variable("CLOCKS_BEHIND", &path.display().to_string());
-        let clocks = Clocks { told: File::create(path).expect("a file"), behind: -nanos(ahead), stopped: None };
-        clocks.tell(false);
+        let clocks = Clocks { control: File::create(path).expect("a file"), behind: -nanos(ahead), paused_at: None };
+        clocks.write_control(false);
         clocks
     }
 }
@@ -111,17 +111,17 @@ impl Shim {
 /// A handle that controls all clocks of one process.
 #[derive(Debug)]
 pub struct Clocks {
-    told: File,
+    control: File,
     /// Lag behind real time, in nanoseconds.
     behind: i64,
-    stopped: Option<Instant>,
+    paused_at: Option<Instant>,
 }
 
 impl Clocks {
     /// Pauses the process and freezes its clocks.
     pub fn pause(&mut self, process: &Process) {
         process.pause();
-        self.stopped = Some(Instant::now());
+        self.paused_at = Some(Instant::now());
     }
 
     /// Resumes the process, with its clocks at the time of the pause.
@@ -131,20 +131,20 @@ impl Clocks {
     /// # Panics
     /// If the clocks are not paused.
     pub fn go_on(&mut self, process: &Process) {
-        self.behind += nanos(self.stopped.take().expect("the clocks are paused").elapsed());
-        self.tell(true);
+        self.behind += nanos(self.paused_at.take().expect("the clocks are paused").elapsed());
+        self.write_control(true);
         process.go_on();
     }
 
     /// Lets the process receive peer messages again.
     pub fn hear(&self) {
-        self.tell(false);
+        self.write_control(false);
     }
 
-    fn tell(&self, is_deaf: bool) {
+    fn write_control(&self, block_peers: bool) {
         // Overwrite in place without truncating, because the process has the file mapped.
-        let told = [self.behind.to_ne_bytes(), i64::from(is_deaf).to_ne_bytes()].concat();
-        self.told.write_all_at(&told, 0).expect("a writable file");
+        let control = [self.behind.to_ne_bytes(), i64::from(block_peers).to_ne_bytes()].concat();
+        self.control.write_all_at(&control, 0).expect("a writable file");
     }
 }
 

@@ -41,7 +41,7 @@ pub const REPAIRS: [(&str, &str); 9] = [
 ];
 
 /// Number of lines that a failed test prints from the end of each log.
-const LAST_LINES: usize = 30;
+const LOG_TAIL_LINES: usize = 30;
 
 /// A node, gateway or admin server: its settings, and its process if it is running.
 #[derive(Debug)]
@@ -63,17 +63,17 @@ pub struct Member {
 }
 
 impl Member {
-    fn new(program: &'static str, name: &str, folder: &Path) -> Self {
+    fn new(program: &'static str, name: &str, dir: &Path) -> Self {
         let ports = [ports::take(), ports::take()];
         let mut member = Self {
             name: name.to_owned(),
             http: ports[0].address,
             peer: ports[1].address,
-            data: folder.join(name),
+            data: dir.join(name),
             program: programs::path(program),
             settings: Vec::new(),
             environment: Vec::new(),
-            log: folder.join(format!("{name}.log")),
+            log: dir.join(format!("{name}.log")),
             process: None,
             _ports: ports,
         };
@@ -90,8 +90,8 @@ impl Member {
     }
 
     /// Removes the settings whose keys start with one of `prefixes`. Takes effect at the next start.
-    pub fn unset(&mut self, beginnings: &[&str]) {
-        self.settings.retain(|(key, _)| !beginnings.iter().any(|beginning| key.starts_with(beginning)));
+    pub fn unset(&mut self, prefixes: &[&str]) {
+        self.settings.retain(|(key, _)| !prefixes.iter().any(|prefix| key.starts_with(prefix)));
     }
 
     /// Replaces the executable. Takes effect at the next start.
@@ -129,9 +129,9 @@ impl Member {
     ///
     /// # Panics
     /// If the server is already running.
-    pub fn start_with_errors(&mut self, errors: Stdio) {
+    pub fn start_with_errors(&mut self, stderr: Stdio) {
         assert!(self.process.is_none(), "{} is already running", self.name);
-        self.process = Some(Process::start_with(&self.name, self.command(), &self.log, errors));
+        self.process = Some(Process::start_with(&self.name, self.command(), &self.log, stderr));
     }
 
     /// Changes the path of the log file. Takes effect at the next start.
@@ -185,8 +185,8 @@ impl Member {
     }
 
     /// Waits until the log contains `text`. Lines can appear late, because a background thread writes the log.
-    pub fn wait_said(&self, words: &str) {
-        wait::until_true(&format!("{} logs \"{words}\"", self.name), || self.said().contains(words));
+    pub fn wait_said(&self, text: &str) {
+        wait::until_true(&format!("{} logs \"{text}\"", self.name), || self.said().contains(text));
     }
 
     /// Waits until `/readyz` returns 200.
@@ -194,8 +194,8 @@ impl Member {
     /// # Panics
     /// If the server exits or the wait times out.
     pub fn wait_ready(&mut self) {
-        let what = format!("{} is ready", self.name);
-        wait::until_true(&what, || {
+        let description = format!("{} is ready", self.name);
+        wait::until_true(&description, || {
             if let Some(status) = self.process().ended() {
                 panic!("{} exited unexpectedly: {status}\n{}", self.name, last_lines(&self.said()));
             }
@@ -206,8 +206,8 @@ impl Member {
     /// Returns the node's `/v1/status`, retrying until the node replies.
     #[must_use]
     pub fn status(&self) -> Value {
-        let what = format!("{} returns its status", self.name);
-        wait::until(&what, || self.try_status())
+        let description = format!("{} returns its status", self.name);
+        wait::until(&description, || self.try_status())
     }
 
     /// Returns the node's `/v1/status`, or `None` if the request fails.
@@ -244,22 +244,22 @@ pub struct Cluster {
     pub gateway: Option<Member>,
     /// The admin server, if there is one.
     pub admin: Option<Member>,
-    folder: TempDir,
+    dir: TempDir,
     /// Number of nodes ever created, used to give each a unique name.
-    named: usize,
+    nodes_created: usize,
 }
 
 impl Cluster {
     /// Bootstraps a cluster and waits until it is ready.
     #[must_use]
-    pub fn start(founders: usize) -> Self {
-        Self::start_with(founders, &[])
+    pub fn start(node_count: usize) -> Self {
+        Self::start_with(node_count, &[])
     }
 
     /// Like [`Self::start`], with additional settings for every node.
     #[must_use]
-    pub fn start_with(founders: usize, settings: &[(&str, &str)]) -> Self {
-        let mut cluster = Self::prepare(founders, settings);
+    pub fn start_with(node_count: usize, settings: &[(&str, &str)]) -> Self {
+        let mut cluster = Self::prepare(node_count, settings);
         cluster.start_nodes();
         cluster.wait_ready();
         cluster
@@ -270,10 +270,10 @@ impl Cluster {
     /// # Panics
     /// If the temporary directory cannot be created.
     #[must_use]
-    pub fn prepare(founders: usize, settings: &[(&str, &str)]) -> Self {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let mut cluster = Self { nodes: Vec::new(), gateway: None, admin: None, folder, named: 0 };
-        for _ in 0..founders {
+    pub fn prepare(node_count: usize, settings: &[(&str, &str)]) -> Self {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let mut cluster = Self { nodes: Vec::new(), gateway: None, admin: None, dir, nodes_created: 0 };
+        for _ in 0..node_count {
             cluster.push_node(settings);
         }
         let list = cluster.peers();
@@ -285,8 +285,8 @@ impl Cluster {
 
     /// Configures a node that will join the cluster, without starting it. Returns the node's index.
     pub fn push_node(&mut self, settings: &[(&str, &str)]) -> usize {
-        self.named += 1;
-        let mut node = Member::new("scatter-node", &format!("node-{}", self.named), self.folder.path());
+        self.nodes_created += 1;
+        let mut node = Member::new("scatter-node", &format!("node-{}", self.nodes_created), self.dir.path());
         for (key, value) in NODE_SETTINGS.iter().chain(settings) {
             node.set(key, value);
         }
@@ -312,12 +312,12 @@ impl Cluster {
     /// Returns the directory that holds all data and logs.
     #[must_use]
     pub fn folder(&self) -> &Path {
-        self.folder.path()
+        self.dir.path()
     }
 
     /// Sets whether the directory is kept for inspection after the cluster is dropped.
     pub fn keep_folder(&mut self, keep: bool) {
-        self.folder.disable_cleanup(keep);
+        self.dir.disable_cleanup(keep);
     }
 
     /// Starts a gateway and returns its address.
@@ -331,7 +331,7 @@ impl Cluster {
     /// Configures a gateway without starting it.
     pub fn prepare_gateway(&mut self) -> &mut Member {
         let seeds = self.peers();
-        let gateway = self.gateway.insert(Member::new("scatter-gateway", "gateway", self.folder.path()));
+        let gateway = self.gateway.insert(Member::new("scatter-gateway", "gateway", self.dir.path()));
         gateway.set("cluster.seeds", &seeds);
         gateway
     }
@@ -355,7 +355,7 @@ impl Cluster {
     /// Configures an admin server without starting it.
     pub fn prepare_admin(&mut self) -> &mut Member {
         let seeds = self.peers();
-        let admin = self.admin.insert(Member::new("scatter-admin", "admin", self.folder.path()));
+        let admin = self.admin.insert(Member::new("scatter-admin", "admin", self.dir.path()));
         // Do not cache the cluster view: tests query it right after a change.
         admin.set("admin.keep_ms", "0");
         admin.set("cluster.seeds", &seeds);
@@ -388,9 +388,9 @@ impl Cluster {
     #[must_use]
     pub fn leader_without(&self, without: &[usize]) -> usize {
         wait::until("a node is the leader", || {
-            let mut asked =
+            let mut candidates =
                 self.nodes.iter().enumerate().filter(|(index, node)| node.is_running() && !without.contains(index));
-            asked.find(|(_, node)| node.role() == "leader").map(|(index, _)| index)
+            candidates.find(|(_, node)| node.role() == "leader").map(|(index, _)| index)
         })
     }
 
@@ -445,17 +445,17 @@ pub fn text(value: &Value) -> String {
 
 fn last_lines(log: &str) -> String {
     let lines: Vec<&str> = log.lines().collect();
-    lines[lines.len().saturating_sub(LAST_LINES)..].join("\n")
+    lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let mut shown = String::new();
+            let mut report = String::new();
             for member in self.nodes.iter().chain(&self.gateway).chain(&self.admin) {
-                let _ = writeln!(shown, "--- {} at {}\n{}", member.name, member.http, last_lines(&member.said()));
+                let _ = writeln!(report, "--- {} at {}\n{}", member.name, member.http, last_lines(&member.said()));
             }
-            eprintln!("{shown}");
+            eprintln!("{report}");
         }
     }
 }

@@ -15,11 +15,11 @@ pub struct Proof {
     pub header: Option<String>,
 }
 
-static PROOFS: Mutex<BTreeMap<SocketAddr, Proof>> = Mutex::new(BTreeMap::new());
+static DEFAULT_CREDENTIALS: Mutex<BTreeMap<SocketAddr, Proof>> = Mutex::new(BTreeMap::new());
 
 /// Sets the default credentials for requests to an address.
 pub fn prove(to: SocketAddr, proof: Proof) {
-    PROOFS.lock().unwrap_or_else(PoisonError::into_inner).insert(to, proof);
+    DEFAULT_CREDENTIALS.lock().unwrap_or_else(PoisonError::into_inner).insert(to, proof);
 }
 
 /// A TCP connection with optional TLS.
@@ -168,7 +168,7 @@ impl<'a> Request<'a> {
     fn proof(&self, to: SocketAddr) -> Proof {
         self.proof
             .cloned()
-            .or_else(|| PROOFS.lock().unwrap_or_else(PoisonError::into_inner).get(&to).cloned())
+            .or_else(|| DEFAULT_CREDENTIALS.lock().unwrap_or_else(PoisonError::into_inner).get(&to).cloned())
             .unwrap_or_default()
     }
 
@@ -184,12 +184,12 @@ impl<'a> Request<'a> {
     fn connect(&self, to: SocketAddr) -> io::Result<Stream> {
         let socket = TcpStream::connect_timeout(&to, Duration::from_secs(5))?;
         socket.set_nodelay(true)?;
-        self.limit(&socket)?;
+        self.set_timeouts(&socket)?;
         let tls = self.proof(to).tls.map(|config| rustls::ClientConnection::new(config, to.ip().into()).map(Box::new));
         Ok(Stream { socket, tls: tls.transpose().map_err(io::Error::other)? })
     }
 
-    fn limit(&self, stream: &TcpStream) -> io::Result<()> {
+    fn set_timeouts(&self, stream: &TcpStream) -> io::Result<()> {
         stream.set_read_timeout(Some(self.limit))?;
         stream.set_write_timeout(Some(self.limit))
     }
@@ -222,12 +222,12 @@ impl Sent {
     ///
     /// # Panics
     /// If the stream ends or times out first.
-    pub fn read_until(&mut self, words: &str) -> String {
-        let (mut text, mut piece) = (String::new(), [0; 4096]);
-        while !text.contains(words) {
-            let count = self.stream.read(&mut piece).unwrap_or_else(|error| panic!("{error} after: {text}"));
+    pub fn read_until(&mut self, expected: &str) -> String {
+        let (mut text, mut buffer) = (String::new(), [0; 4096]);
+        while !text.contains(expected) {
+            let count = self.stream.read(&mut buffer).unwrap_or_else(|error| panic!("{error} after: {text}"));
             assert!(count > 0, "the stream ended after: {text}");
-            text.push_str(&String::from_utf8_lossy(&piece[..count]));
+            text.push_str(&String::from_utf8_lossy(&buffer[..count]));
         }
         text
     }
@@ -261,20 +261,20 @@ impl Connection {
     pub fn ask(&mut self, request: Request<'_>) -> Result<Reply, Failed> {
         let mut stream = match self.stream.take() {
             Some(stream) => {
-                request.limit(&stream.socket).map_err(Failed::NotSent)?;
+                request.set_timeouts(&stream.socket).map_err(Failed::NotSent)?;
                 stream
             }
             None => request.connect(self.to).map_err(Failed::NotSent)?,
         };
         // Bytes written before an error may have reached the server.
         stream.write_all(&request.bytes(self.to, "keep-alive")).map_err(Failed::Lost)?;
-        let (mut bytes, mut piece) = (Vec::new(), [0; 4096]);
+        let (mut bytes, mut buffer) = (Vec::new(), [0; 4096]);
         loop {
-            let count = stream.read(&mut piece).map_err(Failed::Lost)?;
+            let count = stream.read(&mut buffer).map_err(Failed::Lost)?;
             if count == 0 {
                 return Err(Failed::Lost(io::ErrorKind::UnexpectedEof.into()));
             }
-            bytes.extend_from_slice(&piece[..count]);
+            bytes.extend_from_slice(&buffer[..count]);
             if let Some(reply) = Reply::parse(&bytes) {
                 if reply.header("connection") != Some("close") {
                     self.stream = Some(stream);
@@ -308,6 +308,6 @@ pub fn delete(to: SocketAddr, key: &str) -> Result<Reply, Failed> {
 #[must_use]
 pub fn metric(from: SocketAddr, name: &str) -> Option<u64> {
     let metrics = get(from, "/metrics").ok()?.text();
-    let mut figures = metrics.lines().filter_map(|line| line.split_once(' '));
-    figures.find(|(of, _)| *of == name).and_then(|(_, figure)| figure.parse().ok())
+    let mut samples = metrics.lines().filter_map(|line| line.split_once(' '));
+    samples.find(|(series, _)| *series == name).and_then(|(_, value)| value.parse().ok())
 }

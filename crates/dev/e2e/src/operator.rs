@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 /// Timeout for an admin operation. It exceeds the admin server's own timeout.
-const ORDER_LIMIT: Duration = Duration::from_secs(90);
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A group as listed by `/v1/ring`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -67,7 +67,7 @@ impl Operator {
     #[must_use]
     pub fn settled(&self) -> Vec<Group> {
         let mut last = Value::Null;
-        let begun = std::time::Instant::now();
+        let started = std::time::Instant::now();
         loop {
             let ring = self.ring();
             let pending =
@@ -78,7 +78,7 @@ impl Operator {
             if ring != last {
                 last = ring;
             }
-            assert!(begun.elapsed() < wait::LIMIT, "the ring did not settle: {last:#}");
+            assert!(started.elapsed() < wait::LIMIT, "the ring did not settle: {last:#}");
             std::thread::sleep(Duration::from_millis(50));
         }
     }
@@ -87,9 +87,9 @@ impl Operator {
     #[must_use]
     pub fn settled_with(&self, count: usize) -> Vec<Group> {
         let mut groups = self.settled();
-        let begun = std::time::Instant::now();
+        let started = std::time::Instant::now();
         while groups.len() != count {
-            assert!(begun.elapsed() < wait::LIMIT, "expected {count} groups: {groups:?}");
+            assert!(started.elapsed() < wait::LIMIT, "expected {count} groups: {groups:?}");
             groups = self.settled();
         }
         groups
@@ -106,9 +106,9 @@ impl Operator {
     }
 
     /// Requests an admin operation on a group. Returns the response or the connection error.
-    pub fn send_order(&self, group: &str, what: &str, body: &str) -> Result<Reply, Failed> {
-        let path = format!("/v1/groups/{group}/{what}");
-        Request { limit: ORDER_LIMIT, ..Request::new("POST", &path).with_body(body.as_bytes()) }.ask(self.admin)
+    pub fn send_order(&self, group: &str, operation: &str, body: &str) -> Result<Reply, Failed> {
+        let path = format!("/v1/groups/{group}/{operation}");
+        Request { limit: OPERATION_TIMEOUT, ..Request::new("POST", &path).with_body(body.as_bytes()) }.ask(self.admin)
     }
 
     /// Requests an admin operation on a group once. Returns the response regardless of its status.
@@ -116,8 +116,9 @@ impl Operator {
     /// # Panics
     /// If no response arrives.
     #[must_use]
-    pub fn try_order(&self, group: &str, what: &str, body: &str) -> Reply {
-        self.send_order(group, what, body).unwrap_or_else(|error| panic!("{what} of {group} with {body}: {error:?}"))
+    pub fn try_order(&self, group: &str, operation: &str, body: &str) -> Reply {
+        self.send_order(group, operation, body)
+            .unwrap_or_else(|error| panic!("{operation} of {group} with {body}: {error:?}"))
     }
 
     /// Runs an admin operation that must succeed. Retries on 503, because a group rejects operations during a leader
@@ -125,16 +126,16 @@ impl Operator {
     ///
     /// # Panics
     /// If the operation fails with another status, or a 503 is not marked as retryable and not applied.
-    pub fn order(&self, group: &str, what: &str, body: &str) -> Value {
-        wait::until(&format!("{what} of {group}"), || {
-            let reply = self.try_order(group, what, body);
+    pub fn order(&self, group: &str, operation: &str, body: &str) -> Value {
+        wait::until(&format!("{operation} of {group}"), || {
+            let reply = self.try_order(group, operation, body);
             if reply.status == 503 {
                 let problem = reply.json();
-                assert_eq!(problem["retryable"], true, "{what} of {group} with {body}: {problem}");
-                assert_eq!(problem["outcome"], "not_applied", "{what} of {group} with {body}: {problem}");
+                assert_eq!(problem["retryable"], true, "{operation} of {group} with {body}: {problem}");
+                assert_eq!(problem["outcome"], "not_applied", "{operation} of {group} with {body}: {problem}");
                 return None;
             }
-            assert_eq!(reply.status, 200, "{what} of {group} with {body}: {}", reply.text());
+            assert_eq!(reply.status, 200, "{operation} of {group} with {body}: {}", reply.text());
             Some(reply.json())
         })
     }
@@ -161,10 +162,10 @@ impl Operator {
     /// # Panics
     /// If no response arrives.
     #[must_use]
-    pub fn order_node(&self, node: &str, what: &str) -> Reply {
-        let path = format!("/v1/nodes/{node}/{what}");
-        let reply = Request { limit: ORDER_LIMIT, ..Request::new("POST", &path) }.ask(self.admin);
-        reply.unwrap_or_else(|error| panic!("{what} of node {node}: {error:?}"))
+    pub fn order_node(&self, node: &str, operation: &str) -> Reply {
+        let path = format!("/v1/nodes/{node}/{operation}");
+        let reply = Request { limit: OPERATION_TIMEOUT, ..Request::new("POST", &path) }.ask(self.admin);
+        reply.unwrap_or_else(|error| panic!("{operation} of node {node}: {error:?}"))
     }
 
     /// Returns the sorted voter IDs of each group, with the groups in ring order.

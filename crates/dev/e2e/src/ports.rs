@@ -24,14 +24,14 @@ pub struct Port {
 /// If no port is free or a lock file cannot be created.
 #[must_use]
 pub fn take() -> Port {
-    let folder = std::env::temp_dir().join("scatter-e2e-ports");
-    std::fs::create_dir_all(&folder).expect("a directory for lock files");
+    let dir = std::env::temp_dir().join("scatter-e2e-ports");
+    std::fs::create_dir_all(&dir).expect("a directory for lock files");
     let count = RANGE.end - RANGE.start;
     // Each process starts its search at a different port, to reduce collisions.
     let first = (std::process::id().wrapping_mul(2_654_435_761) % u32::from(count)) as u16;
     for step in 0..count {
         let port = RANGE.start + (first + step) % count;
-        let lock = OpenOptions::new().write(true).create(true).truncate(false).open(folder.join(port.to_string()));
+        let lock = OpenOptions::new().write(true).create(true).truncate(false).open(dir.join(port.to_string()));
         let lock = lock.expect("a lock file");
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         if lock.try_lock().is_ok() && TcpListener::bind(address).is_ok() {

@@ -32,9 +32,9 @@ impl Process {
     /// # Panics
     /// If the program cannot be started.
     #[must_use]
-    pub fn start_with(name: &str, mut command: Command, log: &Path, errors: Stdio) -> Self {
+    pub fn start_with(name: &str, mut command: Command, log: &Path, stderr: Stdio) -> Self {
         let output = File::options().create(true).append(true).open(log).expect("a log file");
-        command.stdin(Stdio::null()).stdout(output).stderr(errors);
+        command.stdin(Stdio::null()).stdout(output).stderr(stderr);
         // A separate process group lets Ctrl-C reach only the parent, which then stops its children cleanly.
         command.process_group(0);
         // SAFETY: between fork and exec, the closure makes one async-signal-safe call and does not allocate.
@@ -79,8 +79,8 @@ impl Process {
 
     /// Waits for the process to exit.
     pub fn wait(&mut self) -> ExitStatus {
-        let what = format!("{} exits", self.name);
-        wait::until(&what, || self.ended())
+        let description = format!("{} exits", self.name);
+        wait::until(&description, || self.ended())
     }
 
     /// Returns the process's output so far.

@@ -11,11 +11,11 @@ use std::sync::OnceLock;
 
 const PACKAGES: [&str; 4] = ["scatter-node", "scatter-gateway", "scatter-admin", "scatter-client"];
 
-static FOLDER: OnceLock<PathBuf> = OnceLock::new();
+static PROGRAM_DIR: OnceLock<PathBuf> = OnceLock::new();
 
 /// Overrides the directory of the executables. Returns false, without effect, if a directory was already chosen.
-pub fn take_from(folder: PathBuf) -> bool {
-    FOLDER.set(folder).is_ok()
+pub fn take_from(dir: PathBuf) -> bool {
+    PROGRAM_DIR.set(dir).is_ok()
 }
 
 /// Returns the path of an executable, building it first if necessary.
@@ -24,28 +24,33 @@ pub fn take_from(folder: PathBuf) -> bool {
 /// If the build fails or the executable does not exist.
 #[must_use]
 pub fn path(name: &str) -> PathBuf {
-    let path = FOLDER.get_or_init(folder).join(name);
+    let path = PROGRAM_DIR.get_or_init(find_or_build).join(name);
     assert!(path.is_file(), "{} does not exist", path.display());
     path
 }
 
-fn folder() -> PathBuf {
-    if let Some(folder) = std::env::var_os("SCATTER_PROGRAMS") {
-        return folder.into();
+fn find_or_build() -> PathBuf {
+    if let Some(dir) = std::env::var_os("SCATTER_PROGRAMS") {
+        return dir.into();
     }
-    let own = std::env::current_exe().expect("this test's own path");
+    let test_executable = std::env::current_exe().expect("this test's own path");
     // <target>/<profile>/deps/<this test>
-    let folder = own.ancestors().nth(2).expect("the profile directory").to_owned();
-    once_a_run(&folder, || build(&folder));
-    folder
+    let dir = test_executable.ancestors().nth(2).expect("the profile directory").to_owned();
+    once_per_run(&dir, || build(&dir));
+    dir
 }
 
 /// Calls `build` once per test run. nextest runs each test in its own process, so a stamp file records the run's ID.
-fn once_a_run(folder: &Path, build: impl FnOnce()) {
+fn once_per_run(dir: &Path, build: impl FnOnce()) {
     let Ok(run) = std::env::var("NEXTEST_RUN_ID") else { return build() };
-    let path = folder.join("scatter-e2e-built-for");
-    let mut stamp =
-        OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path).expect("the stamp file opens");
+    let path = dir.join("scatter-e2e-built-for");
+    let mut stamp = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .open(&path)
+        .expect("the stamp file opens");
     stamp.lock().expect("the stamp file is locked");
     let mut built_for = String::new();
     stamp.read_to_string(&mut built_for).expect("the stamp file is read");
@@ -53,18 +58,22 @@ fn once_a_run(folder: &Path, build: impl FnOnce()) {
         return;
     }
     build();
-    stamp.set_len(0).and_then(|()| stamp.rewind()).and_then(|()| stamp.write_all(run.as_bytes())).expect("the stamp file is written");
+    stamp
+        .set_len(0)
+        .and_then(|()| stamp.rewind())
+        .and_then(|()| stamp.write_all(run.as_bytes()))
+        .expect("the stamp file is written");
 }
 
-fn build(folder: &Path) {
-    let top = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
-    let mut command = Command::new(top.join("scripts/cargo.sh"));
-    command.current_dir(&top).args(["build", "--quiet", "--bins", "--target-dir"]);
-    command.arg(folder.parent().expect("the target directory"));
+fn build(dir: &Path) {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
+    let mut command = Command::new(root.join("scripts/cargo.sh"));
+    command.current_dir(&root).args(["build", "--quiet", "--bins", "--target-dir"]);
+    command.arg(dir.parent().expect("the target directory"));
     for package in PACKAGES {
         command.args(["-p", package]);
     }
-    if folder.ends_with("release") {
+    if dir.ends_with("release") {
         command.arg("--release");
     }
     let status = command.status().expect("scripts/cargo.sh");

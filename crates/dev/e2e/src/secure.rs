@@ -15,7 +15,7 @@ pub const ON: [(&str, &str); 3] = [("tls.peers", "require"), ("tls.http", "requi
 
 /// A directory with a cluster's certificates, keys, tokens and auth file.
 pub struct Security {
-    folder: PathBuf,
+    dir: PathBuf,
     /// The cluster's certificate authority.
     pub authority: Authority,
 }
@@ -26,17 +26,17 @@ impl Security {
     /// # Panics
     /// If a file cannot be written.
     #[must_use]
-    pub fn create(folder: &Path) -> Self {
-        let authority = Authority::create(folder, CLUSTER).expect("a root certificate");
+    pub fn create(dir: &Path) -> Self {
+        let authority = Authority::create(dir, CLUSTER).expect("a root certificate");
         authority.sign_programs(CLUSTER, &issue::LOCAL_HOSTS.map(str::to_owned)).expect("certificates");
-        starter::create(folder, token::DAYS).expect("an auth file");
-        Self { folder: folder.to_owned(), authority }
+        starter::create(dir, token::DAYS).expect("an auth file");
+        Self { dir: dir.to_owned(), authority }
     }
 
     /// Returns the path of a file in the directory.
     #[must_use]
     pub fn path(&self, name: &str) -> PathBuf {
-        self.folder.join(name)
+        self.dir.join(name)
     }
 
     /// Reads a file in the directory.
@@ -79,7 +79,8 @@ impl Security {
     /// If a file is missing or invalid.
     #[must_use]
     pub fn operator(&self) -> Proof {
-        let tls = scatter_tls::client::config(Some(&self.path(issue::AUTHORITY)), None).expect("valid root certificates");
+        let tls =
+            scatter_tls::client::config(Some(&self.path(issue::AUTHORITY)), None).expect("valid root certificates");
         Proof { tls: Some(Arc::new(tls)), header: Some(self.read("operator.header").trim().to_owned()) }
     }
 

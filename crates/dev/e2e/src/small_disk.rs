@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-const DISK: &str = "SCATTER_E2E_DISK";
-const CANNOT: i32 = 99;
+const DISK_VAR: &str = "SCATTER_E2E_DISK";
+const EXIT_UNSUPPORTED: i32 = 99;
 
 /// Reruns the named test in a child process that has a file system of `mebibytes` MiB. Returns the mount point in the
 /// child and `None` in the parent. Skips the test if the host does not allow mount namespaces.
@@ -13,21 +13,23 @@ const CANNOT: i32 = 99;
 /// If the test fails in the child.
 #[must_use]
 pub fn run_again(test: &str, mebibytes: u32) -> Option<PathBuf> {
-    if let Some(disk) = std::env::var_os(DISK) {
+    if let Some(disk) = std::env::var_os(DISK_VAR) {
         return Some(disk.into());
     }
     let disk = tempfile::tempdir().expect("a directory to mount on");
-    let mount = format!(r#"mount -t tmpfs -o size={mebibytes}m tmpfs "${DISK}" || exit {CANNOT}; exec "$0" "$@""#);
+    let mount = format!(
+        r#"mount -t tmpfs -o size={mebibytes}m tmpfs "${DISK_VAR}" || exit {EXIT_UNSUPPORTED}; exec "$0" "$@""#
+    );
     let status = Command::new("unshare")
         .args(["--user", "--map-root-user", "--mount", "sh", "-c", &mount])
         .arg(std::env::current_exe().expect("this test's own path"))
         .args(["--exact", test, "--nocapture"])
-        .env(DISK, disk.path())
+        .env(DISK_VAR, disk.path())
         .status();
     match status {
         Ok(status) if status.success() => {}
         // `unshare` exits with 1 if it lacks permission. A failed test exits with 101.
-        Ok(status) if status.code() != Some(CANNOT) && status.code() != Some(1) => panic!("{test}: {status}"),
+        Ok(status) if status.code() != Some(EXIT_UNSUPPORTED) && status.code() != Some(1) => panic!("{test}: {status}"),
         Ok(_) | Err(_) => crate::not_run(test, "this host does not allow mount namespaces"),
     }
     None

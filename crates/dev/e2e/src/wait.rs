@@ -5,20 +5,20 @@ use std::time::{Duration, Instant};
 /// Timeout of every wait. A healthy system needs a small fraction of it, even on a busy host.
 pub const LIMIT: Duration = Duration::from_secs(60);
 
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Calls `poll` until it returns a value.
 ///
 /// # Panics
 /// If the wait times out.
-pub fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let patience = Instant::now() + LIMIT;
+pub fn until<T>(description: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + LIMIT;
     loop {
-        if let Some(seen) = look() {
-            return seen;
+        if let Some(value) = poll() {
+            return value;
         }
-        assert!(Instant::now() < patience, "timed out after {} s waiting for: {what}", LIMIT.as_secs());
-        std::thread::sleep(LOOK_AGAIN);
+        assert!(Instant::now() < deadline, "timed out after {} s waiting for: {description}", LIMIT.as_secs());
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -26,6 +26,6 @@ pub fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
 ///
 /// # Panics
 /// If the wait times out.
-pub fn until_true(what: &str, mut look: impl FnMut() -> bool) {
-    until(what, || look().then_some(()));
+pub fn until_true(description: &str, mut poll: impl FnMut() -> bool) {
+    until(description, || poll().then_some(()));
 }

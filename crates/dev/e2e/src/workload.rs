@@ -2,7 +2,9 @@
 
 use crate::http::{Failed, Reply, Request, Sent};
 use crate::wait;
-use scatter_sim::history::{Change, End, Guard, KeyIndex, Operation, Request as Asked, Response, Time, ValueId};
+use scatter_sim::history::{
+    Change, End, Guard, KeyIndex, Operation, Request as HistoryRequest, Response, Time, ValueId,
+};
 use scatter_sim::linearizability;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,13 +17,13 @@ const SHARED_KEYS: u32 = 6;
 /// A client's pause after each operation. The workload tests ordering and is not meant to generate load.
 const PACE: Duration = Duration::from_millis(2);
 /// Header that sets the server-side timeout of each request.
-const TIMEOUT: &str = "Request-Timeout: 3s";
+const TIMEOUT_HEADER: &str = "Request-Timeout: 3s";
 
 /// Sends requests and records their history. Each write has a unique value. Keys with an index of at least
 /// `SHARED_KEYS` are written only once.
 #[derive(Debug)]
 pub struct Recorder {
-    began: Instant,
+    started: Instant,
     next: AtomicU64,
     acknowledged: AtomicU64,
     found: AtomicU64,
@@ -41,16 +43,16 @@ pub struct Read {
 impl Default for Recorder {
     fn default() -> Self {
         let (next, acknowledged, found, failed) = Default::default();
-        Self { began: Instant::now(), next, acknowledged, found, failed, operations: Mutex::default() }
+        Self { started: Instant::now(), next, acknowledged, found, failed, operations: Mutex::default() }
     }
 }
 
 impl Recorder {
     fn now(&self) -> Time {
-        u64::try_from(self.began.elapsed().as_nanos()).expect("the time fits in u64")
+        u64::try_from(self.started.elapsed().as_nanos()).expect("the time fits in u64")
     }
 
-    fn note(&self, operation: Operation) {
+    fn record(&self, operation: Operation) {
         self.operations.lock().unwrap_or_else(PoisonError::into_inner).push(operation);
     }
 
@@ -66,7 +68,7 @@ impl Recorder {
         let value = self.next.fetch_add(1, Ordering::Relaxed) + 1;
         let (path, body) = (path(key), value.to_string());
         let invoked = self.now();
-        let result = Request::new("PUT", &path).with_headers(&[TIMEOUT]).with_body(body.as_bytes()).ask(to);
+        let result = Request::new("PUT", &path).with_headers(&[TIMEOUT_HEADER]).with_body(body.as_bytes()).ask(to);
         let at = self.now();
         let end = match &result {
             Ok(reply) if matches!(reply.status, 200 | 201) => {
@@ -82,8 +84,8 @@ impl Recorder {
             Err(Failed::Lost(_)) => End::Unknown,
         };
         let acknowledged = matches!(end, End::Answered(..));
-        let request = Asked::Single(key, Guard::Always, Change::Put { value, expires: false });
-        self.note(Operation { client, invoked, request, end });
+        let request = HistoryRequest::Single(key, Guard::Always, Change::Put { value, expires: false });
+        self.record(Operation { client, invoked, request, end });
         let count = if acknowledged { &self.acknowledged } else { &self.failed };
         count.fetch_add(1, Ordering::Relaxed);
         if let (false, Ok(reply)) = (acknowledged, &result) {
@@ -102,7 +104,7 @@ impl Recorder {
     #[must_use]
     pub fn send_get(&self, client: u32, from: SocketAddr, key: KeyIndex) -> Option<Read> {
         let invoked = self.now();
-        let sent = Request::new("GET", &path(key)).with_headers(&[TIMEOUT]).send(from).ok()?;
+        let sent = Request::new("GET", &path(key)).with_headers(&[TIMEOUT_HEADER]).send(from).ok()?;
         Some(Read { client, key, invoked, sent })
     }
 
@@ -121,7 +123,12 @@ impl Recorder {
             }
         };
         let end = End::Answered(self.now(), response);
-        self.note(Operation { client: read.client, invoked: read.invoked, request: Asked::Read(read.key), end });
+        self.record(Operation {
+            client: read.client,
+            invoked: read.invoked,
+            request: HistoryRequest::Read(read.key),
+            end,
+        });
         self.found.fetch_add(1, Ordering::Relaxed);
         true
     }
@@ -161,8 +168,8 @@ impl Recorder {
             let address = addresses[number % addresses.len()];
             wait::until_true(&format!("{} is readable", path(*key)), || self.get(client, address, *key));
             let last = self.history().pop().expect("the read");
-            let is_there = matches!(last.response(), Some(Response::Value { value: found, .. }) if found == value);
-            assert!(is_there, "the acknowledged write of {value} to {} was lost: {last}", path(*key));
+            let is_present = matches!(last.response(), Some(Response::Value { value: found, .. }) if found == value);
+            assert!(is_present, "the acknowledged write of {value} to {} was lost: {last}", path(*key));
         }
         let history = self.history();
         let unknown = history.iter().filter(|operation| operation.end == End::Unknown).count();
@@ -181,7 +188,7 @@ fn found(reply: &Reply) -> Response {
 /// Returns the key and value if `operation` is an acknowledged write to a write-once key.
 fn written_once(operation: &Operation) -> Option<(KeyIndex, ValueId)> {
     match (&operation.request, &operation.end) {
-        (Asked::Single(key, _, Change::Put { value, .. }), End::Answered(..)) if *key >= SHARED_KEYS => {
+        (HistoryRequest::Single(key, _, Change::Put { value, .. }), End::Answered(..)) if *key >= SHARED_KEYS => {
             Some((*key, *value))
         }
         _ => None,
@@ -241,11 +248,11 @@ impl Workload {
     /// # Panics
     /// If the wait times out.
     pub fn wait_progress(&self, count: u64) {
-        let figures =
+        let counts =
             || (self.recorder.acknowledged.load(Ordering::Relaxed), self.recorder.found.load(Ordering::Relaxed));
-        let (writes, reads) = figures();
+        let (writes, reads) = counts();
         wait::until_true("writes and reads make progress", || {
-            let (writes_by_now, reads_by_now) = figures();
+            let (writes_by_now, reads_by_now) = counts();
             self.threads.iter().all(|thread| !thread.is_finished())
                 && writes_by_now >= writes + count
                 && reads_by_now >= reads + count
@@ -272,17 +279,17 @@ impl Drop for Workload {
 }
 
 fn run(client: u32, recorder: &Recorder, stop: &AtomicBool, addresses: &[SocketAddr]) {
-    let mut turn = client;
+    let mut step = client;
     while !stop.load(Ordering::Relaxed) {
-        let address = addresses[turn as usize % addresses.len()];
-        let key = turn / 3 % SHARED_KEYS;
-        match turn % 5 {
+        let address = addresses[step as usize % addresses.len()];
+        let key = step / 3 % SHARED_KEYS;
+        match step % 5 {
             0 | 2 => drop(recorder.put(client, address, key)),
             1 | 3 => drop(recorder.get(client, address, key)),
             _ => drop(recorder.put_once(client, address)),
         }
         // The stride is coprime with the numbers of request kinds and of addresses, so a client cycles through both.
-        turn = turn.wrapping_add(7);
+        step = step.wrapping_add(7);
         std::thread::sleep(PACE);
     }
 }

@@ -17,7 +17,7 @@ fn scatterctl(admin: SocketAddr, line: &[&str]) -> Output {
 }
 
 /// Returns the kinds of problems that `scatterctl doctor` finds. Ignores `disk_low`, which depends on the test host.
-fn troubles(admin: SocketAddr) -> Vec<String> {
+fn problem_kinds(admin: SocketAddr) -> Vec<String> {
     let run = scatterctl(admin, &["doctor", "-o", "json"]);
     let found: Value = serde_json::from_slice(&run.stdout).unwrap_or_else(|error| panic!("{error}: {run:?}"));
     let findings = found["findings"].as_array().expect("a list");
@@ -27,26 +27,26 @@ fn troubles(admin: SocketAddr) -> Vec<String> {
 }
 
 #[test]
-fn the_doctor_finds_nothing_until_a_node_is_lost() {
+fn doctor_reports_dead_and_unready_nodes() {
     let mut cluster = Cluster::start(3);
     let admin = cluster.start_admin();
-    wait::until_true("doctor reports no problems", || troubles(admin).is_empty());
+    wait::until_true("doctor reports no problems", || problem_kinds(admin).is_empty());
     let lost = cluster.nodes[2].id();
     cluster.nodes[2].kill();
-    wait::until_true("doctor reports the dead node", || troubles(admin).iter().any(|kind| kind == "dead_node"));
-    let told = String::from_utf8_lossy(&scatterctl(admin, &["doctor"]).stdout).into_owned();
-    assert!(told.contains(&format!("scatterctl --admin http://{admin} remove-node {lost}")), "{told}");
+    wait::until_true("doctor reports the dead node", || problem_kinds(admin).iter().any(|kind| kind == "dead_node"));
+    let report = String::from_utf8_lossy(&scatterctl(admin, &["doctor"]).stdout).into_owned();
+    assert!(report.contains(&format!("scatterctl --admin http://{admin} remove-node {lost}")), "{report}");
     cluster.nodes[1].kill();
-    wait::until_true("the last node is not ready", || troubles(admin).iter().any(|kind| kind == "not_ready"));
+    wait::until_true("the last node is not ready", || problem_kinds(admin).iter().any(|kind| kind == "not_ready"));
     cluster.nodes[1].start();
     cluster.nodes[2].start();
-    wait::until_true("doctor reports no problems again", || troubles(admin).is_empty());
+    wait::until_true("doctor reports no problems again", || problem_kinds(admin).is_empty());
     cluster.admin.as_mut().expect("the server was started").kill();
-    assert_eq!(troubles(admin), ["no_admin"]);
+    assert_eq!(problem_kinds(admin), ["no_admin"]);
 }
 
 #[test]
-fn a_node_that_was_drained_and_stopped_is_no_longer_listed() {
+fn drained_and_stopped_node_is_unlisted() {
     let mut cluster = Cluster::start_with(3, &REPAIRS);
     let operator = Operator { admin: cluster.start_admin() };
     let spare = cluster.push_node(&REPAIRS);
@@ -80,8 +80,8 @@ impl Drop for Dev {
     fn drop(&mut self) {
         if self.0.ended().is_none() {
             self.0.terminate();
-            let patience = Instant::now() + wait::LIMIT;
-            while self.0.ended().is_none() && Instant::now() < patience {
+            let deadline = Instant::now() + wait::LIMIT;
+            while self.0.ended().is_none() && Instant::now() < deadline {
                 std::thread::sleep(Duration::from_millis(20));
             }
         }
@@ -89,10 +89,10 @@ impl Drop for Dev {
 }
 
 /// Starts `scatterctl dev` and waits until it reports that the cluster is ready.
-fn dev(folder: &Path, offset: u16, run: u32, more: &[&str]) -> Dev {
+fn dev(dir: &Path, offset: u16, run: u32, extra_args: &[&str]) -> Dev {
     let mut command = Command::new(programs::path("scatterctl"));
-    command.args(["dev", "--ports", &offset.to_string(), "--data"]).arg(folder.join("data")).args(more);
-    let mut dev = Dev(Process::start("scatterctl dev", command, &folder.join(format!("run-{run}.log"))));
+    command.args(["dev", "--ports", &offset.to_string(), "--data"]).arg(dir.join("data")).args(extra_args);
+    let mut dev = Dev(Process::start("scatterctl dev", command, &dir.join(format!("run-{run}.log"))));
     wait::until_true("the cluster is ready", || {
         assert!(dev.0.ended().is_none(), "scatterctl dev exited: {}", dev.0.said());
         dev.0.said().contains("\nScatter is ready")
@@ -100,56 +100,60 @@ fn dev(folder: &Path, offset: u16, run: u32, more: &[&str]) -> Dev {
     dev
 }
 
-fn pid(folder: &Path, name: &str) -> libc::pid_t {
-    let text = std::fs::read_to_string(folder.join("data").join(format!("{name}.pid"))).expect("a file with the pid");
+fn pid(dir: &Path, name: &str) -> libc::pid_t {
+    let text = std::fs::read_to_string(dir.join("data").join(format!("{name}.pid"))).expect("a file with the pid");
     text.trim().parse().expect("a pid")
 }
 
-fn kill(folder: &Path, name: &str) {
+fn kill(dir: &Path, name: &str) {
     // SAFETY: `kill` takes no pointers. The PID belongs to a child that `scatterctl dev` supervises.
-    assert_eq!(unsafe { libc::kill(pid(folder, name), libc::SIGKILL) }, 0);
+    assert_eq!(unsafe { libc::kill(pid(dir, name), libc::SIGKILL) }, 0);
 }
 
 #[test]
-fn a_cluster_runs_without_a_checkout_and_finds_its_data_again() {
+fn dev_cluster_restarts_with_its_data() {
     let scratch = tempfile::tempdir().expect("a directory");
-    let folder = scratch.path();
+    let dir = scratch.path();
     let (offset, _ports) = free_offset();
     let gateway = SocketAddr::from((Ipv4Addr::LOCALHOST, 8080 + offset));
-    let Dev(running) = &mut dev(folder, offset, 1, &["--nodes", "1"]);
+    let Dev(running) = &mut dev(dir, offset, 1, &["--nodes", "1"]);
     put_patiently(gateway, "greeting", b"hello");
-    let data = folder.join("data");
-    let again =
-        Command::new(programs::path("scatterctl")).arg("dev").arg("--data").arg(&data).output().expect("the program starts");
+    let data = dir.join("data");
+    let again = Command::new(programs::path("scatterctl"))
+        .arg("dev")
+        .arg("--data")
+        .arg(&data)
+        .output()
+        .expect("the program starts");
     assert_eq!(again.status.code(), Some(1), "a second cluster must not use the same directory: {again:?}");
     running.terminate();
     assert!(running.wait().success(), "{}", running.said());
     assert!(!data.join("node-1.pid").exists());
 
     // A second node joins the existing single-node cluster.
-    let Dev(running) = &mut dev(folder, offset, 2, &["--nodes", "2"]);
+    let Dev(running) = &mut dev(dir, offset, 2, &["--nodes", "2"]);
     assert_eq!(get_patiently(gateway, "greeting"), Some(b"hello".to_vec()));
-    kill(folder, "node-2");
+    kill(dir, "node-2");
     wait::until_true("the restart command is printed", || running.said().contains("dev --only 2"));
     let mut command = Command::new(programs::path("scatterctl"));
     command.args(["dev", "--only", "2", "--ports", &offset.to_string(), "--data"]).arg(&data);
-    let mut second = Process::start("node 2", command, &folder.join("node-2-again.log"));
+    let mut second = Process::start("node 2", command, &dir.join("node-2-again.log"));
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 7102 + offset));
     wait::until_true("node 2 is ready again", || http::get(address, "/readyz").is_ok_and(|reply| reply.status == 200));
     // The manually started node stops together with the rest of the cluster.
     running.terminate();
     assert!(running.wait().success() && second.wait().success(), "{}", running.said());
 
-    let Dev(running) = &mut dev(folder, offset, 3, &[]);
+    let Dev(running) = &mut dev(dir, offset, 3, &[]);
     for name in ["node-1", "node-2", "gateway", "admin"] {
-        kill(folder, name);
+        kill(dir, name);
     }
     assert_eq!(running.wait().code(), Some(1), "losing all servers must be a failure");
     assert!(running.said().contains("nothing is left running"), "{}", running.said());
 }
 
 #[test]
-fn a_drain_until_restart_is_forgotten_by_the_next_start() {
+fn drain_until_restart_is_cleared_by_restart() {
     let mut cluster = Cluster::start_with(3, &REPAIRS);
     let admin = cluster.start_admin();
     let operator = Operator { admin };
@@ -158,8 +162,8 @@ fn a_drain_until_restart_is_forgotten_by_the_next_start() {
     cluster.nodes[spare].start();
     operator.wait_node_state(&cluster.nodes[spare].id(), "alive");
     let id = cluster.nodes[0].id();
-    let drain = |more: &[&str]| {
-        let run = scatterctl(admin, &[&["drain", &id, "--yes", "--wait"], more].concat());
+    let drain = |extra_args: &[&str]| {
+        let run = scatterctl(admin, &[&["drain", &id, "--yes", "--wait"], extra_args].concat());
         assert!(run.status.success(), "{run:?}");
         assert_eq!(operator.node_state(&id), "drained");
     };

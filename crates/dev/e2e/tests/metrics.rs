@@ -9,20 +9,20 @@ use std::path::Path;
 
 const DOCUMENT: &str = "docs/reference/metrics.md";
 
-fn shown(address: SocketAddr) -> String {
+fn scrape(address: SocketAddr) -> String {
     let reply = http::get(address, "/metrics").expect("a reply");
     assert_eq!(reply.status, 200);
     reply.text()
 }
 
 /// Returns the value of one series.
-fn value(shown: &str, series: &str) -> f64 {
-    let found = shown.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok());
-    found.unwrap_or_else(|| panic!("{series} is missing in:\n{shown}"))
+fn value(metrics: &str, series: &str) -> f64 {
+    let found = metrics.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok());
+    found.unwrap_or_else(|| panic!("{series} is missing in:\n{metrics}"))
 }
 
 #[test]
-fn the_reference_lists_every_metric() {
+fn reference_lists_every_metric() {
     let mut cluster = Cluster::start(2);
     let gateway = cluster.start_gateway();
     let admin = cluster.start_admin();
@@ -35,16 +35,16 @@ fn the_reference_lists_every_metric() {
     // A node refreshes its peer metrics four times per second.
     let node = cluster.nodes[0].http;
     wait::until_true("the round trip to the other node is known", || {
-        shown(node).contains("scatter_peer_round_trip_seconds{")
+        scrape(node).contains("scatter_peer_round_trip_seconds{")
     });
     let programs = [("node", node), ("gateway", gateway), ("admin", admin)];
-    let differences = programs.map(|(program, address)| check_reference(&document, program, &shown(address)));
+    let differences = programs.map(|(program, address)| check_reference(&document, program, &scrape(address)));
     let differences: Vec<String> = differences.into_iter().filter_map(Result::err).collect();
     assert!(differences.is_empty(), "{DOCUMENT} is out of date:{}", differences.concat());
 }
 
 #[test]
-fn what_happened_is_counted() {
+fn metrics_reflect_activity() {
     // The lease metrics need lease reads to be enabled.
     let mut cluster = Cluster::start_with(2, &[("consensus.read_mode", "lease")]);
     let gateway = cluster.start_gateway();
@@ -53,10 +53,11 @@ fn what_happened_is_counted() {
         put_patiently(gateway, &format!("users/{number}"), b"value");
         assert!(get_patiently(gateway, &format!("users/{number}")).is_some());
     }
-    let of_nodes = |series: &str| -> f64 { cluster.nodes.iter().map(|node| value(&shown(node.http), series)).sum() };
+    let sum_over_nodes =
+        |series: &str| -> f64 { cluster.nodes.iter().map(|node| value(&scrape(node.http), series)).sum() };
     let paths = ["lease", "quorum"].map(|path| format!("scatter_replica_reads_total{{path=\"{path}\"}}"));
-    assert!(paths.iter().map(|series| of_nodes(series)).sum::<f64>() >= 20.0);
-    for (series, least) in [
+    assert!(paths.iter().map(|series| sum_over_nodes(series)).sum::<f64>() >= 20.0);
+    for (series, minimum) in [
         ("scatter_proposals_decided_total", 20.0),
         ("scatter_entry_commands_sum", 20.0),
         ("scatter_apply_entries_count", 2.0),
@@ -65,10 +66,10 @@ fn what_happened_is_counted() {
         ("scatter_native_requests_total", 40.0),
         ("scatter_peer_sent_frames_total", 2.0),
     ] {
-        let found = of_nodes(series);
-        assert!(found >= least, "{series} is {found}");
+        let found = sum_over_nodes(series);
+        assert!(found >= minimum, "{series} is {found}");
     }
-    let at_gateway = shown(gateway);
+    let at_gateway = scrape(gateway);
     assert!(value(&at_gateway, "scatter_client_hops_count") >= 40.0);
     assert!(value(&at_gateway, "scatter_requests_total{operation=\"put\",status=\"201\"}") >= 20.0);
     for (series, sum) in [
@@ -80,17 +81,17 @@ fn what_happened_is_counted() {
         ("scatter_proposals_pending", 0.0),
         ("scatter_peer_connections", 2.0),
     ] {
-        wait::until_true(&format!("{series} of both nodes is {sum}"), || of_nodes(series) == sum);
+        wait::until_true(&format!("{series} of both nodes is {sum}"), || sum_over_nodes(series) == sum);
     }
     wait::until_true("the group's request rate is reported", || {
         put_patiently(gateway, "users/1", b"again");
         let ring = http::get(admin, "/v1/ring").expect("a reply").json();
         ring["groups"][0]["ops_per_second"].as_u64().is_some_and(|rate| rate > 0)
     });
-    let lanes = of_nodes("scatter_lanes");
+    let lanes = sum_over_nodes("scatter_lanes");
     assert!(lanes >= 2.0, "both replicas must record the gateway's lane, but the total is {lanes}");
     // A leader that holds a lease exports the remaining lease time.
-    wait::until_true("a lease is held", || of_nodes("scatter_lease_margin_seconds") > 0.0);
+    wait::until_true("a lease is held", || sum_over_nodes("scatter_lease_margin_seconds") > 0.0);
 }
 
 #[test]
@@ -101,7 +102,7 @@ fn series_do_not_grow_with_groups() {
     let programs = [cluster.nodes[cluster.leader()].http, cluster.start_gateway(), operator.admin];
     let count = || {
         (0..100).for_each(|key| drop(put_patiently(programs[1], &format!("key-{key}"), b"value")));
-        programs.map(|program| shown(program).lines().filter(|line| !line.starts_with('#')).count())
+        programs.map(|program| scrape(program).lines().filter(|line| !line.starts_with('#')).count())
     };
     let split = |group: String, at: usize| {
         text(&operator.order(&group, "split", &format!(r#"{{"at":"{:02x}"}}"#, at * 8))["child"])

@@ -94,8 +94,8 @@ impl Upgrade {
 
     fn split_and_merge(&self) {
         let first = self.operator.settled_with(3).remove(0).id;
-        for (order, body, groups) in [("split", r#"{"at":"28"}"#, 4), ("merge", "", 3)] {
-            self.operator.order(&first, order, body);
+        for (operation, body, groups) in [("split", r#"{"at":"28"}"#, 4), ("merge", "", 3)] {
+            self.operator.order(&first, operation, body);
             let _ = self.operator.settled_with(groups);
             self.workload.wait_progress(PROGRESS);
         }
@@ -142,7 +142,8 @@ impl Upgrade {
 
 fn scatterctl(version: Version, gateway: SocketAddr, arguments: &[&str]) {
     let mut command = Command::new(version("scatterctl"));
-    let output = command.args(arguments).args(["--gateway", &gateway.to_string()]).output().expect("the program starts");
+    let output =
+        command.args(arguments).args(["--gateway", &gateway.to_string()]).output().expect("the program starts");
     assert!(output.status.success(), "{command:?}: {output:?}");
 }
 
@@ -199,7 +200,8 @@ fn an_unfinished_upgrade_with_tls_can_be_rolled_back() {
     let (mut cluster, _security) = Cluster::prepare_secure(3);
     cluster.nodes.iter_mut().for_each(|node| node.run_as(RELEASED("scatter-node")));
     cluster.start_all();
-    let addresses = [cluster.addresses(), vec![cluster.gateway.as_ref().expect("the server was started").http]].concat();
+    let addresses =
+        [cluster.addresses(), vec![cluster.gateway.as_ref().expect("the server was started").http]].concat();
     let workload = Workload::start(3, &addresses);
     for (node, version) in [(0, CURRENT), (1, CURRENT), (2, RELEASED), (0, RELEASED), (1, RELEASED)] {
         workload.wait_progress(PROGRESS);

@@ -7,41 +7,42 @@ use std::net::{Ipv4Addr, UdpSocket};
 use std::process::Command;
 
 /// Environment variable that is set when a test runs in its own network namespace.
-const INSIDE: &str = "SCATTER_E2E_NETWORK";
-const CANNOT: i32 = 99;
+const NAMESPACE_VAR: &str = "SCATTER_E2E_NETWORK";
+const EXIT_UNSUPPORTED: i32 = 99;
 
 /// Resolver configuration with two name servers. One test makes the first server unresponsive.
 const RESOLV_CONF: &str = "nameserver 127.0.0.2\nnameserver 127.0.0.3\noptions timeout:2\n";
 
 /// A documentation address (RFC 5737) that represents another host. The test's network namespace has a route to it, but
 /// nothing listens there.
-const ELSEWHERE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
+const REMOTE_HOST: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 
 /// Reruns the named test in a child process with a loopback-only network namespace and its own name servers. Returns
 /// true in the child and false in the parent.
-fn has_own_network(test: &str) -> bool {
-    if std::env::var_os(INSIDE).is_some() {
+fn enter_network_namespace(test: &str) -> bool {
+    if std::env::var_os(NAMESPACE_VAR).is_some() {
         return true;
     }
-    let folder = tempfile::tempdir().expect("a directory");
-    let file = folder.path().join("resolv.conf");
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("resolv.conf");
     std::fs::write(&file, RESOLV_CONF).expect("a file");
     let enter = format!(
-        r#"{{ ip link set lo up && ip route add {ELSEWHERE} dev lo src 127.0.0.1 &&
-        mount --bind "${INSIDE}" "$(realpath /etc/resolv.conf)"; }} || exit {CANNOT}; exec "$0" "$@""#
+        r#"{{ ip link set lo up && ip route add {REMOTE_HOST} dev lo src 127.0.0.1 &&
+        mount --bind "${NAMESPACE_VAR}" "$(realpath /etc/resolv.conf)"; }} || exit {EXIT_UNSUPPORTED}
+        exec "$0" "$@""#
     );
     let programs = programs::path("scatter-node");
     let status = Command::new("unshare")
         .args(["--user", "--map-root-user", "--mount", "--net", "sh", "-c", &enter])
         .arg(std::env::current_exe().expect("this test's own path"))
         .args(["--exact", test, "--nocapture"])
-        .env(INSIDE, &file)
+        .env(NAMESPACE_VAR, &file)
         .env("SCATTER_PROGRAMS", programs.parent().expect("a directory"))
         .status();
     match status {
         Ok(status) if status.success() => {}
         // `unshare` exits with 1 if it lacks permission. A failed test exits with 101.
-        Ok(status) if status.code() != Some(CANNOT) && status.code() != Some(1) => panic!("{test}: {status}"),
+        Ok(status) if status.code() != Some(EXIT_UNSUPPORTED) && status.code() != Some(1) => panic!("{test}: {status}"),
         Ok(_) | Err(_) => not_run(test, "this host does not allow network namespaces"),
     }
     false
@@ -58,15 +59,15 @@ fn end_of_question(message: &[u8]) -> Option<usize> {
 
 /// Runs a mock DNS server. Names that start with `stale` resolve to [`REMOTE_HOST`]. Names that start with `all`
 /// resolve to that address and to 127.0.0.1. All other names resolve to 127.0.0.1.
-fn serve_names(socket: UdpSocket) {
+fn serve_dns(socket: UdpSocket) {
     let mut message = [0; 512];
     while let Ok((length, from)) = socket.recv_from(&mut message) {
         let Some(end) = end_of_question(&message[..length]) else { continue };
         let asks_for_v4 = message[end - 4..end - 2] == [0, 1];
         let found = if message[13..].starts_with(b"all") {
-            vec![Ipv4Addr::LOCALHOST, ELSEWHERE]
+            vec![Ipv4Addr::LOCALHOST, REMOTE_HOST]
         } else if message[13..].starts_with(b"stale") {
-            vec![ELSEWHERE]
+            vec![REMOTE_HOST]
         } else {
             vec![Ipv4Addr::LOCALHOST]
         };
@@ -89,35 +90,35 @@ fn names(nodes: &[Member]) -> String {
     nodes.iter().map(name).collect::<Vec<_>>().join(",")
 }
 
-fn listen_everywhere(node: &mut Member) {
+fn listen_on_wildcard(node: &mut Member) {
     node.set("peer.listen", &format!("0.0.0.0:{}", node.peer.port()));
     node.set("http.listen", &format!("0.0.0.0:{}", node.http.port()));
 }
 
-fn told(node: &Member, what: &str) -> String {
-    text(&node.status()["node"][what])
+fn advertised(node: &Member, field: &str) -> String {
+    text(&node.status()["node"][field])
 }
 
 #[test]
-fn nodes_known_by_name_are_reached_with_the_first_name_server_dead() {
-    if !has_own_network("addresses::nodes_known_by_name_are_reached_with_the_first_name_server_dead") {
+fn names_resolve_when_first_name_server_is_down() {
+    if !enter_network_namespace("addresses::names_resolve_when_first_name_server_is_down") {
         return;
     }
     let _silent = UdpSocket::bind("127.0.0.2:53").expect("the first name server's address");
     let answering = UdpSocket::bind("127.0.0.3:53").expect("the second name server's address");
-    std::thread::spawn(|| serve_names(answering));
+    std::thread::spawn(|| serve_dns(answering));
 
     let mut cluster = Cluster::prepare(3, &[]);
     let list = names(&cluster.nodes);
     for node in &mut cluster.nodes {
-        listen_everywhere(node);
+        listen_on_wildcard(node);
         node.set("cluster.founders", &list);
         node.set("cluster.seeds", &list);
     }
     cluster.start_nodes();
     cluster.wait_ready();
     for node in &cluster.nodes {
-        assert_eq!(told(node, "peer"), format!("{}.example:{}", node.name, node.peer.port()));
+        assert_eq!(advertised(node, "peer"), format!("{}.example:{}", node.name, node.peer.port()));
     }
     let gateway = cluster.start_gateway();
     let mut by_name = cluster.gateway.take().expect("a gateway");
@@ -137,39 +138,42 @@ fn nodes_known_by_name_are_reached_with_the_first_name_server_dead() {
 }
 
 #[test]
-fn nodes_that_listen_everywhere_tell_where_they_are() {
-    if !has_own_network("addresses::nodes_that_listen_everywhere_tell_where_they_are") {
+fn wildcard_listeners_detect_their_address() {
+    if !enter_network_namespace("addresses::wildcard_listeners_detect_their_address") {
         return;
     }
     let mut cluster = Cluster::prepare(3, &[]);
-    cluster.nodes.iter_mut().for_each(listen_everywhere);
+    cluster.nodes.iter_mut().for_each(listen_on_wildcard);
     cluster.start_nodes();
     cluster.wait_ready();
-    let newcomer = cluster.push_node(&[]);
-    listen_everywhere(&mut cluster.nodes[newcomer]);
-    cluster.nodes[newcomer].start();
+    let new_node = cluster.push_node(&[]);
+    listen_on_wildcard(&mut cluster.nodes[new_node]);
+    cluster.nodes[new_node].start();
     cluster.wait_ready();
     for node in &cluster.nodes {
-        assert_eq!((told(node, "peer"), told(node, "http")), (node.peer.to_string(), node.http.to_string()));
+        assert_eq!(
+            (advertised(node, "peer"), advertised(node, "http")),
+            (node.peer.to_string(), node.http.to_string())
+        );
     }
 
     // No local IPv4 address has a route to this seed, so the node cannot determine which address to advertise.
-    let lost = cluster.push_node(&[("cluster.seeds", "")]);
-    let lost = &mut cluster.nodes[lost];
-    listen_everywhere(lost);
-    lost.set("cluster.seeds", "[::1]:7000");
-    lost.start();
-    assert!(!lost.wait().success());
-    assert!(lost.said().contains("set `peer.advertise`"), "{}", lost.said());
+    let isolated = cluster.push_node(&[("cluster.seeds", "")]);
+    let isolated = &mut cluster.nodes[isolated];
+    listen_on_wildcard(isolated);
+    isolated.set("cluster.seeds", "[::1]:7000");
+    isolated.start();
+    assert!(!isolated.wait().success());
+    assert!(isolated.said().contains("set `peer.advertise`"), "{}", isolated.said());
 }
 
 #[test]
-fn who_has_only_dead_founders_and_a_name_of_many_nodes_finds_the_ring() {
-    if !has_own_network("addresses::who_has_only_dead_founders_and_a_name_of_many_nodes_finds_the_ring") {
+fn servers_find_cluster_through_multi_address_seed() {
+    if !enter_network_namespace("addresses::servers_find_cluster_through_multi_address_seed") {
         return;
     }
     let answering = UdpSocket::bind("127.0.0.2:53").expect("the first name server's address");
-    std::thread::spawn(|| serve_names(answering));
+    std::thread::spawn(|| serve_dns(answering));
     let mut cluster = Cluster::start(3);
     // Nothing listens on the first three ports. The last name has two addresses, of which only one is reachable.
     let seeds = format!("gone.example:1,gone.example:2,gone.example:3,all.example:{}", cluster.nodes[1].peer.port());
@@ -184,15 +188,15 @@ fn who_has_only_dead_founders_and_a_name_of_many_nodes_finds_the_ring() {
 }
 
 #[test]
-fn a_founder_without_its_name_is_alive_and_waits_for_it() {
-    if !has_own_network("addresses::a_founder_without_its_name_is_alive_and_waits_for_it") {
+fn initial_member_stays_live_until_its_name_resolves() {
+    if !enter_network_namespace("addresses::initial_member_stays_live_until_its_name_resolves") {
         return;
     }
     let silent = UdpSocket::bind("127.0.0.2:53").expect("the first name server's address");
     let mut cluster = Cluster::prepare(1, &[]);
     let list = names(&cluster.nodes);
     let node = &mut cluster.nodes[0];
-    listen_everywhere(node);
+    listen_on_wildcard(node);
     node.set("cluster.founders", &list);
     node.start();
     wait::until_true("/readyz reports the unresolved name", || {
@@ -201,18 +205,18 @@ fn a_founder_without_its_name_is_alive_and_waits_for_it() {
     assert_eq!(http::get(node.http, "/livez").expect("a reply").status, 200);
     let put = http::put(node.http, "a", b"1").expect("a reply");
     assert!(put.status == 503 && put.is_not_applied(), "{}", put.text());
-    std::thread::spawn(|| serve_names(silent));
+    std::thread::spawn(|| serve_dns(silent));
     node.wait_ready();
-    assert_eq!(told(node, "peer"), list);
+    assert_eq!(advertised(node, "peer"), list);
 }
 
 #[test]
-fn a_founder_whose_name_others_have_too_is_refused() {
-    if !has_own_network("addresses::a_founder_whose_name_others_have_too_is_refused") {
+fn initial_member_with_shared_name_is_rejected() {
+    if !enter_network_namespace("addresses::initial_member_with_shared_name_is_rejected") {
         return;
     }
     let answering = UdpSocket::bind("127.0.0.2:53").expect("the first name server's address");
-    std::thread::spawn(|| serve_names(answering));
+    std::thread::spawn(|| serve_dns(answering));
     let mut cluster = Cluster::prepare(1, &[]);
     let node = &mut cluster.nodes[0];
     let shared = format!("all.example:{}", node.peer.port());
@@ -221,14 +225,17 @@ fn a_founder_whose_name_others_have_too_is_refused() {
         node.set("peer.listen", &listen);
         node.start();
         assert!(!node.wait().success(), "the node must not bootstrap its own cluster");
-        let said = node.said();
-        assert!(said.contains("`cluster.founders`") && said.contains(&shared) && said.contains("192.0.2.1"), "{said}");
+        let output = node.said();
+        assert!(
+            output.contains("`cluster.founders`") && output.contains(&shared) && output.contains("192.0.2.1"),
+            "{output}"
+        );
     }
 }
 
 #[test]
-fn a_node_that_others_cannot_reach_says_so() {
-    if !has_own_network("addresses::a_node_that_others_cannot_reach_says_so") {
+fn node_warns_about_unreachable_address() {
+    if !enter_network_namespace("addresses::node_warns_about_unreachable_address") {
         return;
     }
     let mut cluster = Cluster::prepare(1, &[]);
@@ -241,11 +248,11 @@ fn a_node_that_others_cannot_reach_says_so() {
 
 #[test]
 fn peers_and_clients_reach_a_node_whose_dns_record_is_stale() {
-    if !has_own_network("addresses::peers_and_clients_reach_a_node_whose_dns_record_is_stale") {
+    if !enter_network_namespace("addresses::peers_and_clients_reach_a_node_whose_dns_record_is_stale") {
         return;
     }
     let answering = UdpSocket::bind("127.0.0.2:53").expect("the first name server's address");
-    std::thread::spawn(|| serve_names(answering));
+    std::thread::spawn(|| serve_dns(answering));
     let mut cluster = Cluster::start(1);
     // Start the gateway and admin server first, so that their seeds do not include the second node.
     let (gateway, operator) = (cluster.start_gateway(), Operator { admin: cluster.start_admin() });

@@ -4,7 +4,7 @@ use scatter_e2e::cluster::Cluster;
 use scatter_e2e::workload::Workload;
 
 /// Number of writes and of reads that must succeed to show progress.
-const ENOUGH: u64 = 40;
+const PROGRESS: u64 = 40;
 
 #[test]
 fn no_acknowledged_write_is_lost_to_kill_9() {
@@ -12,37 +12,37 @@ fn no_acknowledged_write_is_lost_to_kill_9() {
     let mut addresses = cluster.addresses();
     addresses.push(cluster.start_gateway());
     let workload = Workload::start(5, &addresses);
-    workload.wait_progress(ENOUGH);
+    workload.wait_progress(PROGRESS);
     for victim in 0..3 {
         cluster.nodes[victim].kill();
-        workload.wait_progress(ENOUGH);
+        workload.wait_progress(PROGRESS);
         cluster.nodes[victim].start();
         cluster.nodes[victim].wait_ready();
-        workload.wait_progress(ENOUGH);
+        workload.wait_progress(PROGRESS);
     }
     let leader = cluster.leader();
     cluster.nodes[leader].restart();
-    workload.wait_progress(ENOUGH);
+    workload.wait_progress(PROGRESS);
     for node in &mut cluster.nodes {
         node.kill();
     }
     cluster.start_nodes();
     cluster.wait_ready();
-    workload.wait_progress(ENOUGH);
+    workload.wait_progress(PROGRESS);
     workload.finish(&addresses);
 }
 
 #[test]
-fn a_gateway_that_is_killed_loses_nothing_and_needs_nothing() {
+fn gateway_crash_loses_no_writes() {
     let mut cluster = Cluster::start(3);
     let gateway = cluster.start_gateway();
     let workload = Workload::start(3, &[gateway]);
     for _ in 0..2 {
-        workload.wait_progress(ENOUGH);
+        workload.wait_progress(PROGRESS);
         let gateway = cluster.gateway.as_mut().expect("the server was started");
         gateway.restart();
         gateway.wait_ready();
     }
-    workload.wait_progress(ENOUGH);
+    workload.wait_progress(PROGRESS);
     workload.finish(&[gateway]);
 }

@@ -46,7 +46,7 @@ fn expect_all(from: SocketAddr, numbers: &[usize]) {
     }
 }
 
-fn take_the_rest(disk: &Path) {
+fn fill_remaining_space(disk: &Path) {
     let ballast = disk.join("ballast-2");
     let mut bytes = 8 << 20;
     while bytes >= 4096 {
@@ -64,9 +64,9 @@ fn fill_last_block(log: &Path) {
 }
 
 #[test]
-fn a_full_disk_refuses_writes_reads_on_and_recovers() {
+fn full_disk_rejects_writes_serves_reads_and_recovers() {
     let Some(disk) =
-        small_disk::run_again("full_disk::a_full_disk_refuses_writes_reads_on_and_recovers", DISK_MEBIBYTES)
+        small_disk::run_again("full_disk::full_disk_rejects_writes_serves_reads_and_recovers", DISK_MEBIBYTES)
     else {
         return;
     };
@@ -82,7 +82,7 @@ fn a_full_disk_refuses_writes_reads_on_and_recovers() {
 
     let mut acknowledged = fill(http, 0);
     let last = *acknowledged.last().expect("at least one acknowledged write");
-    take_the_rest(&disk);
+    fill_remaining_space(&disk);
     // Fill the disk again. A compaction may have freed space, and an idle node does not notice that the space is gone.
     acknowledged.extend(fill(http, last + 1));
     let status = node.status();
@@ -95,9 +95,7 @@ fn a_full_disk_refuses_writes_reads_on_and_recovers() {
     // A restart on a full disk may fail, but the node must keep its ID and data.
     node.kill();
     node.start();
-    wait::until_true("the node serves or exits", || {
-        node.process().ended().is_some() || node.try_status().is_some()
-    });
+    wait::until_true("the node serves or exits", || node.process().ended().is_some() || node.try_status().is_some());
     assert!(!node.data.join("set-aside-1").exists() && !disk.join("data/set-aside-1").exists(), "{}", node.said());
 
     std::fs::remove_file(&ballast).expect("the ballast file is removed");
@@ -115,8 +113,8 @@ fn a_full_disk_refuses_writes_reads_on_and_recovers() {
 }
 
 #[test]
-fn a_log_on_the_full_disk_ends_nobody() {
-    let Some(disk) = small_disk::run_again("full_disk::a_log_on_the_full_disk_ends_nobody", DISK_MEBIBYTES) else {
+fn node_survives_logging_to_full_disk() {
+    let Some(disk) = small_disk::run_again("full_disk::node_survives_logging_to_full_disk", DISK_MEBIBYTES) else {
         return;
     };
     let small = [("storage.segment_bytes", "1048576"), ("storage.memtable_bytes", "1048576")];
@@ -129,7 +127,7 @@ fn a_log_on_the_full_disk_ends_nobody() {
     node.start();
     node.wait_ready();
     put_patiently(node.http, "kept", b"here");
-    take_the_rest(&disk);
+    fill_remaining_space(&disk);
     fill_last_block(&log);
     // The node tries to log warnings about the full disk, but cannot write them.
     let mut number = 0;
@@ -147,8 +145,8 @@ fn a_log_on_the_full_disk_ends_nobody() {
 }
 
 #[test]
-fn removing_keys_makes_room() {
-    let Some(disk) = small_disk::run_again("full_disk::removing_keys_makes_room", DISK_MEBIBYTES) else { return };
+fn deleting_keys_frees_space() {
+    let Some(disk) = small_disk::run_again("full_disk::deleting_keys_frees_space", DISK_MEBIBYTES) else { return };
     let small = [
         ("storage.segment_bytes", "1048576"),
         ("storage.memtable_bytes", "1048576"),
@@ -184,8 +182,8 @@ fn removing_keys_makes_room() {
 }
 
 #[test]
-fn writes_go_on_by_themselves_when_space_returns() {
-    let Some(disk) = small_disk::run_again("full_disk::writes_go_on_by_themselves_when_space_returns", DISK_MEBIBYTES)
+fn full_member_catches_up_when_space_is_freed() {
+    let Some(disk) = small_disk::run_again("full_disk::full_member_catches_up_when_space_is_freed", DISK_MEBIBYTES)
     else {
         return;
     };
@@ -230,8 +228,8 @@ fn writes_go_on_by_themselves_when_space_returns() {
 }
 
 #[test]
-fn callers_are_judged_on_a_full_disk() {
-    let Some(disk) = small_disk::run_again("full_disk::callers_are_judged_on_a_full_disk", DISK_MEBIBYTES) else {
+fn authentication_works_on_full_disk() {
+    let Some(disk) = small_disk::run_again("full_disk::authentication_works_on_full_disk", DISK_MEBIBYTES) else {
         return;
     };
     let (mut cluster, security) = Cluster::prepare_secure(1);
@@ -242,11 +240,11 @@ fn callers_are_judged_on_a_full_disk() {
     cluster.start_all();
     let (node, gateway) = (cluster.nodes[0].http, cluster.gateway.as_ref().expect("a gateway").http);
     put_patiently(node, "kept", b"1");
-    take_the_rest(&disk);
+    fill_remaining_space(&disk);
     fill(node, 0);
-    let nobody = Proof { header: None, ..security.operator() };
+    let anonymous = Proof { header: None, ..security.operator() };
     for (to, method) in [node, gateway].into_iter().flat_map(|to| ["GET", "PUT", "DELETE"].map(|method| (to, method))) {
-        let reply = Request::new(method, "/v1/kv/kept").with_proof(&nobody).ask(to).expect("a reply");
+        let reply = Request::new(method, "/v1/kv/kept").with_proof(&anonymous).ask(to).expect("a reply");
         assert_eq!(reply.status, 401, "{method} at {to}");
     }
     assert_eq!(get_patiently(node, "kept").as_deref(), Some(&b"1"[..]));

@@ -37,7 +37,7 @@ fn send_all(cluster: &Cluster, bodies: Vec<ClientBody>, budget_ms: u32, mut chec
 }
 
 #[test]
-fn a_burst_of_large_reads_on_one_connection_is_served_whole() {
+fn burst_of_large_reads_on_one_connection_succeeds() {
     let cluster = node_with_blobs();
     for consistency in [Consistency::Linearizable, Consistency::Any] {
         send_all(&cluster, (0..400).map(|number| read(number, consistency)).collect(), 600_000, |number, reply| {

@@ -6,7 +6,7 @@ use scatter_e2e::workload::{Recorder, Workload};
 use scatter_e2e::{http, wait};
 use std::time::Duration;
 
-const ENOUGH: u64 = 40;
+const PROGRESS: u64 = 40;
 /// Number of times that the current leader is paused.
 const ROUNDS: usize = 3;
 /// Client ID for the requests that the test sends itself.
@@ -17,7 +17,7 @@ const READER: u32 = 1000;
 fn pause_leaders(cluster: &mut Cluster, mut clocks: Option<Vec<Clocks>>) {
     let addresses = cluster.addresses();
     let workload = Workload::start(4, &addresses);
-    workload.wait_progress(ENOUGH);
+    workload.wait_progress(PROGRESS);
     for _ in 0..ROUNDS {
         let paused = cluster.leader();
         let process = cluster.nodes[paused].process();
@@ -49,20 +49,20 @@ fn pause_leaders(cluster: &mut Cluster, mut clocks: Option<Vec<Clocks>>) {
         for read in waiting {
             workload.recorder.finish_get(read);
         }
-        workload.wait_progress(ENOUGH);
+        workload.wait_progress(PROGRESS);
     }
     workload.finish(&addresses);
 }
 
 #[test]
-fn a_leader_that_was_paused_serves_nothing_stale_though_it_had_a_lease() {
+fn paused_lease_holder_serves_no_stale_reads() {
     let mut cluster = Cluster::start_with(3, &[("consensus.read_mode", "lease")]);
     pause_leaders(&mut cluster, None);
 }
 
 /// Models a paused or migrated VM. No time passes for the leader, so a lease would still appear valid.
 #[test]
-fn a_leader_whose_clocks_stood_still_with_it_serves_nothing_stale() {
+fn leader_with_frozen_clocks_serves_no_stale_reads() {
     let mut cluster = Cluster::prepare(3, &[]);
     let Some(shim) = Shim::build(cluster.folder(), "frozen clocks") else { return };
     // Each node gets a different offset. This is safe because nodes never compare clocks.
@@ -80,16 +80,16 @@ fn a_leader_whose_clocks_stood_still_with_it_serves_nothing_stale() {
 }
 
 #[test]
-fn a_follower_that_was_paused_catches_up() {
+fn paused_follower_catches_up() {
     let mut cluster = Cluster::start(3);
     let addresses = cluster.addresses();
     let leader = cluster.leader();
     let paused = (leader + 1) % 3;
     let busy: Vec<_> = (0..3).filter(|index| *index != paused).map(|index| addresses[index]).collect();
     let workload = Workload::start(3, &busy);
-    workload.wait_progress(ENOUGH);
+    workload.wait_progress(PROGRESS);
     cluster.nodes[paused].process().pause();
-    workload.wait_progress(3 * ENOUGH);
+    workload.wait_progress(3 * PROGRESS);
     let applied = |cluster: &Cluster, index: usize| {
         cluster.nodes[index].try_status().and_then(|status| status["replicas"][0]["applied"].as_u64())
     };
@@ -100,7 +100,9 @@ fn a_follower_that_was_paused_catches_up() {
     // With another node down, a majority needs the resumed follower.
     let other = (paused + 1) % 3;
     cluster.nodes[other].kill();
-    wait::until_true("a write succeeds with the follower's vote", || workload.recorder.put(READER, addresses[paused], 0));
+    wait::until_true("a write succeeds with the follower's vote", || {
+        workload.recorder.put(READER, addresses[paused], 0)
+    });
     cluster.nodes[other].start();
     cluster.nodes[other].wait_ready();
     workload.finish(&addresses);

@@ -6,24 +6,24 @@ use scatter_e2e::operator::Operator;
 use scatter_e2e::wait;
 
 #[test]
-fn a_group_without_a_majority_takes_no_node_from_the_others() {
+fn node_stays_ready_while_one_group_is_available() {
     let mut cluster = Cluster::start_with(3, &BY_HAND);
-    let newcomers = [cluster.push_node(&BY_HAND), cluster.push_node(&BY_HAND)];
-    for newcomer in newcomers {
-        cluster.nodes[newcomer].start();
-        cluster.nodes[newcomer].wait_ready();
+    let new_nodes = [cluster.push_node(&BY_HAND), cluster.push_node(&BY_HAND)];
+    for new_node in new_nodes {
+        cluster.nodes[new_node].start();
+        cluster.nodes[new_node].wait_ready();
     }
     let operator = Operator { admin: cluster.start_admin() };
     let parent = operator.settled()[0].id.clone();
     let child = text(&operator.order(&parent, "split", r#"{"at":"80"}"#)["child"]);
     // Move two of the child's replicas to the new nodes. Only node 2 then hosts both groups.
-    for (old, new) in newcomers.into_iter().enumerate() {
+    for (old, new) in new_nodes.into_iter().enumerate() {
         let ids = [new, old].map(|index| cluster.nodes[index].id());
         operator.order(&child, "members", &format!(r#"{{"add":["{}"],"remove":["{}"]}}"#, ids[0], ids[1]));
         drop(operator.settled_with(2));
     }
-    for newcomer in newcomers {
-        cluster.nodes[newcomer].kill();
+    for new_node in new_nodes {
+        cluster.nodes[new_node].kill();
     }
     let both = &cluster.nodes[2];
     wait::until_true("the node reports the unavailable group", || {

@@ -7,33 +7,33 @@ use scatter_e2e::workload::Workload;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
-const MOST_VALUE_BYTES: usize = 1 << 20;
+const MAX_VALUE_BYTES: usize = 1 << 20;
 /// Size at which the test stops sending an endless body. The server must reject the body much earlier.
 const ENDLESS_BYTES: usize = 1 << 30;
-const TAKEN_BYTES: usize = 64 << 20;
+const MAX_ACCEPTED_BYTES: usize = 64 << 20;
 
-fn expect_problem(reply: &Reply, status: u16, kind: &str, part: &str, asked: &str) {
+fn expect_problem(reply: &Reply, status: u16, kind: &str, part: &str, case: &str) {
     let text = reply.text();
-    assert_eq!(reply.status, status, "{asked}: {text}");
-    assert_eq!(reply.header("content-type"), Some("application/problem+json"), "{asked}");
-    assert_eq!(reply.json()["type"], format!("urn:scatter:problem:{kind}"), "{asked}: {text}");
-    assert!(text.contains(part), "the reply to {asked} does not mention {part}: {text}");
+    assert_eq!(reply.status, status, "{case}: {text}");
+    assert_eq!(reply.header("content-type"), Some("application/problem+json"), "{case}");
+    assert_eq!(reply.json()["type"], format!("urn:scatter:problem:{kind}"), "{case}: {text}");
+    assert!(text.contains(part), "the reply to {case} does not mention {part}: {text}");
 }
 
 /// Starts a gateway. Returns the HTTP addresses of all nodes and the gateway.
-fn everywhere(cluster: &mut Cluster) -> Vec<SocketAddr> {
+fn all_addresses(cluster: &mut Cluster) -> Vec<SocketAddr> {
     let mut addresses = cluster.addresses();
     addresses.push(cluster.start_gateway());
     addresses
 }
 
 #[test]
-fn bad_requests_are_refused_by_name_and_change_nothing() {
+fn invalid_requests_are_rejected_without_effect() {
     let mut cluster = Cluster::start(3);
-    let addresses = everywhere(&mut cluster);
+    let addresses = all_addresses(&mut cluster);
     put_patiently(addresses[0], "bad", b"as it was");
     let (longest, long) = (format!("/v1/kv/{}", "x".repeat(4096)), format!("/v1/kv/{}", "x".repeat(4097)));
-    let large = vec![7; MOST_VALUE_BYTES + 1];
+    let large = vec![7; MAX_VALUE_BYTES + 1];
     let reads = [
         ("/v1/kv/", "malformed", "at least 1 byte"),
         ("/v1/kv/%zz", "malformed", "two hexadecimal digits"),
@@ -92,48 +92,51 @@ fn bad_requests_are_refused_by_name_and_change_nothing() {
         assert!(matches!(reply.status, 200 | 201), "{}", reply.text());
         assert_eq!(
             get_patiently(*address, &longest["/v1/kv/".len()..]).map(|value| value.len()),
-            Some(MOST_VALUE_BYTES)
+            Some(MAX_VALUE_BYTES)
         );
         assert_eq!(get_patiently(*address, "bad").as_deref(), Some(&b"as it was"[..]));
     }
 }
 
 #[test]
-fn a_write_takes_any_of_several_versions() {
+fn if_match_accepts_list_of_versions() {
     let mut cluster = Cluster::start(3);
-    for address in everywhere(&mut cluster) {
+    for address in all_addresses(&mut cluster) {
         let version = put_patiently(address, "several", b"first").version().expect("a version");
-        let ask = |method, tags: &str| {
+        let send = |method, tags: &str| {
             let headers = [format!("If-Match: {tags}")];
             let headers = [headers[0].as_str()];
             let request = Request::new(method, "/v1/kv/several").with_headers(&headers).with_body(b"next");
             request.ask(address).expect("a reply").status
         };
         let (old, later) = (version - 1, version + 1);
-        assert_eq!(ask("PUT", &format!("\"{old}\", W/\"{version}\", \"{later}\"")), 412);
-        assert_eq!(ask("PUT", &format!("\"{old}\", \"{version}\", \"{later}\"")), 200);
+        assert_eq!(send("PUT", &format!("\"{old}\", W/\"{version}\", \"{later}\"")), 412);
+        assert_eq!(send("PUT", &format!("\"{old}\", \"{version}\", \"{later}\"")), 200);
         assert_eq!(get_patiently(address, "several").as_deref(), Some(&b"next"[..]));
-        assert_eq!(ask("DELETE", &format!("\"{version}\", \"{old}\"")), 412);
-        assert_eq!(ask("DELETE", "*"), 204);
-        assert_eq!(ask("DELETE", "*"), 412);
-        assert_eq!(ask("PUT", "*"), 412);
+        assert_eq!(send("DELETE", &format!("\"{version}\", \"{old}\"")), 412);
+        assert_eq!(send("DELETE", "*"), 204);
+        assert_eq!(send("DELETE", "*"), 412);
+        assert_eq!(send("PUT", "*"), 412);
     }
 }
 
 /// Sends a body in chunks of 64 KiB until the server replies. Returns the reply and the number of bytes sent.
-fn stream_for_ever(to: SocketAddr, path: &str) -> (Reply, usize) {
+fn send_endless_body(to: SocketAddr, path: &str) -> (Reply, usize) {
     let mut stream = TcpStream::connect(to).expect("connected");
-    stream.set_read_timeout(Some(wait::LIMIT)).and(stream.set_write_timeout(Some(wait::LIMIT))).expect("the timeouts are set");
+    stream
+        .set_read_timeout(Some(wait::LIMIT))
+        .and(stream.set_write_timeout(Some(wait::LIMIT)))
+        .expect("the timeouts are set");
     write!(stream, "PUT {path} HTTP/1.1\r\nHost: {to}\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n")
         .expect("sent");
     let reader = stream.try_clone().expect("a second handle");
     let answer = std::thread::spawn(move || read_reply(reader));
-    let piece = [b"10000\r\n", &vec![b'x'; 1 << 16][..], b"\r\n"].concat();
-    let mut taken = 0;
-    while taken < ENDLESS_BYTES && stream.write_all(&piece).is_ok() && !answer.is_finished() {
-        taken += piece.len();
+    let chunk = [b"10000\r\n", &vec![b'x'; 1 << 16][..], b"\r\n"].concat();
+    let mut sent = 0;
+    while sent < ENDLESS_BYTES && stream.write_all(&chunk).is_ok() && !answer.is_finished() {
+        sent += chunk.len();
     }
-    (answer.join().expect("a reader").expect("a reply before the body ends"), taken)
+    (answer.join().expect("a reader").expect("a reply before the body ends"), sent)
 }
 
 /// Reads one reply. Tolerates a connection reset after the reply.
@@ -152,19 +155,19 @@ fn read_reply(mut stream: TcpStream) -> Option<Reply> {
 }
 
 #[test]
-fn a_value_without_end_is_refused_while_it_comes() {
+fn endless_body_is_rejected_early() {
     let mut cluster = Cluster::start(3);
-    for address in everywhere(&mut cluster) {
-        let (reply, taken) = stream_for_ever(address, "/v1/kv/endless");
+    for address in all_addresses(&mut cluster) {
+        let (reply, sent) = send_endless_body(address, "/v1/kv/endless");
         expect_problem(&reply, 413, "too-large", "api.maximum_value_bytes", "an endless value");
         assert!(reply.is_not_applied());
-        assert!(taken < TAKEN_BYTES, "the server accepted {taken} bytes");
+        assert!(sent < MAX_ACCEPTED_BYTES, "the server accepted {sent} bytes");
         assert_eq!(get_patiently(address, "endless"), None);
     }
 }
 
 #[test]
-fn bodies_that_stall_are_given_up_and_hold_nobody_up() {
+fn stalled_bodies_time_out_without_blocking_requests() {
     let cluster = Cluster::start_with(3, &[("http.body_idle_ms", "1000")]);
     let addresses = cluster.addresses();
     let workload = Workload::start(2, &addresses);

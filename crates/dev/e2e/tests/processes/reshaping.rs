@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 /// Number of writes and of reads that must succeed to show progress.
-const ENOUGH: u64 = 40;
+const PROGRESS: u64 = 40;
 
 /// Starts nodes, a gateway and an admin server. The returned addresses are those of the nodes, then the gateway's.
 fn start(nodes: usize) -> (Cluster, Vec<SocketAddr>, Operator) {
@@ -26,10 +26,10 @@ fn only(groups: &[Group]) -> &Group {
 }
 
 #[test]
-fn no_request_fails_or_goes_wrong_while_the_ring_is_reshaped() {
+fn no_request_fails_during_reshaping() {
     let (mut cluster, addresses, operator) = start(3);
     let gateway = addresses[3];
-    let newcomers: Vec<String> = (0..2)
+    let new_nodes: Vec<String> = (0..2)
         .map(|_| {
             let index = cluster.push_node(&BY_HAND);
             cluster.nodes[index].start();
@@ -39,11 +39,11 @@ fn no_request_fails_or_goes_wrong_while_the_ring_is_reshaped() {
         })
         .collect();
     let workload = Workload::start(5, &[gateway, addresses[0], gateway, addresses[1]]);
-    workload.wait_progress(ENOUGH);
+    workload.wait_progress(PROGRESS);
     let parent = only(&operator.settled()).clone();
     let done = operator.order(&parent.id, "split", "");
     let child = text(&done["child"]);
-    workload.wait_progress(ENOUGH);
+    workload.wait_progress(PROGRESS);
     let groups = operator.settled_with(2);
     assert!(groups.iter().any(|group| group.id == child), "{groups:?}");
     assert!(groups.iter().all(|group| group.range_version == parent.range_version + 1));
@@ -52,7 +52,7 @@ fn no_request_fails_or_goes_wrong_while_the_ring_is_reshaped() {
     // colocate the leaders again.
     let upper = groups.iter().find(|group| group.id == child).expect("the group exists");
     operator.order(&child, "split", r#"{"at":"f0"}"#);
-    workload.wait_progress(ENOUGH);
+    workload.wait_progress(PROGRESS);
     operator.order(&child, "transfer-leader", "");
     let groups = operator.settled_with(3);
     assert!(groups.iter().any(|group| group.start == "f0"));
@@ -64,25 +64,25 @@ fn no_request_fails_or_goes_wrong_while_the_ring_is_reshaped() {
         (&child, r#"{"boundary":"70","side":"predecessor"}"#, "70"),
     ] {
         operator.order(group, "repartition", body);
-        workload.wait_progress(ENOUGH);
+        workload.wait_progress(PROGRESS);
         let groups = operator.settled_with(3);
         assert!(groups.iter().any(|group| group.id == child && group.start == boundary), "{body}: {groups:?}");
     }
     assert_ne!(upper.start, "70");
 
     // Move one replica of each group to a different new node. The merges must then align the memberships first.
-    for (group, newcomer) in [&parent.id, &child].into_iter().zip(&newcomers) {
+    for (group, new_node) in [&parent.id, &child].into_iter().zip(&new_nodes) {
         let leader = operator.groups().into_iter().find(|known| known.id == *group).expect("the group exists").leader;
-        operator.order(group, "members", &format!(r#"{{"add":["{newcomer}"],"remove":["{leader}"]}}"#));
-        workload.wait_progress(ENOUGH);
+        operator.order(group, "members", &format!(r#"{{"add":["{new_node}"],"remove":["{leader}"]}}"#));
+        workload.wait_progress(PROGRESS);
         let voters = operator.voters();
-        assert!(voters.iter().any(|voters| voters.contains(newcomer) && !voters.contains(&leader)), "{voters:?}");
+        assert!(voters.iter().any(|voters| voters.contains(new_node) && !voters.contains(&leader)), "{voters:?}");
     }
 
     // Merge back into a single group.
     for count in [2, 1] {
         operator.order(&parent.id, "merge", "");
-        workload.wait_progress(ENOUGH);
+        workload.wait_progress(PROGRESS);
         let groups = operator.settled_with(count);
         assert!(groups.iter().any(|group| group.id == parent.id), "{groups:?}");
     }
@@ -95,10 +95,10 @@ fn no_request_fails_or_goes_wrong_while_the_ring_is_reshaped() {
 }
 
 #[test]
-fn a_leader_killed_in_the_middle_of_a_merge_leaves_a_whole_ring() {
+fn leader_crash_during_merge_leaves_ring_intact() {
     let (mut cluster, addresses, operator) = start(3);
     let workload = Workload::start(3, &addresses[3..]);
-    workload.wait_progress(ENOUGH);
+    workload.wait_progress(PROGRESS);
     let parent = only(&operator.settled()).id.clone();
     // The target group requests the source group's vote one tick (100 ms) after the merge starts. The remaining steps
     // take milliseconds.
@@ -107,17 +107,17 @@ fn a_leader_killed_in_the_middle_of_a_merge_leaves_a_whole_ring() {
             operator.order(&parent, "split", r#"{"at":"80"}"#);
         }
         let groups = operator.settled_with(2);
-        workload.wait_progress(ENOUGH);
+        workload.wait_progress(PROGRESS);
         let leader = groups.iter().find(|group| group.id == parent).expect("the group exists").leader.clone();
         let victim = cluster.nodes.iter().position(|node| node.id() == leader).expect("the leader is a known node");
         let group = parent.clone();
-        let ordered = std::thread::spawn(move || operator.try_order(&group, "merge", ""));
+        let merge = std::thread::spawn(move || operator.try_order(&group, "merge", ""));
         std::thread::sleep(Duration::from_millis(delay));
         cluster.nodes[victim].kill();
-        let reply = ordered.join().expect("a reply");
+        let reply = merge.join().expect("a reply");
         eprintln!("after {delay} ms: {} {}", reply.status, reply.text());
         assert!(matches!(reply.status, 200 | 409 | 503 | 504), "{}", reply.text());
-        workload.wait_progress(ENOUGH);
+        workload.wait_progress(PROGRESS);
         cluster.nodes[victim].start();
         cluster.nodes[victim].wait_ready();
         let groups = operator.settled();
@@ -125,16 +125,16 @@ fn a_leader_killed_in_the_middle_of_a_merge_leaves_a_whole_ring() {
         if reply.status == 200 {
             assert_eq!(groups.len(), 1, "an acknowledged merge must be durable: {groups:?}");
         }
-        workload.wait_progress(ENOUGH);
+        workload.wait_progress(PROGRESS);
     }
     workload.finish(&addresses);
 }
 
 #[test]
-fn a_node_that_was_away_learns_what_became_of_its_groups() {
+fn restarted_node_catches_up_on_merges_and_splits() {
     let (mut cluster, addresses, operator) = start(3);
     let workload = Workload::start(3, &addresses[3..]);
-    workload.wait_progress(ENOUGH);
+    workload.wait_progress(PROGRESS);
     let parent = only(&operator.settled()).clone();
     operator.order(&parent.id, "split", r#"{"at":"80"}"#);
     let upper = operator.settled_with(2).into_iter().find(|group| group.id != parent.id).expect("the child");
@@ -145,7 +145,7 @@ fn a_node_that_was_away_learns_what_became_of_its_groups() {
     operator.order(&parent.id, "merge", "");
     operator.order(&parent.id, "split", r#"{"at":"40"}"#);
     operator.order(&parent.id, "split", r#"{"at":"20"}"#);
-    workload.wait_progress(ENOUGH);
+    workload.wait_progress(PROGRESS);
     cluster.nodes[away].start();
     cluster.nodes[away].wait_ready();
     let groups = operator.settled_with(3);
@@ -165,18 +165,18 @@ fn a_node_that_was_away_learns_what_became_of_its_groups() {
     // With another node down, a majority needs the restarted node.
     let other = (away + 1) % 3;
     cluster.nodes[other].kill();
-    workload.wait_progress(ENOUGH);
+    workload.wait_progress(PROGRESS);
     cluster.nodes[other].start();
     cluster.nodes[other].wait_ready();
     workload.finish(&addresses);
 }
 
 #[test]
-fn groups_on_different_nodes_find_each_others_keys_and_are_brought_together_to_merge() {
+fn groups_on_different_nodes_route_requests_and_merge() {
     let (mut cluster, mut addresses, operator) = start(3);
-    let newcomer = cluster.push_node(&BY_HAND);
-    cluster.nodes[newcomer].start();
-    let id = cluster.nodes[newcomer].id();
+    let new_node = cluster.push_node(&BY_HAND);
+    cluster.nodes[new_node].start();
+    let id = cluster.nodes[new_node].id();
     wait::until_true("the new node is listed", || {
         let nodes = http::get(operator.admin, "/v1/nodes").expect("a reply").json();
         nodes["nodes"].as_array().is_some_and(|nodes| nodes.iter().any(|node| node["id"] == id.as_str()))
@@ -186,29 +186,29 @@ fn groups_on_different_nodes_find_each_others_keys_and_are_brought_together_to_m
     operator.order(&parent, "split", r#"{"at":"80"}"#);
     let upper = operator.settled_with(2).into_iter().find(|group| group.id != parent).expect("the child");
     let gone = cluster.nodes[0].id();
-    addresses.push(cluster.nodes[newcomer].http);
+    addresses.push(cluster.nodes[new_node].http);
     let workload = Workload::start(4, &[addresses[0], addresses[3], gateway]);
-    workload.wait_progress(ENOUGH);
+    workload.wait_progress(PROGRESS);
     operator.order(&upper.id, "members", &format!(r#"{{"add":["{id}"],"remove":["{gone}"]}}"#));
     // The first node now hosts only the lower group, and the new node only the upper group.
-    workload.wait_progress(ENOUGH);
+    workload.wait_progress(PROGRESS);
     assert_eq!(workload.recorder.failed(), 0, "no request fails while a replica moves");
     operator.order(&parent, "repartition", r#"{"boundary":"a0"}"#);
-    workload.wait_progress(ENOUGH);
+    workload.wait_progress(PROGRESS);
     operator.order(&parent, "merge", "");
-    workload.wait_progress(ENOUGH);
+    workload.wait_progress(PROGRESS);
     assert_eq!(only(&operator.settled_with(1)).id, parent);
     assert_eq!(workload.recorder.failed(), 0, "no request fails");
     workload.finish(&addresses);
 }
 
 #[test]
-fn orders_that_make_no_sense_are_refused_and_change_nothing() {
+fn invalid_operations_are_rejected_without_effect() {
     let (cluster, addresses, operator) = start(3);
     scatter_e2e::cluster::put_patiently(addresses[3], "a", b"1");
     let group = only(&operator.settled()).clone();
     let members = format!(r#"{{"add":["{}"]}}"#, cluster.nodes[0].id());
-    for (group, what, body, expected) in [
+    for (group, operation, body, expected) in [
         (group.id.as_str(), "merge", "", 409),
         (&group.id, "repartition", r#"{"boundary":"80"}"#, 409),
         (&group.id, "repartition", "", 400),
@@ -227,15 +227,15 @@ fn orders_that_make_no_sense_are_refused_and_change_nothing() {
         (&group.id, "members", r#"{"add":["99"]}"#, 404),
         (&group.id, "members", r#"{"remove":["99"]}"#, 409),
     ] {
-        let reply = operator.try_order(group, what, body);
-        assert_eq!(reply.status, expected, "{what} {body}: {}", reply.text());
+        let reply = operator.try_order(group, operation, body);
+        assert_eq!(reply.status, expected, "{operation} {body}: {}", reply.text());
     }
     assert_eq!(only(&operator.settled()), &group, "nothing has changed");
 
     operator.order(&group.id, "split", r#"{"at":"80"}"#);
     let groups = operator.settled_with(2);
     let upper = groups.iter().find(|other| other.id != group.id).expect("the child");
-    for (group, what, body) in [
+    for (group, operation, body) in [
         (&group.id, "split", r#"{"at":"80"}"#),
         (&group.id, "split", r#"{"at":"90"}"#),
         (&group.id, "split", r#"{"at":""}"#),
@@ -243,20 +243,20 @@ fn orders_that_make_no_sense_are_refused_and_change_nothing() {
         (&group.id, "repartition", r#"{"boundary":""}"#),
         (&upper.id, "repartition", r#"{"boundary":"80"}"#),
     ] {
-        let reply = operator.try_order(group, what, body);
-        assert_eq!(reply.status, 409, "{what} {body}: {}", reply.text());
+        let reply = operator.try_order(group, operation, body);
+        assert_eq!(reply.status, 409, "{operation} {body}: {}", reply.text());
     }
     assert_eq!(operator.settled_with(2), groups, "nothing has changed");
 
     operator.order(&group.id, "merge", "");
     let _ = operator.settled_with(1);
-    for what in ["split", "merge"] {
-        assert_eq!(operator.try_order(&upper.id, what, "").status, 404, "the group is gone");
+    for operation in ["split", "merge"] {
+        assert_eq!(operator.try_order(&upper.id, operation, "").status, 404, "the group is gone");
     }
 }
 
 #[test]
-fn what_is_done_is_done_for_the_next_order() {
+fn back_to_back_operations_succeed() {
     let (_cluster, _, operator) = start(3);
     let parent = only(&operator.settled()).id.clone();
     let done = operator.order(&parent, "split", r#"{"at":"80"}"#);
@@ -274,31 +274,32 @@ fn what_is_done_is_done_for_the_next_order() {
 }
 
 #[test]
-fn of_two_operators_at_once_one_is_heard() {
+fn only_one_of_two_conflicting_operations_succeeds() {
     let (_cluster, addresses, operator) = start(3);
     for number in 0..20 {
         scatter_e2e::cluster::put_patiently(addresses[3], &format!("key-{number}"), b"1");
     }
     let seen = only(&operator.settled()).clone();
     let group = seen.id;
-    let both = |orders: [(String, &'static str, String); 2]| -> Vec<u16> {
-        let threads = orders
-            .map(|(group, what, body)| std::thread::spawn(move || operator.try_order(&group, what, &body).status));
+    let run_concurrently = |requests: [(String, &'static str, String); 2]| -> Vec<u16> {
+        let threads = requests.map(|(group, operation, body)| {
+            std::thread::spawn(move || operator.try_order(&group, operation, &body).status)
+        });
         threads.into_iter().map(|thread| thread.join().expect("a reply")).collect()
     };
     // Both requests specify the range version. Otherwise the slower request could validly split the group a second
     // time.
     let version = format!(r#"{{"range_version":{}}}"#, seen.range_version);
-    let mut heard = both([(group.clone(), "split", version.clone()), (group.clone(), "split", version)]);
-    heard.sort_unstable();
-    assert_eq!(heard, [200, 409]);
+    let mut statuses = run_concurrently([(group.clone(), "split", version.clone()), (group.clone(), "split", version)]);
+    statuses.sort_unstable();
+    assert_eq!(statuses, [200, 409]);
     let groups = operator.settled_with(2);
     let other = groups.iter().find(|other| other.id != group).expect("the child").id.clone();
     // Each group tries to absorb the other.
-    let mut heard = both([(group, "merge", String::new()), (other, "merge", String::new())]);
-    heard.sort_unstable();
+    let mut statuses = run_concurrently([(group, "merge", String::new()), (other, "merge", String::new())]);
+    statuses.sort_unstable();
     // The losing request fails because its group has been merged away or is no longer known.
-    assert!(matches!(heard[..], [200, 404 | 409]), "{heard:?}");
+    assert!(matches!(statuses[..], [200, 404 | 409]), "{statuses:?}");
     let _ = operator.settled_with(1);
     for number in 0..20 {
         let found = scatter_e2e::cluster::get_patiently(addresses[3], &format!("key-{number}"));

@@ -1,12 +1,12 @@
 //! TLS, authentication, authorization, quotas and the audit log.
 
-mod callers;
-mod changing;
+mod authorization;
 mod command_line;
 mod files;
 mod kubernetes;
 mod logging;
 mod peer_port;
+mod rotation;
 
 use scatter_e2e::cluster::{Cluster, Member};
 use scatter_e2e::http::{self, Proof, Reply, Request};
@@ -23,26 +23,26 @@ fn admin(cluster: &mut Cluster) -> &mut Member {
 }
 
 /// Adds a user with a dedicated role to the auth file. Returns the user's credentials.
-fn add_caller(security: &Security, name: &str, rights: &str, limits: &str) -> Proof {
+fn add_user(security: &Security, name: &str, permissions: &str, limits: &str) -> Proof {
     let (token, line) = scatter_auth::token::generate(1);
     let entry =
-        format!("[role.{name}]\n{rights}\n[who.{name}]\nroles = [\"{name}\"]\ntokens = [\"{line}\"]\n{limits}\n");
+        format!("[role.{name}]\n{permissions}\n[who.{name}]\nroles = [\"{name}\"]\ntokens = [\"{line}\"]\n{limits}\n");
     security.write("auth.toml", &(security.read("auth.toml") + &entry));
     Proof { header: Some(format!("Authorization: Bearer {token}")), ..security.operator() }
 }
 
-fn ask(proof: &Proof, to: SocketAddr, method: &str, path: &str) -> Reply {
-    Request::new(method, path).with_proof(proof).ask(to).expect("a reply")
+fn send(credentials: &Proof, to: SocketAddr, method: &str, path: &str) -> Reply {
+    Request::new(method, path).with_proof(credentials).ask(to).expect("a reply")
 }
 
 /// Runs `change`, sends SIGHUP, and waits until every server has reloaded its security files.
 fn reload(cluster: &mut Cluster, change: impl FnOnce()) {
-    let taken = |member: &mut Member| member.said().matches("\"files_taken\"").count();
-    let before: Vec<usize> = cluster.members().map(taken).collect();
+    let reload_count = |member: &mut Member| member.said().matches("\"files_taken\"").count();
+    let before: Vec<usize> = cluster.members().map(reload_count).collect();
     change();
     cluster.hang_up();
     wait::until_true("the files are reloaded", || {
-        cluster.members().zip(&before).all(|(member, before)| taken(member) > *before)
+        cluster.members().zip(&before).all(|(member, before)| reload_count(member) > *before)
     });
 }
 

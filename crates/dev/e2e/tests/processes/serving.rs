@@ -5,7 +5,7 @@ use scatter_e2e::http::{self, Request};
 use scatter_e2e::wait;
 
 #[test]
-fn three_founders_serve_everywhere_and_find_their_data_again() {
+fn all_servers_serve_data_across_restarts() {
     let mut cluster = Cluster::start(3);
     let mut addresses = cluster.addresses();
     addresses.push(cluster.start_gateway());
@@ -14,7 +14,7 @@ fn three_founders_serve_everywhere_and_find_their_data_again() {
         let reply = http::put(*address, &key, &[number as u8, 0, 255]).expect("a reply");
         assert_eq!((reply.status, reply.version().is_some()), (201, true), "{}", reply.text());
     }
-    let everywhere = |addresses: &[std::net::SocketAddr]| {
+    let expect_data_at = |addresses: &[std::net::SocketAddr]| {
         for address in addresses {
             for number in 0..4 {
                 let found = get_patiently(*address, &format!("from/{number}"));
@@ -23,7 +23,7 @@ fn three_founders_serve_everywhere_and_find_their_data_again() {
             assert_eq!(get_patiently(*address, "nowhere"), None);
         }
     };
-    everywhere(&addresses);
+    expect_data_at(&addresses);
 
     let ids: Vec<String> = cluster.nodes.iter().map(|node| node.id()).collect();
     let boots: Vec<u64> = cluster.nodes.iter().map(|node| boot(&node.status())).collect();
@@ -34,13 +34,13 @@ fn three_founders_serve_everywhere_and_find_their_data_again() {
         node.start();
         node.wait_ready();
     }
-    everywhere(&addresses);
+    expect_data_at(&addresses);
     for node in &mut cluster.nodes {
         node.terminate();
     }
     cluster.start_nodes();
     cluster.wait_ready();
-    everywhere(&addresses);
+    expect_data_at(&addresses);
     assert_eq!(cluster.nodes.iter().map(|node| node.id()).collect::<Vec<_>>(), ids, "IDs must survive restarts");
     assert_eq!(cluster.group(), group);
     for (node, before) in cluster.nodes.iter().zip(boots) {
@@ -56,7 +56,7 @@ fn boot(status: &serde_json::Value) -> u64 {
 }
 
 #[test]
-fn a_terminated_leader_hands_over_and_ends_well() {
+fn terminated_leader_transfers_leadership() {
     let mut cluster = Cluster::start(3);
     put_patiently(cluster.addresses()[0], "a", b"1");
     // With these long election timeouts, the followers campaign only on a leadership transfer.
@@ -86,7 +86,7 @@ fn a_terminated_leader_hands_over_and_ends_well() {
 }
 
 #[test]
-fn a_follower_answers_reads_that_may_be_a_little_old_and_tells_how_old() {
+fn follower_serves_stale_reads_and_reports_staleness() {
     let mut cluster = Cluster::start(3);
     put_patiently(cluster.addresses()[0], "a", b"1");
     let leader = cluster.leader();
@@ -112,6 +112,8 @@ fn a_follower_answers_reads_that_may_be_a_little_old_and_tells_how_old() {
     let any = read("consistency=any");
     assert_eq!((any.status, any.header("scatter-staleness").is_some()), (200, true));
     // No leader confirms the follower's freshness any more, and no other node can serve the read.
-    wait::until_true("the replica exceeds the staleness bound", || read("consistency=bounded&max_staleness=1ms").status >= 500);
+    wait::until_true("the replica exceeds the staleness bound", || {
+        read("consistency=bounded&max_staleness=1ms").status >= 500
+    });
     assert!(read("").status >= 500);
 }

@@ -14,9 +14,9 @@ const DISK_MEBIBYTES: u32 = 64;
 const SMALL: [(&str, &str); 2] = [("storage.segment_bytes", "1048576"), ("storage.memtable_bytes", "1048576")];
 
 /// Returns the paths and contents of all files under a directory.
-fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
-    for entry in std::fs::read_dir(folder).expect("a directory") {
+    for entry in std::fs::read_dir(dir).expect("a directory") {
         let path = entry.expect("an entry").path();
         if path.is_dir() {
             found.append(&mut files(&path));
@@ -29,13 +29,13 @@ fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 /// Checks that the node exits with one error line that contains all of `words`, and leaves its data unchanged.
-fn expect_refusal(mut command: Command, data: &Path, words: &[&str]) {
+fn expect_startup_failure(mut command: Command, data: &Path, words: &[&str]) {
     let before = files(data);
     let output = command.stdin(Stdio::null()).output().expect("the program starts");
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(output.status.code(), Some(1), "{said}");
-    let wrong: Vec<&str> = said.lines().filter(|line| line.contains("ERROR")).collect();
-    assert!(wrong.len() == 1 && words.iter().all(|word| wrong[0].contains(word)), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!(output.status.code(), Some(1), "{stderr}");
+    let errors: Vec<&str> = stderr.lines().filter(|line| line.contains("ERROR")).collect();
+    assert!(errors.len() == 1 && words.iter().all(|word| errors[0].contains(word)), "{stderr}");
     assert!(files(data) == before, "the node changed its files");
 }
 
@@ -47,15 +47,15 @@ fn prepare(node: &mut Member) {
     assert!(node.terminate().success());
 }
 
-fn expect_unharmed(node: &mut Member) {
+fn expect_data_intact(node: &mut Member) {
     node.start();
     node.wait_ready();
     assert_eq!(get_patiently(node.http, "kept").as_deref(), Some(&b"here"[..]));
 }
 
 #[test]
-fn a_read_only_volume_is_named_and_left_alone() {
-    let Some(disk) = small_disk::run_again("volumes::a_read_only_volume_is_named_and_left_alone", DISK_MEBIBYTES)
+fn read_only_volume_is_reported_and_unchanged() {
+    let Some(disk) = small_disk::run_again("volumes::read_only_volume_is_reported_and_unchanged", DISK_MEBIBYTES)
     else {
         return;
     };
@@ -69,14 +69,14 @@ fn a_read_only_volume_is_named_and_left_alone() {
         assert!(status.expect("mount").success());
     };
     mount("ro");
-    expect_refusal(node.command(), &node.data, &["ead-only", &node.data.display().to_string()]);
+    expect_startup_failure(node.command(), &node.data, &["ead-only", &node.data.display().to_string()]);
     mount("rw");
-    expect_unharmed(node);
+    expect_data_intact(node);
 }
 
 #[test]
-fn a_full_volume_is_named() {
-    let Some(disk) = small_disk::run_again("volumes::a_full_volume_is_named", DISK_MEBIBYTES) else { return };
+fn full_volume_is_reported() {
+    let Some(disk) = small_disk::run_again("volumes::full_volume_is_reported", DISK_MEBIBYTES) else { return };
     let data = disk.join("data");
     std::fs::create_dir(&data).expect("a directory");
     let ballast = disk.join("ballast");
@@ -85,19 +85,19 @@ fn a_full_volume_is_named() {
     let node = &mut cluster.nodes[0];
     node.set("node.data_dir", &data.display().to_string());
     let output = node.command().stdin(Stdio::null()).output().expect("the program starts");
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    let wrong: Vec<&str> = said.lines().filter(|line| line.contains("ERROR")).collect();
-    assert_eq!(output.status.code(), Some(1), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    let errors: Vec<&str> = stderr.lines().filter(|line| line.contains("ERROR")).collect();
+    assert_eq!(output.status.code(), Some(1), "{stderr}");
     assert!(
-        wrong.len() == 1 && wrong[0].contains("is full") && wrong[0].contains(&data.display().to_string()),
-        "{said}"
+        errors.len() == 1 && errors[0].contains("is full") && errors[0].contains(&data.display().to_string()),
+        "{stderr}"
     );
     std::fs::remove_file(&ballast).expect("the ballast file is removed");
     prepare(node);
 }
 
 #[test]
-fn a_volume_of_another_user_is_named_and_left_alone() {
+fn volume_of_other_user_is_reported_and_unchanged() {
     let mut cluster = Cluster::prepare(1, &SMALL);
     let node = &mut cluster.nodes[0];
     prepare(node);
@@ -119,7 +119,11 @@ fn a_volume_of_another_user_is_named_and_left_alone() {
     if !is_root {
         allow(0o500);
     }
-    expect_refusal(command, &node.data, &["ermission denied", &node.data.display().to_string(), "belongs to user"]);
+    expect_startup_failure(
+        command,
+        &node.data,
+        &["ermission denied", &node.data.display().to_string(), "belongs to user"],
+    );
     allow(0o755);
-    expect_unharmed(node);
+    expect_data_intact(node);
 }

@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 const ABSENT: &str = "If-None-Match: *";
 
 /// Sends a request whose `wait` exceeds the test's timeout.
-fn begin(to: SocketAddr, method: &str, key: &str, headers: &[&str], body: &[u8]) -> Sent {
+fn send_waiting(to: SocketAddr, method: &str, key: &str, headers: &[&str], body: &[u8]) -> Sent {
     let path = format!("/v1/kv/{key}?wait=5m");
     let request = Request { limit: wait::LIMIT, ..Request::new(method, &path) };
     request.with_headers(headers).with_body(body).send(to).expect("sent")
@@ -20,7 +20,7 @@ fn reply(sent: Sent) -> Reply {
     sent.reply().expect("a reply")
 }
 
-fn until_waiting(cluster: &Cluster, count: u64) {
+fn wait_for_waiters(cluster: &Cluster, count: u64) {
     let nodes = cluster.nodes.iter().filter(|node| node.is_running());
     let waiting = || nodes.clone().filter_map(|node| http::metric(node.http, "scatter_key_waiters")).sum::<u64>();
     wait::until_true(&format!("{count} requests are waiting"), || waiting() == count);
@@ -31,34 +31,35 @@ fn release(at: SocketAddr) {
 }
 
 #[test]
-fn long_polls_hear_of_changes_through_a_split_and_the_death_of_the_leader() {
+fn long_polls_survive_split_and_failover() {
     let mut cluster = Cluster::start_with(3, &BY_HAND);
     let (gateway, operator) = (cluster.start_gateway(), Operator { admin: cluster.start_admin() });
-    let known = |key| format!("If-None-Match: {}", put_patiently(gateway, key, b"old").header("etag").expect("an ETag"));
-    let (changes, goes) = (known("k/1"), known("k/3"));
+    let known =
+        |key| format!("If-None-Match: {}", put_patiently(gateway, key, b"old").header("etag").expect("an ETag"));
+    let (changed_condition, deleted_condition) = (known("k/1"), known("k/3"));
     let (leader, group) = (cluster.leader(), cluster.group().0);
     let polls = [
-        begin(gateway, "GET", "k/1", &[&changes], b""),
-        begin(cluster.nodes[(leader + 1) % 3].http, "GET", "k/2", &["If-Match: *"], b""),
-        begin(gateway, "GET", "k/3", &[&goes], b""),
+        send_waiting(gateway, "GET", "k/1", &[&changed_condition], b""),
+        send_waiting(cluster.nodes[(leader + 1) % 3].http, "GET", "k/2", &["If-Match: *"], b""),
+        send_waiting(gateway, "GET", "k/3", &[&deleted_condition], b""),
     ];
-    until_waiting(&cluster, 3);
+    wait_for_waiters(&cluster, 3);
     operator.order(&group, "split", r#"{"key": "k/2"}"#);
-    until_waiting(&cluster, 3);
+    wait_for_waiters(&cluster, 3);
     cluster.nodes[leader].kill();
-    until_waiting(&cluster, 3);
+    wait_for_waiters(&cluster, 3);
     let unchanged =
-        Request::new("GET", "/v1/kv/k/1?wait=50ms").with_headers(&[&changes]).ask(gateway).expect("a reply");
+        Request::new("GET", "/v1/kv/k/1?wait=50ms").with_headers(&[&changed_condition]).ask(gateway).expect("a reply");
     assert_eq!((unchanged.status, unchanged.header("scatter-consistency")), (304, Some("linearizable")));
     ["k/1", "k/2"].iter().for_each(|key| drop(put_patiently(gateway, key, b"new")));
     wait::until_true("the key is deleted", || http::delete(gateway, "k/3").is_ok_and(|reply| reply.status < 500));
-    let [changed, made, gone] = polls.map(reply);
-    assert_eq!((changed.text(), made.text(), gone.status), ("new".into(), "new".into(), 404));
-    until_waiting(&cluster, 0);
+    let [changed, created, gone] = polls.map(reply);
+    assert_eq!((changed.text(), created.text(), gone.status), ("new".into(), "new".into(), 404));
+    wait_for_waiters(&cluster, 0);
 }
 
 #[test]
-fn a_lock_goes_round_in_order_of_arrival_and_never_to_a_client_that_is_gone() {
+fn lock_is_fifo_and_skips_disconnected_clients() {
     let mut cluster = Cluster::start(3);
     let gateway = cluster.start_gateway();
     put_patiently(gateway, "lock", b"first");
@@ -68,51 +69,51 @@ fn a_lock_goes_round_in_order_of_arrival_and_never_to_a_client_that_is_gone() {
     let mut lockers = Vec::new();
     for number in 0..5 {
         let to = if number % 2 == 0 { gateway } else { cluster.nodes[(leader + 1) % 3].http };
-        lockers.push((number, begin(to, "PUT", "lock", &[ABSENT], &[number])));
-        until_waiting(&cluster, u64::from(number) + 1);
+        lockers.push((number, send_waiting(to, "PUT", "lock", &[ABSENT], &[number])));
+        wait_for_waiters(&cluster, u64::from(number) + 1);
     }
     assert_eq!(decided(&cluster), before, "waiting must not write to the log");
     drop(lockers.remove(1));
-    until_waiting(&cluster, 4);
+    wait_for_waiters(&cluster, 4);
     // By the time this request times out, the last waiter has also received its ticket (its place in the wait queue).
     let late = Request::new("PUT", "/v1/kv/lock?wait=200ms").with_headers(&[ABSENT]).ask(gateway).expect("a reply");
     assert!(late.status == 412 && late.is_not_applied(), "{}", late.text());
     cluster.nodes[leader].kill();
-    until_waiting(&cluster, 4);
+    wait_for_waiters(&cluster, 4);
     for (number, locker) in lockers {
         release(gateway);
         assert_eq!(reply(locker).status, 201);
         assert_eq!(get_patiently(gateway, "lock"), Some(vec![number]));
     }
-    until_waiting(&cluster, 0);
+    wait_for_waiters(&cluster, 0);
     release(gateway);
     assert_eq!(get_patiently(gateway, "lock"), None);
 }
 
 #[test]
-fn a_silent_leader_is_not_believed_that_nothing_changed() {
+fn long_poll_fails_over_from_paused_leader() {
     let mut cluster = Cluster::start(3);
     let gateway = cluster.start_gateway();
     let known = format!("If-None-Match: {}", put_patiently(gateway, "k", b"old").header("etag").expect("an ETag"));
-    let (leader, poll) = (cluster.leader(), begin(gateway, "GET", "k", &[&known], b""));
-    until_waiting(&cluster, 1);
+    let (leader, poll) = (cluster.leader(), send_waiting(gateway, "GET", "k", &[&known], b""));
+    wait_for_waiters(&cluster, 1);
     cluster.nodes[leader].process().pause();
     put_patiently(cluster.nodes[(leader + 1) % 3].http, "k", b"new");
     assert_eq!(reply(poll).text(), "new");
 }
 
 #[test]
-fn a_repeat_hears_that_it_has_the_lock_which_came_free_by_its_time() {
+fn expired_lock_is_acquired_and_retry_is_idempotent() {
     let cluster = Cluster::start(1);
     let node = cluster.nodes[0].http;
     put_patiently(node, "lock?ttl=1s", b"first");
-    let lock = || reply(begin(node, "PUT", "lock", &[ABSENT, "Idempotency-Key: mine"], b"second"));
-    let (first, repeat) = (lock(), lock());
-    assert_eq!((first.status, repeat.status, repeat.version()), (201, 201, first.version()));
+    let lock = || reply(send_waiting(node, "PUT", "lock", &[ABSENT, "Idempotency-Key: mine"], b"second"));
+    let (first, retry) = (lock(), lock());
+    assert_eq!((first.status, retry.status, retry.version()), (201, 201, first.version()));
 }
 
 #[test]
-fn limits_are_named_and_a_program_that_ends_sends_those_away_who_wait() {
+fn waits_are_limited_and_end_on_shutdown() {
     let mut cluster = Cluster::start(1);
     let gateway = cluster.prepare_gateway();
     gateway.set("api.maximum_waiting_requests", "2");
@@ -121,16 +122,19 @@ fn limits_are_named_and_a_program_that_ends_sends_those_away_who_wait() {
     let gateway = gateway.http;
     put_patiently(gateway, "lock", b"first");
     for method in ["GET", "PUT"] {
-        let aimless = Request::new(method, "/v1/kv/lock?wait=1s").ask(gateway).expect("a reply");
-        assert!(aimless.status == 400 && aimless.text().contains("If-None-Match"), "{method}");
+        let unconditional = Request::new(method, "/v1/kv/lock?wait=1s").ask(gateway).expect("a reply");
+        assert!(unconditional.status == 400 && unconditional.text().contains("If-None-Match"), "{method}");
     }
     let too_long = Request::new("PUT", "/v1/kv/lock?wait=11m").with_headers(&[ABSENT]).ask(gateway).expect("a reply");
     assert!(too_long.status == 400 && too_long.text().contains("api.maximum_wait_ms"));
-    assert_eq!(reply(begin(gateway, "PUT", "lock", &[ABSENT, "Request-Timeout: 2s"], b"")).status, 412);
-    until_waiting(&cluster, 0);
-    let waiting = [begin(gateway, "PUT", "lock", &[ABSENT], b""), begin(gateway, "GET", "none", &["If-Match: *"], b"")];
-    until_waiting(&cluster, 2);
-    let third = reply(begin(gateway, "GET", "none", &["If-Match: *"], b""));
+    assert_eq!(reply(send_waiting(gateway, "PUT", "lock", &[ABSENT, "Request-Timeout: 2s"], b"")).status, 412);
+    wait_for_waiters(&cluster, 0);
+    let waiting = [
+        send_waiting(gateway, "PUT", "lock", &[ABSENT], b""),
+        send_waiting(gateway, "GET", "none", &["If-Match: *"], b""),
+    ];
+    wait_for_waiters(&cluster, 2);
+    let third = reply(send_waiting(gateway, "GET", "none", &["If-Match: *"], b""));
     assert!(third.status == 503 && third.text().contains("api.maximum_waiting_requests"), "{}", third.text());
     assert_eq!(get_patiently(gateway, "lock"), Some(b"first".to_vec()));
     assert_eq!(cluster.gateway.as_mut().expect("the server was started").terminate().code(), Some(0));
@@ -155,7 +159,7 @@ fn printed(mut child: Child) -> String {
 }
 
 #[test]
-fn the_examples_of_the_documentation_work() {
+fn documented_examples_work() {
     if Command::new("curl").arg("--version").output().is_err() {
         return scatter_e2e::not_run("the examples of the documentation", "curl is not installed");
     }
@@ -163,15 +167,15 @@ fn the_examples_of_the_documentation_work() {
     let gateway = cluster.start_gateway();
     put_patiently(gateway, "locks/report", b"another");
     let lock = example("A lock", gateway, &cluster);
-    until_waiting(&cluster, 1);
+    wait_for_waiters(&cluster, 1);
     assert_eq!(http::delete(gateway, "locks/report").expect("a reply").status, 204);
     assert!(printed(lock).starts_with("working under \"1"));
     assert_eq!(get_patiently(gateway, "locks/report"), None);
-    until_waiting(&cluster, 0);
+    wait_for_waiters(&cluster, 0);
 
     let answered = || http::get(gateway, "/metrics").expect("metrics").text().contains(r#""wait",status="200"} 1"#);
     let poll = example("A long poll", gateway, &cluster);
-    until_waiting(&cluster, 1);
+    wait_for_waiters(&cluster, 1);
     put_patiently(gateway, "config/mode", b"slow");
     wait::until_true("the first poll returns", answered);
     put_patiently(gateway, "config/mode", b"fast");

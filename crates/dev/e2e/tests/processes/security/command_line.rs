@@ -22,11 +22,11 @@ fn shell(cluster: &mut Cluster, lines: &str) -> (Option<i32>, String) {
 }
 
 #[test]
-fn an_operator_logs_in_and_is_told_what_is_refused() {
+fn scatterctl_logs_in_and_explains_rejections() {
     let (mut cluster, _security) = Cluster::prepare_secure(1);
     cluster.start_all();
     let plain = format!("scatterctl get a --gateway {}", gateway(&mut cluster).http);
-    for (lines, code, words) in [
+    for (lines, code, expected) in [
         ("scatterctl get a", 2, "--authority"),
         ("scatterctl drain --pods scatter --keep 3 --if-reachable", 2, "--authority"),
         ("scatterctl get a --authority security/authority.pem", 8, "scatterctl login"),
@@ -43,14 +43,14 @@ fn an_operator_logs_in_and_is_told_what_is_refused() {
         ("scatterctl ring --token-file security/app.header", 8, "app may not see the status"),
         ("SCATTER_TOKEN=$(scatterctl auth token) scatterctl get a", 8, "not known"),
         ("SCATTER_TOKEN=x scatterctl get a --gateway http://gateway.invalid", 2, "only over https or to localhost"),
-        (
-            "chmod 644 security/app.token; scatterctl get a --token-file security/app.token",
-            0,
-            "is world-readable",
-        ),
+        ("chmod 644 security/app.token; scatterctl get a --token-file security/app.token", 0, "is world-readable"),
         ("scatterctl logout; scatterctl get a --authority security/authority.pem", 8, "anonymous client"),
         ("scatterctl auth explain app write a --file security/auth.toml", 0, "data writes *"),
-        ("scatterctl auth explain app order split --file security/auth.toml", 8, "may not run the admin operation split"),
+        (
+            "scatterctl auth explain app order split --file security/auth.toml",
+            8,
+            "may not run the admin operation split",
+        ),
         ("printf '[who.a]\\nrole = 1' > bad; scatterctl auth check bad", 2, "bad, line 2"),
         ("scatterctl certs new", 2, "not overwritten"),
         ("scatterctl auth new", 2, "not overwritten"),
@@ -68,13 +68,13 @@ fn an_operator_logs_in_and_is_told_what_is_refused() {
         ("scatterctl certs sign gateway --dir b >/dev/null; scatterctl certs show b/gateway.pem", 0, "kv.example"),
         ("scatterctl certs revoke --dir b b/gateway.*.pem", 0, "(2 in total)"),
     ] {
-        let (ended, said) = shell(&mut cluster, lines);
-        assert!(ended == Some(code) && said.contains(words), "{lines}: {ended:?}\n{said}");
+        let (exit_code, printed) = shell(&mut cluster, lines);
+        assert!(exit_code == Some(code) && printed.contains(expected), "{lines}: {exit_code:?}\n{printed}");
     }
 }
 
 #[test]
-fn the_manuals_commands_for_openssl_make_a_nodes_certificate() {
+fn documented_openssl_commands_create_node_certificate() {
     if Command::new("openssl").arg("version").output().is_err() {
         return scatter_e2e::not_run("the documented openssl commands", "openssl is not installed");
     }
@@ -82,8 +82,8 @@ fn the_manuals_commands_for_openssl_make_a_nodes_certificate() {
     let lines =
         manual.split("```sh\n").find(|block| block.starts_with("new=")).and_then(|block| block.split("```").next());
     let (mut cluster, _security) = Cluster::prepare_secure(1);
-    let (ended, said) = shell(&mut cluster, &format!("cd security\n{}", lines.expect("the commands")));
-    assert_eq!(ended, Some(0), "{said}");
+    let (exit_code, printed) = shell(&mut cluster, &format!("cd security\n{}", lines.expect("the commands")));
+    assert_eq!(exit_code, Some(0), "{printed}");
     scatter_e2e::http::prove(cluster.nodes[0].http, scatter_e2e::http::Proof::default());
     cluster.nodes[0].start();
     cluster.nodes[0].wait_ready();

@@ -9,24 +9,24 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::{Duration, SystemTime};
 
 #[test]
-fn a_bad_file_ends_a_start_and_is_a_problem_later() {
+fn invalid_file_fails_startup_and_is_reported_on_reload() {
     let (mut cluster, security) = Cluster::prepare_secure(1);
     let bad = [
         ("node.key", security.read("admin.key"), "node.key (`tls.key`): it is not the key of"),
         ("node.pem", security.read("node.pem")[..300].to_owned(), "node.pem, line 1"),
         ("auth.toml", "[who.a]\n\nroles = [\"none\"]".to_owned(), "auth.toml, line 3"),
     ];
-    let with = |name: &str, text: &str, look: &mut dyn FnMut()| {
+    let with = |name: &str, text: &str, check: &mut dyn FnMut()| {
         let good = security.read(name);
         security.write(name, text);
-        look();
+        check();
         security.write(name, &good);
     };
-    for (name, text, words) in &bad {
+    for (name, text, expected) in &bad {
         with(name, text, &mut || {
             cluster.nodes[0].start();
             assert_eq!(cluster.nodes[0].wait().code(), Some(2));
-            assert!(cluster.nodes[0].said().contains(words), "{}", cluster.nodes[0].said());
+            assert!(cluster.nodes[0].said().contains(expected), "{}", cluster.nodes[0].said());
         });
     }
     std::fs::set_permissions(security.path("gateway.key"), std::fs::Permissions::from_mode(0o644)).expect("a key");
@@ -34,10 +34,12 @@ fn a_bad_file_ends_a_start_and_is_a_problem_later() {
     gateway(&mut cluster).wait_said("is world-readable");
     assert!(!cluster.nodes[0].said().contains("is world-readable"));
     let admin = admin(&mut cluster).http;
-    for (name, text, words) in &bad {
+    for (name, text, expected) in &bad {
         with(name, text, &mut || {
             cluster.hang_up();
-            wait::until_true(words, || problems(admin, "files_not_taken").iter().any(|text| text.contains(words)));
+            wait::until_true(expected, || {
+                problems(admin, "files_not_taken").iter().any(|text| text.contains(expected))
+            });
             put_patiently(cluster.nodes[0].http, "a", b"1");
         });
     }
@@ -46,7 +48,7 @@ fn a_bad_file_ends_a_start_and_is_a_problem_later() {
 }
 
 #[test]
-fn a_program_whose_certificate_has_ended_waits_for_a_new_one() {
+fn server_with_expired_certificate_waits_for_renewal() {
     let (mut cluster, security) = Cluster::prepare_secure(1);
     let (now, day) = (SystemTime::now(), Duration::from_secs(86_400));
     let sign = |program: Program, validity| {
@@ -76,7 +78,7 @@ fn a_program_whose_certificate_has_ended_waits_for_a_new_one() {
 }
 
 #[test]
-fn allow_and_observe_beyond_this_machine_are_unprotected() {
+fn permissive_modes_on_public_ports_are_reported() {
     let (mut cluster, security) = Cluster::prepare_secure(1);
     let node = &mut cluster.nodes[0];
     node.set("http.listen", &format!("0.0.0.0:{}", node.http.port()));
@@ -85,9 +87,9 @@ fn allow_and_observe_beyond_this_machine_are_unprotected() {
     security.give(node, &[("tls.peers", "allow"), ("tls.http", "allow"), ("auth.mode", "observe")]);
     cluster.start_all();
     let admin = admin(&mut cluster).http;
-    let told = wait::until("a problem", || problems(admin, "unprotected").pop());
+    let problem = wait::until("a problem", || problems(admin, "unprotected").pop());
     for setting in ["tls.peers = ", "tls.http = ", "auth.mode = "] {
-        assert!(told.contains(setting), "{told}");
+        assert!(problem.contains(setting), "{problem}");
         cluster.nodes[0].wait_said(setting);
     }
     cluster.nodes[0].kill();

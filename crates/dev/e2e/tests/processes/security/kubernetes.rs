@@ -1,6 +1,6 @@
 //! Authentication of Kubernetes service accounts, against a mock API server.
 
-use super::{admin, ask, gateway, problems};
+use super::{admin, gateway, problems, send};
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -42,7 +42,7 @@ async fn serve(listener: TcpListener, tls: Tls, token: String, keys: Value) -> s
 }
 
 #[test]
-fn a_service_account_is_known_by_the_keys_of_the_api_server() {
+fn service_account_is_verified_with_api_server_keys() {
     let (mut cluster, security) = Cluster::prepare_secure(1);
     let account = Security::create(&cluster.folder().join("account"));
     let key = Ed25519KeyPair::generate().expect("a key");
@@ -52,8 +52,10 @@ fn a_service_account_is_known_by_the_keys_of_the_api_server() {
     // The wrong root makes the first fetches fail.
     account.write("ca.crt", &security.read(issue::AUTHORITY));
     let entries = format!(
-        "[issuer.cluster]\nkubernetes = true\naudience = \"scatter\"\naccount = \"{}\"\n[role.bills]\nread = [\"bills/\"]\n\
-         [who.billing]\nroles = [\"bills\"]\njwt = {{ issuer = \"cluster\", sub = \"system:serviceaccount:shop:billing\" }}",
+        "[issuer.cluster]\nkubernetes = true\naudience = \"scatter\"\naccount = \"{}\"\n\
+         [role.bills]\nread = [\"bills/\"]\n\
+         [who.billing]\nroles = [\"bills\"]\n\
+         jwt = {{ issuer = \"cluster\", sub = \"system:serviceaccount:shop:billing\" }}",
         account.path("").display()
     );
     security.write("auth.toml", &(security.read("auth.toml") + &entries));
@@ -77,7 +79,7 @@ fn a_service_account_is_known_by_the_keys_of_the_api_server() {
     let data = gateway(&mut cluster).http;
     let get = |name, audience| {
         let header = Some(format!("Authorization: Bearer {}", token(&key, "1", name, audience)));
-        ask(&Proof { header, ..security.operator() }, data, "GET", "/v1/kv/bills/1")
+        send(&Proof { header, ..security.operator() }, data, "GET", "/v1/kv/bills/1")
     };
     let ready = wait::until("the gateway listens", || http::get(data, "/readyz").ok());
     assert!(ready.status == 503 && ready.text().contains("[issuer.cluster]"), "{}", ready.text());
@@ -91,5 +93,7 @@ fn a_service_account_is_known_by_the_keys_of_the_api_server() {
     assert_eq!([get("other", "scatter").status, get("billing", "api").status], [403, 401]);
     gateway(&mut cluster).wait_said("https://cluster.example/keys");
     let admin = admin(&mut cluster).http;
-    wait::until_true("the ring reports the problem", || problems(admin, "files_not_taken").concat().contains("Amazon EKS"));
+    wait::until_true("the ring reports the problem", || {
+        problems(admin, "files_not_taken").concat().contains("Amazon EKS")
+    });
 }

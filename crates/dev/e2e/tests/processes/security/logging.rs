@@ -6,19 +6,19 @@ use scatter_e2e::http::{Proof, Request};
 use serde_json::{Value, json};
 
 #[test]
-fn strangers_cause_no_request_lines_and_audit_lines_stay_json() {
+fn anonymous_requests_are_not_logged_and_audit_lines_stay_json() {
     let (mut cluster, security) = Cluster::prepare_secure(1);
     cluster.start_all();
-    let (operator, stranger) = (security.operator(), Proof { header: None, ..security.operator() });
+    let (operator, anonymous) = (security.operator(), Proof { header: None, ..security.operator() });
     let data = gateway(&mut cluster).http;
-    for (proof, path, id) in [
-        (&stranger, "/v1/kv/a", "refused"),
-        (&stranger, "/v1/kv/a?token=x", "malformed"),
-        (&stranger, "/livez", "probe"),
+    for (credentials, path, id) in [
+        (&anonymous, "/v1/kv/a", "refused"),
+        (&anonymous, "/v1/kv/a?token=x", "malformed"),
+        (&anonymous, "/livez", "probe"),
         (&operator, "/v1/kv/a", "allowed"),
     ] {
         let headers = ["Scatter-Trace: times", &format!("X-Request-Id: {id}")];
-        Request::new("GET", path).with_proof(proof).with_headers(&headers).ask(data).expect("a reply");
+        Request::new("GET", path).with_proof(credentials).with_headers(&headers).ask(data).expect("a reply");
     }
     gateway(&mut cluster).wait_said("request_id=allowed");
     let log = gateway(&mut cluster).said();

@@ -38,12 +38,13 @@ fn sign(security: &Security, stem: &str, name: &str) {
 /// Issues a certificate for `edge.example` and grants it access to the keys under `public/`.
 fn add_edge(security: &Security, stem: &str) {
     sign(security, stem, "edge.example");
-    let entry = "[role.public]\nread = [\"public/\"]\nwrite = [\"public/\"]\n[who.edge]\nroles = [\"public\"]\ncertificate = \"edge.example\"";
+    let entry = "[role.public]\nread = [\"public/\"]\nwrite = [\"public/\"]\n\
+                 [who.edge]\nroles = [\"public\"]\ncertificate = \"edge.example\"";
     security.write("auth.toml", &(security.read("auth.toml") + entry));
 }
 
 /// Returns one request of every kind that accesses the key `name`.
-fn about(name: &str) -> Vec<ClientBody> {
+fn requests_for_key(name: &str) -> Vec<ClientBody> {
     let (key, open) = (Key::new(name.to_owned()).expect("a key"), Key::new("public/other").expect("a key"));
     let write = |operation| ClientBody::write(&Command { lane: None, idempotency: None, operation });
     let wait =
@@ -79,45 +80,48 @@ fn is_forbidden(reply: &ReplyBody) -> bool {
 }
 
 #[test]
-fn a_node_judges_each_request_by_the_certificate() {
+fn node_authorizes_requests_by_certificate() {
     let (mut cluster, security) = Cluster::prepare_secure(1);
     add_edge(&security, "edge");
     sign(&security, "foreign", "node.other.scatter.internal");
     cluster.start_all();
     let (node, address) = (cluster.nodes[0].http, cluster.nodes[0].peer.to_string());
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let patience = Duration::from_secs(60);
+    let timeout = Duration::from_secs(60);
     let connect = |dialler| {
         runtime.block_on(Connection::connect(
             &address,
-            ConnectionOptions { dialler, connect_timeout: patience, ..ConnectionOptions::default() },
+            ConnectionOptions { dialler, connect_timeout: timeout, ..ConnectionOptions::default() },
         ))
     };
-    let ask = |stem, bodies: Vec<ClientBody>| {
+    let send = |stem, bodies: Vec<ClientBody>| {
         let connection = connect(dialler(&security, stem)).expect("the handshake succeeds");
         Vec::from_iter(
             bodies.into_iter().map(|body| runtime.block_on(connection.request(body, 60_000, 0)).expect("a reply")),
         )
     };
     // The rejections must not reveal whether the key exists.
-    let refused = || ["edge", "admin"].map(|stem| ask(stem, about("private/1")));
-    let without = refused();
+    let rejections = || ["edge", "admin"].map(|stem| send(stem, requests_for_key("private/1")));
+    let without = rejections();
     put_patiently(node, "private/1", b"secret");
-    assert!(without == refused() && without.iter().flatten().all(is_forbidden), "{without:?}");
+    assert!(without == rejections() && without.iter().flatten().all(is_forbidden), "{without:?}");
     assert_eq!(get_patiently(node, "private/1").as_deref(), Some(&b"secret"[..]));
     assert!(
-        !["edge", "gateway"].iter().flat_map(|stem| ask(stem, about("public/1"))).any(|reply| is_forbidden(&reply))
+        !["edge", "gateway"]
+            .iter()
+            .flat_map(|stem| send(stem, requests_for_key("public/1")))
+            .any(|reply| is_forbidden(&reply))
     );
 
-    let orders = [
+    let operations = [
         AdminRequest::Status,
         AdminRequest::Drain { on: false },
         AdminRequest::Condemn { nodes: Vec::new() },
         AdminRequest::Split { group: GroupId(1), at: None, range_version: None, dry_run: true },
     ];
-    for (stem, may) in [("gateway", false), ("edge", false), ("admin", true)] {
-        let replies = ask(stem, orders.clone().map(|request| ClientBody::Administer { request }).into());
-        assert!(replies.iter().all(|reply| is_forbidden(reply) != may), "{stem}: {replies:?}");
+    for (stem, allowed) in [("gateway", false), ("edge", false), ("admin", true)] {
+        let replies = send(stem, operations.clone().map(|request| ClientBody::Administer { request }).into());
+        assert!(replies.iter().all(|reply| is_forbidden(reply) != allowed), "{stem}: {replies:?}");
     }
     let identity = connect(dialler(&security, "node")).expect("the handshake succeeds").identity().clone();
     let hello = Hello::Peer {
@@ -125,7 +129,7 @@ fn a_node_judges_each_request_by_the_certificate() {
     };
     let as_peer = |dialler: Dialler| {
         let greeted = runtime.block_on(
-            dialler.connect(&address, patience, async |mut stream| Ok(handshake::connect(&mut stream, &hello).await)),
+            dialler.connect(&address, timeout, async |mut stream| Ok(handshake::connect(&mut stream, &hello).await)),
         );
         greeted.expect("a connection").map(drop).map_err(|error| error.to_string())
     };
@@ -148,7 +152,7 @@ fn a_node_judges_each_request_by_the_certificate() {
 }
 
 #[test]
-fn a_gateway_is_worth_its_certificate_until_that_is_revoked() {
+fn certificate_grants_permissions_until_revoked() {
     let (mut cluster, security) = Cluster::prepare_secure(1);
     add_edge(&security, "gateway");
     sign(&security, "person", "person.example");
@@ -162,7 +166,11 @@ fn a_gateway_is_worth_its_certificate_until_that_is_revoked() {
     put_patiently(data, "public/1", b"1");
     for reply in [http::put(data, "private/1", b"1"), http::get(admin, "/v1/keys?prefix=public/")] {
         let reply = reply.expect("a reply");
-        assert!(reply.status == 403 && reply.text().contains("a node denied this server's request"), "{}", reply.text());
+        assert!(
+            reply.status == 403 && reply.text().contains("a node denied this server's request"),
+            "{}",
+            reply.text()
+        );
     }
     let identity = [security.path("person.pem"), security.path("person.key")];
     let tls = scatter_tls::client::config(Some(&security.path(issue::AUTHORITY)), Some((&identity[0], &identity[1])));
@@ -178,5 +186,7 @@ fn a_gateway_is_worth_its_certificate_until_that_is_revoked() {
     let cut_off =
         Request::new("GET", "/v1/kv/public/1").with_headers(&["Request-Timeout: 500ms"]).ask(data).expect("a reply");
     assert!(cut_off.status >= 500, "{}", cut_off.text());
-    wait::until_true("/readyz reports the revocation", || http::get(data, "/readyz").is_ok_and(|ready| ready.text().contains("revoked")));
+    wait::until_true("/readyz reports the revocation", || {
+        http::get(data, "/readyz").is_ok_and(|ready| ready.text().contains("revoked"))
+    });
 }

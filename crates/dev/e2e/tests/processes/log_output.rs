@@ -7,7 +7,7 @@ use std::io::{PipeReader, PipeWriter, Write};
 use std::os::fd::AsRawFd;
 use std::process::Stdio;
 
-const LOST: &str = "scatter_log_lines_dropped_total";
+const DROPPED_LINES: &str = "scatter_log_lines_dropped_total";
 
 /// Returns a pipe whose buffer is full.
 fn full_pipe() -> (PipeReader, PipeWriter) {
@@ -19,27 +19,23 @@ fn full_pipe() -> (PipeReader, PipeWriter) {
 }
 
 /// Starts nodes, a gateway and an admin server. `stderr` supplies the standard error of each.
-fn start(nodes: usize, mut errors: impl FnMut() -> Stdio) -> Cluster {
+fn start(nodes: usize, mut stderr: impl FnMut() -> Stdio) -> Cluster {
     let mut cluster = Cluster::prepare(nodes, &[]);
     cluster.prepare_gateway();
     cluster.prepare_admin();
-    members(&mut cluster).for_each(|member| member.start_with_errors(errors()));
-    members(&mut cluster).for_each(Member::wait_ready);
+    cluster.members().for_each(|member| member.start_with_errors(stderr()));
+    cluster.members().for_each(Member::wait_ready);
     cluster
 }
 
-fn members(cluster: &mut Cluster) -> impl Iterator<Item = &mut Member> {
-    cluster.nodes.iter_mut().chain(&mut cluster.gateway).chain(&mut cluster.admin)
-}
-
-fn end_well(cluster: &mut Cluster) {
-    for member in members(cluster) {
+fn expect_clean_exits(cluster: &mut Cluster) {
+    for member in cluster.members() {
         assert_eq!(member.terminate().code(), Some(0), "{}", member.name);
     }
 }
 
 /// Pauses the leader until another node is elected, which makes every node write log lines.
-fn elect_another(cluster: &mut Cluster) {
+fn force_election(cluster: &mut Cluster) {
     let old = cluster.leader();
     cluster.nodes[old].process().pause();
     assert_ne!(cluster.leader_without(&[old]), old);
@@ -50,23 +46,23 @@ fn elect_another(cluster: &mut Cluster) {
 }
 
 #[test]
-fn whoever_reads_the_logs_may_go_away() {
+fn servers_survive_closed_log_pipe() {
     let (reader, writer) = std::io::pipe().expect("a pipe");
     let mut cluster = start(3, || writer.try_clone().expect("a second handle").into());
     drop((reader, writer));
-    elect_another(&mut cluster);
+    force_election(&mut cluster);
     wait::until_true("dropped log lines are counted", || {
-        cluster.addresses().into_iter().any(|node| http::metric(node, LOST).is_some_and(|lines| lines > 0))
+        cluster.addresses().into_iter().any(|node| http::metric(node, DROPPED_LINES).is_some_and(|lines| lines > 0))
     });
-    end_well(&mut cluster);
+    expect_clean_exits(&mut cluster);
 }
 
 #[test]
-fn a_pipe_that_nobody_empties_holds_nobody_up() {
+fn full_log_pipe_does_not_block_servers() {
     let (reader, writer) = full_pipe();
     let mut cluster = start(3, || writer.try_clone().expect("a second handle").into());
-    elect_another(&mut cluster);
-    end_well(&mut cluster);
+    force_election(&mut cluster);
+    expect_clean_exits(&mut cluster);
     // A node with an invalid setting exits even though it cannot print the error.
     let member = &mut cluster.nodes[0];
     member.set("consensus.lease_ms", "soon");
@@ -76,24 +72,24 @@ fn a_pipe_that_nobody_empties_holds_nobody_up() {
 }
 
 #[test]
-fn a_log_without_room_from_the_start_is_none() {
+fn servers_start_with_unwritable_log() {
     let mut cluster = start(1, || File::options().write(true).open("/dev/full").expect("/dev/full opens").into());
-    for member in members(&mut cluster) {
-        assert!(http::metric(member.http, LOST).is_some_and(|lines| lines > 0), "{}", member.name);
+    for member in cluster.members() {
+        assert!(http::metric(member.http, DROPPED_LINES).is_some_and(|lines| lines > 0), "{}", member.name);
     }
-    end_well(&mut cluster);
+    expect_clean_exits(&mut cluster);
 }
 
 #[test]
-fn a_closed_terminal_and_tools_that_rotate_logs_end_nobody() {
+fn servers_survive_hangup_and_log_rotation_signals() {
     let mut cluster = Cluster::start(1);
     cluster.start_gateway();
     cluster.start_admin();
-    for member in members(&mut cluster) {
+    for member in cluster.members() {
         for signal in [libc::SIGHUP, libc::SIGUSR1, libc::SIGUSR2, libc::SIGPIPE] {
             member.process().signal(signal);
             member.wait_ready();
         }
     }
-    end_well(&mut cluster);
+    expect_clean_exits(&mut cluster);
 }

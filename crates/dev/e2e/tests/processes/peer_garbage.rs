@@ -23,7 +23,7 @@ fn send(to: SocketAddr, parts: &[&[u8]]) -> TcpStream {
 }
 
 /// Discards any response and returns true if the server closes the connection.
-fn hangs_up(mut stream: TcpStream) -> bool {
+fn is_closed_by_server(mut stream: TcpStream) -> bool {
     let mut rest = Vec::new();
     match stream.read_to_end(&mut rest) {
         Ok(_) => true,
@@ -43,15 +43,15 @@ fn noise(length: usize) -> Vec<u8> {
 }
 
 #[test]
-fn garbage_on_the_peer_port_does_no_harm() {
+fn garbage_on_peer_port_does_not_disrupt_cluster() {
     let mut cluster = Cluster::start(3);
     let addresses = cluster.addresses();
     let statuses: Vec<_> = cluster.nodes.iter().map(|node| node.status()).collect();
     let workload = Workload::start(2, &addresses);
     let noise = noise(1 << 20);
-    let mut silent = Vec::new();
+    let mut stalled = Vec::new();
     for node in &cluster.nodes {
-        let told: [&[&[u8]]; 8] = [
+        let inputs: [&[&[u8]]; 8] = [
             &[&noise],
             &[b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"],
             // A frame of 4 GiB, and one just over the handshake's limit.
@@ -64,19 +64,24 @@ fn garbage_on_the_peer_port_does_no_harm() {
             &[MAGIC, VERSIONS, &[0; 4]],
             &[MAGIC, VERSIONS, &[0, 16, 0, 0], &noise[..4096]],
         ];
-        for parts in told {
-            assert!(hangs_up(send(node.peer, parts)), "{} kept the connection open after {:?}", node.name, &parts[0][..4]);
+        for parts in inputs {
+            assert!(
+                is_closed_by_server(send(node.peer, parts)),
+                "{} kept the connection open after {:?}",
+                node.name,
+                &parts[0][..4]
+            );
         }
         // These connections stall during the handshake and stay open.
         for _ in 0..50 {
-            silent.push(send(node.peer, &[]));
-            silent.push(send(node.peer, &[&MAGIC[..3]]));
-            silent.push(send(node.peer, &[MAGIC, VERSIONS, &[200, 0, 0, 0], &noise[..10]]));
+            stalled.push(send(node.peer, &[]));
+            stalled.push(send(node.peer, &[&MAGIC[..3]]));
+            stalled.push(send(node.peer, &[MAGIC, VERSIONS, &[200, 0, 0, 0], &noise[..10]]));
         }
     }
     workload.wait_progress(40);
     workload.finish(&addresses);
-    drop(silent);
+    drop(stalled);
     for (node, before) in cluster.nodes.iter_mut().zip(statuses) {
         assert!(node.process().ended().is_none(), "{} exited", node.name);
         assert_eq!(node.status()["node"], before["node"], "the node must not have restarted");

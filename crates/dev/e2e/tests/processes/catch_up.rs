@@ -9,16 +9,16 @@ const WRITES: usize = 48;
 const VALUE_BYTES: usize = 1 << 20;
 
 /// Settings that truncate the log early and throttle snapshots, so that catching up takes several seconds.
-const SLOWLY: [(&str, &str); 2] =
+const SLOW_CATCH_UP: [(&str, &str); 2] =
     [("consensus.log_retain_slots", "1"), ("storage.snapshot_bytes_per_second", "16777216")];
 
-fn slot(node: &Member, which: &str) -> u64 {
-    node.status()["replicas"][0][which].as_u64().unwrap_or_default()
+fn slot(node: &Member, field: &str) -> u64 {
+    node.status()["replicas"][0][field].as_u64().unwrap_or_default()
 }
 
 #[test]
-fn a_node_is_not_ready_before_it_has_what_it_missed() {
-    let mut cluster = Cluster::start_with(3, &[&BY_HAND[..], &SLOWLY].concat());
+fn restarted_node_is_unready_until_caught_up() {
+    let mut cluster = Cluster::start_with(3, &[&BY_HAND[..], &SLOW_CATCH_UP].concat());
     let leader = cluster.leader();
     let late = (leader + 1) % 3;
     cluster.nodes[late].kill();
@@ -28,15 +28,15 @@ fn a_node_is_not_ready_before_it_has_what_it_missed() {
     let missed = slot(&cluster.nodes[leader], "decided");
     cluster.nodes[late].start();
     let node = &cluster.nodes[late];
-    let mut told = false;
+    let mut reported_catching_up = false;
     wait::until_true("the node is ready", || {
         let Ok(ready) = http::get(node.http, "/readyz") else { return false };
-        told |= ready.text().contains("the node is catching up");
+        reported_catching_up |= ready.text().contains("the node is catching up");
         ready.status == 200
     });
     let applied = slot(node, "applied");
     assert!(applied >= missed, "the node is ready with only {applied} of {missed} slots applied");
-    assert!(told, "/readyz never reported that the node was catching up");
+    assert!(reported_catching_up, "/readyz never reported that the node was catching up");
 
     // Once the node has caught up, falling behind again does not make it unready.
     cluster.nodes[late].process().pause();

@@ -48,22 +48,22 @@ fn start() -> (Cluster, Operator, Vec<String>) {
 }
 
 #[test]
-fn a_group_that_lost_its_majority_goes_on_with_its_survivor() {
+fn group_recovers_from_single_survivor() {
     let (mut cluster, operator, groups) = start();
     let ids: Vec<String> = cluster.nodes.iter().map(|node| node.id()).collect();
     let survivor = ids[2].clone();
 
     // Invalid or unnecessary recovery requests are rejected.
-    let order = |group: &str, more: &str| format!(r#"{{"group":"{group}"{more}}}"#);
+    let request_body = |group: &str, more: &str| format!(r#"{{"group":"{group}"{more}}}"#);
     for (query, body, status) in [
-        ("?dry_run=true", order(&groups[0], ""), 409),
-        ("", order(&groups[0], r#","unsafe":true"#), 409),
-        ("", order(&groups[0], ""), 400),
+        ("?dry_run=true", request_body(&groups[0], ""), 409),
+        ("", request_body(&groups[0], r#","unsafe":true"#), 409),
+        ("", request_body(&groups[0], ""), 400),
         ("", "{}".to_owned(), 400),
-        ("", order("77", r#","unsafe":true"#), 404),
-        ("", order(&groups[0], r#","survivors":["nobody"],"unsafe":true"#), 400),
-        ("", order(&groups[0], r#","survivors":["0000000000000001"],"unsafe":true"#), 409),
-        ("", order(&groups[0], r#","force":true"#), 400),
+        ("", request_body("77", r#","unsafe":true"#), 404),
+        ("", request_body(&groups[0], r#","survivors":["nobody"],"unsafe":true"#), 400),
+        ("", request_body(&groups[0], r#","survivors":["0000000000000001"],"unsafe":true"#), 409),
+        ("", request_body(&groups[0], r#","force":true"#), 400),
     ] {
         let reply = recover(operator, query, &body);
         assert_eq!(reply.status, status, "{query} {body}: {}", reply.text());
@@ -73,21 +73,21 @@ fn a_group_that_lost_its_majority_goes_on_with_its_survivor() {
     cluster.nodes[1].kill();
     // A dead node cannot be named as a survivor.
     let dead = format!(r#","survivors":["{}"],"unsafe":true"#, ids[0]);
-    assert_eq!(recover(operator, "", &order(&groups[0], &dead)).status, 409);
+    assert_eq!(recover(operator, "", &request_body(&groups[0], &dead)).status, 409);
 
     let mut children = Vec::new();
     for group in &groups {
-        let plan = recover(operator, "?dry_run=true", &order(group, ""));
+        let plan = recover(operator, "?dry_run=true", &request_body(group, ""));
         assert_eq!(plan.status, 200, "{}", plan.text());
-        let mut condemned = vec![ids[0].clone(), ids[1].clone()];
-        condemned.sort();
+        let mut fenced = vec![ids[0].clone(), ids[1].clone()];
+        fenced.sort();
         assert_eq!(names(&plan.json()["survivors"]), [survivor.as_str()]);
-        assert_eq!(names(&plan.json()["condemned"]), condemned);
+        assert_eq!(names(&plan.json()["condemned"]), fenced);
         assert!(plan.json()["may_be_lost"].as_str().is_some_and(|text| text.contains(&survivor)), "{}", plan.text());
 
         // Recovery is rejected until the failure of the two nodes has been detected.
         let reply = wait::until("the group is recovered", || {
-            let reply = recover(operator, "", &order(group, r#","unsafe":true"#));
+            let reply = recover(operator, "", &request_body(group, r#","unsafe":true"#));
             let early = ["has a leader", "has not declared it dead"].iter().any(|why| reply.text().contains(why));
             assert!(early || reply.status == 200, "{}", reply.text());
             (!early).then_some(reply)
@@ -117,8 +117,8 @@ fn a_group_that_lost_its_majority_goes_on_with_its_survivor() {
     }
     let operations = http::get(operator.admin, "/v1/operations").expect("a reply").json();
     let list = operations["operations"].as_array().cloned().unwrap_or_default();
-    let noted = list.iter().filter(|entry| entry["kind"] == "recover" && entry["state"] == "done");
-    assert_eq!(noted.count(), 2, "{operations:#}");
+    let recorded = list.iter().filter(|entry| entry["kind"] == "recover" && entry["state"] == "done");
+    assert_eq!(recorded.count(), 2, "{operations:#}");
 
     // A fenced node exits when it learns that it is fenced. On its next start it has a new ID.
     cluster.nodes[0].start();
@@ -136,7 +136,7 @@ fn a_group_that_lost_its_majority_goes_on_with_its_survivor() {
 }
 
 #[test]
-fn what_others_own_by_now_stays_theirs_when_an_outdated_survivor_goes_on() {
+fn stale_survivor_does_not_reclaim_moved_range() {
     let mut cluster = Cluster::start(3);
     let operator = Operator { admin: cluster.start_admin() };
     let first = operator.settled_with(1)[0].id.clone();
@@ -178,16 +178,16 @@ fn what_others_own_by_now_stays_theirs_when_an_outdated_survivor_goes_on() {
         cluster.nodes[index].kill();
     }
     cluster.nodes[outdated].start();
-    let order = format!(r#"{{"group":"{first}","unsafe":true}}"#);
+    let request_body = format!(r#"{{"group":"{first}","unsafe":true}}"#);
     let plan = wait::until("the dry run succeeds", || {
-        let plan = recover(operator, "?dry_run=true", &order);
+        let plan = recover(operator, "?dry_run=true", &request_body);
         let early = plan.status == 409 && plan.json()["retryable"] == true;
         assert!(early || plan.status == 200, "{}", plan.text());
         (!early).then(|| plan.json())
     });
     assert!(plan["owned_since"].as_array().is_some_and(|owned| !owned.is_empty()), "{plan:#}");
     let reply = wait::until("the group is recovered", || {
-        let reply = recover(operator, "", &order);
+        let reply = recover(operator, "", &request_body);
         let early = reply.status == 409 && reply.json()["retryable"] == true;
         assert!(early || reply.status == 200, "{}", reply.text());
         (!early).then_some(reply)

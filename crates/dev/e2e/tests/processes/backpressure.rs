@@ -8,10 +8,10 @@ use std::path::PathBuf;
 use std::process::Command;
 
 /// With these settings, a node delays log writes at an apply backlog of 2 MiB and rejects writes at 32 MiB.
-const SMALL: [(&str, &str); 2] = [("node.memory_bytes", "536870912"), ("storage.memtable_bytes", "65536")];
+const LOW_MEMORY: [(&str, &str); 2] = [("node.memory_bytes", "536870912"), ("storage.memtable_bytes", "65536")];
 const VALUE_BYTES: usize = 512 << 10;
 /// Keeps the backlog below the size at which the node rejects writes.
-const MOST_WRITES: usize = 40;
+const MAX_WRITES: usize = 40;
 
 /// Blocks the next flush indefinitely by creating an unread FIFO at each possible SST file name. Returns the FIFOs.
 fn hang_store(node: &Member) -> Vec<PathBuf> {
@@ -24,13 +24,13 @@ fn hang_store(node: &Member) -> Vec<PathBuf> {
 
 fn held_seconds(node: &Member) -> f64 {
     let metrics = http::get(node.http, "/metrics").expect("a reply").text();
-    let figure = metrics.lines().find_map(|line| line.strip_prefix("scatter_log_held_seconds_total "));
-    figure.and_then(|figure| figure.parse().ok()).expect("the metric")
+    let value = metrics.lines().find_map(|line| line.strip_prefix("scatter_log_held_seconds_total "));
+    value.and_then(|value| value.parse().ok()).expect("the metric")
 }
 
 #[test]
-fn a_follower_whose_store_is_behind_slows_writes_and_loses_none() {
-    let mut cluster = Cluster::start_with(3, &[&BY_HAND[..], &SMALL].concat());
+fn slow_follower_store_delays_writes_without_loss() {
+    let mut cluster = Cluster::start_with(3, &[&BY_HAND[..], &LOW_MEMORY].concat());
     let leader = cluster.leader();
     let (slow, other) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.nodes[other].kill();
@@ -38,7 +38,7 @@ fn a_follower_whose_store_is_behind_slows_writes_and_loses_none() {
     let mut written = 0;
     // The total delay reaches this value only if several writes in a row are delayed.
     while held_seconds(&cluster.nodes[slow]) < 0.6 {
-        assert!(written < MOST_WRITES, "the follower applies no backpressure");
+        assert!(written < MAX_WRITES, "the follower applies no backpressure");
         put_patiently(cluster.nodes[leader].http, &format!("key-{written}"), &noise(written, VALUE_BYTES));
         written += 1;
     }

@@ -8,7 +8,7 @@ use scatter_e2e::wait;
 use scatter_e2e::workload::Workload;
 
 /// Number of writes and of reads that must succeed to show progress.
-const ENOUGH: u64 = 40;
+const PROGRESS: u64 = 40;
 
 fn start(nodes: usize, settings: &[(&str, &str)]) -> (Cluster, Operator) {
     let mut cluster = Cluster::start_with(nodes, settings);
@@ -38,13 +38,13 @@ fn expect_conflict(reply: &http::Reply) {
     assert_eq!(reply.json()["type"], "urn:scatter:problem:conflict", "{}", reply.text());
 }
 
-fn hosts_nothing(cluster: &Cluster, index: usize) -> bool {
+fn has_no_replicas(cluster: &Cluster, index: usize) -> bool {
     let status = cluster.nodes[index].try_status();
     status.is_some_and(|status| status["replicas"].as_array().is_some_and(Vec::is_empty))
 }
 
 #[test]
-fn a_node_is_drained_until_it_hosts_nothing_and_may_stop() {
+fn drain_moves_all_replicas_off_node() {
     let (mut cluster, operator) = start(3, &REPAIRS);
     split(operator);
     let workload = Workload::start(3, &cluster.addresses()[1..]);
@@ -52,13 +52,13 @@ fn a_node_is_drained_until_it_hosts_nothing_and_may_stop() {
 
     // The drain is rejected, because no other node can take the replicas.
     let before = operator.voters();
-    for what in ["drain?dry_run=true", "drain"] {
-        expect_conflict(&operator.order_node(&id, what));
+    for operation in ["drain?dry_run=true", "drain"] {
+        expect_conflict(&operator.order_node(&id, operation));
         assert_eq!(cluster.nodes[0].status()["draining"], false);
     }
     assert_eq!(operator.order_node("77", "drain").status, 404);
 
-    let (_, newcomer) = join(&mut cluster, operator, &REPAIRS);
+    let (_, new_node) = join(&mut cluster, operator, &REPAIRS);
     let plan = operator.order_node(&id, "drain?dry_run=true");
     assert_eq!((plan.status, plan.json()["groups"].as_array().map(Vec::len)), (200, Some(2)), "{}", plan.text());
     assert_eq!(cluster.nodes[0].status()["draining"], false, "a dry run does nothing");
@@ -73,46 +73,46 @@ fn a_node_is_drained_until_it_hosts_nothing_and_may_stop() {
     cluster.nodes[0].wait_ready();
     assert_eq!(cluster.nodes[0].status()["draining"], true, "the drain must survive a restart");
     operator.wait_node_state(&id, "drained");
-    assert!(hosts_nothing(&cluster, 0));
-    assert!(operator.voters().iter().all(|voters| voters.len() == 3 && voters.contains(&newcomer)));
-    workload.wait_progress(ENOUGH);
+    assert!(has_no_replicas(&cluster, 0));
+    assert!(operator.voters().iter().all(|voters| voters.len() == 3 && voters.contains(&new_node)));
+    workload.wait_progress(PROGRESS);
 
     // Stopping the drained node does not affect clients. After a restart, the node is still drained.
     assert!(cluster.nodes[0].terminate().success());
-    workload.wait_progress(ENOUGH);
+    workload.wait_progress(PROGRESS);
     cluster.nodes[0].start();
     operator.wait_node_state(&id, "drained");
     let reply = operator.order_node(&id, "undrain");
     assert_eq!(reply.status, 200, "{}", reply.text());
     operator.wait_node_state(&id, "alive");
-    workload.wait_progress(ENOUGH);
+    workload.wait_progress(PROGRESS);
     workload.finish(&cluster.addresses()[1..]);
 
     let operations = http::get(operator.admin, "/v1/operations").expect("a reply").json();
     let list = operations["operations"].as_array().cloned().unwrap_or_default();
     for kind in ["drain", "undrain"] {
-        let noted = list.iter().find(|entry| entry["kind"] == kind && entry["detail"]["node"] == id.as_str());
-        assert_eq!(noted.map(|entry| &entry["state"]), Some(&"done".into()), "{operations:#}");
+        let recorded = list.iter().find(|entry| entry["kind"] == kind && entry["detail"]["node"] == id.as_str());
+        assert_eq!(recorded.map(|entry| &entry["state"]), Some(&"done".into()), "{operations:#}");
     }
 }
 
 #[test]
-fn a_dead_node_is_removed_and_what_it_held_is_held_elsewhere() {
+fn removing_dead_node_replaces_its_replicas() {
     let (mut cluster, operator) = start(3, &BY_HAND);
     split(operator);
     let workload = Workload::start(3, &cluster.addresses()[1..]);
-    let (_, newcomer) = join(&mut cluster, operator, &BY_HAND);
+    let (_, new_node) = join(&mut cluster, operator, &BY_HAND);
     let dead = cluster.nodes[0].id();
     let before = operator.voters();
-    for what in ["remove?dry_run=true", "remove"] {
-        expect_conflict(&operator.order_node(&dead, what));
+    for operation in ["remove?dry_run=true", "remove"] {
+        expect_conflict(&operator.order_node(&dead, operation));
     }
     assert_eq!(operator.voters(), before, "a live node with replicas must not be removed");
     assert_eq!(operator.order_node("77", "remove").status, 404);
 
     cluster.nodes[0].kill();
     operator.wait_node_state(&dead, "dead");
-    workload.wait_progress(ENOUGH);
+    workload.wait_progress(PROGRESS);
     // A dead node cannot be drained, undrained or made leader.
     expect_conflict(&operator.order_node(&dead, "drain"));
     expect_conflict(&operator.order_node(&dead, "undrain"));
@@ -122,29 +122,29 @@ fn a_dead_node_is_removed_and_what_it_held_is_held_elsewhere() {
     let plan = operator.order_node(&dead, "remove?dry_run=true");
     assert_eq!(plan.status, 200, "{}", plan.text());
     let changes = plan.json()["changes"].as_array().cloned().unwrap_or_default();
-    assert!(changes.len() == 2 && changes.iter().all(|change| change["replaced_by"] == newcomer.as_str()));
+    assert!(changes.len() == 2 && changes.iter().all(|change| change["replaced_by"] == new_node.as_str()));
     assert_eq!(operator.voters(), before, "a dry run does nothing");
     let reply = operator.order_node(&dead, "remove");
     assert_eq!(reply.status, 200, "{}", reply.text());
     let _ = operator.settled_with(2);
     for voters in operator.voters() {
-        assert!(voters.len() == 3 && voters.contains(&newcomer) && !voters.contains(&dead), "{voters:?}");
+        assert!(voters.len() == 3 && voters.contains(&new_node) && !voters.contains(&dead), "{voters:?}");
     }
     expect_conflict(&operator.try_order(&group, "members", &format!(r#"{{"add":["{dead}"]}}"#)));
     // The new node votes, so the groups tolerate the loss of another original node.
     cluster.nodes[1].kill();
-    workload.wait_progress(ENOUGH);
+    workload.wait_progress(PROGRESS);
     cluster.nodes[1].start();
     cluster.nodes[1].wait_ready();
     // If the removed node returns, it deletes its replicas.
     cluster.nodes[0].start();
-    wait::until_true("the removed node has no replicas", || hosts_nothing(&cluster, 0));
+    wait::until_true("the removed node has no replicas", || has_no_replicas(&cluster, 0));
     operator.wait_node_state(&dead, "alive");
     workload.finish(&cluster.addresses()[1..]);
 }
 
 #[test]
-fn nodes_die_one_after_the_other_and_every_group_gets_back_to_its_size() {
+fn groups_replace_successive_dead_nodes() {
     let settings: Vec<(&str, &str)> = REPAIRS
         .iter()
         .map(|(key, value)| (*key, if *key == "policy.replace_dead_after_ms" { "3000" } else { *value }))
@@ -156,16 +156,16 @@ fn nodes_die_one_after_the_other_and_every_group_gets_back_to_its_size() {
     let workload = Workload::start(3, &[gateway]);
     // Kill the three initial members in turn, then the first replacement.
     for victim in 0..4 {
-        let (index, newcomer) = join(&mut cluster, operator, &settings);
-        workload.wait_progress(ENOUGH);
+        let (index, new_node) = join(&mut cluster, operator, &settings);
+        workload.wait_progress(PROGRESS);
         let dead = cluster.nodes[victim].id();
         cluster.nodes[victim].kill();
         wait::until_true("every group has replaced the dead voter", || {
             let voters = operator.voters();
             voters.len() == 2 && voters.iter().all(|voters| voters.len() == 3 && !voters.contains(&dead))
         });
-        assert!(cluster.nodes[index].is_running() && operator.node_state(&newcomer) == "alive");
-        workload.wait_progress(ENOUGH);
+        assert!(cluster.nodes[index].is_running() && operator.node_state(&new_node) == "alive");
+        workload.wait_progress(PROGRESS);
     }
     let _ = operator.settled_with(2);
     assert_eq!(get_patiently(gateway, "from").as_deref(), Some(&b"the beginning"[..]));
@@ -173,9 +173,9 @@ fn nodes_die_one_after_the_other_and_every_group_gets_back_to_its_size() {
 }
 
 #[test]
-fn a_node_comes_back_after_its_groups_were_split_merged_and_moved_away() {
+fn returning_node_drops_obsolete_replicas() {
     let (mut cluster, operator) = start(3, &BY_HAND);
-    let (_, newcomer) = join(&mut cluster, operator, &BY_HAND);
+    let (_, new_node) = join(&mut cluster, operator, &BY_HAND);
     let addresses = cluster.addresses();
     for number in 0..60 {
         put_patiently(addresses[0], &format!("old/{number}"), number.to_string().as_bytes());
@@ -183,7 +183,7 @@ fn a_node_comes_back_after_its_groups_were_split_merged_and_moved_away() {
     let lower = split(operator);
     let away = cluster.nodes[0].id();
     let workload = Workload::start(3, &addresses[1..]);
-    workload.wait_progress(ENOUGH);
+    workload.wait_progress(PROGRESS);
     cluster.nodes[0].kill();
 
     // While the node is down, split its lower group, move all groups off the node, and merge its upper group away.
@@ -192,17 +192,17 @@ fn a_node_comes_back_after_its_groups_were_split_merged_and_moved_away() {
     wait::until_true("the lower group is split", || {
         operator.try_order(&lower, "split", r#"{"at":"40"}"#).status == 200 || operator.groups().len() == 3
     });
-    let move_away = format!(r#"{{"add":["{newcomer}"],"remove":["{away}"]}}"#);
+    let move_away = format!(r#"{{"add":["{new_node}"],"remove":["{away}"]}}"#);
     for group in operator.groups() {
         wait::until_true("the group moves away", || {
             let reply = operator.try_order(&group.id, "members", &move_away);
             assert!(matches!(reply.status, 200 | 409 | 503), "{}", reply.text());
-            operator.voters().iter().filter(|voters| voters.contains(&newcomer)).count() > 0 && reply.status == 200
+            operator.voters().iter().filter(|voters| voters.contains(&new_node)).count() > 0 && reply.status == 200
         });
     }
     let middle = operator.groups().iter().find(|group| group.start == "40").expect("the middle group").id.clone();
     operator.order(&middle, "merge", "");
-    workload.wait_progress(ENOUGH);
+    workload.wait_progress(PROGRESS);
     assert!(operator.groups().iter().all(|group| group.id != upper), "the upper group must have been merged");
     assert!(operator.voters().iter().all(|voters| voters.len() == 3 && !voters.contains(&away)));
 
@@ -212,9 +212,9 @@ fn a_node_comes_back_after_its_groups_were_split_merged_and_moved_away() {
     cluster.nodes[0].wait_ready();
     assert_eq!(cluster.nodes[0].id(), away, "the node must keep its ID");
     assert_eq!(get_patiently(addresses[0], "old/7").as_deref(), Some(&b"new"[..]));
-    wait::until_true("the node has no replicas", || hosts_nothing(&cluster, 0));
+    wait::until_true("the node has no replicas", || has_no_replicas(&cluster, 0));
     let _ = operator.settled_with(2);
-    workload.wait_progress(ENOUGH);
+    workload.wait_progress(PROGRESS);
 
     // The node can rejoin the groups, and then counts towards their majorities.
     let one = cluster.nodes[1].id();
@@ -237,8 +237,8 @@ fn value(number: usize) -> Vec<u8> {
 }
 
 #[test]
-fn a_disk_that_fills_up_on_the_receiving_side_of_a_migration_costs_nothing() {
-    let name = "moving::a_disk_that_fills_up_on_the_receiving_side_of_a_migration_costs_nothing";
+fn migration_to_full_disk_fails_safely() {
+    let name = "migration::migration_to_full_disk_fails_safely";
     let Some(disk) = small_disk::run_again(name, 208) else { return };
     let ballast = disk.join("ballast");
     std::fs::write(&ballast, vec![1; 168 << 20]).expect("the disk is still empty");

@@ -6,9 +6,11 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 /// Sends a request with the given `Host`. `browser_headers` holds the header lines that identify a browser.
-fn ask(member: &Member, request: &str, host: &str, by: &str) -> Reply {
+fn send(member: &Member, request: &str, host: &str, browser_headers: &str) -> Reply {
     let mut stream = TcpStream::connect(member.http).expect("a connection");
-    let text = format!("{request} HTTP/1.1\r\nHost: {host}\r\n{by}Connection: close\r\nContent-Length: 0\r\n\r\n");
+    let text = format!(
+        "{request} HTTP/1.1\r\nHost: {host}\r\n{browser_headers}Connection: close\r\nContent-Length: 0\r\n\r\n"
+    );
     stream.write_all(text.as_bytes()).expect("written");
     let mut reply = Vec::new();
     stream.read_to_end(&mut reply).expect("a reply");
@@ -16,7 +18,7 @@ fn ask(member: &Member, request: &str, host: &str, by: &str) -> Reply {
 }
 
 #[test]
-fn a_site_that_points_its_name_at_a_program_gives_no_orders() {
+fn dns_rebinding_requests_are_rejected() {
     let listed = [("http.hosts", "data.example.com,admin.example.com")];
     let mut cluster = Cluster::start_with(1, &listed);
     cluster.start_admin_with(&listed);
@@ -24,26 +26,28 @@ fn a_site_that_points_its_name_at_a_program_gives_no_orders() {
     gateway.set(listed[0].0, listed[0].1);
     gateway.start();
     gateway.wait_ready();
-    let (put, order) = ("PUT /v1/kv/a", "POST /v1/groups/1/split");
+    let (put, split) = ("PUT /v1/kv/a", "POST /v1/groups/1/split");
     let programs = [
         (&cluster.nodes[0], put),
         (cluster.gateway.as_ref().expect("the server was started"), put),
-        (cluster.admin.as_ref().expect("the server was started"), order),
+        (cluster.admin.as_ref().expect("the server was started"), split),
     ];
     for (program, request) in programs {
         let port = program.http.port();
-        for by in [format!("Origin: http://site.example:{port}\r\n"), "Sec-Fetch-Site: same-origin\r\n".to_owned()] {
-            let reply = ask(program, request, &format!("site.example:{port}"), &by);
+        for browser_headers in
+            [format!("Origin: http://site.example:{port}\r\n"), "Sec-Fetch-Site: same-origin\r\n".to_owned()]
+        {
+            let reply = send(program, request, &format!("site.example:{port}"), &browser_headers);
             assert_eq!(reply.status, 403, "{}: {}", program.name, reply.text());
             assert!(reply.text().contains("site.example") && reply.text().contains("http.hosts"), "{}", reply.text());
             assert!(reply.is_not_applied(), "{}", reply.text());
         }
         for host in ["127.0.0.1", "localhost", "data.example.com", "admin.example.com", "scatter.prod.svc"] {
-            let reply = ask(program, request, &format!("{host}:{port}"), &format!("Origin: http://{host}:{port}\r\n"));
+            let reply = send(program, request, &format!("{host}:{port}"), &format!("Origin: http://{host}:{port}\r\n"));
             assert_ne!(reply.status, 403, "{}: {}", program.name, reply.text());
         }
         // Clients other than browsers may use any host name. So may a browser's GET, which changes nothing.
-        assert_ne!(ask(program, request, "site.example", "").status, 403);
-        assert_eq!(ask(program, "GET /readyz", "site.example", "Origin: http://site.example\r\n").status, 200);
+        assert_ne!(send(program, request, "site.example", "").status, 403);
+        assert_eq!(send(program, "GET /readyz", "site.example", "Origin: http://site.example\r\n").status, 200);
     }
 }

@@ -9,7 +9,7 @@ use scatter_e2e::{programs, wait};
 use scatter_tls::issue::LOCAL_HOSTS;
 
 #[test]
-fn leaves_and_then_the_root_are_replaced() {
+fn leaf_and_root_certificates_rotate_under_load() {
     let (mut cluster, security) = Cluster::prepare_secure(3);
     let next = Security::create(&cluster.folder().join("next"));
     cluster.start_all();
@@ -25,13 +25,13 @@ fn leaves_and_then_the_root_are_replaced() {
     });
     security.call_as_operator(&mut cluster);
     workload.wait_progress(20);
-    let take = |name: &str| security.write(name, &next.read(name));
+    let install = |name: &str| security.write(name, &next.read(name));
     reload(&mut cluster, || {
-        ["node.key", "node.pem", "gateway.key", "gateway.pem", "admin.key", "admin.pem"].into_iter().for_each(take)
+        ["node.key", "node.pem", "gateway.key", "gateway.pem", "admin.key", "admin.pem"].into_iter().for_each(install)
     });
     workload.wait_progress(20);
     // Connections that were verified with the old root are closed and re-established.
-    reload(&mut cluster, || take("authority.pem"));
+    reload(&mut cluster, || install("authority.pem"));
     assert!(
         cluster.nodes[0]
             .said()
@@ -54,27 +54,26 @@ fn restart(member: &mut Member) {
 /// If `SCATTER_RELEASED` names a directory with the last release's executables, one node runs that release at the start
 /// and the end of the test.
 #[test]
-fn a_plain_cluster_becomes_secure_and_plain_again() {
+fn rolling_restarts_enable_and_disable_security() {
     let mut cluster = Cluster::prepare(3, &[]);
     let security = Security::create(&cluster.folder().join("security"));
     cluster.prepare_gateway();
     cluster.prepare_admin();
-    let released =
-        std::env::var_os("SCATTER_RELEASED").map(|folder| std::path::Path::new(&folder).join("scatter-node"));
+    let released = std::env::var_os("SCATTER_RELEASED").map(|dir| std::path::Path::new(&dir).join("scatter-node"));
     cluster.nodes[2].run_as(released.clone().unwrap_or_else(|| programs::path("scatter-node")));
     cluster.start_all();
     let steps = [("allow", "observe"), ("require", "on"), ("allow", "observe"), ("off", "off")];
     let plain = Proof { tls: None, ..security.operator() };
     let mut workload = Workload::start(3, &cluster.addresses());
     for (step, (tls, auth)) in steps.into_iter().enumerate() {
-        for turn in 0..5 {
+        for index in 0..5 {
             // Route requests away from the restarting server, as a load balancer would.
-            let asked = [if turn == 3 { cluster.nodes[0].http } else { gateway(&mut cluster).http }];
-            workload.turn_to(&asked);
+            let targets = [if index == 3 { cluster.nodes[0].http } else { gateway(&mut cluster).http }];
+            workload.turn_to(&targets);
             workload.wait_progress(5);
-            let member = cluster.members().nth(turn).expect("five servers");
+            let member = cluster.members().nth(index).expect("five servers");
             security.give(member, &[("tls.peers", tls), ("tls.http", tls), ("auth.mode", auth)]);
-            if turn == 2 {
+            if index == 2 {
                 member.run_as(
                     released.clone().filter(|_| tls == "off").unwrap_or_else(|| programs::path("scatter-node")),
                 );
@@ -85,13 +84,15 @@ fn a_plain_cluster_becomes_secure_and_plain_again() {
             http::prove(member.http, if tls == "off" { plain.clone() } else { security.operator() });
             restart(member);
             workload.wait_progress(5);
-            assert_eq!(workload.recorder.failed(), 0, "{tls}, program {turn}");
+            assert_eq!(workload.recorder.failed(), 0, "{tls}, program {index}");
         }
         if step == 0 {
             let count = |node: &Member| http::metric(node.http, "scatter_plain_connections{port=\"peer\"}");
-            wait::until_true("all peer connections use TLS", || cluster.nodes.iter().all(|node| count(node) == Some(0)));
+            wait::until_true("all peer connections use TLS", || {
+                cluster.nodes.iter().all(|node| count(node) == Some(0))
+            });
             assert_eq!(
-                super::ask(&Proof::default(), admin(&mut cluster).http, "GET", "/v1/ring").status,
+                super::send(&Proof::default(), admin(&mut cluster).http, "GET", "/v1/ring").status,
                 200,
                 "observe mode must not reject requests"
             );
@@ -101,16 +102,16 @@ fn a_plain_cluster_becomes_secure_and_plain_again() {
 }
 
 #[test]
-fn a_large_copy_goes_over_tls() {
+fn large_snapshot_transfers_over_tls() {
     let (mut cluster, security) = Cluster::prepare_secure(1);
     cluster.start_all();
     let (data, value) = (gateway(&mut cluster).http, Vec::from_iter((0..1_u32 << 20).map(|at| (at % 251) as u8)));
     (0..24).for_each(|number| drop(put_patiently(data, &format!("large-{number}"), &value)));
-    let newcomer = cluster.push_node(&[]);
-    security.give(&mut cluster.nodes[newcomer], &scatter_e2e::secure::ON);
+    let new_node = cluster.push_node(&[]);
+    security.give(&mut cluster.nodes[new_node], &scatter_e2e::secure::ON);
     security.call_as_operator(&mut cluster);
-    cluster.nodes[newcomer].start();
-    let newcomer = &cluster.nodes[newcomer];
-    wait::until_true("the new node has all keys", || newcomer.status()["replicas"][0]["keys"] == 24);
-    assert_eq!(get_patiently(newcomer.http, "large-23?consistency=any"), Some(value));
+    cluster.nodes[new_node].start();
+    let new_node = &cluster.nodes[new_node];
+    wait::until_true("the new node has all keys", || new_node.status()["replicas"][0]["keys"] == 24);
+    assert_eq!(get_patiently(new_node.http, "large-23?consistency=any"), Some(value));
 }

@@ -11,7 +11,7 @@ const GROUPS: u32 = 24;
 const LEVELS: u32 = 5;
 
 #[test]
-fn a_ring_larger_than_the_gossip_is_crossed_by_far_links() {
+fn far_links_route_beyond_gossip_table() {
     let far = [("gossip.max_groups", "4"), ("consensus.look_around_ms", "100")];
     let mut cluster = Cluster::start_with(3, &[&BY_HAND[..], &far].concat());
     let gateway = cluster.start_gateway();
@@ -40,8 +40,8 @@ fn a_ring_larger_than_the_gossip_is_crossed_by_far_links() {
 }
 
 #[test]
-fn cold_neighbours_that_are_led_apart_merge() {
-    let by_hand = BY_HAND.iter().filter(|(key, _)| *key != "policy.merge");
+fn cold_neighbours_with_different_leaders_merge() {
+    let disabled = BY_HAND.iter().filter(|(key, _)| *key != "policy.merge");
     let merging = [
         ("policy.merge", "true"),
         ("policy.damping_ms", "1000"),
@@ -49,7 +49,7 @@ fn cold_neighbours_that_are_led_apart_merge() {
         ("policy.cool_down_ms", "1000"),
         ("consensus.look_around_ms", "1000"),
     ];
-    let settings: Vec<_> = by_hand.chain(&merging).copied().collect();
+    let settings: Vec<_> = disabled.chain(&merging).copied().collect();
     let mut cluster = Cluster::start_with(3, &settings);
     let operator = Operator { admin: cluster.start_admin() };
     let parent = operator.settled()[0].id.clone();

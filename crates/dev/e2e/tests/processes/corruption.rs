@@ -20,7 +20,7 @@ const OLD_KEY: usize = 5;
 const TORN_BYTES: u64 = 3;
 
 /// Returns a cluster with data in its logs and stores, and the index of a follower.
-fn filled(settings: &[(&str, &str)]) -> (Cluster, usize) {
+fn start_with_data(settings: &[(&str, &str)]) -> (Cluster, usize) {
     let cluster = Cluster::start_with(3, &[&SETTINGS[..], &[("policy.resilience", "false")], settings].concat());
     let victim = (cluster.leader() + 1) % 3;
     fill(&cluster.nodes[victim]);
@@ -67,8 +67,8 @@ fn expect_all(from: SocketAddr) {
     }
 }
 
-fn files(folder: &Path, suffix: &str) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(folder).map(|entries| entries.flatten().collect::<Vec<_>>()).unwrap_or_default();
+fn files(dir: &Path, suffix: &str) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(dir).map(|entries| entries.flatten().collect::<Vec<_>>()).unwrap_or_default();
     entries.iter().map(|entry| entry.path()).filter(|path| path.to_string_lossy().ends_with(suffix)).collect()
 }
 
@@ -84,16 +84,16 @@ fn halve(path: &Path) {
 
 /// Kills a follower, corrupts its data and restarts it. The node must set its data aside and take a new ID, and the
 /// cluster must keep serving.
-fn becomes_another_node(damage: impl FnOnce(&Member)) {
-    let (mut cluster, victim) = filled(&[]);
+fn expect_reset_after(corrupt: impl FnOnce(&Member)) {
+    let (mut cluster, victim) = start_with_data(&[]);
     let before = cluster.nodes[victim].id();
     cluster.nodes[victim].kill();
-    damage(&cluster.nodes[victim]);
-    expect_another(&mut cluster, victim, &before);
+    corrupt(&cluster.nodes[victim]);
+    expect_reset(&mut cluster, victim, &before);
 }
 
 /// Starts a corrupt node whose ID was `before`, and checks that it rejoins as an empty node with a new ID.
-fn expect_another(cluster: &mut Cluster, victim: usize, before: &str) {
+fn expect_reset(cluster: &mut Cluster, victim: usize, before: &str) {
     let voters = cluster.group().1;
     cluster.nodes[victim].start();
     cluster.nodes[victim].wait_ready();
@@ -126,15 +126,15 @@ fn slot(node: &Member, name: &str) -> u64 {
 }
 
 /// An earlier state of a store: the length of its manifest, and hard links to its SST files.
-struct Old {
+struct StoreCopy {
     manifest: PathBuf,
     length: u64,
     tables: PathBuf,
 }
 
-impl Old {
+impl StoreCopy {
     /// Captures the store of a running node.
-    fn of(node: &Member) -> Self {
+    fn capture(node: &Member) -> Self {
         let manifest = manifest(node);
         let tables = node.data.with_extension("old");
         std::fs::create_dir(&tables).expect("a directory");
@@ -153,7 +153,7 @@ impl Old {
     }
 
     /// Rolls a stopped node's store back to this state, leaving a torn record at the end of the manifest.
-    fn bring_back(&self, node: &Member) {
+    fn restore(&self, node: &Member) {
         assert_eq!(manifest(node), self.manifest, "the store must still use the same manifest");
         let file = open(&self.manifest);
         let torn = self.length + TORN_BYTES;
@@ -170,26 +170,26 @@ impl Old {
 
 /// Stops a follower and rolls its store back to before the last writes were flushed. Returns the cluster and the
 /// follower's index and ID.
-fn with_an_old_store(settings: &[(&str, &str)]) -> (Cluster, usize, String) {
-    let (mut cluster, victim) = filled(settings);
+fn start_and_roll_back_store(settings: &[(&str, &str)]) -> (Cluster, usize, String) {
+    let (mut cluster, victim) = start_with_data(settings);
     let node = &cluster.nodes[victim];
-    let (id, old) = (node.id(), Old::of(node));
+    let (id, old) = (node.id(), StoreCopy::capture(node));
     // The captured store contains no slot later than this one.
     let applied = slot(node, "applied");
     (0..KEYS).for_each(|number| drop(put_patiently(node.http, &format!("later/{number}"), b"1")));
     wait::until_true("the data is flushed", || slot(node, "flushed") >= applied + KEYS as u64);
     // Shut down cleanly, so that the node's log is complete.
     cluster.nodes[victim].terminate();
-    old.bring_back(&cluster.nodes[victim]);
+    old.restore(&cluster.nodes[victim]);
     (cluster, victim, id)
 }
 
 #[test]
-fn a_damaged_log_record_below_the_mark() {
-    becomes_another_node(|node| {
+fn corrupt_durable_log_record_resets_node() {
+    expect_reset_after(|node| {
         // Flip a bit just after the segment header (64 bytes) and the first record header (32 bytes). Many fsynced
         // records follow.
-        let damaged = files(&node.data.join("log"), ".segment").into_iter().filter(|path| {
+        let corrupted = files(&node.data.join("log"), ".segment").into_iter().filter(|path| {
             let file = open(path);
             let mut bytes = [0; 101];
             file.read_exact_at(&mut bytes, 0).expect("a segment");
@@ -197,35 +197,35 @@ fn a_damaged_log_record_below_the_mark() {
             file.write_all_at(&bytes[100..], 100).expect("the segment is written");
             bytes.starts_with(b"ScatterL")
         });
-        assert!(damaged.count() > 0, "no segment was in use");
+        assert!(corrupted.count() > 0, "no segment was in use");
     });
 }
 
 #[test]
-fn a_log_whose_mark_is_gone() {
-    becomes_another_node(|node| std::fs::remove_file(node.data.join("log/mark")).expect("the durable mark is removed"));
+fn missing_durable_mark_resets_node() {
+    expect_reset_after(|node| std::fs::remove_file(node.data.join("log/mark")).expect("the durable mark is removed"));
 }
 
 #[test]
-fn a_store_without_its_log() {
-    becomes_another_node(|node| std::fs::remove_dir_all(node.data.join("log")).expect("a log"));
+fn missing_log_resets_node() {
+    expect_reset_after(|node| std::fs::remove_dir_all(node.data.join("log")).expect("a log"));
 }
 
 #[test]
-fn a_truncated_table_file() {
-    becomes_another_node(|node| old_tables(node).iter().for_each(|(path, _)| halve(path)));
+fn truncated_sst_file_resets_node() {
+    expect_reset_after(|node| old_tables(node).iter().for_each(|(path, _)| halve(path)));
 }
 
 #[test]
-fn a_missing_table_file() {
-    becomes_another_node(|node| {
+fn missing_sst_file_resets_node() {
+    expect_reset_after(|node| {
         old_tables(node).iter().for_each(|(path, _)| std::fs::remove_file(path).expect("a table"))
     });
 }
 
 #[test]
-fn a_changed_value_in_a_table_file() {
-    let (mut cluster, victim) = filled(&[]);
+fn corrupt_sst_value_resets_node() {
+    let (mut cluster, victim) = start_with_data(&[]);
     let other = cluster.nodes[(victim + 1) % 3].http;
     let node = &mut cluster.nodes[victim];
     let before = node.id();
@@ -243,12 +243,12 @@ fn a_changed_value_in_a_table_file() {
     } else {
         assert_eq!(node.wait().code(), Some(1), "{}", node.said());
     }
-    expect_another(&mut cluster, victim, &before);
+    expect_reset(&mut cluster, victim, &before);
 }
 
 #[test]
-fn a_manifest_without_its_end_while_the_log_has_all_of_it() {
-    let (mut cluster, victim, id) = with_an_old_store(&[]);
+fn torn_manifest_is_recovered_from_log() {
+    let (mut cluster, victim, id) = start_and_roll_back_store(&[]);
     cluster.nodes[victim].start();
     cluster.nodes[victim].wait_ready();
     let node = &cluster.nodes[victim];
@@ -264,14 +264,14 @@ fn a_manifest_without_its_end_while_the_log_has_all_of_it() {
 }
 
 #[test]
-fn a_manifest_without_what_the_log_has_given_up() {
-    let (mut cluster, victim, id) = with_an_old_store(&[("consensus.log_retain_slots", "1")]);
-    expect_another(&mut cluster, victim, &id);
+fn torn_manifest_with_truncated_log_resets_node() {
+    let (mut cluster, victim, id) = start_and_roll_back_store(&[("consensus.log_retain_slots", "1")]);
+    expect_reset(&mut cluster, victim, &id);
     cluster.nodes[victim].wait_said("is older than its log");
 }
 
 #[test]
-fn a_disk_that_is_damaged_again_and_again_keeps_one_copy() {
+fn repeated_corruption_keeps_one_set_aside_copy() {
     let mut cluster = Cluster::start(1);
     put_patiently(cluster.nodes[0].http, "a", b"1");
     let second = cluster.push_node(&[]);
@@ -291,11 +291,12 @@ fn a_disk_that_is_damaged_again_and_again_keeps_one_copy() {
         let mut kept = files(&node.data, "");
         kept.sort();
         assert_eq!(kept, [node.data.join("log"), newest.clone(), node.data.join("store")], "round {round}");
-        assert_eq!(std::fs::read(newest.join("log/from-round")).expect("the marker file"), round.to_string().as_bytes());
+        assert_eq!(
+            std::fs::read(newest.join("log/from-round")).expect("the marker file"),
+            round.to_string().as_bytes()
+        );
     }
-    wait::until_true("both deletions are logged", || {
-        node.said().matches("deleted older set-aside data").count() == 2
-    });
+    wait::until_true("both deletions are logged", || node.said().matches("deleted older set-aside data").count() == 2);
     node.restart();
     node.wait_ready();
     node.wait_said("data of a previous node uses disk space");
@@ -303,7 +304,7 @@ fn a_disk_that_is_damaged_again_and_again_keeps_one_copy() {
 
 /// Checks that after `change` the node exits with `message` and keeps its data. After `undo`, the node must start with
 /// its old ID and data.
-fn is_refused_and_kept(says: &str, change: impl FnOnce(&Path), undo: impl FnOnce(&Path)) {
+fn expect_rejected_and_kept(message: &str, change: impl FnOnce(&Path), undo: impl FnOnce(&Path)) {
     let mut cluster = Cluster::start_with(1, &SETTINGS);
     let node = &mut cluster.nodes[0];
     fill(node);
@@ -312,7 +313,7 @@ fn is_refused_and_kept(says: &str, change: impl FnOnce(&Path), undo: impl FnOnce
     change(&store);
     node.start();
     assert_eq!(node.wait().code(), Some(1), "{}", node.said());
-    assert!(node.said().contains(says), "{}", node.said());
+    assert!(node.said().contains(message), "{}", node.said());
     assert!(!node.data.join("set-aside-1").exists());
     undo(&store);
     node.start();
@@ -322,19 +323,19 @@ fn is_refused_and_kept(says: &str, change: impl FnOnce(&Path), undo: impl FnOnce
 }
 
 #[test]
-fn a_store_of_a_newer_release() {
+fn newer_store_format_is_rejected_and_kept() {
     let newer = "2 of scatter-node 7.8.9\n";
-    let note = |store: &Path| store.join("FORMAT");
-    is_refused_and_kept(
+    let format_file = |store: &Path| store.join("FORMAT");
+    expect_rejected_and_kept(
         "written by a newer release: it has format 2 of scatter-node 7.8.9",
-        |store| std::fs::write(note(store), newer).expect("FORMAT is written"),
+        |store| std::fs::write(format_file(store), newer).expect("FORMAT is written"),
         // A store without a FORMAT file is valid, because the first release did not write one.
-        |store| std::fs::remove_file(note(store)).expect("FORMAT is removed"),
+        |store| std::fs::remove_file(format_file(store)).expect("FORMAT is removed"),
     );
 }
 
 #[test]
-fn a_table_file_of_a_newer_rocksdb() {
+fn newer_sst_format_is_rejected_and_kept() {
     // An SST file ends with a 4-byte format version and this 8-byte magic number.
     const TABLE_MAGIC: u64 = 0x88e2_41b7_85f4_cff7;
     let write_format = |store: &Path, format: Option<u32>| {
@@ -353,7 +354,7 @@ fn a_table_file_of_a_newer_rocksdb() {
         }
         found
     };
-    is_refused_and_kept(
+    expect_rejected_and_kept(
         "written by a newer release: Corruption: Corrupt or unsupported format_version 99",
         |store| assert_eq!(write_format(store, Some(99)), 6),
         |store| assert_eq!(write_format(store, Some(6)), 99),

@@ -21,7 +21,7 @@ fn wipe(cluster: &mut Cluster, index: usize) -> (String, String) {
 }
 
 #[test]
-fn a_wiped_node_does_not_vote_and_replaces_its_former_self_on_order() {
+fn wiped_node_does_not_vote_until_added() {
     let mut cluster = Cluster::start_with(3, &BY_HAND);
     let addresses = cluster.addresses();
     let admin = cluster.start_admin();
@@ -34,7 +34,7 @@ fn a_wiped_node_does_not_vote_and_replaces_its_former_self_on_order() {
     assert!(before.contains(&old));
     put_patiently(addresses[2], "while", b"wiped");
     assert_eq!(cluster.group().1, before, "the membership must not change");
-    no_majority_without(&mut cluster, 1, 2);
+    expect_no_majority(&mut cluster, 1, 2);
     replace_through_the_api(&cluster, &group, &old, &new);
     expect_three_voters(&cluster, &old, &new);
     // With node 1 down, a majority needs the new node's vote.
@@ -44,12 +44,12 @@ fn a_wiped_node_does_not_vote_and_replaces_its_former_self_on_order() {
     cluster.nodes[1].wait_ready();
 
     let (old, new) = wipe(&mut cluster, 1);
-    wait_known(&cluster, &new);
+    wait_until_listed(&cluster, &new);
     put_patiently(addresses[2], "while", b"two of three");
     assert_eq!(Operator { admin }.led(1), [group.as_str()]);
-    let order = ["members", &group, "--add", &new, "--remove", &old, "--yes"];
+    let args = ["members", &group, "--add", &new, "--remove", &old, "--yes"];
     let run =
-        Command::new(programs::path("scatterctl")).args(order).args(["--admin", &format!("http://{admin}")]).output();
+        Command::new(programs::path("scatterctl")).args(args).args(["--admin", &format!("http://{admin}")]).output();
     let run = run.expect("scatterctl");
     assert!(run.status.success(), "{}{}", String::from_utf8_lossy(&run.stdout), String::from_utf8_lossy(&run.stderr));
     expect_three_voters(&cluster, &old, &new);
@@ -64,7 +64,7 @@ fn a_wiped_node_does_not_vote_and_replaces_its_former_self_on_order() {
 }
 
 #[test]
-fn a_wiped_node_replaces_its_predecessor_without_the_usual_wait() {
+fn wiped_node_replaces_old_member_without_delay() {
     let mut cluster = Cluster::start(3);
     put_patiently(cluster.nodes[0].http, "a", b"1");
     let (old, new) = wipe(&mut cluster, 2);
@@ -73,7 +73,7 @@ fn a_wiped_node_replaces_its_predecessor_without_the_usual_wait() {
 }
 
 #[test]
-fn the_absence_of_a_member_survives_a_restart_of_all_nodes() {
+fn absence_timer_survives_cluster_restart() {
     // If the absence timer restarted from zero, the test would time out.
     let limit = wait::LIMIT + std::time::Duration::from_secs(5);
     let mut cluster = Cluster::start_with(3, &[("policy.replace_dead_after_ms", &limit.as_millis().to_string())]);
@@ -93,7 +93,7 @@ fn the_absence_of_a_member_survives_a_restart_of_all_nodes() {
 }
 
 /// Checks that no write is acknowledged while node `down` is stopped, because node `wiped` must not vote.
-fn no_majority_without(cluster: &mut Cluster, down: usize, wiped: usize) {
+fn expect_no_majority(cluster: &mut Cluster, down: usize, wiped: usize) {
     cluster.nodes[down].kill();
     for index in (0..3).filter(|index| *index != down) {
         let put = Request::new("PUT", "/v1/kv/minority").with_headers(&["Request-Timeout: 1500ms"]).with_body(b"x");
@@ -107,7 +107,7 @@ fn no_majority_without(cluster: &mut Cluster, down: usize, wiped: usize) {
 }
 
 /// Waits until the admin server lists the new node as alive.
-fn wait_known(cluster: &Cluster, new: &str) {
+fn wait_until_listed(cluster: &Cluster, new: &str) {
     let admin = cluster.admin.as_ref().expect("the server was started").http;
     wait::until_true("the admin server lists the new node", || {
         let nodes = http::get(admin, "/v1/nodes").expect("a reply").json();
@@ -119,7 +119,7 @@ fn wait_known(cluster: &Cluster, new: &str) {
 
 fn replace_through_the_api(cluster: &Cluster, group: &str, old: &str, new: &str) {
     let admin = cluster.admin.as_ref().expect("the server was started").http;
-    wait_known(cluster, new);
+    wait_until_listed(cluster, new);
     let operator = Operator { admin };
     let body = json!({ "add": [new], "remove": [old] }).to_string();
     let plan = operator.order(group, "members?dry_run=true", &body);

@@ -14,7 +14,7 @@ fn problem(node: &Member) -> String {
 }
 
 #[test]
-fn founders_with_different_lists_found_nothing_until_they_agree() {
+fn conflicting_member_lists_block_bootstrap() {
     let mut cluster = Cluster::prepare(3, &[]);
     let all = cluster.peers();
     // Each node gets a different list. The node with the smallest ID proposes its list, and the others reject it.
@@ -39,42 +39,42 @@ fn founders_with_different_lists_found_nothing_until_they_agree() {
     }
     cluster.start_nodes();
     cluster.wait_ready();
-    expect_one_ring(&cluster);
+    expect_one_cluster(&cluster);
     put_patiently(cluster.nodes[0].http, "a", b"1");
     assert_eq!(get_patiently(cluster.nodes[2].http, "a").as_deref(), Some(&b"1"[..]));
 }
 
-fn expect_one_ring(cluster: &Cluster) {
+fn expect_one_cluster(cluster: &Cluster) {
     let ids: Vec<Option<String>> = cluster.nodes.iter().map(cluster_id).collect();
     assert!(ids[0].is_some() && ids.iter().all(|id| *id == ids[0]), "the nodes are not in one cluster: {ids:?}");
 }
 
 #[test]
-fn a_newcomer_says_which_seeds_do_not_answer() {
+fn joining_node_reports_unreachable_seeds() {
     let mut cluster = Cluster::prepare(1, &[]);
     cluster.start_nodes();
     cluster.wait_ready();
     let seed = cluster.nodes[0].peer.to_string();
-    let newcomer = cluster.push_node(&[]);
-    cluster.nodes[newcomer].set("cluster.seeds", &seed);
+    let new_node = cluster.push_node(&[]);
+    cluster.nodes[new_node].set("cluster.seeds", &seed);
     cluster.nodes[0].kill();
-    cluster.nodes[newcomer].start();
-    let node = &cluster.nodes[newcomer];
+    cluster.nodes[new_node].start();
+    let node = &cluster.nodes[new_node];
     wait::until_true("/readyz and /v1/status report the problem", || {
         let ready = http::get(node.http, "/readyz").map(|ready| (ready.status, ready.text().contains(&seed)));
         ready.is_ok_and(|ready| ready == (503, true)) && problem(node).contains(&seed)
     });
     wait::until_true("the node logs a warning", || {
-        let said = node.said();
-        said.lines().any(|line| line.contains("WARN") && line.contains("its seeds") && line.contains(&seed))
+        let output = node.said();
+        output.lines().any(|line| line.contains("WARN") && line.contains("its seeds") && line.contains(&seed))
     });
     cluster.nodes[0].start();
-    cluster.nodes[newcomer].wait_ready();
-    wait::until_true("the problem clears", || problem(&cluster.nodes[newcomer]).is_empty());
+    cluster.nodes[new_node].wait_ready();
+    wait::until_true("the problem clears", || problem(&cluster.nodes[new_node]).is_empty());
 }
 
 #[test]
-fn a_founder_that_the_others_do_not_name_joins_them() {
+fn node_omitted_by_other_initial_members_joins() {
     let mut cluster = Cluster::prepare(3, &[]);
     let all = cluster.peers();
     let two = format!("{},{}", cluster.nodes[0].peer, cluster.nodes[1].peer);
@@ -90,23 +90,23 @@ fn a_founder_that_the_others_do_not_name_joins_them() {
     // The third node discovers the cluster and joins. It cannot join if it drew the smallest ID and has already
     // committed to its own list.
     let third = &mut cluster.nodes[2];
-    let stays_apart = wait::until("the third node joins or reports that it must be wiped", || {
-        let apart = problem(third).contains("start this node on an empty data directory");
-        (apart || cluster_id(third).is_some()).then_some(apart)
+    let needs_wipe = wait::until("the third node joins or reports that it must be wiped", || {
+        let is_stuck = problem(third).contains("start this node on an empty data directory");
+        (is_stuck || cluster_id(third).is_some()).then_some(is_stuck)
     });
-    if stays_apart {
+    if needs_wipe {
         third.kill();
         std::fs::remove_dir_all(&third.data).expect("data to wipe");
         third.start();
     }
     third.wait_ready();
     assert_eq!(third.role(), "", "the node must join without a replica");
-    expect_one_ring(&cluster);
+    expect_one_cluster(&cluster);
     assert_eq!(get_patiently(cluster.nodes[2].http, "a").as_deref(), Some(&b"1"[..]));
 }
 
 #[test]
-fn a_founder_alone_founds_nothing_and_says_so() {
+fn bootstrap_needs_all_initial_members() {
     let mut cluster = Cluster::prepare(3, &[]);
     cluster.nodes[0].start();
     let node = &cluster.nodes[0];
@@ -124,7 +124,7 @@ fn a_founder_alone_founds_nothing_and_says_so() {
 }
 
 #[test]
-fn a_wiped_single_founder_does_not_found_again() {
+fn wiped_sole_member_does_not_bootstrap_again() {
     let mut cluster = Cluster::start(1);
     put_patiently(cluster.nodes[0].http, "a", b"1");
     let second = cluster.push_node(&[]);
@@ -151,20 +151,20 @@ fn a_wiped_single_founder_does_not_found_again() {
 }
 
 #[test]
-fn a_node_of_another_cluster_is_refused() {
+fn node_with_other_cluster_name_is_rejected() {
     let mut cluster = Cluster::start(1);
     put_patiently(cluster.nodes[0].http, "a", b"1");
     let mut others = Cluster::prepare(1, &[]);
     let seeds = format!("{},{}", cluster.peers(), others.peers());
-    let stranger = &mut others.nodes[0];
-    stranger.set("cluster.name", "another");
-    stranger.set("cluster.founders", "");
-    stranger.set("cluster.seeds", &seeds);
-    stranger.start();
+    let foreign_node = &mut others.nodes[0];
+    foreign_node.set("cluster.name", "another");
+    foreign_node.set("cluster.founders", "");
+    foreign_node.set("cluster.seeds", &seeds);
+    foreign_node.start();
     wait::until_true("either node logs the rejection", || {
-        cluster.nodes[0].said().contains("another") || stranger.said().contains("rejected")
+        cluster.nodes[0].said().contains("another") || foreign_node.said().contains("rejected")
     });
-    assert_eq!(cluster_id(stranger), None, "{}", stranger.said());
+    assert_eq!(cluster_id(foreign_node), None, "{}", foreign_node.said());
     let nodes = cluster.start_admin();
     let nodes = http::get(nodes, "/v1/nodes").expect("a reply").json();
     let ids: Vec<String> = nodes["nodes"].as_array().expect("nodes").iter().map(|node| text(&node["id"])).collect();
@@ -172,24 +172,24 @@ fn a_node_of_another_cluster_is_refused() {
 }
 
 #[test]
-fn a_node_of_another_ring_of_the_same_name_is_refused() {
+fn node_with_other_cluster_id_is_rejected() {
     let mut cluster = Cluster::start(1);
     put_patiently(cluster.nodes[0].http, "a", b"ours");
     let mut others = Cluster::start(1);
-    let stranger = &mut others.nodes[0];
-    put_patiently(stranger.http, "a", b"theirs");
-    let rings = [cluster_id(&cluster.nodes[0]), cluster_id(stranger)];
+    let foreign_node = &mut others.nodes[0];
+    put_patiently(foreign_node.http, "a", b"theirs");
+    let rings = [cluster_id(&cluster.nodes[0]), cluster_id(foreign_node)];
     assert_ne!(rings[0], rings[1]);
-    stranger.kill();
-    stranger.set("cluster.seeds", &cluster.peers());
-    stranger.start();
-    stranger.wait_ready();
+    foreign_node.kill();
+    foreign_node.set("cluster.seeds", &cluster.peers());
+    foreign_node.start();
+    foreign_node.wait_ready();
     wait::until_true("either node logs the rejection", || {
-        [&cluster.nodes[0], stranger].iter().any(|node| node.said().contains("the cluster here is "))
+        [&cluster.nodes[0], foreign_node].iter().any(|node| node.said().contains("the cluster here is "))
     });
-    assert_eq!([cluster_id(&cluster.nodes[0]), cluster_id(stranger)], rings);
+    assert_eq!([cluster_id(&cluster.nodes[0]), cluster_id(foreign_node)], rings);
     assert_eq!(get_patiently(cluster.nodes[0].http, "a").as_deref(), Some(&b"ours"[..]));
-    assert_eq!(get_patiently(stranger.http, "a").as_deref(), Some(&b"theirs"[..]));
+    assert_eq!(get_patiently(foreign_node.http, "a").as_deref(), Some(&b"theirs"[..]));
     let admin = cluster.start_admin();
     let nodes = http::get(admin, "/v1/nodes").expect("a reply").json();
     let ids: Vec<String> = nodes["nodes"].as_array().expect("nodes").iter().map(|node| text(&node["id"])).collect();
@@ -197,7 +197,7 @@ fn a_node_of_another_ring_of_the_same_name_is_refused() {
 }
 
 #[test]
-fn a_node_that_the_founders_do_not_name_says_so() {
+fn node_reports_that_it_is_not_an_initial_member() {
     let mut cluster = Cluster::prepare(2, &[]);
     let other = cluster.nodes[1].peer.to_string();
     let node = &mut cluster.nodes[0];
@@ -206,14 +206,14 @@ fn a_node_that_the_founders_do_not_name_says_so() {
     node.start();
     wait::until_true("/readyz and /v1/status report the problem", || {
         let ready = http::get(node.http, "/readyz");
-        let is_told = |text: &str| text.contains("`cluster.founders` does not list this node");
-        ready.is_ok_and(|ready| ready.status == 503 && is_told(&ready.text())) && is_told(&problem(node))
+        let has_message = |text: &str| text.contains("`cluster.founders` does not list this node");
+        ready.is_ok_and(|ready| ready.status == 503 && has_message(&ready.text())) && has_message(&problem(node))
     });
     node.wait_said("`cluster.founders` does not list this node");
 }
 
 #[test]
-fn founders_need_no_seeds_and_say_whom_they_wait_for() {
+fn bootstrap_without_seeds_reports_missing_members() {
     let mut cluster = Cluster::prepare(3, &[]);
     for node in &mut cluster.nodes {
         // This is the default value, which counts as unset.

@@ -19,7 +19,7 @@ const DROPPED: &str = "scatter_trace_spans_dropped_total";
 
 /// A span that the collector has received.
 #[derive(Clone, Debug)]
-struct Seen {
+struct ReceivedSpan {
     program: String,
     name: String,
     trace: Vec<u8>,
@@ -30,22 +30,22 @@ struct Seen {
 
 /// A mock OTLP/HTTP collector.
 #[derive(Clone)]
-struct Receiver {
+struct Collector {
     address: SocketAddr,
-    seen: Arc<Mutex<Vec<Seen>>>,
+    received: Arc<Mutex<Vec<ReceivedSpan>>>,
 }
 
-impl Receiver {
+impl Collector {
     fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let receiver = Self { address: listener.local_addr().expect("bound"), seen: Arc::default() };
-        let taking = receiver.clone();
-        std::thread::spawn(move || listener.incoming().flatten().for_each(|stream| taking.take(stream)));
-        receiver
+        let collector = Self { address: listener.local_addr().expect("bound"), received: Arc::default() };
+        let server = collector.clone();
+        std::thread::spawn(move || listener.incoming().flatten().for_each(|stream| server.serve(stream)));
+        collector
     }
 
     /// Serves one export request and closes the connection.
-    fn take(&self, stream: TcpStream) {
+    fn serve(&self, stream: TcpStream) {
         let mut reader = BufReader::new(stream);
         let (mut line, mut length) = (String::new(), 0);
         reader.read_line(&mut line).expect("a request");
@@ -60,42 +60,54 @@ impl Receiver {
         let mut body = vec![0; length];
         reader.read_exact(&mut body).expect("a body");
         let batch = ExportTraceServiceRequest::decode(&body[..]).expect("OTLP");
-        self.seen.lock().expect("the lock is not poisoned").extend(batch.resource_spans.into_iter().flat_map(seen));
+        self.received
+            .lock()
+            .expect("the lock is not poisoned")
+            .extend(batch.resource_spans.into_iter().flat_map(decode_spans));
         reader.get_mut().write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n").expect("sent");
     }
 
-    fn seen(&self) -> Vec<Seen> {
-        self.seen.lock().expect("the lock is not poisoned").clone()
+    fn received(&self) -> Vec<ReceivedSpan> {
+        self.received.lock().expect("the lock is not poisoned").clone()
     }
 }
 
-fn seen(from: opentelemetry_proto::tonic::trace::v1::ResourceSpans) -> Vec<Seen> {
+fn decode_spans(from: opentelemetry_proto::tonic::trace::v1::ResourceSpans) -> Vec<ReceivedSpan> {
     let resource = from.resource.expect("a resource");
     let name = resource.attributes.into_iter().find(|attribute| attribute.key == "service.name");
-    let Some(Text::StringValue(program)) = name.and_then(|name| name.value?.value) else { panic!("service.name is missing") };
+    let Some(Text::StringValue(program)) = name.and_then(|name| name.value?.value) else {
+        panic!("service.name is missing")
+    };
     let spans = from.scope_spans.into_iter().flat_map(|scope| scope.spans);
-    let seen = spans.map(|span| {
+    let received = spans.map(|span| {
         assert!(0 < span.start_time_unix_nano && span.start_time_unix_nano <= span.end_time_unix_nano, "{span:?}");
         let (program, kind) = (program.clone(), span.kind());
-        Seen { program, kind, name: span.name, trace: span.trace_id, span: span.span_id, parent: span.parent_span_id }
+        ReceivedSpan {
+            program,
+            kind,
+            name: span.name,
+            trace: span.trace_id,
+            span: span.span_id,
+            parent: span.parent_span_id,
+        }
     });
-    seen.collect()
+    received.collect()
 }
 
-fn send_spans(member: &mut Member, to: SocketAddr) {
+fn enable_export(member: &mut Member, to: SocketAddr) {
     member.set("trace.otlp", &format!("http://{to}"));
     member.set("trace.sample", "0");
 }
 
 #[test]
-fn the_spans_of_a_request_make_one_trace_over_all_programs() {
-    let receiver = Receiver::start();
+fn gateway_and_node_spans_form_one_trace() {
+    let collector = Collector::start();
     let mut cluster = Cluster::prepare(3, &[]);
-    cluster.nodes.iter_mut().for_each(|node| send_spans(node, receiver.address));
+    cluster.nodes.iter_mut().for_each(|node| enable_export(node, collector.address));
     cluster.start_nodes();
     cluster.wait_ready();
     let gateway = cluster.prepare_gateway();
-    send_spans(gateway, receiver.address);
+    enable_export(gateway, collector.address);
     gateway.start();
     gateway.wait_ready();
     let gateway = gateway.http;
@@ -106,10 +118,10 @@ fn the_spans_of_a_request_make_one_trace_over_all_programs() {
     assert_eq!((put.status, put.header("x-request-id")), (200, Some("4bf92f3577b34da6a3ce929d0e0e4736")));
     let wanted = ["PUT /v1/kv/{key}", "call node", "write", "queue", "apply"];
     wait::until_true("all spans have arrived", || {
-        let names: BTreeSet<String> = receiver.seen().into_iter().map(|span| span.name).collect();
+        let names: BTreeSet<String> = collector.received().into_iter().map(|span| span.name).collect();
         wanted.iter().all(|name| names.contains(*name))
     });
-    let spans = receiver.seen();
+    let spans = collector.received();
     assert!(spans.iter().all(|span| span.trace == 0x4bf9_2f35_77b3_4da6_a3ce_929d_0e0e_4736_u128.to_be_bytes()));
     let named = |name: &str| spans.iter().find(|span| span.name == name).expect(name);
     let (whole, write, apply) = (named(wanted[0]), named("write"), named("apply"));
@@ -123,10 +135,10 @@ fn the_spans_of_a_request_make_one_trace_over_all_programs() {
 }
 
 /// Traces every request to a collector that accepts no spans. Checks that the gateway drops them and keeps serving.
-fn lose_spans(to: SocketAddr) {
+fn expect_dropped_spans(to: SocketAddr) {
     let mut cluster = Cluster::start(1);
     let gateway = cluster.prepare_gateway();
-    send_spans(gateway, to);
+    enable_export(gateway, to);
     gateway.set("trace.sample", "1");
     gateway.start();
     gateway.wait_ready();
@@ -144,40 +156,40 @@ fn lose_spans(to: SocketAddr) {
 }
 
 #[test]
-fn a_receiver_that_never_answers_holds_nobody_up() {
+fn unresponsive_collector_does_not_block_requests() {
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    lose_spans(silent.local_addr().expect("bound"));
+    expect_dropped_spans(silent.local_addr().expect("bound"));
 }
 
 #[test]
-fn a_receiver_that_is_gone_holds_nobody_up() {
+fn absent_collector_does_not_block_requests() {
     // Reserve a port without listening on it, so that connections are refused.
     let port = scatter_e2e::ports::take();
-    lose_spans(port.address);
+    expect_dropped_spans(port.address);
 }
 
 #[test]
-fn the_id_of_a_request_is_in_replies_and_logs() {
+fn request_id_appears_in_replies_and_logs() {
     let mut cluster = Cluster::prepare(3, &[("log.format", "json"), ("log.level", "info,request=debug")]);
     cluster.start_nodes();
     cluster.wait_ready();
     let gateway = cluster.start_gateway();
     put_patiently(gateway, "a", b"value");
-    let ask = |to, path: &str, id: &str| {
+    let get_with_id = |to, path: &str, id: &str| {
         Request::new("GET", path).with_headers(&[&format!("X-Request-Id: {id}")]).ask(to).expect("a reply")
     };
     for address in [gateway, cluster.nodes[0].http] {
-        let missing = ask(address, "/v1/kv/none", "mine-1");
+        let missing = get_with_id(address, "/v1/kv/none", "mine-1");
         assert_eq!((missing.status, missing.header("x-request-id")), (404, Some("mine-1")));
         assert_eq!(missing.json()["request_id"], "mine-1");
         for path in ["/v1/kv/a", "/livez", "/nothing"] {
-            let replaced = ask(address, path, "not good");
+            let replaced = get_with_id(address, path, "not good");
             let id = replaced.header("x-request-id").expect("an id").to_owned();
             assert!(id.len() == 32 && id.bytes().all(|digit| digit.is_ascii_hexdigit()), "{path}: {id}");
             assert_eq!(replaced.json()["request_id"].as_str().unwrap_or(&id), id);
         }
     }
-    assert_eq!(ask(gateway, "/v1/kv/a", "mine-2").status, 200);
+    assert_eq!(get_with_id(gateway, "/v1/kv/a", "mine-2").status, 200);
     let logged = |node: &Member| {
         let log = node.said();
         let mut lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
@@ -187,7 +199,7 @@ fn the_id_of_a_request_is_in_replies_and_logs() {
 }
 
 #[test]
-fn scatterctl_tells_where_the_time_went() {
+fn scatterctl_trace_reports_step_times() {
     let mut cluster = Cluster::start(3);
     let gateway = cluster.start_gateway();
     let leader = cluster.nodes[cluster.leader()].id();
@@ -208,14 +220,14 @@ fn scatterctl_tells_where_the_time_went() {
         let steps = trace["steps"].as_array().expect("steps");
         let took = |name: &str| steps.iter().find(|step| step["step"] == name).and_then(|step| step["ms"].as_f64());
         // Check the sum of both steps, because the leader's own fsync may finish last.
-        let on_disks = took("sync").zip(took("agree")).map(|(sync, agree)| sync + agree);
-        assert!(on_disks.is_some_and(|took| took > 0.0), "{put}");
+        let commit_ms = took("sync").zip(took("agree")).map(|(sync, agree)| sync + agree);
+        assert!(commit_ms.is_some_and(|took| took > 0.0), "{put}");
         let sum: f64 = steps.iter().filter_map(|step| step["ms"].as_f64()).sum();
         let whole = trace["ms"].as_f64().expect("the total time");
         assert!((sum - whole).abs() < 0.1, "{sum} of {whole}: {put}");
     }
     let get = run(&["get", "a", "--trace"], gateway);
     assert_eq!(get.stdout, b"b", "--trace must not change standard output");
-    let told = String::from_utf8(get.stderr).expect("UTF-8");
-    assert!(told.contains(&format!("node {leader}")) && told.contains("\ntotal "), "{told}");
+    let report = String::from_utf8(get.stderr).expect("UTF-8");
+    assert!(report.contains(&format!("node {leader}")) && report.contains("\ntotal "), "{report}");
 }

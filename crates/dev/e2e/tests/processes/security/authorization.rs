@@ -1,20 +1,20 @@
 //! Authentication, authorization and quotas on the HTTP ports of the node, gateway and admin server.
 
-use super::{add_caller, admin, ask, gateway, reload};
+use super::{add_user, admin, gateway, reload, send};
 use scatter_e2e::cluster::{Cluster, get_patiently, put_patiently};
 use scatter_e2e::http::{self, Connection, Proof, Request};
 use scatter_e2e::secure::Security;
 use scatter_e2e::wait;
 use serde_json::Value;
 
-fn nobody(security: &Security) -> Proof {
+fn anonymous(security: &Security) -> Proof {
     Proof { header: None, ..security.operator() }
 }
 
 #[test]
-fn no_route_of_any_document_is_left_out() {
+fn every_documented_route_enforces_its_access_rule() {
     let (mut cluster, security) = Cluster::prepare_secure(1);
-    let (nobody, idle) = (nobody(&security), add_caller(&security, "idle", "", ""));
+    let (anonymous, unprivileged) = (anonymous(&security), add_user(&security, "idle", "", ""));
     cluster.start_all();
     let (group, _) = cluster.group();
     put_patiently(cluster.nodes[0].http, "there", b"1");
@@ -23,14 +23,14 @@ fn no_route_of_any_document_is_left_out() {
         for (path, item) in document["paths"].as_object().expect("paths") {
             for method in ["GET", "PUT", "POST", "DELETE", "PATCH", "OPTIONS"] {
                 let is_open = ["/", "/livez", "/readyz"].contains(&path.as_str());
-                let takes_a_name = ["/version", "/openapi.json", "/v1/auth"].contains(&path.as_str());
+                let needs_only_login = ["/version", "/openapi.json", "/v1/auth"].contains(&path.as_str());
                 let listed = &item[method.to_lowercase()]["responses"];
                 // The status must not reveal whether the key or group exists.
-                let [there, missing] = [("there", group.as_str()), ("other", "ab")].map(|(key, id)| {
+                let [existing, missing] = [("there", group.as_str()), ("other", "ab")].map(|(key, id)| {
                     let path = path.replace("{key}", key).replace("{id}", id);
-                    [&nobody, &idle].map(|proof| ask(proof, program, method, &path).status)
+                    [&anonymous, &unprivileged].map(|credentials| send(credentials, program, method, &path).status)
                 });
-                let expected = match (is_open, takes_a_name, listed.is_object()) {
+                let expected = match (is_open, needs_only_login, listed.is_object()) {
                     (true, _, true) => vec![[200, 200]],
                     (true, _, false) => vec![[405, 405], [401, 405]],
                     (false, true, true) => vec![[401, 200]],
@@ -38,23 +38,26 @@ fn no_route_of_any_document_is_left_out() {
                     (false, _, false) => vec![[401, 403], [401, 405]],
                 };
                 assert!(
-                    there == missing && expected.contains(&there),
-                    "{method} {path} at {program}: {there:?}, {missing:?}"
+                    existing == missing && expected.contains(&existing),
+                    "{method} {path} at {program}: {existing:?}, {missing:?}"
                 );
                 assert!(
-                    listed.is_null() || there.iter().all(|status| listed[status.to_string()].is_object()),
+                    listed.is_null() || existing.iter().all(|status| listed[status.to_string()].is_object()),
                     "{path}"
                 );
             }
         }
-        assert_eq!([&nobody, &idle].map(|proof| ask(proof, program, "GET", "/v1/none").status), [401, 404]);
+        assert_eq!(
+            [&anonymous, &unprivileged].map(|credentials| send(credentials, program, "GET", "/v1/none").status),
+            [401, 404]
+        );
     }
 }
 
 #[test]
-fn canaries_are_found_nowhere() {
+fn secrets_do_not_leak() {
     let (mut cluster, security) = Cluster::prepare_secure(3);
-    let shop = add_caller(&security, "shop", "write = [\"orders/\"]", "");
+    let shop = add_user(&security, "shop", "write = [\"orders/\"]", "");
     let audit = |name: &str| security.path(&format!("{name}.audit"));
     for member in cluster.members() {
         member.set("log.level", "debug");
@@ -65,18 +68,18 @@ fn canaries_are_found_nowhere() {
     let token = header.rsplit(' ').next().expect("a token");
     let (jwt, value, key) =
         ("eyJhbGciOiJFUzI1NiJ9.eyJpc3MiOiJjYW5hcnkifQ.Y2FuYXJ5LXNpZ25hdHVyZQ", "canary-value", "canary-key");
-    let mut told = String::new();
+    let mut visible = String::new();
     for to in [cluster.nodes[0].http, gateway(&mut cluster).http, admin(&mut cluster).http] {
         let with = |header: String| Proof { header: Some(header), ..shop.clone() };
-        let put = |path: &str, proof: &Proof, headers: &[&str]| {
+        let put = |path: &str, credentials: &Proof, headers: &[&str]| {
             Request::new("PUT", path)
-                .with_proof(proof)
+                .with_proof(credentials)
                 .with_headers(headers)
                 .with_body(value.as_bytes())
                 .ask(to)
                 .expect("a reply")
         };
-        for (path, proof, headers, status) in [
+        for (path, credentials, headers, status) in [
             ("/v1/kv/orders/1", &with(format!("Authorization: Bearer {jwt}")), &[][..], 401),
             ("/v1/kv/orders/1", &with(format!("{header}x")), &[], 401),
             ("/v1/kv/orders/1", &with(format!("Authorization: Basic {token}")), &[], 401),
@@ -87,29 +90,31 @@ fn canaries_are_found_nowhere() {
             (&format!("/v1/kv/orders/1?a=b&access_token={token}"), &shop, &[], 400),
             ("/v1/kv/orders/1", &Proof { tls: None, ..shop.clone() }, &[], 400),
         ] {
-            let reply = put(path, proof, headers);
+            let reply = put(path, credentials, headers);
             assert!(reply.status == status && reply.is_not_applied(), "{path}: {reply:?}");
-            told += &format!("{reply:?}{}", reply.text());
+            visible += &format!("{reply:?}{}", reply.text());
         }
         for headers in [&[][..], &["If-Match: \"1\""], &["Request-Timeout: soon"], &["Scatter-Trace: times"]] {
-            told += &put("/v1/kv/orders/1", &shop, headers).text();
+            visible += &put("/v1/kv/orders/1", &shop, headers).text();
         }
     }
-    let refused = ask(&shop, gateway(&mut cluster).http, "GET", &format!("/v1/kv/{key}"));
+    let rejected = send(&shop, gateway(&mut cluster).http, "GET", &format!("/v1/kv/{key}"));
     assert!(
-        refused.status == 403 && refused.text().contains(&format!("shop may not read {key}")),
+        rejected.status == 403 && rejected.text().contains(&format!("shop may not read {key}")),
         "{}",
-        refused.text()
+        rejected.text()
     );
     assert_eq!(get_patiently(cluster.nodes[1].http, "orders/1").as_deref(), Some(value.as_bytes()));
     let (group, _) = cluster.group();
-    let order = Request::new("POST", &format!("/v1/groups/{group}/split"))
+    let split = Request::new("POST", &format!("/v1/groups/{group}/split"))
         .with_body(br#"{"at":"80"}"#)
         .ask(admin(&mut cluster).http);
-    assert_eq!(order.expect("a reply").status, 200);
+    assert_eq!(split.expect("a reply").status, 200);
 
     let read = |name: &str| std::fs::read_to_string(audit(name)).expect("an audit log");
-    wait::until_true("the audit events are written", || read("gateway").contains(key) && read("admin").contains("order_ended"));
+    wait::until_true("the audit events are written", || {
+        read("gateway").contains(key) && read("admin").contains("order_ended")
+    });
     let lines: Vec<Value> = read("admin").lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
     let of = |event: &str| lines.iter().find(|line| line["event"] == event).expect(event);
     assert!(
@@ -118,20 +123,20 @@ fn canaries_are_found_nowhere() {
     assert_eq!(of("exposed")["caller"], "shop (exposed)");
     let mut audited = String::new();
     for member in cluster.members() {
-        told += &(member.said() + &member.process().command_line_and_environment());
+        visible += &(member.said() + &member.process().command_line_and_environment());
         for path in ["/metrics", "/v1/status", "/v1/ring", "/v1/operations", "/v1/auth"] {
-            told += &http::get(member.http, path).expect("a reply").text();
+            visible += &http::get(member.http, path).expect("a reply").text();
         }
         audited += &read(&member.name);
     }
-    assert!(told.contains("DEBUG") && !told.contains(key));
+    assert!(visible.contains("DEBUG") && !visible.contains(key));
     for canary in [token, value, security.read("operator.token").trim()].into_iter().chain(jwt.split('.')) {
-        assert!(!told.contains(canary) && !audited.contains(canary), "{canary}");
+        assert!(!visible.contains(canary) && !audited.contains(canary), "{canary}");
     }
 }
 
 #[test]
-fn large_pages_come_whole_through_tls() {
+fn large_pages_arrive_intact_over_tls() {
     let (mut cluster, _security) = Cluster::prepare_secure(1);
     cluster.start_all();
     let data = gateway(&mut cluster).http;
@@ -139,8 +144,9 @@ fn large_pages_come_whole_through_tls() {
     for (index, value) in values.iter().enumerate() {
         put_patiently(data, &format!("large/{index}"), value.as_bytes());
     }
-    let asked: Vec<_> = (0..8).map(|_| Request::new("GET", "/v1/kv?prefix=large/").send(data).expect("sent")).collect();
-    for sent in asked {
+    let requests: Vec<_> =
+        (0..8).map(|_| Request::new("GET", "/v1/kv?prefix=large/").send(data).expect("sent")).collect();
+    for sent in requests {
         let page = sent.reply().expect("a page").json();
         let listed = page["keys"].as_array().expect("keys").iter().map(|row| row["value"].as_str());
         assert!(listed.eq(values.iter().map(|value| Some(value.as_str()))));
@@ -148,10 +154,10 @@ fn large_pages_come_whole_through_tls() {
 }
 
 #[test]
-fn a_token_that_is_taken_out_is_cut_off_with_its_streams() {
+fn removing_token_ends_its_streams() {
     let (mut cluster, security) = Cluster::prepare_secure(1);
     let without = security.read("auth.toml");
-    let watcher = add_caller(&security, "watcher", "read = [\"a\"]\nwrite = [\"a\"]\nstatus = true", "");
+    let watcher = add_user(&security, "watcher", "read = [\"a\"]\nwrite = [\"a\"]\nstatus = true", "");
     cluster.start_all();
     let (data, admin) = (gateway(&mut cluster).http, admin(&mut cluster).http);
     put_patiently(data, "a", b"1");
@@ -170,24 +176,24 @@ fn a_token_that_is_taken_out_is_cut_off_with_its_streams() {
 }
 
 #[test]
-fn a_caller_over_a_limit_hears_which_and_others_nothing() {
+fn quota_rejects_only_offending_user() {
     let (mut cluster, security) = Cluster::prepare_secure(1);
     let limits = ["requests_per_second", "bytes_per_second", "connections"];
-    let callers = limits.map(|limit| add_caller(&security, limit, "read = [\"a\"]", &format!("{limit} = 1")));
+    let users = limits.map(|limit| add_user(&security, limit, "read = [\"a\"]", &format!("{limit} = 1")));
     cluster.start_all();
     let data = gateway(&mut cluster).http;
-    for (limit, caller) in limits.iter().zip(&callers) {
+    for (limit, user) in limits.iter().zip(&users) {
         let mut open = Vec::new();
-        let refused = wait::until("a rejection", || {
+        let rejected = wait::until("a rejection", || {
             let mut connection = Connection::new(data);
-            let reply = connection.ask(Request::new("GET", "/v1/kv/a").with_proof(caller)).expect("a reply");
+            let reply = connection.ask(Request::new("GET", "/v1/kv/a").with_proof(user)).expect("a reply");
             open.push(connection);
             (reply.status != 404).then_some(reply)
         });
-        assert!(refused.status == 429 && refused.text().contains(&format!("`{limit}` of 1")), "{}", refused.text());
-        assert!(refused.header("retry-after").is_some() && refused.is_not_applied());
+        assert!(rejected.status == 429 && rejected.text().contains(&format!("`{limit}` of 1")), "{}", rejected.text());
+        assert!(rejected.header("retry-after").is_some() && rejected.is_not_applied());
         assert_eq!(
-            (http::get(data, "/v1/kv/a").expect("a reply").status, ask(caller, data, "GET", "/readyz").status),
+            (http::get(data, "/v1/kv/a").expect("a reply").status, send(user, data, "GET", "/readyz").status),
             (404, 200)
         );
     }
@@ -195,12 +201,12 @@ fn a_caller_over_a_limit_hears_which_and_others_nothing() {
 }
 
 #[test]
-fn requests_go_on_while_the_audits_disk_is_full() {
+fn requests_succeed_when_audit_disk_is_full() {
     let (mut cluster, security) = Cluster::prepare_secure(1);
     gateway(&mut cluster).set("auth.audit_file", "/dev/full");
     cluster.start_all();
     let data = gateway(&mut cluster).http;
-    assert_eq!(ask(&nobody(&security), data, "GET", "/v1/kv/a").status, 401);
+    assert_eq!(send(&anonymous(&security), data, "GET", "/v1/kv/a").status, 401);
     put_patiently(data, "a", b"1");
     // Two audit events are lost: the loading of the security files and the rejected request.
     wait::until_true("the lost audit events are counted", || http::metric(data, "scatter_audit_lost_total") == Some(2));

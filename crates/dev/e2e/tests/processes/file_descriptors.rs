@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use std::process::Command;
 
 /// The node's limit on open files.
-const FILES: usize = 300;
+const MAX_OPEN_FILES: usize = 300;
 const VALUE_BYTES: usize = 200_000;
 
 /// Starts the cluster's only node with a low limit on open files.
@@ -15,7 +15,7 @@ fn start_with_few_files(cluster: &Cluster) -> Process {
     let node = &cluster.nodes[0];
     let command = node.command();
     let mut limited = Command::new("sh");
-    limited.args(["-c", &format!(r#"ulimit -n {FILES} && exec "$0" "$@""#)]);
+    limited.args(["-c", &format!(r#"ulimit -n {MAX_OPEN_FILES} && exec "$0" "$@""#)]);
     limited.arg(command.get_program()).args(command.get_args());
     let process = Process::start(&node.name, limited, &node.data.with_extension("log"));
     wait::until_true("the node is ready", || http::get(node.http, "/readyz").is_ok_and(|reply| reply.status == 200));
@@ -23,7 +23,7 @@ fn start_with_few_files(cluster: &Cluster) -> Process {
 }
 
 #[test]
-fn a_node_whose_clients_took_all_descriptors_goes_on_without_them() {
+fn node_recovers_from_descriptor_exhaustion() {
     // These small sizes make the store and the log open new files constantly.
     let small = [
         ("storage.memtable_bytes", "1048576"),
@@ -34,7 +34,7 @@ fn a_node_whose_clients_took_all_descriptors_goes_on_without_them() {
     let mut process = start_with_few_files(&cluster);
     let at = cluster.nodes[0].http;
     put_patiently(at, "first", b"1");
-    let idle: Vec<TcpStream> = (0..2 * FILES).map(|_| TcpStream::connect(at).expect("connected")).collect();
+    let idle: Vec<TcpStream> = (0..2 * MAX_OPEN_FILES).map(|_| TcpStream::connect(at).expect("connected")).collect();
     // These writes may fail while the idle connections are open. The test only checks recovery afterwards.
     for number in 0..40 {
         let (path, value) = (format!("/v1/kv/crowded/{number}"), small_disk::noise(number, VALUE_BYTES));

@@ -7,33 +7,33 @@ use scatter_e2e::workload::Workload;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
-const WANTED: u64 = 10_000;
+const CONNECTIONS: u64 = 10_000;
 /// File descriptors that the test needs in addition to the idle connections.
 const OTHER_FILES: u64 = 500;
 /// Upper bound on the node's memory use for a connection that has not sent a request.
-const MOST_BYTES: u64 = 8192;
+const MAX_CONNECTION_BYTES: u64 = 8192;
 
 fn open_connections(at: SocketAddr) -> u64 {
     http::metric(at, "scatter_http_connections").expect("a count")
 }
 
 #[test]
-fn ten_thousand_idle_connections_hold_nobody_up() {
+fn idle_connections_do_not_block_requests() {
     let limit = rlimit::increase_nofile_limit(u64::MAX).expect("the open file limit");
-    let count = WANTED.min(limit.saturating_sub(OTHER_FILES));
-    if count < WANTED {
+    let count = CONNECTIONS.min(limit.saturating_sub(OTHER_FILES));
+    if count < CONNECTIONS {
         eprintln!("only {count} connections: the limit on open files is {limit}");
     }
     let mut cluster = Cluster::start(3);
     let addresses = cluster.addresses();
-    let crowded = cluster.leader();
-    let before = cluster.nodes[crowded].process().resident_bytes();
+    let leader = cluster.leader();
+    let before = cluster.nodes[leader].process().resident_bytes();
     let mut idle: Vec<TcpStream> =
-        (0..count).map(|_| TcpStream::connect(addresses[crowded]).expect("connected")).collect();
-    wait::until_true("all connections are accepted", || open_connections(addresses[crowded]) > count);
-    let each = cluster.nodes[crowded].process().resident_bytes().saturating_sub(before) / count;
-    eprintln!("{each} bytes per idle connection");
-    assert!(each < MOST_BYTES, "{each} bytes per idle connection");
+        (0..count).map(|_| TcpStream::connect(addresses[leader]).expect("connected")).collect();
+    wait::until_true("all connections are accepted", || open_connections(addresses[leader]) > count);
+    let bytes_each = cluster.nodes[leader].process().resident_bytes().saturating_sub(before) / count;
+    eprintln!("{bytes_each} bytes per idle connection");
+    assert!(bytes_each < MAX_CONNECTION_BYTES, "{bytes_each} bytes per idle connection");
 
     let workload = Workload::start(3, &addresses);
     workload.wait_progress(40);

@@ -58,7 +58,7 @@ fn list(from: SocketAddr, query: &str, cursor: &str, mut between: impl FnMut(usi
 }
 
 /// Scans one page of `users/`. Returns its keys only if the node read the page from its local replica.
-fn own_page(node: SocketAddr, consistency: &str) -> Option<Vec<String>> {
+fn local_page(node: SocketAddr, consistency: &str) -> Option<Vec<String>> {
     let listed = || http::metric(node, "scatter_scan_rows_total");
     let before = listed();
     let keys = keys_of(&page(node, &format!("prefix=users/&consistency={consistency}"), ""));
@@ -67,7 +67,7 @@ fn own_page(node: SocketAddr, consistency: &str) -> Option<Vec<String>> {
 
 /// Waits until the node's local replica has exactly these keys under `users/`.
 fn wait_until_held(node: SocketAddr, keys: &[String]) {
-    wait::until_true("the node has applied all writes", || own_page(node, "any").is_some_and(|held| held == keys));
+    wait::until_true("the node has applied all writes", || local_page(node, "any").is_some_and(|held| held == keys));
 }
 
 fn split_at(operator: Operator, key: &str) {
@@ -78,7 +78,7 @@ fn split_at(operator: Operator, key: &str) {
 }
 
 #[test]
-fn each_key_comes_once_while_groups_split_and_merge_and_a_node_dies() {
+fn scan_returns_each_key_once_across_reshaping_and_failover() {
     let mut cluster = Cluster::start_with(3, &BY_HAND);
     let (gateway, operator) = (cluster.start_gateway(), Operator { admin: cluster.start_admin() });
     let users = fill(gateway, "users", 100, b"Ada");
@@ -107,11 +107,13 @@ fn each_key_comes_once_while_groups_split_and_merge_and_a_node_dies() {
     expected.sort();
     assert_eq!(sorted, expected);
     assert_eq!(list(node, "start=users/0019&end=users/0051", "", |_| ()), users[19..51]);
-    wait::until_true("the replicas have all keys", || list(node, "prefix=users&consistency=any", "", |_| ()).len() == 110);
+    wait::until_true("the replicas have all keys", || {
+        list(node, "prefix=users&consistency=any", "", |_| ()).len() == 110
+    });
 }
 
 #[test]
-fn a_row_tells_of_its_key_and_a_page_ends_at_its_bytes() {
+fn rows_have_metadata_and_pages_have_byte_limit() {
     let mut cluster = Cluster::start(1);
     let gateway = cluster.start_gateway();
     let version = put_patiently(gateway, "p/%ff?ttl=1h", b"\x00\xfe").version();
@@ -125,7 +127,7 @@ fn a_row_tells_of_its_key_and_a_page_ends_at_its_bytes() {
 }
 
 #[test]
-fn a_node_reads_pages_that_may_be_old_from_its_own_replica() {
+fn stale_scans_use_local_replica() {
     let cluster = Cluster::start_with(3, &BY_HAND);
     let follower = cluster.nodes[(cluster.leader() + 1) % 3].http;
     let keys = fill(follower, "users", 5, b"Ada");
@@ -133,13 +135,13 @@ fn a_node_reads_pages_that_may_be_old_from_its_own_replica() {
     // Retry, because another member serves the page if the local replica is slow. A random choice of member would pass
     // only once in three billion tries.
     wait::until_true("the local replica serves twenty pages in a row", || {
-        let mut asked = ["any", "bounded&max_staleness=1h"].repeat(10).into_iter();
-        asked.all(|consistency| own_page(follower, consistency).as_ref() == Some(&keys))
+        let mut levels = ["any", "bounded&max_staleness=1h"].repeat(10).into_iter();
+        levels.all(|consistency| local_page(follower, consistency).as_ref() == Some(&keys))
     });
 }
 
 #[test]
-fn without_a_majority_a_scan_hears_where_to_go_on() {
+fn scan_without_majority_returns_resume_cursor() {
     let mut cluster = Cluster::start(3);
     let gateway = cluster.start_gateway();
     let keys = fill(gateway, "users", 20, b"Ada");
@@ -150,15 +152,15 @@ fn without_a_majority_a_scan_hears_where_to_go_on() {
     wait_until_held(survivor, &keys);
     cluster.nodes[1..].iter_mut().for_each(|node| node.kill());
     let path = format!("/v1/kv?prefix=users/&cursor={cursor}");
-    let refused = Request::new("GET", &path).with_headers(&["Request-Timeout: 500ms"]).ask(gateway).expect("a reply");
-    assert_eq!((refused.status, &refused.json()["cursor"]), (503, &first["cursor"]), "{}", refused.text());
+    let rejected = Request::new("GET", &path).with_headers(&["Request-Timeout: 500ms"]).ask(gateway).expect("a reply");
+    assert_eq!((rejected.status, &rejected.json()["cursor"]), (503, &first["cursor"]), "{}", rejected.text());
     assert_eq!(held(), keys[8..]);
     cluster.nodes[1].start();
     assert_eq!(list(gateway, "prefix=users/", cursor, |_| ()), keys[8..]);
 }
 
 #[test]
-fn a_client_that_reads_nothing_or_goes_gives_its_place_back() {
+fn stalled_or_disconnected_client_releases_scan_permit() {
     let mut cluster = Cluster::start(1);
     let gateway = cluster.prepare_gateway();
     gateway.set("api.maximum_scans", "1");
@@ -168,11 +170,11 @@ fn a_client_that_reads_nothing_or_goes_gives_its_place_back() {
     let (gateway, node) = (gateway.http, cluster.nodes[0].http);
     fill(gateway, "large", 64, &vec![b'x'; 1 << 20]);
     let small = || http::get(gateway, "/v1/kv?limit=1&keys_only").expect("a reply");
-    for goes in [true, false] {
+    for disconnects in [true, false] {
         let before = http::metric(node, "scatter_scan_rows_total").expect("a numeric value");
         let stream = Request::new("GET", "/v1/kv").with_headers(&["Accept: application/x-ndjson"]).send(gateway);
         wait::until_true("the scan has started", || http::metric(node, "scatter_scan_rows_total") > Some(before));
-        if goes {
+        if disconnects {
             drop(stream);
             wait::until_true("the scan permit is released", || small().status == 200);
         } else {
@@ -185,13 +187,18 @@ fn a_client_that_reads_nothing_or_goes_gives_its_place_back() {
     }
 }
 
-fn scatterctl(gateway: SocketAddr, folder: &Path, line: &[&str]) -> Output {
+fn scatterctl(gateway: SocketAddr, dir: &Path, line: &[&str]) -> Output {
     let mut command = Command::new(programs::path("scatterctl"));
-    command.current_dir(folder).args(line).args(["--gateway", &format!("http://{gateway}")]).output().expect("the program starts")
+    command
+        .current_dir(dir)
+        .args(line)
+        .args(["--gateway", &format!("http://{gateway}")])
+        .output()
+        .expect("the program starts")
 }
 
 /// Asserts the exit code. Returns standard output if the code is 0, and standard error otherwise.
-fn said(run: Output, code: i32) -> String {
+fn expect_exit(run: Output, code: i32) -> String {
     assert_eq!(run.status.code(), Some(code), "{run:?}");
     String::from_utf8(if code == 0 { run.stdout } else { run.stderr }).expect("UTF-8")
 }
@@ -200,8 +207,9 @@ fn said(run: Output, code: i32) -> String {
 fn scatterctl_lists_exports_deletes_and_imports_any_keys() {
     let mut cluster = Cluster::start(1);
     let gateway = cluster.start_gateway();
-    let run =
-        |line: &str, code| said(scatterctl(gateway, cluster.folder(), &line.split(' ').collect::<Vec<_>>()), code);
+    let run = |line: &str, code| {
+        expect_exit(scatterctl(gateway, cluster.folder(), &line.split(' ').collect::<Vec<_>>()), code)
+    };
     let users = fill(gateway, "users", 130, b"line\none");
     let odd = ["?key=..", "..%2F%ff%00", "a+b%20c", "users?ttl=1h"];
     odd.iter().for_each(|key| drop(put_patiently(gateway, key, b"\xff\x1b")));
@@ -240,17 +248,17 @@ fn scatterctl_lists_exports_deletes_and_imports_any_keys() {
 }
 
 #[test]
-fn an_import_and_an_export_that_broke_off_go_on() {
+fn interrupted_import_and_export_resume() {
     let mut cluster = Cluster::start(1);
     let gateway = cluster.prepare_gateway();
     gateway.set("api.maximum_value_bytes", "2000");
     gateway.start();
     gateway.wait_ready();
-    let (gateway, node, folder) = (gateway.http, cluster.nodes[0].http, cluster.folder());
-    let run = |to, line: &str, code| said(scatterctl(to, folder, &line.split(' ').collect::<Vec<_>>()), code);
+    let (gateway, node, dir) = (gateway.http, cluster.nodes[0].http, cluster.folder());
+    let run = |to, line: &str, code| expect_exit(scatterctl(to, dir, &line.split(' ').collect::<Vec<_>>()), code);
     let line =
         |nth| json!({ "key": format!("k/{nth:04}"), "value": "x".repeat(if nth == 2_100 { 3_000 } else { 1_000 }) });
-    std::fs::write(folder.join("in"), (0..2_200).map(|nth| format!("{}\n", line(nth))).collect::<String>())
+    std::fs::write(dir.join("in"), (0..2_200).map(|nth| format!("{}\n", line(nth))).collect::<String>())
         .expect("written");
     put_patiently(gateway, "k/0000", b"");
     let failed = run(gateway, "import in", 1);
@@ -262,12 +270,11 @@ fn an_import_and_an_export_that_broke_off_go_on() {
 
     // Limit the file size to about one and a half scan pages, so that the export fails partway.
     let limited = format!("trap '' XFSZ; ulimit -f 1800; exec \"$0\" export --file out --gateway http://{node}");
-    let cut =
-        Command::new("bash").arg("-c").arg(limited).arg(programs::path("scatterctl")).current_dir(folder).output();
-    assert!(said(cut.expect("the program starts"), 1).contains("continue with --resume"));
-    assert!(!folder.join("out").exists());
+    let cut = Command::new("bash").arg("-c").arg(limited).arg(programs::path("scatterctl")).current_dir(dir).output();
+    assert!(expect_exit(cut.expect("the program starts"), 1).contains("continue with --resume"));
+    assert!(!dir.join("out").exists());
     assert!(run(node, "export k/ --file out --resume", 1).contains("belongs to a different"));
     assert_eq!(run(node, "export --file out --resume", 0), "exported 2200 keys into out\n");
-    assert!(std::fs::read_to_string(folder.join("out")).expect("the export file exists") == run(node, "export", 0));
-    assert!(["in.resume", "out.partial", "out.partial.resume"].iter().all(|name| !folder.join(name).exists()));
+    assert!(std::fs::read_to_string(dir.join("out")).expect("the export file exists") == run(node, "export", 0));
+    assert!(["in.resume", "out.partial", "out.partial.resume"].iter().all(|name| !dir.join(name).exists()));
 }

@@ -5,12 +5,12 @@ use scatter_e2e::http::{self, Connection, Request};
 use scatter_e2e::wait;
 
 /// A linger period longer than any test.
-const LINGERS: [(&str, &str); 1] = [("http.linger_ms", "600000")];
+const LONG_LINGER: [(&str, &str); 1] = [("http.linger_ms", "600000")];
 
 /// Sends SIGTERM and checks that the server becomes unready but still serves requests.
-fn expect_service(member: &mut Member, key: &str) {
-    let mut kept = Connection::new(member.http);
-    let read = kept.ask(Request::new("GET", "/v1/kv/before")).expect("a reply");
+fn expect_serving_after_sigterm(member: &mut Member, key: &str) {
+    let mut keep_alive = Connection::new(member.http);
+    let read = keep_alive.ask(Request::new("GET", "/v1/kv/before")).expect("a reply");
     assert_eq!((read.status, read.header("connection")), (200, None), "{}", read.text());
     member.process().terminate();
     wait::until_true("the server becomes unready", || {
@@ -19,7 +19,7 @@ fn expect_service(member: &mut Member, key: &str) {
     });
     let path = format!("/v1/kv/{key}");
     for (connection, method, status) in [
-        (&mut kept, "PUT", 201),
+        (&mut keep_alive, "PUT", 201),
         (&mut Connection::new(member.http), "GET", 200),
         (&mut Connection::new(member.http), "DELETE", 204),
     ] {
@@ -34,17 +34,17 @@ fn expect_service(member: &mut Member, key: &str) {
 }
 
 #[test]
-fn nobody_is_turned_away_before_all_have_noticed() {
-    let mut cluster = Cluster::start_with(3, &LINGERS);
+fn servers_keep_serving_during_linger_period() {
+    let mut cluster = Cluster::start_with(3, &LONG_LINGER);
     put_patiently(cluster.nodes[0].http, "before", b"1");
     let gateway = cluster.prepare_gateway();
     gateway.set("http.linger_ms", "600000");
     gateway.start();
     gateway.wait_ready();
-    expect_service(gateway, "by-gateway");
+    expect_serving_after_sigterm(gateway, "by-gateway");
 
     let leader = cluster.leader();
-    expect_service(&mut cluster.nodes[leader], "by-node");
+    expect_serving_after_sigterm(&mut cluster.nodes[leader], "by-node");
     let other = cluster.leader_without(&[leader]);
     assert_eq!(get_patiently(cluster.nodes[other].http, "before").as_deref(), Some(&b"1"[..]));
 

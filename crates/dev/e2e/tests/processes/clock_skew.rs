@@ -8,9 +8,9 @@ use scatter_e2e::wait;
 use scatter_e2e::workload::Workload;
 
 /// Number of writes and of reads that must succeed to show progress.
-const ENOUGH: u64 = 40;
+const PROGRESS: u64 = 40;
 
-fn put_for(to: std::net::SocketAddr, key: &str, ttl: &str) {
+fn put_with_ttl(to: std::net::SocketAddr, key: &str, ttl: &str) {
     wait::until_true("a write with a time to live", || {
         let path = format!("/v1/kv/{key}?ttl={ttl}");
         let request = Request::new("PUT", &path).with_body(b"x");
@@ -19,7 +19,7 @@ fn put_for(to: std::net::SocketAddr, key: &str, ttl: &str) {
 }
 
 #[test]
-fn clocks_that_are_wrong_by_hours_harm_nobody() {
+fn clock_skew_preserves_linearizability_and_ttls() {
     let mut cluster = Cluster::prepare(3, &BY_HAND);
     let Some(shim) = Shim::build(cluster.folder(), "clock skew") else { return };
     for (node, hours) in cluster.nodes.iter_mut().zip([5, 0, -7]) {
@@ -29,42 +29,42 @@ fn clocks_that_are_wrong_by_hours_harm_nobody() {
     cluster.wait_ready();
     let operator = Operator { admin: cluster.start_admin() };
     let addresses = cluster.addresses();
-    let dated = |index: usize| {
+    let date_of = |index: usize| {
         let reply = http::get(addresses[index], "/v1/status").expect("a reply");
         reply.header("date").map(str::to_owned)
     };
     assert_ne!(
-        dated(0).map(|date| date[..19].to_owned()),
-        dated(2).map(|date| date[..19].to_owned()),
+        date_of(0).map(|date| date[..19].to_owned()),
+        date_of(2).map(|date| date[..19].to_owned()),
         "the clock skew has no effect"
     );
 
     let workload = Workload::start(3, &addresses);
-    put_for(addresses[1], "long", "1h");
+    put_with_ttl(addresses[1], "long", "1h");
     let group = operator.settled_with(1)[0].id.clone();
     // Move leadership between the nodes with the most skewed clocks. Split or merge under each leader.
-    for (turn, index) in [0, 2, 0, 1].into_iter().enumerate() {
+    for (round, index) in [0, 2, 0, 1].into_iter().enumerate() {
         let id = cluster.nodes[index].id();
         wait::until_true("the node is the leader", || {
             let _ = operator.try_order(&group, "transfer-leader", &format!(r#"{{"to":"{id}"}}"#));
             operator.groups().iter().any(|known| known.id == group && known.leader == id)
         });
-        workload.wait_progress(ENOUGH);
-        let what = if turn % 2 == 0 { ("split", r#"{"at":"80"}"#) } else { ("merge", "") };
-        operator.order(&group, what.0, what.1);
-        let _ = operator.settled_with(2 - turn % 2);
+        workload.wait_progress(PROGRESS);
+        let operation = if round % 2 == 0 { ("split", r#"{"at":"80"}"#) } else { ("merge", "") };
+        operator.order(&group, operation.0, operation.1);
+        let _ = operator.settled_with(2 - round % 2);
         // The key with a TTL of one hour survives, and a key with a TTL of one second expires.
         assert!(get_patiently(addresses[index], "long").is_some(), "the key expired early under leader {index}");
-        let short = format!("short/{turn}");
-        put_for(addresses[index], &short, "1s");
+        let short = format!("short/{round}");
+        put_with_ttl(addresses[index], &short, "1s");
         wait::until_true("the short-lived key expires", || get_patiently(addresses[index], &short).is_none());
     }
     cluster.nodes[0].kill();
-    workload.wait_progress(ENOUGH);
+    workload.wait_progress(PROGRESS);
     shim.shift_wall(&mut cluster.nodes[0], -36_000);
     cluster.nodes[0].start();
     cluster.nodes[0].wait_ready();
-    workload.wait_progress(ENOUGH);
+    workload.wait_progress(PROGRESS);
     assert!(get_patiently(addresses[0], "long").is_some());
     workload.finish(&addresses);
 }
