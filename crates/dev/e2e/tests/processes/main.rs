@@ -32,6 +32,7 @@ mod serving;
 mod shutdown;
 mod startup;
 mod tracing;
+mod tutorial;
 mod volumes;
 mod waiting;
 mod wiped_disk;
