@@ -45,7 +45,7 @@ fn errors_have_a_line_number_and_no_secret() {
 
 #[test]
 fn documented_example_is_valid() {
-    let manual = include_str!("../../../docs/how-to/secure.md");
+    let manual = include_str!("../../../docs/reference/auth.md");
     let text =
         manual.split("```toml\n").find(|block| block.starts_with("[role.shop]")).unwrap().split("```").next().unwrap();
     let policy = Policy::read(None, file(text).path()).unwrap();
@@ -126,7 +126,7 @@ fn expiry_uses_the_latest_token_of_each_user() {
 
 #[test]
 fn documented_admin_entry_allows_every_operation() {
-    let mut blocks = include_str!("../../../docs/how-to/secure.md").split("```");
+    let mut blocks = include_str!("../../../docs/reference/auth.md").split("```");
     let text = blocks.find(|block| block.contains("[who.page]")).unwrap().strip_prefix("toml").unwrap();
     let policy = Policy::read(None, file(text).path()).unwrap();
     for permission in Order::ALL.map(Need::Order).into_iter().chain([Need::Status, Need::Read(b"a")]) {

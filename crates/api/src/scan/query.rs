@@ -124,7 +124,7 @@ mod tests {
             ("consistency=bounded", "needs `max_staleness`"),
             ("after=a", "expected one of: prefix, start, end"),
             ("prefix=%f", "not correctly percent-encoded"),
-            ("cursor=!", "`cursor` is damaged"),
+            ("cursor=!", "`cursor` is corrupt"),
             (&format!("prefix=other/&cursor={cursor}"), "belongs to another"),
             (&format!("prefix=users/&reverse&cursor={cursor}"), "belongs to another"),
         ] {
