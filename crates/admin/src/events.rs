@@ -11,7 +11,7 @@ use axum::extract::{RawQuery, State};
 use axum::response::{IntoResponse, Response};
 use http::header;
 use http::header::{HeaderMap, HeaderName};
-use scatter_auth::{Caller, Need};
+use scatter_auth::{Caller, Permission};
 use scatter_service::http::Lease;
 use scatter_service::problem::Kind;
 use scatter_service::{Problem, Shutdown};
@@ -55,7 +55,7 @@ pub(crate) async fn events(
             Some(id.ok_or_else(|| malformed("`Last-Event-ID` must be the `id` of an event"))?)
         }
     };
-    let Ok(permit) = admin.listeners.take_now(&caller, 1) else { return reject_stream(&headers) };
+    let Ok(permit) = admin.listeners.acquire_now(&caller, 1) else { return reject_stream(&headers) };
     admin.view().await;
     let last = wanted.unwrap_or_else(|| admin.feed().before_last(recent));
     let shutdown = admin.shutdown.clone();
@@ -64,9 +64,9 @@ pub(crate) async fn events(
         let (mut listener, caller) = open?;
         tokio::select! {
             biased;
-            refusal = caller.loses(Need::Status) => Some((Ok(last_event("refused", refusal.into())), None)),
+            refusal = caller.permission_lost(Permission::Status) => Some((Ok(last_event("refused", refusal.into())), None)),
             next = listener.next() => Some(match next {
-                Ok(bytes) => (Ok::<_, Infallible>(bytes), Some((listener, caller.renewed()))),
+                Ok(bytes) => (Ok::<_, Infallible>(bytes), Some((listener, caller.refreshed()))),
                 Err(problem) => (Ok(last_event("closed", problem)), None),
             }),
         }

@@ -29,8 +29,8 @@ pub use state::Admin;
 
 use scatter_api::openapi_of_service;
 use scatter_client::Client;
-use scatter_service::http::{ServerMetrics, Site, bind, serve};
-use scatter_service::{Guard, Process};
+use scatter_service::http::{CommonHandler, ServerMetrics, bind, serve};
+use scatter_service::{Process, SecurityContext};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,8 +39,8 @@ pub async fn run(
     settings: AdminProgramSettings,
     process: Process,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    let guard = Guard::start(settings.guarded()).await?;
-    let listener = bind(&settings.http.listen, "http.listen").await?.with_guard(guard.clone());
+    let guard = SecurityContext::start(settings.guarded()).await?;
+    let listener = bind(&settings.http.listen, "http.listen").await?.with_security(guard.clone());
     let client = Client::start_with_tls(settings.client_config(), guard.tls().clone())?;
     let registry = scatter_service::metrics::registry();
     guard.register(&registry)?;
@@ -61,9 +61,10 @@ pub async fn run(
         let known = !client.ring().routes().is_empty();
         if known { Ok(()) } else { Err(unknown.clone()) }
     });
-    let site = Site::new(&process.program, registry, guard.readiness(readiness), openapi, process.shutdown.clone())
-        .with_routes(routes)
-        .with_body_idle(Duration::from_millis(settings.http.body_idle_ms));
+    let site =
+        CommonHandler::new(&process.program, registry, guard.readiness(readiness), openapi, process.shutdown.clone())
+            .with_routes(routes)
+            .with_body_idle(Duration::from_millis(settings.http.body_idle_ms));
     scatter_service::notify::ready();
     serve(listener, &settings.http, server_metrics, Arc::new(site), process.shutdown).await;
     Ok(())

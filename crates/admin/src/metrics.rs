@@ -3,7 +3,7 @@
 use crate::cluster_view::json::{NODE_STATES, PROBLEM_KINDS};
 use crate::state::{Admin, Poll};
 use prometheus::Registry;
-use scatter_service::metrics::{Reading, Sampled};
+use scatter_service::metrics::{SampledMetric, SamplingCollector};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -40,7 +40,9 @@ pub(crate) fn start(admin: Arc<Admin>, registry: &Registry) -> prometheus::Resul
     let last = Arc::new(Mutex::new(Totals::default()));
     let shown = Arc::clone(&last);
     // Lock poisoning is harmless, because the totals are replaced in a single assignment.
-    Sampled::register(registry, readings(), move || shown.lock().unwrap_or_else(PoisonError::into_inner).clone())?;
+    SamplingCollector::register(registry, readings(), move || {
+        shown.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    })?;
     tokio::spawn(async move {
         let poll = async {
             loop {
@@ -57,22 +59,27 @@ pub(crate) fn start(admin: Arc<Admin>, registry: &Registry) -> prometheus::Resul
     Ok(())
 }
 
-fn readings() -> Vec<Reading<Totals>> {
+fn readings() -> Vec<SampledMetric<Totals>> {
     fn labelled(names: &[&str], counts: &[usize]) -> Vec<(String, f64)> {
         names.iter().zip(counts).map(|(name, count)| ((*name).to_owned(), *count as f64)).collect()
     }
     vec![
-        Reading::gauges("scatter_problems", "Problems detected in the cluster, by kind.", "kind", |poll: &Totals| {
-            labelled(&PROBLEM_KINDS, &poll.problems)
-        }),
-        Reading::gauge("scatter_ring_groups", "Groups on the ring.", |poll: &Totals| poll.groups as f64),
-        Reading::gauges("scatter_ring_nodes", "Known nodes, by state.", "state", |poll: &Totals| {
+        SampledMetric::gauges(
+            "scatter_problems",
+            "Problems detected in the cluster, by kind.",
+            "kind",
+            |poll: &Totals| labelled(&PROBLEM_KINDS, &poll.problems),
+        ),
+        SampledMetric::gauge("scatter_ring_groups", "Groups on the ring.", |poll: &Totals| poll.groups as f64),
+        SampledMetric::gauges("scatter_ring_nodes", "Known nodes, by state.", "state", |poll: &Totals| {
             labelled(&NODE_STATES, &poll.nodes)
         }),
-        Reading::gauge("scatter_ring_look_seconds", "Duration of the last poll of all nodes.", |poll: &Totals| {
-            poll.duration
-        }),
-        Reading::gauge(
+        SampledMetric::gauge(
+            "scatter_ring_look_seconds",
+            "Duration of the last poll of all nodes.",
+            |poll: &Totals| poll.duration,
+        ),
+        SampledMetric::gauge(
             "scatter_ring_look_timestamp_seconds",
             "Unix time of the last poll of all nodes, or 0 before the first poll.",
             |poll: &Totals| poll.at,

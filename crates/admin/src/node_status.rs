@@ -29,7 +29,7 @@ pub(crate) struct NodeStatus {
     #[serde(deserialize_with = "crate::load::or_unknown")]
     load: Option<Load>,
     replicas: Vec<ReplicaStatus>,
-    pub(crate) security: Vec<scatter_service::guard::SecurityProblem>,
+    pub(crate) security: Vec<scatter_service::security::SecurityProblem>,
 }
 
 impl NodeStatus {

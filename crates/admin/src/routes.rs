@@ -10,7 +10,7 @@ use axum::Extension;
 use axum::extract::{Path, RawQuery, State};
 use axum::response::Response;
 use axum::routing::{get, post};
-use scatter_auth::{Caller, Need, Order};
+use scatter_auth::{AdminOperation, Caller, Permission};
 use scatter_client::Key;
 use scatter_core::types::NodeId;
 use scatter_service::Problem;
@@ -22,25 +22,37 @@ use tokio::time::Instant;
 /// Returns the routes, each with its required permission.
 pub fn routes(admin: Arc<Admin>) -> Routes {
     Routes::default()
-        .route("/", Need::Nothing, get(page::page))
-        .route("/v1/ring", Need::Status, get(ring))
-        .route("/v1/nodes", Need::Status, get(nodes))
-        .route("/v1/health", Need::Status, get(health))
-        .route("/v1/lookup", Need::Status, get(lookup))
+        .route("/", Permission::Public, get(page::page))
+        .route("/v1/ring", Permission::Status, get(ring))
+        .route("/v1/nodes", Permission::Status, get(nodes))
+        .route("/v1/health", Permission::Status, get(health))
+        .route("/v1/lookup", Permission::Status, get(lookup))
         // The handler authorizes the requested keys, as for any other scan.
-        .route("/v1/keys", Need::Nothing, get(keys))
-        .route("/v1/groups/{id}", Need::Status, get(group))
-        .route("/v1/operations", Need::Status, get(operations))
-        .route("/v1/events", Need::Status, get(events::events))
-        .route("/v1/groups/{id}/split", Need::Order(Order::Split), post(reshape::split))
-        .route("/v1/groups/{id}/merge", Need::Order(Order::Merge), post(reshape::merge))
-        .route("/v1/groups/{id}/repartition", Need::Order(Order::Repartition), post(reshape::repartition))
-        .route("/v1/groups/{id}/members", Need::Order(Order::Members), post(membership::members))
-        .route("/v1/groups/{id}/transfer-leader", Need::Order(Order::TransferLeader), post(membership::transfer_leader))
-        .route("/v1/nodes/{id}/drain", Need::Order(Order::Drain), post(node::drain))
-        .route("/v1/nodes/{id}/undrain", Need::Order(Order::Undrain), post(node::undrain))
-        .route("/v1/nodes/{id}/remove", Need::Order(Order::Remove), post(node::remove))
-        .route("/v1/recover", Need::Order(Order::Recover), post(recover::recover))
+        .route("/v1/keys", Permission::Public, get(keys))
+        .route("/v1/groups/{id}", Permission::Status, get(group))
+        .route("/v1/operations", Permission::Status, get(operations))
+        .route("/v1/events", Permission::Status, get(events::events))
+        .route("/v1/groups/{id}/split", Permission::AdminOperation(AdminOperation::Split), post(reshape::split))
+        .route("/v1/groups/{id}/merge", Permission::AdminOperation(AdminOperation::Merge), post(reshape::merge))
+        .route(
+            "/v1/groups/{id}/repartition",
+            Permission::AdminOperation(AdminOperation::Repartition),
+            post(reshape::repartition),
+        )
+        .route(
+            "/v1/groups/{id}/members",
+            Permission::AdminOperation(AdminOperation::Members),
+            post(membership::members),
+        )
+        .route(
+            "/v1/groups/{id}/transfer-leader",
+            Permission::AdminOperation(AdminOperation::TransferLeader),
+            post(membership::transfer_leader),
+        )
+        .route("/v1/nodes/{id}/drain", Permission::AdminOperation(AdminOperation::Drain), post(node::drain))
+        .route("/v1/nodes/{id}/undrain", Permission::AdminOperation(AdminOperation::Undrain), post(node::undrain))
+        .route("/v1/nodes/{id}/remove", Permission::AdminOperation(AdminOperation::Remove), post(node::remove))
+        .route("/v1/recover", Permission::AdminOperation(AdminOperation::Recover), post(recover::recover))
         .with_state(admin)
 }
 

@@ -3,7 +3,7 @@
 use scatter_auth::AuthSettings;
 use scatter_client::ClientConfig;
 use scatter_service::http::HttpSettings;
-use scatter_service::{Address, Flag, Guarded, LogSettings, Program, TraceSettings, Unacceptable};
+use scatter_service::{Address, Flag, InvalidSetting, LogSettings, Program, SecuritySettings, TraceSettings};
 use scatter_tls::TlsSettings;
 use serde::Deserialize;
 use std::time::Duration;
@@ -69,17 +69,17 @@ impl scatter_service::Settings for AdminProgramSettings {
     }
 
     fn drain(&self) -> Duration {
-        self.http.ending()
+        self.http.shutdown_timeout()
     }
 
-    fn check(&self) -> Result<(), Unacceptable> {
+    fn check(&self) -> Result<(), InvalidSetting> {
         self.http.check()?;
         self.guarded().check()?;
         if self.cluster.seeds.is_empty() {
             let problem = "at least one seed is needed to find the cluster".into();
-            return Err(Unacceptable { key: "cluster.seeds", problem });
+            return Err(InvalidSetting { key: "cluster.seeds", problem });
         }
-        let within = Unacceptable::unless_within;
+        let within = InvalidSetting::check_range;
         within("admin.survey_ms", self.admin.survey_ms, 10..=60_000)?;
         within("admin.keep_ms", self.admin.keep_ms, 0..=60_000)?;
         within("admin.order_ms", self.admin.order_ms, 100..=3_600_000)
@@ -89,8 +89,14 @@ impl scatter_service::Settings for AdminProgramSettings {
 impl AdminProgramSettings {
     /// Returns the TLS and authentication settings.
     #[must_use]
-    pub fn guarded(&self) -> Guarded<'_> {
-        Guarded { tls: &self.tls, auth: &self.auth, cluster: &self.cluster.name, http: &self.http.listen, peer: None }
+    pub fn guarded(&self) -> SecuritySettings<'_> {
+        SecuritySettings {
+            tls: &self.tls,
+            auth: &self.auth,
+            cluster: &self.cluster.name,
+            http: &self.http.listen,
+            peer: None,
+        }
     }
 
     /// Returns the configuration of the cluster client.
@@ -108,10 +114,10 @@ impl AdminProgramSettings {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use scatter_service::configuration::{Loaded, check_sample, load};
+    use scatter_service::configuration::{Invocation, check_sample, load};
     use std::ffi::OsString;
 
-    fn load_with(arguments: &[&str]) -> Result<Loaded<AdminProgramSettings>, String> {
+    fn load_with(arguments: &[&str]) -> Result<Invocation<AdminProgramSettings>, String> {
         let arguments = std::iter::once("scatter-admin").chain(arguments.iter().copied()).map(OsString::from);
         load(&PROGRAM, arguments, []).map_err(|error| error.to_string())
     }
@@ -119,7 +125,7 @@ mod tests {
     #[test]
     fn the_sample_is_complete() {
         check_sample::<AdminProgramSettings>().expect("a good sample");
-        let Ok(Loaded::Run(settings)) = load_with(&[]) else { panic!("the defaults do not load") };
+        let Ok(Invocation::Run(settings)) = load_with(&[]) else { panic!("the defaults do not load") };
         assert_eq!(settings.http.listen.to_string(), "127.0.0.1:8081");
         assert_eq!(settings.client_config().seeds, ["127.0.0.1:7001"]);
     }

@@ -14,7 +14,7 @@ use scatter_client::Client;
 use scatter_core::types::NodeId;
 use scatter_gateway::ClientBackend;
 use scatter_service::http::Budget;
-use scatter_service::{Guard, Problem, Shutdown};
+use scatter_service::{Problem, SecurityContext, Shutdown};
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Mutex;
@@ -47,7 +47,7 @@ pub struct Admin {
     pub(crate) cache_ttl: Duration,
     /// The cached health report and the time when it was built.
     pub(crate) health: Mutex<Option<(Instant, Health)>>,
-    guard: Guard,
+    guard: SecurityContext,
     statuses: Mutex<Statuses>,
     pub(crate) operation_timeout: Duration,
     history: std::sync::Mutex<History>,
@@ -80,7 +80,7 @@ pub(crate) struct Poll {
 impl Admin {
     /// Creates the server state. `shutdown` closes the open event streams.
     #[must_use]
-    pub fn new(client: Client, settings: &AdminProgramSettings, guard: Guard, shutdown: Shutdown) -> Self {
+    pub fn new(client: Client, settings: &AdminProgramSettings, guard: SecurityContext, shutdown: Shutdown) -> Self {
         Self {
             cluster: settings.cluster.name.clone(),
             scans: Scans::new(

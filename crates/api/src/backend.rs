@@ -1,6 +1,6 @@
 //! The interface between the HTTP data API and the store.
 
-use scatter_auth::Allowed;
+use scatter_auth::Authorized;
 use scatter_core::command::{Found, Idempotency, Operation, Outcome};
 use scatter_core::ring::Key;
 use scatter_core::scan::{Rows, Scan};
@@ -17,21 +17,21 @@ use std::time::{Duration, Instant};
 pub trait Backend: Clone + Send + Sync + 'static {
     /// Reads one key. The future runs on the connection's task, and should complete on its first poll if the result is
     /// available immediately.
-    fn read(&self, request: Allowed<ReadRequest>) -> impl Future<Output = Result<ReadReply, Failure>> + Send;
+    fn read(&self, request: Authorized<ReadRequest>) -> impl Future<Output = Result<ReadReply, Failure>> + Send;
 
     /// Applies one write exactly once.
     ///
     /// The backend must handle the outcomes `Forgotten`, `StampAhead` and `NotOwner` itself, by retrying with a new
     /// revision or at another group. The API reports these outcomes as internal errors.
-    fn write(&self, request: Allowed<WriteRequest>) -> impl Future<Output = Result<WriteReply, Failure>> + Send;
+    fn write(&self, request: Authorized<WriteRequest>) -> impl Future<Output = Result<WriteReply, Failure>> + Send;
 
     /// Reads the first page of a scan.
-    fn scan(&self, request: Allowed<ScanRequest>) -> impl Future<Output = Result<ScanReply, Failure>> + Send;
+    fn scan(&self, request: Authorized<ScanRequest>) -> impl Future<Output = Result<ScanReply, Failure>> + Send;
 
     /// Long poll: waits until `is_wanted` accepts the key's version or `until` passes, and returns a linearizable read.
     fn read_when(
         &self,
-        request: Allowed<ReadRequest>,
+        request: Authorized<ReadRequest>,
         is_wanted: impl Fn(Option<Version>) -> bool + Send + Sync,
         until: Instant,
     ) -> impl Future<Output = Result<ReadReply, Failure>> + Send;
@@ -42,7 +42,7 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// When `stop` completes, the wait fails, but an attempt in progress is not cancelled.
     fn write_when(
         &self,
-        request: Allowed<WriteRequest>,
+        request: Authorized<WriteRequest>,
         until: Instant,
         stop: impl Future<Output = ()> + Send,
     ) -> impl Future<Output = Result<WriteReply, Failure>> + Send;
@@ -235,7 +235,7 @@ pub struct Failure {
 
 impl Failure {
     /// Creates the failure of a request that had no effect: any read, or a rejected write.
-    pub fn refused(reason: Reason, detail: impl Into<Cow<'static, str>>) -> Self {
+    pub fn rejected(reason: Reason, detail: impl Into<Cow<'static, str>>) -> Self {
         Self { reason, detail: detail.into(), retry_after: None, outcome: WriteOutcome::NotApplied }
     }
 
@@ -246,7 +246,7 @@ impl Failure {
 
     /// Sets the suggested delay before a retry.
     #[must_use]
-    pub const fn after(mut self, wait: Duration) -> Self {
+    pub const fn with_retry_after(mut self, wait: Duration) -> Self {
         self.retry_after = Some(wait);
         self
     }

@@ -12,12 +12,12 @@ use bytes::Bytes;
 use http::request::Parts;
 use http::{Method, Request, Response};
 use http_body::Body as HttpBody;
-use scatter_auth::{Caller, Need};
+use scatter_auth::{Caller, Permission};
 use scatter_core::command::{Condition, Found, Operation, Outcome};
 use scatter_core::ring::Key;
 use scatter_core::types::Version;
 use scatter_service::http::{
-    Body, BodyLimits, Budget, Handler, HttpSettings, Lease, RequestBody, SMALL_REPLY_BYTES, Site, read_body,
+    Body, BodyLimits, Budget, CommonHandler, Handler, HttpSettings, Lease, RequestBody, SMALL_REPLY_BYTES, read_body,
     reject_content_encoding,
 };
 use scatter_service::{Problem, WriteOutcome};
@@ -33,7 +33,7 @@ const SCAN_PATH: &str = "/v1/kv";
 /// The methods that single-key routes allow.
 const METHODS: &str = "GET, HEAD, PUT, DELETE";
 
-/// The data API over a backend; all other paths go to a [`Site`].
+/// The data API over a backend; all other paths go to a [`CommonHandler`].
 pub struct Api<B> {
     backend: B,
     settings: ApiSettings,
@@ -45,12 +45,18 @@ pub struct Api<B> {
     scans: Scans<B>,
     long_polls: LongPollLimits,
     metrics: ApiMetrics,
-    common: Site,
+    common: CommonHandler,
 }
 
 impl<B: Backend> Api<B> {
     /// Creates the handler with the limits in `settings` and `http`.
-    pub fn new(backend: B, settings: &ApiSettings, http: &HttpSettings, metrics: ApiMetrics, common: Site) -> Self {
+    pub fn new(
+        backend: B,
+        settings: &ApiSettings,
+        http: &HttpSettings,
+        metrics: ApiMetrics,
+        common: CommonHandler,
+    ) -> Self {
         let bodies = Budget::with_gauge(
             settings.maximum_buffered_bytes,
             "too many bytes of request bodies are in memory (`api.maximum_buffered_bytes`)",
@@ -146,7 +152,7 @@ impl<B: Backend> Api<B> {
             }
             answer
         } else {
-            let answer = self.backend.read(caller.allow(ReadRequest { key, consistency, deadline })?).await;
+            let answer = self.backend.read(caller.authorize(ReadRequest { key, consistency, deadline })?).await;
             answer.map_err(|failure| reply::failure(failure, Access::Read))?
         };
         let mut lease = None;
@@ -155,7 +161,7 @@ impl<B: Backend> Api<B> {
             let again = ReadRequest { key: request::key(key_and_query(head).0)?, consistency, deadline };
             lease = Box::pin(self.charge(&mut answer, again, caller, &headers)).await?;
         }
-        self.metrics.reads.raise(answer.path as usize);
+        self.metrics.reads.increment(answer.path as usize);
         let mut response = reply::read(answer, consistency, &headers);
         if let Some(lease) = lease {
             response.extensions_mut().insert(lease);
@@ -182,7 +188,7 @@ impl<B: Backend> Api<B> {
             own.reserve(bytes, again.deadline.into()).await?;
             let reread = self.rereads.lease(caller);
             reread.reserve(bytes, again.deadline.into()).await?;
-            let read = self.backend.read(caller.renewed().allow(again.clone())?).await;
+            let read = self.backend.read(caller.refreshed().authorize(again.clone())?).await;
             *answer = read.map_err(|failure| reply::failure(failure, Access::Read))?;
         }
         Ok(None)
@@ -196,19 +202,19 @@ impl<B: Backend> Api<B> {
         wait: Duration,
         started: Instant,
     ) -> Result<ReadReply, Problem> {
-        let permission = Need::Read(key.bytes());
+        let permission = Permission::Read(key.bytes());
         caller.precheck(permission)?;
         let long_poll = self.long_polls.admit(caller, wait, headers, started, 0)?;
         let request =
             ReadRequest { key: key.clone(), consistency: Consistency::Linearizable, deadline: long_poll.deadline };
-        let request = caller.allow(request)?;
+        let request = caller.authorize(request)?;
         let is_wanted = |version| headers.preconditions_hold(version);
         let answer = tokio::select! {
             biased;
-            rejection = caller.loses(permission) => return Err(rejection.into()),
+            rejection = caller.permission_lost(permission) => return Err(rejection.into()),
             answer = self.backend.read_when(request, is_wanted, long_poll.until) => answer,
             problem = long_poll.revoked() => return Err(problem),
-            () = self.long_polls.closed() => Err(Failure::refused(Reason::Draining, "the server is shutting down")),
+            () = self.long_polls.closed() => Err(Failure::rejected(Reason::Draining, "the server is shutting down")),
         };
         answer.map_err(|failure| reply::failure(failure, Access::Read))
     }
@@ -226,7 +232,7 @@ impl<B: Backend> Api<B> {
     {
         let (key, query) = key_and_query(head);
         let key = request::key(key)?;
-        caller.precheck(Need::Write(key.bytes()))?;
+        caller.precheck(Permission::Write(key.bytes()))?;
         let (ttl_ms, wait) = request::put_query(query)?;
         let headers = Headers::parse(&head.headers)?;
         let deadline = started + headers.timeout(&self.settings)?;
@@ -241,7 +247,7 @@ impl<B: Backend> Api<B> {
         let (value, lease) = read_body(&mut body, limits, &self.bodies, caller).await?;
         let _counted = lease.is_none().then(|| self.metrics.small_body(value.len()));
         // The credential may have expired or been revoked during the upload.
-        let caller = &caller.renewed();
+        let caller = &caller.refreshed();
         let _permit = if wait.is_none() { caller.acquire_permit()? } else { None };
         let idempotency = headers.idempotency_key.clone();
         let idempotency =
@@ -272,12 +278,12 @@ impl<B: Backend> Api<B> {
         long_poll: LongPoll,
     ) -> Result<Response<Body>, Problem> {
         let is_idempotent = request.idempotency.is_some();
-        let request = caller.allow(WriteRequest { deadline: long_poll.deadline, ..request })?;
+        let request = caller.authorize(WriteRequest { deadline: long_poll.deadline, ..request })?;
         let mut lost = None;
         let stop = async {
             tokio::select! {
                 () = self.long_polls.closed() => {}
-                rejection = caller.loses(Need::Write(key.bytes())) => lost = Some(rejection.into()),
+                rejection = caller.permission_lost(Permission::Write(key.bytes())) => lost = Some(rejection.into()),
                 problem = long_poll.revoked() => lost = Some(problem),
             }
         };
@@ -311,7 +317,7 @@ impl<B: Backend> Api<B> {
     ) -> Result<Response<Body>, Problem> {
         let is_idempotent = request.idempotency.is_some();
         while !others.is_empty() {
-            let answer = self.backend.write(caller.allow(request.clone())?).await;
+            let answer = self.backend.write(caller.authorize(request.clone())?).await;
             let is_current = |version: &Version| match &answer {
                 Ok(WriteReply { outcome: Outcome::ConditionFailed { current, .. }, .. }) => *current == Some(*version),
                 _ => false,
@@ -321,7 +327,7 @@ impl<B: Backend> Api<B> {
                 *condition = Condition::VersionIs { version: others.remove(at) };
             }
         }
-        write_response(self.backend.write(caller.allow(request)?).await, is_idempotent)
+        write_response(self.backend.write(caller.authorize(request)?).await, is_idempotent)
     }
 }
 
@@ -340,7 +346,9 @@ fn large_value<'a>(answer: &'a mut ReadReply, headers: &Headers) -> Option<&'a m
 }
 
 fn wrong_method(head: &Parts, caller: &Caller, allowed: &'static str) -> Problem {
-    caller.allow(Need::Name).map_or_else(Problem::from, |_| Problem::method_not_allowed(&head.method, allowed))
+    caller
+        .authorize(Permission::Authenticated)
+        .map_or_else(Problem::from, |_| Problem::method_not_allowed(&head.method, allowed))
 }
 
 fn key_and_query(head: &Parts) -> (&str, Option<&str>) {

@@ -3,7 +3,7 @@
 use crate::backend::ReadPath;
 use http::Method;
 use scatter_service::Kind;
-use scatter_service::metrics::{Counters, Durations, Reading, Sampled};
+use scatter_service::metrics::{Counters, Durations, SampledMetric, SamplingCollector};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -129,8 +129,9 @@ impl ApiMetrics {
             ("scatter_request_body_bytes", "Bytes of request bodies in memory.", metrics.body_bytes.clone()),
             ("scatter_reply_body_bytes", "Bytes of large values and pages being sent.", metrics.reply_bytes.clone()),
         ] {
-            let gauge = Reading::gauge(name, help, |bytes: &Arc<AtomicUsize>| bytes.load(Ordering::Relaxed) as f64);
-            Sampled::register(registry, vec![gauge], move || bytes.clone())?;
+            let gauge =
+                SampledMetric::gauge(name, help, |bytes: &Arc<AtomicUsize>| bytes.load(Ordering::Relaxed) as f64);
+            SamplingCollector::register(registry, vec![gauge], move || bytes.clone())?;
         }
         Ok(metrics)
     }
@@ -143,14 +144,14 @@ impl ApiMetrics {
 
     pub(crate) fn record_error(&self, operation: RequestKind, kind: Kind) {
         if matches!(kind, Kind::Overloaded | Kind::Quota) {
-            self.shed.raise(operation as usize);
+            self.shed.increment(operation as usize);
         }
     }
 
     pub(crate) fn record_response(&self, operation: RequestKind, status: u16, duration: Duration) {
         let other = STATUSES.len() - 1;
         let status = STATUSES.iter().position(|(known, _)| *known == status).unwrap_or(other);
-        self.requests.raise(operation as usize * STATUSES.len() + status);
+        self.requests.increment(operation as usize * STATUSES.len() + status);
         self.seconds.observe(operation as usize, duration);
     }
 }

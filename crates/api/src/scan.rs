@@ -14,7 +14,7 @@ use futures::{StreamExt as _, stream};
 use http::Response;
 use http::header::{self, HeaderMap, HeaderValue};
 use query::ScanQuery;
-use scatter_auth::{Caller, Need};
+use scatter_auth::{Caller, Permission};
 use scatter_core::scan::{Rows, Scan};
 use scatter_service::http::{Body, Budget, HttpSettings, Lease, SMALL_REPLY_BYTES};
 use scatter_service::{Kind, Problem, Shutdown};
@@ -57,7 +57,7 @@ impl<B: Backend> Scans<B> {
         caller: Caller,
     ) -> Result<Response<Body>, Problem> {
         let (query, timeout) = (ScanQuery::parse(query)?, Headers::parse(headers)?.timeout(&self.settings)?);
-        caller.precheck(Need::List(query.rest.bounds().into()))?;
+        caller.precheck(Permission::List(query.rest.bounds().into()))?;
         let (format, consistency) = (Format::accepted(headers), query.consistency);
         let (backend, slots, rereads) = (self.backend.clone(), self.slots.clone(), self.rereads.clone());
         let memory = Arc::new(self.replies.lease(&caller));
@@ -128,7 +128,7 @@ impl<B: Backend> ActiveScan<B> {
         let slot = self.slots.lease(&self.caller);
         slot.reserve(1, deadline.into()).await?;
         let request = ScanRequest { scan: rest.clone(), limit, keys_only, consistency, deadline };
-        let request = self.caller.renewed().allow(request)?;
+        let request = self.caller.refreshed().authorize(request)?;
         let page = tokio::select! {
             biased;
             page = self.backend.scan(request) => page,

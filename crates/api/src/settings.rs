@@ -1,6 +1,6 @@
 //! The `[api]` section.
 
-use scatter_service::Unacceptable;
+use scatter_service::InvalidSetting;
 use serde::{Deserialize, Serialize};
 
 /// The `[api]` section with its defaults and comments, for the sample files of programs that serve the data API.
@@ -41,8 +41,8 @@ impl Default for ApiSettings {
 
 impl ApiSettings {
     /// Validates the section. Call this from `Settings::check`.
-    pub fn check(&self) -> Result<(), Unacceptable> {
-        let within = Unacceptable::unless_within;
+    pub fn check(&self) -> Result<(), InvalidSetting> {
+        let within = InvalidSetting::check_range;
         within("api.maximum_value_bytes", self.maximum_value_bytes as u64, 1..=MAX_VALUE_BYTES)?;
         within(
             "api.maximum_buffered_bytes",

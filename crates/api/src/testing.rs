@@ -6,7 +6,7 @@ use crate::backend::{
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
-use scatter_auth::Allowed;
+use scatter_auth::Authorized;
 use scatter_core::command::{Found, Idempotency, Operation, Outcome};
 use scatter_core::ring::Key;
 use scatter_core::scan::RowsBuilder;
@@ -93,7 +93,7 @@ impl MemoryBackend {
 }
 
 impl Backend for MemoryBackend {
-    async fn read(&self, request: Allowed<ReadRequest>) -> Result<ReadReply, Failure> {
+    async fn read(&self, request: Authorized<ReadRequest>) -> Result<ReadReply, Failure> {
         let mut state = self.state.lock();
         if let Some(InjectedResult::Failure(failure)) = state.injected.pop_front() {
             return Err(failure);
@@ -105,7 +105,7 @@ impl Backend for MemoryBackend {
         Ok(ReadReply { found: state.live(&request.key).cloned(), group: GROUP, epoch: EPOCH, staleness, path })
     }
 
-    async fn write(&self, request: Allowed<WriteRequest>) -> Result<WriteReply, Failure> {
+    async fn write(&self, request: Authorized<WriteRequest>) -> Result<WriteReply, Failure> {
         let mut state = self.state.lock();
         if state.records_writes {
             state.writes.push(WriteRequest::clone(&request));
@@ -119,7 +119,7 @@ impl Backend for MemoryBackend {
         Ok(WriteReply { outcome, group: GROUP, epoch: EPOCH })
     }
 
-    async fn scan(&self, request: Allowed<ScanRequest>) -> Result<ScanReply, Failure> {
+    async fn scan(&self, request: Authorized<ScanRequest>) -> Result<ScanReply, Failure> {
         let ScanRequest { scan, limit, keys_only, .. } = request.into_inner();
         let mut state = self.state.lock();
         if let Some(InjectedResult::Failure(failure)) = state.injected.pop_front() {
@@ -140,7 +140,7 @@ impl Backend for MemoryBackend {
 
     async fn read_when(
         &self,
-        request: Allowed<ReadRequest>,
+        request: Authorized<ReadRequest>,
         is_wanted: impl Fn(Option<Version>) -> bool + Send + Sync,
         until: Instant,
     ) -> Result<ReadReply, Failure> {
@@ -150,14 +150,14 @@ impl Backend for MemoryBackend {
 
     async fn write_when(
         &self,
-        request: Allowed<WriteRequest>,
+        request: Authorized<WriteRequest>,
         until: Instant,
         stop: impl Future<Output = ()> + Send,
     ) -> Result<WriteReply, Failure> {
         if let Operation::Put { key, condition, .. } = &request.operation {
             tokio::select! {
                 () = self.wait_for_version(key, |version| condition.holds(version), until) => {}
-                () = stop => return Err(Failure::refused(Reason::Draining, "the server is shutting down")),
+                () = stop => return Err(Failure::rejected(Reason::Draining, "the server is shutting down")),
             }
         }
         self.write(request).await

@@ -77,8 +77,8 @@ impl LongPollLimits {
         let timeout = headers.timeout(&self.settings)?;
         let whole = if headers.has_timeout() { timeout } else { wait + timeout };
         let wait = wait.min(whole - FINAL_ATTEMPT_TIME.min(timeout / 2));
-        let slot = self.slots.take_now(caller, 1)?;
-        let body = (bytes > SMALL_REQUEST_BYTES).then(|| self.bodies.take_now(caller, bytes)).transpose()?;
+        let slot = self.slots.acquire_now(caller, 1)?;
+        let body = (bytes > SMALL_REQUEST_BYTES).then(|| self.bodies.acquire_now(caller, bytes)).transpose()?;
         Ok(LongPoll { until: started + wait, deadline: started + whole, slot, body })
     }
 

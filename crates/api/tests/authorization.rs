@@ -14,7 +14,7 @@ use scatter_api::testing::MemoryBackend;
 use scatter_api::{Api, ApiMetrics, ApiSettings, openapi};
 use scatter_auth::{Auth, AuthSettings, Caller, Credentials, Mode, token};
 use scatter_core::command::Operation;
-use scatter_service::http::{HttpSettings, Site};
+use scatter_service::http::{CommonHandler, HttpSettings};
 use scatter_service::{Program, Shutdown};
 use serde_json::Value;
 use std::sync::Arc;
@@ -65,7 +65,8 @@ impl Store {
     /// Creates and fills a store. Every key is written twice, even if it ends up deleted, so versions match across
     /// stores.
     async fn new(value_of: impl Fn(&[u8]) -> Option<&'static str>) -> Self {
-        let common = Site::new(&PROGRAM, prometheus::Registry::new(), Arc::new(|| Ok(())), "{}", Shutdown::new());
+        let common =
+            CommonHandler::new(&PROGRAM, prometheus::Registry::new(), Arc::new(|| Ok(())), "{}", Shutdown::new());
         let (memory, metrics) = (MemoryBackend::new(), ApiMetrics::register(&prometheus::Registry::new()).unwrap());
         let store = Self {
             api: Api::new(memory.clone(), &ApiSettings::default(), &HttpSettings::default(), metrics, common),

@@ -8,7 +8,7 @@ use scatter_api::testing::{InjectedResult, MemoryBackend};
 use scatter_api::{Api, ApiMetrics, ApiSettings, Failure, Reason, openapi};
 use scatter_core::command::Outcome;
 use scatter_core::types::Version;
-use scatter_service::http::{Body, HttpSettings, Site};
+use scatter_service::http::{Body, CommonHandler, HttpSettings};
 use scatter_service::{Program, Shutdown, metrics};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -38,7 +38,7 @@ impl Checker {
             let is_ready = Arc::clone(&is_ready);
             Arc::new(move || if is_ready.load(Ordering::Relaxed) { Ok(()) } else { Err("a test".to_owned()) })
         };
-        let common = Site::new(&PROGRAM, registry, readiness, document.clone(), Shutdown::new());
+        let common = CommonHandler::new(&PROGRAM, registry, readiness, document.clone(), Shutdown::new());
         let memory = MemoryBackend::new();
         let settings = ApiSettings { maximum_value_bytes: 100, ..ApiSettings::default() };
         let api = Api::new(memory.clone(), &settings, &HttpSettings::default(), api_metrics, common);
@@ -212,7 +212,7 @@ async fn failures(checker: &mut Checker) {
             if reason == Reason::TooLarge && method != "PUT" {
                 continue;
             }
-            checker.memory.inject(InjectedResult::Failure(Failure::refused(reason, "a test")));
+            checker.memory.inject(InjectedResult::Failure(Failure::rejected(reason, "a test")));
             let response = checker.send(&format!("{method} /v1/kv/a"), &[], "").await;
             assert_eq!(response.status(), status, "{method} {reason:?}");
         }
@@ -236,12 +236,12 @@ async fn scans(checker: &mut Checker) {
     assert!(packed.body().ends_with(page["cursor"].as_str().expect("a cursor").as_bytes()));
     // The second page fails.
     checker.memory.inject(InjectedResult::Outcome(Outcome::Unknown));
-    checker.memory.inject(InjectedResult::Failure(Failure::refused(Reason::Unavailable, "a test")));
+    checker.memory.inject(InjectedResult::Failure(Failure::rejected(Reason::Unavailable, "a test")));
     let cut = lines(checker.send("GET /v1/kv?prefix=s/", LINES, "").await.body());
     assert_eq!((cut.len(), &cut[1_000]["status"], &cut[1_000]["cursor"]), (1_001, &503.into(), &page["cursor"]));
     assert_eq!(checker.send("GET /v1/kv?limit=0", LINES, "").await.status(), 400);
     for (reason, status) in [(Reason::Internal, 500), (Reason::Deadline, 503)] {
-        checker.memory.inject(InjectedResult::Failure(Failure::refused(reason, "a test")));
+        checker.memory.inject(InjectedResult::Failure(Failure::rejected(reason, "a test")));
         let rejected = checker.send("GET /v1/kv", LINES, "").await;
         assert!(rejected.status() == status && lines(rejected.body())[0]["cursor"].is_string(), "{reason:?}");
     }

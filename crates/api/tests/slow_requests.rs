@@ -12,7 +12,7 @@ use http_body_util::{BodyExt as _, Full, StreamBody};
 use scatter_api::testing::MemoryBackend;
 use scatter_api::{Api, ApiMetrics, ApiSettings};
 use scatter_auth::{Auth, Caller};
-use scatter_service::http::{Body, HttpSettings, Site};
+use scatter_service::http::{Body, CommonHandler, HttpSettings};
 use scatter_service::{Program, Shutdown};
 use serde_json::{Value, json};
 use std::convert::Infallible;
@@ -48,7 +48,7 @@ impl Server {
             maximum_waiting_requests,
             ..ApiSettings::default()
         };
-        let common = Site::new(&PROGRAM, registry.clone(), Arc::new(|| Ok(())), "{}", shutdown.clone());
+        let common = CommonHandler::new(&PROGRAM, registry.clone(), Arc::new(|| Ok(())), "{}", shutdown.clone());
         let metrics = ApiMetrics::register(&registry).unwrap();
         Self {
             api: Api::new(MemoryBackend::new(), &settings, &HttpSettings::default(), metrics, common),

@@ -2,7 +2,7 @@
 
 use scatter_api::testing::MemoryBackend;
 use scatter_api::{Api, ApiMetrics, ApiSettings};
-use scatter_service::http::{HttpSettings, ServerMetrics, Site, bind, serve};
+use scatter_service::http::{CommonHandler, HttpSettings, ServerMetrics, bind, serve};
 use scatter_service::{Program, Shutdown, metrics};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ async fn start(change: impl FnOnce(&mut HttpSettings, &mut ApiSettings)) -> (Soc
     let registry = metrics::registry();
     let server_metrics = ServerMetrics::register(&registry).expect("metrics");
     let api_metrics = ApiMetrics::register(&registry).expect("metrics");
-    let common = Site::new(&PROGRAM, registry, Arc::new(|| Ok(())), "{}", Shutdown::new());
+    let common = CommonHandler::new(&PROGRAM, registry, Arc::new(|| Ok(())), "{}", Shutdown::new());
     let memory = MemoryBackend::new();
     memory.record_writes();
     let api = Api::new(memory.clone(), &settings, &http, api_metrics, common);

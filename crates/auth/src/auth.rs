@@ -221,7 +221,7 @@ impl Auth {
     }
 
     /// Counts and audits a connection that was rejected before its first request.
-    pub fn turned_away(&self, address: Option<IpAddr>, why: &str) {
+    pub fn record_rejected_connection(&self, address: Option<IpAddr>, why: &str) {
         self.record_rejection("refused", "(connection)", address, &Rejection::unauthenticated(why));
     }
 

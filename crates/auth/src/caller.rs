@@ -2,7 +2,7 @@
 
 use crate::auth::{Auth, Credential};
 use crate::limits::{Account, BandwidthMeter, RequestPermit};
-use crate::permission::{Need, Needs, Order};
+use crate::permission::{AdminOperation, Permission, RequiresPermissions};
 use crate::rejection::{Rejection, RejectionKind};
 use crate::settings::Mode;
 use crate::time;
@@ -15,18 +15,18 @@ use std::time::Duration;
 /// The maximum interval between expiry checks for a stream or long poll, in case the wall clock is adjusted.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// An authorized request. Only [`Caller::allow`] creates this type, and the request inside is immutable.
+/// An authorized request. Only [`Caller::authorize`] creates this type, and the request inside is immutable.
 #[derive(Clone, Debug)]
-pub struct Allowed<T>(T);
+pub struct Authorized<T>(T);
 
-impl<T> Allowed<T> {
+impl<T> Authorized<T> {
     /// Returns the request for execution.
     pub fn into_inner(self) -> T {
         self.0
     }
 }
 
-impl<T> std::ops::Deref for Allowed<T> {
+impl<T> std::ops::Deref for Authorized<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -64,22 +64,22 @@ impl Caller {
     }
 
     /// Checks that the user has every permission that `request` requires.
-    pub fn allow<T: Needs>(&self, request: T) -> Result<Allowed<T>, Rejection> {
+    pub fn authorize<T: RequiresPermissions>(&self, request: T) -> Result<Authorized<T>, Rejection> {
         // Skip the check if authentication is off, because some requests must be decoded to list their permissions.
         if !matches!(self.0.credential, Credential::NotRequired) {
             request
-                .needs(|permission| self.check_permission(permission))
+                .check_permissions(|permission| self.check_permission(permission))
                 .or_else(|rejection| self.reject(rejection))?;
         }
-        Ok(Allowed(request))
+        Ok(Authorized(request))
     }
 
-    /// Checks a permission ahead of [`Caller::allow`], to avoid reading the body of a request that will be rejected.
-    pub fn precheck(&self, permission: Need<'_>) -> Result<(), Rejection> {
-        if self.0.is_enforced { self.allow(permission).map(drop) } else { Ok(()) }
+    /// Checks a permission ahead of [`Caller::authorize`], to avoid reading the body of a request that will be rejected.
+    pub fn precheck(&self, permission: Permission<'_>) -> Result<(), Rejection> {
+        if self.0.is_enforced { self.authorize(permission).map(drop) } else { Ok(()) }
     }
 
-    fn check_permission(&self, permission: Need<'_>) -> Result<(), Rejection> {
+    fn check_permission(&self, permission: Permission<'_>) -> Result<(), Rejection> {
         if self.0.user.may(permission) { Ok(()) } else { Err(self.0.user.rejection(permission)) }
     }
 
@@ -143,15 +143,15 @@ impl Caller {
 
     /// Returns the caller with up-to-date permissions, authenticating again if necessary.
     #[must_use]
-    pub fn renewed(&self) -> Self {
+    pub fn refreshed(&self) -> Self {
         if self.is_current() { self.clone() } else { self.0.auth.caller(self.0.credential.clone(), self.0.address) }
     }
 
     /// Waits until the user loses the permission, and returns the error. Streams and long polls use this to end early.
-    pub async fn loses(&self, permission: Need<'_>) -> Rejection {
+    pub async fn permission_lost(&self, permission: Permission<'_>) -> Rejection {
         let (mut caller, mut changes) = (self.clone(), self.0.auth.changes());
         loop {
-            let renewed = caller.renewed();
+            let renewed = caller.refreshed();
             // JWT verification was rate-limited. The token may still be valid, so try again later.
             let throttled = renewed.0.user.error.as_ref().filter(|error| error.kind == RejectionKind::Quota);
             if let Some(wait) = throttled.and_then(|error| error.retry_after) {
@@ -185,12 +185,12 @@ impl Caller {
     pub fn describe(&self) -> Value {
         let CallerInner { auth, user, .. } = &*self.0;
         let passes = |permission| auth.mode() == Mode::Observe || user.may(permission);
-        let orders = Order::ALL.into_iter().filter(|operation| passes(Need::Order(*operation)));
+        let orders = AdminOperation::ALL.into_iter().filter(|operation| passes(Permission::AdminOperation(*operation)));
         json!({
             "mode": auth.mode(),
             "name": user.name,
             "roles": user.roles.iter().map(|role| &role.name).collect::<Vec<_>>(),
-            "orders": orders.map(Order::name).collect::<Vec<_>>(),
+            "orders": orders.map(AdminOperation::name).collect::<Vec<_>>(),
             "until": user.expires_at.map(time::format_rfc3339),
             "file": auth.file().map(|(hash, since)| json!({ "sha256": hash, "since": time::format_rfc3339(since) })),
         })

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! [`ConnectionAuth::caller`] resolves credentials to a [`Caller`]. [`Caller::allow`] checks a request and wraps it in
-//! [`Allowed`], the only form that backends accept.
+//! [`Authorized`], the only form that backends accept.
 //!
 //! All checks are local: a request never waits for another service. With [`Mode::Off`], requests follow the same code
 //! path and every client has all permissions.
@@ -35,10 +35,10 @@ mod user;
 
 pub use audit::Audit;
 pub use auth::{Auth, ConnectionAuth, Credentials};
-pub use caller::{Allowed, Caller};
+pub use caller::{Authorized, Caller};
 pub use escape::escape_controls;
 pub use limits::{BandwidthMeter, RequestPermit};
-pub use permission::{Keys, Need, Needs, Order};
+pub use permission::{AdminOperation, Keys, Permission, RequiresPermissions};
 pub use policy::Policy;
 pub use rejection::{Rejection, RejectionKind};
 pub use settings::{AuthSettings, Mode};

@@ -6,7 +6,7 @@ use std::fmt;
 /// operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "documented in docs/reference/admin-api.md")]
-pub enum Order {
+pub enum AdminOperation {
     Split,
     Merge,
     Repartition,
@@ -18,7 +18,7 @@ pub enum Order {
     Recover,
 }
 
-impl Order {
+impl AdminOperation {
     /// All admin operations.
     pub const ALL: [Self; 9] = [
         Self::Split,
@@ -49,7 +49,7 @@ impl Order {
     }
 
     /// Parses the name of an operation. The error message lists the valid names.
-    pub fn named(name: &str) -> Result<Self, String> {
+    pub fn from_name(name: &str) -> Result<Self, String> {
         let known =
             || format!("unknown admin operation `{name}`; expected one of: {}", Self::ALL.map(Self::name).join(", "));
         Self::ALL.into_iter().find(|operation| operation.name() == name).ok_or_else(known)
@@ -73,11 +73,11 @@ impl<'a> From<Option<(&'a [u8], &'a [u8])>> for Keys<'a> {
 
 /// A permission that a request requires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Need<'a> {
+pub enum Permission<'a> {
     /// No permission. Used for health checks and the static admin page.
-    Nothing,
+    Public,
     /// Granted to every authenticated user.
-    Name,
+    Authenticated,
     /// Permission to read a key.
     Read(&'a [u8]),
     /// Permission to write a key, which also reveals its version.
@@ -89,20 +89,20 @@ pub enum Need<'a> {
     /// Permission to view metrics.
     Metrics,
     /// Permission to run an admin operation.
-    Order(Order),
+    AdminOperation(AdminOperation),
 }
 
 /// A request that can list the permissions it requires.
 ///
 /// Implementations must destructure every field of the request. Adding a field then causes a compile error, which
 /// forces a decision about its permissions.
-pub trait Needs {
+pub trait RequiresPermissions {
     /// Calls `check` for each required permission, and stops at the first error.
-    fn needs<E>(&self, check: impl FnMut(Need<'_>) -> Result<(), E>) -> Result<(), E>;
+    fn check_permissions<E>(&self, check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E>;
 }
 
-impl Needs for Need<'_> {
-    fn needs<E>(&self, mut check: impl FnMut(Need<'_>) -> Result<(), E>) -> Result<(), E> {
+impl RequiresPermissions for Permission<'_> {
+    fn check_permissions<E>(&self, mut check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
         check(*self)
     }
 }
@@ -120,10 +120,10 @@ fn display_key(key: &[u8]) -> String {
 }
 
 /// Formats the permission as a verb phrase that completes "the user may …".
-impl fmt::Display for Need<'_> {
+impl fmt::Display for Permission<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Nothing | Self::Name => f.write_str("make this request"),
+            Self::Public | Self::Authenticated => f.write_str("make this request"),
             Self::Read(key) => write!(f, "read {}", display_key(key)),
             Self::Write(key) => write!(f, "write {}", display_key(key)),
             Self::List(Keys::All) => f.write_str("scan all keys (required for a prefix without a slash)"),
@@ -132,7 +132,7 @@ impl fmt::Display for Need<'_> {
             }
             Self::Status => f.write_str("see the status"),
             Self::Metrics => f.write_str("see the metrics"),
-            Self::Order(operation) => write!(f, "run the admin operation {}", operation.name()),
+            Self::AdminOperation(operation) => write!(f, "run the admin operation {}", operation.name()),
         }
     }
 }

@@ -3,7 +3,7 @@
 use crate::file::{self, AuthFile};
 use crate::issuer;
 use crate::limits::Limits;
-use crate::permission::{Need, Order};
+use crate::permission::{AdminOperation, Permission};
 use crate::role::{Pattern, Role};
 use crate::time;
 use crate::token::{self, Hash};
@@ -153,7 +153,7 @@ impl Policy {
 
     /// Returns each user's name, roles, and the last valid day of each token.
     #[must_use]
-    pub fn callers(&self) -> Vec<(String, Vec<String>, Vec<String>)> {
+    pub fn users(&self) -> Vec<(String, Vec<String>, Vec<String>)> {
         let describe = |entry: &Arc<Entry>| {
             let own = self.tokens.values().filter(|(holder, _)| Arc::ptr_eq(holder, entry));
             let mut days: Vec<_> =
@@ -178,7 +178,7 @@ impl Policy {
     /// Checks a permission for the named user, and explains which rules allow or deny it. Returns `None` for an unknown
     /// user.
     #[must_use]
-    pub fn explain(&self, caller: &str, permission: Need<'_>) -> Option<Result<String, String>> {
+    pub fn explain(&self, caller: &str, permission: Permission<'_>) -> Option<Result<String, String>> {
         let entry = self.entries.get(caller)?;
         let user = User::from_entries(&entry.name, &[entry], self.anyone());
         Some(match user.roles.iter().find(|role| role.allows(permission)) {
@@ -231,8 +231,10 @@ fn role(name: String, raw: file::Role) -> Result<Role, ParseError> {
     for operation in &named {
         match operation.get_ref().as_str() {
             // `*` excludes `recover`, which can lose data and must be granted explicitly.
-            "*" => orders.extend(Order::ALL.into_iter().filter(|operation| *operation != Order::Recover)),
-            name => orders.push(Order::named(name).map_err(|error| error_at(operation, error))?),
+            "*" => {
+                orders.extend(AdminOperation::ALL.into_iter().filter(|operation| *operation != AdminOperation::Recover))
+            }
+            name => orders.push(AdminOperation::from_name(name).map_err(|error| error_at(operation, error))?),
         }
     }
     Ok(Role { name, read: patterns(read)?, write: patterns(write)?, status, metrics, orders })

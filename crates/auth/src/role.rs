@@ -1,6 +1,6 @@
 //! Roles: named sets of permissions. There are no deny rules, so the order of rules does not matter.
 
-use crate::permission::{Keys, Need, Order};
+use crate::permission::{AdminOperation, Keys, Permission};
 use scatter_tls::Program;
 
 /// The maximum number of a role's patterns listed in an error message.
@@ -50,14 +50,14 @@ pub(crate) struct Role {
     pub(crate) write: Vec<Pattern>,
     pub(crate) status: bool,
     pub(crate) metrics: bool,
-    pub(crate) orders: Vec<Order>,
+    pub(crate) orders: Vec<AdminOperation>,
 }
 
 impl Role {
     pub(crate) fn everything() -> Self {
         let all = vec![Pattern("*".to_owned())];
         let name = "everything".to_owned();
-        Self { name, read: all.clone(), write: all, status: true, metrics: true, orders: Order::ALL.to_vec() }
+        Self { name, read: all.clone(), write: all, status: true, metrics: true, orders: AdminOperation::ALL.to_vec() }
     }
 
     /// Returns the built-in role that a program's certificate grants on the peer port.
@@ -70,27 +70,31 @@ impl Role {
         }
     }
 
-    pub(crate) fn allows(&self, permission: Need<'_>) -> bool {
+    pub(crate) fn allows(&self, permission: Permission<'_>) -> bool {
         match permission {
-            Need::Nothing | Need::Name => false,
-            Need::Read(key) => self.read.iter().any(|pattern| pattern.matches(key)),
-            Need::Write(key) => self.write.iter().any(|pattern| pattern.matches(key)),
-            Need::List(keys) => self.read.iter().any(|pattern| pattern.matches_all(keys)),
-            Need::Status => self.status,
-            Need::Metrics => self.metrics,
-            Need::Order(operation) => self.orders.contains(&operation),
+            Permission::Public | Permission::Authenticated => false,
+            Permission::Read(key) => self.read.iter().any(|pattern| pattern.matches(key)),
+            Permission::Write(key) => self.write.iter().any(|pattern| pattern.matches(key)),
+            Permission::List(keys) => self.read.iter().any(|pattern| pattern.matches_all(keys)),
+            Permission::Status => self.status,
+            Permission::Metrics => self.metrics,
+            Permission::AdminOperation(operation) => self.orders.contains(&operation),
         }
     }
 
     /// Describes what the role grants for this kind of permission. Returns `None` if it grants nothing of that kind.
-    pub(crate) fn describe_rule(&self, permission: Need<'_>) -> Option<String> {
+    pub(crate) fn describe_rule(&self, permission: Permission<'_>) -> Option<String> {
         let (verb, names): (_, Vec<&str>) = match permission {
-            Need::Read(_) | Need::List(_) => ("reads", self.read.iter().map(|pattern| &*pattern.0).collect()),
-            Need::Write(_) => ("writes", self.write.iter().map(|pattern| &*pattern.0).collect()),
-            Need::Order(_) => ("may run", self.orders.iter().map(|operation| operation.name()).collect()),
-            Need::Status => ("sees", Vec::from_iter(self.status.then_some("the status"))),
-            Need::Metrics => ("sees", Vec::from_iter(self.metrics.then_some("the metrics"))),
-            Need::Nothing | Need::Name => return None,
+            Permission::Read(_) | Permission::List(_) => {
+                ("reads", self.read.iter().map(|pattern| &*pattern.0).collect())
+            }
+            Permission::Write(_) => ("writes", self.write.iter().map(|pattern| &*pattern.0).collect()),
+            Permission::AdminOperation(_) => {
+                ("may run", self.orders.iter().map(|operation| operation.name()).collect())
+            }
+            Permission::Status => ("sees", Vec::from_iter(self.status.then_some("the status"))),
+            Permission::Metrics => ("sees", Vec::from_iter(self.metrics.then_some("the metrics"))),
+            Permission::Public | Permission::Authenticated => return None,
         };
         let more = if names.len() > MAX_LISTED_PATTERNS { " and more" } else { "" };
         let listed = names[..names.len().min(MAX_LISTED_PATTERNS)].join(", ");

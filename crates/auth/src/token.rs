@@ -6,7 +6,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use std::time::UNIX_EPOCH;
 
 /// The default lifetime of a token in days.
-pub const DAYS: u64 = 90;
+pub const DEFAULT_LIFETIME_DAYS: u64 = 90;
 
 /// The minimum token length: 32 bytes in base64. Tokens this long cannot be brute-forced, so a fast hash is enough.
 pub(crate) const MIN_LENGTH: usize = 43;

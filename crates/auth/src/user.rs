@@ -1,7 +1,7 @@
 //! Users, with the roles and limits from their entries in the auth file.
 
 use crate::limits::Limits;
-use crate::permission::Need;
+use crate::permission::Permission;
 use crate::rejection::{Rejection, RejectionKind};
 use crate::role::Role;
 use std::sync::Arc;
@@ -53,16 +53,16 @@ impl User {
         Self { name: "(unknown)".to_owned(), error: Some(error), ..Self::default() }
     }
 
-    pub(crate) fn may(&self, permission: Need<'_>) -> bool {
+    pub(crate) fn may(&self, permission: Permission<'_>) -> bool {
         match permission {
-            Need::Nothing => true,
-            Need::Name => self.is_authenticated,
+            Permission::Public => true,
+            Permission::Authenticated => self.is_authenticated,
             permission => self.roles.iter().any(|role| role.allows(permission)),
         }
     }
 
     /// Builds the error for a missing permission. The message reveals only the request and the user's own rules.
-    pub(crate) fn rejection(&self, permission: Need<'_>) -> Rejection {
+    pub(crate) fn rejection(&self, permission: Permission<'_>) -> Rejection {
         if let Some(error) = &self.error {
             return error.clone();
         }

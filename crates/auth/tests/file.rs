@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use scatter_auth::{Auth, AuthSettings, Credentials, Mode, Need, Order, Policy, RejectionKind, token};
+use scatter_auth::{AdminOperation, Auth, AuthSettings, Credentials, Mode, Permission, Policy, RejectionKind, token};
 use scatter_tls::{Peer, Program};
 use tempfile::NamedTempFile;
 
@@ -49,10 +49,10 @@ fn documented_example_is_valid() {
     let text =
         manual.split("```toml\n").find(|block| block.starts_with("[role.shop]")).unwrap().split("```").next().unwrap();
     let policy = Policy::read(None, file(text).path()).unwrap();
-    let expected = policy.explain("checkout", Need::Write(b"catalogue/7")).unwrap();
+    let expected = policy.explain("checkout", Permission::Write(b"catalogue/7")).unwrap();
     assert_eq!(expected, Err("checkout may not write catalogue/7; shop writes orders/".to_owned()));
-    let may = |order| policy.explain("night-shift", Need::Order(order)).unwrap().is_ok();
-    assert!(may(Order::Remove) && !may(Order::Recover));
+    let may = |order| policy.explain("night-shift", Permission::AdminOperation(order)).unwrap().is_ok();
+    assert!(may(AdminOperation::Remove) && !may(AdminOperation::Recover));
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn each_request_is_authenticated_separately() {
     let mut check = |header: Option<String>, key: &str| {
         let caller =
             connection.caller(header.as_ref().map_or(Credentials::None, |header| Credentials::One(header.as_bytes())));
-        caller.allow(Need::Read(key.as_bytes())).err().map(|rejection| rejection.kind)
+        caller.authorize(Permission::Read(key.as_bytes())).err().map(|rejection| rejection.kind)
     };
     let (bearer, unauthenticated) =
         (|token: &str| Some(format!("Bearer {token}")), Some(RejectionKind::Unauthenticated));
@@ -100,9 +100,15 @@ fn observe_mode_does_not_apply_to_the_peer_port() {
         Mode::Observe,
         &file("[role.public]\nread = [\"public/\"]\n[who.edge]\nroles = [\"public\"]\ncertificate = \"Edge.example\""),
     );
-    assert!(auth.connection(None, None).caller(Credentials::None).allow(Need::Status).is_ok());
+    assert!(auth.connection(None, None).caller(Credentials::None).authorize(Permission::Status).is_ok());
     assert_eq!(auth.rejections(RejectionKind::Unauthenticated), 1);
-    let needs = [Need::Name, Need::Read(b"public/1"), Need::Write(b"other"), Need::Status, Need::Order(Order::Recover)];
+    let needs = [
+        Permission::Authenticated,
+        Permission::Read(b"public/1"),
+        Permission::Write(b"other"),
+        Permission::Status,
+        Permission::AdminOperation(AdminOperation::Recover),
+    ];
     for (program, name, expected) in [
         (Some(Program::Node), "n", [true; 5]),
         (Some(Program::Gateway), "g", [true, true, true, false, false]),
@@ -111,7 +117,7 @@ fn observe_mode_does_not_apply_to_the_peer_port() {
         (None, "stranger.example", [false; 5]),
     ] {
         let caller = auth.peer(Some(&Peer { program, names: vec![name.to_owned()] }), None);
-        assert_eq!(needs.map(|permission| caller.allow(permission).is_ok()), expected, "{name}");
+        assert_eq!(needs.map(|permission| caller.authorize(permission).is_ok()), expected, "{name}");
     }
 }
 
@@ -129,7 +135,11 @@ fn documented_admin_entry_allows_every_operation() {
     let mut blocks = include_str!("../../../docs/reference/auth.md").split("```");
     let text = blocks.find(|block| block.contains("[who.page]")).unwrap().strip_prefix("toml").unwrap();
     let policy = Policy::read(None, file(text).path()).unwrap();
-    for permission in Order::ALL.map(Need::Order).into_iter().chain([Need::Status, Need::Read(b"a")]) {
+    for permission in AdminOperation::ALL
+        .map(Permission::AdminOperation)
+        .into_iter()
+        .chain([Permission::Status, Permission::Read(b"a")])
+    {
         policy.explain("page", permission).unwrap().unwrap();
     }
 }

@@ -7,7 +7,7 @@ use aws_lc_rs::signature::{self, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _, Rsa
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use parking_lot::Mutex;
-use scatter_auth::{Auth, AuthSettings, Caller, Credentials, Mode, Need, RejectionKind};
+use scatter_auth::{Auth, AuthSettings, Caller, Credentials, Mode, Permission, RejectionKind};
 use serde_json::{Value, json};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::sync::Arc;
@@ -109,7 +109,7 @@ impl Fixture {
     }
 
     fn reads(&self, jwt: &str) -> bool {
-        self.caller(jwt).allow(Need::Read(b"a")).is_ok()
+        self.caller(jwt).authorize(Permission::Read(b"a")).is_ok()
     }
 
     async fn after(&self, seconds: u64) -> usize {
@@ -180,7 +180,7 @@ async fn bad_jwts_are_rejected() {
         bad.push(signed(&fixture.key, "1", &claims(changes)));
     }
     for (number, jwt) in bad.iter().enumerate() {
-        let rejection = fixture.caller(jwt).allow(Need::Name).expect_err(&number.to_string());
+        let rejection = fixture.caller(jwt).authorize(Permission::Authenticated).expect_err(&number.to_string());
         assert!(!jwt.split('.').any(|part| !part.is_empty() && rejection.text.contains(part)), "{rejection}");
     }
 }
@@ -214,14 +214,14 @@ async fn keys_survive_an_outage_and_are_dropped_on_rotation() {
     fixture.publish(&next, "2");
     assert_eq!((fixture.after(30).await, fixture.auth.issuer_errors().len()), (3, 0));
     assert!(!fixture.reads(&old) && fixture.reads(&new));
-    assert!(open.loses(Need::Read(b"a")).await.text.contains("key that is not known"));
+    assert!(open.permission_lost(Permission::Read(b"a")).await.text.contains("key that is not known"));
 }
 
 #[tokio::test]
 async fn stream_ends_when_its_jwt_expires() {
     let fixture = Fixture::new().await;
     let caller = fixture.caller(&signed(&fixture.key, "1", &claims(json!({ "exp": now() + 2 }))));
-    assert!(caller.loses(Need::Read(b"a")).await.text.contains("expired at"));
+    assert!(caller.permission_lost(Permission::Read(b"a")).await.text.contains("expired at"));
 }
 
 #[tokio::test]
@@ -230,7 +230,7 @@ async fn forgeries_do_not_throttle_other_addresses() {
     let forged = format!("Bearer {}", signed(&Ed25519KeyPair::generate().unwrap(), "1", &claims(json!({}))));
     let mut attacker = fixture.auth.connection(None, Some([192, 0, 2, 1].into()));
     for number in 0..10_000 {
-        assert!(attacker.caller(Credentials::One(forged.as_bytes())).allow(Need::Name).is_err());
+        assert!(attacker.caller(Credentials::One(forged.as_bytes())).authorize(Permission::Authenticated).is_err());
         assert!(number % 100 != 0 || fixture.reads(&signed(&fixture.key, "1", &claims(json!({ "jti": number })))));
     }
 }
@@ -239,7 +239,7 @@ async fn forgeries_do_not_throttle_other_addresses() {
 async fn issuer_without_keys_is_retried_and_reported_unavailable() {
     let fixture = Fixture::without_keys();
     let jwt = |issuer| signed(&fixture.key, "1", &claims(json!({ "iss": issuer })));
-    let rejection = |issuer| fixture.caller(&jwt(issuer)).allow(Need::Name).unwrap_err().kind;
+    let rejection = |issuer| fixture.caller(&jwt(issuer)).authorize(Permission::Authenticated).unwrap_err().kind;
     for (seconds, attempts) in [0, 1, 2, 4, 8].into_iter().zip(1..) {
         assert_eq!(fixture.after(seconds).await, attempts);
     }
@@ -257,7 +257,7 @@ async fn issuer_without_keys_is_retried_and_reported_unavailable() {
     fixture.auth.reload().unwrap();
     fixture.auth.fetch_keys().await;
     assert_eq!(fixture.auth.issuers_ready(), Ok(()));
-    assert_eq!(open.loses(Need::Read(b"a")).await.kind, RejectionKind::Unavailable);
+    assert_eq!(open.permission_lost(Permission::Read(b"a")).await.kind, RejectionKind::Unavailable);
 }
 
 #[tokio::test]

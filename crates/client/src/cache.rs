@@ -72,7 +72,7 @@ impl RingView {
     /// Merges `incoming` with the cached descriptor of its group. Returns `None` if nothing would change.
     fn merged(&self, incoming: &Descriptor) -> Option<Descriptor> {
         match self.groups.get(&incoming.group) {
-            Some(known) => routing::merged(known, incoming),
+            Some(known) => routing::merge_descriptors(known, incoming),
             None => Some(incoming.clone()),
         }
     }
@@ -83,7 +83,7 @@ impl RingView {
             return;
         }
         let standing: BTreeSet<GroupId> =
-            routing::standing(self.groups.values().cloned()).iter().map(|route| route.group).collect();
+            routing::active_claims(self.groups.values().cloned()).iter().map(|route| route.group).collect();
         self.groups.retain(|group, _| standing.contains(group) || keep.contains(group));
         let excess = self.groups.len().saturating_sub(capacity);
         if excess > 0 {
@@ -98,7 +98,7 @@ impl RingView {
     }
 
     fn rebuild(&mut self) {
-        self.routes = routing::standing(self.groups.values().cloned());
+        self.routes = routing::active_claims(self.groups.values().cloned());
     }
 }
 

@@ -98,7 +98,12 @@ pub(crate) struct OpenLane {
 impl OpenLane {
     /// Returns the deduplication ID that every attempt of the write carries.
     pub(crate) fn lane_use(&self) -> LaneUse {
-        LaneUse { session: self.lanes.session, lane: self.lane.number, sequence: self.lane.sequence, stamp: self.stamp }
+        LaneUse {
+            client_id: self.lanes.session,
+            lane: self.lane.number,
+            sequence: self.lane.sequence,
+            revision: self.stamp,
+        }
     }
 
     /// Switches to a new sequence number and the revision that the group requested. The write must not have been
@@ -146,7 +151,7 @@ mod tests {
         drop(before.open().await);
         let copy = Lanes { free: Mutex::new(before.free.lock().clone()), ..Lanes::new(ClientId(1), 1) };
         let (first, again) = (before.open().await.lane_use(), Arc::new(copy).open().await.lane_use());
-        assert_eq!((first.session, first.lane), (again.session, again.lane));
+        assert_eq!((first.client_id, first.lane), (again.client_id, again.lane));
         assert_ne!(first.sequence, again.sequence);
     }
 
@@ -176,12 +181,12 @@ mod tests {
         lanes.observe_revision(Version(5));
         lanes.observe_revision(Version(3));
         let mut open = lanes.open().await;
-        assert_eq!(open.lane_use().stamp, Version(5));
+        assert_eq!(open.lane_use().revision, Version(5));
         lanes.observe_revision(Version(9));
-        assert_eq!(open.lane_use().stamp, Version(5), "a retry carries the same revision");
+        assert_eq!(open.lane_use().revision, Version(5), "a retry carries the same revision");
         let before = open.lane_use().sequence;
         open.renew(Version(4));
-        assert_eq!(open.lane_use().stamp, Version(4));
+        assert_eq!(open.lane_use().revision, Version(4));
         assert!(open.lane_use().sequence > before);
     }
 }

@@ -16,7 +16,7 @@ use scatter_core::command::{Idempotency, Operation, Outcome};
 use scatter_core::ring::Key;
 use scatter_core::time::{self, nanos};
 use scatter_core::types::Version;
-use scatter_core::wait::{Ask, Until, Waiting, Woken};
+use scatter_core::wait::{Ask, LongPoll, Until, Wakeup};
 use scatter_wire::{ClientBody, Connection, ReplyBody};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -31,7 +31,7 @@ impl Client {
         wait: Duration,
         timeout: Option<Duration>,
     ) -> Result<ReadReply, ReadError> {
-        let mut poll = LongPoll::new(self, key, wait, timeout).map_err(|reason| ReadError { reason })?;
+        let mut poll = PollLoop::new(self, key, wait, timeout).map_err(|reason| ReadError { reason })?;
         // Read from the leader: it sends the notification, so it has already applied the change.
         let leader = self.with_leader_reads();
         loop {
@@ -87,7 +87,7 @@ impl Client {
             return Err(refused(Reason::Malformed("a batch cannot wait for its conditions".into())));
         };
         let until = Until::Holds { condition: *condition, idempotency: idempotency.clone() };
-        let mut poll = LongPoll::new(self, key, wait, timeout).map_err(refused)?;
+        let mut poll = PollLoop::new(self, key, wait, timeout).map_err(refused)?;
         let mut stop = std::pin::pin!(stop);
         loop {
             tokio::select! {
@@ -105,10 +105,10 @@ impl Client {
 }
 
 /// The state of one long poll.
-struct LongPoll<'a> {
+struct PollLoop<'a> {
     client: &'a Client,
     key: &'a Key,
-    waiting: Waiting,
+    waiting: LongPoll,
     begun: Instant,
     timeout: Duration,
     /// The deadline of the final attempt.
@@ -122,7 +122,7 @@ struct LongPoll<'a> {
     _permit: InFlightPermit,
 }
 
-impl<'a> LongPoll<'a> {
+impl<'a> PollLoop<'a> {
     fn new(client: &'a Client, key: &'a Key, wait: Duration, timeout: Option<Duration>) -> Result<Self, Reason> {
         let Some(_permit) = client.shared.waiting.admit() else {
             client.shared.metrics.shed.add();
@@ -130,7 +130,7 @@ impl<'a> LongPoll<'a> {
         };
         let (begun, ends) = (Instant::now(), time::Instant(nanos(wait)));
         let (waiting, timeout) =
-            (Waiting::new(rand::random(), key.clone(), ends), timeout.unwrap_or(client.shared.config.timeout));
+            (LongPoll::new(rand::random(), key.clone(), ends), timeout.unwrap_or(client.shared.config.timeout));
         let deadline = begun + Duration::from_nanos(ends.0) + timeout;
         Ok(Self {
             client,
@@ -151,7 +151,7 @@ impl<'a> LongPoll<'a> {
     }
 
     fn is_expired(&self) -> bool {
-        self.waiting.left(self.now()).is_zero()
+        self.waiting.remaining(self.now()).is_zero()
     }
 
     /// Returns the timeout for a read or write that starts now.
@@ -172,20 +172,20 @@ impl<'a> LongPoll<'a> {
 
     async fn pause(&mut self) {
         self.quick_retries = self.quick_retries.saturating_add(1);
-        tokio::time::sleep(backoff(self.quick_retries).min(self.waiting.left(self.now()))).await;
+        tokio::time::sleep(backoff(self.quick_retries).min(self.waiting.remaining(self.now()))).await;
     }
 
     /// Waits until the condition may hold or the long poll expires.
     async fn until(&mut self, until: &Until) -> Result<(), Reason> {
-        while let Some(ask) = self.waiting.ask(until, self.now()) {
+        while let Some(ask) = self.waiting.next_poll(until, self.now()) {
             let (sent, max_wait) = (Instant::now(), Duration::from_millis(ask.patience_ms.into()));
             // An unresponsive leader must not delay the final attempt.
-            let deadline = sent + (max_wait + self.timeout).min(self.waiting.left(self.now()));
+            let deadline = sent + (max_wait + self.timeout).min(self.waiting.remaining(self.now()));
             let (client, work) = (self.client, WaitWork { ask, queued_at: &mut self.queued_at });
             let retry =
                 RetryLoop::new(&client.shared, RoutingKey::Key(self.key), ReplicaChoice::Leader, deadline, work);
             match retry.run().await {
-                Ok(woken) if self.waiting.hear(woken) => {
+                Ok(woken) if self.waiting.on_wakeup(woken) => {
                     // Back off on rapid notifications, which a new leader sends until it has caught up.
                     match self.woken.replace(Instant::now()) {
                         Some(before) if before.elapsed() < SHED_RETRY_AFTER && self.quick_retries > 1 => {
@@ -207,7 +207,7 @@ impl<'a> LongPoll<'a> {
     }
 }
 
-impl Drop for LongPoll<'_> {
+impl Drop for PollLoop<'_> {
     fn drop(&mut self) {
         // Leaving is best effort: if the message is lost, the queue entry expires.
         if let Some(connection) = self.queued_at.take() {
@@ -226,7 +226,7 @@ struct WaitWork<'a> {
 }
 
 impl Work for WaitWork<'_> {
-    type Output = Woken;
+    type Output = Wakeup;
 
     fn body(&self) -> ClientBody {
         ClientBody::Wait { ask: self.ask.clone() }
@@ -245,7 +245,7 @@ impl Work for WaitWork<'_> {
         Duration::from_millis(self.ask.patience_ms.into())
     }
 
-    fn ended(&mut self, ended: AttemptResult) -> NextStep<Woken> {
+    fn ended(&mut self, ended: AttemptResult) -> NextStep<Wakeup> {
         match ended {
             AttemptResult::NotSent | AttemptResult::Lost | AttemptResult::Refused(_) => NextStep::Retry,
             AttemptResult::Reply(ReplyBody::Woken { woken }) => {

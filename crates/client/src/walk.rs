@@ -46,7 +46,7 @@ pub(crate) async fn walk(shared: &Arc<Shared>, goal: &Boundary) {
 fn next(search: &mut Search, view: &RingView) -> Option<NodeId> {
     let routes = view.routes();
     let (before, after) = routes.split_at(routes.partition_point(|route| route.range.start <= *search.position()));
-    search.ask(before.iter().rev().chain(after.iter().rev()).map(Arc::as_ref))
+    search.next_node(before.iter().rev().chain(after.iter().rev()).map(Arc::as_ref))
 }
 
 #[cfg(test)]

@@ -213,7 +213,7 @@ async fn forgotten_first_attempt_renews_revision_and_sequence() {
         put(&client, "a").await.expect("written with the new revision");
         let group = cluster.group.lock();
         let [.., first, second] = &group.arrived[..] else { panic!("two attempts") };
-        assert_eq!((second.stamp, second.lane), (stamp, first.lane));
+        assert_eq!((second.revision, second.lane), (stamp, first.lane));
         assert!(second.sequence > first.sequence);
     }
     assert_eq!(cluster.group.lock().applied.len(), 2);
@@ -422,15 +422,15 @@ async fn admin_operation_reaches_leader_once() {
     cluster.elect(3);
     let message = client.transfer_leader(GROUP, Some(NodeId(2)), false, None).await.expect("executed");
     assert_eq!(message, "{\"done\":true}");
-    assert_eq!(cluster.group.lock().orders.len(), 1);
+    assert_eq!(cluster.group.lock().admin_requests.len(), 1);
 }
 
 #[tokio::test]
 async fn admin_operation_retries_while_sealed() {
     let (cluster, client) = start().await;
-    cluster.group.lock().refusals.extend([Refusal::Sealed, Refusal::Sealed]);
+    cluster.group.lock().rejections.extend([Refusal::Sealed, Refusal::Sealed]);
     client.merge(GROUP, Side::Successor, ReshapeOptions::default()).await.expect("accepted after retries");
-    assert_eq!(cluster.group.lock().orders.len(), 1);
+    assert_eq!(cluster.group.lock().admin_requests.len(), 1);
 }
 
 /// Each attempt may be expensive for the group, and a retry would fail in the same way.
@@ -438,19 +438,19 @@ async fn admin_operation_retries_while_sealed() {
 async fn aborted_admin_operation_is_not_retried() {
     let (cluster, client) = start().await;
     let text = "the target did not catch up in time".to_owned();
-    cluster.group.lock().refusals.extend([Refusal::Unavailable { text: text.clone() }, Refusal::Sealed]);
+    cluster.group.lock().rejections.extend([Refusal::Unavailable { text: text.clone() }, Refusal::Sealed]);
     let refused = client.transfer_leader(GROUP, None, false, None).await;
     assert_eq!(refused, Err(AdminError::Refused { reason: Reason::Unavailable(text) }));
-    assert_eq!(cluster.group.lock().refusals.len(), 1);
+    assert_eq!(cluster.group.lock().rejections.len(), 1);
 }
 
 #[tokio::test]
 async fn dry_run_is_retried_and_never_unknown() {
     let (cluster, client) = start().await;
     put(&client, "a").await.expect("the client is connected");
-    cluster.group.lock().refusals.push_back(Refusal::Unknown);
+    cluster.group.lock().rejections.push_back(Refusal::Unknown);
     client.transfer_leader(GROUP, None, true, None).await.expect("the retry succeeds");
-    assert_eq!(cluster.group.lock().orders.len(), 1);
+    assert_eq!(cluster.group.lock().admin_requests.len(), 1);
     cluster.freeze(1, true);
     let limit = Some(Duration::from_millis(300));
     let refused = client.transfer_leader(GROUP, None, true, limit).await;
@@ -501,7 +501,7 @@ async fn only_versioned_admin_operation_fails_over() {
     };
     let (done, ()) = tokio::join!(split, elected);
     done.expect("executed by the next leader");
-    assert_eq!(cluster.group.lock().orders.len(), 1);
+    assert_eq!(cluster.group.lock().admin_requests.len(), 1);
 
     // Without an expected version, a retry could execute the split twice.
     cluster.freeze(2, true);
@@ -513,7 +513,7 @@ async fn only_versioned_admin_operation_fails_over() {
     };
     let (unknown, ()) = tokio::join!(split, elected);
     assert!(matches!(unknown, Err(AdminError::Unknown { .. })), "{unknown:?}");
-    assert_eq!(cluster.group.lock().orders.len(), 1);
+    assert_eq!(cluster.group.lock().admin_requests.len(), 1);
 }
 
 #[tokio::test]
@@ -536,14 +536,14 @@ async fn builds_and_validates_reshape_requests() {
             dry_run: true,
         },
     ];
-    assert_eq!(cluster.group.lock().orders, expected);
+    assert_eq!(cluster.group.lock().admin_requests, expected);
     // A group that owns the whole ring has no boundary to move, so the client sends no request.
     let refused = client.repartition(GROUP, at.position().clone(), Side::Successor, ReshapeOptions::default()).await;
     assert!(matches!(refused, Err(AdminError::Refused { reason: Reason::Conflict(_) })), "{refused:?}");
     let long = Position(vec![0; 5000].into());
     let refused = client.split(GROUP, Some(long), ReshapeOptions::default()).await;
     assert!(matches!(refused, Err(AdminError::Refused { reason: Reason::Malformed(_) })), "{refused:?}");
-    assert_eq!(cluster.group.lock().orders.len(), 3);
+    assert_eq!(cluster.group.lock().admin_requests.len(), 3);
 }
 
 #[tokio::test]
@@ -559,14 +559,14 @@ async fn admin_operation_in_flight_is_not_hedged() {
     };
     let (outcome, ()) = tokio::join!(order, elsewhere);
     assert!(matches!(outcome, Err(AdminError::Unknown { .. })), "{outcome:?}");
-    assert!(cluster.group.lock().orders.is_empty(), "the new leader received no retry");
+    assert!(cluster.group.lock().admin_requests.is_empty(), "the new leader received no retry");
 }
 
 #[tokio::test]
 async fn admin_operation_on_merged_group_fails() {
     let (cluster, client) = start().await;
     put(&client, "a").await.expect("the group is known");
-    cluster.group.lock().heir = Some(GroupId(0xdef));
+    cluster.group.lock().merge_target = Some(GroupId(0xdef));
     let refused = client.merge(GROUP, Side::Successor, ReshapeOptions::default()).await;
     assert_eq!(refused, Err(AdminError::Refused { reason: Reason::Gone { heir: GroupId(0xdef) } }));
 }

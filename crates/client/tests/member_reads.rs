@@ -78,7 +78,7 @@ async fn zone_client_prefers_leader_with_lease() {
 #[tokio::test]
 async fn the_hot_mark_spreads_reads_over_the_voters() {
     let cluster = cluster().await;
-    cluster.only_learns(NodeId(3));
+    cluster.demote_to_learner(NodeId(3));
     let client = client(&cluster, "", LONG).await;
     assert_eq!(readers(&cluster, &client, 20).await, [LEADER]);
     cluster.group.lock().leader_source = Some(ReadSource::HotQuorum);

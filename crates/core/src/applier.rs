@@ -19,15 +19,15 @@ mod sinks;
 mod sources;
 mod tasks;
 
-pub use output::{Answered, AppliedEntry, Done};
-pub use sources::Reading;
+pub use output::{AppliedEntry, ApplyOutput, RequestOutcome};
+pub use sources::ChunkRead;
 
 use crate::command::Found;
 use crate::durable::Merger;
 use crate::group::read_gate::ReadGate;
-use crate::group::{GroupState, Limits, Machine, TabletMap, highest_tablet, merged_replicas};
+use crate::group::{GroupState, Limits, StateMachine, TabletMap, highest_tablet, merged_replicas};
 use crate::input::Input;
-use crate::node::Machines;
+use crate::node::StateMachines;
 use crate::planted::{Bug, OrBug};
 use crate::ring::Key;
 use crate::store::{Store, StoreError};
@@ -43,10 +43,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// All state machines of one node, which share one store.
-pub struct Stage<S: Store> {
+pub struct Applier<S: Store> {
     store: S,
     limits: Limits,
-    machines: BTreeMap<GroupId, Machine<S>>,
+    machines: BTreeMap<GroupId, StateMachine<S>>,
     read_gates: BTreeMap<GroupId, Arc<ReadGate>>,
     /// Groups that had a log but no state machine at startup, and still have none. A split's child that was not flushed
     /// before a crash is created again when its parent's log is replayed.
@@ -58,7 +58,7 @@ pub struct Stage<S: Store> {
     /// True if any state machine was stalled after the last apply.
     any_stalled: bool,
     /// The output produced before a store error, kept for the retry.
-    unfinished: Done,
+    unfinished: ApplyOutput,
     /// The group whose task has been executed, but whose follow-up work is still pending after a store error.
     pending_follow_up: Option<GroupId>,
     removals: Removals,
@@ -70,7 +70,7 @@ pub struct Stage<S: Store> {
     next_tablet: TabletId,
 }
 
-impl<S: Store> Stage<S> {
+impl<S: Store> Applier<S> {
     /// Opens every state machine in the store.
     ///
     /// `replicas` are the groups that have a replica in the log. `nonce` makes snapshot IDs unique to this boot. A
@@ -83,8 +83,8 @@ impl<S: Store> Stage<S> {
         idle_timeout: Duration,
     ) -> Result<Self, StoreError> {
         let mut machines = BTreeMap::new();
-        for name in Machine::<S>::list(&store)? {
-            if let Some(machine) = Machine::open(store.clone(), name.group)? {
+        for name in StateMachine::<S>::list(&store)? {
+            if let Some(machine) = StateMachine::open(store.clone(), name.group)? {
                 machines.insert(name.group, machine.with_limits(limits.clone()));
             }
         }
@@ -99,14 +99,14 @@ impl<S: Store> Stage<S> {
             awaiting_creation,
             imports_waived: BTreeMap::new(),
             merged,
-            sinks: Sinks::open(&store, limits.holding)?,
+            sinks: Sinks::open(&store, limits.snapshot_buffer)?,
             store,
             limits,
             machines,
             read_gates: BTreeMap::new(),
             queues: BTreeMap::new(),
             any_stalled: false,
-            unfinished: Done::default(),
+            unfinished: ApplyOutput::default(),
             pending_follow_up: None,
             removals: Removals::default(),
             sources: Sources::new(nonce, idle_timeout),
@@ -116,11 +116,11 @@ impl<S: Store> Stage<S> {
         applier.mark_durable();
         // A replica may have been removed before its partial snapshot was deleted.
         applier.sinks.abandon_orphans(replicas);
-        let targets: BTreeSet<GroupId> = applier.machines.values().flat_map(Machine::parted_for).collect();
+        let targets: BTreeSet<GroupId> = applier.machines.values().flat_map(StateMachine::retained_for).collect();
         for target in targets {
             applier.discard_retained(target)?;
         }
-        let mut output = Done::default();
+        let mut output = ApplyOutput::default();
         applier.run_removals(&mut output)?;
         applier.merged.extend(output.inputs.iter().filter_map(merger_of));
         Ok(applier)
@@ -128,9 +128,9 @@ impl<S: Store> Stage<S> {
 
     /// Returns the states of all state machines, for [`crate::Node::recover`].
     #[must_use]
-    pub fn reports(&self) -> Machines {
+    pub fn reports(&self) -> StateMachines {
         let live = self.machines.values().map(|machine| (machine.name(), report(machine))).collect();
-        Machines { live, merged: self.merged.clone() }
+        StateMachines { live, merged: self.merged.clone() }
     }
 
     /// Registers a replica's read gate, which the applier then keeps up to date.
@@ -148,35 +148,35 @@ impl<S: Store> Stage<S> {
     /// Returns the applied state of a group.
     #[must_use]
     pub fn state(&self, group: GroupId) -> Option<&GroupState> {
-        self.machines.get(&group).map(Machine::state)
+        self.machines.get(&group).map(StateMachine::state)
     }
 
     /// Returns the tablets that hold a group's data.
     #[must_use]
     pub fn tablets(&self, group: GroupId) -> Option<&TabletMap> {
-        self.machines.get(&group).map(Machine::tablets)
+        self.machines.get(&group).map(StateMachine::tablets)
     }
 
     /// Returns the part of a group's tablet map that may be read, which excludes any sealed range.
     #[must_use]
-    pub fn served(&self, group: GroupId) -> Option<TabletMap> {
-        self.machines.get(&group).map(Machine::served)
+    pub fn readable_tablets(&self, group: GroupId) -> Option<TabletMap> {
+        self.machines.get(&group).map(StateMachine::readable_tablets)
     }
 
     /// Returns a group's state machine.
     #[must_use]
-    pub fn machine(&self, group: GroupId) -> Option<&Machine<S>> {
+    pub fn machine(&self, group: GroupId) -> Option<&StateMachine<S>> {
         self.machines.get(&group)
     }
 
     /// Returns the applied slot of each state machine. A flush that starts after this call makes these slots durable.
     #[must_use]
-    pub fn marks(&self) -> Vec<(GroupId, Slot)> {
+    pub fn applied_slots(&self) -> Vec<(GroupId, Slot)> {
         self.machines.iter().map(|(group, machine)| (*group, machine.state().applied)).collect()
     }
 
-    /// Reopens the read gate of a group in [`Done::moved`], after the I/O layer has published its new tablet map.
-    pub fn published(&self, group: GroupId) {
+    /// Reopens the read gate of a group in [`ApplyOutput::moved`], after the I/O layer has published its new tablet map.
+    pub fn on_tablets_published(&self, group: GroupId) {
         if let Some(gate) = self.read_gates.get(&group) {
             if let Some(machine) = self.machines.get(&group) {
                 gate.set_applied(machine.state().applied);
@@ -194,11 +194,15 @@ impl<S: Store> Stage<S> {
     }
 
     /// Returns the output on success. After an error, keeps the output for the retry.
-    fn finish_output(&mut self, output: Done, result: Result<(), StoreError>) -> Result<Done, StoreError> {
+    fn finish_output(
+        &mut self,
+        output: ApplyOutput,
+        result: Result<(), StoreError>,
+    ) -> Result<ApplyOutput, StoreError> {
         match result {
             Ok(()) => Ok(output),
             Err(error) => {
-                self.unfinished = output.or_bug(Bug::DoneLostWithError, Done::default);
+                self.unfinished = output.or_bug(Bug::DoneLostWithError, ApplyOutput::default);
                 Err(error)
             }
         }
@@ -215,7 +219,7 @@ impl<S: Store> Stage<S> {
 /// Returns the source replica and the merge target of an `Input::Merged`.
 fn merger_of(input: &Input) -> Option<(ReplicaName, Merger)> {
     match input {
-        Input::Merged { loser: source, into, at } => Some((*source, Merger { into: *into, at: *at })),
+        Input::Merged { source, into, at } => Some((*source, Merger { into: *into, at: *at })),
         _ => None,
     }
 }

@@ -17,7 +17,7 @@
 //! ([`crate::group::GroupState::genesis`]).
 
 use crate::durable::{Binding, Write};
-use crate::effects::{Effects, MachineOrder, Outgoing};
+use crate::effects::{ApplierTask, Effects, Outgoing};
 use crate::group::{Configuration, GroupState, Member, Role as MemberRole};
 use crate::message::PeerMessage;
 use crate::node::{AfterSync, Node};
@@ -30,18 +30,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The interval between handshakes with founders and seeds during bootstrap.
-const PATIENCE: Duration = Duration::from_millis(200);
+const DIAL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The time for which a reply counts during bootstrap. A live node replies again before it expires.
-const FRESH: Duration = PATIENCE.saturating_mul(10);
+const REPLY_LIFETIME: Duration = DIAL_INTERVAL.saturating_mul(10);
 
 /// The interval between handshakes while a local group lacks its leader or a member. The handshakes exchange current
 /// addresses, in case nodes have moved.
-const SEARCH: Duration = Duration::from_secs(1);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The settings for bootstrapping or joining a cluster.
 #[derive(Clone, Debug, Default)]
-pub struct Origin {
+pub struct BootstrapConfig {
     /// This node's advertised peer address.
     pub address: String,
     /// The peer addresses of all initial members.
@@ -61,8 +61,8 @@ struct Answer {
 
 /// The volatile state of bootstrap and peer discovery.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Birth {
-    pub(crate) origin: Origin,
+pub(crate) struct Bootstrap {
+    pub(crate) origin: BootstrapConfig,
     answered: BTreeMap<String, Answer>,
     /// The time at which each founder last confirmed this node's binding.
     bound: BTreeMap<NodeId, Instant>,
@@ -73,15 +73,15 @@ pub(crate) struct Birth {
     /// order to join gossip.
     announced: bool,
     /// True once any node has replied since the start.
-    heard: bool,
+    has_reply: bool,
     /// A message that explains why bootstrap cannot proceed.
     problem: Option<String>,
     /// The message to show while a bound founder's address is served by a different node.
     replaced: Option<String>,
 }
 
-impl Birth {
-    pub(crate) fn new(origin: Origin) -> Self {
+impl Bootstrap {
+    pub(crate) fn new(origin: BootstrapConfig) -> Self {
         Self { origin, ..Self::default() }
     }
 
@@ -105,7 +105,7 @@ impl Birth {
 
     /// Returns the reply from `address`, unless it has expired.
     fn living(&self, address: &str, now: Instant) -> Option<Answer> {
-        self.answered.get(address).copied().filter(|answer| now.since(answer.last) < FRESH)
+        self.answered.get(address).copied().filter(|answer| now.since(answer.last) < REPLY_LIFETIME)
     }
 
     /// Returns the nodes at all other addresses, if all have replied since the last of them was found. A node with only
@@ -114,7 +114,7 @@ impl Birth {
         let others = self.others().into_iter();
         let all = others.map(|address| Some((self.living(&address, now)?, address))).collect::<Option<Vec<_>>>()?;
         let complete = all.iter().map(|(answer, _)| answer.first).max().unwrap_or_default();
-        let since = |answer: &Answer| answer.last.after(PATIENCE / 2) >= complete;
+        let since = |answer: &Answer| answer.last.after(DIAL_INTERVAL / 2) >= complete;
         all.iter()
             .all(|(answer, _)| since(answer))
             .then(|| all.into_iter().map(|(answer, at)| (answer.node, at)).collect())
@@ -124,25 +124,25 @@ impl Birth {
 impl Node {
     /// Returns the addresses of the unreachable founders and seeds that this founder waits for.
     #[must_use]
-    pub fn birth_awaits(&self) -> Vec<String> {
-        let origin = &self.birth.origin;
+    pub fn bootstrap_awaits(&self) -> Vec<String> {
+        let origin = &self.bootstrap.origin;
         if self.record.cluster.is_some() || !origin.founders.contains(&origin.address) {
             return Vec::new();
         }
         let now = self.now.instant;
-        self.birth.others().into_iter().filter(|address| self.birth.living(address, now).is_none()).collect()
+        self.bootstrap.others().into_iter().filter(|address| self.bootstrap.living(address, now).is_none()).collect()
     }
 
     /// Sets the advertised address, if it was resolved after recovery. Call this before the first step.
-    pub fn is_reached_at(&mut self, address: String) {
-        self.birth.origin.address = address;
+    pub fn set_advertised_address(&mut self, address: String) {
+        self.bootstrap.origin.address = address;
     }
 
     /// Returns true if this node has no cluster and is missing from its own list of founders. If it was meant to be on
     /// the list, bootstrap never completes.
     #[must_use]
     pub fn is_left_out(&self) -> bool {
-        let (origin, record) = (&self.birth.origin, &self.record);
+        let (origin, record) = (&self.bootstrap.origin, &self.record);
         let is_named = origin.founders.is_empty() || origin.founders.contains(&origin.address);
         !is_named && record.cluster.is_none() && record.binding.is_none()
     }
@@ -151,12 +151,12 @@ impl Node {
     /// cluster, and to find its cluster after a restart without replicas.
     #[must_use]
     pub fn seeds_awaited(&self) -> Vec<String> {
-        let founds = self.birth.origin.founders.contains(&self.birth.origin.address);
+        let founds = self.bootstrap.origin.founders.contains(&self.bootstrap.origin.address);
         let alone = match self.record.cluster {
             None => !founds,
             Some(_) => self.replicas.is_empty(),
         };
-        if alone && !self.birth.heard { self.birth.others().into_iter().collect() } else { Vec::new() }
+        if alone && !self.bootstrap.has_reply { self.bootstrap.others().into_iter().collect() } else { Vec::new() }
     }
 }
 
@@ -175,21 +175,21 @@ fn replaced(address: &str) -> String {
 
 impl Node {
     /// Returns the time of the next handshake with founders and seeds, if one is needed.
-    pub(crate) fn birth_deadline(&self) -> Option<Instant> {
-        (self.record.cluster.is_none() || self.misses_somebody()).then_some(self.birth.dial_at)
+    pub(crate) fn bootstrap_deadline(&self) -> Option<Instant> {
+        (self.record.cluster.is_none() || self.needs_discovery()).then_some(self.bootstrap.dial_at)
     }
 
     /// Returns true if this node has not reached its cluster since the start, or a replica has lost contact with peers.
-    fn misses_somebody(&self) -> bool {
-        !self.birth.announced || !self.index.lonely.is_empty()
+    fn needs_discovery(&self) -> bool {
+        !self.bootstrap.announced || !self.index.isolated.is_empty()
     }
 
     /// Returns true if a replica needs peer discovery: it lacks a leader, a member, a first snapshot or a confirmation
     /// of its removal.
-    pub(crate) fn is_lonely(&self, replica: &Replica) -> bool {
-        let silent = |since: Instant| self.now.instant.since(since) > SEARCH;
+    pub(crate) fn is_isolated(&self, replica: &Replica) -> bool {
+        let silent = |since: Instant| self.now.instant.since(since) > DISCOVERY_INTERVAL;
         match &replica.role {
-            Role::Leader(leader) => leader.peers.values().any(|peer| silent(peer.answered_at)),
+            Role::Leader(leader) => leader.peers.values().any(|peer| silent(peer.replied_at)),
             Role::Follower(follower) => follower.leader.is_none() || replica.state.report.is_none(),
             Role::Candidate(_) => true,
             Role::Retired(retired) => silent(retired.since),
@@ -197,30 +197,30 @@ impl Node {
         }
     }
 
-    pub(crate) fn tick_birth(&mut self, now: Now, effects: &mut Effects) {
-        let born = self.record.cluster.is_some();
-        if now.instant < self.birth.dial_at || born && !self.misses_somebody() {
+    pub(crate) fn tick_bootstrap(&mut self, now: Now, effects: &mut Effects) {
+        let created = self.record.cluster.is_some();
+        if now.instant < self.bootstrap.dial_at || created && !self.needs_discovery() {
             return;
         }
-        let others = self.birth.others();
-        self.birth.announced |= others.is_empty();
-        self.birth.dial_at = now.instant.after(if born { SEARCH } else { PATIENCE });
+        let others = self.bootstrap.others();
+        self.bootstrap.announced |= others.is_empty();
+        self.bootstrap.dial_at = now.instant.after(if created { DISCOVERY_INTERVAL } else { DIAL_INTERVAL });
         effects.dials.extend(others);
-        if born {
+        if created {
             // The founders and seeds may all be gone or unrelated to the local groups, so try other nodes too.
-            effects.seeks = true.or_bug(Bug::SeedsAskedAlone, || false);
+            effects.discover_peers = true.or_bug(Bug::SeedsAskedAlone, || false);
             return;
         }
-        if self.birth.is_bound_on_disk.or_bug(Bug::BoundBeforeSync, || self.record.binding.is_some()) {
+        if self.bootstrap.is_bound_on_disk.or_bug(Bug::BoundBeforeSync, || self.record.binding.is_some()) {
             self.send_bind(effects);
         } else {
             self.consider_binding(now, effects);
         }
-        self.consider_birth(effects);
+        self.try_create_cluster(effects);
     }
 
     /// Handles a handshake reply from a founder, a seed or a discovered node.
-    pub(crate) fn on_answered(
+    pub(crate) fn on_discovered(
         &mut self,
         address: String,
         node: NodeId,
@@ -231,10 +231,10 @@ impl Node {
         if node == self.record.node {
             return;
         }
-        self.birth.heard = true;
+        self.bootstrap.has_reply = true;
         if self.record.cluster.is_some() {
             if cluster == self.record.cluster {
-                self.birth.announced = true;
+                self.bootstrap.announced = true;
                 self.ask_about_groups(node, now, effects);
             }
             return;
@@ -242,26 +242,26 @@ impl Node {
         if let Some(cluster) = cluster {
             match &self.record.binding {
                 // The cluster exists, so some founder has already seen all founders bound.
-                Some(binding) if binding.cluster == cluster => self.be_born(effects),
+                Some(binding) if binding.cluster == cluster => self.create_cluster(effects),
                 Some(binding) => {
                     let ours = addresses(binding);
-                    self.birth.problem = Some(format!(
+                    self.bootstrap.problem = Some(format!(
                         "this founder has an unfinished bootstrap with {ours:?}, but {address} belongs to another \
                          cluster; to join that cluster, start this node on an empty data directory"
                     ));
                 }
                 None => {
-                    self.birth.problem = None;
+                    self.bootstrap.problem = None;
                     self.record.cluster = Some(cluster);
                     self.write_record(effects);
                 }
             }
             return;
         }
-        if self.birth.others().contains(&address) {
-            self.birth.note_answer(address, node, now.instant);
+        if self.bootstrap.others().contains(&address) {
+            self.bootstrap.note_answer(address, node, now.instant);
         }
-        self.birth.replaced = self.replaced_founder().map(replaced);
+        self.bootstrap.replaced = self.replaced_founder().map(replaced);
         self.consider_binding(now, effects);
     }
 
@@ -269,7 +269,7 @@ impl Node {
     fn replaced_founder(&self) -> Option<&str> {
         let mut founders = self.record.binding.as_ref()?.founders.iter();
         let is_other = |(node, address): &&(NodeId, String)| {
-            *node != self.record.node && self.birth.answered.get(address).is_some_and(|answer| answer.node != *node)
+            *node != self.record.node && self.bootstrap.answered.get(address).is_some_and(|answer| answer.node != *node)
         };
         founders.find(is_other).map(|(_, address)| address.as_str())
     }
@@ -280,15 +280,15 @@ impl Node {
         let seeks = |replica: &Replica| match &replica.role {
             Role::Candidate(_) | Role::Retired(_) => true,
             // A removed learner never campaigns, so it would never learn of its removal.
-            Role::Follower(_) => replica.state.configuration.is_none() || !replica.state.votes(),
+            Role::Follower(_) => replica.state.configuration.is_none() || !replica.state.is_voter(),
             // The members of the adopted configuration may have been replaced since.
             Role::Leader(leader) => leader.awaits_adopted_configuration().or_bug(Bug::AdoptedAsksNobody, || false),
             Role::Merged(_) => replica.state.configuration.is_none(),
         };
         let asks = |group: &GroupId| self.replicas.get(group).is_some_and(|replica| seeks(replica));
-        let asking: Vec<GroupId> = self.index.lonely.iter().copied().filter(asks).collect();
+        let asking: Vec<GroupId> = self.index.isolated.iter().copied().filter(asks).collect();
         for group in asking {
-            self.with(now, group, effects, |replica, cx| {
+            self.with_replica(now, group, effects, |replica, cx| {
                 let name = ReplicaName { group, node, incarnation: Incarnation(1) };
                 replica.state.ask_membership_of(name, cx);
             });
@@ -297,16 +297,16 @@ impl Node {
 
     /// Proposes a binding if this founder has the lowest id, and no founder or seed belongs to a cluster.
     fn consider_binding(&mut self, now: Now, effects: &mut Effects) {
-        let origin = &self.birth.origin;
+        let origin = &self.bootstrap.origin;
         if self.record.binding.is_some() || !origin.founders.contains(&origin.address) {
             return;
         }
-        let Some(mut founders) = self.birth.all_living(now.instant) else { return };
+        let Some(mut founders) = self.bootstrap.all_living(now.instant) else { return };
         founders.retain(|(_, address)| origin.founders.contains(address));
         founders.push((self.record.node, origin.address.clone()));
         founders.sort();
         if founders.windows(2).any(|pair| pair[0].0 == pair[1].0) {
-            self.birth.problem = Some("two founder addresses lead to one node".to_owned());
+            self.bootstrap.problem = Some("two founder addresses lead to one node".to_owned());
             return;
         }
         if founders.first().is_none_or(|(least, _)| *least != self.record.node) {
@@ -326,7 +326,7 @@ impl Node {
     /// Sends this node's fsynced binding to the other founders.
     pub(crate) fn send_bind(&mut self, effects: &mut Effects) {
         let Some(binding) = self.record.binding.clone() else { return };
-        self.birth.bound.insert(self.record.node, self.now.instant);
+        self.bootstrap.bound.insert(self.record.node, self.now.instant);
         for (node, address) in &binding.founders {
             if *node != self.record.node {
                 effects.messages.push(Outgoing {
@@ -337,7 +337,7 @@ impl Node {
                 });
             }
         }
-        self.consider_birth(effects);
+        self.try_create_cluster(effects);
     }
 
     pub(crate) fn on_bind(&mut self, from: NodeId, binding: Binding, effects: &mut Effects) {
@@ -347,16 +347,16 @@ impl Node {
         }
         if self.record.binding.is_none().or_bug(Bug::FounderRebinds, || true) && self.record.cluster.is_none() {
             let theirs = addresses(&binding);
-            let ours: BTreeSet<&String> = self.birth.origin.founders.iter().collect();
+            let ours: BTreeSet<&String> = self.bootstrap.origin.founders.iter().collect();
             if (theirs != ours).or_bug(Bug::FounderRebinds, || false) {
-                self.birth.problem = Some(format!("node {from} was given another list of founders: {theirs:?}"));
+                self.bootstrap.problem = Some(format!("node {from} was given another list of founders: {theirs:?}"));
                 return;
             }
             self.bind_to(binding.clone(), effects);
         }
         if self.record.binding == Some(binding) {
             // `Bind` is sent only after an fsync, so it also confirms the sender's binding.
-            self.birth.bound.insert(from, self.now.instant);
+            self.bootstrap.bound.insert(from, self.now.instant);
         }
         self.after_sync.push_back((self.next_write, AfterSync::Bound(from)));
         self.force_write(effects);
@@ -374,35 +374,35 @@ impl Node {
             // Keep an earlier message about an existing cluster, which is more useful.
             let theirs = addresses(binding);
             let other = own.founders.iter().find(|founder| !binding.founders.contains(founder));
-            self.birth.problem.get_or_insert_with(|| match other {
+            self.bootstrap.problem.get_or_insert_with(|| match other {
                 Some((_, address)) if theirs == addresses(own) => replaced(address),
                 _ => format!("founder {from} is bootstrapping with {theirs:?} instead; at most one list can succeed"),
             });
             return;
         }
-        self.birth.bound.insert(from, self.now.instant);
-        self.consider_birth(effects);
+        self.bootstrap.bound.insert(from, self.now.instant);
+        self.try_create_cluster(effects);
     }
 
     /// Creates the cluster once all founders are bound and a majority is alive. Without a live majority, the cluster
     /// would be unusable and would block a new bootstrap.
-    fn consider_birth(&mut self, effects: &mut Effects) {
+    fn try_create_cluster(&mut self, effects: &mut Effects) {
         let Some(binding) = &self.record.binding else { return };
         let (now, founders) = (self.now.instant, binding.founders.len());
         let said: Vec<Instant> =
-            binding.founders.iter().filter_map(|(node, _)| self.birth.bound.get(node).copied()).collect();
-        let living = said.iter().filter(|at| now.since(**at) < FRESH).count();
+            binding.founders.iter().filter_map(|(node, _)| self.bootstrap.bound.get(node).copied()).collect();
+        let living = said.iter().filter(|at| now.since(**at) < REPLY_LIFETIME).count();
         let all = founders.or_bug(Bug::BornBeforeAllBound, || majority_of(founders));
         if self.record.cluster.is_none() && said.len() >= all && living >= majority_of(founders) {
-            self.be_born(effects);
+            self.create_cluster(effects);
         }
     }
 
-    fn be_born(&mut self, effects: &mut Effects) {
+    fn create_cluster(&mut self, effects: &mut Effects) {
         let Some(binding) = self.record.binding.clone() else { return };
         self.record.cluster = Some(binding.cluster);
         self.write_record(effects);
-        (self.birth.problem, self.birth.replaced) = (None, None);
+        (self.bootstrap.problem, self.bootstrap.replaced) = (None, None);
         let replica = ReplicaName { group: binding.group, node: self.record.node, incarnation: Incarnation(1) };
         effects.writes.push(Write::Create { replica, after: Slot(1), inviter: None });
         self.create_genesis(replica, effects);
@@ -423,10 +423,10 @@ impl Node {
             .collect();
         let configuration = Configuration { version: ConfigurationVersion(1), members };
         let state = GroupState::genesis(binding.cluster, binding.group, configuration, binding.log_time);
-        effects.orders.push(MachineOrder::Create { replica: name, state: Box::new(state) });
+        effects.tasks.push(ApplierTask::Create { replica: name, state: Box::new(state) });
         let now = self.now;
         let mut cx = self.context(now, effects);
-        let mut replica = Replica::blank(name, Slot(1), &mut cx);
+        let mut replica = Replica::empty(name, Slot(1), &mut cx);
         replica.state.on_disk = true;
         self.replicas.entry(name.group).or_insert_with(|| Box::new(replica));
     }

@@ -134,16 +134,16 @@ impl Operation {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LaneUse {
     /// The client that owns the lane.
-    pub session: ClientId,
+    pub client_id: ClientId,
     /// The lane's number within the client.
     pub lane: u32,
     /// The operation's number within the lane, starting at 1.
     pub sequence: u64,
     /// The latest revision that the client knew before its first attempt.
-    pub stamp: Version,
+    pub revision: Version,
 }
 
-codec_struct!(LaneUse { session, lane, sequence, stamp });
+codec_struct!(LaneUse { client_id, lane, sequence, revision });
 
 /// An HTTP `Idempotency-Key`, with a digest of the request.
 #[derive(Clone, PartialEq, Eq, Debug)]

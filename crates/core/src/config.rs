@@ -27,13 +27,13 @@ pub struct Config {
     /// The heartbeat interval.
     pub heartbeat: Duration,
     /// True if the heartbeats of idle groups are coalesced ([`crate::heartbeats`]).
-    pub covers: bool,
+    pub coalesce_heartbeats: bool,
     /// The lower bound of the randomized election timeout.
     pub election_min: Duration,
     /// The upper bound of the randomized election timeout.
     pub election_max: Duration,
     /// The time that a candidate waits for replies before it restarts its campaign.
-    pub candidate_patience: Duration,
+    pub candidate_timeout: Duration,
     /// A leader stops sending heartbeats if its own fsync takes longer than this.
     pub disk_stall: Duration,
     /// The time that a small batch waits to grow after a large one; zero disables the wait.
@@ -61,21 +61,21 @@ pub struct Config {
     /// The size of a snapshot chunk.
     pub snapshot_chunk_bytes: usize,
     /// The time without progress after which a snapshot transfer is abandoned and stops pinning the log.
-    pub snapshot_patience: Duration,
+    pub snapshot_timeout: Duration,
     /// The time without a leader after which a replica asks whether it is still a member.
-    pub membership_patience: Duration,
+    pub membership_timeout: Duration,
     /// The time without progress of the new learners after which a membership change is abandoned.
-    pub change_patience: Duration,
+    pub change_timeout: Duration,
     /// The longest duration of a membership change. A slow learner must not block other operations indefinitely.
     pub change_limit: Duration,
     /// The retransmission interval for messages to other groups.
     pub group_resend: Duration,
     /// The interval between neighbour probes.
-    pub look_around: Duration,
+    pub probe_interval: Duration,
     /// The time that a range transfer waits for the source's vote before it aborts.
-    pub seal_patience: Duration,
+    pub seal_timeout: Duration,
     /// The time for which an admin operation is retried.
-    pub order_patience: Duration,
+    pub admin_timeout: Duration,
     /// The highest feature level that this release supports.
     pub feature_level: FeatureLevel,
     /// The limit on replicas of this node. Children of splits are exempt, because their data may exist only here.
@@ -92,10 +92,10 @@ impl Default for Config {
             drift_ppm: 100_000,
             read_mode: ReadMode::Quorum,
             heartbeat: Duration::from_millis(50),
-            covers: true,
+            coalesce_heartbeats: true,
             election_min: Duration::from_millis(310),
             election_max: Duration::from_millis(430),
-            candidate_patience: Duration::from_millis(150),
+            candidate_timeout: Duration::from_millis(150),
             disk_stall: Duration::from_millis(1_000),
             linger: Duration::from_millis(1),
             pipeline_entries: 4,
@@ -109,14 +109,14 @@ impl Default for Config {
             log_retain_slots: 10_000,
             log_retain_bytes: 256 << 20,
             snapshot_chunk_bytes: 1 << 20,
-            snapshot_patience: Duration::from_secs(10),
-            membership_patience: Duration::from_secs(3),
-            change_patience: Duration::from_secs(30),
+            snapshot_timeout: Duration::from_secs(10),
+            membership_timeout: Duration::from_secs(3),
+            change_timeout: Duration::from_secs(30),
             change_limit: Duration::from_secs(3600),
             group_resend: Duration::from_millis(100),
-            look_around: Duration::from_secs(10),
-            seal_patience: Duration::from_secs(5),
-            order_patience: Duration::from_secs(60),
+            probe_interval: Duration::from_secs(10),
+            seal_timeout: Duration::from_secs(5),
+            admin_timeout: Duration::from_secs(60),
             feature_level: FeatureLevel::MEMBER_READS,
             max_replicas: 10_000,
             max_incoming: 2,
@@ -127,7 +127,7 @@ impl Default for Config {
 impl Config {
     /// Returns the part of a lease that the leader may rely on, if its clock is slow and the follower's is fast.
     #[must_use]
-    pub fn cut(&self, term: Duration) -> Duration {
+    pub fn usable_lease(&self, term: Duration) -> Duration {
         let nanos = crate::time::nanos(term);
         let million = 1_000_000_u128;
         let drift = u128::from(self.drift_ppm.min(900_000));

@@ -6,7 +6,7 @@
 
 use crate::entry::Entry;
 use crate::group::Configuration;
-use crate::node::Machines;
+use crate::node::StateMachines;
 use crate::time::LogTime;
 use crate::types::{Ballot, ClusterId, GroupId, Incarnation, NodeId, ReplicaName, Slot};
 use crate::{codec_enum, codec_struct};
@@ -22,10 +22,10 @@ pub struct PeerRecord {
     /// The nonce of that boot.
     pub nonce: u64,
     /// True if an unsafe recovery has permanently fenced the peer.
-    pub condemned: bool,
+    pub fenced: bool,
 }
 
-codec_struct!(PeerRecord { node, boot, nonce, condemned });
+codec_struct!(PeerRecord { node, boot, nonce, fenced });
 
 /// The initial members' agreement on the new cluster. A node never changes its binding.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -116,7 +116,7 @@ pub enum Write {
         inviter: Option<ReplicaName>,
     },
     /// Replaces a replica's hard state.
-    Hard {
+    HardState {
         /// The group's id.
         group: GroupId,
         /// The new hard state.
@@ -160,7 +160,7 @@ impl Write {
     pub fn uses_reserve(&self) -> bool {
         match self {
             Self::Accept { entries, .. } => entries.iter().any(|entry| entry.kind.uses_reserve()),
-            Self::Hard { .. } => false,
+            Self::HardState { .. } => false,
             Self::Node { .. }
             | Self::Peer { .. }
             | Self::Create { .. }
@@ -177,7 +177,7 @@ impl Write {
             Self::Node { .. }
             | Self::Peer { .. }
             | Self::Create { .. }
-            | Self::Hard { .. }
+            | Self::HardState { .. }
             | Self::Truncate { .. }
             | Self::Tombstone { .. } => 64,
         }
@@ -188,7 +188,7 @@ codec_enum!(Write {
     1 => Node { record },
     2 => Peer { record },
     3 => Create { replica, after, inviter },
-    4 => Hard { group, state },
+    4 => HardState { group, state },
     5 => Accept { group, ballot, first, entries },
     6 => Truncate { group, through },
     7 => Tombstone { replica, removed_by, merged, configuration },
@@ -221,14 +221,14 @@ pub struct Tombstone {
 codec_struct!(Tombstone { replica, removed_by, merged, configuration });
 
 /// The number of recent tombstones that keep their configuration. Older tombstones drop it.
-const MOST_TOLD: usize = 8192;
+const MAX_WITH_CONFIGURATION: usize = 8192;
 
 /// The latest tombstone of each group.
 #[derive(Clone, Default, Debug)]
 pub struct Tombstones {
     by_group: BTreeMap<GroupId, Tombstone>,
     /// The groups whose tombstone has a configuration, in insertion order.
-    told: VecDeque<GroupId>,
+    with_configuration: VecDeque<GroupId>,
 }
 
 impl Tombstones {
@@ -239,13 +239,13 @@ impl Tombstones {
             return;
         }
         if gone.configuration.is_some() {
-            self.told.push_back(group);
+            self.with_configuration.push_back(group);
         }
         self.by_group.insert(group, gone);
-        while self.told.len() > MOST_TOLD {
-            let oldest = self.told.pop_front();
+        while self.with_configuration.len() > MAX_WITH_CONFIGURATION {
+            let oldest = self.with_configuration.pop_front();
             // A group with a newer tombstone appears again later in the queue.
-            let oldest = oldest.filter(|group| !self.told.contains(group));
+            let oldest = oldest.filter(|group| !self.with_configuration.contains(group));
             if let Some(gone) = oldest.and_then(|group| self.by_group.get_mut(&group)) {
                 gone.configuration = None;
             }
@@ -280,7 +280,7 @@ pub struct RecoveredReplica {
     /// The peer to ask for the replica's first state.
     pub inviter: Option<ReplicaName>,
     /// The last persisted hard state.
-    pub hard: HardState,
+    pub hard_state: HardState,
     /// The last truncated slot.
     pub truncated: Slot,
     /// The accepted entries in slot order, each with its latest ballot. Applied entries may be omitted, except the last
@@ -303,12 +303,12 @@ pub struct Recovered {
 
 impl Recovered {
     /// Drops the applied entries except the last, as the real log does at start. In-memory test disks call this.
-    pub fn leave_out_applied(&mut self, machines: &Machines) {
+    pub fn leave_out_applied(&mut self, machines: &StateMachines) {
         for replica in &mut self.replicas {
             let is_merged = machines.merged.iter().any(|(name, _)| *name == replica.replica);
             let live = machines.live.iter().find(|(name, _)| *name == replica.replica);
             let applied = live.map_or(Slot(0), |(_, report)| report.applied);
-            let applied = if is_merged { replica.hard.decided } else { applied };
+            let applied = if is_merged { replica.hard_state.decided } else { applied };
             let held = replica.entries.iter().filter(|(slot, _, _)| *slot <= applied).count() as u64;
             // Keep the last applied entry only if the log holds all applied entries.
             let has_all = held >= applied.0.saturating_sub(replica.truncated.0);

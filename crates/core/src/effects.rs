@@ -57,7 +57,7 @@ pub enum Reply {
     /// An admin operation has succeeded.
     Done,
     /// A split or a recovery has created a new group.
-    Born {
+    GroupCreated {
         /// The new group.
         child: GroupId,
     },
@@ -81,7 +81,7 @@ pub struct Apply {
 
 /// A task for a group's state machine, which runs in order with the group's [`Apply`] batches.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum MachineOrder {
+pub enum ApplierTask {
     /// Creates the state machine unless it exists. The reply is `Installed`.
     Create {
         /// The replica's name.
@@ -129,7 +129,7 @@ pub enum MachineOrder {
         chunk: Bytes,
     },
     /// Reports that a replica will import no more data, so that other replicas stop waiting for it.
-    Spent {
+    Obsolete {
         /// The replica's name.
         replica: ReplicaName,
     },
@@ -140,14 +140,14 @@ pub enum MachineOrder {
     },
 }
 
-impl MachineOrder {
+impl ApplierTask {
     /// Returns the group that the task belongs to.
     #[must_use]
     pub fn group(&self) -> GroupId {
         match self {
             Self::Create { replica, .. }
             | Self::StoreSnapshot { replica, .. }
-            | Self::Spent { replica }
+            | Self::Obsolete { replica }
             | Self::Destroy { replica } => replica.group,
             Self::Expired { group, .. } | Self::Count { group, .. } | Self::ReadSnapshot { group, .. } => *group,
         }
@@ -177,7 +177,7 @@ pub struct Effects {
     /// The batch's id; `None` if there are no writes.
     pub write: Option<WriteId>,
     /// True if the batch may use the disk reserve regardless of [`Write::uses_reserve`].
-    pub presses: bool,
+    pub uses_reserve: bool,
     /// Messages that may be sent at once.
     pub messages: Vec<Outgoing>,
     /// Replies to requests.
@@ -185,13 +185,13 @@ pub struct Effects {
     /// Decided entries for the state machines.
     pub applies: Vec<Apply>,
     /// Other tasks for the state machines.
-    pub orders: Vec<MachineOrder>,
+    pub tasks: Vec<ApplierTask>,
     /// Reads of the log on disk.
     pub log_reads: Vec<LogRead>,
     /// Addresses to contact with a handshake. Each reply becomes an input.
     pub dials: Vec<String>,
     /// True if a replica is isolated, so that the I/O layer should also contact other live nodes, one at a time.
-    pub seeks: bool,
+    pub discover_peers: bool,
     /// True if the node has abandoned its id and must exit.
     pub give_up: bool,
     /// A group whose feature level this release does not support. The process must exit; its data stays valid.
@@ -206,10 +206,10 @@ impl Effects {
             && self.messages.is_empty()
             && self.replies.is_empty()
             && self.applies.is_empty()
-            && self.orders.is_empty()
+            && self.tasks.is_empty()
             && self.log_reads.is_empty()
             && self.dials.is_empty()
-            && !self.seeks
+            && !self.discover_peers
             && !self.give_up
             && self.too_new.is_none()
     }

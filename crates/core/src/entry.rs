@@ -26,14 +26,14 @@ pub enum EntryKind {
     Links,
     /// The upper part of the range goes to a new group ([`crate::ops::Split`]).
     Split,
-    /// The target group starts a range transfer ([`crate::ops::Begin`]).
-    Begin,
-    /// The source group seals the range and votes ([`crate::ops::Prepare`]).
-    Prepare,
-    /// The target group commits or aborts the transfer ([`crate::ops::Decide`]).
-    Decide,
-    /// The source group applies the outcome ([`crate::ops::Resolve`]).
-    Resolve,
+    /// The target group starts a range transfer ([`crate::ops::TransferBegin`]).
+    TransferBegin,
+    /// The source group seals the range and votes ([`crate::ops::TransferPrepare`]).
+    TransferPrepare,
+    /// The target group commits or aborts the transfer ([`crate::ops::TransferDecide`]).
+    TransferDecide,
+    /// The source group applies the outcome ([`crate::ops::TransferResolve`]).
+    TransferResolve,
     /// Removes a finished operation from the outbox ([`crate::ops::OperationId`]).
     Settle,
     /// Corrects estimated counters ([`crate::group::Correction`]).
@@ -50,10 +50,10 @@ codec_enum!(EntryKind {
     4 => FeatureLevel,
     5 => Links,
     6 => Split,
-    7 => Begin,
-    8 => Prepare,
-    9 => Decide,
-    10 => Resolve,
+    7 => TransferBegin,
+    8 => TransferPrepare,
+    9 => TransferDecide,
+    10 => TransferResolve,
     11 => Settle,
     12 => Correct,
     13 => Recover,
@@ -77,14 +77,14 @@ impl EntryKind {
     #[must_use]
     pub const fn moves_positions(self) -> bool {
         match self {
-            Self::Split | Self::Prepare | Self::Decide | Self::Resolve | Self::Recover => true,
+            Self::Split | Self::TransferPrepare | Self::TransferDecide | Self::TransferResolve | Self::Recover => true,
             Self::Noop
             | Self::Commands
             | Self::Configuration
             | Self::Expire
             | Self::FeatureLevel
             | Self::Links
-            | Self::Begin
+            | Self::TransferBegin
             | Self::Settle
             | Self::Correct => false,
         }
@@ -99,7 +99,7 @@ impl EntryKind {
 
 /// The free space of a node's disk, in ascending order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
-pub enum Room {
+pub enum DiskSpace {
     /// The disk accepts only internal entries ([`EntryKind::uses_reserve`]).
     Reserve,
     /// The disk also accepts deletes, so that users can free space.
@@ -109,9 +109,9 @@ pub enum Room {
     Enough,
 }
 
-codec_enum!(Room { 0 => Reserve, 1 => Removals, 2 => Enough });
+codec_enum!(DiskSpace { 0 => Reserve, 1 => Removals, 2 => Enough });
 
-impl Room {
+impl DiskSpace {
     /// Returns true if the disk accepts this encoded [`Command`].
     #[must_use]
     pub fn admits_command(self, command: &Bytes) -> bool {
@@ -134,12 +134,12 @@ impl Room {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct EntryClock {
     /// The leader's wall clock in microseconds: a lower bound for the versions that the entry assigns.
-    pub stamp: Version,
+    pub revision: Version,
     /// Microseconds by which log time advances with this entry.
     pub advance_micros: u64,
 }
 
-codec_struct!(EntryClock { stamp, advance_micros });
+codec_struct!(EntryClock { revision, advance_micros });
 
 /// One log entry. Client commands in the body stay encoded until they are applied.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -171,16 +171,16 @@ impl Entry {
         let sets = |command: Bytes| Command::from_all(command).is_ok_and(|command| command.sets_deadline());
         match self.kind {
             EntryKind::Commands => Vec::from_all(self.body.clone()).is_ok_and(|all| all.into_iter().any(sets)),
-            EntryKind::Decide => true,
+            EntryKind::TransferDecide => true,
             EntryKind::Noop
             | EntryKind::Configuration
             | EntryKind::Expire
             | EntryKind::FeatureLevel
             | EntryKind::Links
             | EntryKind::Split
-            | EntryKind::Begin
-            | EntryKind::Prepare
-            | EntryKind::Resolve
+            | EntryKind::TransferBegin
+            | EntryKind::TransferPrepare
+            | EntryKind::TransferResolve
             | EntryKind::Settle
             | EntryKind::Correct
             | EntryKind::Recover => false,

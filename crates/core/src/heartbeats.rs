@@ -32,29 +32,29 @@ use crate::planted::{self, Bug, OrBug};
 use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::time::{Instant, Now, nanos};
 use crate::types::{Ballot, GroupId, Incarnation, NodeId, ReplicaName};
-use read_rounds::{ReadBeats, is_read_stamp, periodic_stamp};
+use read_rounds::{ReadRounds, is_read_round, periodic_send_time};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The minimum size of a heartbeat set. A smaller set would save no messages.
-const FEWEST: usize = 2;
+const MIN_SET_SIZE: usize = 2;
 
 /// The number of heartbeat intervals between two searches for idle groups.
-const LOOK_EVERY: u32 = 10;
+const SCAN_HEARTBEATS: u32 = 10;
 
 /// The number of heartbeat intervals for which an acknowledgement suppresses a group's own heartbeat.
-const SPARED_FOR: u32 = 3;
+const SUPPRESSED_HEARTBEATS: u32 = 3;
 
 /// Returns the time for which an acknowledgement suppresses a group's own heartbeat. If node heartbeats stop, the
 /// group's own must resume before the election timeout.
-fn spared_for(config: &Config) -> Duration {
+fn suppression_time(config: &Config) -> Duration {
     let most = (config.election_min / 2).or_bug(Bug::CoverSparesTooLong, || Duration::MAX);
-    (config.heartbeat * SPARED_FOR).min(most)
+    (config.heartbeat * SUPPRESSED_HEARTBEATS).min(most)
 }
 
 /// A group in a heartbeat set.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Covered {
+pub struct HeartbeatGroup {
     /// The group's id.
     pub group: GroupId,
     /// The incarnation of the follower.
@@ -63,56 +63,56 @@ pub struct Covered {
     pub ballot: Ballot,
 }
 
-codec_struct!(Covered { group, incarnation, ballot });
+codec_struct!(HeartbeatGroup { group, incarnation, ballot });
 
 /// The fields of a node heartbeat, which acts as an empty `Accept` for every group in a set.
-pub(crate) struct Beat {
+pub(crate) struct NodeHeartbeat {
     pub(crate) generation: u64,
-    pub(crate) stamp: Instant,
+    pub(crate) sent_at: Instant,
     pub(crate) lease_nanos: u64,
-    pub(crate) vouches: u64,
+    pub(crate) freshness_reply: u64,
     pub(crate) except: Vec<GroupId>,
 }
 
 /// The fields of a node heartbeat's acknowledgement, which acts as an `Accepted` from every group in a set.
-pub(crate) struct Beaten {
+pub(crate) struct NodeHeartbeatAck {
     pub(crate) generation: u64,
-    pub(crate) stamp: Instant,
+    pub(crate) sent_at: Instant,
     pub(crate) lease_nanos: u64,
-    pub(crate) ask: u64,
+    pub(crate) freshness_request: u64,
 }
 
 /// A heartbeat set of groups that this node leads, towards one peer.
 #[derive(Debug)]
-struct Given {
+struct OutgoingSet {
     proposal: u64,
     /// The peer's id for the set, once the peer has agreed.
     generation: Option<u64>,
-    groups: BTreeSet<Covered>,
-    beat_at: Instant,
+    groups: BTreeSet<HeartbeatGroup>,
+    heartbeat_at: Instant,
     /// The peer's latest freshness request.
-    ask: u64,
+    freshness_request: u64,
     asked_at: Instant,
     /// The newest send time that the peer has echoed.
     echoed: Instant,
-    reads: ReadBeats,
+    reads: ReadRounds,
 }
 
-impl Given {
+impl OutgoingSet {
     /// Returns the freshness request that the next heartbeat may answer; zero for none. Without leases, the peer must
     /// first have acknowledged a heartbeat sent after the request.
-    fn vouches(&self, config: &Config) -> u64 {
+    fn freshness_reply(&self, config: &Config) -> u64 {
         let may = config.read_mode == ReadMode::Lease || self.echoed > self.asked_at;
-        if may { self.ask } else { 0 }
+        if may { self.freshness_request } else { 0 }
     }
 }
 
 /// A heartbeat set of groups that one peer leads.
 #[derive(Debug)]
-struct Held {
+struct IncomingSet {
     proposal: u64,
     generation: u64,
-    groups: Vec<Covered>,
+    groups: Vec<HeartbeatGroup>,
     /// The open freshness request, and the time of its creation.
     asked: (u64, Instant),
     /// The time at which all groups were last found to follow the peer; `None` after any local promise.
@@ -121,252 +121,272 @@ struct Held {
 
 /// All heartbeat sets of a node.
 #[derive(Debug, Default)]
-pub(crate) struct Covers {
-    given: BTreeMap<NodeId, Given>,
-    held: BTreeMap<NodeId, Held>,
+pub(crate) struct Heartbeats {
+    outgoing: BTreeMap<NodeId, OutgoingSet>,
+    incoming: BTreeMap<NodeId, IncomingSet>,
     /// The peers for which groups wait to start a batched ReadIndex round.
     awaited: BTreeSet<NodeId>,
     /// The count of unique numbers that this process has issued.
     numbers: u64,
-    look_at: Instant,
+    scan_at: Instant,
 }
 
-impl Covers {
+impl Heartbeats {
     /// Returns the time of the next node heartbeat or search for idle groups.
     pub(crate) fn deadline(&self) -> Instant {
-        let beats = self.given.values().filter(|given| given.generation.is_some()).map(|given| given.beat_at);
-        beats.fold(self.look_at, Instant::min)
+        let beats = self.outgoing.values().filter(|given| given.generation.is_some()).map(|given| given.heartbeat_at);
+        beats.fold(self.scan_at, Instant::min)
     }
 }
 
 impl Node {
     /// Returns the next timer for coalesced heartbeats, if this node leads enough groups to use them.
-    pub(crate) fn covers_deadline(&self) -> Option<Instant> {
-        (self.config.covers && self.index.led.len() >= FEWEST).then(|| self.covers.deadline())
+    pub(crate) fn heartbeats_deadline(&self) -> Option<Instant> {
+        (self.config.coalesce_heartbeats && self.index.led.len() >= MIN_SET_SIZE).then(|| self.heartbeats.deadline())
     }
 
     /// Sends the node heartbeats that are due, and periodically updates the sets.
-    pub(crate) fn tick_covers(&mut self, now: Now, effects: &mut Effects) {
-        if self.covers_deadline().is_none_or(|at| now.instant < at) {
+    pub(crate) fn tick_heartbeats(&mut self, now: Now, effects: &mut Effects) {
+        if self.heartbeats_deadline().is_none_or(|at| now.instant < at) {
             return;
         }
         let mut replicas = std::mem::take(&mut self.replicas);
-        let mut covers = std::mem::take(&mut self.covers);
+        let mut heartbeats = std::mem::take(&mut self.heartbeats);
         let mut cx = self.context(now, effects);
-        covers.beat(&mut replicas, &mut cx);
-        if now.instant >= covers.look_at {
-            covers.look_at = now.instant.after(cx.config.heartbeat * LOOK_EVERY);
-            covers.look(&replicas, &mut cx);
+        heartbeats.send_due(&mut replicas, &mut cx);
+        if now.instant >= heartbeats.scan_at {
+            heartbeats.scan_at = now.instant.after(cx.config.heartbeat * SCAN_HEARTBEATS);
+            heartbeats.update_sets(&replicas, &mut cx);
         }
-        self.covers = covers;
+        self.heartbeats = heartbeats;
         self.replicas = replicas;
     }
 
     /// Accepts a peer's proposed heartbeat set, without the groups that do not follow that peer.
-    pub(crate) fn on_cover(
+    pub(crate) fn on_heartbeat_set(
         &mut self,
         now: Now,
         from: NodeId,
         proposal: u64,
-        groups: Vec<Covered>,
+        groups: Vec<HeartbeatGroup>,
         effects: &mut Effects,
     ) {
-        let known = self.covers.held.get(&from).map_or(0, |held| held.proposal);
+        let known = self.heartbeats.incoming.get(&from).map_or(0, |held| held.proposal);
         if proposal < known || groups.len() > self.config.max_replicas {
             return;
         }
-        let follows =
-            |covered: &Covered| self.replicas.get(&covered.group).is_some_and(|replica| replica.follows(from, covered));
-        let (groups, without): (Vec<Covered>, Vec<Covered>) = groups.into_iter().partition(follows);
-        let without = without.into_iter().map(|covered| covered.group).collect();
-        let generation = self.covers.number(&self.record);
-        let asked = self.covers.next_ask(&self.record, now.instant);
+        let follows = |member: &HeartbeatGroup| {
+            self.replicas.get(&member.group).is_some_and(|replica| replica.follows(from, member))
+        };
+        let (groups, without): (Vec<HeartbeatGroup>, Vec<HeartbeatGroup>) = groups.into_iter().partition(follows);
+        let without = without.into_iter().map(|member| member.group).collect();
+        let generation = self.heartbeats.number(&self.record);
+        let asked = self.heartbeats.next_freshness_request(&self.record, now.instant);
         let generation = generation.or_bug(Bug::CoverNamedByProposal, || proposal);
-        self.covers.held.insert(from, Held { proposal, generation, groups, asked, checked_at: None });
-        say(effects, from, PeerMessage::Covered { proposal, generation, without });
+        self.heartbeats.incoming.insert(from, IncomingSet { proposal, generation, groups, asked, checked_at: None });
+        say(effects, from, PeerMessage::HeartbeatSetAck { proposal, generation, without });
     }
 
     /// Activates a heartbeat set that the peer has accepted.
-    pub(crate) fn on_covered(
+    pub(crate) fn on_heartbeat_set_ack(
         &mut self,
         now: Now,
         from: NodeId,
         (proposal, generation): (u64, u64),
         without: &[GroupId],
     ) {
-        let given = self.covers.given.get_mut(&from);
+        let given = self.heartbeats.outgoing.get_mut(&from);
         let Some(given) = given.filter(|given| given.proposal == proposal && given.generation.is_none()) else {
             return;
         };
-        given.groups.retain(|covered| !without.contains(&covered.group));
+        given.groups.retain(|member| !without.contains(&member.group));
         given.generation = Some(generation);
-        given.beat_at = now.instant;
+        given.heartbeat_at = now.instant;
     }
 
     /// Delivers a node heartbeat to every group in its set, and acknowledges it or drops the set.
-    pub(crate) fn on_beat(&mut self, now: Now, from: NodeId, beat: &Beat, effects: &mut Effects) {
-        if self.answer_read_beat(now, from, beat, effects) {
+    pub(crate) fn on_node_heartbeat(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        heartbeat: &NodeHeartbeat,
+        effects: &mut Effects,
+    ) {
+        if self.answer_read_round(now, from, heartbeat, effects) {
             return;
         }
         // A lease above the persisted maximum needs an fsync, which only a group's own heartbeat can wait for.
-        let leased = beat.lease_nanos <= self.lease_on_disk.min(nanos(self.config.lease_limit));
-        let known = self.covers.held.get(&from).is_some_and(|held| held.generation == beat.generation);
-        let held = if known { self.covers.held.remove(&from) } else { None };
+        let leased = heartbeat.lease_nanos <= self.lease_on_disk.min(nanos(self.config.lease_limit));
+        let known = self.heartbeats.incoming.get(&from).is_some_and(|held| held.generation == heartbeat.generation);
+        let held = if known { self.heartbeats.incoming.remove(&from) } else { None };
         let mut replicas = std::mem::take(&mut self.replicas);
         let mut cx = self.context(now, effects);
         let heard = held.filter(|held| {
-            let fresh = (beat.vouches == held.asked.0).then_some(held.asked.1);
+            let fresh = (heartbeat.freshness_reply == held.asked.0).then_some(held.asked.1);
             leased
-                && held.groups.iter().all(|covered| {
-                    let fresh = fresh.filter(|_| beat.except.binary_search(&covered.group).is_err());
-                    let replica = replicas.get_mut(&covered.group);
-                    replica.is_some_and(|replica| replica.on_beat(from, covered, beat, fresh, &mut cx))
+                && held.groups.iter().all(|member| {
+                    let fresh = fresh.filter(|_| heartbeat.except.binary_search(&member.group).is_err());
+                    let replica = replicas.get_mut(&member.group);
+                    replica.is_some_and(|replica| replica.on_node_heartbeat(from, member, heartbeat, fresh, &mut cx))
                 })
         });
         self.replicas = replicas;
-        self.touch_resting(heard.iter().flat_map(|held| &held.groups));
-        let (generation, stamp, lease_nanos) = (beat.generation, beat.stamp, beat.lease_nanos);
+        self.touch_idle(heard.iter().flat_map(|held| &held.groups));
+        let (generation, sent_at, lease_nanos) = (heartbeat.generation, heartbeat.sent_at, heartbeat.lease_nanos);
         let answer = match heard {
             Some(mut held) => {
-                if beat.vouches == held.asked.0 {
-                    held.asked = self.covers.next_ask(&self.record, now.instant);
+                if heartbeat.freshness_reply == held.asked.0 {
+                    held.asked = self.heartbeats.next_freshness_request(&self.record, now.instant);
                 }
-                let ask = held.asked.0;
+                let freshness_request = held.asked.0;
                 held.checked_at = Some(now.instant);
-                self.covers.held.insert(from, held);
-                PeerMessage::Beaten { generation, stamp, lease_nanos, ask }
+                self.heartbeats.incoming.insert(from, held);
+                PeerMessage::NodeHeartbeatAck { generation, sent_at, lease_nanos, freshness_request }
             }
-            None => PeerMessage::Uncovered { generation },
+            None => PeerMessage::HeartbeatSetDropped { generation },
         };
         say(effects, from, answer);
     }
 
     /// Delivers the acknowledgement of a node heartbeat to the leader of every group in its set.
-    pub(crate) fn on_beaten(&mut self, now: Now, from: NodeId, beaten: &Beaten, effects: &mut Effects) {
-        let known = self.covers.given.get(&from).is_some_and(|given| given.generation == Some(beaten.generation));
+    pub(crate) fn on_node_heartbeat_ack(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        ack: &NodeHeartbeatAck,
+        effects: &mut Effects,
+    ) {
+        let known = self.heartbeats.outgoing.get(&from).is_some_and(|given| given.generation == Some(ack.generation));
         if !known {
             return;
         }
-        if is_read_stamp(beaten.stamp) {
-            self.on_read_beaten(now, from, beaten.stamp, effects);
+        if is_read_round(ack.sent_at) {
+            self.on_read_round_ack(now, from, ack.sent_at, effects);
             if !planted::on(Bug::ReadBeatConfirmsAll) {
                 return;
             }
         }
-        let Some(mut given) = self.covers.given.remove(&from) else { return };
-        given.echoed = beaten.stamp;
-        if given.ask != beaten.ask {
-            (given.ask, given.asked_at) = (beaten.ask, now.instant);
+        let Some(mut given) = self.heartbeats.outgoing.remove(&from) else { return };
+        given.echoed = ack.sent_at;
+        if given.freshness_request != ack.freshness_request {
+            (given.freshness_request, given.asked_at) = (ack.freshness_request, now.instant);
         }
         let mut replicas = std::mem::take(&mut self.replicas);
         let mut cx = self.context(now, effects);
-        for covered in &given.groups {
-            if let Some(replica) = replicas.get_mut(&covered.group) {
-                replica.if_leading(|leading| leading.on_beaten(from, covered, beaten, &mut cx));
+        for member in &given.groups {
+            if let Some(replica) = replicas.get_mut(&member.group) {
+                replica.if_leading(|leading| leading.on_node_heartbeat_ack(from, member, ack, &mut cx));
             }
         }
         self.replicas = replicas;
-        self.touch_resting(given.groups.iter());
-        self.covers.given.insert(from, given);
+        self.touch_idle(given.groups.iter());
+        self.heartbeats.outgoing.insert(from, given);
     }
 
     /// Schedules a flush for the groups that have become idle and must persist their decided slot.
-    fn touch_resting<'a>(&mut self, covered: impl Iterator<Item = &'a Covered>) {
-        let rests = |covered: &&Covered| self.replicas.get(&covered.group).is_some_and(|replica| replica.state.rests);
-        let resting: Vec<GroupId> = covered.filter(rests).map(|covered| covered.group).collect();
+    fn touch_idle<'a>(&mut self, member: impl Iterator<Item = &'a HeartbeatGroup>) {
+        let is_idle = |member: &&HeartbeatGroup| {
+            self.replicas.get(&member.group).is_some_and(|replica| replica.state.became_idle)
+        };
+        let resting: Vec<GroupId> = member.filter(is_idle).map(|member| member.group).collect();
         self.touched.extend(resting);
     }
 
     /// Discards a heartbeat set that the peer has dropped.
-    pub(crate) fn on_uncovered(&mut self, from: NodeId, generation: u64) {
-        if self.covers.given.get(&from).is_some_and(|given| given.generation == Some(generation)) {
-            self.covers.given.remove(&from);
+    pub(crate) fn on_heartbeat_set_dropped(&mut self, from: NodeId, generation: u64) {
+        if self.heartbeats.outgoing.get(&from).is_some_and(|given| given.generation == Some(generation)) {
+            self.heartbeats.outgoing.remove(&from);
         }
     }
 }
 
-impl Covers {
+impl Heartbeats {
     /// Returns a number that is unique for this node, even across restarts.
     fn number(&mut self, record: &NodeRecord) -> u64 {
         self.numbers += 1;
         record.numbers_after() + self.numbers
     }
 
-    fn next_ask(&mut self, record: &NodeRecord, now: Instant) -> (u64, Instant) {
+    fn next_freshness_request(&mut self, record: &NodeRecord, now: Instant) -> (u64, Instant) {
         (self.number(record), now)
     }
 
-    fn beat(&mut self, replicas: &mut BTreeMap<GroupId, Box<Replica>>, cx: &mut Context<'_>) {
-        let (now, stamp) = (cx.now.instant, periodic_stamp(cx.now.instant));
+    fn send_due(&mut self, replicas: &mut BTreeMap<GroupId, Box<Replica>>, cx: &mut Context<'_>) {
+        let (now, sent_at) = (cx.now.instant, periodic_send_time(cx.now.instant));
         if cx.disk_stalled {
-            self.given.clear();
+            self.outgoing.clear();
         }
-        let due = |given: &Given| given.generation.is_some() && given.beat_at <= now;
-        let nodes: Vec<NodeId> = self.given.iter().filter(|(_, given)| due(given)).map(|(node, _)| *node).collect();
+        let due = |given: &OutgoingSet| given.generation.is_some() && given.heartbeat_at <= now;
+        let nodes: Vec<NodeId> = self.outgoing.iter().filter(|(_, given)| due(given)).map(|(node, _)| *node).collect();
         for node in nodes {
-            let Some(given) = self.given.get_mut(&node) else { continue };
+            let Some(given) = self.outgoing.get_mut(&node) else { continue };
             let Some(generation) = given.generation else { continue };
-            let (vouches, asked_at) = (given.vouches(cx.config), given.asked_at);
+            let (freshness_reply, asked_at) = (given.freshness_reply(cx.config), given.asked_at);
             let mut except = Vec::new();
-            let holds = given.groups.iter().all(|covered| {
-                let Some(mut leading) = replicas.get_mut(&covered.group).and_then(|replica| replica.leading()) else {
+            let holds = given.groups.iter().all(|member| {
+                let Some(mut leading) = replicas.get_mut(&member.group).and_then(|replica| replica.leading()) else {
                     return false;
                 };
-                if vouches != 0 && !leading.vouches(node, generation, asked_at, cx) {
-                    except.push(covered.group);
+                if freshness_reply != 0 && !leading.is_peer_fresh(node, generation, asked_at, cx) {
+                    except.push(member.group);
                 }
-                leading.beats(node, covered, stamp)
+                leading.join_node_heartbeat(node, member, sent_at)
             });
             if holds {
-                given.beat_at = now.after(cx.config.heartbeat);
+                given.heartbeat_at = now.after(cx.config.heartbeat);
                 let lease_nanos = if cx.config.read_mode == ReadMode::Lease { nanos(cx.config.lease) } else { 0 };
-                say(cx.effects, node, PeerMessage::Beat { generation, stamp, lease_nanos, vouches, except });
+                say(
+                    cx.effects,
+                    node,
+                    PeerMessage::NodeHeartbeat { generation, sent_at, lease_nanos, freshness_reply, except },
+                );
             } else {
-                self.given.remove(&node);
-                self.look_at = now;
+                self.outgoing.remove(&node);
+                self.scan_at = now;
             }
         }
     }
 
     /// Proposes a new heartbeat set to each peer whose eligible groups have changed.
-    fn look(&mut self, replicas: &BTreeMap<GroupId, Box<Replica>>, cx: &mut Context<'_>) {
+    fn update_sets(&mut self, replicas: &BTreeMap<GroupId, Box<Replica>>, cx: &mut Context<'_>) {
         if cx.disk_stalled {
-            self.given.clear();
+            self.outgoing.clear();
             return;
         }
-        let mut wanted: BTreeMap<NodeId, BTreeSet<Covered>> = BTreeMap::new();
+        let mut wanted: BTreeMap<NodeId, BTreeSet<HeartbeatGroup>> = BTreeMap::new();
         for replica in replicas.values() {
             let Some(leader) = replica.as_leader() else { continue };
             for peer in leader.peers.values() {
                 let incarnation = peer.name.incarnation;
-                let covered = Covered { group: replica.state.name.group, incarnation, ballot: leader.ballot };
-                let given = self.given.get(&peer.name.node).is_some_and(|given| given.groups.contains(&covered));
+                let member = HeartbeatGroup { group: replica.state.name.group, incarnation, ballot: leader.ballot };
+                let given = self.outgoing.get(&peer.name.node).is_some_and(|given| given.groups.contains(&member));
                 if given || leader.is_idle(&replica.state, peer, cx) {
-                    wanted.entry(peer.name.node).or_default().insert(covered);
+                    wanted.entry(peer.name.node).or_default().insert(member);
                 }
             }
         }
-        self.given.retain(|node, _| wanted.get(node).is_some_and(|groups| groups.len() >= FEWEST));
+        self.outgoing.retain(|node, _| wanted.get(node).is_some_and(|groups| groups.len() >= MIN_SET_SIZE));
         for (node, groups) in wanted {
-            let known = self.given.get(&node).is_some_and(|given| given.generation.is_some() && given.groups == groups);
-            if known || groups.len() < FEWEST {
+            let known =
+                self.outgoing.get(&node).is_some_and(|given| given.generation.is_some() && given.groups == groups);
+            if known || groups.len() < MIN_SET_SIZE {
                 continue;
             }
             let proposal = self.number(cx.record);
             let list = groups.iter().copied().collect();
             let (now, none) = (cx.now.instant, Instant(0));
-            let given = Given {
+            let given = OutgoingSet {
                 proposal,
                 generation: None,
                 groups,
-                beat_at: now,
-                ask: 0,
+                heartbeat_at: now,
+                freshness_request: 0,
                 asked_at: none,
                 echoed: none,
-                reads: ReadBeats::default(),
+                reads: ReadRounds::default(),
             };
-            self.given.insert(node, given);
-            say(cx.effects, node, PeerMessage::Cover { proposal, groups: list });
+            self.outgoing.insert(node, given);
+            say(cx.effects, node, PeerMessage::HeartbeatSet { proposal, groups: list });
         }
     }
 }
@@ -377,91 +397,97 @@ fn say(effects: &mut Effects, to: NodeId, message: PeerMessage) {
 
 impl Replica {
     /// Returns true if this replica follows `from` in the given ballot, and that promise is fsynced.
-    fn follows(&self, from: NodeId, covered: &Covered) -> bool {
+    fn follows(&self, from: NodeId, member: &HeartbeatGroup) -> bool {
         let Role::Follower(follower) = &self.role else { return false };
-        let leader = ReplicaName { node: from, incarnation: covered.ballot.incarnation, ..self.state.name };
-        let durable = self.state.cursor.ballot == covered.ballot && self.state.cursor.durable.is_some();
-        let named = self.state.name.incarnation == covered.incarnation && covered.ballot.node == from;
-        named && self.state.promised == covered.ballot && durable && follower.leader == Some(leader)
+        let leader = ReplicaName { node: from, incarnation: member.ballot.incarnation, ..self.state.name };
+        let durable = self.state.cursor.ballot == member.ballot && self.state.cursor.durable.is_some();
+        let named = self.state.name.incarnation == member.incarnation && member.ballot.node == from;
+        named && self.state.promised == member.ballot && durable && follower.leader == Some(leader)
     }
 
     /// Handles a node heartbeat like an empty `Accept`. `fresh` is the time of the freshness request that it answers.
     /// Returns false if the heartbeat is not valid for this replica.
-    fn on_beat(
+    fn on_node_heartbeat(
         &mut self,
         from: NodeId,
-        covered: &Covered,
-        beat: &Beat,
+        member: &HeartbeatGroup,
+        heartbeat: &NodeHeartbeat,
         fresh: Option<Instant>,
         cx: &mut Context<'_>,
     ) -> bool {
-        if self.state.gone || !self.follows(from, covered) {
+        if self.state.tombstoned || !self.follows(from, member) {
             return false;
         }
-        let leader = ReplicaName { node: from, incarnation: covered.ballot.incarnation, ..self.state.name };
+        let leader = ReplicaName { node: from, incarnation: member.ballot.incarnation, ..self.state.name };
         self.follow(leader, cx);
         if let Some(at) = fresh {
             // The leader relies on an earlier report. After a restart, those entries may need to be applied again.
-            self.state.freshness.note(self.state.heard_decided.max(self.state.decided), at);
-            self.state.settle_freshness();
+            self.state.freshness.note(self.state.leader_decided.max(self.state.decided), at);
+            self.state.publish_freshness();
             if planted::on(Bug::FreshBeforeReplay) {
-                self.state.word.set_fresh(at);
+                self.state.read_gate.set_fresh(at);
             }
         }
-        self.state.note_rest(cx);
-        !self.state.grant_lease(covered.ballot, beat.stamp, beat.lease_nanos, cx)
+        self.state.note_idle(cx);
+        !self.state.grant_lease(member.ballot, heartbeat.sent_at, heartbeat.lease_nanos, cx)
     }
 }
 
 impl Leading<'_> {
     /// Returns true if a node heartbeat may stand for this group, and records its send time as the leader's.
-    fn beats(&mut self, node: NodeId, covered: &Covered, stamp: Instant) -> bool {
-        let peer = self.leader.peers.get(&node).is_some_and(|peer| peer.name.incarnation == covered.incarnation);
-        let leads = self.leader.ballot == covered.ballot
+    fn join_node_heartbeat(&mut self, node: NodeId, member: &HeartbeatGroup, sent_at: Instant) -> bool {
+        let peer = self.leader.peers.get(&node).is_some_and(|peer| peer.name.incarnation == member.incarnation);
+        let leads = self.leader.ballot == member.ballot
             && !self.is_busy_with(&[Activity::LeaderTransfer])
             && self.leader.leases;
         if leads && peer {
-            self.leader.last_stamp = self.leader.last_stamp.max(stamp);
+            self.leader.last_sent_at = self.leader.last_sent_at.max(sent_at);
         }
         leads && peer
     }
 
     /// Returns true if the member has applied every acknowledged write ([`crate::paxos::freshness`]).
-    fn vouches(&self, node: NodeId, generation: u64, asked_at: Instant, cx: &Context<'_>) -> bool {
+    fn is_peer_fresh(&self, node: NodeId, generation: u64, asked_at: Instant, cx: &Context<'_>) -> bool {
         let holds = self
             .leader
             .peers
             .get(&node)
-            .is_some_and(|peer| peer.gave(generation) && peer.applied >= self.state.decided);
-        holds && self.may_vouch(asked_at, cx)
+            .is_some_and(|peer| peer.is_same_boot(generation) && peer.applied >= self.state.decided);
+        holds && self.can_confirm_freshness(asked_at, cx)
     }
 
     /// Handles the acknowledgement of a node heartbeat like an `Accepted` without a new slot.
-    fn on_beaten(&mut self, from: NodeId, covered: &Covered, beaten: &Beaten, cx: &mut Context<'_>) {
-        let name = ReplicaName { group: covered.group, node: from, incarnation: covered.incarnation };
-        if self.leader.ballot != covered.ballot || self.leader.peers.get(&from).is_none_or(|peer| peer.name != name) {
+    fn on_node_heartbeat_ack(
+        &mut self,
+        from: NodeId,
+        member: &HeartbeatGroup,
+        ack: &NodeHeartbeatAck,
+        cx: &mut Context<'_>,
+    ) {
+        let name = ReplicaName { group: member.group, node: from, incarnation: member.incarnation };
+        if self.leader.ballot != member.ballot || self.leader.peers.get(&from).is_none_or(|peer| peer.name != name) {
             return;
         }
-        self.leader.granted(from, beaten.stamp, beaten.lease_nanos, cx);
-        if let Some(peer) = self.leader.peers.get_mut(&from).filter(|peer| peer.gave(beaten.generation)) {
-            peer.spared_until = cx.now.instant.after(spared_for(cx.config));
+        self.leader.record_reply(from, ack.sent_at, ack.lease_nanos, cx);
+        if let Some(peer) = self.leader.peers.get_mut(&from).filter(|peer| peer.is_same_boot(ack.generation)) {
+            peer.coalesced_until = cx.now.instant.after(suppression_time(cx.config));
         }
         // A group whose keys have a TTL needs its own timer ticks.
         let expires = self.state.report.as_ref().is_some_and(|report| report.next_expiry.is_some());
         // A group with unapplied entries needs ticks too, to detect a hung state machine.
-        let decided = self.state.decided == self.state.cursor.through && self.state.applied >= self.state.handed;
-        let spared = self.leader.peers.values().all(|peer| peer.is_spared(self.state.decided, cx.now.instant));
-        if spared && decided && !expires && self.leader.is_quiet_but_for_reads(self.state) && !self.leader.has_readers()
-        {
-            let until = self.leader.peers.values().map(|peer| peer.spared_until).min();
+        let decided = self.state.decided == self.state.cursor.through && self.state.applied >= self.state.applying;
+        let spared =
+            self.leader.peers.values().all(|peer| peer.is_heartbeat_redundant(self.state.decided, cx.now.instant));
+        if spared && decided && !expires && self.leader.is_idle_except_reads(self.state) && !self.leader.has_readers() {
+            let until = self.leader.peers.values().map(|peer| peer.coalesced_until).min();
             self.leader.heartbeat_at =
                 until.map_or(self.leader.heartbeat_at, |until| until.max(self.leader.heartbeat_at));
         }
-        self.state.note_rest(cx);
+        self.state.note_idle(cx);
         self.renew_own_grant(cx);
-        self.publish(cx);
+        self.publish_lease(cx);
         if cx.config.read_mode == ReadMode::Quorum {
-            self.vouch_for_itself(cx);
+            self.record_own_freshness(cx);
         }
     }
 }
@@ -472,20 +498,20 @@ impl Peer {
     }
 
     /// Returns true if node heartbeats make the group's own heartbeat to this member redundant.
-    pub(crate) fn is_spared(&self, decided: crate::types::Slot, now: Instant) -> bool {
-        now < self.spared_until && self.holds_all(decided)
+    pub(crate) fn is_heartbeat_redundant(&self, decided: crate::types::Slot, now: Instant) -> bool {
+        now < self.coalesced_until && self.holds_all(decided)
     }
 }
 
 impl Leader {
     /// Returns true if the member needs nothing but heartbeats.
     fn is_idle(&self, state: &ReplicaState, peer: &Peer, cx: &Context<'_>) -> bool {
-        let settled = self.is_quiet_but_for_reads(state)
+        let settled = self.is_idle_except_reads(state)
             && !self.is_busy_with(state, &[Activity::Barrier])
             && state.decided == state.cursor.through;
         let answers = match cx.config.read_mode {
             ReadMode::Lease => peer.granted_until > cx.now.instant,
-            ReadMode::Quorum => cx.now.instant.since(peer.answered_at) < spared_for(cx.config),
+            ReadMode::Quorum => cx.now.instant.since(peer.replied_at) < suppression_time(cx.config),
         };
         settled && answers && peer.holds_all(state.decided)
     }

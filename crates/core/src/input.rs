@@ -1,9 +1,9 @@
 //! The events that the I/O layer passes to the core.
 
-use crate::entry::Room;
+use crate::entry::DiskSpace;
 use crate::group::{GroupState, Link};
-use crate::message::{PeerMessage, Piece};
-use crate::ops::admin::Order;
+use crate::message::{PeerMessage, SnapshotPiece};
+use crate::ops::admin::AdminOperation;
 use crate::ops::claims::RecoveryOrder;
 use crate::time::LogTime;
 use crate::types::{
@@ -15,13 +15,13 @@ use std::sync::Arc;
 
 /// A state machine's status after it was created or has applied entries.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct MachineReport {
+pub struct ApplyReport {
     /// The replica's incarnation. A report can arrive after its replica has been replaced.
     pub incarnation: Incarnation,
     /// The last slot applied.
     pub applied: Slot,
     /// The version of the last operation.
-    pub stamp: Version,
+    pub revision: Version,
     /// The replicated clock.
     pub log_time: LogTime,
     /// The earliest TTL deadline.
@@ -32,7 +32,7 @@ pub struct MachineReport {
     /// that change with every entry are stale here.
     pub state: Arc<GroupState>,
     /// True if the counters of keys and bytes are exact.
-    pub counted: bool,
+    pub has_exact_counts: bool,
 }
 
 /// One event. The core ignores or rejects stale, duplicate and malformed inputs.
@@ -53,9 +53,9 @@ pub enum Input {
         write: WriteId,
     },
     /// Free disk space became low, or is back to normal. While it is low, logs retain few entries for lagging members.
-    Short {
+    LowDiskSpace {
         /// True if disk space is low.
-        short: bool,
+        is_low: bool,
     },
     /// The backlog of entries for stalled state machines went over its limit, or fell back. While it is over the limit,
     /// stalled replicas accept no new values. Other replicas still do, because their progress can end a stall.
@@ -64,9 +64,9 @@ pub enum Input {
         congested: bool,
     },
     /// The disk's level of free space has changed.
-    Room {
+    DiskSpace {
         /// The new level.
-        room: Room,
+        disk_space: DiskSpace,
     },
     /// A client submits a write.
     Propose {
@@ -112,14 +112,14 @@ pub enum Input {
         /// The group's id.
         group: GroupId,
         /// The state machine's new status.
-        report: MachineReport,
+        report: ApplyReport,
     },
     /// A state machine was durably created, by bootstrap or from a snapshot.
     Installed {
         /// The group's id.
         group: GroupId,
         /// The state machine's new status.
-        report: MachineReport,
+        report: ApplyReport,
     },
     /// A state machine is stalled: it must import a range that the local source replica has not sealed yet.
     Stalled {
@@ -129,18 +129,18 @@ pub enum Input {
         slot: Slot,
     },
     /// A split or recovery has created the state machine of a child group.
-    Born {
+    ChildCreated {
         /// The child's replica.
         child: ReplicaName,
         /// The node that leads the child's first ballot.
         leader: NodeId,
         /// The child's state.
-        report: MachineReport,
+        report: ApplyReport,
     },
     /// A local state machine was merged into another group's.
     Merged {
         /// The source replica, which no longer has a state machine.
-        loser: ReplicaName,
+        source: ReplicaName,
         /// The merge target.
         into: GroupId,
         /// The slot of the merge in the target's log.
@@ -178,7 +178,7 @@ pub enum Input {
         /// The replica that requested the chunk.
         to: ReplicaName,
         /// The chunk and its position in the snapshot.
-        piece: Piece,
+        piece: SnapshotPiece,
     },
     /// The applier has stored or rejected a snapshot chunk.
     SnapshotStored {
@@ -216,7 +216,7 @@ pub enum Input {
         version: Option<ConfigurationVersion>,
     },
     /// An operator or a policy requests a leadership transfer.
-    HandOver {
+    TransferLeader {
         /// The id for the reply.
         request: RequestId,
         /// The group's id.
@@ -231,11 +231,11 @@ pub enum Input {
         /// The group to split, or the target of the range transfer.
         group: GroupId,
         /// The requested operation.
-        order: Order,
+        operation: AdminOperation,
         /// The range version that the group must have, if given.
         range_version: Option<RangeVersion>,
         /// The expected source group and its range version, if given.
-        loser: Option<(GroupId, RangeVersion)>,
+        source: Option<(GroupId, RangeVersion)>,
     },
     /// An operator requests the unsafe recovery of a group that has lost its majority ([`crate::ops::recovery`]).
     Recover {
@@ -247,21 +247,21 @@ pub enum Input {
         order: RecoveryOrder,
     },
     /// An operator permanently fences nodes before a recovery.
-    Condemn {
+    Fence {
         /// The id for the reply, which is sent after the fsync.
         request: RequestId,
         /// The nodes to fence.
         nodes: Vec<NodeId>,
     },
     /// Routing hints for a group that [`Node::seeking_neighbours`](crate::node::Node::seeking_neighbours) returned.
-    Found {
+    RoutingHints {
         /// The group that this node leads.
         group: GroupId,
         /// Groups that may be its neighbours, or may know its silent source group.
         links: Vec<Link>,
     },
     /// A node has replied to a handshake that the core requested.
-    Answered {
+    Discovered {
         /// The contacted address.
         address: String,
         /// The node at that address.

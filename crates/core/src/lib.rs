@@ -79,7 +79,7 @@ pub mod time;
 pub mod types;
 pub mod wait;
 
-pub use bootstrap::Origin;
+pub use bootstrap::BootstrapConfig;
 pub use config::{Config, ReadMode};
 pub use effects::Effects;
 pub use input::Input;

@@ -4,9 +4,9 @@
 //! incarnation of both ends.
 
 use crate::durable::{Binding, PeerRecord};
-use crate::entry::{Entry, Room};
+use crate::entry::{DiskSpace, Entry};
 use crate::group::Configuration;
-use crate::heartbeats::Covered;
+use crate::heartbeats::HeartbeatGroup;
 use crate::ops::messages::GroupEnvelope;
 use crate::time::Instant;
 use crate::types::{Ballot, ClusterId, ConfigurationVersion, FeatureLevel, GroupId, NodeId, ReplicaName, Slot};
@@ -22,10 +22,10 @@ pub struct Ticket {
     /// The ballot whose leases are released.
     pub ballot: Ballot,
     /// The leader's last send time. Only grants for messages up to this time are released.
-    pub stamp: Instant,
+    pub sent_at: Instant,
 }
 
-codec_struct!(Ticket { ballot, stamp });
+codec_struct!(Ticket { ballot, sent_at });
 
 /// The reason why a ballot was not promised or accepted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,10 +37,10 @@ pub enum Refusal {
     /// The voter knows a newer configuration, so the candidate must catch up.
     Configuration,
     /// The node has no capacity for a new replica, or does not support the group's feature level.
-    NoRoom,
+    NoCapacity,
 }
 
-codec_enum!(Refusal { 1 => Promised, 2 => Lease, 3 => Configuration, 4 => NoRoom });
+codec_enum!(Refusal { 1 => Promised, 2 => Lease, 3 => Configuration, 4 => NoCapacity });
 
 /// One accepted entry as a promise reports it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -57,7 +57,7 @@ codec_struct!(AcceptedEntry { slot, ballot, entry });
 
 /// A snapshot chunk with its position in the snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Piece {
+pub struct SnapshotPiece {
     /// The sender's id for the snapshot; zero if the requested snapshot is unavailable.
     pub snapshot: u64,
     /// The last slot that the snapshot includes.
@@ -70,7 +70,7 @@ pub struct Piece {
     pub chunk: Bytes,
 }
 
-codec_struct!(Piece { snapshot, slot, cursor, after, chunk });
+codec_struct!(SnapshotPiece { snapshot, slot, cursor, after, chunk });
 
 /// A message between two replicas of one group.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -135,7 +135,7 @@ pub enum Message {
         /// The leader's ballot.
         ballot: Ballot,
         /// The send time on the leader's monotonic clock. It increases with every message.
-        stamp: Instant,
+        sent_at: Instant,
         /// The requested lease, in nanoseconds; zero for none.
         lease_nanos: u64,
         /// The slot of the first entry; in a heartbeat, the next slot that the leader will send.
@@ -146,9 +146,9 @@ pub enum Message {
         decided: Slot,
         /// The freshness request that this message answers; zero for none. `decided` covers every write acknowledged
         /// before that request.
-        vouches: u64,
+        freshness_reply: u64,
         /// The slot up to which a follower with a full disk must use its reserve; zero for none.
-        press: Slot,
+        use_reserve_through: Slot,
     },
     /// Phase 2b: a cumulative acknowledgement. Every entry up to `through` is fsynced, and is either decided or
     /// accepted in this ballot.
@@ -156,21 +156,21 @@ pub enum Message {
         /// The leader's ballot.
         ballot: Ballot,
         /// The send time of the last `Accept`. It confirms ReadIndex rounds, and is the start of a lease.
-        stamp: Instant,
+        sent_at: Instant,
         /// The granted lease, in nanoseconds; zero for none.
         lease_nanos: u64,
         /// The slot up to which the follower's log is contiguous and fsynced.
         through: Slot,
         /// The slot from which the leader must resend, if the follower has found a gap.
-        want: Option<Slot>,
+        resend_from: Option<Slot>,
         /// The last applied slot that the follower could restore after a crash.
         applied: Slot,
         /// The highest feature level that the follower supports.
         level: FeatureLevel,
         /// The number of the follower's current freshness request, for bounded-staleness reads.
-        ask: u64,
+        freshness_request: u64,
         /// The free space of the follower's disk.
-        room: Room,
+        disk_space: DiskSpace,
     },
     /// Asks for decided entries.
     CatchUp {
@@ -201,13 +201,13 @@ pub enum Message {
     /// The reply to `SnapshotPull`.
     SnapshotChunk {
         /// The chunk and its position in the snapshot.
-        piece: Piece,
+        piece: SnapshotPiece,
         /// The group's children, each with the slot of its split. A receiver that has not applied a split must obtain
         /// the child's data before it installs the snapshot.
         children: Vec<(GroupId, Slot)>,
     },
     /// Instructs the target of a leadership transfer to campaign at once (Raft's TimeoutNow).
-    HandOver {
+    TransferLeader {
         /// The leader's release of its leases.
         ticket: Ticket,
     },
@@ -227,20 +227,20 @@ pub enum Message {
         decided: Slot,
     },
     /// Requests the read index for the reads that wait at a follower. Requires [`FeatureLevel::MEMBER_READS`].
-    ReadAsk {
+    ReadIndex {
         /// The leader's ballot; the sender has promised no higher one.
         ballot: Ballot,
         /// The request number, which increases across restarts.
-        ask: u64,
+        number: u64,
         /// The number of client reads since the previous request.
         reads: u32,
     },
     /// The reply to a ReadIndex request, and to all earlier requests of the same process.
-    ReadVouch {
+    ReadIndexReply {
         /// The leader's ballot.
         ballot: Ballot,
         /// The request number.
-        ask: u64,
+        number: u64,
         /// The read index: a decided slot that covers every write acknowledged before the request was sent.
         slot: Slot,
     },
@@ -252,19 +252,19 @@ codec_enum!(Message {
     3 => Prepare { ballot, configuration, decided, ticket },
     4 => Promise { ballot, decided, truncated, accepted },
     5 => Refuse { ballot, refusal, promised, decided },
-    6 => Accept { ballot, stamp, lease_nanos, first, entries, decided, vouches, press },
-    7 => Accepted { ballot, stamp, lease_nanos, through, want, applied, level, ask, room },
+    6 => Accept { ballot, sent_at, lease_nanos, first, entries, decided, freshness_reply, use_reserve_through },
+    7 => Accepted { ballot, sent_at, lease_nanos, through, resend_from, applied, level, freshness_request, disk_space },
     8 => CatchUp { first },
     9 => Decided { first, entries, decided },
     10 => Truncated { through },
     11 => SnapshotPull { snapshot, cursor },
     12 => SnapshotChunk { children, piece },
-    13 => HandOver { ticket },
+    13 => TransferLeader { ticket },
     14 => AskMembership { configuration },
     15 => Membership { configuration },
     16 => Merged { decided },
-    17 => ReadAsk { ballot, ask, reads },
-    18 => ReadVouch { ballot, ask, slot },
+    17 => ReadIndex { ballot, number, reads },
+    18 => ReadIndexReply { ballot, number, slot },
 });
 
 /// A message with its sender and recipient.
@@ -313,14 +313,14 @@ pub enum PeerMessage {
         at: Slot,
     },
     /// Proposes a set of groups whose heartbeats are coalesced ([`crate::heartbeats`]).
-    Cover {
+    HeartbeatSet {
         /// The proposal number, which increases across restarts.
         proposal: u64,
         /// Groups that the sender leads and the receiver follows.
-        groups: Vec<Covered>,
+        groups: Vec<HeartbeatGroup>,
     },
     /// Accepts a heartbeat set.
-    Covered {
+    HeartbeatSetAck {
         /// The number of the accepted proposal.
         proposal: u64,
         /// The id that the sender assigns to the set. It is unique across restarts.
@@ -329,32 +329,32 @@ pub enum PeerMessage {
         without: Vec<GroupId>,
     },
     /// A coalesced heartbeat: an empty `Accept` for every group in a set.
-    Beat {
+    NodeHeartbeat {
         /// The id of the heartbeat set.
         generation: u64,
         /// The send time on the leader's monotonic clock.
-        stamp: Instant,
+        sent_at: Instant,
         /// The requested lease, in nanoseconds; zero for none.
         lease_nanos: u64,
         /// The freshness request that this message answers; zero for none. The receiver has applied every write
         /// acknowledged before that request.
-        vouches: u64,
+        freshness_reply: u64,
         /// The groups for which the freshness reply does not hold.
         except: Vec<GroupId>,
     },
     /// Acknowledges a coalesced heartbeat for every group in the set.
-    Beaten {
+    NodeHeartbeatAck {
         /// The id of the heartbeat set.
         generation: u64,
         /// The heartbeat's send time.
-        stamp: Instant,
+        sent_at: Instant,
         /// The granted lease, in nanoseconds; zero for none.
         lease_nanos: u64,
         /// The number of the sender's current freshness request.
-        ask: u64,
+        freshness_request: u64,
     },
     /// Reports that the sender has dropped a heartbeat set.
-    Uncovered {
+    HeartbeatSetDropped {
         /// The id of the heartbeat set.
         generation: u64,
     },
@@ -372,11 +372,11 @@ codec_enum!(PeerMessage {
     4 => Group { envelope },
     5 => Gone { to, into, at },
     6 => Gossip { datagram },
-    7 => Cover { proposal, groups },
-    8 => Covered { proposal, generation, without },
-    9 => Beat { generation, stamp, lease_nanos, vouches, except },
-    10 => Beaten { generation, stamp, lease_nanos, ask },
-    11 => Uncovered { generation },
+    7 => HeartbeatSet { proposal, groups },
+    8 => HeartbeatSetAck { proposal, generation, without },
+    9 => NodeHeartbeat { generation, sent_at, lease_nanos, freshness_reply, except },
+    10 => NodeHeartbeatAck { generation, sent_at, lease_nanos, freshness_request },
+    11 => HeartbeatSetDropped { generation },
 });
 
 impl PeerMessage {
@@ -444,12 +444,12 @@ pub enum HelloError {
     GivenUp,
     /// An unsafe recovery has fenced the sender. The sender abandons its id.
     #[error("this node is fenced: a group has been recovered without it")]
-    Condemned,
+    Fenced,
     /// The receiver's boot counter is not fsynced yet. After a crash, the next start could reuse it.
     #[error("this node has yet to record its start")]
     Unrecorded,
 }
 
 codec_enum!(HelloError {
-    1 => OtherCluster, 2 => OtherNode, 3 => RolledBack, 4 => GivenUp, 5 => Condemned, 6 => Unrecorded
+    1 => OtherCluster, 2 => OtherNode, 3 => RolledBack, 4 => GivenUp, 5 => Fenced, 6 => Unrecorded
 });

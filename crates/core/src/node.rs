@@ -13,15 +13,15 @@ mod status;
 
 pub use status::ReplicaStatus;
 
-use crate::bootstrap::{Birth, Origin};
+use crate::bootstrap::{Bootstrap, BootstrapConfig};
 use crate::config::Config;
 use crate::durable::{Merger, NodeRecord, PeerRecord, Tombstones, Write};
 use crate::effects::{Effects, Refused, Reply};
-use crate::entry::Room;
-use crate::heartbeats::Covers;
-use crate::input::{Input, MachineReport};
+use crate::entry::DiskSpace;
+use crate::heartbeats::Heartbeats;
+use crate::input::{ApplyReport, Input};
 use crate::ops::Pending;
-use crate::ops::neighbour_probes::Looking;
+use crate::ops::neighbour_probes::Probing;
 use crate::paxos::leader::Leading;
 use crate::planted::{Bug, OrBug};
 use crate::policy::GroupLoad;
@@ -53,7 +53,7 @@ pub enum RecoverError {
     },
     /// The data store has lost entries that the log has already truncated.
     #[error("the data of group {group} is older than its log: applied {applied}, log begins after {truncated}")]
-    Damaged {
+    Corrupt {
         /// The affected group.
         group: GroupId,
         /// The last slot that the store has applied.
@@ -73,7 +73,7 @@ pub struct Boot {
     /// The seed of the core's random number generator.
     pub seed: u64,
     /// The settings for bootstrapping or joining a cluster.
-    pub origin: Origin,
+    pub origin: BootstrapConfig,
 }
 
 /// A node-level action that waits for an fsync.
@@ -88,16 +88,16 @@ pub(crate) enum AfterSync {
     /// Acknowledge another node's bootstrap binding.
     Bound(NodeId),
     /// Reply to an operator's request to fence nodes.
-    Condemned(RequestId),
+    Fenced(RequestId),
     /// Delete a replica's data. Without a durable tombstone, the replica would restart without its data.
     Destroy(ReplicaName),
 }
 
 /// The contents of the data store when a node starts.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Machines {
+pub struct StateMachines {
     /// The state machines, by replica.
-    pub live: Vec<(ReplicaName, MachineReport)>,
+    pub live: Vec<(ReplicaName, ApplyReport)>,
     /// The replicas whose state machine was merged into another group's.
     pub merged: Vec<(ReplicaName, Merger)>,
 }
@@ -127,18 +127,18 @@ pub struct Node {
     pub(crate) replicas: BTreeMap<GroupId, Box<Replica>>,
     tombstones: Tombstones,
     pub(crate) rng: Rng,
-    pub(crate) birth: Birth,
+    pub(crate) bootstrap: Bootstrap,
     pub(crate) after_sync: VecDeque<(WriteId, AfterSync)>,
     pub(crate) next_write: WriteId,
     /// The write batches that wait for their fsync, oldest first.
     outstanding: VecDeque<Outstanding>,
-    room: Room,
+    disk_space: DiskSpace,
     /// True if disk space is low, so that logs retain few entries for lagging members.
-    short: bool,
+    low_disk_space: bool,
     /// See [`Input::Congested`].
     congested: bool,
     /// Bytes that replicas have written into the log's disk reserve.
-    taken: usize,
+    reserve_used: usize,
     /// True once this start's boot counter is fsynced. The node sends nothing before that.
     booted: bool,
     /// The longest granted lease that is recorded on disk, in nanoseconds.
@@ -147,12 +147,12 @@ pub struct Node {
     pub(crate) cluster_level: FeatureLevel,
     pub(crate) touched: BTreeSet<GroupId>,
     /// Replicas to create after the current step, each with a peer that can supply its state.
-    wanted: Vec<(ReplicaName, ReplicaName)>,
-    looking: Looking,
+    invitations: Vec<(ReplicaName, ReplicaName)>,
+    probing: Probing,
     pub(crate) index: Index,
-    pub(crate) covers: Covers,
+    pub(crate) heartbeats: Heartbeats,
     /// The groups that need their state machine's next report promptly.
-    eager: BTreeSet<GroupId>,
+    awaiting_apply: BTreeSet<GroupId>,
     /// The merged groups whose logs this node still keeps for lagging members.
     merged: BTreeSet<GroupId>,
     /// The clock readings of the current step.
@@ -180,8 +180,8 @@ impl Node {
 
     /// Returns a message that explains why bootstrap cannot proceed, if it cannot.
     #[must_use]
-    pub fn birth_problem(&self) -> Option<&str> {
-        self.birth.problem()
+    pub fn bootstrap_problem(&self) -> Option<&str> {
+        self.bootstrap.problem()
     }
 
     /// Returns the protocol settings.
@@ -193,13 +193,13 @@ impl Node {
     /// Records the load of a group that this node leads, for reports to its neighbours.
     pub fn note_load(&mut self, group: GroupId, load: GroupLoad) {
         if let Some(leading) = self.replicas.get_mut(&group).and_then(|replica| replica.leading()) {
-            leading.leader.operations.surroundings.note_load(load);
+            leading.leader.operations.probes.note_load(load);
         }
     }
 
     /// Enables or disables far links. They are needed only on a ring that is too large for gossip.
     pub fn seek_far_links(&mut self, on: bool) {
-        self.looking.far = on;
+        self.probing.far = on;
     }
 
     /// Sets the feature level that all nodes support. No group exceeds it, because any node may become a member.
@@ -220,7 +220,7 @@ impl Node {
             return None;
         }
         let replicas = self.index.deadlines.first().map(|(at, _)| *at);
-        replicas.into_iter().chain(self.birth_deadline()).chain(self.covers_deadline()).min()
+        replicas.into_iter().chain(self.bootstrap_deadline()).chain(self.heartbeats_deadline()).min()
     }
 
     /// Handles one input, and appends the resulting actions to `effects`.
@@ -232,28 +232,28 @@ impl Node {
         match input {
             Input::Tick => self.on_tick(now, effects),
             // The connection predates the fencing; the I/O layer closes it.
-            Input::Message { from, .. } if self.is_condemned(from) => {}
+            Input::Message { from, .. } if self.is_fenced(from) => {}
             Input::Message { from, message } => self.on_message(now, from, message, effects),
             Input::Synced { write } => self.on_synced(now, write, effects),
-            Input::Room { room } => {
+            Input::DiskSpace { disk_space } => {
                 // Earlier writes of this batch were accepted while there was space, so they may use the reserve.
-                effects.presses |= room < self.room && !effects.writes.is_empty();
-                if room < self.room && room == Room::Reserve {
-                    self.press_outstanding(effects);
+                effects.uses_reserve |= disk_space < self.disk_space && !effects.writes.is_empty();
+                if disk_space < self.disk_space && disk_space == DiskSpace::Reserve {
+                    self.unblock_outstanding(effects);
                 }
-                self.room = room;
-                self.look_for_reserve();
+                self.disk_space = disk_space;
+                self.reset_reserve();
             }
-            Input::Short { short } => {
-                self.short = short;
-                let groups: Vec<GroupId> = self.replicas.keys().copied().filter(|_| short).collect();
+            Input::LowDiskSpace { is_low } => {
+                self.low_disk_space = is_low;
+                let groups: Vec<GroupId> = self.replicas.keys().copied().filter(|_| is_low).collect();
                 for group in groups {
-                    self.with(now, group, effects, |replica, cx| replica.state.truncate(cx));
+                    self.with_replica(now, group, effects, |replica, cx| replica.state.truncate(cx));
                 }
             }
             Input::Congested { congested } => self.congested = congested,
-            Input::RolledBack { by: _ } => self.give_up(effects),
-            Input::Answered { address, node, cluster } => self.on_answered(address, node, cluster, now, effects),
+            Input::RolledBack { by: _ } => self.abandon_id(effects),
+            Input::Discovered { address, node, cluster } => self.on_discovered(address, node, cluster, now, effects),
             Input::Propose { request, group, command } => {
                 self.leader_request(now, group, request, effects, |leading, cx| {
                     leading.on_propose(request, command, cx)
@@ -270,9 +270,9 @@ impl Node {
                     leading.on_change_members(request, add, remove, version, cx);
                 });
             }
-            Input::HandOver { request, group, to } => {
+            Input::TransferLeader { request, group, to } => {
                 self.leader_request(now, group, request, effects, |leading, cx| {
-                    leading.on_order_hand_over(request, to, cx)
+                    leading.on_transfer_request(request, to, cx)
                 });
             }
             Input::Applied { group, report } | Input::Installed { group, report } if !self.is_own(group, &report) => {
@@ -281,73 +281,73 @@ impl Node {
             }
             Input::Applied { group, report } => {
                 self.check_level(group, report.feature_level, effects);
-                self.nudge_gainer(&report);
-                self.heed_recoveries(&report, effects);
-                self.with(now, group, effects, |replica, cx| replica.on_applied(report, cx));
+                self.wake_target(&report);
+                self.fence_lost_voters(&report, effects);
+                self.with_replica(now, group, effects, |replica, cx| replica.on_applied(report, cx));
                 self.settle_merged(now, Some(group), effects);
             }
             Input::Installed { group, report } => {
                 self.check_level(group, report.feature_level, effects);
-                self.heed_recoveries(&report, effects);
-                self.with(now, group, effects, |replica, cx| replica.on_installed(report, cx));
+                self.fence_lost_voters(&report, effects);
+                self.with_replica(now, group, effects, |replica, cx| replica.on_installed(report, cx));
                 self.settle_merged(now, Some(group), effects);
             }
             Input::Flushed { group, slot } => {
-                self.with(now, group, effects, |replica, cx| replica.state.on_flushed(slot, cx));
+                self.with_replica(now, group, effects, |replica, cx| replica.state.on_flushed(slot, cx));
                 self.settle_merged(now, Some(group), effects);
             }
             Input::Stalled { group, slot } => {
-                self.with(now, group, effects, |replica, cx| replica.state.on_stalled(slot, cx));
+                self.with_replica(now, group, effects, |replica, cx| replica.state.on_stalled(slot, cx));
             }
-            Input::Born { child, leader, report } => self.on_born(now, child, leader, report, effects),
-            Input::Merged { loser, into, at } => self.on_merged(now, loser, Merger { into, at }, effects),
-            Input::Reshape { request, group, order, range_version, loser } => {
+            Input::ChildCreated { child, leader, report } => self.on_child_created(now, child, leader, report, effects),
+            Input::Merged { source, into, at } => self.on_merged(now, source, Merger { into, at }, effects),
+            Input::Reshape { request, group, operation: order, range_version, source } => {
                 self.leader_request(now, group, request, effects, |leading, cx| {
-                    leading.on_order(request, order, (range_version, loser), cx);
+                    leading.on_admin_operation(request, order, (range_version, source), cx);
                 });
             }
             Input::Recover { request, group, order } => {
-                let condemned = self.condemned();
+                let fenced = self.fenced_nodes();
                 self.request(now, group, request, effects, |replica, cx| {
-                    replica.on_recover(request, order, &condemned, cx);
+                    replica.on_recover(request, order, &fenced, cx);
                 });
             }
-            Input::Found { group, links } => {
-                self.with(now, group, effects, |replica, cx| {
-                    replica.if_leading(|leading| leading.on_found(&links, cx))
+            Input::RoutingHints { group, links } => {
+                self.with_replica(now, group, effects, |replica, cx| {
+                    replica.if_leading(|leading| leading.on_routing_hints(&links, cx))
                 });
             }
-            Input::Condemn { request, nodes } => {
-                self.condemn(&nodes, effects);
+            Input::Fence { request, nodes } => {
+                self.fence(&nodes, effects);
                 self.force_write(effects);
-                self.after_sync.push_back((self.next_write, AfterSync::Condemned(request)));
+                self.after_sync.push_back((self.next_write, AfterSync::Fenced(request)));
             }
             Input::Expired { group, body, next_expiry } => {
-                self.with(now, group, effects, |replica, _| {
+                self.with_replica(now, group, effects, |replica, _| {
                     replica.if_leading(|leading| leading.on_expired(body, next_expiry))
                 });
             }
             Input::Counted { group, count, correction } => {
-                self.with(now, group, effects, |replica, cx| {
+                self.with_replica(now, group, effects, |replica, cx| {
                     replica.if_leading(|leading| leading.on_counted(count, correction, cx))
                 });
             }
             Input::SnapshotRead { group, to, piece } => {
-                self.with(now, group, effects, |replica, cx| replica.on_snapshot_read(to, piece, cx));
+                self.with_replica(now, group, effects, |replica, cx| replica.on_snapshot_read(to, piece, cx));
             }
             Input::SnapshotStored { group, snapshot, cursor, awaits } => {
-                self.with(now, group, effects, |replica, cx| {
+                self.with_replica(now, group, effects, |replica, cx| {
                     replica.state.on_snapshot_stored(snapshot, cursor, awaits, cx)
                 });
             }
             Input::LogRead { group, to, first, entries } => {
-                self.with(now, group, effects, |replica, cx| replica.on_log_read(to, first, entries, cx));
+                self.with_replica(now, group, effects, |replica, cx| replica.on_log_read(to, first, entries, cx));
             }
         }
     }
 
     /// Returns false if the report belongs to a different incarnation than the local replica.
-    fn is_own(&self, group: GroupId, report: &MachineReport) -> bool {
+    fn is_own(&self, group: GroupId, report: &ApplyReport) -> bool {
         self.replicas.get(&group).is_none_or(|replica| replica.state.name.incarnation == report.incarnation)
     }
 
@@ -360,11 +360,11 @@ impl Node {
 
     /// Persists the decided slots before the process exits, to speed up the next start. Call [`Self::flush`] and carry
     /// out the effects afterwards.
-    pub fn settle(&mut self, now: Now, effects: &mut Effects) {
+    pub fn prepare_shutdown(&mut self, now: Now, effects: &mut Effects) {
         self.now = now;
         let groups: Vec<GroupId> = self.groups().collect();
         for group in groups {
-            self.with(now, group, effects, |replica, cx| replica.state.settle(cx));
+            self.with_replica(now, group, effects, |replica, cx| replica.state.persist_decided(cx));
         }
     }
 
@@ -378,7 +378,7 @@ impl Node {
             }
         }
         self.flush_touched(now, effects);
-        self.send_read_beats(now, effects);
+        self.send_read_rounds(now, effects);
         // Drop local messages that exceed the round limit; their senders retry.
         let own = self.record.node;
         effects.messages.retain(|outgoing| outgoing.to != own);
@@ -399,15 +399,15 @@ impl Node {
 
     fn flush_touched(&mut self, now: Now, effects: &mut Effects) {
         for group in std::mem::take(&mut self.touched) {
-            self.with(now, group, effects, |replica, cx| replica.flush(cx));
+            self.with_replica(now, group, effects, |replica, cx| replica.flush(cx));
             self.touched.remove(&group);
-            if self.replicas.get(&group).is_some_and(|replica| replica.waits_for_machine()) {
-                self.eager.insert(group);
+            if self.replicas.get(&group).is_some_and(|replica| replica.waits_for_apply()) {
+                self.awaiting_apply.insert(group);
             } else {
-                self.eager.remove(&group);
+                self.awaiting_apply.remove(&group);
             }
-            if self.replicas.get(&group).is_some_and(|replica| replica.state.gone) {
-                self.bury(group, effects);
+            if self.replicas.get(&group).is_some_and(|replica| replica.state.tombstoned) {
+                self.remove_replica(group, effects);
                 self.settle_merged(now, None, effects);
             }
             self.reindex(group);
@@ -420,13 +420,13 @@ impl Node {
     }
 
     /// Wakes the local target leader that waits for this source group to apply its seal.
-    fn nudge_gainer(&mut self, report: &MachineReport) {
-        if let Some(Pending::Loses { gainer, .. }) = &report.state.pending
-            && let Some(replica) = self.replicas.get_mut(&gainer.group)
+    fn wake_target(&mut self, report: &ApplyReport) {
+        if let Some(Pending::Source { target, .. }) = &report.state.pending
+            && let Some(replica) = self.replicas.get_mut(&target.group)
             && let Role::Leader(leader) = &mut replica.role
         {
-            leader.operations.nudged = true;
-            self.touched.insert(gainer.group);
+            leader.operations.woken = true;
+            self.touched.insert(target.group);
         }
     }
 
@@ -440,21 +440,21 @@ impl Node {
             rng: &mut self.rng,
             write: self.next_write,
             disk_stalled: stalled,
-            room: self.room,
-            short: self.short,
-            taken: &mut self.taken,
+            disk_space: self.disk_space,
+            low_disk_space: self.low_disk_space,
+            reserve_used: &mut self.reserve_used,
             record: &mut self.record,
             lease_on_disk: self.lease_on_disk,
             cluster_level: self.cluster_level,
-            beside: &self.replicas,
+            local_replicas: &self.replicas,
             tombstones: &self.tombstones,
-            wanted: &mut self.wanted,
-            looking: &mut self.looking,
-            covers: &mut self.covers,
+            invitations: &mut self.invitations,
+            probing: &mut self.probing,
+            heartbeats: &mut self.heartbeats,
         }
     }
 
-    pub(crate) fn with(
+    pub(crate) fn with_replica(
         &mut self,
         now: Now,
         group: GroupId,
@@ -463,19 +463,20 @@ impl Node {
     ) -> bool {
         let Some(mut replica) = self.replicas.remove(&group) else { return false };
         self.touched.insert(group);
-        if replica.state.gone {
+        if replica.state.tombstoned {
             // The tombstone must be the replica's last record in the log.
             self.replicas.insert(group, replica);
             return false;
         }
-        let is_braked = self.congested && (replica.state.stalled.is_some().or_bug(Bug::CongestionBrakesAll, || true));
+        let has_backpressure =
+            self.congested && (replica.state.stalled.is_some().or_bug(Bug::CongestionBrakesAll, || true));
         let mut cx = self.context(now, effects);
-        if is_braked {
-            cx.room = cx.room.min(Room::Removals);
+        if has_backpressure {
+            cx.disk_space = cx.disk_space.min(DiskSpace::Removals);
         }
         act(&mut replica, &mut cx);
         self.replicas.insert(group, replica);
-        for (name, inviter) in std::mem::take(&mut self.wanted) {
+        for (name, inviter) in std::mem::take(&mut self.invitations) {
             self.invite(now, name, inviter, effects);
         }
         true
@@ -489,7 +490,7 @@ impl Node {
         effects: &mut Effects,
         act: impl FnOnce(&mut Replica, &mut Context<'_>),
     ) {
-        if !self.with(now, group, effects, act) {
+        if !self.with_replica(now, group, effects, act) {
             effects.replies.push((request, Reply::Refused(Refused::NoReplica)));
         }
     }
@@ -506,7 +507,7 @@ impl Node {
     }
 
     fn on_tick(&mut self, now: Now, effects: &mut Effects) {
-        self.tick_birth(now, effects);
+        self.tick_bootstrap(now, effects);
         let due: BTreeSet<GroupId> =
             self.index.deadlines.iter().take_while(|(at, _)| *at <= now.instant).map(|(_, group)| *group).collect();
         for group in due {
@@ -516,9 +517,9 @@ impl Node {
                 self.index.set_deadline(group, deadline);
                 continue;
             }
-            self.with(now, group, effects, |replica, cx| replica.on_tick(cx));
+            self.with_replica(now, group, effects, |replica, cx| replica.on_tick(cx));
         }
-        self.tick_covers(now, effects);
+        self.tick_heartbeats(now, effects);
     }
 }
 
@@ -527,26 +528,26 @@ fn from_outside(input: &Input) -> bool {
     match input {
         Input::Tick
         | Input::Message { .. }
-        | Input::Answered { .. }
+        | Input::Discovered { .. }
         | Input::Propose { .. }
         | Input::Read { .. }
         | Input::MemberRead { .. }
         | Input::ChangeMembers { .. }
-        | Input::HandOver { .. }
+        | Input::TransferLeader { .. }
         | Input::Reshape { .. }
         | Input::Recover { .. }
-        | Input::Found { .. }
-        | Input::Condemn { .. } => true,
+        | Input::RoutingHints { .. }
+        | Input::Fence { .. } => true,
         Input::Synced { .. }
-        | Input::Room { .. }
-        | Input::Short { .. }
+        | Input::DiskSpace { .. }
+        | Input::LowDiskSpace { .. }
         | Input::Congested { .. }
         | Input::RolledBack { .. }
         | Input::Applied { .. }
         | Input::Installed { .. }
         | Input::Flushed { .. }
         | Input::Stalled { .. }
-        | Input::Born { .. }
+        | Input::ChildCreated { .. }
         | Input::Merged { .. }
         | Input::Expired { .. }
         | Input::Counted { .. }
@@ -562,10 +563,10 @@ fn refuse_request(input: &Input, effects: &mut Effects) {
     | Input::Read { request, .. }
     | Input::MemberRead { request, .. }
     | Input::ChangeMembers { request, .. }
-    | Input::HandOver { request, .. }
+    | Input::TransferLeader { request, .. }
     | Input::Reshape { request, .. }
     | Input::Recover { request, .. }
-    | Input::Condemn { request, .. } = input
+    | Input::Fence { request, .. } = input
     {
         effects.replies.push((*request, Reply::Refused(Refused::NoReplica)));
     }

@@ -5,7 +5,7 @@
 
 mod catching_up;
 
-pub use catching_up::CatchingUp;
+pub use catching_up::CatchUpTracker;
 
 use crate::node::ReplicaStatus;
 use crate::replica::{Replica, Role};
@@ -29,7 +29,8 @@ pub enum Membership {
 impl Membership {
     pub(crate) fn of(replica: &Replica) -> Self {
         // One peer's report is not enough to delete data, but it is reliable: peers report only decided changes.
-        let is_reported_removed = replica.state.told_merged || replica.state.dismissed || replica.state.removal.is_some();
+        let is_reported_removed =
+            replica.state.reported_merged || replica.state.dismissed || replica.state.removal.is_some();
         if is_reported_removed || matches!(replica.role, Role::Retired(_) | Role::Merged(_)) {
             return Self::Former;
         }
@@ -41,7 +42,7 @@ impl Membership {
 
 /// Returns the reason why the node is not ready: none of its groups has a leader, or it is still catching up after its
 /// start. A single leaderless group does not make the node unready, because the node can serve its other groups.
-pub fn unready(catching_up: &mut CatchingUp, replicas: &[ReplicaStatus], now: Instant) -> Option<String> {
+pub fn unready(catching_up: &mut CatchUpTracker, replicas: &[ReplicaStatus], now: Instant) -> Option<String> {
     let lag = catching_up.lag(replicas, now);
     if members(replicas).any(|status| status.leader.is_some()) { lag } else { leaderless(replicas).or(lag) }
 }

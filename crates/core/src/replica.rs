@@ -21,7 +21,7 @@ use crate::durable::Merger;
 use crate::effects::{Apply, Refused, Reply};
 use crate::entry::{Entry, EntryKind};
 use crate::group::Configuration;
-use crate::input::MachineReport;
+use crate::input::ApplyReport;
 use crate::message::Message;
 use crate::ops::recovery::Recovery;
 use crate::paxos::election::{Candidate, Follower};
@@ -123,22 +123,51 @@ impl Replica {
             Message::Refuse { ballot, refusal, promised, decided } => {
                 self.on_refuse(from, ballot, refusal, promised, decided, cx);
             }
-            Message::Accept { ballot, stamp, lease_nanos, first, entries, decided, vouches, press } => {
+            Message::Accept {
+                ballot,
+                sent_at,
+                lease_nanos,
+                first,
+                entries,
+                decided,
+                freshness_reply,
+                use_reserve_through,
+            } => {
                 let accept = crate::paxos::acceptor::Accept {
                     ballot,
-                    stamp,
+                    sent_at,
                     lease_nanos,
                     first,
                     entries,
                     decided,
-                    vouches,
-                    press,
+                    freshness_reply,
+                    use_reserve_through,
                 };
                 self.on_accept(from, accept, cx);
             }
-            Message::Accepted { ballot, stamp, lease_nanos, through, want, applied, level, ask, room } => {
+            Message::Accepted {
+                ballot,
+                sent_at,
+                lease_nanos,
+                through,
+                resend_from,
+                applied,
+                level,
+                freshness_request,
+                disk_space,
+            } => {
                 use crate::paxos::leader::Accepted;
-                let accepted = Accepted { ballot, stamp, lease_nanos, through, want, applied, level, ask, room };
+                let accepted = Accepted {
+                    ballot,
+                    sent_at,
+                    lease_nanos,
+                    through,
+                    resend_from,
+                    applied,
+                    level,
+                    freshness_request,
+                    disk_space,
+                };
                 if self.leading().is_some_and(|mut leading| leading.on_accepted(from, accepted, cx)) {
                     self.try_decide(cx);
                 }
@@ -152,14 +181,16 @@ impl Replica {
                     self.state.on_snapshot_chunk(from, piece, cx);
                 }
             }
-            Message::HandOver { ticket } => self.on_hand_over(from, ticket, cx),
+            Message::TransferLeader { ticket } => self.on_transfer_leader(from, ticket, cx),
             Message::AskMembership { configuration } => self.on_ask_membership(from, configuration, cx),
             Message::Membership { configuration } => self.on_membership(from, configuration, cx),
             Message::Merged { decided } => self.state.on_merged_away(from, decided, cx),
-            Message::ReadAsk { ballot, ask, reads } => {
-                self.if_leading(|leading| leading.on_read_ask(from, ballot, ask, reads))
+            Message::ReadIndex { ballot, number: freshness_request, reads } => {
+                self.if_leading(|leading| leading.on_read_index(from, ballot, freshness_request, reads))
             }
-            Message::ReadVouch { ballot, ask, slot } => self.on_read_vouch(ballot, ask, slot, cx),
+            Message::ReadIndexReply { ballot, number: freshness_request, slot } => {
+                self.on_read_index_reply(ballot, freshness_request, slot, cx)
+            }
         }
     }
 
@@ -174,37 +205,37 @@ impl Replica {
                 self.state.adopt_configuration(configuration, slot);
             }
             self.state.decided = slot;
-            self.state.barren = 0;
+            self.state.ballots_without_decision = 0;
         }
         self.state.cursor.through = self.state.cursor.through.max(self.state.decided);
-        self.hand_to_machine(cx);
+        self.apply_decided(cx);
         if self.state.is_removed() && !matches!(self.role, Role::Retired(_) | Role::Leader(_) | Role::Merged(_)) {
             self.retire(cx);
         }
     }
 
     /// Passes newly decided entries to the state machine, with the requests that wait for their outcomes.
-    pub(crate) fn hand_to_machine(&mut self, cx: &mut Context<'_>) {
-        if self.state.report.is_none() || self.state.handed >= self.state.decided {
+    pub(crate) fn apply_decided(&mut self, cx: &mut Context<'_>) {
+        if self.state.report.is_none() || self.state.applying >= self.state.decided {
             return;
         }
         let entries: Vec<(Slot, Entry)> = self
             .state
             .log
-            .above(self.state.handed)
+            .above(self.state.applying)
             .take_while(|(slot, _, _)| *slot <= self.state.decided)
             .map(|(slot, _, entry)| (slot, entry.clone()))
             .collect();
         let Some((last, _)) = entries.last() else { return };
-        assert_eq!(entries.len() as u64, last.0 - self.state.handed.0, "decided entries are applied without a gap");
-        if self.state.applied >= self.state.handed {
-            self.state.moved_at = cx.now.instant;
+        assert_eq!(entries.len() as u64, last.0 - self.state.applying.0, "decided entries are applied without a gap");
+        if self.state.applied >= self.state.applying {
+            self.state.apply_progress_at = cx.now.instant;
         }
-        self.state.handed = *last;
+        self.state.applying = *last;
         let mut waiting = Vec::new();
         if let Role::Leader(leader) = &mut self.role {
             while let Some(first) = leader.waiting.first_entry() {
-                if *first.key() > self.state.handed {
+                if *first.key() > self.state.applying {
                     break;
                 }
                 waiting.push(first.remove_entry());
@@ -214,11 +245,11 @@ impl Replica {
     }
 
     /// Records the progress of the state machine, and shrinks the entry cache.
-    pub(crate) fn on_applied(&mut self, report: MachineReport, cx: &mut Context<'_>) {
+    pub(crate) fn on_applied(&mut self, report: ApplyReport, cx: &mut Context<'_>) {
         if report.applied < self.state.applied {
             return;
         }
-        (self.state.applied, self.state.moved_at) = (report.applied, cx.now.instant);
+        (self.state.applied, self.state.apply_progress_at) = (report.applied, cx.now.instant);
         self.state.report = Some(report);
         self.state.stalled = self.state.stalled.filter(|(slot, _)| *slot > self.state.applied);
         let marked = self.state.decided_on_disk.or_bug(Bug::LogReadPastMark, || self.state.decided);
@@ -227,16 +258,16 @@ impl Replica {
             self.state.flushed = self.state.applied;
         }
         self.after_apply(cx);
-        self.state.settle_freshness();
+        self.state.publish_freshness();
     }
 
     /// Returns true if the replica needs the state machine's next report promptly.
-    pub(crate) fn waits_for_machine(&self) -> bool {
+    pub(crate) fn waits_for_apply(&self) -> bool {
         match &self.role {
             Role::Follower(_) => {
-                self.state.report.is_none() || self.state.fetch.is_some() || self.state.member_reads.waits_for_machine()
+                self.state.report.is_none() || self.state.fetch.is_some() || self.state.member_reads.waits_for_apply()
             }
-            Role::Leader(leader) => leader.waits_for_machine(&self.state),
+            Role::Leader(leader) => leader.waits_for_apply(&self.state),
             Role::Candidate(_) | Role::Retired(_) | Role::Merged(_) => true,
         }
     }
@@ -245,23 +276,23 @@ impl Replica {
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let role = match &self.role {
             Role::Follower(follower) => {
-                let stands = self.state.votes().then_some(follower.election_at);
-                Some(stands.map_or(self.state.ask_at, |at| at.min(self.state.ask_at)))
+                let campaigns = self.state.is_voter().then_some(follower.election_at);
+                Some(campaigns.map_or(self.state.membership_query_at, |at| at.min(self.state.membership_query_at)))
             }
-            Role::Candidate(candidate) => Some(candidate.deadline.min(self.state.ask_at)),
+            Role::Candidate(candidate) => Some(candidate.deadline.min(self.state.membership_query_at)),
             Role::Leader(leader) => Some(leader.deadline(&self.state)),
             Role::Retired(retired) => Some(retired.ask_at),
-            Role::Merged(_) => Some(self.state.ask_at),
+            Role::Merged(_) => Some(self.state.membership_query_at),
         };
         let fetch = self.state.fetch.as_ref().map(|fetch| fetch.deadline);
         let stalled = self.state.stalled.filter(|_| self.state.fetch.is_none()).map(|(_, until)| until);
         let recovery = self.state.recovery.as_ref().map(Recovery::deadline);
-        let handed = self.state.handed_over.map(|handed| handed.deadline);
+        let transfer = self.state.outgoing_transfer.map(|transfer| transfer.deadline);
         role.into_iter()
             .chain(fetch)
             .chain(stalled)
             .chain(recovery)
-            .chain(handed)
+            .chain(transfer)
             .chain(self.state.member_reads.deadline())
             .min()
     }
@@ -272,8 +303,8 @@ impl Replica {
         self.tick_stalled(cx);
         self.tick_membership(cx);
         self.tick_recovery(cx);
-        if self.state.handed_over.is_some_and(|handed| cx.now.instant >= handed.deadline) {
-            self.state.conclude_hand_over(None, cx);
+        if self.state.outgoing_transfer.is_some_and(|transfer| cx.now.instant >= transfer.deadline) {
+            self.state.conclude_leader_transfer(None, cx);
         }
         match &self.role {
             Role::Follower(_) => self.tick_follower(cx),
@@ -287,19 +318,19 @@ impl Replica {
 
     /// Ends a batch of inputs: proposes queued commands, sends pending messages, and persists the hard state.
     pub(crate) fn flush(&mut self, cx: &mut Context<'_>) {
-        if self.state.gone {
+        if self.state.tombstoned {
             // The tombstone must be the replica's last record in the log.
             return;
         }
-        if let Some(how) = self.leading().and_then(|leading| leading.flush_leader(cx)) {
+        if let Some(how) = self.leading().and_then(|leading| leading.flush(cx)) {
             self.resign(how, cx);
         }
         self.flush_member_reads(cx);
-        self.state.flush_hard(cx);
-        self.state.flush_owed(cx);
+        self.state.flush_hard_state(cx);
+        self.state.flush_ack(cx);
         // Before any message reveals a slot as decided, reads on other threads must start waiting for that slot.
         if !planted::on(Bug::FloorNotRaised) {
-            self.state.word.raise_floor(self.state.decided);
+            self.state.read_gate.raise_floor(self.state.decided);
         }
     }
 

@@ -22,7 +22,7 @@ impl Rng {
     }
 
     /// Returns a random duration from `min` to `max`, inclusive.
-    pub fn span(&mut self, min: std::time::Duration, max: std::time::Duration) -> std::time::Duration {
+    pub fn duration_between(&mut self, min: std::time::Duration, max: std::time::Duration) -> std::time::Duration {
         let (min, max) = (crate::time::nanos(min), crate::time::nanos(max.max(min)));
         std::time::Duration::from_nanos(min + self.next() % (max - min + 1))
     }

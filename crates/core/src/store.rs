@@ -21,7 +21,7 @@ pub enum StoreError {
     Failed(String),
     /// A record is corrupt.
     #[error("the store is corrupt: {0}")]
-    Damaged(String),
+    Corrupt(String),
     /// The disk has no space for the write.
     #[error("the store has no space left")]
     NoSpace,
@@ -64,7 +64,7 @@ pub trait Read {
 
     /// Returns a summary of the value at `key` if the store has one in memory. Only the key's writer may call this.
     /// `None` does not mean that the key is absent.
-    fn recall(&self, key: &[u8]) -> Option<Summary> {
+    fn cached_summary(&self, key: &[u8]) -> Option<Summary> {
         let _ = key;
         None
     }
@@ -80,9 +80,9 @@ pub trait Read {
 }
 
 /// A pinned view that serves client scans in either direction.
-pub trait Browse {
+pub trait RangeScan {
     /// Visits the pairs with `start <= key < end` until the visitor stops, in descending order if `reverse` is set.
-    fn browse(
+    fn scan_range(
         &self,
         start: &[u8],
         end: &[u8],
@@ -107,11 +107,11 @@ pub trait Batch {
 }
 
 /// A handle to an asynchronous [`Store::load`].
-pub enum Loading {
+pub enum BulkLoad {
     /// The load runs in the background. Dropping the handle waits for it, so the load cannot undo a later deletion.
-    Begun(BackgroundLoad),
+    Background(BackgroundLoad),
     /// The load runs only when the caller waits for it.
-    Due(WaitForLoad),
+    Lazy(WaitForLoad),
 }
 
 /// A function that blocks until a load has finished.
@@ -123,32 +123,35 @@ pub struct BackgroundLoad {
     is_finished: Arc<AtomicBool>,
 }
 
-impl Loading {
+impl BulkLoad {
     /// Wraps a background load. `wait` blocks until the load has finished, and returns promptly once `is_finished` is
     /// set.
-    pub fn begun(is_finished: Arc<AtomicBool>, wait: impl FnOnce() -> Result<(), StoreError> + Send + 'static) -> Self {
-        Self::Begun(BackgroundLoad { wait: Some(Box::new(wait)), is_finished })
+    pub fn background(
+        is_finished: Arc<AtomicBool>,
+        wait: impl FnOnce() -> Result<(), StoreError> + Send + 'static,
+    ) -> Self {
+        Self::Background(BackgroundLoad { wait: Some(Box::new(wait)), is_finished })
     }
 
     /// Creates a load that `store` performs when the caller waits for it.
-    pub fn due(store: impl Store, pairs: Arc<[(Vec<u8>, Bytes)]>) -> Self {
-        Self::Due(Box::new(move || store.load(&pairs)))
+    pub fn lazy(store: impl Store, pairs: Arc<[(Vec<u8>, Bytes)]>) -> Self {
+        Self::Lazy(Box::new(move || store.load(&pairs)))
     }
 
     /// Returns true if the load is still running in the background.
     #[must_use]
     pub fn is_running(&self) -> bool {
         match self {
-            Self::Begun(load) => !load.is_finished.load(Ordering::Acquire),
-            Self::Due(_) => false,
+            Self::Background(load) => !load.is_finished.load(Ordering::Acquire),
+            Self::Lazy(_) => false,
         }
     }
 
     /// Blocks until the load has finished.
     pub fn wait(self) -> Result<(), StoreError> {
         match self {
-            Self::Begun(mut load) => load.wait.take().map_or(Ok(()), |wait| wait()),
-            Self::Due(load) => load(),
+            Self::Background(mut load) => load.wait.take().map_or(Ok(()), |wait| wait()),
+            Self::Lazy(load) => load(),
         }
     }
 }
@@ -177,8 +180,8 @@ pub trait Store: Read + Clone + Send + 'static {
     fn load(&self, pairs: &[(Vec<u8>, Bytes)]) -> Result<(), StoreError>;
 
     /// Like [`Store::load`], but may run in the background. The caller must wait on the handle before it uses the data.
-    fn load_beside(&self, pairs: Arc<[(Vec<u8>, Bytes)]>) -> Loading {
-        Loading::due(self.clone(), pairs)
+    fn load_in_background(&self, pairs: Arc<[(Vec<u8>, Bytes)]>) -> BulkLoad {
+        BulkLoad::lazy(self.clone(), pairs)
     }
 
     /// Pins a view of the store's current contents.

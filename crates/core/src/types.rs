@@ -116,7 +116,7 @@ impl FeatureLevel {
     /// - Negative counter estimates are halved as signed numbers.
     /// - `GroupState::forgotten_gains` covers only the group's own operations.
     /// - Two groups' clocks that differ only slightly are treated as equal.
-    pub const CORRECTED: Self = Self(2);
+    pub const APPLY_FIXES: Self = Self(2);
     /// Adds member reads: every voter serves linearizable reads after a ReadIndex request to the leader.
     pub const MEMBER_READS: Self = Self(3);
 }

@@ -11,12 +11,12 @@
 //!   | Leave -----------------------------------> | the next writer may proceed
 //! ```
 //!
-//! A [`Woken`] is only a hint. The result of a long poll always comes from an ordinary linearizable read or write, even
+//! A [`Wakeup`] is only a hint. The result of a long poll always comes from an ordinary linearizable read or write, even
 //! after a timeout. The client sends that request itself, so nothing is written for a client that has gone away.
 
 mod queues;
 
-pub use queues::{MAX_WAITERS, Unwaited, Waits};
+pub use queues::{MAX_WAITERS, WaitError, WaitQueues};
 
 use crate::command::{Condition, Idempotency};
 use crate::ring::Key;
@@ -26,7 +26,7 @@ use crate::{codec_enum, codec_struct};
 use std::time::Duration;
 
 /// The maximum time that a leader holds an [`Ask`] before it replies.
-pub const LONGEST_ASK: Duration = Duration::from_secs(5);
+pub const MAX_POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state of a key that a request waits for.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -71,9 +71,9 @@ pub struct Ask {
     pub key: Key,
     /// The state to wait for.
     pub until: Until,
-    /// The waiter's position in the wait queue, from an earlier [`Woken`] of any leader.
+    /// The waiter's position in the wait queue, from an earlier [`Wakeup`] of any leader.
     pub ticket: Option<Version>,
-    /// The time in milliseconds after which the leader replies in any case. It is capped at [`LONGEST_ASK`].
+    /// The time in milliseconds after which the leader replies in any case. It is capped at [`MAX_POLL_TIMEOUT`].
     pub patience_ms: u32,
 }
 
@@ -81,25 +81,25 @@ codec_struct!(Ask { waiter, key, until, ticket, patience_ms });
 
 /// The reply to an [`Ask`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Woken {
+pub struct Wakeup {
     /// True if the client should send its read or write now, false if it should poll again.
     pub may_hold: bool,
     /// The waiter's position in the wait queue.
     pub ticket: Version,
 }
 
-codec_struct!(Woken { may_hold, ticket });
+codec_struct!(Wakeup { may_hold, ticket });
 
 /// The client-side state of one long poll.
 #[derive(Clone, Debug)]
-pub struct Waiting {
+pub struct LongPoll {
     waiter: u64,
     key: Key,
     deadline: Instant,
     ticket: Option<Version>,
 }
 
-impl Waiting {
+impl LongPoll {
     /// Starts a long poll on `key` that ends at `deadline`. The `waiter` ID must be unique.
     #[must_use]
     pub const fn new(waiter: u64, key: Key, deadline: Instant) -> Self {
@@ -114,22 +114,22 @@ impl Waiting {
 
     /// Returns the time left. The result of a read or write that starts after the deadline is final.
     #[must_use]
-    pub fn left(&self, now: Instant) -> Duration {
+    pub fn remaining(&self, now: Instant) -> Duration {
         self.deadline.since(now)
     }
 
     /// Returns the next poll, or `None` after the deadline. A writer's first poll has a zero timeout, so that the
     /// writer gets its ticket at once and keeps its position if the leader fails.
     #[must_use]
-    pub fn ask(&self, until: &Until, now: Instant) -> Option<Ask> {
-        let left = Some(self.left(now)).filter(|left| !left.is_zero())?;
-        let timeout = if until.writes() && self.ticket.is_none() { Duration::ZERO } else { left.min(LONGEST_ASK) };
+    pub fn next_poll(&self, until: &Until, now: Instant) -> Option<Ask> {
+        let left = Some(self.remaining(now)).filter(|left| !left.is_zero())?;
+        let timeout = if until.writes() && self.ticket.is_none() { Duration::ZERO } else { left.min(MAX_POLL_TIMEOUT) };
         let patience_ms = timeout.as_micros().div_ceil(1_000) as u32;
         Some(Ask { waiter: self.waiter, key: self.key.clone(), until: until.clone(), ticket: self.ticket, patience_ms })
     }
 
     /// Handles a reply. Returns true if the read or write should be sent now.
-    pub fn hear(&mut self, woken: Woken) -> bool {
+    pub fn on_wakeup(&mut self, woken: Wakeup) -> bool {
         self.ticket.get_or_insert(woken.ticket);
         woken.may_hold
     }

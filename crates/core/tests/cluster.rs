@@ -8,10 +8,10 @@ use bytes::Bytes;
 use harness::Cluster;
 use scatter_core::command::Outcome;
 use scatter_core::effects::{Refused, Reply};
-use scatter_core::group::{GroupState, Machine};
+use scatter_core::group::{GroupState, StateMachine};
 use scatter_core::message::{Envelope, Message, PeerMessage};
 use scatter_core::ops::OperationId;
-use scatter_core::ops::admin::{Order, Side};
+use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::ops::messages::{GroupEnvelope, GroupMessage};
 use scatter_core::ring::Position;
 use scatter_core::store::Store;
@@ -110,7 +110,7 @@ fn with_slow_snapshot() -> (Cluster, char) {
     for letter in "ABCD".chars() {
         let mut config = harness::config(letter);
         (config.snapshot_chunk_bytes, config.log_retain_slots) = (256, 0);
-        config.change_patience = Duration::from_millis(250);
+        config.change_timeout = Duration::from_millis(250);
         cluster.add(letter, harness::address(letter), if letter == 'D' { "" } else { "ABC" }, "ABC", config);
         cluster.start(letter);
     }
@@ -169,7 +169,7 @@ fn unknown_operation_is_reported_aborted_after_quorum_check() {
     let operation = OperationId { coordinator: own, slot: Slot(2) };
     let other = if leader == 'A' { 'B' } else { 'A' };
     let answers = |cluster: &mut Cluster| {
-        let envelope = GroupEnvelope { from: requester, to: own, message: GroupMessage::Ask { operation } };
+        let envelope = GroupEnvelope { from: requester, to: own, message: GroupMessage::QueryOutcome { operation } };
         let input = Input::Message { from: harness::id(other), message: PeerMessage::Group { envelope } };
         cluster.quiet = false;
         cluster.input(leader, input);
@@ -189,11 +189,11 @@ fn unknown_operation_is_reported_aborted_after_quorum_check() {
 /// Gives a stopped node's replica an empty tablet and wrong estimates of its key and byte counts.
 fn set_wrong_estimates(cluster: &mut Cluster, letter: char, group: GroupId) {
     let store = &cluster.host(letter).store;
-    let machine = Machine::open(store.clone(), group).unwrap().unwrap();
+    let machine = StateMachine::open(store.clone(), group).unwrap().unwrap();
     let (name, state) = (machine.name(), machine.state().clone());
     machine.destroy().unwrap();
-    let state = GroupState { counted: false, keys: 700, bytes: 3, ..state };
-    Machine::create(store.clone(), name, state, TabletId(9)).unwrap();
+    let state = GroupState { has_exact_counts: false, keys: 700, bytes: 3, ..state };
+    StateMachine::create(store.clone(), name, state, TabletId(9)).unwrap();
     store.flush().unwrap();
 }
 
@@ -223,7 +223,7 @@ fn leader_corrects_estimated_counters() {
     assert!(requests.iter().all(|request| written(&cluster, *request)));
     for letter in letters {
         let state = cluster.process(letter).applier.state(group).unwrap().clone();
-        assert_eq!((state.counted, state.keys), (true, 100), "at {letter}");
+        assert_eq!((state.has_exact_counts, state.keys), (true, 100), "at {letter}");
         cluster.process(letter).applier.machine(group).unwrap().full_fingerprint().unwrap();
     }
 }
@@ -280,15 +280,15 @@ fn split_with_stale_range_version_is_rejected() {
     cluster.run(1500);
     let (leader, group) = (cluster.leader().unwrap(), cluster.group());
     let seen = cluster.process(leader).applier.state(group).unwrap().range_version;
-    let order = |cluster: &mut Cluster, at: u8| {
+    let operation = |cluster: &mut Cluster, at: u8| {
         let request = cluster.request("split");
-        let order = Order::Split { at: Position(Bytes::copy_from_slice(&[at])) };
-        cluster.input(leader, Input::Reshape { request, group, order, range_version: Some(seen), loser: None });
+        let operation = AdminOperation::Split { at: Position(Bytes::copy_from_slice(&[at])) };
+        cluster.input(leader, Input::Reshape { request, group, operation, range_version: Some(seen), source: None });
         cluster.run(300);
         cluster.replies.get(&request).cloned()
     };
-    assert!(matches!(order(&mut cluster, 0x80), Some(Reply::Born { .. })));
-    assert!(matches!(order(&mut cluster, 0x40), Some(Reply::Refused(Refused::Invalid(_)))));
+    assert!(matches!(operation(&mut cluster, 0x80), Some(Reply::GroupCreated { .. })));
+    assert!(matches!(operation(&mut cluster, 0x40), Some(Reply::Refused(Refused::Invalid(_)))));
 }
 
 #[test]
@@ -297,22 +297,22 @@ fn merge_checks_expected_neighbour() {
     cluster.quiet = true;
     cluster.run(1500);
     let (leader, group) = (cluster.leader().unwrap(), cluster.group());
-    cluster.reshape(leader, group, "split", Order::Split { at: Position(Bytes::from_static(&[0x80])) });
+    cluster.reshape(leader, group, "split", AdminOperation::Split { at: Position(Bytes::from_static(&[0x80])) });
     cluster.run(300);
-    let loser = cluster.names.group("g2").unwrap();
-    let version = cluster.process(leader).applier.state(loser).unwrap().range_version;
-    let merge = |cluster: &mut Cluster, loser| {
+    let source = cluster.names.group("g2").unwrap();
+    let version = cluster.process(leader).applier.state(source).unwrap().range_version;
+    let merge = |cluster: &mut Cluster, source| {
         let request = cluster.request("merge");
-        let order = Order::TakeOver { from: Side::Successor, boundary: None };
-        cluster.input(leader, Input::Reshape { request, group, order, range_version: None, loser: Some(loser) });
+        let operation = AdminOperation::Transfer { from: Side::Successor, boundary: None };
+        cluster.input(leader, Input::Reshape { request, group, operation, range_version: None, source: Some(source) });
         cluster.run(3000);
         cluster.replies.get(&request).cloned()
     };
-    for another in [(GroupId(77), version), (loser, version.next())] {
+    for another in [(GroupId(77), version), (source, version.next())] {
         let refused = merge(&mut cluster, another);
         assert!(matches!(refused, Some(Reply::Refused(Refused::Invalid(_)))), "{refused:?}");
     }
-    assert_eq!(merge(&mut cluster, (loser, version)), Some(Reply::Done));
+    assert_eq!(merge(&mut cluster, (source, version)), Some(Reply::Done));
 }
 
 /// If older snapshots pinned the log too, the log would grow without limit while a transfer keeps restarting.

@@ -10,12 +10,14 @@ use proptest::option;
 use proptest::prelude::*;
 use scatter_core::codec::{Decode, DecodeError, Encode, MAX_LIST};
 use scatter_core::durable::{Binding, HardState, Merger, NodeRecord, PeerRecord, Tombstone, Write};
-use scatter_core::entry::{Entry, EntryClock, EntryKind, MAX_ENTRY_BYTES, Room};
+use scatter_core::entry::{DiskSpace, Entry, EntryClock, EntryKind, MAX_ENTRY_BYTES};
 use scatter_core::group::{Configuration, Correction, GroupState, Link, Member, Role};
-use scatter_core::heartbeats::Covered;
-use scatter_core::message::{AcceptedEntry, Envelope, Hello, HelloError, Message, PeerMessage, Piece, Refusal, Ticket};
+use scatter_core::heartbeats::HeartbeatGroup;
+use scatter_core::message::{
+    AcceptedEntry, Envelope, Hello, HelloError, Message, PeerMessage, Refusal, SnapshotPiece, Ticket,
+};
 use scatter_core::ops::messages::GroupEnvelope;
-use scatter_core::ops::{Begin, Decide, Obligation, OperationId, Pending, Prepare, Resolve, Split, Surrender};
+use scatter_core::ops::{Begin, Decide, OperationId, OutboxItem, Pending, Prepare, Resolve, SealedRange, Split};
 use scatter_core::time::{Instant, LogTime};
 use scatter_core::types::{
     Ballot, ClusterId, ConfigurationVersion, FeatureLevel, GroupId, Incarnation, NodeId, ReplicaName, Slot, Version,
@@ -48,11 +50,11 @@ fn ballot() -> impl Strategy<Value = Ballot> {
 }
 
 fn ticket() -> impl Strategy<Value = Option<Ticket>> {
-    option::of((ballot(), any::<u64>()).prop_map(|(ballot, stamp)| Ticket { ballot, stamp: Instant(stamp) }))
+    option::of((ballot(), any::<u64>()).prop_map(|(ballot, stamp)| Ticket { ballot, sent_at: Instant(stamp) }))
 }
 
 fn refusal() -> impl Strategy<Value = Refusal> {
-    prop_oneof![Just(Refusal::Promised), Just(Refusal::Lease), Just(Refusal::Configuration), Just(Refusal::NoRoom)]
+    prop_oneof![Just(Refusal::Promised), Just(Refusal::Lease), Just(Refusal::Configuration), Just(Refusal::NoCapacity)]
 }
 
 /// Generates entries of every kind, with valid or random bodies.
@@ -63,17 +65,17 @@ fn entry() -> impl Strategy<Value = Entry> {
         any::<u16>().prop_map(|level| (EntryKind::FeatureLevel, FeatureLevel(level).to_bytes())),
         vec(between_groups::link(), 0..3).prop_map(|links| (EntryKind::Links, links.to_bytes())),
         between_groups::split().prop_map(|split| (EntryKind::Split, split.to_bytes())),
-        between_groups::begin().prop_map(|begin| (EntryKind::Begin, begin.to_bytes())),
-        between_groups::prepare().prop_map(|prepare| (EntryKind::Prepare, prepare.to_bytes())),
-        between_groups::decide().prop_map(|decide| (EntryKind::Decide, decide.to_bytes())),
-        between_groups::resolve().prop_map(|resolve| (EntryKind::Resolve, resolve.to_bytes())),
+        between_groups::begin().prop_map(|begin| (EntryKind::TransferBegin, begin.to_bytes())),
+        between_groups::prepare().prop_map(|prepare| (EntryKind::TransferPrepare, prepare.to_bytes())),
+        between_groups::decide().prop_map(|decide| (EntryKind::TransferDecide, decide.to_bytes())),
+        between_groups::resolve().prop_map(|resolve| (EntryKind::TransferResolve, resolve.to_bytes())),
         between_groups::operation().prop_map(|operation| (EntryKind::Settle, operation.to_bytes())),
         between_groups::recover().prop_map(|recover| (EntryKind::Recover, recover.to_bytes())),
         between_groups::correction().prop_map(|correction| (EntryKind::Correct, correction.to_bytes())),
     ];
     (body, any::<(u64, u64)>(), option::weighted(0.2, bytes())).prop_map(
         |((kind, body), (stamp, advance_micros), other)| {
-            let clock = EntryClock { stamp: Version(stamp), advance_micros };
+            let clock = EntryClock { revision: Version(stamp), advance_micros };
             Entry { kind, clock, body: other.unwrap_or(body) }
         },
     )
@@ -117,7 +119,7 @@ fn election() -> impl Strategy<Value = Message> {
             decided
         }),
         (ballot(), any::<u64>())
-            .prop_map(|(ballot, stamp)| Message::HandOver { ticket: Ticket { ballot, stamp: Instant(stamp) } }),
+            .prop_map(|(ballot, stamp)| Message::TransferLeader { ticket: Ticket { ballot, sent_at: Instant(stamp) } }),
         version().prop_map(|configuration| Message::AskMembership { configuration }),
         configuration().prop_map(|configuration| Message::Membership { configuration }),
         slot().prop_map(|decided| Message::Merged { decided }),
@@ -126,29 +128,50 @@ fn election() -> impl Strategy<Value = Message> {
 
 fn stream() -> impl Strategy<Value = Message> {
     let accept = (ballot(), any::<(u64, u64)>(), slot(), vec(entry(), 0..4), slot(), (any::<u64>(), slot()));
-    let room = prop_oneof![Just(Room::Reserve), Just(Room::Removals), Just(Room::Enough)];
-    let status = (any::<u16>(), any::<u64>(), room);
+    let disk_space = prop_oneof![Just(DiskSpace::Reserve), Just(DiskSpace::Removals), Just(DiskSpace::Enough)];
+    let status = (any::<u16>(), any::<u64>(), disk_space);
     let accepted = (ballot(), any::<(u64, u64)>(), slot(), option::of(slot()), slot(), status);
     prop_oneof![
-        accept.prop_map(|(ballot, (stamp, lease_nanos), first, entries, decided, (vouches, press))| {
-            Message::Accept { ballot, stamp: Instant(stamp), lease_nanos, first, entries, decided, vouches, press }
-        }),
-        accepted.prop_map(|(ballot, (stamp, lease_nanos), through, want, applied, (level, ask, room))| {
-            Message::Accepted {
-                ballot,
-                stamp: Instant(stamp),
-                lease_nanos,
-                through,
-                want,
-                applied,
-                level: FeatureLevel(level),
-                ask,
-                room,
+        accept.prop_map(
+            |(ballot, (stamp, lease_nanos), first, entries, decided, (freshness_reply, use_reserve_through))| {
+                Message::Accept {
+                    ballot,
+                    sent_at: Instant(stamp),
+                    lease_nanos,
+                    first,
+                    entries,
+                    decided,
+                    freshness_reply,
+                    use_reserve_through,
+                }
             }
-        }),
+        ),
+        accepted.prop_map(
+            |(ballot, (stamp, lease_nanos), through, resend_from, applied, (level, freshness_request, disk_space))| {
+                Message::Accepted {
+                    ballot,
+                    sent_at: Instant(stamp),
+                    lease_nanos,
+                    through,
+                    resend_from,
+                    applied,
+                    level: FeatureLevel(level),
+                    freshness_request,
+                    disk_space,
+                }
+            }
+        ),
         slot().prop_map(|first| Message::CatchUp { first }),
-        (ballot(), any::<(u64, u32)>()).prop_map(|(ballot, (ask, reads))| Message::ReadAsk { ballot, ask, reads }),
-        (ballot(), any::<u64>(), slot()).prop_map(|(ballot, ask, slot)| Message::ReadVouch { ballot, ask, slot }),
+        (ballot(), any::<(u64, u32)>()).prop_map(|(ballot, (freshness_request, reads))| Message::ReadIndex {
+            ballot,
+            number: freshness_request,
+            reads
+        }),
+        (ballot(), any::<u64>(), slot()).prop_map(|(ballot, freshness_request, slot)| Message::ReadIndexReply {
+            ballot,
+            number: freshness_request,
+            slot
+        }),
         (slot(), vec(entry(), 0..4), slot()).prop_map(|(first, entries, decided)| Message::Decided {
             first,
             entries,
@@ -161,9 +184,9 @@ fn stream() -> impl Strategy<Value = Message> {
     ]
 }
 
-fn piece() -> impl Strategy<Value = Piece> {
+fn piece() -> impl Strategy<Value = SnapshotPiece> {
     let cursors = (option::of(bytes()), option::of(bytes()));
-    (any::<u64>(), slot(), cursors, bytes()).prop_map(|(snapshot, slot, (cursor, after), chunk)| Piece {
+    (any::<u64>(), slot(), cursors, bytes()).prop_map(|(snapshot, slot, (cursor, after), chunk)| SnapshotPiece {
         snapshot,
         slot,
         cursor,
@@ -196,28 +219,30 @@ fn peer_message() -> impl Strategy<Value = PeerMessage> {
 }
 
 fn heartbeat_message() -> impl Strategy<Value = PeerMessage> {
-    let covered = (name(), ballot()).prop_map(|(name, ballot)| Covered {
+    let covered = (name(), ballot()).prop_map(|(name, ballot)| HeartbeatGroup {
         group: name.group,
         incarnation: name.incarnation,
         ballot,
     });
     let heartbeat = (any::<u64>(), any::<u64>(), any::<u64>(), any::<u64>());
     prop_oneof![
-        (any::<u64>(), vec(covered, 0..4)).prop_map(|(proposal, groups)| PeerMessage::Cover { proposal, groups }),
-        (any::<(u64, u64)>(), vec(any::<u64>().prop_map(GroupId), 0..4))
-            .prop_map(|((proposal, generation), without)| PeerMessage::Covered { proposal, generation, without }),
+        (any::<u64>(), vec(covered, 0..4))
+            .prop_map(|(proposal, groups)| PeerMessage::HeartbeatSet { proposal, groups }),
+        (any::<(u64, u64)>(), vec(any::<u64>().prop_map(GroupId), 0..4)).prop_map(
+            |((proposal, generation), without)| PeerMessage::HeartbeatSetAck { proposal, generation, without }
+        ),
         (heartbeat, vec(any::<u64>().prop_map(GroupId), 0..4)).prop_map(
-            |((generation, stamp, lease_nanos, vouches), except)| {
-                PeerMessage::Beat { generation, stamp: Instant(stamp), lease_nanos, vouches, except }
+            |((generation, stamp, lease_nanos, freshness_reply), except)| {
+                PeerMessage::NodeHeartbeat { generation, sent_at: Instant(stamp), lease_nanos, freshness_reply, except }
             }
         ),
-        heartbeat.prop_map(|(generation, stamp, lease_nanos, ask)| PeerMessage::Beaten {
+        heartbeat.prop_map(|(generation, stamp, lease_nanos, ask)| PeerMessage::NodeHeartbeatAck {
             generation,
-            stamp: Instant(stamp),
+            sent_at: Instant(stamp),
             lease_nanos,
-            ask
+            freshness_request: ask
         }),
-        any::<u64>().prop_map(|generation| PeerMessage::Uncovered { generation }),
+        any::<u64>().prop_map(|generation| PeerMessage::HeartbeatSetDropped { generation }),
     ]
 }
 
@@ -253,15 +278,15 @@ fn write() -> impl Strategy<Value = Write> {
     let group = || any::<u64>().prop_map(GroupId);
     prop_oneof![
         node_record().prop_map(|record| Write::Node { record }),
-        any::<(u64, u64, u64, bool)>().prop_map(|(node, boot, nonce, condemned)| Write::Peer {
-            record: PeerRecord { node: NodeId(node), boot, nonce, condemned }
+        any::<(u64, u64, u64, bool)>().prop_map(|(node, boot, nonce, fenced)| Write::Peer {
+            record: PeerRecord { node: NodeId(node), boot, nonce, fenced }
         }),
         (name(), slot(), option::of(name())).prop_map(|(replica, after, inviter)| Write::Create {
             replica,
             after,
             inviter
         }),
-        (group(), ballot(), slot(), any::<u64>()).prop_map(|(group, promised, decided, led_round)| Write::Hard {
+        (group(), ballot(), slot(), any::<u64>()).prop_map(|(group, promised, decided, led_round)| Write::HardState {
             group,
             state: HardState { promised, decided, led_round }
         }),
@@ -333,13 +358,13 @@ fn check_body_decoders(bytes: &Bytes) -> Result<(), TestCaseError> {
     check_canonical::<Split>(bytes)?;
     check_canonical::<Begin>(bytes)?;
     check_canonical::<Prepare>(bytes)?;
-    check_canonical::<Surrender>(bytes)?;
+    check_canonical::<SealedRange>(bytes)?;
     check_canonical::<Decide>(bytes)?;
     check_canonical::<Resolve>(bytes)?;
     check_canonical::<OperationId>(bytes)?;
     check_canonical::<Correction>(bytes)?;
     check_canonical::<Pending>(bytes)?;
-    check_canonical::<Obligation>(bytes)?;
+    check_canonical::<OutboxItem>(bytes)?;
     check_canonical::<GroupEnvelope>(bytes)?;
     check_canonical::<GroupState>(bytes)
 }
@@ -389,12 +414,12 @@ proptest! {
     #[test]
     fn operation_records_round_trip(
         pending in between_groups::pending(),
-        obligation in between_groups::obligation(),
+        item in between_groups::obligation(),
         tombstone in tombstone(),
         correction in between_groups::correction(),
     ) {
         check_round_trip(&pending)?;
-        check_round_trip(&obligation)?;
+        check_round_trip(&item)?;
         check_round_trip(&tombstone)?;
         check_round_trip(&correction)?;
     }
@@ -482,7 +507,7 @@ fn hello_errors_round_trip() {
         HelloError::OtherNode,
         HelloError::RolledBack,
         HelloError::GivenUp,
-        HelloError::Condemned,
+        HelloError::Fenced,
     ] {
         assert_eq!(HelloError::from_all(error.to_bytes()), Ok(error));
     }

@@ -4,12 +4,12 @@
 
 use bytes::Bytes;
 use scatter_core::Input;
-use scatter_core::applier::Stage;
+use scatter_core::applier::Applier;
 use scatter_core::codec::{Decode, Encode};
 use scatter_core::command::{Command, Condition, Operation};
-use scatter_core::effects::{Apply, MachineOrder};
+use scatter_core::effects::{ApplierTask, Apply};
 use scatter_core::entry::{Entry, EntryClock, EntryKind};
-use scatter_core::group::{Configuration, Correction, GroupState, Limits, Machine, Member, Role};
+use scatter_core::group::{Configuration, Correction, GroupState, Limits, Member, Role, StateMachine};
 use scatter_core::ring::Key;
 use scatter_core::store::map::MapStore;
 use scatter_core::time::{Instant, LogTime};
@@ -21,26 +21,26 @@ const GROUP: GroupId = GroupId(1);
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns an applier with `groups` replicas whose counters are wrong.
-fn applier(groups: u64) -> Stage<MapStore> {
+fn applier(groups: u64) -> Applier<MapStore> {
     let store = MapStore::new();
     for group in (1..=groups).map(GroupId) {
         let member = Member { node: NodeId(1), incarnation: Incarnation(1), role: Role::Voter, address: String::new() };
         let configuration = Configuration { version: ConfigurationVersion(1), members: vec![member] };
         let genesis = GroupState::genesis(ClusterId(1), group, configuration, LogTime(1_000_000));
-        let state = GroupState { counted: false, keys: 50, bytes: 7, ..genesis };
+        let state = GroupState { has_exact_counts: false, keys: 50, bytes: 7, ..genesis };
         let name = ReplicaName { group, node: NodeId(1), incarnation: Incarnation(1) };
-        Machine::create(store.clone(), name, state, TabletId(group.0)).unwrap();
+        StateMachine::create(store.clone(), name, state, TabletId(group.0)).unwrap();
     }
-    Stage::open(store, Limits::default(), &BTreeSet::new(), 1, SNAPSHOT_TIMEOUT).unwrap()
+    Applier::open(store, Limits::default(), &BTreeSet::new(), 1, SNAPSHOT_TIMEOUT).unwrap()
 }
 
-fn apply(applier: &mut Stage<MapStore>, kind: EntryKind, body: Bytes) {
+fn apply(applier: &mut Applier<MapStore>, kind: EntryKind, body: Bytes) {
     let slot = applier.state(GROUP).unwrap().applied.next();
     let entries = vec![(slot, Entry { kind, clock: EntryClock::default(), body })];
     applier.apply(&Apply { group: GROUP, entries, waiting: Vec::new() }).unwrap();
 }
 
-fn put(applier: &mut Stage<MapStore>, from: u32, to: u32) {
+fn put(applier: &mut Applier<MapStore>, from: u32, to: u32) {
     let command = |index: u32| {
         let key = Key::new(format!("k{index}").into_bytes()).unwrap();
         let operation = Operation::Put { key, value: Bytes::new(), ttl_ms: None, condition: Condition::Always };
@@ -49,9 +49,9 @@ fn put(applier: &mut Stage<MapStore>, from: u32, to: u32) {
     apply(applier, EntryKind::Commands, (from..to).map(command).collect::<Vec<_>>().to_bytes());
 }
 
-fn count(applier: &mut Stage<MapStore>, group: GroupId, count: u64, second: u64) -> (u64, Option<Bytes>) {
+fn count(applier: &mut Applier<MapStore>, group: GroupId, count: u64, second: u64) -> (u64, Option<Bytes>) {
     let now = Instant(0).after(Duration::from_secs(second));
-    let done = applier.order(&MachineOrder::Count { group, count }, now).unwrap();
+    let done = applier.execute(&ApplierTask::Count { group, count }, now).unwrap();
     match &done.inputs[..] {
         [Input::Counted { group: of, count, correction }] if *of == group => (*count, correction.clone()),
         other => panic!("unexpected reply: {other:?}"),
@@ -78,7 +78,7 @@ fn count_ignores_concurrent_writes() {
     assert_eq!(parsed.keys, 0u64.wrapping_sub(50));
     apply(&mut applier, EntryKind::Correct, correction);
     let state = applier.state(GROUP).unwrap();
-    assert_eq!((state.counted, state.keys), (true, u64::from(3_000 + slices - 1)));
+    assert_eq!((state.has_exact_counts, state.keys), (true, u64::from(3_000 + slices - 1)));
     applier.machine(GROUP).unwrap().full_fingerprint().unwrap();
     // The counters are exact now, so no new count starts.
     assert_eq!(count(&mut applier, GROUP, 0, 0), (0, None));
@@ -102,7 +102,7 @@ fn abandoned_count_is_released() {
 #[test]
 fn concurrent_counts_are_limited() {
     let mut applier = applier(6);
-    let begun = |applier: &mut Stage<MapStore>, second| {
+    let begun = |applier: &mut Applier<MapStore>, second| {
         (1..=6).filter(|group| count(applier, GroupId(*group), 0, second).0 != 0).count()
     };
     assert_eq!(begun(&mut applier, 0), 4);

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use harness::Cluster;
 use scatter_core::command::Outcome;
 use scatter_core::effects::{Refused, Reply};
-use scatter_core::entry::Room;
-use scatter_core::ops::admin::Order;
+use scatter_core::entry::DiskSpace;
+use scatter_core::ops::admin::AdminOperation;
 use scatter_core::ring::Position;
 use scatter_core::types::{GroupId, RequestId};
 use scatter_core::{Config, Input};
@@ -26,9 +26,9 @@ fn two_groups() -> (Cluster, [char; 3], [GroupId; 2]) {
     cluster.run(1500);
     let (leader, group) = (cluster.leader().unwrap(), cluster.group());
     let at = Position(Bytes::from_static(&[0x80]));
-    let split = cluster.reshape(leader, group, "split", Order::Split { at });
+    let split = cluster.reshape(leader, group, "split", AdminOperation::Split { at });
     cluster.run(300);
-    let Some(Reply::Born { child }) = cluster.replies.get(&split).cloned() else { panic!("no split") };
+    let Some(Reply::GroupCreated { child }) = cluster.replies.get(&split).cloned() else { panic!("no split") };
     let mut others = "ABC".chars().filter(|letter| *letter != leader);
     let nodes = [leader, others.next().unwrap(), others.next().unwrap()];
     (cluster, nodes, [group, child])
@@ -45,7 +45,7 @@ fn delete_forces_blocking_write_into_reserve() {
     cluster.run(50);
     assert!(written(&cluster, small));
     for other in "ABC".chars().filter(|letter| *letter != leader) {
-        cluster.input(other, Input::Room { room: Room::Removals });
+        cluster.input(other, Input::DiskSpace { disk_space: DiskSpace::Removals });
     }
     let large = cluster.put(leader, "large", &"x".repeat(3 << 19));
     cluster.run(50);
@@ -73,7 +73,7 @@ fn oversized_write_is_abandoned_for_delete() {
     assert!(written(&cluster, small));
     let large = cluster.put(former, "large", &"x".repeat(2 << 20));
     for other in "ABC".chars().filter(|letter| *letter != former) {
-        cluster.input(other, Input::Room { room: Room::Removals });
+        cluster.input(other, Input::DiskSpace { disk_space: DiskSpace::Removals });
     }
     // The write blocks no other entry yet, so it may wait for free space.
     cluster.run(10_000);
@@ -99,7 +99,7 @@ fn write_accepted_by_minority_does_not_block_delete() {
     let (former, group) = (cluster.leader().unwrap(), cluster.group());
     let others: Vec<char> = "ABCDE".chars().filter(|letter| *letter != former).collect();
     for short in &others[..3] {
-        cluster.input(*short, Input::Room { room: Room::Removals });
+        cluster.input(*short, Input::DiskSpace { disk_space: DiskSpace::Removals });
     }
     cluster.put(former, "large", &"x".repeat(2 << 20));
     cluster.run(50);
@@ -121,7 +121,7 @@ fn groups_share_one_reserve() {
     let value = "x".repeat(600 << 10);
     let puts = [cluster.put_in(leader, group, "b", &value), cluster.put_in(leader, child, "a", &value)];
     cluster.run(1);
-    cluster.input(full, Input::Room { room: Room::Reserve });
+    cluster.input(full, Input::DiskSpace { disk_space: DiskSpace::Reserve });
     cluster.run(30);
     // Queue a membership change after each write, so that the writes may use the reserve.
     for group in [group, child] {
@@ -130,7 +130,7 @@ fn groups_share_one_reserve() {
     cluster.run(5000);
     let count = |cluster: &Cluster| puts.iter().filter(|put| written(cluster, **put)).count();
     assert_eq!(count(&cluster), 1);
-    cluster.input(full, Input::Room { room: Room::Enough });
+    cluster.input(full, Input::DiskSpace { disk_space: DiskSpace::Enough });
     cluster.run(2000);
     assert_eq!(count(&cluster), 2);
 }
@@ -140,7 +140,7 @@ fn groups_share_one_reserve() {
 #[test]
 fn configuration_is_not_proposed_if_backlog_exceeds_reserve() {
     let (mut cluster, [leader, full, leaves], groups) = two_groups();
-    cluster.input(full, Input::Room { room: Room::Reserve });
+    cluster.input(full, Input::DiskSpace { disk_space: DiskSpace::Reserve });
     cluster.run(50);
     let value = "x".repeat(600 << 10);
     let puts = [(groups[0], "b"), (groups[1], "a")].map(|(group, key)| cluster.put_in(leader, group, key, &value));
@@ -174,7 +174,7 @@ fn backlog_includes_evicted_entries() {
     let (leader, group) = (cluster.leader().unwrap(), cluster.group());
     let mut others = "ABC".chars().filter(|letter| *letter != leader);
     let (full, leaves) = (others.next().unwrap(), others.next().unwrap());
-    cluster.input(full, Input::Room { room: Room::Reserve });
+    cluster.input(full, Input::DiskSpace { disk_space: DiskSpace::Reserve });
     cluster.run(50);
     let value = "x".repeat(700 << 10);
     let puts = ["a", "b"].map(|key| cluster.put(leader, key, &value));
@@ -195,8 +195,10 @@ fn oversized_write_is_abandoned_with_mixed_disk_levels() {
     cluster.run(1500);
     let (former, group) = (cluster.leader().unwrap(), cluster.group());
     let large = cluster.put(former, "large", &"x".repeat(2 << 20));
-    for (other, room) in "ABC".chars().filter(|letter| *letter != former).zip([Room::Removals, Room::Reserve]) {
-        cluster.input(other, Input::Room { room });
+    for (other, disk_space) in
+        "ABC".chars().filter(|letter| *letter != former).zip([DiskSpace::Removals, DiskSpace::Reserve])
+    {
+        cluster.input(other, Input::DiskSpace { disk_space });
     }
     cluster.run(500);
     cluster.delete_in(former, group, "small");

@@ -68,8 +68,8 @@ mod harness;
 use harness::disk::{Disk, copy_store};
 use harness::network::{Fate, Rule};
 use harness::{Cluster, address, config, render};
-use scatter_core::entry::Room;
-use scatter_core::ops::admin::{Order, Side};
+use scatter_core::entry::DiskSpace;
+use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::policy::GroupLoad;
 use scatter_core::ring::{Key, Position};
 use scatter_core::store::map::MapStore;
@@ -100,13 +100,13 @@ fn set(config: &mut Config, name: &str, value: u64) {
         "lease_ms" => config.lease = millis,
         "heartbeat_ms" => config.heartbeat = millis,
         "election_ms" => (config.election_min, config.election_max) = (millis, millis),
-        "change_timeout_ms" => config.change_patience = millis,
-        "membership_timeout_ms" => config.membership_patience = millis,
-        "snapshot_timeout_ms" => config.snapshot_patience = millis,
+        "change_timeout_ms" => config.change_timeout = millis,
+        "membership_timeout_ms" => config.membership_timeout = millis,
+        "snapshot_timeout_ms" => config.snapshot_timeout = millis,
         "group_resend_ms" => config.group_resend = millis,
-        "probe_interval_ms" => config.look_around = millis,
-        "seal_timeout_ms" => config.seal_patience = millis,
-        "admin_timeout_ms" => config.order_patience = millis,
+        "probe_interval_ms" => config.probe_interval = millis,
+        "seal_timeout_ms" => config.seal_timeout = millis,
+        "admin_timeout_ms" => config.admin_timeout = millis,
         "log_retain_slots" => config.log_retain_slots = value,
         "log_memory_bytes" => config.log_memory_bytes = usize::try_from(value).unwrap(),
         "snapshot_chunk_bytes" => config.snapshot_chunk_bytes = usize::try_from(value).unwrap(),
@@ -114,7 +114,7 @@ fn set(config: &mut Config, name: &str, value: u64) {
         "feature_level" => config.feature_level = FeatureLevel(u16::try_from(value).unwrap()),
         "max_replicas" => config.max_replicas = usize::try_from(value).unwrap(),
         "max_incoming" => config.max_incoming = usize::try_from(value).unwrap(),
-        "coalesce_heartbeats" => config.covers = value != 0,
+        "coalesce_heartbeats" => config.coalesce_heartbeats = value != 0,
         "quorum_reads" => config.read_mode = if value == 0 { ReadMode::Lease } else { ReadMode::Quorum },
         _ => panic!("unknown setting {name}"),
     }
@@ -227,10 +227,14 @@ impl Runner {
             ["crash", nodes @ ..] => nodes.iter().for_each(|node| cluster.crash(node_letter(node))),
             ["pause", node] => cluster.pause(node_letter(node), true),
             ["resume", node] => cluster.pause(node_letter(node), false),
-            ["disk-full", node] => cluster.input(node_letter(node), Input::Room { room: Room::Reserve }),
-            ["disk-low", node] => cluster.input(node_letter(node), Input::Room { room: Room::Removals }),
+            ["disk-full", node] => {
+                cluster.input(node_letter(node), Input::DiskSpace { disk_space: DiskSpace::Reserve })
+            }
+            ["disk-low", node] => {
+                cluster.input(node_letter(node), Input::DiskSpace { disk_space: DiskSpace::Removals })
+            }
             ["congested", node] => cluster.input(node_letter(node), Input::Congested { congested: true }),
-            ["disk-ok", node] => cluster.input(node_letter(node), Input::Room { room: Room::Enough }),
+            ["disk-ok", node] => cluster.input(node_letter(node), Input::DiskSpace { disk_space: DiskSpace::Enough }),
             ["flush", node] => cluster.flush(node_letter(node)),
             ["hold-fsync", node] => cluster.hold_fsync(node_letter(node), true),
             ["hold-apply", node] => cluster.hold_apply(node_letter(node), true),
@@ -299,17 +303,17 @@ impl Runner {
                 cluster.change_in(node, group, &with('+'), &with('-'));
             }
             ("split", [at]) => {
-                cluster.reshape(node, group, &label(), Order::Split { at: position(at) });
+                cluster.reshape(node, group, &label(), AdminOperation::Split { at: position(at) });
             }
             ("merge", [from]) => {
-                cluster.reshape(node, group, &label(), Order::TakeOver { from: side(from), boundary: None });
+                cluster.reshape(node, group, &label(), AdminOperation::Transfer { from: side(from), boundary: None });
             }
             ("recover", survivors) => {
                 let survivors = survivors.iter().map(|letter| harness::id(node_letter(letter))).collect();
                 cluster.recover(node, group, &label(), survivors);
             }
             ("repartition", [from, to]) => {
-                let order = Order::TakeOver { from: side(from), boundary: Some(position(to)) };
+                let order = AdminOperation::Transfer { from: side(from), boundary: Some(position(to)) };
                 cluster.reshape(node, group, &label(), order);
             }
             ("load", [bytes, rate]) => {
@@ -381,7 +385,7 @@ impl Runner {
             } else if statuses.is_empty() {
                 let node = &self.cluster.process(letter).node;
                 let cluster = if node.cluster().is_some() { "in a cluster" } else { "in no cluster" };
-                let problem = node.birth_problem().map(|problem| format!(": {problem}")).unwrap_or_default();
+                let problem = node.bootstrap_problem().map(|problem| format!(": {problem}")).unwrap_or_default();
                 self.cluster.record(letter, format!("no replica, {cluster}{problem}"));
             }
             statuses.sort_by_key(|status| self.cluster.names.of(status.replica.group));

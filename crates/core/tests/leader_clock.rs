@@ -9,7 +9,7 @@ use harness::Cluster;
 use harness::network::{Fate, Rule};
 use scatter_core::codec::Encode;
 use scatter_core::command::{Command, Condition, Operation};
-use scatter_core::ops::admin::{Order, Side};
+use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::ring::{Key, Position};
 use scatter_core::types::{FeatureLevel, GroupId, Incarnation, ReplicaName, RequestId};
 use scatter_core::{Config, Input, ReadMode};
@@ -22,7 +22,7 @@ fn bootstrap(read_mode: ReadMode) -> (Cluster, char, GroupId) {
     let mut cluster = Cluster::empty();
     cluster.quiet = true;
     for letter in "ABC".chars() {
-        let config = Config { read_mode, feature_level: FeatureLevel::CORRECTED, ..harness::config(letter) };
+        let config = Config { read_mode, feature_level: FeatureLevel::APPLY_FIXES, ..harness::config(letter) };
         cluster.add(letter, harness::address(letter), "ABC", "ABC", config);
     }
     "ABC".chars().for_each(|letter| cluster.start(letter));
@@ -106,14 +106,14 @@ fn partitioned_leader_steps_down_despite_reads() {
 /// Returns a cluster of two groups, their leader, the second group, and a key that `repartition` does not move.
 fn two_groups() -> (Cluster, char, GroupId, String) {
     let (mut cluster, leader, group) = bootstrap(ReadMode::Lease);
-    cluster.reshape(leader, group, "split", Order::Split { at: at(0x80) });
+    cluster.reshape(leader, group, "split", AdminOperation::Split { at: at(0x80) });
     cluster.run(500);
     let source = cluster.names.group("g2").unwrap();
     (cluster, leader, source, key_from(0xd0))
 }
 
 fn repartition(cluster: &mut Cluster, leader: char) {
-    let order = Order::TakeOver { from: Side::Successor, boundary: Some(at(0xc0)) };
+    let order = AdminOperation::Transfer { from: Side::Successor, boundary: Some(at(0xc0)) };
     cluster.reshape(leader, cluster.group(), "repartition", order);
 }
 
@@ -186,7 +186,7 @@ fn ttl_keeps_running_during_undecided_transfer() {
 #[test]
 fn member_removal_waits_until_source_knows_outcome() {
     let (mut cluster, leader, source, _) = two_groups();
-    let config = Config { feature_level: FeatureLevel::CORRECTED, ..harness::config('D') };
+    let config = Config { feature_level: FeatureLevel::APPLY_FIXES, ..harness::config('D') };
     cluster.add('D', harness::address('D'), "", "ABC", config);
     cluster.start('D');
     let [down, other]: [char; 2] = "CBA".chars().filter(|node| *node != leader).collect::<Vec<_>>().try_into().unwrap();
@@ -216,7 +216,7 @@ fn member_removal_waits_until_source_knows_outcome() {
 #[test]
 fn writes_continue_while_change_waits_for_source() {
     let (mut cluster, leader, _, _) = two_groups();
-    let config = Config { feature_level: FeatureLevel::CORRECTED, ..harness::config('D') };
+    let config = Config { feature_level: FeatureLevel::APPLY_FIXES, ..harness::config('D') };
     cluster.add('D', harness::address('D'), "", "ABC", config);
     cluster.start('D');
     let [down, other]: [char; 2] = "CBA".chars().filter(|node| *node != leader).collect::<Vec<_>>().try_into().unwrap();
@@ -245,9 +245,9 @@ fn writes_continue_while_change_waits_for_source() {
 fn repeated_merges_do_not_fragment_tablets() {
     let (mut cluster, leader, group) = bootstrap(ReadMode::Lease);
     for round in 0..60 {
-        cluster.reshape(leader, group, "split", Order::Split { at: at(4 * round + 3) });
+        cluster.reshape(leader, group, "split", AdminOperation::Split { at: at(4 * round + 3) });
         cluster.run(1000);
-        cluster.reshape(leader, group, "merge", Order::TakeOver { from: Side::Successor, boundary: None });
+        cluster.reshape(leader, group, "merge", AdminOperation::Transfer { from: Side::Successor, boundary: None });
         cluster.run(2000);
     }
     let pieces = cluster.process(leader).applier.tablets(group).unwrap().0.len();
@@ -409,7 +409,7 @@ fn replaced_barrier_does_not_shorten_new_ttl() {
         harness::address('D'),
         "",
         "ABC",
-        Config { feature_level: FeatureLevel::CORRECTED, ..harness::config('D') },
+        Config { feature_level: FeatureLevel::APPLY_FIXES, ..harness::config('D') },
     );
     cluster.start('D');
     cluster.run(1_000);

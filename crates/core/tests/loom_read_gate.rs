@@ -66,13 +66,13 @@ impl World {
 
     /// Reads the value. Returns `None` if a check fails.
     fn read(&self, reader: Reader, early: Instant) -> Option<u64> {
-        let glance = match reader {
-            Reader::IgnoresFloor => Some(self.gate.glance()).filter(|glance| glance.holds(self.now()))?,
+        let permit = match reader {
+            Reader::IgnoresFloor => Some(self.gate.permit()).filter(|permit| permit.is_lease_valid(self.now()))?,
             Reader::ReadsClockEarly => self.gate.admit(|| early)?,
             Reader::Correct | Reader::SkipsGenerationCheck => self.gate.admit(|| self.now())?,
         };
         let value = self.data.load(Ordering::Acquire);
-        (reader == Reader::SkipsGenerationCheck || self.gate.confirms(glance)).then_some(value)
+        (reader == Reader::SkipsGenerationCheck || self.gate.confirms(permit)).then_some(value)
     }
 
     /// Checks that a read returns neither destroyed data nor a value older than one revealed before it began.
@@ -141,11 +141,11 @@ fn destroy(reader: Reader, withdraw_first: bool) {
         let other = world.clone();
         let reading = thread::spawn(move || other.read_and_check(reader));
         if withdraw_first {
-            world.gate.withdraw();
+            world.gate.revoke();
             world.data.store(DESTROYED, Ordering::Release);
         } else {
             world.data.store(DESTROYED, Ordering::Release);
-            world.gate.withdraw();
+            world.gate.revoke();
         }
         reading.join().expect("the reader does not panic");
     });
@@ -174,7 +174,7 @@ fn give_away_and_take_back(reader: Reader) {
         let world = World::leading();
         let other = world.clone();
         let reading = thread::spawn(move || other.read_and_check(reader));
-        world.gate.withdraw();
+        world.gate.revoke();
         world.revealed.store(NEW, Ordering::SeqCst);
         world.data.store(DESTROYED, Ordering::Release);
         world.apply(NEW);

@@ -27,7 +27,7 @@ fn bootstrap(levels: [FeatureLevel; 3]) -> Cluster {
 fn add(cluster: &mut Cluster, letter: char, level: FeatureLevel) {
     let mut config = config(letter);
     config.feature_level = level;
-    config.change_patience = Duration::from_millis(500);
+    config.change_timeout = Duration::from_millis(500);
     let founders = if letter <= 'C' { "ABC" } else { "" };
     cluster.add(letter, address(letter), founders, "ABC", config);
     cluster.start(letter);

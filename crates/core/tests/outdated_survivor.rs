@@ -11,7 +11,7 @@ use bytes::Bytes;
 use harness::Cluster;
 use proptest::prelude::*;
 use scatter_core::group::GroupState;
-use scatter_core::ops::admin::{Order, Side};
+use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::ring::Position;
 use scatter_core::types::GroupId;
 use std::collections::BTreeMap;
@@ -61,14 +61,16 @@ fn run_step(cluster: &mut Cluster, number: usize, step: &Step) {
     let Some(group) = groups.get(number % groups.len().max(1)).copied() else { return };
     let Some(leader) = cluster.leader_of(group) else { return };
     match step {
-        Step::Split(at) => cluster.reshape(leader, group, "split", Order::Split { at: position(*at) }),
+        Step::Split(at) => cluster.reshape(leader, group, "split", AdminOperation::Split { at: position(*at) }),
         Step::Repartition(from, at) => cluster.reshape(
             leader,
             group,
             "repartition",
-            Order::TakeOver { from: *from, boundary: Some(position(*at)) },
+            AdminOperation::Transfer { from: *from, boundary: Some(position(*at)) },
         ),
-        Step::Merge(from) => cluster.reshape(leader, group, "merge", Order::TakeOver { from: *from, boundary: None }),
+        Step::Merge(from) => {
+            cluster.reshape(leader, group, "merge", AdminOperation::Transfer { from: *from, boundary: None })
+        }
         Step::MoveAway => cluster.change_in(leader, group, "DEF", "ABC"),
     };
     cluster.run(1500);

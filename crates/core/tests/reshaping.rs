@@ -9,14 +9,14 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use scatter_core::Input;
-use scatter_core::applier::{Done, Stage};
+use scatter_core::applier::{Applier, ApplyOutput};
 use scatter_core::codec::Encode;
 use scatter_core::command::{Command, Condition, Idempotency, LaneUse, Operation};
-use scatter_core::effects::{Apply, MachineOrder};
+use scatter_core::effects::{ApplierTask, Apply};
 use scatter_core::entry::{Entry, EntryClock, EntryKind};
-use scatter_core::group::{Configuration, GroupState, Limits, Machine, Member, Role};
-use scatter_core::message::Piece;
-use scatter_core::ops::{Begin, Decide, OperationId, Pending, Prepare, Resolve, Split, Surrender, Takeover};
+use scatter_core::group::{Configuration, GroupState, Limits, Member, Role, StateMachine};
+use scatter_core::message::SnapshotPiece;
+use scatter_core::ops::{Begin, Decide, OperationId, Pending, Prepare, RangeTransfer, Resolve, SealedRange, Split};
 use scatter_core::ring::{Key, KeyRange, Position};
 use scatter_core::store::map::{Fault, MapStore};
 use scatter_core::store::{Store, StoreError};
@@ -35,8 +35,8 @@ const KEYS: u32 = 24;
 fn limits() -> Limits {
     Limits {
         max_lanes: 6,
-        max_stamp_ahead_micros: u64::MAX / 2,
-        idempotency_life_micros: 3_000,
+        max_revision_ahead_micros: u64::MAX / 2,
+        idempotency_ttl_micros: 3_000,
         max_idempotency_records: 8,
         lane_log_slack: 3,
         recent_keys: 6,
@@ -106,15 +106,15 @@ fn step() -> impl Strategy<Value = Step> {
 #[derive(Clone, Debug)]
 struct OpenTransfer {
     operation: OperationId,
-    takeover: Takeover,
-    surrender: Surrender,
+    takeover: RangeTransfer,
+    surrender: SealedRange,
     /// `None` while undecided, `Some(None)` after an abort, and otherwise the slot of the commit.
     outcome: Option<Option<Slot>>,
     resolved: bool,
 }
 
 struct World {
-    reference: Stage<MapStore>,
+    reference: Applier<MapStore>,
     /// The log of every past and present group, from slot 2 on.
     logs: BTreeMap<GroupId, Vec<Entry>>,
     /// The expected fingerprints after each slot.
@@ -122,7 +122,7 @@ struct World {
     transfers: Vec<OpenTransfer>,
     next_group: u64,
     sequence: u64,
-    behind: Stage<MapStore>,
+    behind: Applier<MapStore>,
     store: MapStore,
     boots: u64,
     now: Instant,
@@ -131,12 +131,12 @@ struct World {
 }
 
 /// Returns the fingerprints of a state machine's history and of its data.
-fn fingerprints(machine: &Machine<MapStore>) -> (u64, u64) {
+fn fingerprints(machine: &StateMachine<MapStore>) -> (u64, u64) {
     (machine.fingerprint(), machine.full_fingerprint().unwrap())
 }
 
-fn open(store: &MapStore, boots: u64) -> Stage<MapStore> {
-    Stage::open(store.clone(), limits(), &BTreeSet::new(), boots, SNAPSHOT_TIMEOUT).unwrap()
+fn open(store: &MapStore, boots: u64) -> Applier<MapStore> {
+    Applier::open(store.clone(), limits(), &BTreeSet::new(), boots, SNAPSHOT_TIMEOUT).unwrap()
 }
 
 impl World {
@@ -147,8 +147,8 @@ impl World {
         let store = MapStore::new();
         let (mut reference, mut behind) = (open(&MapStore::new(), 1), open(&store, 2));
         for applier in [&mut reference, &mut behind] {
-            let order = MachineOrder::Create { replica: name(FIRST, 1), state: Box::new(state.clone()) };
-            applier.order(&order, Instant(0)).unwrap();
+            let order = ApplierTask::Create { replica: name(FIRST, 1), state: Box::new(state.clone()) };
+            applier.execute(&order, Instant(0)).unwrap();
         }
         let mut world = Self {
             reference,
@@ -168,7 +168,7 @@ impl World {
     }
 
     fn groups(&self) -> Vec<GroupId> {
-        self.reference.marks().into_iter().map(|(group, _)| group).collect()
+        self.reference.applied_slots().into_iter().map(|(group, _)| group).collect()
     }
 
     fn pick(&self, index: usize) -> GroupId {
@@ -190,7 +190,7 @@ impl World {
 
     /// Appends an entry to a group's log, and applies it on the reference node.
     fn append(&mut self, group: GroupId, kind: EntryKind, advance_micros: u64, body: Bytes) -> Slot {
-        let entry = Entry { kind, clock: EntryClock { stamp: Version(0), advance_micros }, body };
+        let entry = Entry { kind, clock: EntryClock { revision: Version(0), advance_micros }, body };
         self.logs.get_mut(&group).unwrap().push(entry.clone());
         let slot = self.state(group).applied.next();
         let done = self.reference.apply(&Apply { group, entries: vec![(slot, entry)], waiting: Vec::new() }).unwrap();
@@ -198,7 +198,7 @@ impl World {
             !done.inputs.iter().any(|input| matches!(input, Input::Stalled { .. })),
             "the reference node must not stall"
         );
-        done.moved.iter().for_each(|group| self.reference.published(*group));
+        done.moved.iter().for_each(|group| self.reference.on_tablets_published(*group));
         for group in self.groups() {
             self.record_fingerprints(group);
         }
@@ -212,10 +212,10 @@ impl World {
             let value = Bytes::from(format!("value {}", self.sequence));
             let operation = Operation::Put { key: key(*index), value, ttl_ms: *ttl_ms, condition: Condition::Always };
             let lane = laned.then_some(LaneUse {
-                session: ClientId((index % 9).into()),
+                client_id: ClientId((index % 9).into()),
                 lane: 0,
                 sequence: self.sequence,
-                stamp: Version(u64::MAX / 4),
+                revision: Version(u64::MAX / 4),
             });
             let idempotency = (!laned).then(|| Idempotency {
                 key: Bytes::from(vec![(self.sequence % 3) as u8]),
@@ -229,14 +229,14 @@ impl World {
 
     fn expire(&mut self, group: GroupId, advance_micros: u64) {
         let due = self.state(group).log_time.after_micros(advance_micros);
-        let done = self.reference.order(&MachineOrder::Expired { group, due }, Instant(0)).unwrap();
+        let done = self.reference.execute(&ApplierTask::Expired { group, due }, Instant(0)).unwrap();
         let Some(Input::Expired { body, .. }) = done.inputs.into_iter().next() else { panic!("no answer") };
         self.append(group, EntryKind::Expire, advance_micros, body);
     }
 
-    /// Raises the group to `FeatureLevel::CORRECTED`.
+    /// Raises the group to `FeatureLevel::APPLY_FIXES`.
     fn raise(&mut self, group: GroupId) {
-        self.append(group, EntryKind::FeatureLevel, 0, FeatureLevel::CORRECTED.to_bytes());
+        self.append(group, EntryKind::FeatureLevel, 0, FeatureLevel::APPLY_FIXES.to_bytes());
     }
 
     /// Writes a key with the given deduplication lane.
@@ -273,39 +273,39 @@ impl World {
         let adjacent = |other: &GroupState| {
             if successor { other.range.start == own.range.end } else { other.range.end == own.range.start }
         };
-        let loser = self.groups().into_iter().find(|other| *other != group && adjacent(self.state(*other)));
-        let Some(loser) = loser.map(|loser| self.state(loser).clone()) else { return };
-        let KeyRange { start, end } = loser.range.clone();
+        let source = self.groups().into_iter().find(|other| *other != group && adjacent(self.state(*other)));
+        let Some(source) = source.map(|source| self.state(source).clone()) else { return };
+        let KeyRange { start, end } = source.range.clone();
         let moving = match boundary.map(|byte| Position(Bytes::copy_from_slice(&[byte]))) {
-            None => loser.range.clone(),
-            Some(at) if !loser.range.contains(&at) => return,
+            None => source.range.clone(),
+            Some(at) if !source.range.contains(&at) => return,
             Some(at) if successor => KeyRange { start, end: at },
             Some(at) => KeyRange { start: at, end },
         };
-        let takeover = Takeover {
-            loser: loser.group,
+        let takeover = RangeTransfer {
+            source: source.group,
             moving,
             merge: boundary.is_none(),
-            range_version: loser.range_version,
-            configuration_version: loser.configuration.version,
-            operations: loser.operations,
+            range_version: source.range_version,
+            configuration_version: source.configuration.version,
+            operations: source.operations,
         };
         let (range_version, configuration_version) = (own.range_version, own.configuration.version);
-        let begin = Begin { range_version, configuration_version, takeover: takeover.clone(), loser: loser.link() };
+        let begin = Begin { range_version, configuration_version, transfer: takeover.clone(), source: source.link() };
         if own.begin_refusal(&begin).is_some() {
             return;
         }
-        let slot = self.append(group, EntryKind::Begin, 0, begin.to_bytes());
+        let slot = self.append(group, EntryKind::TransferBegin, 0, begin.to_bytes());
         let operation = OperationId { coordinator: group, slot };
-        let gainer = self.state(group).link();
-        let prepare = Prepare { operation, takeover: takeover.clone(), gainer };
-        self.append(loser.group, EntryKind::Prepare, 0, prepare.to_bytes());
-        match self.state(loser.group).pending.clone() {
-            Some(Pending::Loses { operation: held, surrender, .. }) if held == operation => {
+        let target = self.state(group).link();
+        let prepare = Prepare { operation, transfer: takeover.clone(), target };
+        self.append(source.group, EntryKind::TransferPrepare, 0, prepare.to_bytes());
+        match self.state(source.group).pending.clone() {
+            Some(Pending::Source { operation: held, sealed_range: surrender, .. }) if held == operation => {
                 self.transfers.push(OpenTransfer { operation, takeover, surrender, outcome: None, resolved: false });
             }
             _ => {
-                self.append(group, EntryKind::Decide, 0, Decide { operation, commit: None }.to_bytes());
+                self.append(group, EntryKind::TransferDecide, 0, Decide { operation, commit: None }.to_bytes());
                 self.append(group, EntryKind::Settle, 0, operation.to_bytes());
             }
         }
@@ -316,7 +316,8 @@ impl World {
         let OpenTransfer { operation, takeover, surrender, .. } = self.transfers[index].clone();
         let commit = commit.then_some(surrender);
         let commits = commit.is_some();
-        let slot = self.append(operation.coordinator, EntryKind::Decide, 0, Decide { operation, commit }.to_bytes());
+        let slot =
+            self.append(operation.coordinator, EntryKind::TransferDecide, 0, Decide { operation, commit }.to_bytes());
         let it = &mut self.transfers[index];
         it.outcome = Some(commits.then_some(slot));
         it.resolved = commits && takeover.merge;
@@ -328,7 +329,7 @@ impl World {
         let Some(index) = self.transfers.iter().position(is_unresolved) else { return };
         let OpenTransfer { operation, takeover, outcome, .. } = self.transfers[index].clone();
         let committed = outcome.unwrap();
-        self.append(takeover.loser, EntryKind::Resolve, 0, Resolve { operation, committed }.to_bytes());
+        self.append(takeover.source, EntryKind::TransferResolve, 0, Resolve { operation, committed }.to_bytes());
         self.transfers[index].resolved = true;
     }
 
@@ -341,7 +342,7 @@ impl World {
     fn count(&mut self, group: GroupId) {
         let mut count = 0;
         loop {
-            let done = self.reference.order(&MachineOrder::Count { group, count }, Instant(0)).unwrap();
+            let done = self.reference.execute(&ApplierTask::Count { group, count }, Instant(0)).unwrap();
             let Some(Input::Counted { count: next, correction, .. }) = done.inputs.into_iter().next() else { panic!() };
             if let Some(correction) = correction {
                 self.append(group, EntryKind::Correct, 0, correction);
@@ -356,9 +357,9 @@ impl World {
 
     // ---- Steps of the lagging node ----
 
-    fn handle_done(&mut self, done: Done) {
+    fn handle_done(&mut self, done: ApplyOutput) {
         self.coverage[2] += done.inputs.iter().filter(|input| matches!(input, Input::Stalled { .. })).count();
-        done.moved.iter().for_each(|group| self.behind.published(*group));
+        done.moved.iter().for_each(|group| self.behind.on_tablets_published(*group));
     }
 
     /// Passes a group's next entries to the applier. Returns true if any entry was applied.
@@ -372,14 +373,14 @@ impl World {
                 self.store.set_fault(fault);
                 // The call succeeds only if all entries wait for another state machine, so that nothing is written.
                 if let Ok(done) = self.behind.apply(&apply) {
-                    assert!(done.results.is_empty());
+                    assert!(done.entries.is_empty());
                     self.handle_done(done);
                 }
                 self.store.set_fault(Fault::None);
             }
         }
         let done = self.behind.apply(&apply).unwrap();
-        let moved = !done.results.is_empty();
+        let moved = !done.entries.is_empty();
         self.handle_done(done);
         moved
     }
@@ -387,7 +388,7 @@ impl World {
     /// Applies entries until no group can make progress.
     fn deliver_all(&mut self) {
         loop {
-            let groups: Vec<GroupId> = self.behind.marks().into_iter().map(|(group, _)| group).collect();
+            let groups: Vec<GroupId> = self.behind.applied_slots().into_iter().map(|(group, _)| group).collect();
             if !groups.into_iter().any(|group| self.deliver(group, usize::MAX, false)) {
                 return;
             }
@@ -406,13 +407,13 @@ impl World {
         self.now = self.now.after(2 * SNAPSHOT_TIMEOUT);
         let (mut number, mut from) = (0, None);
         loop {
-            let order = MachineOrder::ReadSnapshot { group, to, snapshot: number, cursor: from, bytes: 200 };
-            let done = self.reference.order(&order, self.now).unwrap();
+            let order = ApplierTask::ReadSnapshot { group, to, snapshot: number, cursor: from, bytes: 200 };
+            let done = self.reference.execute(&order, self.now).unwrap();
             let Some(Input::SnapshotRead { piece, .. }) = done.inputs.into_iter().next() else { panic!() };
-            let Piece { snapshot, chunk, .. } = piece;
+            let SnapshotPiece { snapshot, chunk, .. } = piece;
             number = snapshot;
-            let order = MachineOrder::StoreSnapshot { replica: to, snapshot, from: to, chunk };
-            let done = self.behind.order(&order, Instant(0)).unwrap();
+            let order = ApplierTask::StoreSnapshot { replica: to, snapshot, from: to, chunk };
+            let done = self.behind.execute(&order, Instant(0)).unwrap();
             let stored = done.inputs.iter().find_map(|input| match input {
                 Input::SnapshotStored { cursor, .. } => Some(cursor.clone()),
                 _ => None,
@@ -422,9 +423,9 @@ impl World {
                 Some(Some(cursor)) if whole => from = Some(cursor),
                 Some(Some(_)) => return true,
                 Some(None) => {
-                    let gainer = self.state(group).pending.as_ref().map(|pending| pending.operation().coordinator);
-                    let gainer = gainer.filter(|gainer| *gainer != group).expect("a valid chunk was rejected");
-                    let lags = self.behind.state(gainer).is_some_and(|here| here.applied < self.state(gainer).applied);
+                    let target = self.state(group).pending.as_ref().map(|pending| pending.operation().coordinator);
+                    let target = target.filter(|target| *target != group).expect("a valid chunk was rejected");
+                    let lags = self.behind.state(target).is_some_and(|here| here.applied < self.state(target).applied);
                     assert!(lags, "a valid chunk was rejected");
                     return false;
                 }
@@ -443,7 +444,7 @@ impl World {
 
     fn lose(&mut self, group: GroupId) {
         if let Some(replica) = self.behind.machine(group).map(|machine| machine.name()) {
-            let done = self.behind.order(&MachineOrder::Destroy { replica }, Instant(0)).unwrap();
+            let done = self.behind.execute(&ApplierTask::Destroy { replica }, Instant(0)).unwrap();
             self.handle_done(done);
         }
     }
@@ -460,7 +461,7 @@ impl World {
             Step::Count { group } => self.count(self.pick(*group)),
             Step::Raise { group } => self.raise(self.pick(*group)),
             Step::Deliver { group, count } | Step::FailThenDeliver { group, count } => {
-                let machines = self.behind.marks();
+                let machines = self.behind.applied_slots();
                 if !machines.is_empty() {
                     let (group, _) = machines[group % machines.len()];
                     self.deliver(group, *count, matches!(step, Step::FailThenDeliver { .. }));
@@ -476,7 +477,7 @@ impl World {
 
     /// Checks that each lagging state machine matches the reference node at the same slot.
     fn check(&self) {
-        for (group, slot) in self.behind.marks() {
+        for (group, slot) in self.behind.applied_slots() {
             let machine = self.behind.machine(group).unwrap();
             assert_eq!(Some(&fingerprints(machine)), self.fingerprints.get(&(group, slot)), "group {group} at {slot}");
         }
@@ -505,16 +506,19 @@ impl World {
         self.check();
         // A replayed split may have created a group that has since been merged. A real node would remove that replica
         // on a `Gone` message.
-        for (group, _) in self.behind.marks() {
+        for (group, _) in self.behind.applied_slots() {
             if self.reference.state(group).is_none() {
                 self.lose(group);
             }
         }
-        let here: BTreeSet<GroupId> = self.behind.marks().into_iter().map(|(group, _)| group).collect();
+        let here: BTreeSet<GroupId> = self.behind.applied_slots().into_iter().map(|(group, _)| group).collect();
         assert_eq!(here, self.groups().into_iter().collect(), "a merged group still has a state machine");
         for group in self.groups() {
             assert_eq!(self.behind.state(group), self.reference.state(group));
-            assert_eq!(self.behind.served(group).map(|served| served.covers(&self.state(group).range)), Some(true));
+            assert_eq!(
+                self.behind.readable_tablets(group).map(|served| served.covers(&self.state(group).range)),
+                Some(true)
+            );
         }
         self.crash(usize::MAX);
         self.check();
@@ -525,11 +529,11 @@ impl World {
         let machines = self.behind.reports();
         let live = machines.live.iter().map(|(name, _)| *name);
         for replica in live.chain(machines.merged.iter().map(|(name, _)| *name)) {
-            self.behind.order(&MachineOrder::Destroy { replica }, Instant(0)).unwrap();
+            self.behind.execute(&ApplierTask::Destroy { replica }, Instant(0)).unwrap();
         }
         for group in self.logs.keys().copied().collect::<Vec<_>>() {
             // A merged group may have left a partial snapshot.
-            self.behind.order(&MachineOrder::Destroy { replica: name(group, 1) }, Instant(0)).unwrap();
+            self.behind.execute(&ApplierTask::Destroy { replica: name(group, 1) }, Instant(0)).unwrap();
         }
         // Only the record of allocated tablet ids remains.
         assert_eq!(self.store.len(), 1, "records have leaked");
@@ -573,7 +577,7 @@ fn generator_covers_all_cases() {
 fn malformed_entries_leave_range_unchanged() {
     let mut world = World::new();
     world.split(FIRST, 0x80);
-    for kind in [EntryKind::Split, EntryKind::Prepare, EntryKind::Decide, EntryKind::Resolve] {
+    for kind in [EntryKind::Split, EntryKind::TransferPrepare, EntryKind::TransferDecide, EntryKind::TransferResolve] {
         for body in [Bytes::new(), Bytes::from_static(&[7; 40]), vec![1u8].to_bytes()] {
             let before = world.state(FIRST).range.clone();
             world.append(FIRST, kind, 0, body);
@@ -591,19 +595,19 @@ fn source_snapshot_omits_target_writes() {
     let mut world = World::new();
     world.split(FIRST, 0x80);
     let all: Vec<(u32, Option<u64>, bool)> = (0..KEYS).map(|key| (key, None, false)).collect();
-    let (gainer, loser) = (FIRST, GroupId(2));
-    world.write(loser, &all[..4], 5_000);
-    world.begin(gainer, true, Some(0xc0));
+    let (target, source) = (FIRST, GroupId(2));
+    world.write(source, &all[..4], 5_000);
+    world.begin(target, true, Some(0xc0));
     world.deliver_all();
     world.check();
     // The lagging node loses its source replica, and so needs a snapshot.
-    world.lose(loser);
+    world.lose(source);
     world.decide(true);
-    world.write(gainer, &all, 0);
+    world.write(target, &all, 0);
     // The source's snapshot omits the transferred range, so it is rejected until the local target has that range.
-    assert!(!world.snapshot(loser, true));
-    assert!(world.snapshot(gainer, true));
-    assert!(world.snapshot(loser, true));
+    assert!(!world.snapshot(source, true));
+    assert!(world.snapshot(target, true));
+    assert!(world.snapshot(source, true));
     world.deliver_all();
     world.check();
     world.heal();
@@ -615,51 +619,51 @@ fn source_snapshot_omits_target_writes() {
 fn repartition_halves_negative_estimate_as_signed() {
     let mut world = World::new();
     world.raise(FIRST);
-    let (gainer, loser) = (FIRST, GroupId(2));
+    let (target, source) = (FIRST, GroupId(2));
     let upper = (0..KEYS).filter(|index| key(*index).position().0[0] >= 0x80);
     let all: Vec<(u32, Option<u64>, bool)> = upper.take(6).map(|key| (key, Some(1), false)).collect();
-    world.write(gainer, &all, 0);
-    world.split(gainer, 0x80);
-    world.count(gainer);
-    world.expire(loser, 4_000);
-    world.begin(gainer, true, Some(0xc0));
+    world.write(target, &all, 0);
+    world.split(target, 0x80);
+    world.count(target);
+    world.expire(source, 4_000);
+    world.begin(target, true, Some(0xc0));
     world.decide(true);
     world.resolve();
-    assert!(world.state(gainer).shown_bytes() < 1 << 30, "{} bytes", world.state(gainer).shown_bytes());
+    assert!(world.state(target).estimated_bytes() < 1 << 30, "{} bytes", world.state(target).estimated_bytes());
 }
 
 /// A merge can restore an old state of a lane that the target has evicted. A delayed duplicate of a later write must
 /// not be applied again. Feature level 1 keeps this bug, so that all replicas behave alike.
 #[test]
 fn duplicate_write_is_not_reapplied_after_merge() {
-    for (level, holds) in [(FeatureLevel::FIRST, "second"), (FeatureLevel::CORRECTED, "later")] {
+    for (level, holds) in [(FeatureLevel::FIRST, "second"), (FeatureLevel::APPLY_FIXES, "later")] {
         let mut world = World::new();
-        if level == FeatureLevel::CORRECTED {
+        if level == FeatureLevel::APPLY_FIXES {
             world.raise(FIRST);
         }
         world.split(FIRST, 0x80);
-        let (gainer, loser) = (FIRST, GroupId(2));
+        let (target, source) = (FIRST, GroupId(2));
         let lower = |index: &u32| key(*index).position().0[0] < 0x80;
         let (low, high) = ((0..KEYS).find(lower).unwrap(), (0..KEYS).find(|index| !lower(index)).unwrap());
         let lane = |session: u128, sequence: u64, stamp: u64| LaneUse {
-            session: ClientId(session),
+            client_id: ClientId(session),
             lane: 0,
             sequence,
-            stamp: Version(stamp),
+            revision: Version(stamp),
         };
         // Advance the source's revision, so that client 1's lane counts as the most recently used.
-        world.write_laned(loser, high, "ahead", lane(99, 1, 1 << 40));
-        world.write_laned(loser, high, "first", lane(1, 1, 10));
+        world.write_laned(source, high, "ahead", lane(99, 1, 1 << 40));
+        world.write_laned(source, high, "first", lane(1, 1, 10));
         let duplicate = lane(1, 2, 20);
-        world.write_laned(gainer, low, "second", duplicate);
+        world.write_laned(target, low, "second", duplicate);
         // Other clients evict client 1's lane from the target.
         for session in 2..10 {
-            world.write_laned(gainer, low, "later", lane(session, 1, 30));
+            world.write_laned(target, low, "later", lane(session, 1, 30));
         }
-        world.begin(gainer, true, None);
+        world.begin(target, true, None);
         world.decide(true);
-        world.write_laned(gainer, low, "second", duplicate);
-        let found = world.reference.read(gainer, &key(low)).unwrap().unwrap();
+        world.write_laned(target, low, "second", duplicate);
+        let found = world.reference.read(target, &key(low)).unwrap().unwrap();
         assert_eq!(found.value, holds, "at level {level}");
     }
 }

@@ -5,18 +5,18 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 use scatter_core::Input;
-use scatter_core::applier::{Answered, Stage};
+use scatter_core::applier::{Applier, RequestOutcome};
 use scatter_core::codec::{DecodeError, Encode};
 use scatter_core::command::{Command, Condition, Idempotency, LaneUse, Operation, Outcome};
-use scatter_core::effects::{Apply, MachineOrder};
+use scatter_core::effects::{ApplierTask, Apply};
 use scatter_core::entry::{Entry, EntryClock, EntryKind};
 use scatter_core::group::{
-    Chunk, Configuration, Expiry, GroupState, Holding, Limits, Machine, Member, Role, SnapshotError, SnapshotSink,
-    highest_tablet, read, unused_spans,
+    BufferLimits, Chunk, Configuration, Expiry, GroupState, Limits, Member, Role, SnapshotError, SnapshotSink,
+    StateMachine, highest_tablet, read, unused_spans,
 };
 use scatter_core::ring::Key;
 use scatter_core::store::map::{Fault, MapBatch, MapStore, MapView};
-use scatter_core::store::{Batch, Loading, Read, Store, StoreError, Visit};
+use scatter_core::store::{Batch, BulkLoad, Read, Store, StoreError, Visit};
 use scatter_core::time::{Instant, LogTime};
 use scatter_core::types::{
     ClientId, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, ReplicaName, RequestId, TabletId, Version,
@@ -37,12 +37,12 @@ fn name(group: u64) -> ReplicaName {
     ReplicaName { group: GroupId(group), node: NodeId(1), incarnation: Incarnation(1) }
 }
 
-fn create(store: &MapStore, group: u64, tablet: u64) -> Machine<MapStore> {
+fn create(store: &MapStore, group: u64, tablet: u64) -> StateMachine<MapStore> {
     let member =
         Member { node: NodeId(1), incarnation: Incarnation(1), role: Role::Voter, address: "127.0.0.1:1".into() };
     let configuration = Configuration { version: ConfigurationVersion(1), members: vec![member] };
     let state = GroupState::genesis(ClusterId(1), GroupId(group), configuration, LogTime(START));
-    Machine::create(store.clone(), name(group), state, TabletId(tablet)).unwrap()
+    StateMachine::create(store.clone(), name(group), state, TabletId(tablet)).unwrap()
 }
 
 fn key(text: &str) -> Key {
@@ -55,23 +55,23 @@ fn put(text: &str, value: &[u8], ttl_ms: Option<u64>) -> Command {
     Command { lane: None, idempotency: None, operation }
 }
 
-fn apply(machine: &mut Machine<MapStore>, kind: EntryKind, advance_micros: u64, body: Bytes) -> Vec<Outcome> {
-    let entry = Entry { kind, clock: EntryClock { stamp: Version(0), advance_micros }, body };
+fn apply(machine: &mut StateMachine<MapStore>, kind: EntryKind, advance_micros: u64, body: Bytes) -> Vec<Outcome> {
+    let entry = Entry { kind, clock: EntryClock { revision: Version(0), advance_micros }, body };
     let applied = machine.apply(&[(machine.state().applied.next(), entry)]).unwrap();
     applied.outcomes.into_iter().next().unwrap().1
 }
 
-fn run(machine: &mut Machine<MapStore>, commands: &[Command]) -> Vec<Outcome> {
+fn run(machine: &mut StateMachine<MapStore>, commands: &[Command]) -> Vec<Outcome> {
     let commands: Vec<Bytes> = commands.iter().map(Command::to_bytes).collect();
     apply(machine, EntryKind::Commands, 0, commands.to_bytes())
 }
 
 /// Writes some keys, lanes and an idempotency record.
-fn fill(machine: &mut Machine<MapStore>) {
+fn fill(machine: &mut StateMachine<MapStore>) {
     for index in 0..20u32 {
         let mut command = put(&format!("k{index}"), &[7; 30], index.is_multiple_of(3).then_some(5));
-        let stamp = machine.state().stamp;
-        command.lane = Some(LaneUse { session: ClientId(index.into()), lane: index, sequence: 1, stamp });
+        let revision = machine.state().revision;
+        command.lane = Some(LaneUse { client_id: ClientId(index.into()), lane: index, sequence: 1, revision });
         if index == 5 {
             command.idempotency = Some(Idempotency { key: Bytes::from_static(b"once"), method: b'P', digest: 3 });
         }
@@ -79,7 +79,7 @@ fn fill(machine: &mut Machine<MapStore>) {
     }
 }
 
-fn chunks(machine: &Machine<MapStore>, max_bytes: usize) -> Vec<Chunk> {
+fn chunks(machine: &StateMachine<MapStore>, max_bytes: usize) -> Vec<Chunk> {
     let mut source = machine.snapshot();
     let mut chunks: Vec<Chunk> = Vec::new();
     while chunks.last().is_none_or(|chunk| !chunk.done) {
@@ -136,19 +136,19 @@ fn sink_requires_complete_snapshot_of_its_group() {
 
     let store = MapStore::new();
     let mut sink = SnapshotSink::begin(store.clone(), name(1), TabletId(3)).unwrap();
-    assert_eq!(sink.add(&old[1]), Err(SnapshotError::Order));
+    assert_eq!(sink.add(&old[1]), Err(SnapshotError::OutOfOrder));
     assert!(!sink.add(&old[0]).unwrap());
     assert_eq!(sink.id(), Some(old[0].id));
     let before = store.written();
     for wrong in [&new[0], &new[1]] {
-        assert_eq!(sink.add(wrong), Err(SnapshotError::Other));
+        assert_eq!(sink.add(wrong), Err(SnapshotError::WrongSnapshot));
     }
     for wrong in [&old[0], &old[2]] {
-        assert_eq!(sink.add(wrong), Err(SnapshotError::Order));
+        assert_eq!(sink.add(wrong), Err(SnapshotError::OutOfOrder));
     }
     assert_eq!(store.written(), before, "a rejected chunk changed the store");
     assert!(matches!(sink.finish(), Err(SnapshotError::Incomplete)));
-    assert!(Machine::open(store.clone(), GroupId(1)).unwrap().is_none());
+    assert!(StateMachine::open(store.clone(), GroupId(1)).unwrap().is_none());
     // A new attempt deletes the data of the first attempt.
     let mut sink = SnapshotSink::begin(store.clone(), name(1), TabletId(4)).unwrap();
     for chunk in &new {
@@ -160,7 +160,7 @@ fn sink_requires_complete_snapshot_of_its_group() {
     assert_no_leaked_records(&store);
     // The sink rejects a snapshot of another group.
     let mut sink = SnapshotSink::begin(store.clone(), name(2), TabletId(4)).unwrap();
-    assert_eq!(sink.add(&new[0]), Err(SnapshotError::Other));
+    assert_eq!(sink.add(&new[0]), Err(SnapshotError::WrongSnapshot));
     sink.abandon().unwrap();
     assert_no_leaked_records(&store);
 }
@@ -194,7 +194,7 @@ fn snapshot_leaves_other_replicas_intact() {
     let mut machine = create(&MapStore::new(), 1, 1);
     fill(&mut machine);
     assert_eq!(highest_tablet(&store).unwrap(), TabletId(6));
-    assert_eq!(Machine::list(&store).unwrap(), [name(1), name(2)]);
+    assert_eq!(StateMachine::list(&store).unwrap(), [name(1), name(2)]);
 
     let mut sink = SnapshotSink::begin(store.clone(), name(1), TabletId(9)).unwrap();
     assert_eq!(highest_tablet(&store).unwrap(), TabletId(9));
@@ -241,15 +241,15 @@ fn buffered_snapshot_resumes_after_crash() {
     let fingerprint = machine.full_fingerprint().unwrap();
     let chunks = chunks(&machine, 100);
     assert!(chunks.len() > 12);
-    for least in [0, 1000] {
+    for min_load_bytes in [0, 1000] {
         // Crash after every possible number of chunks, losing all unflushed writes.
         for crash_after in 0..chunks.len() {
-            let holding = Holding { most: 300, least };
+            let holding = BufferLimits { max_bytes: 300, min_load_bytes };
             let store = MapStore::new();
             let mut sink = SnapshotSink::begin(store.clone(), name(1), TabletId(9)).unwrap();
             let mut next = 0;
             for chunk in &chunks[..crash_after] {
-                assert_eq!(sink.add_holding(chunk, holding), Ok(chunk.done));
+                assert_eq!(sink.add_buffered(chunk, holding), Ok(chunk.done));
                 next += 1;
             }
             drop(sink);
@@ -264,9 +264,9 @@ fn buffered_snapshot_resumes_after_crash() {
             assert!(resumed_at <= next);
             for chunk in &chunks[resumed_at..] {
                 store.set_fault(Fault::Writes(StoreError::NoSpace));
-                assert!(matches!(sink.add_holding(chunk, holding), Err(SnapshotError::Store(_))));
+                assert!(matches!(sink.add_buffered(chunk, holding), Err(SnapshotError::Store(_))));
                 store.set_fault(Fault::None);
-                assert_eq!(sink.add_holding(chunk, holding), Ok(chunk.done));
+                assert_eq!(sink.add_buffered(chunk, holding), Ok(chunk.done));
             }
             let copy = sink.finish().unwrap();
             assert_eq!(copy.full_fingerprint().unwrap(), fingerprint);
@@ -306,10 +306,10 @@ impl Store for SlowStore {
         self.store.load(pairs)
     }
 
-    fn load_beside(&self, pairs: Arc<[(Vec<u8>, Bytes)]>) -> Loading {
+    fn load_in_background(&self, pairs: Arc<[(Vec<u8>, Bytes)]>) -> BulkLoad {
         self.has_ended.store(false, Ordering::Release);
         let store = self.store.clone();
-        Loading::begun(self.has_ended.clone(), move || store.load(&pairs))
+        BulkLoad::background(self.has_ended.clone(), move || store.load(&pairs))
     }
 
     fn view(&self) -> MapView {
@@ -322,24 +322,24 @@ impl Store for SlowStore {
 }
 
 /// Returns a sender's state machine, a receiver's store and applier, and one task for each snapshot chunk.
-fn prepare_transfer() -> (Machine<MapStore>, SlowStore, Stage<SlowStore>, Vec<MachineOrder>) {
+fn prepare_transfer() -> (StateMachine<MapStore>, SlowStore, Applier<SlowStore>, Vec<ApplierTask>) {
     let mut machine = create(&MapStore::new(), 1, 1);
     fill(&mut machine);
     let order = |chunk: &Chunk| {
         let (replica, chunk) = (name(1), chunk.clone().into_bytes());
-        MachineOrder::StoreSnapshot { replica, snapshot: 7, from: replica, chunk }
+        ApplierTask::StoreSnapshot { replica, snapshot: 7, from: replica, chunk }
     };
     let tasks = chunks(&machine, 100).iter().map(order).collect();
     let store = SlowStore::default();
-    let limits = Limits { holding: Holding { most: 300, least: 1 }, ..Limits::default() };
-    let applier = Stage::open(store.clone(), limits, &[GroupId(1)].into(), 1, Duration::from_secs(60)).unwrap();
+    let limits = Limits { snapshot_buffer: BufferLimits { max_bytes: 300, min_load_bytes: 1 }, ..Limits::default() };
+    let applier = Applier::open(store.clone(), limits, &[GroupId(1)].into(), 1, Duration::from_secs(60)).unwrap();
     (machine, store, applier, tasks)
 }
 
-fn receive(applier: &mut Stage<SlowStore>, store: &SlowStore, tasks: &[MachineOrder]) {
+fn receive(applier: &mut Applier<SlowStore>, store: &SlowStore, tasks: &[ApplierTask]) {
     for order in tasks {
         store.has_ended.store(true, Ordering::Release);
-        while applier.order(order, Instant(0)).unwrap().inputs.is_empty() {
+        while applier.execute(order, Instant(0)).unwrap().inputs.is_empty() {
             store.has_ended.store(true, Ordering::Release);
             if !applier.store_deferred().unwrap().inputs.is_empty() {
                 break;
@@ -354,15 +354,15 @@ fn snapshot_is_discarded_on_full_disk() {
     assert!(tasks.len() > 4);
     for order in &tasks[..2] {
         store.has_ended.store(true, Ordering::Release);
-        assert!(!applier.order(order, Instant(0)).unwrap().inputs.is_empty());
+        assert!(!applier.execute(order, Instant(0)).unwrap().inputs.is_empty());
     }
     let before = SnapshotSink::<SlowStore>::list(&store).unwrap();
     assert_eq!(before, [name(1)]);
     store.has_ended.store(true, Ordering::Release);
     store.store.set_fault(Fault::Writes(StoreError::NoSpace));
-    assert!(applier.order(&tasks[2], Instant(0)).is_err());
+    assert!(applier.execute(&tasks[2], Instant(0)).is_err());
     store.store.set_fault(Fault::None);
-    let done = applier.give_up_piece(GroupId(1), 7).unwrap();
+    let done = applier.abandon_snapshot(GroupId(1), 7).unwrap();
     let refused = |input: &Input| matches!(input, Input::SnapshotStored { cursor: None, snapshot: 7, .. });
     assert!(done.inputs.iter().all(refused) && done.inputs.len() == 1, "{:?}", done.inputs);
     assert_eq!(SnapshotSink::<SlowStore>::list(&store).unwrap(), []);
@@ -379,7 +379,7 @@ fn request_overtaken_by_snapshot_is_answered_once() {
     let (group, slot, request) = (GroupId(1), machine.state().applied, RequestId(9));
     let entries = vec![(slot, Entry::noop(EntryClock::default()))];
     let apply = Apply { group, entries, waiting: vec![(slot, vec![request])] };
-    assert_eq!(applier.apply(&apply).unwrap().outcomes, [Answered { request, group, slot, outcome: None }]);
+    assert_eq!(applier.apply(&apply).unwrap().outcomes, [RequestOutcome { request, group, slot, outcome: None }]);
     assert_eq!(applier.apply(&apply).unwrap().outcomes, []);
 }
 
@@ -387,9 +387,9 @@ fn request_overtaken_by_snapshot_is_answered_once() {
 fn orphaned_partial_snapshot_is_deleted_at_start() {
     for (replicas, left) in [(BTreeSet::from([GroupId(1)]), vec![name(1)]), (BTreeSet::new(), Vec::new())] {
         let (_, store, mut applier, tasks) = prepare_transfer();
-        applier.order(&tasks[0], Instant(0)).unwrap();
+        applier.execute(&tasks[0], Instant(0)).unwrap();
         drop(applier);
-        drop(Stage::open(store.clone(), Limits::default(), &replicas, 2, Duration::from_secs(60)).unwrap());
+        drop(Applier::open(store.clone(), Limits::default(), &replicas, 2, Duration::from_secs(60)).unwrap());
         assert_eq!(SnapshotSink::<SlowStore>::list(&store).unwrap(), left);
     }
 }
@@ -399,7 +399,7 @@ fn chunk_waits_for_previous_bulk_load() {
     let (machine, store, mut applier, tasks) = prepare_transfer();
     let mut deferred = 0;
     for (at, order) in tasks.iter().enumerate() {
-        let mut done = applier.order(order, Instant(0)).unwrap();
+        let mut done = applier.execute(order, Instant(0)).unwrap();
         if done.inputs.is_empty() {
             deferred += 1;
             assert!(!applier.has_deferred());
@@ -426,9 +426,9 @@ fn chunk_waits_for_previous_bulk_load() {
 #[test]
 fn destroying_replica_discards_bulk_load() {
     let (_, store, mut applier, tasks) = prepare_transfer();
-    let waits = |order: &&MachineOrder| applier.order(order, Instant(0)).unwrap().inputs.is_empty();
+    let waits = |order: &&ApplierTask| applier.execute(order, Instant(0)).unwrap().inputs.is_empty();
     assert!(tasks.iter().find(waits).is_some());
-    applier.order(&MachineOrder::Destroy { replica: name(1) }, Instant(0)).unwrap();
+    applier.execute(&ApplierTask::Destroy { replica: name(1) }, Instant(0)).unwrap();
     store.has_ended.store(true, Ordering::Release);
     assert!(!applier.has_deferred());
     assert_no_leaked_records(&store.store);
@@ -461,10 +461,10 @@ fn active_snapshot_is_not_evicted_by_waiters() {
     }
     let timeout = Duration::from_secs(2);
     let mut applier =
-        Stage::open(store, Limits::default(), &groups.clone().map(GroupId).collect(), 1, timeout).unwrap();
+        Applier::open(store, Limits::default(), &groups.clone().map(GroupId).collect(), 1, timeout).unwrap();
     let mut read = |group: u64, snapshot: u64, cursor: Option<Bytes>, at: Duration| {
-        let order = MachineOrder::ReadSnapshot { group: GroupId(group), to: name(group), snapshot, cursor, bytes: 50 };
-        match &applier.order(&order, Instant(0).after(at)).unwrap().inputs[..] {
+        let order = ApplierTask::ReadSnapshot { group: GroupId(group), to: name(group), snapshot, cursor, bytes: 50 };
+        match &applier.execute(&order, Instant(0).after(at)).unwrap().inputs[..] {
             [Input::SnapshotRead { piece, .. }] => (piece.snapshot, piece.after.clone()),
             other => panic!("{other:?}"),
         }
@@ -497,7 +497,7 @@ fn active_snapshot_is_not_evicted_by_waiters() {
 fn duplicate_replica_and_corrupt_records_are_errors() {
     let store = MapStore::new();
     let mut machine = create(&store, 1, 1);
-    let again = Machine::create(store.clone(), name(1), machine.state().clone(), TabletId(2));
+    let again = StateMachine::create(store.clone(), name(1), machine.state().clone(), TabletId(2));
     assert!(matches!(again, Err(StoreError::Failed(_))));
     fill(&mut machine);
     let mut pairs = Vec::new();
@@ -511,13 +511,13 @@ fn duplicate_replica_and_corrupt_records_are_errors() {
             let mut batch = scatter_core::store::map::MapBatch::default();
             batch.put(&key, corrupt);
             store.write(batch).unwrap();
-            assert!(matches!(Machine::open(store.clone(), GroupId(1)), Err(StoreError::Damaged(_))));
+            assert!(matches!(StateMachine::open(store.clone(), GroupId(1)), Err(StoreError::Corrupt(_))));
         }
         let mut batch = scatter_core::store::map::MapBatch::default();
         batch.put(&key, &value);
         store.write(batch).unwrap();
     }
-    assert!(Machine::open(store, GroupId(1)).unwrap().is_some());
+    assert!(StateMachine::open(store, GroupId(1)).unwrap().is_some());
 }
 
 proptest! {

@@ -8,15 +8,15 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 use scatter_core::Input;
-use scatter_core::applier::{Answered, Done, Stage};
+use scatter_core::applier::{Applier, ApplyOutput, RequestOutcome};
 use scatter_core::codec::Encode;
 use scatter_core::command::{Command, Condition, Idempotency, Operation};
-use scatter_core::effects::{Apply, MachineOrder};
+use scatter_core::effects::{ApplierTask, Apply};
 use scatter_core::entry::{Entry, EntryClock, EntryKind};
 use scatter_core::group::read_gate::ReadGate;
-use scatter_core::group::{Configuration, GroupState, Holding, Limits, Member, Role};
-use scatter_core::ops::claims::Kept;
-use scatter_core::ops::{Begin, Decide, OperationId, Pending, Prepare, Recover, Resolve, Split, Takeover};
+use scatter_core::group::{BufferLimits, Configuration, GroupState, Limits, Member, Role};
+use scatter_core::ops::claims::KeptRange;
+use scatter_core::ops::{Begin, Decide, OperationId, Pending, Prepare, RangeTransfer, Recover, Resolve, Split};
 use scatter_core::ring::{Key, KeyRange, Position};
 use scatter_core::store::map::{MapBatch, MapStore, MapView};
 use scatter_core::store::{Read, Store, StoreError, Visit};
@@ -131,24 +131,24 @@ fn name(group: GroupId) -> ReplicaName {
     ReplicaName { group, node: NodeId(1), incarnation: Incarnation(1) }
 }
 
-fn open<S: Store>(store: S) -> Stage<S> {
+fn open<S: Store>(store: S) -> Applier<S> {
     // Use small limits, so that a few snapshot chunks are buffered and then bulk-loaded together.
-    let limits = Limits { holding: Holding { most: 600, least: 300 }, ..Limits::default() };
-    Stage::open(store, limits, &BTreeSet::new(), 1, SNAPSHOT_TIMEOUT).unwrap()
+    let limits = Limits { snapshot_buffer: BufferLimits { max_bytes: 600, min_load_bytes: 300 }, ..Limits::default() };
+    Applier::open(store, limits, &BTreeSet::new(), 1, SNAPSHOT_TIMEOUT).unwrap()
 }
 
-fn genesis() -> MachineOrder {
+fn genesis() -> ApplierTask {
     let member = Member { node: NodeId(1), incarnation: Incarnation(1), role: Role::Voter, address: String::new() };
     let configuration = Configuration { version: ConfigurationVersion(1), members: vec![member] };
     let state = GroupState::genesis(ClusterId(1), FIRST, configuration, LogTime(1_000_000));
-    MachineOrder::Create { replica: name(FIRST), state: Box::new(state) }
+    ApplierTask::Create { replica: name(FIRST), state: Box::new(state) }
 }
 
 /// The applier's outputs, without progress reports.
 #[derive(PartialEq, Debug, Default)]
 struct Outputs {
     inputs: Vec<String>,
-    answers: Vec<Answered>,
+    answers: Vec<RequestOutcome>,
 }
 
 /// Formats an input for comparison. Returns `None` for a progress report.
@@ -156,7 +156,7 @@ fn comparable(mut input: Input) -> Option<String> {
     match &mut input {
         Input::Applied { .. } | Input::Stalled { .. } => return None,
         // `next_expiry` is only a lower bound, which becomes tighter when a failure reloads the state machine.
-        Input::Born { report, .. } | Input::Installed { report, .. } => report.next_expiry = None,
+        Input::ChildCreated { report, .. } | Input::Installed { report, .. } => report.next_expiry = None,
         _ => {}
     }
     Some(format!("{input:?}"))
@@ -165,7 +165,7 @@ fn comparable(mut input: Input) -> Option<String> {
 /// An applier under test, with its store and recorded outputs.
 struct Node {
     store: FlakyStore,
-    applier: Stage<FlakyStore>,
+    applier: Applier<FlakyStore>,
     gates: BTreeMap<GroupId, Arc<ReadGate>>,
     outputs: Outputs,
 }
@@ -179,17 +179,17 @@ impl Node {
     }
 
     /// Retries until the store call succeeds, as the I/O layer does.
-    fn until_done(&mut self, mut attempt: impl FnMut(&mut Stage<FlakyStore>) -> Result<Done, StoreError>) {
+    fn until_done(&mut self, mut attempt: impl FnMut(&mut Applier<FlakyStore>) -> Result<ApplyOutput, StoreError>) {
         let done = (0..MAX_ATTEMPTS).find_map(|_| attempt(&mut self.applier).ok()).expect("a retry succeeds");
         for group in &done.moved {
-            self.applier.published(*group);
+            self.applier.on_tablets_published(*group);
         }
         self.outputs.inputs.extend(done.inputs.into_iter().filter_map(comparable));
         self.outputs.answers.extend(done.outcomes);
     }
 
-    fn order(&mut self, order: &MachineOrder) {
-        self.until_done(|applier| applier.order(order, Instant(1)));
+    fn order(&mut self, order: &ApplierTask) {
+        self.until_done(|applier| applier.execute(order, Instant(1)));
     }
 
     fn apply(&mut self, apply: &Apply) {
@@ -201,9 +201,9 @@ impl Node {
     /// Returns the node's state for comparison. Tablet ids are omitted, because they may differ.
     fn summary(&mut self) -> (Vec<(GroupState, u64)>, usize, Vec<bool>) {
         self.store.calls.lock().unwrap().plan.clear();
-        let groups = self.applier.marks().into_iter().map(|(group, _)| self.applier.machine(group).unwrap());
+        let groups = self.applier.applied_slots().into_iter().map(|(group, _)| self.applier.machine(group).unwrap());
         let machines = groups.map(|machine| (machine.state().clone(), machine.full_fingerprint().unwrap())).collect();
-        let rest = self.gates.values().map(|gate| gate.glance_at_rest().is_some()).collect();
+        let rest = self.gates.values().map(|gate| gate.permit_without_lease().is_some()).collect();
         (machines, self.store.store.len(), rest)
     }
 }
@@ -221,7 +221,7 @@ enum Step {
 }
 
 struct World {
-    reference: Stage<MapStore>,
+    reference: Applier<MapStore>,
     logs: BTreeMap<GroupId, Vec<Entry>>,
     phase: u32,
     requests: u64,
@@ -233,7 +233,7 @@ struct World {
 impl World {
     fn new(plan: Plan) -> Self {
         let mut reference = open(MapStore::new());
-        reference.order(&genesis(), Instant(1)).unwrap();
+        reference.execute(&genesis(), Instant(1)).unwrap();
         let logs = GROUPS.map(|group| (group, Vec::new())).into();
         let (steady, flaky) = (Node::new(Plan::new()), Node::new(plan));
         let mut world = Self { reference, logs, phase: 0, requests: 0, steady, flaky, now: Instant(1) };
@@ -251,7 +251,7 @@ impl World {
     }
 
     fn append(&mut self, group: GroupId, kind: EntryKind, body: Bytes) -> Slot {
-        let entry = Entry { kind, clock: EntryClock { stamp: Version(0), advance_micros: 1 }, body };
+        let entry = Entry { kind, clock: EntryClock { revision: Version(0), advance_micros: 1 }, body };
         self.logs.get_mut(&group).unwrap().push(entry.clone());
         let slot = self.state(group).applied.next();
         self.reference.apply(&Apply { group, entries: vec![(slot, entry)], waiting: Vec::new() }).unwrap();
@@ -280,12 +280,12 @@ impl World {
     }
 
     /// Transfers the source's key range to the first group, either completely or up to `end`.
-    fn transfer(&mut self, loser: GroupId, end: Option<u8>) {
-        let (own, other) = (self.state(FIRST).clone(), self.state(loser).clone());
+    fn transfer(&mut self, source: GroupId, end: Option<u8>) {
+        let (own, other) = (self.state(FIRST).clone(), self.state(source).clone());
         let end = end.map_or(other.range.end.clone(), |end| Position(Bytes::copy_from_slice(&[end])));
         let merge = end == other.range.end;
-        let takeover = Takeover {
-            loser,
+        let transfer = RangeTransfer {
+            source,
             moving: KeyRange { start: other.range.start.clone(), end },
             merge,
             range_version: other.range_version,
@@ -293,17 +293,17 @@ impl World {
             operations: other.operations,
         };
         let (range_version, configuration_version) = (own.range_version, own.configuration.version);
-        let begin = Begin { range_version, configuration_version, takeover: takeover.clone(), loser: other.link() };
+        let begin = Begin { range_version, configuration_version, transfer: transfer.clone(), source: other.link() };
         assert_eq!(own.begin_refusal(&begin), None);
-        let slot = self.append(FIRST, EntryKind::Begin, begin.to_bytes());
+        let slot = self.append(FIRST, EntryKind::TransferBegin, begin.to_bytes());
         let operation = OperationId { coordinator: FIRST, slot };
-        let prepare = Prepare { operation, takeover, gainer: self.state(FIRST).link() };
-        self.append(loser, EntryKind::Prepare, prepare.to_bytes());
-        let Some(Pending::Loses { surrender, .. }) = self.state(loser).pending.clone() else { panic!("no seal") };
-        let decide = Decide { operation, commit: Some(surrender) };
-        let committed = Some(self.append(FIRST, EntryKind::Decide, decide.to_bytes()));
+        let prepare = Prepare { operation, transfer, target: self.state(FIRST).link() };
+        self.append(source, EntryKind::TransferPrepare, prepare.to_bytes());
+        let Some(Pending::Source { sealed_range, .. }) = self.state(source).pending.clone() else { panic!("no seal") };
+        let decide = Decide { operation, commit: Some(sealed_range) };
+        let committed = Some(self.append(FIRST, EntryKind::TransferDecide, decide.to_bytes()));
         if !merge {
-            self.append(loser, EntryKind::Resolve, Resolve { operation, committed }.to_bytes());
+            self.append(source, EntryKind::TransferResolve, Resolve { operation, committed }.to_bytes());
         }
         self.append(FIRST, EntryKind::Settle, operation.to_bytes());
     }
@@ -313,8 +313,9 @@ impl World {
         let KeyRange { start, .. } = self.state(lost).range.clone();
         let (leader, range_version) = (NodeId(1), self.state(lost).range_version);
         let range = |end| KeyRange { start, end: Position(Bytes::copy_from_slice(&[end])) };
-        let kept = end.map(|end| Kept { range: range(end), range_version: range_version.next() });
-        let recover = Recover { child, leader, survivors: vec![leader], range_version, kept, spared: Vec::new() };
+        let kept = end.map(|end| KeptRange { range: range(end), range_version: range_version.next() });
+        let recover =
+            Recover { child, leader, survivors: vec![leader], range_version, kept, already_removed: Vec::new() };
         self.append(lost, EntryKind::Recover, recover.to_bytes());
         assert!(self.reference.state(child).is_some());
     }
@@ -361,11 +362,11 @@ impl World {
         self.now = self.now.after(2 * SNAPSHOT_TIMEOUT);
         let (to, mut number, mut from) = (name(group), 0, None);
         loop {
-            let order = MachineOrder::ReadSnapshot { group, to, snapshot: number, cursor: from, bytes: 200 };
-            let done = self.reference.order(&order, self.now).unwrap();
+            let order = ApplierTask::ReadSnapshot { group, to, snapshot: number, cursor: from, bytes: 200 };
+            let done = self.reference.execute(&order, self.now).unwrap();
             let Some(Input::SnapshotRead { piece, .. }) = done.inputs.into_iter().next() else { panic!("no chunk") };
             number = piece.snapshot;
-            let order = MachineOrder::StoreSnapshot { replica: to, snapshot: number, from: to, chunk: piece.chunk };
+            let order = ApplierTask::StoreSnapshot { replica: to, snapshot: number, from: to, chunk: piece.chunk };
             self.both(|node| node.order(&order));
             from = piece.after;
             if from.is_none() || !whole {
@@ -380,7 +381,7 @@ impl World {
             Step::Deliver { group, count } => drop(self.deliver(GroupId(group), count)),
             Step::Snapshot { group, whole } => self.snapshot(GroupId(group), whole),
             Step::Lose { group } => {
-                let order = MachineOrder::Destroy { replica: name(GroupId(group)) };
+                let order = ApplierTask::Destroy { replica: name(GroupId(group)) };
                 self.both(|node| node.order(&order));
             }
         }
@@ -453,7 +454,7 @@ fn stale_snapshot_reopens_read_gate() {
     world.advance();
     assert!(world.deliver(FIRST, usize::MAX));
     world.snapshot(FIRST, true);
-    assert!(world.steady.gates[&FIRST].glance_at_rest().is_some());
+    assert!(world.steady.gates[&FIRST].permit_without_lease().is_some());
     world.end();
 }
 

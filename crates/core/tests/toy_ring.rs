@@ -9,8 +9,8 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use scatter_core::group::{Configuration, GroupState, Link, Member, Role};
-use scatter_core::ops::transitions::Reshaped;
-use scatter_core::ops::{Begin, Decide, OperationId, Pending, Prepare, Resolve, Split, Surrender, Takeover};
+use scatter_core::ops::transitions::RangeChange;
+use scatter_core::ops::{Begin, Decide, OperationId, Pending, Prepare, RangeTransfer, Resolve, SealedRange, Split};
 use scatter_core::ring::{KeyRange, Position};
 use scatter_core::time::LogTime;
 use scatter_core::types::{
@@ -107,7 +107,7 @@ fn step() -> impl Strategy<Value = Step> {
 struct Operation {
     id: OperationId,
     prepare: Prepare,
-    vote: Option<Option<Surrender>>,
+    vote: Option<Option<SealedRange>>,
     /// `None` while undecided, `Some(None)` after an abort, and otherwise the slot of the commit.
     outcome: Option<Option<Slot>>,
     acknowledged: bool,
@@ -133,13 +133,13 @@ struct Ring {
     late: usize,
 }
 
-fn takeover(loser: &Link, operations: OperationCounter, moving: KeyRange, merge: bool) -> Takeover {
-    Takeover {
-        loser: loser.group,
+fn takeover(source: &Link, operations: OperationCounter, moving: KeyRange, merge: bool) -> RangeTransfer {
+    RangeTransfer {
+        source: source.group,
         moving,
         merge,
-        range_version: loser.range_version,
-        configuration_version: loser.configuration_version,
+        range_version: source.range_version,
+        configuration_version: source.configuration_version,
         operations,
     }
 }
@@ -167,7 +167,7 @@ impl Ring {
     fn slot(&mut self, group: GroupId) -> (&mut GroupState, Slot) {
         let state = self.groups.get_mut(&group).unwrap();
         state.applied = state.applied.next();
-        state.stamp = Version(state.stamp.0 + 1);
+        state.revision = Version(state.revision.0 + 1);
         let slot = state.applied;
         (state, slot)
     }
@@ -243,17 +243,17 @@ impl Ring {
             Some(at) => KeyRange { start: at, end: link.range.end.clone() },
         };
         let merge = boundary.is_none();
-        let takeover = takeover(&link, operations, moving, merge);
+        let transfer = takeover(&link, operations, moving, merge);
         let loser = link.group;
         let (state, slot) = self.slot(group);
         let (range_version, configuration_version) = (state.range_version, state.configuration.version);
-        let begin = Begin { range_version, configuration_version, takeover, loser: link };
+        let begin = Begin { range_version, configuration_version, transfer, source: link };
         let before = state.clone();
         if !state.begin(&begin, slot) {
             return assert_eq!(*state, before);
         }
-        let Some(Pending::Gains { operation: id, takeover, .. }) = state.pending.clone() else { panic!() };
-        let prepare = Prepare { operation: id, takeover, gainer: state.link() };
+        let Some(Pending::Target { operation: id, transfer, .. }) = state.pending.clone() else { panic!() };
+        let prepare = Prepare { operation: id, transfer, target: state.link() };
         let loser_before = self.groups.get(&loser).unwrap_or(&before).clone();
         let before = (before, loser_before);
         let (vote, outcome, acknowledged) = (None, None, false);
@@ -271,11 +271,11 @@ impl Ring {
         // A message for a merged group reaches its merge target.
         let receiver = self.merge_target(loser);
         let held = self.groups[&receiver].pending.clone();
-        if let Some(Pending::Loses { operation, surrender, .. }) =
+        if let Some(Pending::Source { operation, sealed_range, .. }) =
             held.filter(|held| held.operation() == prepare.operation)
         {
             assert_eq!(operation, prepare.operation);
-            self.voted(index, Some(surrender));
+            self.voted(index, Some(sealed_range));
             return;
         }
         let (state, slot) = self.slot(receiver);
@@ -285,7 +285,7 @@ impl Ring {
         assert!(!(is_sealed && acknowledged), "a late Prepare sealed the group");
         let late = outcome.is_some() && !is_sealed;
         let vote = match &state.pending {
-            Some(Pending::Loses { surrender, .. }) if is_sealed => Some(surrender.clone()),
+            Some(Pending::Source { sealed_range, .. }) if is_sealed => Some(sealed_range.clone()),
             _ => {
                 assert_eq!(*state, before);
                 None
@@ -296,7 +296,7 @@ impl Ring {
     }
 
     /// Records a vote, unless the operation already has one.
-    fn voted(&mut self, index: usize, vote: Option<Surrender>) {
+    fn voted(&mut self, index: usize, vote: Option<SealedRange>) {
         let known = &mut self.operations[index].vote;
         if known.is_none() {
             *known = Some(vote);
@@ -329,8 +329,8 @@ impl Ring {
         self.operations[index].outcome = Some(outcome);
         self.committed += usize::from(outcome.is_some());
         self.aborted += usize::from(outcome.is_none());
-        if let Some(Reshaped::Gained { takeover, .. }) = gained
-            && takeover.merge
+        if let Some(RangeChange::Gained { transfer, .. }) = gained
+            && transfer.merge
         {
             // The source ends when the target applies the merge.
             let ended = self.groups.remove(&loser).unwrap();
@@ -343,7 +343,7 @@ impl Ring {
     fn resolve(&mut self, index: usize) {
         let Some(index) = self.operation(index) else { return };
         let Operation { id, outcome, loser, before, prepare, .. } = self.operations[index].clone();
-        let Some(committed) = outcome.filter(|committed| !(prepare.takeover.merge && committed.is_some())) else {
+        let Some(committed) = outcome.filter(|committed| !(prepare.transfer.merge && committed.is_some())) else {
             return;
         };
         let receiver = self.merge_target(loser);
@@ -372,7 +372,7 @@ impl Ring {
         if outcome.is_some() && acknowledged {
             let (state, _) = self.slot(coordinator);
             state.settle(id);
-            assert!(state.outbox.iter().all(|obligation| obligation.operation() != id));
+            assert!(state.outbox.iter().all(|item| item.operation() != id));
         }
     }
 
@@ -397,10 +397,10 @@ impl Ring {
     /// Applies a link. Checks that the predicted update happens, and that a duplicate would change nothing.
     fn apply_link(&mut self, group: GroupId, link: &Link) {
         let state = &self.groups[&group];
-        let is_update = state.is_news(link, false) || state.is_news(link, true);
+        let is_update = state.is_link_update(link, false) || state.is_link_update(link, true);
         let (state, _) = self.slot(group);
         assert_eq!(state.relink(std::slice::from_ref(link)), is_update);
-        assert!(!state.is_news(link, false) && !state.is_news(link, true));
+        assert!(!state.is_link_update(link, false) && !state.is_link_update(link, true));
     }
 
     /// Checks that at most one group serves each position, and that a new owner has a higher range version.

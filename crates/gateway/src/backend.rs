@@ -5,7 +5,7 @@ use scatter_api::{
     Backend, Consistency, Epoch, Failure, ReadPath, ReadReply, ReadRequest, Reason, ScanReply, ScanRequest, WriteReply,
     WriteRequest,
 };
-use scatter_auth::Allowed;
+use scatter_auth::Authorized;
 use scatter_client::{
     Client, GroupId, Outcome, PageReply, ReadError, ReadOptions, Reason as ClientReason, ScanOptions, Version,
     WriteError,
@@ -33,7 +33,7 @@ impl ClientBackend {
 }
 
 impl Backend for ClientBackend {
-    async fn read(&self, request: Allowed<ReadRequest>) -> Result<ReadReply, Failure> {
+    async fn read(&self, request: Authorized<ReadRequest>) -> Result<ReadReply, Failure> {
         let options =
             ReadOptions { consistency: consistency(request.consistency), timeout: time_left(request.deadline) };
         let request_client = RequestClient::new(&self.client);
@@ -42,7 +42,7 @@ impl Backend for ClientBackend {
         read(reply, request.consistency)
     }
 
-    async fn write(&self, request: Allowed<WriteRequest>) -> Result<WriteReply, Failure> {
+    async fn write(&self, request: Authorized<WriteRequest>) -> Result<WriteReply, Failure> {
         let WriteRequest { operation, idempotency, deadline } = request.into_inner();
         let request_client = RequestClient::new(&self.client);
         let reply = request_client.client().execute(operation, idempotency, time_left(deadline)).await;
@@ -50,7 +50,7 @@ impl Backend for ClientBackend {
         write_result(reply)
     }
 
-    async fn scan(&self, request: Allowed<ScanRequest>) -> Result<ScanReply, Failure> {
+    async fn scan(&self, request: Authorized<ScanRequest>) -> Result<ScanReply, Failure> {
         let ScanRequest { scan, limit, keys_only, consistency: requested, deadline } = request.into_inner();
         let options =
             ScanOptions { limit, keys_only, consistency: consistency(requested), timeout: time_left(deadline) };
@@ -64,7 +64,7 @@ impl Backend for ClientBackend {
 
     async fn read_when(
         &self,
-        request: Allowed<ReadRequest>,
+        request: Authorized<ReadRequest>,
         is_wanted: impl Fn(Option<Version>) -> bool + Send + Sync,
         until: Instant,
     ) -> Result<ReadReply, Failure> {
@@ -77,7 +77,7 @@ impl Backend for ClientBackend {
 
     async fn write_when(
         &self,
-        request: Allowed<WriteRequest>,
+        request: Authorized<WriteRequest>,
         until: Instant,
         stop: impl Future<Output = ()> + Send,
     ) -> Result<WriteReply, Failure> {
@@ -117,7 +117,7 @@ fn write_result(reply: Result<scatter_client::WriteReply, WriteError>) -> Result
         }
         Err(error @ (WriteError::ConditionFailed { .. } | WriteError::IdempotencyMismatch)) => {
             // Not expected: `Client::execute` returns these cases as `Ok` outcomes.
-            Err(Failure::refused(Reason::Internal, error.to_string()))
+            Err(Failure::rejected(Reason::Internal, error.to_string()))
         }
     }
 }
@@ -163,7 +163,7 @@ pub const fn epoch(epoch: scatter_client::Epoch) -> Epoch {
 /// Returns the API error for a request that was definitely not applied.
 fn refused(reason: ClientReason) -> Failure {
     if let Some(text) = reason.forbidden() {
-        return Failure::refused(Reason::Forbidden, format!("a node denied this server's request: {text}"));
+        return Failure::rejected(Reason::Forbidden, format!("a node denied this server's request: {text}"));
     }
     let text = reason.to_string();
     let (kind, retry_after) = match reason {
@@ -180,9 +180,9 @@ fn refused(reason: ClientReason) -> Failure {
         ClientReason::TooLarge { .. } => (Reason::TooLarge, None),
         ClientReason::Conflict(_) | ClientReason::Gone { .. } => (Reason::Conflict, None),
     };
-    let failure = Failure::refused(kind, text);
+    let failure = Failure::rejected(kind, text);
     match retry_after {
-        Some(wait) => failure.after(wait),
+        Some(wait) => failure.with_retry_after(wait),
         None => failure,
     }
 }

@@ -12,8 +12,8 @@ pub use settings::{ClientSettings, ClusterSettings, GatewaySettings};
 
 use scatter_api::{Api, ApiMetrics, openapi};
 use scatter_client::Client;
-use scatter_service::http::{Readiness, ServerMetrics, Site, bind, serve};
-use scatter_service::{Flag, Guard, Process, Program};
+use scatter_service::http::{CommonHandler, Readiness, ServerMetrics, bind, serve};
+use scatter_service::{Flag, Process, Program, SecurityContext};
 use std::sync::Arc;
 
 /// The program's name, version and flags.
@@ -30,8 +30,8 @@ pub const PROGRAM: Program = Program {
 
 /// Runs the gateway until its shutdown is requested.
 pub async fn run(settings: GatewaySettings, process: Process) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    let guard = Guard::start(settings.guarded()).await?;
-    let listener = bind(&settings.http.listen, "http.listen").await?.with_guard(guard.clone());
+    let guard = SecurityContext::start(settings.guarded()).await?;
+    let listener = bind(&settings.http.listen, "http.listen").await?.with_security(guard.clone());
     let client = Client::start_with_tls(settings.client_config(), guard.tls().clone())?;
     client.set_zone(&settings.client.zone);
     let registry = scatter_service::metrics::registry();
@@ -39,7 +39,7 @@ pub async fn run(settings: GatewaySettings, process: Process) -> Result<(), Box<
     register_client(&registry, &client)?;
     let (api_metrics, server_metrics) = (ApiMetrics::register(&registry)?, ServerMetrics::register(&registry)?);
     let document = openapi(&process.program, &serde_json::json!({}));
-    let site = Site::new(
+    let site = CommonHandler::new(
         &process.program,
         registry,
         guard.gateway_readiness(readiness(client.clone(), &settings)),

@@ -1,7 +1,7 @@
 //! Propagates the trace context of an HTTP request to the client library, and reports the timings in the reply.
 
 use scatter_client::{Client, SpanContext, Trace, TraceId};
-use scatter_service::trace::{self, Call, Context, Followed, Note};
+use scatter_service::trace::{self, Annotation, ClientSpan, Context, RequestTrace};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,22 +12,22 @@ pub(crate) struct RequestClient<'a> {
 }
 
 struct ActiveTrace {
-    request: Arc<Followed>,
+    request: Arc<RequestTrace>,
     trace: Trace,
     client: Client,
     started: Instant,
-    _call: Option<Call>,
+    _call: Option<ClientSpan>,
 }
 
 impl<'a> RequestClient<'a> {
     /// Wraps `client` for the HTTP request that the current task is handling.
     pub(crate) fn new(client: &'a Client) -> Self {
-        let active = trace::followed().and_then(|request| {
+        let active = trace::current_trace().and_then(|request| {
             let id = TraceId::new(request.id().to_owned().into())?;
             let call = request.call("call node");
-            let parent = call.as_ref().map(Call::context).or(request.context());
+            let parent = call.as_ref().map(ClientSpan::context).or(request.context());
             let span = parent.map(|Context { trace, span }| SpanContext { trace, span });
-            let trace = Trace::new(id, span, request.asks_times());
+            let trace = Trace::new(id, span, request.wants_timings());
             Some(ActiveTrace { request, client: client.traced(&trace), trace, started: Instant::now(), _call: call })
         });
         Self { client, active }
@@ -46,17 +46,17 @@ impl<'a> RequestClient<'a> {
 }
 
 /// Records the node, group and timings of the last attempt that got a reply, and the time before that attempt.
-fn record_timings(request: &Followed, trace: &Trace, took: Duration) {
+fn record_timings(request: &RequestTrace, trace: &Trace, took: Duration) {
     let (count, attempts) = trace.attempts();
-    request.note("attempts", Note::Is(count.to_string()));
+    request.annotate("attempts", Annotation::Attribute(count.to_string()));
     let answered = attempts.iter().rev().find_map(|attempt| Some((attempt, attempt.took?)));
-    let Some((attempt, answered_in)) = answered else { return request.note("wait", Note::Took(took)) };
-    request.note("node", Note::Is(attempt.node.to_string()));
-    request.note("group", Note::Is(attempt.group.to_string()));
-    request.note("wait", Note::Took(attempt.sent_after));
-    let Some(times) = attempt.times else { return request.note("way", Note::Took(answered_in)) };
-    request.note("way", Note::Took(answered_in.saturating_sub(times.total())));
+    let Some((attempt, answered_in)) = answered else { return request.annotate("wait", Annotation::Timing(took)) };
+    request.annotate("node", Annotation::Attribute(attempt.node.to_string()));
+    request.annotate("group", Annotation::Attribute(attempt.group.to_string()));
+    request.annotate("wait", Annotation::Timing(attempt.sent_after));
+    let Some(times) = attempt.times else { return request.annotate("way", Annotation::Timing(answered_in)) };
+    request.annotate("way", Annotation::Timing(answered_in.saturating_sub(times.total())));
     for (step, took) in times.steps() {
-        request.note(step, Note::Took(took));
+        request.annotate(step, Annotation::Timing(took));
     }
 }

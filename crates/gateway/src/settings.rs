@@ -4,7 +4,7 @@ use scatter_api::ApiSettings;
 use scatter_auth::AuthSettings;
 use scatter_client::ClientConfig;
 use scatter_service::http::HttpSettings;
-use scatter_service::{Address, Guarded, LogSettings, TraceSettings, Unacceptable};
+use scatter_service::{Address, InvalidSetting, LogSettings, SecuritySettings, TraceSettings};
 use scatter_tls::TlsSettings;
 use serde::Deserialize;
 use std::time::Duration;
@@ -62,18 +62,18 @@ impl scatter_service::Settings for GatewaySettings {
     }
 
     fn drain(&self) -> Duration {
-        self.http.ending()
+        self.http.shutdown_timeout()
     }
 
-    fn check(&self) -> Result<(), Unacceptable> {
+    fn check(&self) -> Result<(), InvalidSetting> {
         self.http.check()?;
         self.guarded().check()?;
         self.api.check()?;
         if self.cluster.seeds.is_empty() {
             let problem = "at least one seed is needed to find the cluster".into();
-            return Err(Unacceptable { key: "cluster.seeds", problem });
+            return Err(InvalidSetting { key: "cluster.seeds", problem });
         }
-        let within = Unacceptable::unless_within;
+        let within = InvalidSetting::check_range;
         within("client.lanes", self.client.lanes.into(), 1..=65_536)?;
         within("client.maximum_in_flight", self.client.maximum_in_flight as u64, 1..=1_000_000)?;
         within("client.patience_ms", self.client.patience_ms, 1..=60_000)?;
@@ -85,8 +85,14 @@ impl scatter_service::Settings for GatewaySettings {
 impl GatewaySettings {
     /// Returns the settings for TLS and authentication.
     #[must_use]
-    pub fn guarded(&self) -> Guarded<'_> {
-        Guarded { tls: &self.tls, auth: &self.auth, cluster: &self.cluster.name, http: &self.http.listen, peer: None }
+    pub fn guarded(&self) -> SecuritySettings<'_> {
+        SecuritySettings {
+            tls: &self.tls,
+            auth: &self.auth,
+            cluster: &self.cluster.name,
+            http: &self.http.listen,
+            peer: None,
+        }
     }
 
     /// Returns the configuration of the client library.
@@ -110,10 +116,10 @@ impl GatewaySettings {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use scatter_service::configuration::{Loaded, check_sample, load};
+    use scatter_service::configuration::{Invocation, check_sample, load};
     use std::ffi::OsString;
 
-    fn load_with(arguments: &[&str]) -> Result<Loaded<GatewaySettings>, String> {
+    fn load_with(arguments: &[&str]) -> Result<Invocation<GatewaySettings>, String> {
         let arguments = std::iter::once("scatter-gateway").chain(arguments.iter().copied()).map(OsString::from);
         load(&crate::PROGRAM, arguments, []).map_err(|error| error.to_string())
     }
@@ -121,7 +127,7 @@ mod tests {
     #[test]
     fn sample_is_complete_and_matches_defaults() {
         check_sample::<GatewaySettings>().expect("a valid sample");
-        let Ok(Loaded::Run(settings)) = load_with(&[]) else { panic!("the defaults do not load") };
+        let Ok(Invocation::Run(settings)) = load_with(&[]) else { panic!("the defaults do not load") };
         let defaults = ClientConfig::default();
         let expected = ClientConfig {
             seeds: vec!["127.0.0.1:7001".into()],
@@ -134,7 +140,7 @@ mod tests {
 
     #[test]
     fn flags_override_settings() {
-        let Ok(Loaded::Run(settings)) = load_with(&["--listen", "127.0.0.1:0", "--seeds", "a:1,b:2"]) else {
+        let Ok(Invocation::Run(settings)) = load_with(&["--listen", "127.0.0.1:0", "--seeds", "a:1,b:2"]) else {
             panic!("the flags do not load")
         };
         assert_eq!(settings.http.listen.to_string(), "127.0.0.1:0");

@@ -7,7 +7,7 @@ use fake::{Cluster, Fault, TIMES};
 use reqwest::{Client, StatusCode};
 use scatter_core::types::NodeId;
 use scatter_gateway::{GatewaySettings, PROGRAM};
-use scatter_service::configuration::{Loaded, load};
+use scatter_service::configuration::{Invocation, load};
 use scatter_service::{Process, Shutdown};
 use scatter_wire::Refusal;
 use serde_json::Value;
@@ -35,7 +35,7 @@ impl Gateway {
         let listen = format!("{}:8080", cluster.host);
         let arguments = ["scatter-gateway", "--listen", &listen, "--seeds", &seed, "--cluster", "fake"];
         let loaded = load::<GatewaySettings>(&PROGRAM, arguments.map(OsString::from), []);
-        let Ok(Loaded::Run(settings)) = loaded else { panic!("the arguments do not load") };
+        let Ok(Invocation::Run(settings)) = loaded else { panic!("the arguments do not load") };
         let shutdown = Shutdown::new();
         let process = Process { program: PROGRAM, shutdown: shutdown.clone() };
         let task =

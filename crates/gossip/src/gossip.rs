@@ -472,7 +472,7 @@ impl Gossip {
 
     /// Returns `period` with ±25 % jitter, so that the timers of different nodes do not synchronize.
     pub(crate) fn jittered(&mut self, period: Duration) -> Duration {
-        self.rng.span(period - period / 4, period + period / 4)
+        self.rng.duration_between(period - period / 4, period + period / 4)
     }
 }
 

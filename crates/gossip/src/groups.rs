@@ -3,7 +3,7 @@
 use crate::exchange::{Digest, Element, Kind, Span};
 use scatter_core::codec::Encode;
 use scatter_core::group::Descriptor;
-use scatter_core::ring::routing::{merged, standing};
+use scatter_core::ring::routing::{active_claims, merge_descriptors};
 use scatter_core::ring::{KeyRange, Position};
 use scatter_core::time::Instant;
 use scatter_core::types::{GroupId, RangeVersion};
@@ -97,7 +97,7 @@ impl GroupTable {
     /// Merges a descriptor into the table. Returns true if the table changed.
     pub(crate) fn learn(&mut self, received: &Descriptor) -> bool {
         let update = match self.get(received.group) {
-            Some(known) => merged(known, received),
+            Some(known) => merge_descriptors(known, received),
             None if self.groups.len() >= self.max_groups || self.is_superseded(received) => None,
             None => Some(received.clone()),
         };
@@ -141,7 +141,7 @@ impl GroupTable {
     pub(crate) fn sweep(&mut self, now: Instant, keep: Duration) {
         if self.ranges_changed {
             self.ranges_changed = false;
-            let claims = standing(self.groups.values().map(|entry| &*entry.descriptor));
+            let claims = active_claims(self.groups.values().map(|entry| &*entry.descriptor));
             let spans = claims.into_iter().map(|it| (it.range.start.clone(), (it.range.clone(), it.range_version)));
             self.current_claims = spans.collect();
             let descriptors = self.groups.values().map(|entry| &*entry.descriptor);

@@ -69,14 +69,14 @@ pub const MAX_ZONES: usize = 16;
 
 /// The round-trip time from a node to a zone.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ZoneTrip {
+pub struct ZoneRoundTrip {
     /// The zone name, at most [`MAX_ZONE_BYTES`] long.
     pub zone: String,
     /// The mean round-trip time to the zone's nodes, in microseconds.
     pub micros: u32,
 }
 
-codec_struct!(ZoneTrip { zone, micros });
+codec_struct!(ZoneRoundTrip { zone, micros });
 
 /// Node metadata that rarely changes. A change is gossiped immediately as a rumour.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -89,7 +89,7 @@ pub struct Profile {
     pub flags: Flags,
     /// The measured round-trip times to at most [`MAX_ZONES`] zones. The node republishes them only after a large
     /// change.
-    pub trips: Vec<ZoneTrip>,
+    pub trips: Vec<ZoneRoundTrip>,
 }
 
 /// A decoded [`Profile`] that has not been validated yet.
@@ -97,7 +97,7 @@ struct ProfileBody {
     http_address: String,
     zone: String,
     flags: Flags,
-    trips: Vec<ZoneTrip>,
+    trips: Vec<ZoneRoundTrip>,
 }
 
 codec_struct!(ProfileBody { http_address, zone, flags, trips });

@@ -27,7 +27,7 @@ impl Gossip {
 /// Builds the hint for one node. A node without a load report appears to have no free disk space, so policies place no
 /// replicas on it.
 fn hint(node: &Node, capacity: u64) -> NodeHint {
-    let (load, told) = node.load().unwrap_or((Load::default(), Instant(0)));
+    let (load, reported_at) = node.load().unwrap_or((Load::default(), Instant(0)));
     let trips = node.profile().map(|profile| profile.trips.as_slice()).unwrap_or_default();
     let flags = node.profile().map(|profile| profile.flags).unwrap_or_default();
     let busy = load.operations_per_second.saturating_mul(1000) / capacity.max(1);
@@ -52,6 +52,6 @@ fn hint(node: &Node, capacity: u64) -> NodeHint {
         leaders: load.leaders,
         draining: flags.has(Flags::DRAINING),
         free_disk_bytes: if flags.has(Flags::FULL) { 0 } else { load.free_disk_bytes },
-        told,
+        reported_at,
     }
 }

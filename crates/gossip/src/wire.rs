@@ -217,7 +217,7 @@ impl Reply {
 mod tests {
     use super::*;
     use crate::exchange::{Digest, Element, Span};
-    use crate::hint::{Flags, Load, Profile, VersionedProfile, ZoneTrip};
+    use crate::hint::{Flags, Load, Profile, VersionedProfile, ZoneRoundTrip};
     use proptest::prelude::*;
     use scatter_core::types::NodeId;
 
@@ -228,7 +228,7 @@ mod tests {
     }
 
     fn update() -> impl Strategy<Value = NodeUpdate> {
-        let trip = ("[a-z0-9-]{0,20}", any::<u32>()).prop_map(|(zone, micros)| ZoneTrip { zone, micros });
+        let trip = ("[a-z0-9-]{0,20}", any::<u32>()).prop_map(|(zone, micros)| ZoneRoundTrip { zone, micros });
         let trips = prop::collection::vec(trip, 0..3);
         let profile = ("[a-z.:0-9]{0,40}", "[a-z0-9-]{0,20}", any::<u32>(), trips);
         let profile = profile.prop_map(|(http_address, zone, flags, trips)| Profile {

@@ -154,7 +154,7 @@ pub fn midpoint(serving: &ServingState, replica: &ReplicaView) -> Result<Option<
     let average = replica.stats.bytes.load(Ordering::Relaxed) / keys + 1;
     let max = (MAX_BYTES / average).clamp(MIN_KEYS, MAX_KEYS);
     let max = usize::try_from(max).unwrap_or(usize::MAX);
-    scatter_core::group::middle(&serving.store.view(), &replica.tablets, &replica.range, max)
+    scatter_core::group::find_split_point(&serving.store.view(), &replica.tablets, &replica.range, max)
 }
 
 /// Validates a membership change and returns its plan.

@@ -5,7 +5,7 @@
 
 use crate::settings::NodeSettings;
 use scatter_service::Address;
-use scatter_wire::{Connection, ConnectionOptions, Dialler, LOOK_UP_LIMIT};
+use scatter_wire::{Connection, ConnectionOptions, DNS_LOOKUP_TIMEOUT, Dialler};
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -114,12 +114,12 @@ pub async fn configure(
             settings.peer.advertise = Some(found);
         }
     }
-    if advertised(settings).is_everywhere() {
+    if advertised(settings).is_wildcard() {
         tracing::warn!("peers cannot use the advertised wildcard address: set `peer.advertise`");
     }
     if settings.http.advertise.is_none() {
         let (listen, peer) = (&settings.http.listen, advertised(settings));
-        settings.http.advertise = Some(if listen.is_everywhere() { peer } else { listen }.with_port(local.http_port));
+        settings.http.advertise = Some(if listen.is_wildcard() { peer } else { listen }.with_port(local.http_port));
     }
     // Run in the background, so that slow DNS lookups do not delay startup.
     tokio::spawn(warn_if_unreachable(settings.clone(), local.sockets.to_vec(), dialler.clone(), is_configured));
@@ -165,7 +165,7 @@ async fn detect_peer_address(
             let has_something = !is_everywhere || route.is_some() || !own.is_empty();
             let limit = match may_bootstrap {
                 // Each lookup has its own timeout.
-                true => Instant::now() + 2 * LOOK_UP_LIMIT,
+                true => Instant::now() + 2 * DNS_LOOKUP_TIMEOUT,
                 false if local.has_cluster && has_something => begun + RESTART_TIMEOUT,
                 false => begun + DETECTION_TIMEOUT,
             };
@@ -256,7 +256,7 @@ fn resolve_all(settings: &NodeSettings, sockets: &[SocketAddr], dialler: &Dialle
     for (address, founder) in founders.chain(seeds) {
         let (sockets, dialler) = (sockets.to_vec(), dialler.clone());
         lookups.spawn(async move {
-            match dialler.sockets(&address).await {
+            match dialler.resolve(&address).await {
                 Ok(found) => classify(&address, founder, &found, &sockets),
                 Err(error) => Resolution::Unresolved(format!("{address}: {error}")),
             }
@@ -349,7 +349,7 @@ async fn warn_if_unreachable(settings: NodeSettings, sockets: Vec<SocketAddr>, d
     };
     let founders = settings.cluster.founders.iter().map(ToString::to_string);
     for other in founders.chain(settings.seeds()) {
-        let found = dialler.sockets(&other).await.unwrap_or_default();
+        let found = dialler.resolve(&other).await.unwrap_or_default();
         if !found.is_empty() && !found.iter().any(|socket| is_local(*socket)) {
             tracing::warn!(
                 setting, %address, elsewhere = other,
@@ -364,7 +364,7 @@ async fn warn_if_unreachable(settings: NodeSettings, sockets: Vec<SocketAddr>, d
 mod tests {
     use super::*;
     use scatter_core::types::{ClusterId, NodeId};
-    use scatter_wire::{Identity, LookUp, Resolver, handshake};
+    use scatter_wire::{DnsLookup, Identity, Resolver, handshake};
     use std::sync::Arc;
     use tokio::net::{TcpListener, TcpSocket};
 
@@ -386,7 +386,7 @@ mod tests {
     struct Names(Instant);
 
     impl Resolver for Names {
-        fn look_up(&self, address: String) -> LookUp {
+        fn look_up(&self, address: String) -> DnsLookup {
             let is_late = self.0.elapsed() >= LATE;
             Box::pin(async move {
                 match address.split_once(':') {

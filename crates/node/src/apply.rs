@@ -23,14 +23,14 @@ use crate::storage::rocks::RocksStore;
 use count_scheduler::CountScheduler;
 use progress::Progress;
 use scatter_core::Input;
-use scatter_core::applier::{Done, Stage};
-use scatter_core::effects::{Apply, MachineOrder};
-use scatter_core::entry::{Entry, Room};
+use scatter_core::applier::{Applier, ApplyOutput};
+use scatter_core::effects::{ApplierTask, Apply};
+use scatter_core::entry::{DiskSpace, Entry};
 use scatter_core::group::read_gate::ReadGate;
 use scatter_core::ring::Key;
 use scatter_core::store::StoreError;
 use scatter_core::types::{GroupId, RangeVersion, RequestId, Slot};
-use scatter_core::wait::Waits;
+use scatter_core::wait::WaitQueues;
 use scatter_wire::{Refusal, ReplyBody};
 use snapshot_reader::SnapshotReader;
 use std::borrow::Cow;
@@ -55,7 +55,7 @@ pub enum Job {
     /// Applies the decided entries of several groups and replies to their waiters.
     Apply(Vec<Apply>, Vec<(RequestId, GroupId, Waiter)>),
     /// Executes an instruction from the core on a state machine.
-    Instruction(MachineOrder),
+    Instruction(ApplierTask),
     /// Serves a confirmed read. The read gate identifies the replica that permitted the read.
     Read(GroupId, Arc<ReadGate>, Key, Waiter),
     /// Registers or cancels long polls.
@@ -165,7 +165,7 @@ fn split_into_batches(apply: &Apply) -> Vec<Cow<'_, Apply>> {
 
 /// Starts the apply thread and the rate-limited snapshot reader thread.
 pub fn start(
-    applier: Stage<RocksStore>,
+    applier: Applier<RocksStore>,
     store: RocksStore,
     serving: Arc<ServingState>,
     inbox: Arc<Inbox>,
@@ -197,7 +197,7 @@ struct JobResults {
 }
 
 struct Worker {
-    applier: Stage<RocksStore>,
+    applier: Applier<RocksStore>,
     store: RocksStore,
     serving: Arc<ServingState>,
     inbox: Arc<Inbox>,
@@ -210,7 +210,7 @@ struct Worker {
     /// The group and waiter of each command that was passed to the applier.
     waiters: HashMap<RequestId, (GroupId, Waiter)>,
     /// The registered long polls.
-    waits: Waits<LongPollWaiter>,
+    waits: WaitQueues<LongPollWaiter>,
     /// The size of the queued entries; see [`backlog_bytes`].
     unapplied: Arc<AtomicUsize>,
     /// The size of the entries buffered for stalled state machines, in bytes.
@@ -218,7 +218,7 @@ struct Worker {
     progress: Arc<Progress>,
     failing: bool,
     /// The disk space level last reported to the driver.
-    reported_space: Room,
+    reported_space: DiskSpace,
     /// True if keys were deleted while disk space was low, and no compaction has started since.
     has_uncompacted_deletes: bool,
     /// The start time and thread of the last manual compaction.
@@ -229,7 +229,7 @@ struct Worker {
 
 impl Worker {
     fn new(
-        applier: Stage<RocksStore>,
+        applier: Applier<RocksStore>,
         store: RocksStore,
         serving: Arc<ServingState>,
         inbox: Arc<Inbox>,
@@ -246,12 +246,12 @@ impl Worker {
             stats: BTreeMap::new(),
             pending_operations: BTreeMap::new(),
             waiters: HashMap::new(),
-            waits: Waits::default(),
+            waits: WaitQueues::default(),
             unapplied: Arc::default(),
             stalled_bytes: Arc::default(),
             progress: Arc::default(),
             failing: false,
-            reported_space: Room::Enough,
+            reported_space: DiskSpace::Enough,
             has_uncompacted_deletes: false,
             compacting: None,
             next_space_check: Instant::now(),
@@ -261,7 +261,7 @@ impl Worker {
     fn run(mut self, work: &Receiver<(Instant, Job)>) {
         loop {
             self.count_slice();
-            let is_low = self.reported_space < Room::Enough;
+            let is_low = self.reported_space < DiskSpace::Enough;
             let pauses =
                 [self.next_long_poll_timeout(), self.count_scheduler.due_in(), is_low.then_some(STORE_RETRY_DELAY)];
             let pause = pauses.into_iter().flatten().min();
@@ -305,14 +305,14 @@ impl Worker {
                     self.publish();
                 }
                 Job::Ingested => self.store_deferred(),
-                Job::AppliedSlots(answer) => drop(answer.send(self.applier.marks())),
+                Job::AppliedSlots(answer) => drop(answer.send(self.applier.applied_slots())),
             }
             // A steady stream of jobs that write nothing would otherwise prevent the check.
             if is_low && self.next_space_check <= Instant::now() {
                 self.check_disk_space();
             }
             // Updated after every job, because installing a snapshot or destroying a replica also ends a stall.
-            self.stalled_bytes.store(self.applier.standing_bytes(), Ordering::Relaxed);
+            self.stalled_bytes.store(self.applier.stalled_bytes(), Ordering::Relaxed);
         }
     }
 
@@ -325,27 +325,27 @@ impl Worker {
         }
     }
 
-    fn execute(&mut self, order: &MachineOrder) {
-        if let Some(reading) = self.applier.reading(order, crate::clock::instant()) {
+    fn execute(&mut self, order: &ApplierTask) {
+        if let Some(reading) = self.applier.prepare_chunk_read(order, crate::clock::instant()) {
             return self.snapshot_reader.read(reading);
         }
-        let attempt = |applier: &mut Stage<RocksStore>| applier.order(order, crate::clock::instant());
+        let attempt = |applier: &mut Applier<RocksStore>| applier.execute(order, crate::clock::instant());
         let done = match order {
-            MachineOrder::StoreSnapshot { replica, snapshot, .. } => {
+            ApplierTask::StoreSnapshot { replica, snapshot, .. } => {
                 self.store_chunk((replica.group, *snapshot), attempt)
             }
             _ => self.retry_until_done(attempt),
         };
         self.serving.counts.on_instruction(order, &done);
         self.finish_incoming(done);
-        if let MachineOrder::Destroy { replica } = order {
+        if let ApplierTask::Destroy { replica } = order {
             self.fail_orphaned_waiters(replica.group);
         }
     }
 
     /// Handles the result of a state machine instruction or a snapshot chunk. Either may also remove other groups'
     /// state machines.
-    fn finish_incoming(&mut self, done: Done) {
+    fn finish_incoming(&mut self, done: ApplyOutput) {
         let refused = |input: &Input| matches!(input, Input::SnapshotStored { cursor: None, .. });
         if done.inputs.iter().any(refused) {
             // The core's retry delay depends on whether disk space is low.
@@ -360,16 +360,16 @@ impl Worker {
     fn store_chunk(
         &mut self,
         (group, snapshot): (GroupId, u64),
-        mut attempt: impl FnMut(&mut Stage<RocksStore>) -> Result<Done, StoreError>,
-    ) -> Done {
+        mut attempt: impl FnMut(&mut Applier<RocksStore>) -> Result<ApplyOutput, StoreError>,
+    ) -> ApplyOutput {
         let mut failures = 0;
         self.retry_until_done(|applier| {
             attempt(applier).or_else(|error| {
                 failures += 1;
                 // Do not retry on a full disk: the retries would fail too, and would block all local groups.
                 let is_permanent = matches!(error, StoreError::NoSpace)
-                    || failures >= MAX_CHUNK_ATTEMPTS && !matches!(error, StoreError::Damaged(_));
-                let abandoned = if is_permanent { applier.give_up_piece(group, snapshot) } else { None };
+                    || failures >= MAX_CHUNK_ATTEMPTS && !matches!(error, StoreError::Corrupt(_));
+                let abandoned = if is_permanent { applier.abandon_snapshot(group, snapshot) } else { None };
                 if abandoned.is_some() {
                     tracing::warn!(%error, %group, "abandoned an incoming snapshot: the data store rejected it");
                 }
@@ -381,7 +381,7 @@ impl Worker {
     /// Stores the snapshot chunks that were waiting for the ingestion of earlier chunks.
     fn store_deferred(&mut self) {
         while let Some(piece) = self.applier.next_deferred() {
-            let done = self.store_chunk(piece, Stage::store_deferred);
+            let done = self.store_chunk(piece, Applier::store_deferred);
             self.serving.counts.on_snapshot_stored(&done);
             self.finish_incoming(done);
         }
@@ -390,8 +390,8 @@ impl Worker {
     /// Retries `attempt` until it succeeds. After a fatal store error, notifies the driver and never returns.
     fn retry_until_done(
         &mut self,
-        mut attempt: impl FnMut(&mut Stage<RocksStore>) -> Result<Done, StoreError>,
-    ) -> Done {
+        mut attempt: impl FnMut(&mut Applier<RocksStore>) -> Result<ApplyOutput, StoreError>,
+    ) -> ApplyOutput {
         self.progress.begin_step();
         loop {
             match attempt(&mut self.applier) {
@@ -405,7 +405,7 @@ impl Worker {
                     }
                     return done;
                 }
-                Err(StoreError::Damaged(what)) => {
+                Err(StoreError::Corrupt(what)) => {
                     self.store.mark_corrupt(&what);
                     self.inbox.push(Event::Fatal(format!("the data store is corrupt: {what}")));
                     // Stop applying: later results could not be trusted.
@@ -439,7 +439,7 @@ impl Worker {
             let begun = Instant::now();
             let done = self.retry_until_done(|applier| applier.apply(&run));
             // While disk space is low, the only accepted commands are deletes.
-            self.has_uncompacted_deletes |= self.reported_space < Room::Enough && !done.results.is_empty();
+            self.has_uncompacted_deletes |= self.reported_space < DiskSpace::Enough && !done.entries.is_empty();
             if let Some(stats) = self.stats.get(&run.group) {
                 run.entries.iter().for_each(|(_, entry)| stats.on_applied(entry));
             }
@@ -449,9 +449,9 @@ impl Worker {
         self.notify_driver(results);
     }
 
-    fn apply_done(&mut self, group: GroupId, done: Done, results: &mut JobResults) {
+    fn apply_done(&mut self, group: GroupId, done: ApplyOutput, results: &mut JobResults) {
         let merged = done.inputs.iter().filter_map(|input| match input {
-            Input::Merged { loser, .. } => Some(loser.group),
+            Input::Merged { source, .. } => Some(source.group),
             _ => None,
         });
         // Applying one group's entry can also remove the state machines of other local groups.
@@ -461,7 +461,7 @@ impl Worker {
     }
 
     /// Publishes the result of a job and reports it to the driver.
-    fn finish(&mut self, done: Done) {
+    fn finish(&mut self, done: ApplyOutput) {
         let mut results = JobResults { quiet: true, ..JobResults::default() };
         self.publish_results(done, &mut results);
         self.notify_driver(results);

@@ -7,11 +7,11 @@ use crate::service::NodeService;
 use scatter_api::{
     Backend, Consistency, Failure, ReadReply, ReadRequest, ScanReply, ScanRequest, WriteReply, WriteRequest,
 };
-use scatter_auth::Allowed;
+use scatter_auth::Authorized;
 use scatter_core::scan::PageLimits;
 use scatter_core::types::{GroupId, Version};
 use scatter_gateway::{ClientBackend, consistency, epoch, read_path};
-use scatter_service::trace::{self, Note};
+use scatter_service::trace::{self, Annotation};
 use scatter_wire::ReplyBody;
 use std::pin::pin;
 use std::time::{Duration, Instant};
@@ -56,16 +56,16 @@ impl NodeBackend {
 
     /// Records in the request's trace, if any, that this node served the request.
     fn trace_local_reply(&self, group: GroupId, begun: Instant) {
-        if let Some(followed) = trace::followed() {
-            followed.note("node", Note::Is(self.service.node().to_string()));
-            followed.note("group", Note::Is(group.to_string()));
-            followed.note("apply", Note::Took(begun.elapsed()));
+        if let Some(followed) = trace::current_trace() {
+            followed.annotate("node", Annotation::Attribute(self.service.node().to_string()));
+            followed.annotate("group", Annotation::Attribute(group.to_string()));
+            followed.annotate("apply", Annotation::Timing(begun.elapsed()));
         }
     }
 }
 
 impl Backend for NodeBackend {
-    async fn read(&self, request: Allowed<ReadRequest>) -> Result<ReadReply, Failure> {
+    async fn read(&self, request: Authorized<ReadRequest>) -> Result<ReadReply, Failure> {
         let (within, begun) = (local_timeout(request.deadline), Instant::now());
         let (key, deadline) = (request.key.clone(), request.deadline);
         let routed = |request| {
@@ -96,11 +96,11 @@ impl Backend for NodeBackend {
         })
     }
 
-    async fn write(&self, request: Allowed<WriteRequest>) -> Result<WriteReply, Failure> {
+    async fn write(&self, request: Authorized<WriteRequest>) -> Result<WriteReply, Failure> {
         self.routed.write(request).await
     }
 
-    async fn scan(&self, request: Allowed<ScanRequest>) -> Result<ScanReply, Failure> {
+    async fn scan(&self, request: Authorized<ScanRequest>) -> Result<ScanReply, Failure> {
         // Only a follower serves linearizable pages directly. Otherwise the client chooses a voter.
         if request.consistency == Consistency::Linearizable && !self.service.is_follower_for(&request.scan.edge()) {
             return self.routed.scan(request).await;
@@ -119,7 +119,7 @@ impl Backend for NodeBackend {
 
     async fn read_when(
         &self,
-        request: Allowed<ReadRequest>,
+        request: Authorized<ReadRequest>,
         is_wanted: impl Fn(Option<Version>) -> bool + Send + Sync,
         until: Instant,
     ) -> Result<ReadReply, Failure> {
@@ -128,7 +128,7 @@ impl Backend for NodeBackend {
 
     async fn write_when(
         &self,
-        request: Allowed<WriteRequest>,
+        request: Authorized<WriteRequest>,
         until: Instant,
         stop: impl Future<Output = ()> + Send,
     ) -> Result<WriteReply, Failure> {

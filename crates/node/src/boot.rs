@@ -7,13 +7,13 @@ use crate::settings::NodeSettings;
 use crate::storage::log::{Log, LogError, LogReader, LogSettings, SegmentLog};
 use crate::storage::rocks::{self, RocksSettings, RocksStore};
 use crate::storage::{descriptors, file_system};
-use scatter_core::applier::Stage;
+use scatter_core::applier::Applier;
 use scatter_core::durable::{RecoveredReplica, Write};
-use scatter_core::group::{Limits, Machine, unused_spans};
-use scatter_core::node::{Machines, RecoverError};
+use scatter_core::group::{Limits, StateMachine, unused_spans};
+use scatter_core::node::{RecoverError, StateMachines};
 use scatter_core::store::StoreError;
 use scatter_core::types::{NodeId, Slot};
-use scatter_core::{Boot, Effects, Input, Node, Origin};
+use scatter_core::{Boot, BootstrapConfig, Effects, Input, Node};
 use std::fs::File;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
@@ -83,7 +83,7 @@ pub struct BootedNode {
     /// The data store.
     pub store: RocksStore,
     /// The state machines of the local replicas.
-    pub applier: Stage<RocksStore>,
+    pub applier: Applier<RocksStore>,
     /// This boot's nonce.
     pub nonce: u64,
 }
@@ -107,7 +107,7 @@ pub fn boot_with_progress(settings: &NodeSettings, progress: &dyn Fn(&str)) -> R
     }
     match open(settings, progress) {
         // RocksDB reports files from a newer version as corrupt.
-        Err(BootError::Store(StoreError::Damaged(what))) if rocks::is_unsupported_format(&what) => {
+        Err(BootError::Store(StoreError::Corrupt(what))) if rocks::is_unsupported_format(&what) => {
             let why = format!("{what} (if no newer release was ever run, this file is corrupt)");
             Err(BootError::Store(rocks::too_new(&directory.join("store"), &why)))
         }
@@ -124,8 +124,8 @@ pub fn boot_with_progress(settings: &NodeSettings, progress: &dyn Fn(&str)) -> R
 fn loses_identity(error: &BootError) -> bool {
     match error {
         BootError::Log(LogError::Corrupt(_))
-        | BootError::Store(StoreError::Damaged(_))
-        | BootError::Recover(RecoverError::GivenUp(_) | RecoverError::Damaged { .. }) => true,
+        | BootError::Store(StoreError::Corrupt(_))
+        | BootError::Recover(RecoverError::GivenUp(_) | RecoverError::Corrupt { .. }) => true,
         // A full or temporarily unreadable disk may recover with its data intact.
         BootError::Log(_)
         | BootError::Store(StoreError::Failed(_) | StoreError::NoSpace)
@@ -156,7 +156,7 @@ fn open(settings: &NodeSettings, progress: &dyn Fn(&str)) -> Result<BootedNode, 
     // The node record is fsynced before any state machine exists, so a mismatch means that the store belongs to another
     // node. Its state machines would otherwise be destroyed as leftovers.
     let own = recovered.node.as_ref().map(|record| record.node);
-    if let Some(name) = Machine::list(&store)?.into_iter().find(|name| Some(name.node) != own) {
+    if let Some(name) = StateMachine::list(&store)?.into_iter().find(|name| Some(name.node) != own) {
         return Err(
             LogError::Corrupt(format!("it does not belong to node {}, which owns the data store", name.node)).into()
         );
@@ -166,14 +166,14 @@ fn open(settings: &NodeSettings, progress: &dyn Fn(&str)) -> Result<BootedNode, 
     let replicas = recovered.replicas.iter().map(|replica| replica.replica.group).collect();
     // No per-group key cache: the store's key index serves all groups within one memory limit.
     let limits = Limits { recent_keys: 0, ..Limits::default() };
-    let applier = Stage::open(store.clone(), limits, &replicas, nonce, config.snapshot_patience)?;
+    let applier = Applier::open(store.clone(), limits, &replicas, nonce, config.snapshot_timeout)?;
     // Reclaim the ranges dropped before the last shutdown. This must precede any tablet allocation.
     store.reclaim_later(unused_spans(&store)?);
     let boot = Boot {
         fresh_id: NodeId(rand::random::<u64>().max(1)),
         nonce,
         seed: rand::random(),
-        origin: Origin {
+        origin: BootstrapConfig {
             address: settings.peer_address(),
             founders: settings.cluster.founders.iter().map(ToString::to_string).collect(),
             seeds: settings.seeds(),
@@ -191,12 +191,12 @@ fn open(settings: &NodeSettings, progress: &dyn Fn(&str)) -> Result<BootedNode, 
 
 /// Returns the last slot that the core does not need in memory. The entries up to it are already reflected in the
 /// replica's state machine or in its merge target.
-fn last_unneeded_slot(replica: &RecoveredReplica, machines: &Machines) -> Slot {
+fn last_unneeded_slot(replica: &RecoveredReplica, machines: &StateMachines) -> Slot {
     let is_merged = machines.merged.iter().any(|(name, _)| *name == replica.replica);
-    if is_merged { replica.hard.decided } else { applied(replica, machines).unwrap_or_default() }
+    if is_merged { replica.hard_state.decided } else { applied(replica, machines).unwrap_or_default() }
 }
 
-fn applied(replica: &RecoveredReplica, machines: &Machines) -> Option<Slot> {
+fn applied(replica: &RecoveredReplica, machines: &StateMachines) -> Option<Slot> {
     machines.live.iter().find(|(name, _)| *name == replica.replica).map(|(_, report)| report.applied)
 }
 
@@ -205,7 +205,7 @@ fn applied(replica: &RecoveredReplica, machines: &Machines) -> Option<Slot> {
 fn truncate_to_retention(
     log: &mut SegmentLog,
     replicas: &mut [RecoveredReplica],
-    machines: &Machines,
+    machines: &StateMachines,
     max_bytes: u64,
 ) -> Result<(), LogError> {
     let reader = log.reader();
@@ -234,7 +234,7 @@ fn persist_boot(log: &mut SegmentLog, node: &mut Node, effects: &mut Effects) ->
         Err(error) if error.is_rejection() => return Ok(()),
         Err(error) => return Err(error),
     }
-    (effects.writes, effects.presses) = (Vec::new(), false);
+    (effects.writes, effects.uses_reserve) = (Vec::new(), false);
     if let Some(write) = effects.write.take() {
         node.step(crate::clock::now(), Input::Synced { write }, effects);
     }
@@ -313,7 +313,7 @@ mod tests {
     use bytes::Bytes;
     use scatter_core::entry::{Entry, EntryClock, EntryKind};
     use scatter_core::group::{Configuration, GroupState};
-    use scatter_core::input::MachineReport;
+    use scatter_core::input::ApplyReport;
     use scatter_core::time::LogTime;
     use scatter_core::types::{
         Ballot, ClusterId, ConfigurationVersion, FeatureLevel, GroupId, Incarnation, ReplicaName, Version,
@@ -332,19 +332,19 @@ mod tests {
     }
 
     /// Returns the report of a state machine that has applied through slot `applied`.
-    fn machine(name: ReplicaName, applied: u64) -> Machines {
+    fn machine(name: ReplicaName, applied: u64) -> StateMachines {
         let configuration = Configuration { version: ConfigurationVersion(1), members: Vec::new() };
-        let report = MachineReport {
+        let report = ApplyReport {
             incarnation: name.incarnation,
             applied: Slot(applied),
-            stamp: Version(0),
+            revision: Version(0),
             log_time: LogTime(0),
             next_expiry: None,
             feature_level: FeatureLevel::FIRST,
             state: Arc::new(GroupState::genesis(ClusterId(1), name.group, configuration, LogTime(1))),
-            counted: true,
+            has_exact_counts: true,
         };
-        Machines { live: vec![(name, report)], merged: Vec::new() }
+        StateMachines { live: vec![(name, report)], merged: Vec::new() }
     }
 
     #[test]

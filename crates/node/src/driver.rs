@@ -40,8 +40,8 @@ use deferred_apply::DeferredApplies;
 use longest_iteration::LongestIteration;
 use reads::PendingReads;
 use scatter_core::durable::Write;
-use scatter_core::entry::Room;
-use scatter_core::readiness::CatchingUp;
+use scatter_core::entry::DiskSpace;
+use scatter_core::readiness::CatchUpTracker;
 use scatter_core::time::Instant;
 use scatter_core::types::{GroupId, NodeId, RequestId, WriteId};
 use scatter_core::{Effects, Input, Node};
@@ -165,8 +165,8 @@ pub struct Driver {
     far_routes_at: Instant,
     policy_runner: PolicyRunner,
     next_policy_run: Instant,
-    log_space: Room,
-    store_space: Room,
+    log_space: DiskSpace,
+    store_space: DiskSpace,
     /// True while the apply backlog or the log backlog is over its limit.
     store_lags: bool,
     /// See [`Input::Congested`].
@@ -180,7 +180,7 @@ pub struct Driver {
     transfers: BTreeMap<GroupId, LeadershipTransfer>,
     /// The earliest time at which an unhealthy node retries its leadership transfers.
     next_unhealthy_transfer: Option<Instant>,
-    catching_up: CatchingUp,
+    catching_up: CatchUpTracker,
     /// Limits how often problems with joining the cluster or finding leaders are logged.
     warning_timer: status_view::WarningTimer,
     exit_reason: Option<ExitReason>,
@@ -200,7 +200,7 @@ impl Driver {
     pub fn new(parts: DriverParts) -> SharedDriver {
         let write_pacer = WritePacer::new(parts.node.config().linger);
         let backpressure = Backpressure::new(parts.queue_bytes, parts.node.config().disk_stall);
-        let catching_up = CatchingUp::new(parts.node.groups());
+        let catching_up = CatchUpTracker::new(parts.node.groups());
         let mut driver = Self {
             node: parts.node,
             effects: Effects::default(),
@@ -237,8 +237,8 @@ impl Driver {
             far_routes_at: crate::clock::instant(),
             policy_runner: PolicyRunner::new(parts.policies, rand::random()),
             next_policy_run: crate::clock::instant(),
-            log_space: Room::Enough,
-            store_space: Room::Enough,
+            log_space: DiskSpace::Enough,
+            store_space: DiskSpace::Enough,
             store_lags: false,
             congested: false,
             draining: parts.draining,

@@ -6,8 +6,8 @@ use crate::storage::fsync::LogEvent;
 use crate::transport::Responder;
 use parking_lot::Mutex;
 use scatter_core::Input;
-use scatter_core::entry::Room;
-use scatter_core::ops::admin::Order;
+use scatter_core::entry::DiskSpace;
+use scatter_core::ops::admin::AdminOperation;
 use scatter_core::ops::claims::RecoveryOrder;
 use scatter_core::policy::Outcome;
 use scatter_core::ring::Key;
@@ -201,7 +201,7 @@ pub enum Event {
         /// The group that coordinates the operation.
         group: GroupId,
         /// The operation.
-        order: Order,
+        order: AdminOperation,
         /// The required range version of the group, if any.
         range_version: Option<RangeVersion>,
         /// The required source group and its range version, if any.
@@ -247,7 +247,7 @@ pub enum Event {
         address: String,
     },
     /// The disk space level of the data store has changed.
-    StoreSpace(Room),
+    StoreSpace(DiskSpace),
     /// Starts a graceful shutdown: the node transfers its leaderships and keeps serving.
     BeginShutdown,
     /// Finishes a graceful shutdown: the node rejects new writes and exits once the transfers are complete.

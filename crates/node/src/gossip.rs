@@ -7,7 +7,7 @@ use scatter_core::policy::{NodeHint, Usage};
 use scatter_core::time::Instant;
 use scatter_core::types::{FeatureLevel, GroupId, NodeId};
 use scatter_gossip::{
-    Counters, Flags, Gossip, Load, MAX_ZONES, Outgoing, Profile, Settings, StartError, State, ZoneTrip,
+    Counters, Flags, Gossip, Load, MAX_ZONES, Outgoing, Profile, Settings, StartError, State, ZoneRoundTrip,
 };
 use scatter_wire::{Identity, NodeInfo, NodeState};
 use std::collections::BTreeMap;
@@ -169,7 +169,7 @@ impl GossipState {
     }
 
     /// Returns the mean round-trip time to each zone.
-    fn trips(&self, round_trips: &BTreeMap<NodeId, Duration>) -> Vec<ZoneTrip> {
+    fn trips(&self, round_trips: &BTreeMap<NodeId, Duration>) -> Vec<ZoneRoundTrip> {
         let mut zones: BTreeMap<&str, Vec<Duration>> = BTreeMap::new();
         for node in self.gossip.nodes() {
             let zone = node.profile().map(|profile| profile.zone.as_str()).filter(|zone| !zone.is_empty());
@@ -179,7 +179,7 @@ impl GossipState {
         }
         let trip = |(zone, trips): (&str, Vec<Duration>)| {
             let mean = trips.iter().sum::<Duration>() / u32::try_from(trips.len()).unwrap_or(u32::MAX).max(1);
-            ZoneTrip { zone: zone.to_owned(), micros: u32::try_from(mean.as_micros()).unwrap_or(u32::MAX) }
+            ZoneRoundTrip { zone: zone.to_owned(), micros: u32::try_from(mean.as_micros()).unwrap_or(u32::MAX) }
         };
         zones.into_iter().take(MAX_ZONES).map(trip).collect()
     }
@@ -245,8 +245,8 @@ impl GossipState {
 }
 
 /// Returns true if the zone round-trip times have changed enough to be republished.
-fn have_changed(published: &[ZoneTrip], now: &[ZoneTrip]) -> bool {
-    let has_changed = |(published, now): (&ZoneTrip, &ZoneTrip)| {
+fn have_changed(published: &[ZoneRoundTrip], now: &[ZoneRoundTrip]) -> bool {
+    let has_changed = |(published, now): (&ZoneRoundTrip, &ZoneRoundTrip)| {
         let threshold = TRIP_CHANGE_MICROS.max(published.micros / TRIP_CHANGE_DIVISOR);
         published.zone != now.zone || published.micros.abs_diff(now.micros) > threshold
     };
@@ -295,8 +295,8 @@ fn load(serving: &ServingState, own: LocalStatus, uptime: Duration) -> Load {
 mod tests {
     use super::*;
 
-    fn trips(of: &[(&str, u32)]) -> Vec<ZoneTrip> {
-        of.iter().map(|(zone, micros)| ZoneTrip { zone: (*zone).to_owned(), micros: *micros }).collect()
+    fn trips(of: &[(&str, u32)]) -> Vec<ZoneRoundTrip> {
+        of.iter().map(|(zone, micros)| ZoneRoundTrip { zone: (*zone).to_owned(), micros: *micros }).collect()
     }
 
     #[test]

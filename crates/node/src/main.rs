@@ -21,8 +21,8 @@ use scatter_node::storage::fsync::{LogHandle, LogThreadSettings};
 use scatter_node::storage::rocks::reclaim;
 use scatter_node::transport::{Transport, TransportConfig, TransportMetrics};
 use scatter_node::{advertise, apply, metrics, status};
-use scatter_service::http::{Readiness, ServerMetrics, Site, bind, serve};
-use scatter_service::{Flag, Guard, Process, Program, Shutdown, process};
+use scatter_service::http::{CommonHandler, Readiness, ServerMetrics, bind, serve};
+use scatter_service::{Flag, Process, Program, SecurityContext, Shutdown, process};
 use scatter_wire::{Dialler, Identity};
 use startup_http::{StartupHandler, StartupStatus};
 use std::net::SocketAddr;
@@ -56,11 +56,11 @@ fn main() -> ExitCode {
 }
 
 async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure> {
-    let guard = Guard::start(settings.guarded()).await?;
+    let guard = SecurityContext::start(settings.guarded()).await?;
     let dialler = Dialler::default().with_tls(guard.tls().clone());
     let listener = tokio::select! {
         bound = bind(&settings.http.listen, "http.listen") => {
-            bound?.with_other_files(settings.other_files()).with_guard(guard.clone())
+            bound?.with_reserved_files(settings.other_files()).with_security(guard.clone())
         }
         () = process.shutdown.requested() => return Ok(()),
     };
@@ -69,7 +69,7 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
     guard.register(&registry)?;
     let document = openapi(&process.program, &status::paths());
     let site = |readiness| {
-        Site::new(
+        CommonHandler::new(
             &process.program,
             registry.clone(),
             guard.readiness(readiness),
@@ -106,7 +106,7 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
         }
     };
     startup.set("finishing startup");
-    booted.node.is_reached_at(settings.peer_address());
+    booted.node.set_advertised_address(settings.peer_address());
     let identity = identity(&settings, &booted);
     tracing::info!(node = %identity.node, boot = identity.boot, "started");
     let serving =

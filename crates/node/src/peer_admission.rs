@@ -18,8 +18,8 @@ impl PeerAdmission {
             let reason = match error {
                 HelloError::OtherCluster => RefusedReason::OtherCluster,
                 HelloError::OtherNode => RefusedReason::OtherNode,
-                HelloError::RolledBack => RefusedReason::OldBoot,
-                HelloError::Condemned => RefusedReason::Condemned,
+                HelloError::RolledBack => RefusedReason::RolledBackDisk,
+                HelloError::Fenced => RefusedReason::Fenced,
                 // The problem is local, so the peer may retry with another node.
                 HelloError::GivenUp | HelloError::Unrecorded => RefusedReason::Busy,
             };
@@ -53,7 +53,7 @@ impl Gatekeeper for PeerAdmission {
         if refused.reason == RefusedReason::OtherNode {
             self.0.borrow().on_wrong_node(address);
         }
-        if refused.reason.gives_up_id() {
+        if refused.reason.invalidates_node_id() {
             self.0.borrow_mut().on_rollback_detected(NodeId(0));
         }
     }

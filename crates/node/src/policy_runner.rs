@@ -6,7 +6,7 @@ use crate::events::{Event, Inbox, Waiter};
 use crate::gossip::GossipState;
 use crate::serving::{ReplicaView, ServingState};
 use scatter_core::node::Node;
-use scatter_core::ops::admin::{Order, Side};
+use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::policy::{
     Absences, Action, Boundary, Command, Decision, Host, LedGroup, NodeHint, Outcome, POLL_INTERVAL, Proposal,
     RoundTrips, Runner, Sampler, Settings,
@@ -62,7 +62,7 @@ pub struct DecisionLog {
 impl DecisionLog {
     /// Adds a record and returns true if it is new. A repeated informational decision replaces its previous record.
     fn add(&mut self, record: DecisionRecord) -> bool {
-        let is_repeat = !record.proposal.action.is_order()
+        let is_repeat = !record.proposal.action.is_actionable()
             && self
                 .records
                 .iter_mut()
@@ -84,7 +84,7 @@ impl DecisionLog {
     /// Sets the outcome of the group's running action and returns that action.
     fn on_finished(&mut self, group: GroupId, outcome: String) -> Option<&Action> {
         let open = |record: &&mut DecisionRecord| {
-            record.group == group && record.outcome.is_none() && record.proposal.action.is_order()
+            record.group == group && record.outcome.is_none() && record.proposal.action.is_actionable()
         };
         let record = self.records.iter_mut().rev().find(open)?;
         record.outcome = Some(outcome);
@@ -239,7 +239,7 @@ pub async fn execute(serving: &Arc<ServingState>, inbox: &Inbox, command: GroupC
     match answer.await {
         Ok(Ok(ReplyBody::Administered { .. })) => (Outcome::Done, "done".to_owned()),
         // A rejected membership change may succeed with another node. Other commands would just fail again.
-        Ok(Ok(ReplyBody::Refused { refusal, .. })) if is_change => (Outcome::Refused, describe(refusal)),
+        Ok(Ok(ReplyBody::Refused { refusal, .. })) if is_change => (Outcome::Rejected, describe(refusal)),
         Ok(Ok(ReplyBody::Refused { refusal, .. })) => (Outcome::Failed, describe(refusal)),
         Ok(Ok(_)) | Ok(Err(_)) | Err(_) => (Outcome::Failed, "no reply".to_owned()),
     }
@@ -264,7 +264,7 @@ async fn event(
             return Ok(Event::ChangeMembers { group, add, remove, version: Some(version), waiter });
         }
         Command::TransferLeader { to } => return Ok(Event::TransferLeader { group, to: Some(to), waiter }),
-        Command::Merge => (Order::TakeOver { from: Side::Successor, boundary: None }, None),
+        Command::Merge => (AdminOperation::Transfer { from: Side::Successor, boundary: None }, None),
         Command::Cut { boundary, from, range_version } => {
             let at = match boundary {
                 Boundary::At(at) => at,

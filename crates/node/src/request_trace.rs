@@ -86,8 +86,8 @@ impl TracedWaiter {
 
     /// Records one span for the request, with a child span for each step of non-zero duration.
     fn record(&self, parent: Context, times: &Times, body: &ReplyBody) {
-        let mut whole = Span::part(parent, self.what, self.arrived, times.total());
-        whole.kind = Kind::Asked;
+        let mut whole = Span::child(parent, self.what, self.arrived, times.total());
+        whole.kind = Kind::Server;
         whole.attributes =
             vec![("scatter.request_id", self.trace.id.to_string()), ("scatter.answer", answer(body).to_owned())];
         let context = whole.context;
@@ -95,7 +95,7 @@ impl TracedWaiter {
         let mut begun = self.arrived;
         for (step, took) in times.steps() {
             if took > Duration::ZERO {
-                record(Span::part(context, step, begun, took));
+                record(Span::child(context, step, begun, took));
             }
             begun += took;
         }

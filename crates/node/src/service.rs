@@ -158,7 +158,7 @@ impl NodeService {
         };
         let leader = self.serving.leadership.load().get(&replica.group).and_then(|leadership| leadership.leader);
         // Only an up-to-date leader can tell that a batch spans groups. Another replica may have an unapplied merge.
-        let is_current_leader = leader == Some(self.identity.node) && replica.gate.settled();
+        let is_current_leader = leader == Some(self.identity.node) && replica.gate.has_applied_floor();
         if is_current_leader && spans_groups(&replica, &keys) {
             let service = self.clone();
             tokio::spawn(async move { service.write_spanning(replica.group, bytes, waiter).await });

@@ -17,17 +17,17 @@ use crate::storage::rocks::{CacheReader, RocksStore};
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
 use scatter_core::command::Found;
-use scatter_core::group::read_gate::{Glance, ReadGate};
+use scatter_core::group::read_gate::{ReadGate, ReadPermit};
 use scatter_core::group::{Configuration, Descriptor, Links, TabletMap};
 use scatter_core::node::ReplicaStatus;
-use scatter_core::ops::neighbour_probes::Looked;
-use scatter_core::ops::{OperationId, Pending, Recovered};
+use scatter_core::ops::neighbour_probes::ProbeCounts;
+use scatter_core::ops::{OperationId, Pending, RecoveryRecord};
 use scatter_core::ring::routing::{MAX_NODE_ROUTES, RoutingTable};
 use scatter_core::ring::{Key, KeyRange, Position};
 use scatter_core::store::StoreError;
 use scatter_core::types::{Ballot, ClusterId, GroupId, NodeId, RangeVersion, Version};
 use scatter_gossip::Counters;
-use scatter_service::Guard;
+use scatter_service::SecurityContext;
 use scatter_wire::{Epoch, NodeInfo, PendingInfo, ReadSource};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -79,7 +79,7 @@ pub struct ReplicaView {
     /// The groups most recently merged into this group.
     pub absorbed: Vec<GroupId>,
     /// The most recent unsafe recoveries that led to this group.
-    pub recovered: Vec<Recovered>,
+    pub recovered: Vec<RecoveryRecord>,
     /// The tablets that store the readable part of the range.
     pub tablets: TabletMap,
     /// The gate that decides whether the replica may serve a read.
@@ -109,10 +109,10 @@ impl PendingOperation {
     /// Describes `pending`, which this replica first saw at `since`.
     #[must_use]
     pub fn new(pending: &Pending, since: std::time::Instant) -> Self {
-        let (takeover, operation) = (pending.takeover(), pending.operation());
+        let (takeover, operation) = (pending.transfer(), pending.operation());
         let (is_target, other) = match pending {
-            Pending::Gains { .. } => (true, takeover.loser),
-            Pending::Loses { .. } => (false, operation.coordinator),
+            Pending::Target { .. } => (true, takeover.source),
+            Pending::Source { .. } => (false, operation.coordinator),
         };
         Self { operation, is_target, other, merge: takeover.merge, moving: takeover.moving.clone(), since }
     }
@@ -283,7 +283,7 @@ pub struct NodeView {
     /// The number of far links held by local leaders.
     pub far_links: usize,
     /// The neighbour probe counters of local leaders.
-    pub probes: Looked,
+    pub probes: ProbeCounts,
     /// The load of the node.
     pub load: crate::resources::NodeLoad,
     /// The gossip counters.
@@ -311,7 +311,7 @@ pub struct ServingState {
     /// The setting `policy.min_size`: the minimum number of voters per group.
     pub min_size: usize,
     /// The TLS and authentication state.
-    pub guard: Guard,
+    pub guard: SecurityContext,
     /// When the process began to serve.
     pub since: std::time::Instant,
 }
@@ -319,7 +319,7 @@ pub struct ServingState {
 impl ServingState {
     /// Creates the shared state with no replicas.
     #[must_use]
-    pub fn new(store: RocksStore, counts: NodeCounts, min_size: usize, guard: Guard) -> Self {
+    pub fn new(store: RocksStore, counts: NodeCounts, min_size: usize, guard: SecurityContext) -> Self {
         Self {
             store,
             disk_reads: DiskReads::default(),
@@ -396,7 +396,7 @@ impl ServingState {
         key: &Key,
         depth: ReadDepth,
     ) -> Result<Option<Found>, ReadError> {
-        let permit = replica.gate.glance_at_rest().ok_or(ReadError::NotPermitted)?;
+        let permit = replica.gate.permit_without_lease().ok_or(ReadError::NotPermitted)?;
         self.look_up(replica, key, depth, permit)
     }
 
@@ -409,7 +409,7 @@ impl ServingState {
         max_age: Option<Duration>,
         depth: ReadDepth,
     ) -> Result<StaleRead, ReadError> {
-        let permit = replica.gate.glance_at_rest().ok_or(ReadError::NotPermitted)?;
+        let permit = replica.gate.permit_without_lease().ok_or(ReadError::NotPermitted)?;
         let fresh = replica.gate.fresh();
         let found = self.look_up(replica, key, depth, permit)?;
         let age = fresh.map(|at| crate::clock::instant().since(at));
@@ -425,7 +425,7 @@ impl ServingState {
         replica: &ReplicaView,
         key: &Key,
         depth: ReadDepth,
-        permit: Glance,
+        permit: ReadPermit,
     ) -> Result<Option<Found>, ReadError> {
         if !self.is_current(replica) {
             return Err(ReadError::NotPermitted);

@@ -9,7 +9,7 @@ use scatter_core::group::MAX_MEMBERS;
 use scatter_core::policy::{self, Switches};
 use scatter_core::{Config, ReadMode};
 use scatter_service::http::HttpSettings;
-use scatter_service::{Address, Guarded, LogSettings, Settings, TraceSettings, Unacceptable};
+use scatter_service::{Address, InvalidSetting, LogSettings, SecuritySettings, Settings, TraceSettings};
 use scatter_tls::TlsSettings;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -183,15 +183,15 @@ impl Settings for NodeSettings {
     }
 
     fn drain(&self) -> Duration {
-        self.http.ending()
+        self.http.shutdown_timeout()
     }
 
-    fn check(&self) -> Result<(), Unacceptable> {
+    fn check(&self) -> Result<(), InvalidSetting> {
         self.http.check()?;
         self.guarded().check()?;
         self.api().check()?;
         let consensus = &self.consensus;
-        let within = Unacceptable::unless_within;
+        let within = InvalidSetting::check_range;
         let share_or_within = |key, value, allowed| if value == 0 { Ok(()) } else { within(key, value, allowed) };
         share_or_within("node.memory_bytes", self.node.memory_bytes, memory::MIN_BYTES..=1 << 46)?;
         within("storage.index_bytes", self.storage.index_bytes as u64, 0..=1 << 44)?;
@@ -236,14 +236,14 @@ impl Settings for NodeSettings {
         let max = policy.split_operations_per_second / 2;
         within("policy.merge_operations_per_second", policy.merge_operations_per_second, 0..=max)?;
         if let Err(error) = self.policies().policy.check() {
-            return Err(Unacceptable { key: "policy", problem: error.to_string() });
+            return Err(InvalidSetting { key: "policy", problem: error.to_string() });
         }
         if self.cluster.name.is_empty() || self.cluster.name.len() > 64 {
-            return Err(Unacceptable { key: "cluster.name", problem: "must be 1 to 64 bytes long".to_owned() });
+            return Err(InvalidSetting { key: "cluster.name", problem: "must be 1 to 64 bytes long".to_owned() });
         }
         if self.cluster.founders.is_empty() && self.cluster.seeds.is_empty() {
             let problem = "set founders to bootstrap a cluster, or seeds to join one".to_owned();
-            return Err(Unacceptable { key: "cluster.seeds", problem });
+            return Err(InvalidSetting { key: "cluster.seeds", problem });
         }
         Ok(())
     }
@@ -252,8 +252,8 @@ impl Settings for NodeSettings {
 impl NodeSettings {
     /// Returns the TLS and authentication settings.
     #[must_use]
-    pub fn guarded(&self) -> Guarded<'_> {
-        Guarded {
+    pub fn guarded(&self) -> SecuritySettings<'_> {
+        SecuritySettings {
             tls: &self.tls,
             auth: &self.auth,
             cluster: &self.cluster.name,
@@ -374,7 +374,7 @@ impl NodeSettings {
             queue_bytes: MemoryBudget::of(self).commands,
             log_memory_bytes: consensus.log_memory_bytes,
             log_retain_slots: consensus.log_retain_slots,
-            look_around: Duration::from_millis(consensus.look_around_ms),
+            probe_interval: Duration::from_millis(consensus.look_around_ms),
             snapshot_chunk_bytes: self.storage.snapshot_chunk_bytes,
             max_incoming: usize::try_from(self.policy.max_incoming_per_node).unwrap_or(usize::MAX),
             ..Config::default()
@@ -400,7 +400,7 @@ pub(crate) mod tests {
 
     #[test]
     fn default_shutdown_fits_docker_stop_timeout() {
-        assert!(sample().drain() + scatter_service::process::GRACE < Duration::from_secs(10));
+        assert!(sample().drain() + scatter_service::process::EXIT_GRACE_PERIOD < Duration::from_secs(10));
     }
 
     #[test]

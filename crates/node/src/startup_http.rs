@@ -5,7 +5,7 @@ use axum::http::{Method, Request, Response};
 use parking_lot::Mutex;
 use scatter_api::{Api, Backend};
 use scatter_auth::Caller;
-use scatter_service::http::{Body, Handler, Readiness, RequestBody, Site};
+use scatter_service::http::{Body, CommonHandler, Handler, Readiness, RequestBody};
 use scatter_service::{Kind, Problem, WriteOutcome};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -25,7 +25,7 @@ impl StartupStatus {
     /// Updates the description and passes it to the service manager.
     pub(crate) fn set(&self, step: &str) {
         step.clone_into(&mut self.0.lock());
-        scatter_service::notify::waits(step);
+        scatter_service::notify::set_status(step);
     }
 
     /// Returns a readiness check that always fails with the current description.
@@ -37,14 +37,14 @@ impl StartupStatus {
 
 /// An HTTP handler that serves only the common routes, such as `/livez`, until the data API is ready.
 pub(crate) struct StartupHandler<B> {
-    starting: Site,
+    starting: CommonHandler,
     status: StartupStatus,
     api: OnceLock<Api<B>>,
 }
 
 impl<B: Backend> StartupHandler<B> {
     /// Creates a handler that serves `starting` until [`Self::open`] is called.
-    pub(crate) fn new(starting: Site, status: StartupStatus) -> Self {
+    pub(crate) fn new(starting: CommonHandler, status: StartupStatus) -> Self {
         Self { starting, status, api: OnceLock::new() }
     }
 

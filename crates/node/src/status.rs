@@ -7,9 +7,9 @@ use crate::serving::{PendingOperation, ReplicaView, ServingState};
 use axum::extract::State;
 use axum::response::IntoResponse;
 use axum::routing::get;
-use scatter_auth::Need;
+use scatter_auth::Permission;
 use scatter_core::group::{Configuration, Link, Links, Role};
-use scatter_core::ops::Recovered;
+use scatter_core::ops::RecoveryRecord;
 use scatter_core::policy::{Action, BUSY_PERMILLE, HotSpot, Measure, Side};
 use scatter_core::types::NodeId;
 use scatter_service::http::Routes;
@@ -223,13 +223,13 @@ fn links(links: &Links) -> Value {
 }
 
 /// Returns the record of an unsafe recovery as JSON.
-fn recovered(recovered: &Recovered) -> Value {
+fn recovered(recovered: &RecoveryRecord) -> Value {
     json!({
         "from": recovered.group.to_string(),
         "at_slot": recovered.at.0,
         "log_time_micros": recovered.log_time.0,
         "survivors": names(&recovered.survivors),
-        "condemned": names(&recovered.condemned),
+        "condemned": names(&recovered.fenced),
     })
 }
 
@@ -263,7 +263,7 @@ fn members(configuration: &Configuration) -> Value {
 /// Returns the node's routes other than the data API.
 pub fn routes(serving: Arc<ServingState>, identity: Identity) -> Routes {
     let state = (serving, Arc::new(identity));
-    Routes::default().route("/v1/status", Need::Status, get(show)).with_state(state)
+    Routes::default().route("/v1/status", Permission::Status, get(show)).with_state(state)
 }
 
 async fn show(State((serving, identity)): State<(Arc<ServingState>, Arc<Identity>)>) -> impl IntoResponse {

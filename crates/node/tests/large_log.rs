@@ -5,7 +5,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use bytes::Bytes;
-use scatter_core::applier::Stage;
+use scatter_core::applier::Applier;
 use scatter_core::codec::Encode;
 use scatter_core::command::{Command, Condition, Operation};
 use scatter_core::group::Limits;
@@ -13,7 +13,7 @@ use scatter_core::ring::Key;
 use scatter_core::store::Store;
 use scatter_core::time::Now;
 use scatter_core::types::{GroupId, NodeId, RequestId, Slot};
-use scatter_core::{Boot, Config, Effects, Input, Node, Origin};
+use scatter_core::{Boot, BootstrapConfig, Config, Effects, Input, Node};
 use scatter_node::boot::{BootedNode, boot};
 use scatter_node::settings::NodeSettings;
 use scatter_node::storage::log::{Log, LogSettings, SegmentLog};
@@ -61,13 +61,13 @@ struct Host {
     effects: Effects,
     log: SegmentLog,
     store: RocksStore,
-    applier: Stage<RocksStore>,
+    applier: Applier<RocksStore>,
     now: Now,
     requests: u64,
 }
 
 impl Host {
-    fn new(node: Node, effects: Effects, log: SegmentLog, store: RocksStore, applier: Stage<RocksStore>) -> Self {
+    fn new(node: Node, effects: Effects, log: SegmentLog, store: RocksStore, applier: Applier<RocksStore>) -> Self {
         let mut host = Self { node, effects, log, store, applier, now: scatter_node::clock::now(), requests: 0 };
         host.execute_effects();
         host
@@ -90,8 +90,8 @@ impl Host {
             for apply in &effects.applies {
                 inputs.extend(self.applier.apply(apply).unwrap().inputs);
             }
-            for order in &effects.orders {
-                inputs.extend(self.applier.order(order, self.now.instant).unwrap().inputs);
+            for order in &effects.tasks {
+                inputs.extend(self.applier.execute(order, self.now.instant).unwrap().inputs);
             }
             for input in inputs {
                 self.node.step(self.now, input, &mut self.effects);
@@ -132,7 +132,7 @@ impl Host {
     }
 
     fn flush(&mut self) {
-        let marks = self.applier.marks();
+        let marks = self.applier.applied_slots();
         self.store.flush().unwrap();
         for (group, slot) in marks {
             self.step(Input::Flushed { group, slot });
@@ -140,7 +140,7 @@ impl Host {
     }
 
     fn applied(&self) -> Slot {
-        self.applier.marks()[0].1
+        self.applier.applied_slots()[0].1
     }
 }
 
@@ -198,9 +198,9 @@ fn log_retention_is_bounded_by_bytes() {
     let store = RocksStore::open(&directory.path().join("store"), &RocksSettings::default()).unwrap();
     let config = Config { log_retain_bytes: 10 * MEBIBYTE, ..Config::default() };
     let applier =
-        Stage::open(store.clone(), Limits::default(), &Default::default(), 1, config.snapshot_patience).unwrap();
+        Applier::open(store.clone(), Limits::default(), &Default::default(), 1, config.snapshot_timeout).unwrap();
     let own = "127.0.0.1:7001".to_owned();
-    let origin = Origin { address: own.clone(), founders: vec![own], seeds: Vec::new() };
+    let origin = BootstrapConfig { address: own.clone(), founders: vec![own], seeds: Vec::new() };
     let boot = Boot { fresh_id: NodeId(1), nonce: 1, seed: 1, origin };
     let now = scatter_node::clock::now();
     let (node, effects) = Node::recover(config, boot, recovered, applier.reports(), now).unwrap();

@@ -49,7 +49,7 @@ impl Address {
 
     /// Returns true for a wildcard address (`0.0.0.0` or `::`), which can be bound but not advertised.
     #[must_use]
-    pub fn is_everywhere(&self) -> bool {
+    pub fn is_wildcard(&self) -> bool {
         self.host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified())
     }
 
@@ -179,7 +179,7 @@ mod tests {
     #[test]
     fn detects_wildcard_addresses() {
         for (text, expected) in [("0.0.0.0:1", true), ("[::]:1", true), ("127.0.0.1:1", false), ("node-1:1", false)] {
-            assert_eq!(text.parse::<Address>().expect("an address").is_everywhere(), expected, "{text}");
+            assert_eq!(text.parse::<Address>().expect("an address").is_wildcard(), expected, "{text}");
         }
     }
 

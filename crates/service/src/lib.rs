@@ -1,5 +1,5 @@
 //! The framework shared by all Scatter server programs: settings, logging, signals, metrics, tracing, error replies and
-//! the HTTP server. [`Guard`] holds the TLS and authentication state.
+//! the HTTP server. [`SecurityContext`] holds the TLS and authentication state.
 //!
 //! A program's `main` calls [`process::run`] with a [`Program`] and a [`Settings`] type, and then serves an
 //! [`http::Handler`]. [`http::Site`] handles the common routes (`/livez`, `/readyz`, `/metrics`, `/version`,
@@ -8,7 +8,6 @@
 pub mod address;
 pub mod check;
 pub mod configuration;
-pub mod guard;
 pub mod http;
 pub mod log;
 pub mod metrics;
@@ -16,16 +15,17 @@ pub mod notify;
 pub mod problem;
 pub mod process;
 mod program;
+pub mod security;
 mod shutdown;
 pub mod trace;
 
 pub use address::Address;
-pub use configuration::{Settings, Unacceptable};
-pub use guard::{Guard, Guarded};
+pub use configuration::{InvalidSetting, Settings};
 pub use log::LogSettings;
 pub use problem::{Kind, Problem, WriteOutcome};
 pub use process::Process;
 pub use program::{Flag, Program};
+pub use security::{SecurityContext, SecuritySettings};
 pub use shutdown::Shutdown;
 pub use trace::TraceSettings;
 

@@ -7,7 +7,7 @@ mod sampled;
 mod sharded;
 
 pub use reference::check_reference;
-pub use sampled::{Reading, Sampled, Spread};
+pub use sampled::{HistogramSnapshot, SampledMetric, SamplingCollector};
 pub use sharded::{Counters, Durations, Sizes};
 
 use crate::trace::Counts;
@@ -17,20 +17,22 @@ use crate::trace::Counts;
 #[must_use]
 pub fn registry() -> prometheus::Registry {
     let registry = prometheus::Registry::new();
-    let lost = Reading::counter(
+    let lost = SampledMetric::counter(
         "scatter_log_lines_dropped_total",
         "Log lines that could not be written to standard error.",
         |dropped: &u64| *dropped as f64,
     );
     // This crate's version is also the program's version, because the workspace has only one.
-    let build =
-        Reading::gauges("scatter_build_info", "Always 1. The label holds the running version.", "version", |_| {
-            vec![(env!("CARGO_PKG_VERSION").to_owned(), 1.0)]
-        });
+    let build = SampledMetric::gauges(
+        "scatter_build_info",
+        "Always 1. The label holds the running version.",
+        "version",
+        |_| vec![(env!("CARGO_PKG_VERSION").to_owned(), 1.0)],
+    );
     let registered = registry
         .register(Box::new(process::OwnProcess::new()))
-        .and_then(|()| Sampled::register(&registry, vec![build, lost], crate::log::dropped))
-        .and_then(|()| Sampled::register(&registry, spans(), crate::trace::counts));
+        .and_then(|()| SamplingCollector::register(&registry, vec![build, lost], crate::log::dropped))
+        .and_then(|()| SamplingCollector::register(&registry, spans(), crate::trace::counts));
     if let Err(error) = registered {
         tracing::warn!(%error, "cannot register the process metrics");
     }
@@ -38,14 +40,14 @@ pub fn registry() -> prometheus::Registry {
 }
 
 /// Returns the counters of sent and dropped spans.
-fn spans() -> Vec<Reading<Counts>> {
+fn spans() -> Vec<SampledMetric<Counts>> {
     vec![
-        Reading::counter(
+        SampledMetric::counter(
             "scatter_trace_spans_sent_total",
             "Spans accepted by the collector at `trace.otlp`.",
             |counts: &Counts| counts.sent as f64,
         ),
-        Reading::counter(
+        SampledMetric::counter(
             "scatter_trace_spans_dropped_total",
             "Spans dropped because the export failed or the queue was full.",
             |counts: &Counts| counts.dropped as f64,

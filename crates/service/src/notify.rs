@@ -16,7 +16,7 @@ pub fn ready() {
 }
 
 /// Sets the line that `systemctl status` shows, to explain what startup is waiting for.
-pub fn waits(status: &str) {
+pub fn set_status(status: &str) {
     notify(&format!("STATUS={}", status.replace('\n', " ")));
 }
 

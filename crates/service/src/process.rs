@@ -1,7 +1,7 @@
 //! The process lifecycle: loads settings, starts logging and the runtime, handles signals, and sets the exit code.
 
 use crate::check::{Probe, check};
-use crate::configuration::{self, Loaded, Settings};
+use crate::configuration::{self, Invocation, Settings};
 use crate::{Program, Shutdown, log, trace};
 use std::future::Future;
 use std::io::{self, Write as _};
@@ -13,7 +13,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// The extra time after the drain timeout before the process exits regardless. With the default drain timeout, the
 /// total stays below the 10 s after which Docker sends SIGKILL.
-pub const GRACE: Duration = Duration::from_secs(4);
+pub const EXIT_GRACE_PERIOD: Duration = Duration::from_secs(4);
 
 /// The exit code for invalid settings or an invalid command line.
 const EXIT_USAGE: u8 = 2;
@@ -54,9 +54,9 @@ where
     ignore_signals();
     restrict_umask();
     let code = match configuration::load::<T>(&program, std::env::args_os(), std::env::vars_os()) {
-        Ok(Loaded::Run(settings)) => run_with(program, *settings, main),
-        Ok(Loaded::Check(settings, probe)) => run_check(program, &*settings, probe),
-        Ok(Loaded::Print(text)) => print(program, &text),
+        Ok(Invocation::Run(settings)) => run_with(program, *settings, main),
+        Ok(Invocation::Check(settings, probe)) => run_check(program, &*settings, probe),
+        Ok(Invocation::Print(text)) => print(program, &text),
         Err(error) => {
             log::write_raw(&format!("{}: {error}", program.name));
             ExitCode::from(EXIT_USAGE)
@@ -139,7 +139,7 @@ where
     let drain = settings.drain();
     let overdue = async {
         shutdown.requested().await;
-        tokio::time::sleep(drain + GRACE).await;
+        tokio::time::sleep(drain + EXIT_GRACE_PERIOD).await;
     };
     let process = Process { program, shutdown: shutdown.clone() };
     tokio::select! {

@@ -1,6 +1,6 @@
 //! Checks the memory cost of 10,000 idle connections. The test has its own binary because it measures process memory.
 
-use scatter_service::http::{HttpSettings, ServerMetrics, Site, bind, serve};
+use scatter_service::http::{CommonHandler, HttpSettings, ServerMetrics, bind, serve};
 use scatter_service::{Program, Shutdown, metrics};
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -41,7 +41,7 @@ fn start() -> SocketAddr {
                 HttpSettings { listen: "127.0.0.1:0".parse().expect("an address"), ..HttpSettings::default() };
             let registry = metrics::registry();
             let server_metrics = ServerMetrics::register(&registry).expect("metrics");
-            let common = Site::new(&PROGRAM, registry, Arc::new(|| Ok(())), "{}", Shutdown::new());
+            let common = CommonHandler::new(&PROGRAM, registry, Arc::new(|| Ok(())), "{}", Shutdown::new());
             let listener = bind(&settings.listen, "http.listen").await.expect("bound");
             sender.send(listener.local_address()).expect("the receiver is alive");
             serve(listener, &settings, server_metrics, Arc::new(common), Shutdown::new()).await;

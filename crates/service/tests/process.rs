@@ -1,8 +1,8 @@
 //! Tests the exit codes, output and signal handling of a real process. The binary starts itself with
 //! `PROCESS_TEST_CHILD` set, and then acts as the program under test.
 
-use scatter_service::http::{HttpSettings, Routes, ServerMetrics, Site, bind, serve};
-use scatter_service::{LogSettings, Process, Program, Settings, TraceSettings, Unacceptable, metrics, process};
+use scatter_service::http::{CommonHandler, HttpSettings, Routes, ServerMetrics, bind, serve};
+use scatter_service::{InvalidSetting, LogSettings, Process, Program, Settings, TraceSettings, metrics, process};
 use serde::Deserialize;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
@@ -44,10 +44,10 @@ impl Settings for ChildSettings {
     }
 
     fn drain(&self) -> Duration {
-        self.http.ending()
+        self.http.shutdown_timeout()
     }
 
-    fn check(&self) -> Result<(), Unacceptable> {
+    fn check(&self) -> Result<(), InvalidSetting> {
         self.http.check()
     }
 }
@@ -57,7 +57,7 @@ async fn child(settings: ChildSettings, process: Process) -> Result<(), Box<dyn 
     let server_metrics = ServerMetrics::register(&registry)?;
     let router = Routes::default().route(
         "/slow",
-        scatter_auth::Need::Nothing,
+        scatter_auth::Permission::Public,
         axum::routing::get(async || {
             tokio::time::sleep(Duration::from_millis(300)).await;
             "slow"
@@ -67,9 +67,9 @@ async fn child(settings: ChildSettings, process: Process) -> Result<(), Box<dyn 
         let thread = std::thread::Builder::new().name("unlucky".to_owned()).spawn(|| panic!("test panic"));
         format!("{}", thread.is_ok_and(|thread| thread.join().is_err()))
     });
-    let router = router.route("/panic", scatter_auth::Need::Nothing, panics);
-    let common = Site::new(&process.program, registry, Arc::new(|| Ok(())), "{}", process.shutdown.clone());
-    let listener = bind(&settings.http.listen, "http.listen").await?.with_other_files(RESERVED_FILES);
+    let router = router.route("/panic", scatter_auth::Permission::Public, panics);
+    let common = CommonHandler::new(&process.program, registry, Arc::new(|| Ok(())), "{}", process.shutdown.clone());
+    let listener = bind(&settings.http.listen, "http.listen").await?.with_reserved_files(RESERVED_FILES);
     let common = Arc::new(common.with_routes(router));
     serve(listener, &settings.http, server_metrics, common, process.shutdown).await;
     Ok(())

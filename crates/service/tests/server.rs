@@ -3,9 +3,11 @@
 use futures::{StreamExt as _, stream};
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
-use scatter_auth::{Auth, AuthSettings, Caller, Mode, Need, Order};
-use scatter_service::http::{Body, Handler, HttpSettings, RequestBody, Routes, ServerMetrics, Site, bind, serve};
-use scatter_service::{Address, Guard, Program, Shutdown, metrics};
+use scatter_auth::{AdminOperation, Auth, AuthSettings, Caller, Mode, Permission};
+use scatter_service::http::{
+    Body, CommonHandler, Handler, HttpSettings, RequestBody, Routes, ServerMetrics, bind, serve,
+};
+use scatter_service::{Address, Program, SecurityContext, Shutdown, metrics};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A handler with extra test routes. `/wait` blocks until the test releases it, and `/big` returns 64 MiB.
 struct TestHandler {
-    common: Site,
+    common: CommonHandler,
     entered: Semaphore,
     go: Semaphore,
 }
@@ -53,23 +55,23 @@ struct Server {
 }
 
 async fn start(change: impl FnOnce(&mut HttpSettings)) -> Server {
-    start_secured(Guard::default(), change).await
+    start_secured(SecurityContext::default(), change).await
 }
 
-async fn start_secured(security: Guard, change: impl FnOnce(&mut HttpSettings)) -> Server {
+async fn start_secured(security: SecurityContext, change: impl FnOnce(&mut HttpSettings)) -> Server {
     let mut settings = HttpSettings { listen: "127.0.0.1:0".parse().expect("an address"), ..HttpSettings::default() };
     change(&mut settings);
     let registry = metrics::registry();
     let server_metrics = ServerMetrics::register(&registry).expect("metrics");
     let shutdown = Shutdown::new();
     let router = Routes::default()
-        .route("/echo", Need::Name, axum::routing::post(async |body: bytes::Bytes| body))
-        .route("/split", Need::Order(Order::Split), axum::routing::post(async || "done"));
-    let common = Site::new(&PROGRAM, registry, Arc::new(|| Ok(())), "{}", shutdown.clone())
+        .route("/echo", Permission::Authenticated, axum::routing::post(async |body: bytes::Bytes| body))
+        .route("/split", Permission::AdminOperation(AdminOperation::Split), axum::routing::post(async || "done"));
+    let common = CommonHandler::new(&PROGRAM, registry, Arc::new(|| Ok(())), "{}", shutdown.clone())
         .with_routes(router)
         .with_body_idle(Duration::from_millis(settings.body_idle_ms));
     let test = Arc::new(TestHandler { common, entered: Semaphore::new(0), go: Semaphore::new(0) });
-    let listener = bind(&settings.listen, "http.listen").await.expect("bound").with_guard(security);
+    let listener = bind(&settings.listen, "http.listen").await.expect("bound").with_security(security);
     let address = listener.local_address();
     let task = tokio::spawn({
         let (test, shutdown) = (Arc::clone(&test), shutdown.clone());
@@ -470,11 +472,11 @@ async fn full_server_evicts_a_stalled_connection() {
 }
 
 /// Returns an auth setup that lets anonymous clients run one split at a time and nothing else.
-fn split_only_auth(file: &tempfile::NamedTempFile) -> Guard {
+fn split_only_auth(file: &tempfile::NamedTempFile) -> SecurityContext {
     std::fs::write(file, "[role.a]\norders = [\"split\"]\n[who.anyone]\nroles = [\"a\"]").expect("written");
     let settings =
         AuthSettings { mode: Mode::On, file: file.path().into(), maximum_in_flight: 2, ..Default::default() };
-    Guard::from_parts(scatter_tls::Tls::default(), Auth::load(&settings).expect("a valid file"))
+    SecurityContext::from_parts(scatter_tls::Tls::default(), Auth::load(&settings).expect("a valid file"))
 }
 
 #[tokio::test]

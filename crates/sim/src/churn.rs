@@ -104,7 +104,7 @@ fn slow_down(plan: &mut Plan) {
     plan.config.election_min = plan.config.lease + plan.config.lease / 20;
     plan.config.election_max = plan.config.lease + plan.config.lease / 2;
     plan.config.heartbeat = heartbeat;
-    plan.config.membership_patience = plan.config.lease * 3;
+    plan.config.membership_timeout = plan.config.lease * 3;
 }
 
 impl World {

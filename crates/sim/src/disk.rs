@@ -60,7 +60,7 @@ impl Log {
                 };
                 self.replicas.insert(replica.group, log);
             }
-            Write::Hard { group, state } => {
+            Write::HardState { group, state } => {
                 if let Some(log) = self.replicas.get_mut(group) {
                     log.hard = *state;
                 }
@@ -100,7 +100,7 @@ impl Log {
                 .map(|log| RecoveredReplica {
                     replica: log.replica,
                     inviter: log.inviter,
-                    hard: log.hard,
+                    hard_state: log.hard,
                     truncated: log.truncated,
                     entries: log
                         .entries

@@ -14,7 +14,7 @@ use crate::plan::{MICROSECOND, SECOND};
 use crate::world::{Event, World};
 use scatter_core::durable::Write;
 use scatter_core::effects::Effects;
-use scatter_core::entry::Room;
+use scatter_core::entry::DiskSpace;
 use scatter_core::input::Input;
 use scatter_core::message::{Message, PeerMessage};
 use scatter_core::node::{Node, ReplicaStatus};
@@ -69,10 +69,12 @@ impl World {
         process.loop_scheduled = false;
         let mut effects = Effects::default();
         let inputs: Vec<Input> = process.inbox.drain(..).collect();
-        let heard = inputs.iter().filter_map(|input| if let Input::Room { room } = input { Some(*room) } else { None });
+        let heard = inputs
+            .iter()
+            .filter_map(|input| if let Input::DiskSpace { disk_space } = input { Some(*disk_space) } else { None });
         let before = process.room;
         process.room = heard.last().unwrap_or(before);
-        let fills = process.room == Room::Reserve && before > Room::Reserve;
+        let fills = process.room == DiskSpace::Reserve && before > DiskSpace::Reserve;
         let lines: Vec<String> =
             if keeps_text { inputs.iter().map(|input| format!("{input:?}")).collect() } else { vec![] };
         let installed = |input: &Input| if let Input::Installed { group, .. } = input { Some(*group) } else { None };
@@ -140,14 +142,14 @@ impl World {
         let Effects {
             writes,
             write,
-            presses,
+            uses_reserve,
             messages,
             replies,
             applies,
-            orders,
+            tasks,
             log_reads,
             dials,
-            seeks,
+            discover_peers,
             give_up,
             too_new,
         } = effects;
@@ -155,7 +157,7 @@ impl World {
         let accepts: Vec<Write> = writes.iter().filter(accepts).cloned().collect();
         if let Some(id) = write {
             self.check_live(host, &writes)?;
-            self.check_disk_space(host, &writes, presses)?;
+            self.check_disk_space(host, &writes, uses_reserve)?;
             self.check_truncations(host, &writes)?;
             self.check_clusters(host, &writes)?;
             let digest = writes.len() as u64;
@@ -177,7 +179,7 @@ impl World {
                 self.check_ticket(host, envelope)?;
             }
             self.check_read_message(host, &outgoing)?;
-            if let PeerMessage::Beaten { lease_nanos, .. } = &outgoing.message {
+            if let PeerMessage::NodeHeartbeatAck { lease_nanos, .. } = &outgoing.message {
                 Observer::check_lease_grant(&self.hosts[host].disk.log, *lease_nanos)?;
             }
             self.note([7, host as u64, outgoing.to.0], || format!("host {host} sends {:?}", outgoing.message));
@@ -194,7 +196,7 @@ impl World {
         self.check_configuration_slot(host, &accepts)?;
         self.check_advances(host, &accepts)?;
         self.check_commits(&accepts)?;
-        for order in orders {
+        for order in tasks {
             self.check_created(host, &order)?;
             self.queue_work(host, Work::Command(order));
         }
@@ -218,7 +220,7 @@ impl World {
         for address in dials {
             self.dial(host, address);
         }
-        if seeks {
+        if discover_peers {
             self.dial_random_member(host);
         }
         if let Some((group, level)) = too_new {
@@ -288,8 +290,8 @@ fn kind_of(input: &Input) -> u64 {
         Input::Tick => 1,
         Input::Message { .. } => 2,
         Input::Synced { .. } => 3,
-        Input::Room { .. } => 4,
-        Input::Short { .. } => 26,
+        Input::DiskSpace { .. } => 4,
+        Input::LowDiskSpace { .. } => 26,
         Input::Congested { .. } => 27,
         Input::Propose { .. } => 5,
         Input::Read { .. } => 6,
@@ -302,17 +304,17 @@ fn kind_of(input: &Input) -> u64 {
         Input::SnapshotStored { .. } => 12,
         Input::LogRead { .. } => 13,
         Input::ChangeMembers { .. } => 14,
-        Input::HandOver { .. } => 15,
-        Input::Answered { .. } => 16,
+        Input::TransferLeader { .. } => 15,
+        Input::Discovered { .. } => 16,
         Input::RolledBack { .. } => 17,
         Input::Stalled { .. } => 18,
-        Input::Born { .. } => 19,
+        Input::ChildCreated { .. } => 19,
         Input::Merged { .. } => 20,
         Input::Reshape { .. } => 21,
         Input::Counted { .. } => 22,
         Input::Recover { .. } => 23,
-        Input::Condemn { .. } => 24,
-        Input::Found { .. } => 25,
+        Input::Fence { .. } => 24,
+        Input::RoutingHints { .. } => 25,
     }
 }
 

@@ -6,13 +6,13 @@ use crate::plan::{MILLISECOND, SECOND};
 use crate::world::{Event, World};
 use bytes::Bytes;
 use scatter_core::effects::Outgoing;
-use scatter_core::entry::Room;
+use scatter_core::entry::DiskSpace;
 use scatter_core::group::Link;
 use scatter_core::input::Input;
 use scatter_core::message::PeerMessage;
 use scatter_core::ring::routing::RoutingTable;
 use scatter_core::types::{GroupId, NodeId};
-use scatter_gossip::{Flags, Gossip, Identity, Profile, ZoneTrip};
+use scatter_gossip::{Flags, Gossip, Identity, Profile, ZoneRoundTrip};
 
 /// The interval at which a process without a cluster checks whether it can start gossip.
 const START_INTERVAL: Time = 100 * MILLISECOND;
@@ -28,13 +28,13 @@ impl World {
         if self.hosts[host].draining {
             flags = flags.with(Flags::DRAINING);
         }
-        if self.hosts[host].room < Room::Enough {
+        if self.hosts[host].room < DiskSpace::Enough {
             flags = flags.with(Flags::FULL);
         }
         let zone = if rules.zones > 0 { format!("zone-{}", host % rules.zones) } else { String::new() };
         let far = |other: usize| {
             let micros = u32::try_from((host % rules.zones * 7 + other * 11) % 5 * 8_000).unwrap_or(u32::MAX);
-            ZoneTrip { zone: format!("zone-{other}"), micros }
+            ZoneRoundTrip { zone: format!("zone-{other}"), micros }
         };
         let trips = if rules.round_trips { (0..rules.zones).map(far).collect() } else { Vec::new() };
         Profile { http_address: String::new(), zone, flags, trips }
@@ -114,7 +114,7 @@ impl World {
         let (load, usage) = self.load_of(host);
         let Some(process) = &mut self.hosts[host].process else { return };
         let own = process.node.id();
-        let led = process.applier.marks().into_iter().filter_map(|(group, _)| {
+        let led = process.applier.applied_slots().into_iter().filter_map(|(group, _)| {
             let (leader, ballot) = process.node.leadership(group)?;
             Some(
                 process
@@ -160,7 +160,7 @@ impl World {
             }
             None => {
                 for applier in self.hosts.iter().filter_map(|host| Some(&host.process.as_ref()?.applier)) {
-                    for state in applier.marks().into_iter().filter_map(|(group, _)| applier.state(group)) {
+                    for state in applier.applied_slots().into_iter().filter_map(|(group, _)| applier.state(group)) {
                         routes.learn(&state.link().descriptor());
                     }
                 }
@@ -169,7 +169,7 @@ impl World {
         let found: Vec<(GroupId, Vec<Link>)> =
             seeking.into_iter().map(|group| (group, process.node.hints(group, &routes))).collect();
         for (group, links) in found {
-            self.input(host, Input::Found { group, links })?;
+            self.input(host, Input::RoutingHints { group, links })?;
         }
         Ok(())
     }

@@ -8,16 +8,16 @@ use crate::invariants::snapshot_queue::SnapshotRequests;
 use crate::policies::Policies;
 use crate::scan_clients::serving::{ReplyTo, ScanService, WaitWork};
 use crate::store::HostStore;
-use scatter_core::applier::Stage as Machines;
+use scatter_core::applier::Applier as Machines;
 use scatter_core::config::Config;
-use scatter_core::effects::{Apply, MachineOrder};
-use scatter_core::entry::Room;
+use scatter_core::effects::{ApplierTask, Apply};
+use scatter_core::entry::DiskSpace;
 use scatter_core::group::TabletMap;
-use scatter_core::group::read_gate::{Glance, ReadGate};
+use scatter_core::group::read_gate::{ReadGate, ReadPermit};
 use scatter_core::input::Input;
 use scatter_core::message::PeerMessage;
 use scatter_core::node::Node;
-use scatter_core::readiness::CatchingUp;
+use scatter_core::readiness::CatchUpTracker;
 use scatter_core::ring::{Key, KeyRange, Position};
 use scatter_core::store::map::MapView;
 use scatter_core::time::Instant;
@@ -32,7 +32,7 @@ pub enum Work {
     /// Apply decided entries.
     Apply(Apply),
     /// Execute a command from the core, such as storing a snapshot.
-    Command(MachineOrder),
+    Command(ApplierTask),
     /// Start updating this replica's read gate.
     Attach(GroupId, Arc<ReadGate>),
     /// Read a key for a reader that the event loop has confirmed.
@@ -179,16 +179,16 @@ pub enum ReadStep {
         stale: bool,
     },
     /// The reader has noted the gate's generation and lease deadline.
-    GateRead(ReplicaView, Glance),
+    GateRead(ReplicaView, ReadPermit),
     /// The reader has checked that the lease has not expired.
-    LeaseChecked(ReplicaView, Glance),
+    LeaseChecked(ReplicaView, ReadPermit),
     /// The replica has applied every slot that the read needs. A stale read instead carries the replica's freshness
     /// timestamp.
-    CaughtUp(ReplicaView, Glance, Option<Instant>),
+    CaughtUp(ReplicaView, ReadPermit, Option<Instant>),
     /// The reader has checked that the data location is still current.
-    LocationChecked(ReplicaView, Glance, Option<Instant>),
+    LocationChecked(ReplicaView, ReadPermit, Option<Instant>),
     /// The reader has pinned a view of the store. The flag is true if the data had already moved.
-    Pinned(ReplicaView, Glance, MapView, bool),
+    Pinned(ReplicaView, ReadPermit, MapView, bool),
     /// The reader is waiting for the event loop.
     AwaitingLoop,
     /// The event loop has confirmed the read.
@@ -219,7 +219,7 @@ pub struct Process {
     /// The consensus core.
     pub node: Node,
     /// The state of the readiness check.
-    pub catching_up: CatchingUp,
+    pub catching_up: CatchUpTracker,
     /// The applier, which owns the state machines.
     pub applier: Machines<HostStore>,
     /// The replica views published to readers.
@@ -243,7 +243,7 @@ pub struct Process {
     /// The time until which the applier is stalled.
     pub work_stalled_until: Time,
     /// The free disk space that was last reported to the core.
-    pub room: Room,
+    pub room: DiskSpace,
     /// The time of the next tick, if one is scheduled.
     pub timer: Option<Time>,
     /// The number of consecutive ticks that left the deadline expired.
@@ -305,7 +305,7 @@ pub struct Host {
     /// True if a few store calls fail during the applier's next multi-step operation.
     pub calls_fail: bool,
     /// The disk's free space.
-    pub room: Room,
+    pub room: DiskSpace,
     /// True if the host is an initial member of the cluster.
     pub founder: bool,
     /// The decided slot of each live replica, according to the writes submitted to the log.
@@ -337,12 +337,12 @@ impl Process {
 
     /// Publishes the current view of every local replica to readers.
     pub fn publish(&mut self) {
-        let groups = self.applier.marks().into_iter().map(|(group, _)| group);
+        let groups = self.applier.applied_slots().into_iter().map(|(group, _)| group);
         let served = groups.filter_map(|group| {
-            let tablets = self.applier.served(group)?;
+            let tablets = self.applier.readable_tablets(group)?;
             let state = self.applier.state(group)?;
             let (range, range_version) = (state.range.clone(), state.range_version);
-            let gate = self.read_gates.get(&group).cloned().unwrap_or_else(|| Arc::new(ReadGate::shut()));
+            let gate = self.read_gates.get(&group).cloned().unwrap_or_else(|| Arc::new(ReadGate::closed()));
             Some((group, ReplicaView { tablets, range, range_version, gate }))
         });
         self.served = served.collect();

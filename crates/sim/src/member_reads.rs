@@ -9,7 +9,7 @@ use crate::random::Random;
 use crate::world::World;
 use scatter_core::config::ReadMode;
 use scatter_core::effects::{Outgoing, Reply};
-use scatter_core::heartbeats::Covered;
+use scatter_core::heartbeats::HeartbeatGroup;
 use scatter_core::input::Input;
 use scatter_core::message::{Envelope, Message, PeerMessage};
 use scatter_core::types::{FeatureLevel, GroupId, NodeId, ReplicaName, RequestId, Slot};
@@ -50,7 +50,7 @@ pub(crate) fn draw(plan: &mut Plan) {
 /// Returns true if `message` is a ReadIndex request or reply.
 pub(crate) fn is_read_index_message(message: &PeerMessage) -> bool {
     let PeerMessage::Replica { envelope } = message else { return false };
-    matches!(envelope.message, Message::ReadAsk { .. } | Message::ReadVouch { .. })
+    matches!(envelope.message, Message::ReadIndex { .. } | Message::ReadIndexReply { .. })
 }
 
 /// The read-related messages seen so far, for the checks of I76 and I77.
@@ -59,9 +59,9 @@ pub struct ReadMessages {
     /// The number of each replica's last ReadIndex request.
     last_requests: BTreeMap<ReplicaName, u64>,
     /// The proposed heartbeat sets, by proposer and proposal number.
-    proposed: BTreeMap<(NodeId, u64), Vec<Covered>>,
+    proposed: BTreeMap<(NodeId, u64), Vec<HeartbeatGroup>>,
     /// The last accepted heartbeat set, by accepting node and proposer.
-    agreed: BTreeMap<(NodeId, NodeId), Vec<Covered>>,
+    agreed: BTreeMap<(NodeId, NodeId), Vec<HeartbeatGroup>>,
 }
 
 impl World {
@@ -134,19 +134,21 @@ impl World {
         let Some(own) = self.hosts[host].node_id() else { return Ok(()) };
         let (seen, other) = (&mut self.read_messages, outgoing.to);
         match &outgoing.message {
-            PeerMessage::Replica { envelope: Envelope { from, message: Message::ReadAsk { ask, .. }, .. } } => {
-                let last = seen.last_requests.insert(*from, *ask).unwrap_or_default();
-                return require(76, *ask > last, || format!("{from} sends ReadIndex request {ask} after {last}"));
+            PeerMessage::Replica { envelope: Envelope { from, message: Message::ReadIndex { number, .. }, .. } } => {
+                let last = seen.last_requests.insert(*from, *number).unwrap_or_default();
+                return require(76, *number > last, || format!("{from} sends ReadIndex request {number} after {last}"));
             }
-            PeerMessage::Cover { proposal, groups } => drop(seen.proposed.insert((own, *proposal), groups.clone())),
-            PeerMessage::Covered { proposal, without, .. } => {
+            PeerMessage::HeartbeatSet { proposal, groups } => {
+                drop(seen.proposed.insert((own, *proposal), groups.clone()))
+            }
+            PeerMessage::HeartbeatSetAck { proposal, without, .. } => {
                 let mut groups = seen.proposed.get(&(other, *proposal)).cloned().unwrap_or_default();
                 groups.retain(|covered| !without.contains(&covered.group));
                 seen.agreed.insert((own, other), groups);
             }
-            PeerMessage::Beaten { .. } => {
+            PeerMessage::NodeHeartbeatAck { .. } => {
                 let log = &self.hosts[host].disk.log;
-                let is_preempted = |covered: &&Covered| {
+                let is_preempted = |covered: &&HeartbeatGroup| {
                     log.replicas.get(&covered.group).is_some_and(|it| it.hard.promised > covered.ballot)
                 };
                 let preempted = seen.agreed.get(&(own, other)).into_iter().flatten().find(is_preempted);

@@ -25,7 +25,7 @@ use crate::random::Random;
 use crate::transport::Packet;
 use crate::world::{Event, World};
 use fault_model::RequestedVoters;
-use scatter_core::bootstrap::Origin;
+use scatter_core::bootstrap::BootstrapConfig;
 use scatter_core::input::Input;
 use scatter_core::types::{ConfigurationVersion, FeatureLevel, GroupId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -185,10 +185,10 @@ impl Nemesis {
 impl World {
     /// Returns a host's bootstrap settings.
     #[must_use]
-    pub fn origin(&self, host: usize) -> Origin {
+    pub fn origin(&self, host: usize) -> BootstrapConfig {
         let founders: Vec<String> = (0..self.plan.founders).map(|founder| self.hosts[founder].home.clone()).collect();
         let founds = self.plan.bootstrap && self.hosts[host].founder;
-        Origin {
+        BootstrapConfig {
             address: self.hosts[host].address.clone(),
             founders: if founds { founders } else { Vec::new() },
             seeds: self.seeds(host),

@@ -409,7 +409,7 @@ impl Plan {
         let changes = matches!(self.profile, Profile::Ring | Profile::Churn | Profile::Disaster | Profile::Everything);
         self.far_links = changes && random.permille(800);
         let most = if changes { SECOND } else { 8 * SECOND };
-        self.config.look_around = Duration::from_nanos(random.spread(150 * MILLISECOND, most));
+        self.config.probe_interval = Duration::from_nanos(random.spread(150 * MILLISECOND, most));
     }
 
     /// Returns the longest time that an operation may queue behind those of all other workers. The estimate assumes a
@@ -447,7 +447,7 @@ fn draw_config(random: &mut Random, profile: Profile, quality: &Quality) -> Conf
     config.lease = Duration::from_nanos(lease);
     config.election_min = Duration::from_nanos(lease + lease / 20);
     config.election_max = Duration::from_nanos(lease + lease / 2);
-    config.candidate_patience = Duration::from_nanos((round * 6).max(100 * MILLISECOND));
+    config.candidate_timeout = Duration::from_nanos((round * 6).max(100 * MILLISECOND));
     config.drift_ppm = random.between(1, 5) * 10_000;
     config.read_mode = if random.permille(500) { ReadMode::Quorum } else { ReadMode::Lease };
     config.pipeline_entries = random.between(1, 6);
@@ -463,13 +463,13 @@ fn draw_config(random: &mut Random, profile: Profile, quality: &Quality) -> Conf
         config.log_memory_bytes = random.spread(10, 20_000) as usize;
         config.snapshot_chunk_bytes = random.spread(100, 4_000) as usize;
     }
-    config.snapshot_patience = Duration::from_secs(2);
+    config.snapshot_timeout = Duration::from_secs(2);
     config.group_resend = Duration::from_nanos(heartbeat * 2);
-    config.seal_patience = Duration::from_millis(random.spread(500, 4_000));
-    config.order_patience = Duration::from_secs(random.between(3, 12));
-    config.membership_patience = Duration::from_nanos(lease * 3);
-    config.change_patience = Duration::from_secs(random.between(2, 10));
-    config.change_limit = config.change_patience * 2;
+    config.seal_timeout = Duration::from_millis(random.spread(500, 4_000));
+    config.admin_timeout = Duration::from_secs(random.between(3, 12));
+    config.membership_timeout = Duration::from_nanos(lease * 3);
+    config.change_timeout = Duration::from_secs(random.between(2, 10));
+    config.change_limit = config.change_timeout * 2;
     config
 }
 

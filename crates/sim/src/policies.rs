@@ -7,9 +7,9 @@ use crate::plan::{MILLISECOND, Plan, SECOND};
 use crate::random::Random;
 use crate::world::{Event, World};
 use scatter_core::effects::Reply;
-use scatter_core::group::middle;
+use scatter_core::group::find_split_point;
 use scatter_core::input::Input;
-use scatter_core::ops::admin::{Order, Side};
+use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::policy::{
     Absences, Boundary, Command, Decision, Host, LedGroup, Outcome, ReplicaCounters, RoundTrips, Runner, Sampler,
     Settings, Switches, Traffic, Usage,
@@ -142,7 +142,7 @@ impl SimulatedHost<'_> {
     /// Returns the traffic of each replica. A request counts as a read at the host that receives it, and an applied
     /// slot counts as a write at every replica.
     fn counters(&self) -> impl Iterator<Item = ReplicaCounters> {
-        self.process.applier.marks().into_iter().filter_map(|(group, applied)| {
+        self.process.applier.applied_slots().into_iter().filter_map(|(group, applied)| {
             let voters = self.process.applier.state(group)?.configuration.voters().count();
             let member_reads = self.process.node.member_reads(group);
             let total =
@@ -167,8 +167,8 @@ impl Host for SimulatedHost<'_> {
         Some(LedGroup {
             descriptor: state.descriptor(Some(node.id()), node.leadership(group)?.1),
             links: state.links.clone(),
-            keys: state.shown_keys(),
-            bytes: state.shown_bytes(),
+            keys: state.estimated_keys(),
+            bytes: state.estimated_bytes(),
             busy: node.busy(group),
             neighbour_loads: node.neighbour_loads(group, self.now),
         })
@@ -202,7 +202,7 @@ impl World {
             replicas: statuses.len() as u32,
             incoming: process.node.incoming() as u32,
             leaders: statuses.iter().filter(|status| status.role == "leader").count() as u32,
-            bytes: groups().filter_map(|group| Some(process.applier.state(group)?.shown_bytes())).sum(),
+            bytes: groups().filter_map(|group| Some(process.applier.state(group)?.estimated_bytes())).sum(),
             operations_per_second: groups().map(|group| runner.meter.answered(group)).sum(),
             free_disk_bytes: 1 << 40,
             uptime_seconds: clock.since(*started).as_secs(),
@@ -228,7 +228,7 @@ impl World {
             runner.meter.update(now, SimulatedHost { process, now }.counters());
             for group in process.node.groups().collect::<Vec<_>>() {
                 if let Some(state) = process.applier.state(group) {
-                    process.node.note_load(group, runner.load(group, state.shown_keys(), state.shown_bytes()));
+                    process.node.note_load(group, runner.load(group, state.estimated_keys(), state.estimated_bytes()));
                 }
             }
         });
@@ -283,7 +283,7 @@ impl World {
 
     /// Submits a policy's command through the same inputs as an admin operation.
     fn submit_command(&mut self, host: usize, group: GroupId, command: Command) -> CheckResult {
-        let (order, range_version) = match command {
+        let (operation, range_version) = match command {
             Command::ChangeMembers { add, remove, version } => {
                 if let Some(configuration) = self.observer.configuration(group) {
                     let mut set = voters(configuration);
@@ -300,9 +300,9 @@ impl World {
                 let Some(request) = self.register_request(host, PendingRequest::Policy { group, change: false }) else {
                     return Ok(());
                 };
-                return self.input(host, Input::HandOver { request, group, to });
+                return self.input(host, Input::TransferLeader { request, group, to });
             }
-            Command::Merge => (Order::TakeOver { from: Side::Successor, boundary: None }, None),
+            Command::Merge => (AdminOperation::Transfer { from: Side::Successor, boundary: None }, None),
             Command::Cut { boundary, from, range_version } => {
                 let Some(at) = self.position_of(host, boundary) else {
                     self.policy_ended(host, group, Outcome::Failed);
@@ -314,7 +314,7 @@ impl World {
         let Some(request) = self.register_request(host, PendingRequest::Policy { group, change: false }) else {
             return Ok(());
         };
-        self.input(host, Input::Reshape { request, group, order, range_version, loser: None })
+        self.input(host, Input::Reshape { request, group, operation, range_version, source: None })
     }
 
     fn position_of(&self, host: usize, boundary: Boundary) -> Option<Position> {
@@ -322,19 +322,22 @@ impl World {
         let applier = &target.process.as_ref()?.applier;
         match boundary {
             Boundary::At(at) => Some(at),
-            Boundary::Middle(group) => {
-                middle(&target.disk.store.view(), applier.tablets(group)?, &applier.state(group)?.range, MAX_KEYS)
-                    .ok()?
-            }
+            Boundary::Middle(group) => find_split_point(
+                &target.disk.store.view(),
+                applier.tablets(group)?,
+                &applier.state(group)?.range,
+                MAX_KEYS,
+            )
+            .ok()?,
         }
     }
 
     /// Reports the result of a policy's command to the runner.
     pub(crate) fn policy_answered(&mut self, host: usize, group: GroupId, change: bool, reply: &Reply) {
         let outcome = match reply {
-            Reply::Done | Reply::Born { .. } => Outcome::Done,
+            Reply::Done | Reply::GroupCreated { .. } => Outcome::Done,
             // The runner may retry with a different node.
-            Reply::Refused(_) if change => Outcome::Refused,
+            Reply::Refused(_) if change => Outcome::Rejected,
             Reply::Refused(_) | Reply::Lost | Reply::ReadNow { .. } => Outcome::Failed,
         };
         self.note([30, host as u64, group.0], || format!("host {host}: policy result for {group}: {reply:?}"));

@@ -26,7 +26,7 @@ impl Releases {
     /// Returns a single release for all hosts: the oldest one that supports `reads`.
     pub(crate) const fn one(reads: Reads) -> Self {
         let level = match reads {
-            Reads::AtLeader => FeatureLevel::CORRECTED,
+            Reads::AtLeader => FeatureLevel::APPLY_FIXES,
             Reads::AtVoters => FeatureLevel::MEMBER_READS,
         };
         Self { oldest: level, newest: level, keeps_one_old: false }
@@ -34,9 +34,9 @@ impl Releases {
 
     fn draw(random: &mut Random) -> Self {
         let (oldest, newest) = *random.pick(&[
-            (FeatureLevel::FIRST, FeatureLevel::CORRECTED),
-            (FeatureLevel::FIRST, FeatureLevel::CORRECTED),
-            (FeatureLevel::CORRECTED, FeatureLevel::MEMBER_READS),
+            (FeatureLevel::FIRST, FeatureLevel::APPLY_FIXES),
+            (FeatureLevel::FIRST, FeatureLevel::APPLY_FIXES),
+            (FeatureLevel::APPLY_FIXES, FeatureLevel::MEMBER_READS),
             (FeatureLevel::FIRST, FeatureLevel::MEMBER_READS),
         ]);
         Self { oldest, newest, keeps_one_old: random.permille(500) }
@@ -69,7 +69,7 @@ pub(crate) fn draw(plan: &mut Plan) {
     if plan.profile != Profile::Releases {
         plan.faults.extend([Fault::Upgrade; 3]);
     }
-    if plan.releases.oldest < FeatureLevel::CORRECTED {
+    if plan.releases.oldest < FeatureLevel::APPLY_FIXES {
         // At the first feature level, a group may apply a late write twice after evicting its lane.
         (plan.max_lanes, plan.late_permille) = (10_000, 0);
     }

@@ -10,7 +10,7 @@ use bytes::{BufMut, BytesMut};
 use scatter_core::group::{Configuration, GroupState};
 use scatter_core::input::Input;
 use scatter_core::ops::Pending;
-use scatter_core::ops::admin::{Order, Side};
+use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::ring::{KeyRange, Position};
 use scatter_core::types::{GroupId, NodeId, Slot};
 
@@ -31,17 +31,17 @@ impl World {
     }
 
     /// Sends a split, merge or repartition to a group's leader. In 40 % of the cases, also schedules leader crashes.
-    pub(crate) fn request_operation(&mut self, group: GroupId, order: Order) -> CheckResult {
+    pub(crate) fn request_operation(&mut self, group: GroupId, operation: AdminOperation) -> CheckResult {
         let Some(host) = (0..self.hosts.len()).rfind(|host| self.leads(*host, group)) else { return Ok(()) };
         let Some(request) = self.register_request(host, PendingRequest::Admin) else { return Ok(()) };
-        self.note([25, host as u64, group.0], || format!("admin request to {group}: {order:?}"));
+        self.note([25, host as u64, group.0], || format!("admin request to {group}: {operation:?}"));
         if self.nemesis_random().permille(400) {
             for _ in 0..self.nemesis_random().between(1, 3) {
                 let soon = self.now + self.nemesis_random().spread(MILLISECOND, 2 * SECOND);
                 self.at(soon, Event::Action(Action::CrashLeader(group)));
             }
         }
-        self.input(host, Input::Reshape { request, group, order, range_version: None, loser: None })
+        self.input(host, Input::Reshape { request, group, operation, range_version: None, source: None })
     }
 
     pub(crate) fn request_split(&mut self) -> CheckResult {
@@ -59,7 +59,7 @@ impl World {
         }
         let Some(range) = self.observer.newest(group).map(|state| state.range.clone()) else { return Ok(()) };
         let Some(at) = self.position_in(&range) else { return Ok(()) };
-        self.request_operation(group, Order::Split { at })
+        self.request_operation(group, AdminOperation::Split { at })
     }
 
     pub(crate) fn request_transfer(&mut self, merge: bool) -> CheckResult {
@@ -84,7 +84,7 @@ impl World {
         if !merge && boundary.is_none() {
             return Ok(());
         }
-        self.request_operation(group, Order::TakeOver { from, boundary })
+        self.request_operation(group, AdminOperation::Transfer { from, boundary })
     }
 
     /// I20: returns true if every client has completed a write in every group that has workload keys.
@@ -168,7 +168,7 @@ impl World {
         let linked = self.groups_with_stale_links().is_empty();
         let buried = self.hosts.iter().enumerate().all(|(host, target)| {
             let Some(process) = &target.process else { return true };
-            let marks = process.applier.marks();
+            let marks = process.applier.applied_slots();
             let mut held = process.node.groups().chain(marks.into_iter().map(|(group, _)| group));
             held.all(|group| {
                 let serves = groups.contains(&group) && !self.is_former_member(host, group);

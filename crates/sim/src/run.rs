@@ -205,7 +205,7 @@ fn converge(world: &mut World) -> CheckResult {
 /// I37: every leader's far links eventually become correct.
 fn check_far_links(world: &mut World) -> CheckResult {
     let end = world.now + world.plan.far_link_timeout();
-    let turn = nanos(world.plan.config.look_around);
+    let turn = nanos(world.plan.config.probe_interval);
     while let Some(wrong) = world.far_link_error() {
         require(37, world.now < end, || format!("{wrong}\n{}", describe(world)))?;
         world.run_until(world.now + turn)?;
@@ -235,7 +235,7 @@ pub(crate) fn describe(world: &World) -> String {
             text.push_str(&format!("host {index}: down\n"));
             continue;
         };
-        let (record, problem) = (process.node.record(), process.node.birth_problem());
+        let (record, problem) = (process.node.record(), process.node.bootstrap_problem());
         let (inbox, work) = (process.inbox.len(), process.work.len());
         text.push_str(&format!(
             "host {index}: node {} boot {} cluster {:?} given up {} problem {problem:?} inbox {inbox} work {work}\n",
@@ -260,7 +260,7 @@ pub(crate) fn describe(world: &World) -> String {
     for (index, host) in world.hosts.iter().enumerate() {
         let Some(process) = &host.process else { continue };
         let replicas: Vec<GroupId> = process.node.groups().collect();
-        let left = process.applier.marks().into_iter().filter(|(group, _)| !replicas.contains(group));
+        let left = process.applier.applied_slots().into_iter().filter(|(group, _)| !replicas.contains(group));
         left.for_each(|(group, slot)| {
             text.push_str(&format!("host {index}: leftover state machine of {group} at {slot}\n"))
         });

@@ -17,7 +17,7 @@ use scatter_core::planted::{Bug, OrBug};
 use scatter_core::ring::{Key, Position};
 use scatter_core::scan::{Page, PageLimits, Scan};
 use scatter_core::time::Instant;
-use scatter_core::wait::{Ask, Until, Waiting, Woken};
+use scatter_core::wait::{Ask, LongPoll, Until, Wakeup};
 
 /// The number of scanning clients, and also the number of polling clients.
 const CLIENTS_PER_KIND: usize = 2;
@@ -44,7 +44,7 @@ pub enum ScanReply {
     /// The requested page.
     Page(Page),
     /// The result of a long poll.
-    Woken(Woken),
+    Woken(Wakeup),
     /// True if the client acquired the lock.
     Locked(bool),
     /// The host cannot serve the request at the moment.
@@ -60,9 +60,9 @@ enum Task {
         last: Option<Position>,
     },
     /// A long poll. The client waits while `until` is set, and otherwise reads the key.
-    Poll { key: KeyIndex, waiting: Waiting, seen: Option<Option<Found>>, until: Option<Until> },
+    Poll { key: KeyIndex, waiting: LongPoll, seen: Option<Option<Found>>, until: Option<Until> },
     /// A lock acquisition. The client waits for the key to be absent and writes it when woken.
-    Lock { key: Key, waiting: Waiting, has_turn: bool, is_gone: bool },
+    Lock { key: Key, waiting: LongPoll, has_turn: bool, is_gone: bool },
 }
 
 #[derive(Default, Debug)]
@@ -107,7 +107,7 @@ impl World {
 
     /// Adds a client that waits for a lock, and returns its index.
     pub(crate) fn add_locker(&mut self, key: &Key) -> usize {
-        let waiting = Waiting::new(self.scan_clients.random.next(), key.clone(), Instant(Time::MAX));
+        let waiting = LongPoll::new(self.scan_clients.random.next(), key.clone(), Instant(Time::MAX));
         self.add_scan_client(Some(Task::Lock { key: key.clone(), waiting, has_turn: false, is_gone: false }))
     }
 
@@ -178,7 +178,7 @@ impl World {
         let random = &mut self.scan_clients.random;
         let key = random.index(self.workload.all_keys().count()) as KeyIndex;
         let ends = Instant(self.now + random.spread(50 * MILLISECOND, 8 * SECOND));
-        Task::Poll { key, waiting: Waiting::new(random.next(), key_of(key), ends), seen: None, until: None }
+        Task::Poll { key, waiting: LongPoll::new(random.next(), key_of(key), ends), seen: None, until: None }
     }
 
     /// Returns a client's next request and the ring position to route it by.
@@ -189,7 +189,7 @@ impl World {
             Task::Poll { key, waiting, until, .. } => {
                 let (key, limits) = (key_of(*key), PageLimits::default());
                 let only = Scan::between(Some(key.bytes()), Some(&[key.bytes(), &[0][..]].concat())).ok()?;
-                let ask = until.as_ref().and_then(|until| waiting.ask(until, now));
+                let ask = until.as_ref().and_then(|until| waiting.next_poll(until, now));
                 (key.position(), ask.map_or(ScanRequest::Page(only, limits), ScanRequest::Wait))
             }
             Task::Lock { is_gone, has_turn, .. }
@@ -200,7 +200,7 @@ impl World {
             Task::Lock { key, has_turn: true, .. } => (key.position(), ScanRequest::Lock(key.clone())),
             Task::Lock { key, waiting, .. } => {
                 let until = Until::Holds { condition: Condition::Absent, idempotency: None };
-                (key.position(), ScanRequest::Wait(waiting.ask(&until, now)?))
+                (key.position(), ScanRequest::Wait(waiting.next_poll(&until, now)?))
             }
         })
     }
@@ -223,16 +223,16 @@ impl World {
             (Task::Poll { key, waiting, seen, .. }, ScanReply::Page(page)) => {
                 let found = find_in_page(&page, &key_of(key));
                 self.workload.record_read(key, found.as_ref(), since, self.now);
-                let is_last = waiting.left(Instant(since)).is_zero();
+                let is_last = waiting.remaining(Instant(since)).is_zero();
                 let until = Some(Until::Differs { seen: found.as_ref().map(|found| found.version) });
                 let proceeds = !is_last && seen.is_none_or(|seen| seen == found);
                 proceeds.then_some(Task::Poll { key, waiting, seen: Some(found), until })
             }
             (Task::Poll { key, mut waiting, seen, until }, ScanReply::Woken(woken)) => {
-                let may_hold = waiting.hear(woken);
+                let may_hold = waiting.on_wakeup(woken);
                 // A poll that times out must read the key again before it reports the key as unchanged.
                 let skips_read =
-                    false.or_bug(Bug::UnchangedUnread, || !may_hold && waiting.left(Instant(self.now)).is_zero());
+                    false.or_bug(Bug::UnchangedUnread, || !may_hold && waiting.remaining(Instant(self.now)).is_zero());
                 if skips_read {
                     let now = self.workload.next_timestamp(self.now);
                     self.workload.record_read(key, seen.clone().flatten().as_ref(), now, now);
@@ -240,7 +240,7 @@ impl World {
                 Some(Task::Poll { key, waiting, seen, until: until.filter(|_| !may_hold) })
             }
             (Task::Lock { key, mut waiting, is_gone, .. }, ScanReply::Woken(woken)) => {
-                Some(Task::Lock { has_turn: waiting.hear(woken), key, waiting, is_gone })
+                Some(Task::Lock { has_turn: waiting.on_wakeup(woken), key, waiting, is_gone })
             }
             (Task::Lock { waiting, .. }, ScanReply::Locked(true)) => {
                 self.leave(client, waiting.waiter());

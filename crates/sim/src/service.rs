@@ -205,7 +205,7 @@ impl World {
         let answer = match reply {
             Reply::Refused(refused) => Answer::Refused(refused),
             Reply::Lost => Answer::Lost,
-            Reply::Done | Reply::Born { .. } | Reply::ReadNow { .. } => {
+            Reply::Done | Reply::GroupCreated { .. } | Reply::ReadNow { .. } => {
                 return require(9, false, || format!("host {host} answered a write that was not applied"));
             }
         };

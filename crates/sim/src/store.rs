@@ -74,8 +74,8 @@ impl Read for HostStore {
     }
 
     /// Reports a cache miss while errors are pending, so that the caller makes a read that can fail.
-    fn recall(&self, key: &[u8]) -> Option<Summary> {
-        self.store.recall(key).filter(|_| self.failures().bad == 0)
+    fn cached_summary(&self, key: &[u8]) -> Option<Summary> {
+        self.store.cached_summary(key).filter(|_| self.failures().bad == 0)
     }
 
     fn scan(&self, start: &[u8], end: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit) -> Result<(), StoreError> {

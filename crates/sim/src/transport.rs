@@ -239,8 +239,8 @@ impl World {
             Packet::Rejection { error, wanted, by, to_epoch } => self.on_rejection(to, error, wanted, by, to_epoch),
             Packet::Peer { from: node, to_epoch, ref message, .. } => {
                 let process = self.hosts[to].process.as_ref();
-                let condemned = process.is_some_and(|process| process.node.is_condemned(node));
-                if self.hosts[to].epoch != to_epoch || condemned {
+                let fenced = process.is_some_and(|process| process.node.is_fenced(node));
+                if self.hosts[to].epoch != to_epoch || fenced {
                     self.disconnected(from, to, &packet);
                     return Ok(());
                 }
@@ -270,7 +270,7 @@ impl World {
                         process.address_book.insert(node, address.clone());
                     }
                     self.add_gossip_peer(to, node, &address);
-                    return self.input(to, Input::Answered { address, node, cluster });
+                    return self.input(to, Input::Discovered { address, node, cluster });
                 }
                 Ok(())
             }
@@ -374,7 +374,7 @@ impl World {
         }
         self.close(to, wanted);
         match error {
-            HelloError::RolledBack | HelloError::Condemned => self.input(to, Input::RolledBack { by }),
+            HelloError::RolledBack | HelloError::Fenced => self.input(to, Input::RolledBack { by }),
             HelloError::OtherNode => {
                 // The node has moved. Use the address that comes with the next outgoing message.
                 if let Some(process) = &mut self.hosts[to].process {

@@ -24,8 +24,8 @@ use crate::workload::{Workload, key_of};
 use scatter_core::config::Config;
 use scatter_core::durable::{NodeRecord, Write};
 use scatter_core::effects::LogRead;
-use scatter_core::entry::Room;
-use scatter_core::group::{Configuration, GroupState, Holding, Limits, Link, Machine, Member, Role};
+use scatter_core::entry::DiskSpace;
+use scatter_core::group::{BufferLimits, Configuration, GroupState, Limits, Link, Member, Role, StateMachine};
 use scatter_core::ring::{KeyRange, Position};
 use scatter_core::store::Store;
 use scatter_core::time::LogTime;
@@ -196,11 +196,11 @@ impl World {
         let network = Network::new(endpoints, plan.quality, random.fork());
         let nemesis = Nemesis::new(&plan, random.fork());
         // A small buffer makes snapshots load in several parts.
-        let holding = Holding { most: 2 << 10, least: 256 };
+        let snapshot_buffer = BufferLimits { max_bytes: 2 << 10, min_load_bytes: 256 };
         // If all keys fitted into the cache, no write would read from the store.
         let recent_keys = if plan.seed.is_multiple_of(2) { 2 } else { Limits::default().recent_keys };
         let limits =
-            Limits { max_lanes: plan.max_lanes, lane_log_slack: 32, holding, recent_keys, ..Limits::default() };
+            Limits { max_lanes: plan.max_lanes, lane_log_slack: 32, snapshot_buffer, recent_keys, ..Limits::default() };
         let mut world = Self {
             now: 0,
             queue: BinaryHeap::new(),
@@ -251,7 +251,7 @@ impl World {
             disk_hangs_until: 0,
             sync_fails: false,
             calls_fail: false,
-            room: Room::Enough,
+            room: DiskSpace::Enough,
             founder: index < self.plan.founders,
             live: BTreeMap::new(),
             flushed: BTreeMap::new(),
@@ -306,7 +306,7 @@ impl World {
             for (tablet, state) in (1..).zip(&states) {
                 let replica = ReplicaName { group: state.group, node: *node, incarnation: Incarnation(1) };
                 let state = state.clone();
-                Machine::create(disk.store.clone(), replica, state, TabletId(tablet)).expect("the store works");
+                StateMachine::create(disk.store.clone(), replica, state, TabletId(tablet)).expect("the store works");
                 disk.log.add(&Write::Create { replica, after: Slot(1), inviter: None });
             }
             disk.store.flush().expect("the store works");
@@ -330,7 +330,7 @@ impl World {
             state.feature_level = self.plan.releases.oldest;
             if self.plan.late_permille > 0 {
                 // Give the groups different revisions, as if earlier leaders had skewed clocks.
-                state.stamp = Version(log_time.0 + self.random.below(60_000_000));
+                state.revision = Version(log_time.0 + self.random.below(60_000_000));
             }
             if count > 1 {
                 state.range = KeyRange { start: cuts[index].clone(), end: cuts[(index + 1) % count].clone() };

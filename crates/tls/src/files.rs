@@ -70,7 +70,7 @@ impl fmt::Display for FileError {
 
 /// Returns true if the file is world-readable.
 #[must_use]
-pub fn is_open_to_all(path: &Path) -> bool {
+pub fn is_world_readable(path: &Path) -> bool {
     std::fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & 0o004 != 0)
 }
 

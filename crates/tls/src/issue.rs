@@ -29,7 +29,7 @@ pub const REVOKED: &str = "revoked.pem";
 pub const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 /// The default lifetime of a certificate in days.
-pub const DAYS: u64 = 365;
+pub const DEFAULT_LIFETIME_DAYS: u64 = 365;
 const ROOT_DAYS: u64 = 3652;
 const DAY: u64 = 86_400;
 
@@ -108,7 +108,7 @@ impl Authority {
     pub fn sign_programs(&self, cluster: &str, hosts: &[String]) -> Result<(), FileError> {
         Program::ALL.into_iter().try_for_each(|program| {
             let names = [&[program.name(cluster)], hosts].concat();
-            self.sign(program.label(), &names, validity(SystemTime::now(), DAYS)).map(drop)
+            self.sign(program.label(), &names, validity(SystemTime::now(), DEFAULT_LIFETIME_DAYS)).map(drop)
         })
     }
 
@@ -249,7 +249,7 @@ mod tests {
             [("2026-12-26T01:00:00Z", "2027-12-29T12:00:00Z"), ("2026-12-30T23:00:00Z", "2028-01-05T12:00:00Z")]
         {
             let [now, until] = [now, until].map(|text| humantime::parse_rfc3339(text).expect("a date"));
-            assert_eq!(validity(now, DAYS), Validity { from: now - Duration::from_secs(DAY), until });
+            assert_eq!(validity(now, DEFAULT_LIFETIME_DAYS), Validity { from: now - Duration::from_secs(DAY), until });
         }
     }
 }

@@ -23,7 +23,7 @@ mod tls;
 mod warning;
 
 pub use certificate::{Summary, Validity};
-pub use files::{FileError, is_open_to_all};
+pub use files::{FileError, is_world_readable};
 pub use peer::{Peer, Program};
 pub use replace::follow_links;
 pub use settings::{Mode, Port, TlsSettings};

@@ -1,7 +1,7 @@
 //! Accepts and opens TLS connections, and reloads certificates.
 
 use crate::certificate::Validity;
-use crate::files::{FileError, is_open_to_all};
+use crate::files::{FileError, is_world_readable};
 use crate::handshakes::Handshakes;
 use crate::material::{Files, Material, Side};
 use crate::peer::Peer;
@@ -110,7 +110,7 @@ impl Tls {
     pub fn open_keys(&self) -> Vec<PathBuf> {
         let mut paths: Vec<_> = self.0.material.load().files.keys().map(|key| key.path.clone()).collect();
         paths.dedup();
-        paths.retain(|path| is_open_to_all(path));
+        paths.retain(|path| is_world_readable(path));
         paths
     }
 

@@ -52,7 +52,7 @@ impl TestCa {
 }
 
 fn default_validity() -> Validity {
-    issue::validity(SystemTime::now(), issue::DAYS)
+    issue::validity(SystemTime::now(), issue::DEFAULT_LIFETIME_DAYS)
 }
 
 async fn sockets() -> (TcpStream, TcpStream) {

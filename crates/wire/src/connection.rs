@@ -250,7 +250,7 @@ impl Connection {
 
     async fn establish(mut stream: Stream, address: &str, options: ConnectionOptions) -> Result<Self, ConnectError> {
         let io_error = |error| ConnectError::Io { address: address.to_owned(), error };
-        socket::prepare(stream.socket(), options.stall_timeout).map_err(io_error)?;
+        socket::configure(stream.socket(), options.stall_timeout).map_err(io_error)?;
         let hello = Hello::Client { cluster_name: options.cluster_name.clone(), agent: options.agent.clone() };
         let established = handshake::connect(&mut stream, &hello)
             .await

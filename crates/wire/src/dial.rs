@@ -27,7 +27,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 /// The timeout for resolving a name without cached addresses. The value allows for the seconds that the system resolver
 /// takes to fail over to another name server.
-pub const LOOK_UP_LIMIT: Duration = Duration::from_secs(30);
+pub const DNS_LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long to wait for a DNS lookup before using the cached addresses.
 const CACHED_LOOKUP_TIMEOUT: Duration = Duration::from_millis(50);
@@ -36,12 +36,12 @@ const CACHED_LOOKUP_TIMEOUT: Duration = Duration::from_millis(50);
 const HEAD_START: Duration = Duration::from_millis(250);
 
 /// A pending DNS lookup.
-pub type LookUp = Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
+pub type DnsLookup = Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
 
 /// Resolves host names to socket addresses.
 pub trait Resolver: fmt::Debug + Send + Sync + 'static {
     /// Resolves `address` (host:port). Called inside a tokio runtime.
-    fn look_up(&self, address: String) -> LookUp;
+    fn look_up(&self, address: String) -> DnsLookup;
 }
 
 /// The operating system's resolver.
@@ -49,7 +49,7 @@ pub trait Resolver: fmt::Debug + Send + Sync + 'static {
 struct SystemResolver;
 
 impl Resolver for SystemResolver {
-    fn look_up(&self, address: String) -> LookUp {
+    fn look_up(&self, address: String) -> DnsLookup {
         Box::pin(async move { Ok(tokio::net::lookup_host(address).await?.collect()) })
     }
 }
@@ -150,7 +150,7 @@ impl Dialler {
     }
 
     /// Resolves `address` (host:port) to a non-empty list of socket addresses, in order of preference.
-    pub async fn sockets(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
+    pub async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
         match address.parse() {
             Ok(socket) => Ok(vec![socket]),
             Err(_) => Ok(self.look_up(address).await?.1),
@@ -161,7 +161,7 @@ impl Dialler {
     async fn look_up(&self, address: &str) -> io::Result<(Arc<DnsEntry>, Vec<SocketAddr>)> {
         let (name, max_wait, in_time) = loop {
             let (name, mut look_up) = self.dns_cache.look_up(address);
-            let max_wait = if name.addresses().is_empty() { LOOK_UP_LIMIT } else { CACHED_LOOKUP_TIMEOUT };
+            let max_wait = if name.addresses().is_empty() { DNS_LOOKUP_TIMEOUT } else { CACHED_LOOKUP_TIMEOUT };
             match timeout(max_wait, look_up.changed()).await {
                 // The runtime that ran the shared lookup has shut down. Restart the lookup on this runtime.
                 Ok(Err(_)) => {}

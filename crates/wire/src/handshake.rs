@@ -1,7 +1,7 @@
 //! The connection handshake, over any byte stream. The caller must apply a timeout.
 
 use crate::frame::{Frame, FrameBuffer, FrameError, HANDSHAKE_FRAME_LIMIT, Versions};
-use crate::hello::{Answer, Hello, Identity, Refused, RefusedReason, decode_extensible};
+use crate::hello::{Hello, HelloReply, Identity, Refused, RefusedReason, decode_extensible};
 use bytes::{Bytes, BytesMut};
 use scatter_core::codec::Encode;
 use std::io;
@@ -23,7 +23,7 @@ pub enum HandshakeError {
 
 /// The result of a successful handshake, on the connecting side.
 #[derive(Debug)]
-pub struct Welcomed {
+pub struct Established {
     /// The identity of the accepting node.
     pub identity: Identity,
     /// The negotiated wire version.
@@ -34,7 +34,7 @@ pub struct Welcomed {
 
 /// An incoming handshake that has yet to be accepted or rejected.
 #[derive(Debug)]
-pub struct Introduced {
+pub struct IncomingHandshake {
     /// The first frame from the connecting side.
     pub hello: Hello,
     /// The negotiated wire version.
@@ -44,7 +44,7 @@ pub struct Introduced {
 }
 
 /// Performs the handshake on the connecting side: sends `hello` and reads the reply.
-pub async fn connect<S>(stream: &mut S, hello: &Hello) -> Result<Welcomed, HandshakeError>
+pub async fn connect<S>(stream: &mut S, hello: &Hello) -> Result<Established, HandshakeError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -53,14 +53,16 @@ where
     let mut buffer = FrameBuffer::new(HANDSHAKE_FRAME_LIMIT);
     let theirs = read_preamble(stream, &mut buffer).await?;
     match decode_extensible(read_frame(stream, &mut buffer).await?).map_err(FrameError::from)? {
-        Answer::Welcome { identity } => Ok(Welcomed { identity, version: Versions::OURS.agree(theirs)?, buffer }),
-        Answer::Refused { refused } => Err(HandshakeError::Refused(refused)),
+        HelloReply::Welcome { identity } => {
+            Ok(Established { identity, version: Versions::OURS.agree(theirs)?, buffer })
+        }
+        HelloReply::Refused { refused } => Err(HandshakeError::Refused(refused)),
     }
 }
 
 /// Reads the preamble and hello of an incoming connection. A peer that sends the wrong magic gets no reply. An
 /// unsupported version or a malformed hello is rejected with the reason.
-pub async fn accept<S>(stream: &mut S) -> Result<Introduced, HandshakeError>
+pub async fn accept<S>(stream: &mut S) -> Result<IncomingHandshake, HandshakeError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -76,7 +78,7 @@ where
         Err(error) => return Err(error),
     };
     match hello {
-        Ok(hello) => Ok(Introduced { hello, version, buffer }),
+        Ok(hello) => Ok(IncomingHandshake { hello, version, buffer }),
         Err(error) => Err(reject_with_error(stream, RefusedReason::Malformed, error).await),
     }
 }
@@ -86,17 +88,17 @@ pub async fn welcome<S>(stream: &mut S, identity: Identity) -> io::Result<()>
 where
     S: AsyncWrite + Unpin,
 {
-    stream.write_all(&with_preamble(Versions::OURS, &Answer::Welcome { identity })).await?;
+    stream.write_all(&with_preamble(Versions::OURS, &HelloReply::Welcome { identity })).await?;
     stream.flush().await
 }
 
 /// Rejects the connection, then reads until the peer disconnects or has sent too much. Closing a socket with unread
 /// data would reset the connection and could discard the rejection.
-pub async fn refuse<S>(stream: &mut S, refused: Refused) -> io::Result<()>
+pub async fn reject<S>(stream: &mut S, refused: Refused) -> io::Result<()>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    stream.write_all(&with_preamble(Versions::OURS, &Answer::Refused { refused })).await?;
+    stream.write_all(&with_preamble(Versions::OURS, &HelloReply::Refused { refused })).await?;
     stream.shutdown().await?;
     let mut ignored = [0; 1024];
     let mut left = HANDSHAKE_FRAME_LIMIT * 2;
@@ -120,7 +122,7 @@ async fn reject_with_error<S>(stream: &mut S, reason: RefusedReason, error: Fram
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    match refuse(stream, Refused::new(reason, error.to_string())).await {
+    match reject(stream, Refused::new(reason, error.to_string())).await {
         Ok(()) | Err(_) => error.into(),
     }
 }

@@ -80,11 +80,11 @@ pub enum RefusedReason {
     /// The node at this address is not the expected node.
     OtherNode,
     /// The connecting node sent a lower boot counter than before, so its disk was rolled back.
-    OldBoot,
+    RolledBackDisk,
     /// The connecting node sent a known boot counter with a different nonce, so its disk was cloned.
     ClonedDisk,
     /// The connecting node's ID is permanently fenced.
-    Condemned,
+    Fenced,
     /// The two sides have no wire version in common.
     Version,
     /// The connection limit is reached.
@@ -94,7 +94,7 @@ pub enum RefusedReason {
 }
 
 codec_enum!(RefusedReason {
-    1 => OtherCluster, 2 => OtherNode, 3 => OldBoot, 4 => ClonedDisk, 5 => Condemned, 6 => Version, 7 => Busy,
+    1 => OtherCluster, 2 => OtherNode, 3 => RolledBackDisk, 4 => ClonedDisk, 5 => Fenced, 6 => Version, 7 => Busy,
     8 => Malformed,
 });
 
@@ -102,9 +102,9 @@ impl RefusedReason {
     /// Returns true if the rejected node must permanently stop using its ID, because it can no longer keep the Paxos
     /// promises made under that ID.
     #[must_use]
-    pub const fn gives_up_id(self) -> bool {
+    pub const fn invalidates_node_id(self) -> bool {
         match self {
-            Self::OldBoot | Self::ClonedDisk | Self::Condemned => true,
+            Self::RolledBackDisk | Self::ClonedDisk | Self::Fenced => true,
             Self::OtherCluster | Self::OtherNode | Self::Version | Self::Busy | Self::Malformed => false,
         }
     }
@@ -131,7 +131,7 @@ impl Refused {
 
 /// The reply to a [`Hello`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Answer {
+pub enum HelloReply {
     /// The connection is accepted.
     Welcome {
         /// The identity of the accepting node.
@@ -144,7 +144,7 @@ pub enum Answer {
     },
 }
 
-codec_enum!(Answer { 1 => Welcome { identity }, 2 => Refused { refused } });
+codec_enum!(HelloReply { 1 => Welcome { identity }, 2 => Refused { refused } });
 
 /// Decodes a handshake frame. Trailing bytes are ignored, because a later version may append fields.
 pub(crate) fn decode_extensible<T: Decode + Encode>(mut frame: bytes::Bytes) -> Result<T, DecodeError> {

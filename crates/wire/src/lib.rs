@@ -48,11 +48,11 @@ pub mod trace;
 pub use connection::{
     CallError, ConnectError, Connection, ConnectionMetrics, ConnectionOptions, LocalNode, LocalReply,
 };
-pub use dial::{Dialler, LOOK_UP_LIMIT, LookUp, Resolver};
+pub use dial::{DNS_LOOKUP_TIMEOUT, Dialler, DnsLookup, Resolver};
 pub use frame::{DEFAULT_FRAME_LIMIT, Frame, FrameBatch, FrameBuffer, FrameError, Versions};
-pub use hello::{Answer, Channel, Hello, Identity, PeerHello, Refused, RefusedReason};
+pub use hello::{Channel, Hello, HelloReply, Identity, PeerHello, Refused, RefusedReason};
 pub use pool::Pool;
-pub use replies::{Replies, Unsent};
+pub use replies::{ReplyQueue, WriteBuffers};
 pub use reply::{
     ClientReply, Description, Epoch, FORBIDDEN, NodeInfo, NodeState, PendingInfo, ReadPath, ReadSource, Refusal,
     ReplicaInfo, ReplicaRole, ReplyBody,

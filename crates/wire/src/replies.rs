@@ -19,18 +19,18 @@ const MAX_IO_SLICES: usize = 16;
 
 /// Encoded replies that are queued for the next write.
 #[derive(Debug)]
-pub struct Replies {
+pub struct ReplyQueue {
     /// Complete frames that must be sent before `batch`.
-    earlier: Unsent,
+    earlier: WriteBuffers,
     batch: FrameBatch,
     limit: usize,
 }
 
-impl Replies {
+impl ReplyQueue {
     /// Creates an empty queue whose frames have at most `limit` bytes.
     #[must_use]
     pub fn new(limit: usize) -> Self {
-        Self { earlier: Unsent::default(), batch: FrameBatch::new(limit), limit }
+        Self { earlier: WriteBuffers::default(), batch: FrameBatch::new(limit), limit }
     }
 
     /// Returns the number of queued bytes.
@@ -64,21 +64,21 @@ impl Replies {
     }
 
     /// Takes all queued replies as complete frames.
-    pub fn take(&mut self) -> Unsent {
-        Unsent { last: self.batch.take(), ..std::mem::take(&mut self.earlier) }
+    pub fn take(&mut self) -> WriteBuffers {
+        WriteBuffers { last: self.batch.take(), ..std::mem::take(&mut self.earlier) }
     }
 }
 
 /// A chain of buffers that have yet to be written to the socket.
 #[derive(Debug, Default)]
-pub struct Unsent {
+pub struct WriteBuffers {
     /// The buffers before `last`. None is empty.
     parts: VecDeque<Bytes>,
     part_bytes: usize,
     last: BytesMut,
 }
 
-impl Unsent {
+impl WriteBuffers {
     /// Returns the number of unwritten bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
@@ -154,7 +154,7 @@ mod tests {
             step in prop_oneof![1_000..5_000_usize, Just(usize::MAX)],
             is_trusted: bool,
         ) {
-            let (mut replies, mut expected) = (Replies::new(LIMIT), Vec::new());
+            let (mut replies, mut expected) = (ReplyQueue::new(LIMIT), Vec::new());
             for reply in sizes.iter().enumerate().map(|(id, bytes)| [page, value][bytes % 2](id, *bytes)) {
                 let fits = reply.to_bytes().len() <= LIMIT;
                 prop_assert_eq!(replies.push(reply.clone()).is_ok(), fits);

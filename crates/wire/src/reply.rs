@@ -9,7 +9,7 @@ use scatter_core::scan::Page;
 use scatter_core::types::{
     Ballot, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, RangeVersion, RequestId, Slot, Version,
 };
-use scatter_core::wait::Woken;
+use scatter_core::wait::Wakeup;
 use scatter_core::{codec_enum, codec_struct};
 use std::fmt;
 
@@ -189,7 +189,7 @@ pub enum ReplyBody {
     /// The reply to [`crate::request::ClientBody::Wait`].
     Woken {
         /// Whether the awaited condition may now hold, and the request's ticket in the wait queue.
-        woken: Woken,
+        woken: Wakeup,
     },
     /// The reply to [`crate::request::ClientBody::Leave`].
     Left,

@@ -7,7 +7,7 @@ use tokio::net::TcpStream;
 
 /// Sets `TCP_NODELAY`, keepalive and `TCP_USER_TIMEOUT`. The kernel then detects a dead peer within about `dead_after`,
 /// whether the connection is idle or has unacknowledged data.
-pub fn prepare(stream: &TcpStream, dead_after: Duration) -> io::Result<()> {
+pub fn configure(stream: &TcpStream, dead_after: Duration) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);
     let probe = (dead_after / 4).max(Duration::from_secs(1));

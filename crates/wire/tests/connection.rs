@@ -4,11 +4,10 @@ use bytes::Bytes;
 use futures::future::join_all;
 use scatter_core::types::{NodeId, RequestId};
 use scatter_wire::frame::{Frame, Versions, decode_batch};
-use scatter_wire::handshake::{self, HandshakeError, Introduced};
+use scatter_wire::handshake::{self, HandshakeError, IncomingHandshake};
 use scatter_wire::{
-    Answer, CallError, ClientBody, ClientReply, ClientRequest, ConnectError, Connection, ConnectionMetrics,
-    ConnectionOptions, FrameBatch, FrameBuffer, FrameError, Hello, Identity, Pool, Refused, RefusedReason, ReplyBody,
-    trace,
+    CallError, ClientBody, ClientReply, ClientRequest, ConnectError, Connection, ConnectionMetrics, ConnectionOptions,
+    FrameBatch, FrameBuffer, FrameError, Hello, HelloReply, Identity, Pool, Refused, RefusedReason, ReplyBody, trace,
 };
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -54,7 +53,7 @@ struct FakeNode {
 impl FakeNode {
     async fn accept(listener: &TcpListener) -> Self {
         let (mut stream, _) = listener.accept().await.expect("a connection");
-        let Introduced { hello, mut buffer, .. } = handshake::accept(&mut stream).await.expect("a hello");
+        let IncomingHandshake { hello, mut buffer, .. } = handshake::accept(&mut stream).await.expect("a hello");
         assert!(matches!(hello, Hello::Client { cluster_name, .. } if cluster_name == "test"));
         handshake::welcome(&mut stream, identity()).await.expect("written");
         buffer.set_limit(32 << 20);
@@ -262,7 +261,7 @@ async fn reports_handshake_rejection() {
         let (mut stream, _) = listener.accept().await.expect("a connection");
         handshake::accept(&mut stream).await.expect("a hello");
         let refused = Refused::new(RefusedReason::OtherCluster, "this is another cluster");
-        handshake::refuse(&mut stream, refused).await.expect("written");
+        handshake::reject(&mut stream, refused).await.expect("written");
     });
     let error = Connection::connect(&address, options()).await.expect_err("refused");
     assert!(
@@ -311,7 +310,7 @@ async fn version_1_node_does_not_support_traces() {
     for (highest, knows) in [(1, false), (trace::SINCE, true)] {
         let node = async {
             let (mut stream, _) = listener.accept().await.expect("a connection");
-            let answer = Frame::encode(&Answer::Welcome { identity: identity() }).to_bytes();
+            let answer = Frame::encode(&HelloReply::Welcome { identity: identity() }).to_bytes();
             stream.write_all(&Versions { lowest: 1, highest }.preamble()).await.expect("written");
             stream.write_all(&answer).await.expect("written");
             stream

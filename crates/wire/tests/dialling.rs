@@ -1,6 +1,6 @@
 //! Tests dialling with slow DNS lookups, changing DNS records and unresponsive addresses.
 
-use scatter_wire::{ConnectError, Dialler, LookUp, Resolver};
+use scatter_wire::{ConnectError, Dialler, DnsLookup, Resolver};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ struct DnsState {
 struct FakeResolver(Arc<DnsState>);
 
 impl Resolver for FakeResolver {
-    fn look_up(&self, address: String) -> LookUp {
+    fn look_up(&self, address: String) -> DnsLookup {
         assert_eq!(address, NAME);
         let dns = Arc::clone(&self.0);
         dns.lookups.fetch_add(1, Ordering::Relaxed);

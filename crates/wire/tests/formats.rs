@@ -14,13 +14,13 @@ use scatter_core::time::LogTime;
 use scatter_core::types::{
     Ballot, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, RangeVersion, RequestId, Slot, Version,
 };
-use scatter_core::wait::{Ask, Until, Woken};
+use scatter_core::wait::{Ask, Until, Wakeup};
 use scatter_wire::frame::decode_batch;
 use scatter_wire::{
-    AdminRequest, Answer, Boundary, Channel, ClientBody, ClientReply, ClientRequest, Consistency, Description, Epoch,
-    Hello, Identity, MAX_BOUNDARY_BYTES, NewMember, NodeInfo, NodeState, PeerHello, PendingInfo, ReadPath, ReadSource,
-    Refusal, Refused, RefusedReason, ReplicaInfo, ReplicaRole, ReplyBody, Side, SpanContext, Timed, Times, Trace,
-    TraceId, Traced,
+    AdminRequest, Boundary, Channel, ClientBody, ClientReply, ClientRequest, Consistency, Description, Epoch, Hello,
+    HelloReply, Identity, MAX_BOUNDARY_BYTES, NewMember, NodeInfo, NodeState, PeerHello, PendingInfo, ReadPath,
+    ReadSource, Refusal, Refused, RefusedReason, ReplicaInfo, ReplicaRole, ReplyBody, Side, SpanContext, Timed, Times,
+    Trace, TraceId, Traced,
 };
 use std::time::Duration;
 
@@ -78,20 +78,20 @@ fn hello() -> impl Strategy<Value = Hello> {
     ]
 }
 
-fn answer() -> impl Strategy<Value = Answer> {
+fn answer() -> impl Strategy<Value = HelloReply> {
     let reason = prop::sample::select(vec![
         RefusedReason::OtherCluster,
         RefusedReason::OtherNode,
-        RefusedReason::OldBoot,
+        RefusedReason::RolledBackDisk,
         RefusedReason::ClonedDisk,
-        RefusedReason::Condemned,
+        RefusedReason::Fenced,
         RefusedReason::Version,
         RefusedReason::Busy,
         RefusedReason::Malformed,
     ]);
     prop_oneof![
-        identity().prop_map(|identity| Answer::Welcome { identity }),
-        (reason, ".{0,40}").prop_map(|(reason, text)| Answer::Refused { refused: Refused::new(reason, text) }),
+        identity().prop_map(|identity| HelloReply::Welcome { identity }),
+        (reason, ".{0,40}").prop_map(|(reason, text)| HelloReply::Refused { refused: Refused::new(reason, text) }),
     ]
 }
 
@@ -382,7 +382,7 @@ fn reply_body() -> impl Strategy<Value = ReplyBody> {
             }
         ),
         any::<(bool, u64)>()
-            .prop_map(|(may_hold, ticket)| ReplyBody::Woken { woken: Woken { may_hold, ticket: Version(ticket) } }),
+            .prop_map(|(may_hold, ticket)| ReplyBody::Woken { woken: Wakeup { may_hold, ticket: Version(ticket) } }),
         Just(ReplyBody::Left),
     ]
 }
@@ -412,7 +412,7 @@ fn check<T: Encode + Decode + PartialEq + std::fmt::Debug>(value: &T, cut: usize
 /// Runs every decoder on `bytes`. No decoder may panic or allocate memory based on an unchecked length.
 fn decode_everything(bytes: &Bytes) {
     drop(Hello::from_all(bytes.clone()));
-    drop(Answer::from_all(bytes.clone()));
+    drop(HelloReply::from_all(bytes.clone()));
     drop(decode_batch::<ClientRequest>(bytes.clone()));
     drop(decode_batch::<ClientReply>(bytes.clone()));
 }

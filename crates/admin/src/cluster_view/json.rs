@@ -3,7 +3,7 @@
 use crate::load::{Load, NodeLoad, ReplicaLoad};
 use scatter_core::ring::KeyRange;
 use scatter_core::types::NodeId;
-use scatter_service::guard::SECURITY_PROBLEM_KINDS;
+use scatter_service::security::SECURITY_PROBLEM_KINDS;
 use scatter_wire::{NodeState, PendingInfo, ReplicaInfo, ReplicaRole};
 use serde::{Deserialize, Serialize};
 

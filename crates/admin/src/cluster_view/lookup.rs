@@ -53,7 +53,7 @@ impl ClusterView {
 fn next_hop(description: &Description, search: &mut Search) -> Option<NodeId> {
     let mut descriptors: Vec<&Descriptor> = description.descriptors.iter().collect();
     descriptors.sort_by_key(|descriptor| std::cmp::Reverse(hint_rank(search.position(), descriptor)));
-    search.ask(descriptors)
+    search.next_node(descriptors)
 }
 
 /// Returns valid UTF-8 unchanged. Otherwise percent-encodes `%`, control characters and all non-ASCII bytes.

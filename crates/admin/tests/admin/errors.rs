@@ -27,21 +27,21 @@ async fn permanent_conflicts_are_not_retryable() {
     rejected(&split, r#"{"at":""}"#).await;
     rejected(&merge, "").await;
     rejected(&repartition, r#"{"boundary":"80"}"#).await;
-    *admin.cluster.neighbour.lock() = Some(Neighbour { held_for: 0, all_vote: false });
+    *admin.cluster.neighbour.lock() = Some(Neighbour { pending_polls: 0, all_vote: false });
     rejected(&split, r#"{"at":"f8"}"#).await;
     rejected(&repartition, r#"{"boundary":""}"#).await;
     // The transfer would reduce the neighbour's data from three voters to two.
-    admin.cluster.only_learns(NodeId(3));
-    *admin.cluster.neighbour.lock() = Some(Neighbour { held_for: 0, all_vote: true });
+    admin.cluster.demote_to_learner(NodeId(3));
+    *admin.cluster.neighbour.lock() = Some(Neighbour { pending_polls: 0, all_vote: true });
     for (path, body) in [(&merge, "{}"), (&repartition, r#"{"boundary":"f8"}"#)] {
         let (status, problem) = admin.post(path, body).await;
         assert_eq!(status, StatusCode::CONFLICT, "{problem}");
         assert!(problem["detail"].as_str().is_some_and(|text| text.contains("min_size")), "{problem}");
     }
-    *admin.cluster.neighbour.lock() = Some(Neighbour { held_for: 0, all_vote: false });
+    *admin.cluster.neighbour.lock() = Some(Neighbour { pending_polls: 0, all_vote: false });
     // The request expects a different range version of the neighbour.
     rejected(&merge, r#"{"loser":"0000000000000abd","loser_version":77}"#).await;
-    assert!(admin.cluster.group.lock().orders.is_empty());
+    assert!(admin.cluster.group.lock().admin_requests.is_empty());
 
     admin.cluster.kill(3).await;
     admin.cluster.set_state(3, NodeState::Dead);
@@ -50,7 +50,7 @@ async fn permanent_conflicts_are_not_retryable() {
     }
 
     // The group is merged away before the split request reaches it.
-    admin.cluster.group.lock().heir = Some(scatter_core::types::GroupId(0xdef));
+    admin.cluster.group.lock().merge_target = Some(scatter_core::types::GroupId(0xdef));
     let (status, problem) = admin.post(&split, r#"{"at":"80"}"#).await;
     assert_eq!((status, &problem["retryable"]), (StatusCode::CONFLICT, &json!(false)), "{problem}");
     assert!(problem["detail"].as_str().is_some_and(|text| text.contains("0000000000000def")), "{problem}");
@@ -59,11 +59,11 @@ async fn permanent_conflicts_are_not_retryable() {
 #[tokio::test]
 async fn failed_dry_run_reports_no_change() {
     let admin = Admin::start().await;
-    admin.cluster.group.lock().refusals.extend([Refusal::Unknown, Refusal::Unknown]);
+    admin.cluster.group.lock().rejections.extend([Refusal::Unknown, Refusal::Unknown]);
     let path = format!("/v1/groups/{GROUP}/split?dry_run=true");
     let (status, plan) = admin.post(&path, "").await;
     assert_eq!(status, StatusCode::OK, "the dry run is retried: {plan}");
-    admin.cluster.group.lock().refusals.push_back(Refusal::Conflict { text: "no".into() });
+    admin.cluster.group.lock().rejections.push_back(Refusal::Conflict { text: "no".into() });
     let (_, problem) = admin.post(&path, "").await;
     assert!(problem["detail"].as_str().is_some_and(|text| text.contains("nothing was changed")), "{problem}");
 }
@@ -123,7 +123,7 @@ async fn rejects_invalid_requests() {
     ] {
         assert_eq!(admin.get(path).await.0.as_u16(), expected, "{path}");
     }
-    assert!(admin.cluster.group.lock().orders.is_empty());
+    assert!(admin.cluster.group.lock().admin_requests.is_empty());
 }
 
 #[tokio::test]
@@ -147,7 +147,7 @@ async fn rejects_invalid_node_operations() {
             assert_eq!((status.as_u16(), &problem["type"]), (400, &urn("malformed")), "{what} {query}: {problem}");
         }
     }
-    assert!(admin.cluster.group.lock().orders.is_empty());
+    assert!(admin.cluster.group.lock().admin_requests.is_empty());
 }
 
 #[tokio::test]
@@ -186,7 +186,7 @@ async fn body_must_be_a_json_object() {
         let (status, problem) = admin.post(&path, body).await;
         assert_eq!((status, &problem["type"]), (StatusCode::BAD_REQUEST, &urn("malformed")), "{path}: {problem}");
     }
-    assert!(admin.cluster.group.lock().orders.is_empty());
+    assert!(admin.cluster.group.lock().admin_requests.is_empty());
 }
 
 #[tokio::test]

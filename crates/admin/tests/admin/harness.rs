@@ -3,7 +3,7 @@
 use crate::fake::Cluster;
 use reqwest::{Client, StatusCode};
 use scatter_admin::{AdminProgramSettings, PROGRAM};
-use scatter_service::configuration::{Loaded, load};
+use scatter_service::configuration::{Invocation, load};
 use scatter_service::{Process, Shutdown};
 use scatter_wire::AdminRequest;
 use serde_json::{Value, json};
@@ -30,7 +30,7 @@ impl Admin {
         let seed = cluster.address(1);
         let arguments = ["scatter-admin", "--listen", &listen, "--seeds", &seed, "--cluster", "fake", "--set", setting];
         let loaded = load::<AdminProgramSettings>(&PROGRAM, arguments.map(OsString::from), []);
-        let Ok(Loaded::Run(settings)) = loaded else { panic!("invalid arguments") };
+        let Ok(Invocation::Run(settings)) = loaded else { panic!("invalid arguments") };
         let process = Process { program: PROGRAM, shutdown: Shutdown::new() };
         let shutdown = process.shutdown.clone();
         tokio::spawn(async move { scatter_admin::run(*settings, process).await.expect("the server runs") });
@@ -51,7 +51,7 @@ impl Admin {
     /// Returns the membership changes that the cluster received, excluding dry runs.
     pub(crate) fn changes(&self) -> Vec<AdminRequest> {
         let is_change = |request: &AdminRequest| matches!(request, AdminRequest::ChangeMembers { dry_run: false, .. });
-        self.cluster.group.lock().orders.iter().filter(|request| is_change(request)).cloned().collect()
+        self.cluster.group.lock().admin_requests.iter().filter(|request| is_change(request)).cloned().collect()
     }
 
     pub(crate) async fn post(&self, path: &str, body: impl Into<String>) -> (StatusCode, Value) {

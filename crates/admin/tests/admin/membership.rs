@@ -13,7 +13,7 @@ async fn changes_members() {
     let path = format!("/v1/groups/{GROUP}/members");
     // The cluster does not know node 4 yet.
     assert_eq!(admin.post(&path, r#"{"add":["4"]}"#).await.0, StatusCode::NOT_FOUND);
-    admin.cluster.introduce(4, &address);
+    admin.cluster.add_non_member(4, &address);
     let (status, plan) = admin.post(&format!("{path}?dry_run=true"), r#"{"add":["4"],"remove":["2"]}"#).await;
     assert_eq!(status, StatusCode::OK, "{plan}");
     assert_eq!(plan["members"], json!([id(1), id(3), id(4)]));
@@ -37,7 +37,7 @@ async fn changes_members() {
 #[tokio::test]
 async fn leftover_learner_can_be_removed_or_promoted() {
     let admin = Admin::start().await;
-    admin.cluster.only_learns(NodeId(3));
+    admin.cluster.demote_to_learner(NodeId(3));
     let path = format!("/v1/groups/{GROUP}/members");
     let (status, plan) = admin.post(&format!("{path}?dry_run=true"), r#"{"remove":["3"]}"#).await;
     assert_eq!((status, &plan["members"]), (StatusCode::OK, &json!([id(1), id(2)])), "{plan}");
@@ -56,7 +56,7 @@ async fn membership_change_respects_min_size() {
     let admin = Admin::start().await;
     let path = format!("/v1/groups/{GROUP}/members");
     let address = admin.cluster.run_node(NodeId(4), &format!("{}:0", admin.cluster.host)).await;
-    admin.cluster.introduce(4, &address);
+    admin.cluster.add_non_member(4, &address);
     let rejected = async |body| {
         for path in [format!("{path}?dry_run=true"), path.clone()] {
             let (status, problem) = admin.post(&path, body).await;
@@ -82,7 +82,7 @@ async fn membership_change_respects_min_size() {
     assert_eq!(admin.post(&path, r#"{"remove":["3"]}"#).await.0, StatusCode::OK);
 
     // A group that is already too small may swap a member, but may not shrink further.
-    admin.cluster.only_learns(NodeId(3));
+    admin.cluster.demote_to_learner(NodeId(3));
     rejected(r#"{"remove":["2"]}"#).await;
     assert_eq!(admin.post(&path, r#"{"remove":["2"],"add":["4"]}"#).await.0, StatusCode::OK);
 }
@@ -92,7 +92,7 @@ async fn rejects_adding_dead_unreachable_or_draining_node() {
     let admin = Admin::start().await;
     let members = format!("/v1/groups/{GROUP}/members");
     let address = admin.cluster.run_node(NodeId(4), &format!("{}:0", admin.cluster.host)).await;
-    admin.cluster.introduce(4, &address);
+    admin.cluster.add_non_member(4, &address);
     for state in [NodeState::Draining, NodeState::Drained] {
         admin.cluster.set_state(4, state);
         let (status, problem) = admin.post(&members, r#"{"add":["4"]}"#).await;
@@ -106,7 +106,7 @@ async fn rejects_adding_dead_unreachable_or_draining_node() {
             assert_eq!((status, &problem["type"]), (StatusCode::CONFLICT, &urn("conflict")), "{problem}");
         }
     }
-    assert!(admin.cluster.group.lock().orders.is_empty());
+    assert!(admin.cluster.group.lock().admin_requests.is_empty());
 }
 
 #[tokio::test]
@@ -117,7 +117,7 @@ async fn transfers_leadership() {
     assert_eq!((status, &plan["to"]), (StatusCode::OK, &json!(id(2))), "the plan names the transferee: {plan}");
     assert_eq!(admin.post(&path, r#"{"to":"3"}"#).await.0, StatusCode::OK);
     assert_eq!(admin.post(&path, "").await.0, StatusCode::OK);
-    let requests = admin.cluster.group.lock().orders.clone();
+    let requests = admin.cluster.group.lock().admin_requests.clone();
     let to: Vec<_> = requests
         .iter()
         .map(|request| match request {

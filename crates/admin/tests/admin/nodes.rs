@@ -16,10 +16,10 @@ async fn drain_requires_enough_remaining_nodes() {
         assert!(problem["detail"].as_str().is_some_and(|text| text.contains(GROUP)), "group ID missing: {problem}");
     }
     let address = admin.cluster.run_node(NodeId(4), &format!("{}:0", admin.cluster.host)).await;
-    admin.cluster.introduce(4, &address);
+    admin.cluster.add_non_member(4, &address);
     let (status, plan) = admin.post(&format!("{path}?dry_run=true"), "").await;
     assert_eq!((status, &plan["groups"]), (StatusCode::OK, &json!([GROUP])), "{plan}");
-    assert!(admin.cluster.group.lock().orders.is_empty(), "a dry run changes nothing");
+    assert!(admin.cluster.group.lock().admin_requests.is_empty(), "a dry run changes nothing");
 
     assert_eq!(admin.post(&path, "{}").await.0, StatusCode::OK);
     let state = |nodes: &Value| nodes["nodes"][1]["state"].clone();
@@ -34,7 +34,7 @@ async fn drain_requires_enough_remaining_nodes() {
     assert_eq!(admin.post(&path.replace("drain", "undrain"), "").await.0, StatusCode::OK);
     assert_eq!(state(&admin.get("/v1/nodes").await.1), "alive");
     assert_eq!(
-        admin.cluster.group.lock().orders,
+        admin.cluster.group.lock().admin_requests,
         [AdminRequest::Drain { on: true }, AdminRequest::Drain { on: false }]
     );
     let (_, done) = admin.get("/v1/operations").await;
@@ -47,25 +47,25 @@ async fn drain_requires_enough_remaining_nodes() {
 async fn drain_until_restart_rejects_older_release() {
     let admin = Admin::start().await;
     let address = admin.cluster.run_node(NodeId(4), &format!("{}:0", admin.cluster.host)).await;
-    admin.cluster.introduce(4, &address);
+    admin.cluster.add_non_member(4, &address);
     let (path, body) = (format!("/v1/nodes/{}/drain", id(2)), r#"{"until_restart":true}"#);
     for path in [format!("{path}?dry_run=true"), path.clone()] {
         let (status, problem) = admin.post(&path, body).await;
         assert_eq!((status, &problem["retryable"]), (StatusCode::CONFLICT, &json!(false)), "{problem}");
         assert!(problem["detail"].as_str().is_some_and(|text| text.contains("earlier release")), "{problem}");
     }
-    assert!(admin.cluster.group.lock().orders.is_empty());
-    admin.cluster.told.lock().insert(NodeId(2), r#","version":"9.1.0""#.to_owned());
+    assert!(admin.cluster.group.lock().admin_requests.is_empty());
+    admin.cluster.extra_status.lock().insert(NodeId(2), r#","version":"9.1.0""#.to_owned());
     let (status, done) = admin.post(&path, body).await;
     assert_eq!((status, &done["until_restart"]), (StatusCode::OK, &json!(true)), "{done}");
-    assert_eq!(admin.cluster.group.lock().orders, [AdminRequest::DrainUntilRestart]);
+    assert_eq!(admin.cluster.group.lock().admin_requests, [AdminRequest::DrainUntilRestart]);
 }
 
 #[tokio::test]
 async fn removes_only_dead_or_empty_nodes() {
     let admin = Admin::start().await;
     let address = admin.cluster.run_node(NodeId(4), &format!("{}:0", admin.cluster.host)).await;
-    admin.cluster.introduce(4, &address);
+    admin.cluster.add_non_member(4, &address);
     let path = format!("/v1/nodes/{}/remove", id(2));
     let (status, problem) = admin.post(&path, "").await;
     assert_eq!((status, &problem["type"]), (StatusCode::CONFLICT, &urn("conflict")), "{problem}");
@@ -82,7 +82,7 @@ async fn removes_only_dead_or_empty_nodes() {
     let change = json!([{ "group": GROUP, "replaced_by": id(4) }]);
     let (status, plan) = admin.post(&format!("{path}?dry_run=true"), "").await;
     assert_eq!((status, &plan["changes"]), (StatusCode::OK, &change), "{plan}");
-    assert!(admin.cluster.group.lock().orders.is_empty(), "a dry run changes nothing");
+    assert!(admin.cluster.group.lock().admin_requests.is_empty(), "a dry run changes nothing");
     for (path, body) in [
         (format!("/v1/nodes/{}/drain", id(2)), ""),
         (format!("/v1/nodes/{}/undrain", id(2)), ""),

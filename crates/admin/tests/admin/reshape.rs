@@ -9,14 +9,14 @@ use serde_json::json;
 #[tokio::test]
 async fn split_and_merge_are_sent_and_recorded() {
     let admin = Admin::start().await;
-    *admin.cluster.neighbour.lock() = Some(Neighbour { held_for: 0, all_vote: false });
+    *admin.cluster.neighbour.lock() = Some(Neighbour { pending_polls: 0, all_vote: false });
     let split = format!("/v1/groups/{GROUP}/split");
     let (status, plan) = admin.post(&format!("{split}?dry_run=true"), "").await;
     assert_eq!((status, &plan["dry_run"]), (StatusCode::OK, &json!(true)), "{plan}");
     assert_eq!(admin.get("/v1/operations").await.1, json!({ "operations": [] }), "dry runs are not recorded");
     assert_eq!(admin.post(&split, r#"{"key":"users/42"}"#).await.0, StatusCode::OK);
     assert_eq!(admin.post(&format!("/v1/groups/{GROUP}/merge"), "{}").await.0, StatusCode::OK);
-    let requests = admin.cluster.group.lock().orders.clone();
+    let requests = admin.cluster.group.lock().admin_requests.clone();
     let (group, range_version) = (scatter_core::types::GroupId(0xabc), Some(scatter_core::types::RangeVersion(2)));
     let at = Boundary::of(&scatter_client::Key::new("users/42").expect("a key"));
     let expected = [
@@ -34,7 +34,7 @@ async fn split_and_merge_are_sent_and_recorded() {
 #[tokio::test]
 async fn repartition_waits_until_source_accepts_operations() {
     let admin = Admin::start().await;
-    *admin.cluster.neighbour.lock() = Some(Neighbour { held_for: 20, all_vote: false });
+    *admin.cluster.neighbour.lock() = Some(Neighbour { pending_polls: 20, all_vote: false });
     let (status, done) = admin.post(&format!("/v1/groups/{GROUP}/repartition"), r#"{"boundary":"f8"}"#).await;
     assert_eq!((status, &done["loser"]), (StatusCode::OK, &json!("0000000000000abd")), "{done}");
     let (status, done) = admin.post("/v1/groups/abd/split", r#"{"at":"fc"}"#).await;

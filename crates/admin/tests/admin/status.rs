@@ -81,7 +81,7 @@ async fn metrics_update_without_api_requests() {
 async fn health_reports_version_disk_and_clock() {
     let admin = Admin::start().await;
     let fields = r#","version":"9.1.0","at_ms":5,"disk":{"bytes":100,"available_bytes":7},"disk_full":true"#;
-    admin.cluster.told.lock().insert(NodeId(2), fields.to_owned());
+    admin.cluster.extra_status.lock().insert(NodeId(2), fields.to_owned());
     let (status, health) = admin.get("/v1/health").await;
     assert_eq!((status, &health["version"]), (StatusCode::OK, &json!(env!("CARGO_PKG_VERSION"))), "{health}");
     let nodes = health["nodes"].as_array().expect("a list");
@@ -102,7 +102,7 @@ async fn health_reports_version_disk_and_clock() {
 async fn health_report_is_cached() {
     let admin = Admin::start_with("admin.keep_ms=60000").await;
     let first = admin.get("/v1/health").await;
-    admin.cluster.told.lock().insert(NodeId(1), r#","disk_full":true"#.to_owned());
+    admin.cluster.extra_status.lock().insert(NodeId(1), r#","disk_full":true"#.to_owned());
     assert_eq!(admin.get("/v1/health").await, first);
 }
 
@@ -119,10 +119,10 @@ async fn shows_the_load_of_nodes_and_replicas_and_does_not_count_it_as_a_problem
     let admin = Admin::start().await;
     let hot_spot = json!({ "kind": "key", "share_permille": 950 });
     let replicas = json!([{ "group": GROUP, "load_permille": 410, "hot_spot": hot_spot }]);
-    admin.cluster.told.lock().insert(NodeId(1), format!(r#","load":{},"replicas":{replicas}"#, saturated()));
+    admin.cluster.extra_status.lock().insert(NodeId(1), format!(r#","load":{},"replicas":{replicas}"#, saturated()));
     // Node 2 runs a release that reports no load. The load of node 3 is malformed, but the rest of its status must be
     // used.
-    admin.cluster.told.lock().insert(NodeId(3), r#","load":{"permille":"high"},"disk_full":true"#.to_owned());
+    admin.cluster.extra_status.lock().insert(NodeId(3), r#","load":{"permille":"high"},"disk_full":true"#.to_owned());
     let (_, nodes) = admin.get("/v1/nodes").await;
     assert_eq!(nodes["nodes"][0]["load"], saturated());
     let replica = &nodes["nodes"][0]["replicas"][0];
@@ -149,7 +149,8 @@ async fn shows_the_load_of_nodes_and_replicas_and_does_not_count_it_as_a_problem
 #[tokio::test]
 async fn fixed_security_problem_disappears_on_next_poll() {
     let admin = Admin::start_with("admin.keep_ms=60000").await;
-    let report = |problems: &str| admin.cluster.told.lock().insert(NodeId(1), format!(r#","security":[{problems}]"#));
+    let report =
+        |problems: &str| admin.cluster.extra_status.lock().insert(NodeId(1), format!(r#","security":[{problems}]"#));
     let is_shown_after_transfer = async |to: u64| {
         let request = admin.post(&format!("/v1/groups/{GROUP}/transfer-leader"), format!(r#"{{"to":"{to}"}}"#)).await;
         assert!(request.0.is_success(), "{request:?}");

@@ -4,7 +4,7 @@ use crate::address::Address;
 use crate::error::{Exit, Failure};
 use crate::output::print_stderr;
 use clap::Args;
-use scatter_tls::{FileError, is_open_to_all};
+use scatter_tls::{FileError, is_world_readable};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -68,7 +68,7 @@ impl Credentials {
 
 fn read_secret(path: &Path) -> Result<Vec<u8>, Failure> {
     static WARNED: std::sync::Once = std::sync::Once::new();
-    if is_open_to_all(path) && path.is_file() {
+    if is_world_readable(path) && path.is_file() {
         WARNED
             .call_once(|| print_stderr(&format!("{0} is world-readable; fix it with: chmod o-r {0}", path.display())));
     }

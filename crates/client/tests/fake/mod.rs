@@ -19,9 +19,9 @@ use scatter_core::types::{
 use scatter_wire::frame::decode_batch;
 use scatter_wire::handshake;
 use scatter_wire::{
-    AdminRequest, Answer, ClientBody, ClientReply, ClientRequest, Consistency, DEFAULT_FRAME_LIMIT, Description, Epoch,
-    Frame, FrameBatch, Hello, Identity, LocalNode, LocalReply, NodeInfo, NodeState, PendingInfo, ReadSource, Refusal,
-    ReplicaInfo, ReplicaRole, ReplyBody, Timed, Times, Trace, Versions, trace,
+    AdminRequest, ClientBody, ClientReply, ClientRequest, Consistency, DEFAULT_FRAME_LIMIT, Description, Epoch, Frame,
+    FrameBatch, Hello, HelloReply, Identity, LocalNode, LocalReply, NodeInfo, NodeState, PendingInfo, ReadSource,
+    Refusal, ReplicaInfo, ReplicaRole, ReplyBody, Timed, Times, Trace, Versions, trace,
 };
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -71,11 +71,11 @@ pub(crate) struct Group {
     pub(crate) faults: VecDeque<Fault>,
     pub(crate) leader: Option<NodeId>,
     pub(crate) round: u64,
-    pub(crate) orders: Vec<AdminRequest>,
+    pub(crate) admin_requests: Vec<AdminRequest>,
     /// Rejections for the next admin operations, one per attempt.
-    pub(crate) refusals: VecDeque<Refusal>,
+    pub(crate) rejections: VecDeque<Refusal>,
     /// If set, the group appears merged into this target once an admin operation has arrived.
-    pub(crate) heir: Option<GroupId>,
+    pub(crate) merge_target: Option<GroupId>,
     pub(crate) reads_by: Vec<NodeId>,
     /// True if followers also serve bounded-staleness reads.
     pub(crate) followers_serve_bounded: bool,
@@ -92,7 +92,7 @@ pub(crate) struct Group {
 /// A second group on the same nodes, which owns the end of the ring.
 pub(crate) struct Neighbour {
     /// The number of descriptions that still show a pending operation after a range transfer was requested.
-    pub(crate) held_for: u32,
+    pub(crate) pending_polls: u32,
     /// True if all members are voters, including those that are learners in the main group.
     pub(crate) all_vote: bool,
 }
@@ -123,7 +123,7 @@ pub(crate) struct Cluster {
     /// The policy decisions in each node's status, as a JSON array.
     pub(crate) decisions: Mutex<BTreeMap<NodeId, String>>,
     /// Additional JSON fields for each node's status, each preceded by a comma.
-    pub(crate) told: Mutex<BTreeMap<NodeId, String>>,
+    pub(crate) extra_status: Mutex<BTreeMap<NodeId, String>>,
     /// The zones of nodes that are not in zone `a`.
     pub(crate) zones: Mutex<BTreeMap<NodeId, String>>,
     pub(crate) neighbour: Mutex<Option<Neighbour>>,
@@ -145,7 +145,7 @@ impl Cluster {
             non_members: Mutex::default(),
             states: Mutex::default(),
             decisions: Mutex::default(),
-            told: Mutex::default(),
+            extra_status: Mutex::default(),
             zones: Mutex::default(),
             neighbour: Mutex::default(),
             wire_version: AtomicU16::new(Versions::OURS.highest),
@@ -164,7 +164,7 @@ impl Cluster {
     }
 
     /// Demotes a member to a learner, as after an aborted membership change.
-    pub(crate) fn only_learns(&self, node: NodeId) {
+    pub(crate) fn demote_to_learner(&self, node: NodeId) {
         for member in self.members.lock().iter_mut().filter(|member| member.node == node) {
             member.role = Role::Learner;
         }
@@ -237,7 +237,7 @@ impl Cluster {
     }
 
     /// Adds a node that is not a member to all descriptions.
-    pub(crate) fn introduce(&self, id: u64, address: &str) {
+    pub(crate) fn add_non_member(&self, id: u64, address: &str) {
         self.non_members.lock().push((NodeId(id), address.to_owned()));
     }
 
@@ -257,7 +257,7 @@ impl Cluster {
     pub(crate) fn descriptor(&self) -> Descriptor {
         let is_split = self.neighbour.lock().is_some();
         let group = self.group.lock();
-        let heir = group.heir.filter(|_| !group.orders.is_empty());
+        let heir = group.merge_target.filter(|_| !group.admin_requests.is_empty());
         Descriptor {
             group: heir.unwrap_or(GROUP),
             configuration: Configuration { version: ConfigurationVersion(1), members: self.members.lock().clone() },
@@ -281,8 +281,8 @@ impl Cluster {
         for member in own.configuration.members.iter_mut().filter(|_| neighbour.all_vote) {
             member.role = Role::Voter;
         }
-        let held = range_transfers > 0 && neighbour.held_for > 0;
-        neighbour.held_for -= u32::from(held);
+        let held = range_transfers > 0 && neighbour.pending_polls > 0;
+        neighbour.pending_polls -= u32::from(held);
         // The descriptor already shows the new range version while the operation is still pending.
         let range_version = RangeVersion(2 + range_transfers);
         let range = KeyRange { start: neighbour_start(), end: Position::first() };
@@ -305,7 +305,7 @@ impl Cluster {
         assert_eq!(cluster_name, "fake");
         let identity = identity(cluster_name, id, address.clone());
         let versions = Versions { lowest: 1, highest: self.wire_version.load(Ordering::Relaxed) };
-        let welcome = Frame::encode(&Answer::Welcome { identity }).to_bytes();
+        let welcome = Frame::encode(&HelloReply::Welcome { identity }).to_bytes();
         if stream.write_all(&[&versions.preamble(), &welcome[..]].concat()).await.is_err() {
             return;
         }
@@ -394,38 +394,38 @@ impl Cluster {
                 self.write(command)
             }
             ClientBody::Administer { request: AdminRequest::Drain { on } } => {
-                self.group.lock().orders.push(AdminRequest::Drain { on: *on });
+                self.group.lock().admin_requests.push(AdminRequest::Drain { on: *on });
                 self.states.lock().insert(id, if *on { NodeState::Draining } else { NodeState::Alive });
                 Some(ReplyBody::Administered { json: format!("{{\"draining\":{on}}}") })
             }
             ClientBody::Administer { request: request @ AdminRequest::DrainUntilRestart } => {
-                self.group.lock().orders.push(request.clone());
+                self.group.lock().admin_requests.push(request.clone());
                 self.states.lock().insert(id, NodeState::Draining);
                 Some(ReplyBody::Administered { json: r#"{"draining":true}"#.into() })
             }
             ClientBody::Administer { request: AdminRequest::Status } => {
                 let decisions = self.decisions.lock().get(&id).cloned().unwrap_or_else(|| "[]".into());
-                let told = self.told.lock().get(&id).cloned().unwrap_or_default();
+                let told = self.extra_status.lock().get(&id).cloned().unwrap_or_default();
                 Some(ReplyBody::Administered { json: format!("{{\"min_size\":3,\"policy\":{decisions}{told}}}") })
             }
             ClientBody::Administer { request } => {
-                let held = self.neighbour.lock().as_ref().is_some_and(|neighbour| neighbour.held_for > 0);
+                let held = self.neighbour.lock().as_ref().is_some_and(|neighbour| neighbour.pending_polls > 0);
                 if group_of(request) == Some(NEIGHBOUR) && held {
                     return Some(self.reject(Refusal::Conflict { text: "another operation holds the group".into() }));
                 }
                 if !self.leads(id) {
                     return Some(self.reject(Refusal::NotLeader));
                 }
-                let refusal = self.group.lock().refusals.pop_front();
+                let refusal = self.group.lock().rejections.pop_front();
                 if let Some(refusal) = refusal {
                     return Some(self.reject(refusal));
                 }
-                self.group.lock().orders.push(request.clone());
+                self.group.lock().admin_requests.push(request.clone());
                 if let AdminRequest::TransferLeader { to, dry_run: true, .. } = request {
                     let to = to.unwrap_or(NodeId(2));
                     return Some(ReplyBody::Administered { json: format!("{{\"dry_run\":true,\"to\":\"{to}\"}}") });
                 }
-                if self.group.lock().heir.is_some() {
+                if self.group.lock().merge_target.is_some() {
                     return Some(self.reject(Refusal::NoLeader));
                 }
                 Some(ReplyBody::Administered { json: "{\"done\":true}".into() })
@@ -495,7 +495,7 @@ impl Cluster {
 
     fn apply(&self, lane: LaneUse, operation: Operation) -> Outcome {
         let mut group = self.group.lock();
-        if let Some((sequence, outcome)) = group.lanes.get(&(lane.session, lane.lane)) {
+        if let Some((sequence, outcome)) = group.lanes.get(&(lane.client_id, lane.lane)) {
             if *sequence == lane.sequence {
                 return outcome.clone();
             }
@@ -522,7 +522,7 @@ impl Cluster {
             Operation::Batch { writes, .. } => Outcome::BatchWritten { versions: vec![version; writes.len()] },
         };
         group.applied.push((lane, operation));
-        group.lanes.insert((lane.session, lane.lane), (lane.sequence, outcome.clone()));
+        group.lanes.insert((lane.client_id, lane.lane), (lane.sequence, outcome.clone()));
         outcome
     }
 
@@ -603,7 +603,7 @@ impl Group {
     /// Returns the number of executed range transfers.
     fn range_transfers(&self) -> u64 {
         let is_transfer = |order: &&AdminRequest| matches!(order, AdminRequest::TakeOver { dry_run: false, .. });
-        self.orders.iter().filter(is_transfer).count() as u64
+        self.admin_requests.iter().filter(is_transfer).count() as u64
     }
 }
 

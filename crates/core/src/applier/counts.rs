@@ -1,7 +1,7 @@
 //! Recounts the keys and bytes of groups in small slices, interleaved with applying entries.
 
 use crate::codec::Encode;
-use crate::group::{Counting, Machine};
+use crate::group::{Recount, StateMachine};
 use crate::input::Input;
 use crate::store::{Read, Store, StoreError};
 use crate::time::Instant;
@@ -20,7 +20,7 @@ const SLICE_BYTES: usize = 1 << 20;
 struct Count<V: Read> {
     number: u64,
     last_used: Instant,
-    counting: Counting<V>,
+    counting: Recount<V>,
 }
 
 /// All recounts in progress.
@@ -51,12 +51,12 @@ impl<V: Read> Recounts<V> {
     pub(super) fn advance<S: Store<View = V>>(
         &mut self,
         group: GroupId,
-        machine: Option<&Machine<S>>,
+        machine: Option<&StateMachine<S>>,
         number: u64,
         now: Instant,
     ) -> Result<Input, StoreError> {
         let gone = Input::Counted { group, count: 0, correction: None };
-        let Some(machine) = machine.filter(|machine| !machine.state().counted) else {
+        let Some(machine) = machine.filter(|machine| !machine.state().has_exact_counts) else {
             self.active.remove(&group);
             return Ok(gone);
         };
@@ -65,7 +65,7 @@ impl<V: Read> Recounts<V> {
             if self.active.len() >= MAX_RECOUNTS {
                 return Ok(gone);
             }
-            let count = Count { number: self.next, last_used: now, counting: machine.counting() };
+            let count = Count { number: self.next, last_used: now, counting: machine.start_recount() };
             self.next += 1;
             self.active.insert(group, count);
         }

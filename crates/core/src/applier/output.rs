@@ -2,14 +2,14 @@
 
 use crate::command::Outcome;
 use crate::entry::Entry;
-use crate::group::Machine;
-use crate::input::{Input, MachineReport};
+use crate::group::StateMachine;
+use crate::input::{ApplyReport, Input};
 use crate::store::Store;
 use crate::types::{GroupId, RequestId, Slot};
 
 /// The outcome of a client request that waited for its entry to be applied.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Answered {
+pub struct RequestOutcome {
     /// The request.
     pub request: RequestId,
     /// The group that applied the command.
@@ -35,36 +35,36 @@ pub struct AppliedEntry {
 
 /// The output of one call to the applier.
 #[derive(Default, Debug)]
-pub struct Done {
+pub struct ApplyOutput {
     /// Inputs for the node.
     pub inputs: Vec<Input>,
     /// Outcomes for waiting clients.
-    pub outcomes: Vec<Answered>,
+    pub outcomes: Vec<RequestOutcome>,
     /// Every entry that was applied, for observers such as the wait queues.
-    pub results: Vec<AppliedEntry>,
+    pub entries: Vec<AppliedEntry>,
     /// The groups whose tablet maps changed. The caller must publish each new map to the reader threads and then call
     /// [`Stage::published`].
     pub moved: Vec<GroupId>,
     /// True if `inputs` only reports applied slots.
-    pub quiet: bool,
+    pub is_progress_only: bool,
 }
 
-impl Done {
+impl ApplyOutput {
     pub(super) fn one(input: Input) -> Self {
         Self { inputs: vec![input], ..Self::default() }
     }
 }
 
-pub(super) fn report<S: Store>(machine: &Machine<S>) -> MachineReport {
+pub(super) fn report<S: Store>(machine: &StateMachine<S>) -> ApplyReport {
     let state = machine.state();
-    MachineReport {
+    ApplyReport {
         incarnation: machine.name().incarnation,
         applied: state.applied,
-        stamp: state.stamp,
+        revision: state.revision,
         log_time: state.log_time,
         next_expiry: machine.next_expiry(),
         feature_level: state.feature_level,
-        state: machine.shape().clone(),
-        counted: state.counted,
+        state: machine.shared_state().clone(),
+        has_exact_counts: state.has_exact_counts,
     }
 }

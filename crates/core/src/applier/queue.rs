@@ -1,7 +1,7 @@
 //! Queues decided entries per group, and applies them until the state machine stalls.
 
-use super::Stage;
-use super::output::{Answered, AppliedEntry, Done, report};
+use super::Applier;
+use super::output::{AppliedEntry, ApplyOutput, RequestOutcome, report};
 use crate::command::Outcome;
 use crate::effects::Apply;
 use crate::entry::Entry;
@@ -31,9 +31,9 @@ impl Queue {
     }
 }
 
-impl<S: Store> Stage<S> {
+impl<S: Store> Applier<S> {
     /// Applies decided entries until the state machine stalls. After an error the caller must retry with the same work.
-    pub fn apply(&mut self, apply: &Apply) -> Result<Done, StoreError> {
+    pub fn apply(&mut self, apply: &Apply) -> Result<ApplyOutput, StoreError> {
         self.enqueue(apply);
         let mut output = std::mem::take(&mut self.unfinished);
         let result = self.resume_removals(&mut output).and_then(|()| self.drain_queues(apply.group, &mut output));
@@ -41,13 +41,13 @@ impl<S: Store> Stage<S> {
         // Applied slots are reported first. The node then logs its progress before other replicas, such as a split's
         // child, act on the results.
         output.inputs.sort_by_key(|input| !matches!(input, Input::Applied { .. }));
-        output.quiet = output.inputs.iter().all(|input| matches!(input, Input::Applied { .. }));
+        output.is_progress_only = output.inputs.iter().all(|input| matches!(input, Input::Applied { .. }));
         Ok(output)
     }
 
     /// Returns the size in bytes of the decided entries that are queued for stalled state machines.
     #[must_use]
-    pub fn standing_bytes(&self) -> usize {
+    pub fn stalled_bytes(&self) -> usize {
         if !self.any_stalled {
             return 0;
         }
@@ -74,7 +74,7 @@ impl<S: Store> Stage<S> {
     }
 
     /// Applies a group's queued entries, then retries all stalled state machines until none makes progress.
-    pub(super) fn drain_queues(&mut self, group: GroupId, output: &mut Done) -> Result<(), StoreError> {
+    pub(super) fn drain_queues(&mut self, group: GroupId, output: &mut ApplyOutput) -> Result<(), StoreError> {
         self.drain_queue(group, output)?;
         loop {
             let before = output.inputs.len();
@@ -90,7 +90,7 @@ impl<S: Store> Stage<S> {
         }
     }
 
-    fn drain_queue(&mut self, group: GroupId, output: &mut Done) -> Result<(), StoreError> {
+    fn drain_queue(&mut self, group: GroupId, output: &mut ApplyOutput) -> Result<(), StoreError> {
         let Some(before) = self.machines.get(&group).map(|machine| machine.state().applied) else {
             self.queues.remove(&group);
             return Ok(());
@@ -117,7 +117,7 @@ impl<S: Store> Stage<S> {
     }
 
     /// Applies a group's queued entries until an entry has to wait for another state machine.
-    fn run_queue(&mut self, group: GroupId, output: &mut Done) -> Result<(), StoreError> {
+    fn run_queue(&mut self, group: GroupId, output: &mut ApplyOutput) -> Result<(), StoreError> {
         loop {
             let (Some(queue), Some(machine)) = (self.queues.get_mut(&group), self.machines.get_mut(&group)) else {
                 return Ok(());
@@ -130,7 +130,7 @@ impl<S: Store> Stage<S> {
             while let Some(first) = queue.waiting.first_entry().filter(|first| *first.key() <= applied) {
                 let (slot, requests) = first.remove_entry();
                 let answered = requests.into_iter();
-                let answered = answered.map(|request| Answered { request, group, slot, outcome: None });
+                let answered = answered.map(|request| RequestOutcome { request, group, slot, outcome: None });
                 output.outcomes.extend(answered);
             }
             let independent = queue.entries.iter().take_while(|(_, entry)| !entry.kind.moves_positions()).count();
@@ -148,15 +148,20 @@ impl<S: Store> Stage<S> {
     }
 
     /// Dequeues the applied entries, and adds their outcomes to the output.
-    pub(super) fn report_outcomes(&mut self, group: GroupId, results: Vec<(Slot, Vec<Outcome>)>, output: &mut Done) {
+    pub(super) fn report_outcomes(
+        &mut self,
+        group: GroupId,
+        results: Vec<(Slot, Vec<Outcome>)>,
+        output: &mut ApplyOutput,
+    ) {
         let Some(queue) = self.queues.get_mut(&group) else { return };
         for (slot, outcomes) in results {
             let Some((_, entry)) = queue.pop_front() else { return };
             for (index, request) in queue.waiting.remove(&slot).unwrap_or_default().into_iter().enumerate() {
                 let outcome = outcomes.get(index).cloned().unwrap_or(Outcome::Unknown);
-                output.outcomes.push(Answered { request, group, slot, outcome: Some(outcome) });
+                output.outcomes.push(RequestOutcome { request, group, slot, outcome: Some(outcome) });
             }
-            output.results.push(AppliedEntry { group, slot, entry, outcomes });
+            output.entries.push(AppliedEntry { group, slot, entry, outcomes });
         }
     }
 }

@@ -1,11 +1,11 @@
 //! Removes state machines after a merge, a recovery or the removal of their replica.
 //!
 //! A removal takes several store writes, each of which may fail after the state machine has left memory. The pending
-//! work is therefore recorded first, and [`Stage::run_removals`] is retried until all of it is done.
+//! work is therefore recorded first, and [`Applier::run_removals`] is retried until all of it is done.
 
-use super::{Done, Stage};
+use super::{Applier, ApplyOutput};
 use crate::durable::Merger;
-use crate::group::Machine;
+use crate::group::StateMachine;
 use crate::input::Input;
 use crate::planted::{Bug, OrBug};
 use crate::store::{Store, StoreError};
@@ -27,8 +27,8 @@ pub(super) struct Removals {
     must_flush: bool,
 }
 
-impl<S: Store> Stage<S> {
-    /// Schedules a state machine's removal for the next [`Stage::run_removals`].
+impl<S: Store> Applier<S> {
+    /// Schedules a state machine's removal for the next [`Applier::run_removals`].
     pub(super) fn schedule_removal(&mut self, group: GroupId, merger: Merger) {
         self.removals.merged.insert(group, merger);
     }
@@ -63,12 +63,12 @@ impl<S: Store> Stage<S> {
     }
 
     /// Resumes the removals if a store error interrupted them.
-    pub(super) fn resume_removals(&mut self, output: &mut Done) -> Result<(), StoreError> {
+    pub(super) fn resume_removals(&mut self, output: &mut ApplyOutput) -> Result<(), StoreError> {
         if self.removals.is_interrupted { self.run_removals(output) } else { Ok(()) }
     }
 
     /// Removes the state machines that are no longer needed, including those kept only for their retained ranges.
-    pub(super) fn run_removals(&mut self, output: &mut Done) -> Result<(), StoreError> {
+    pub(super) fn run_removals(&mut self, output: &mut ApplyOutput) -> Result<(), StoreError> {
         self.removals.is_interrupted = true;
         self.sinks.delete_abandoned(&self.store)?;
         self.remove_scheduled(output)?;
@@ -76,7 +76,7 @@ impl<S: Store> Stage<S> {
             self.store.flush()?;
             self.mark_durable();
         }
-        let absorbs = |machine: &&Machine<S>| {
+        let absorbs = |machine: &&StateMachine<S>| {
             let mut absorbed = machine.state().absorbed.iter();
             absorbed.any(|(source, _)| self.machines.contains_key(source))
         };
@@ -95,7 +95,7 @@ impl<S: Store> Stage<S> {
 
     /// Removes the local state machines of groups that were merged into `target`. They are left over if the target
     /// learned of the merge from a snapshot.
-    fn remove_absorbed(&mut self, target: GroupId, output: &mut Done) -> Result<(), StoreError> {
+    fn remove_absorbed(&mut self, target: GroupId, output: &mut ApplyOutput) -> Result<(), StoreError> {
         let absorbed = self.state(target).map(|state| state.absorbed.clone()).unwrap_or_default();
         for (source, at) in absorbed {
             if self.machines.get(&source).is_some_and(|machine| !self.has_unimported_range(machine)) {
@@ -106,13 +106,13 @@ impl<S: Store> Stage<S> {
         Ok(())
     }
 
-    fn remove_scheduled(&mut self, output: &mut Done) -> Result<(), StoreError> {
+    fn remove_scheduled(&mut self, output: &mut ApplyOutput) -> Result<(), StoreError> {
         while let Some((group, merger)) = self.removals.merged.first_key_value().map(|(group, at)| (*group, *at)) {
             if let Some(machine) = self.take_for_removal(group)? {
                 let source = machine.name();
-                machine.end(merger)?;
+                machine.destroy_merged(merger)?;
                 output.moved.push(group);
-                output.inputs.push(Input::Merged { loser: source, into: merger.into, at: merger.at });
+                output.inputs.push(Input::Merged { source, into: merger.into, at: merger.at });
             }
             if !self.machines.contains_key(&merger.into) {
                 // Without a local merge target the log is deleted at once, so the children created from that log must
@@ -145,10 +145,10 @@ impl<S: Store> Stage<S> {
     }
 
     /// Takes a state machine out of memory in order to delete it. After a failed deletion, reopens it from the store.
-    fn take_for_removal(&mut self, group: GroupId) -> Result<Option<Machine<S>>, StoreError> {
+    fn take_for_removal(&mut self, group: GroupId) -> Result<Option<StateMachine<S>>, StoreError> {
         let machine = self.machines.remove(&group);
         self.drop_machine(group);
-        if machine.is_some() { Ok(machine) } else { Machine::open(self.store.clone(), group) }
+        if machine.is_some() { Ok(machine) } else { StateMachine::open(self.store.clone(), group) }
     }
 
     /// Drops all in-memory state of a state machine and closes its read gate.
@@ -164,8 +164,8 @@ impl<S: Store> Stage<S> {
     /// Returns true if a group's state machine no longer needs to import transferred ranges. This includes a state
     /// machine that is kept only for the ranges that it retains.
     #[must_use]
-    pub fn is_spent(&self, group: GroupId) -> bool {
-        match self.machines.get(&group).map(Machine::name) {
+    pub fn needs_no_imports(&self, group: GroupId) -> bool {
+        match self.machines.get(&group).map(StateMachine::name) {
             Some(name) if self.removals.deferred.contains(&name) => true.or_bug(Bug::BuriedGainerAwaited, || false),
             Some(name) => (self.imports_waived.get(&group) == Some(&name.incarnation))
                 .or_bug(Bug::SpentInherited, || self.imports_waived.contains_key(&group)),
@@ -175,8 +175,8 @@ impl<S: Store> Stage<S> {
 
     /// Returns true if `machine` retains a range that a local target group has not imported yet. After a crash the logs
     /// replay independently, so the target's commit may come after later entries of the source or of another target.
-    pub(super) fn has_unimported_range(&self, machine: &Machine<S>) -> bool {
-        let is_needed = |target| !self.is_spent(target).or_bug(Bug::SpentGainerOwed, || false);
+    pub(super) fn has_unimported_range(&self, machine: &StateMachine<S>) -> bool {
+        let is_needed = |target| !self.needs_no_imports(target).or_bug(Bug::SpentGainerOwed, || false);
         machine
             .has_unimported_range(|target| self.target_applied(target).filter(|_| is_needed(target)))
             .or_bug(Bug::EndedOwing, || false)

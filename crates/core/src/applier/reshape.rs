@@ -1,27 +1,29 @@
 //! Applies the entries of splits, recoveries and range transfers, which involve several local state machines.
 
-use super::Stage;
-use super::output::{Done, report};
+use super::Applier;
+use super::output::{ApplyOutput, report};
 use crate::codec::Decode;
 use crate::durable::Merger;
 use crate::entry::{Entry, EntryKind};
-use crate::group::{Colocated, GroupState, Machine, has_merge_marker};
+use crate::group::{Colocated, GroupState, StateMachine, has_merge_marker};
 use crate::input::Input;
 use crate::ops::{Decide, Pending, Recover, Split};
 use crate::planted::{Bug, OrBug};
 use crate::store::{Store, StoreError};
 use crate::types::{GroupId, Incarnation, NodeId, Slot};
 
-impl<S: Store> Stage<S> {
+impl<S: Store> Applier<S> {
     /// Applies an entry that may involve other local state machines. Returns false if it has to wait for one of them.
     pub(super) fn apply_range_change(
         &mut self,
         group: GroupId,
         slot: Slot,
         entry: &Entry,
-        output: &mut Done,
+        output: &mut ApplyOutput,
     ) -> Result<bool, StoreError> {
-        let Some(state) = self.machines.get(&group).map(|machine| machine.shape().clone()) else { return Ok(true) };
+        let Some(state) = self.machines.get(&group).map(|machine| machine.shared_state().clone()) else {
+            return Ok(true);
+        };
         let mut colocated = Colocated::none();
         let mut source = None;
         match entry.kind {
@@ -38,7 +40,7 @@ impl<S: Store> Stage<S> {
                 let child = Recover::from_all(entry.body.clone()).ok().map(|recover| recover.child);
                 colocated.may_create_child = child.map_or(Ok(false), |child| self.may_create_child(child))?;
             }
-            EntryKind::Decide => {
+            EntryKind::TransferDecide => {
                 if let Some(TransferSource { source: group, seal, merge }) = transfer_source(&state, entry) {
                     let ready = self.machines.get(&group).is_some_and(|source| {
                         // A merge removes the source, so other target groups must first import the ranges it retains.
@@ -56,7 +58,7 @@ impl<S: Store> Stage<S> {
                     source = self.machines.remove(&group);
                 }
             }
-            EntryKind::Prepare => {}
+            EntryKind::TransferPrepare => {}
             _ => {
                 let target = state.pending.as_ref().map(|pending| pending.operation().coordinator);
                 colocated.target = target.and_then(|target| self.target_applied(target));
@@ -86,17 +88,17 @@ impl<S: Store> Stage<S> {
         group: GroupId,
         slot: Slot,
         entry: &Entry,
-        source: Option<Machine<S>>,
-        created: Option<Machine<S>>,
+        source: Option<StateMachine<S>>,
+        created: Option<StateMachine<S>>,
         source_removed: bool,
-        output: &mut Done,
+        output: &mut ApplyOutput,
     ) {
         if let Some(source) = source {
             let name = source.name();
             if source_removed {
                 self.drop_machine(name.group);
                 output.moved.push(name.group);
-                output.inputs.push(Input::Merged { loser: name, into: group, at: slot });
+                output.inputs.push(Input::Merged { source: name, into: group, at: slot });
             } else {
                 self.machines.insert(name.group, source);
             }
@@ -106,7 +108,7 @@ impl<S: Store> Stage<S> {
             let leader = first_leader(entry);
             // A partial snapshot of the child is now obsolete.
             self.sinks.drop_sink(child.group);
-            output.inputs.push(Input::Born { child, leader, report: report(&created) });
+            output.inputs.push(Input::ChildCreated { child, leader, report: report(&created) });
             output.moved.push(child.group);
             self.awaiting_creation.remove(&child.group);
             self.machines.insert(child.group, created);
@@ -116,7 +118,7 @@ impl<S: Store> Stage<S> {
     /// Schedules the removal of a group's state machine if a `Recover` entry has replaced the group.
     fn remove_recovered(&mut self, group: GroupId, slot: Slot, entry: &Entry) {
         let Ok(recover) = Recover::from_all(entry.body.clone()) else { return };
-        if self.state(group).is_some_and(|state| state.reshaped == slot) {
+        if self.state(group).is_some_and(|state| state.range_changed_at == slot) {
             self.schedule_removal(group, Merger { into: recover.child, at: Slot(1) });
         }
     }
@@ -143,11 +145,11 @@ struct TransferSource {
 fn transfer_source(state: &GroupState, entry: &Entry) -> Option<TransferSource> {
     let decide = Decide::from_all(entry.body.clone()).ok()?;
     match &state.pending {
-        Some(Pending::Gains { operation, takeover, .. }) if *operation == decide.operation => {
-            let (source, merge) = (takeover.loser, takeover.merge);
-            decide.commit.map(|surrender| TransferSource { source, seal: surrender.seal, merge })
+        Some(Pending::Target { operation, transfer, .. }) if *operation == decide.operation => {
+            let (source, merge) = (transfer.source, transfer.merge);
+            decide.commit.map(|sealed_range| TransferSource { source, seal: sealed_range.seal, merge })
         }
-        Some(Pending::Gains { .. } | Pending::Loses { .. }) | None => None,
+        Some(Pending::Target { .. } | Pending::Source { .. }) | None => None,
     }
 }
 

@@ -1,7 +1,7 @@
 //! Incoming snapshots: stores their chunks, and installs each complete snapshot in place of the state machine.
 
-use super::{Done, Stage};
-use crate::group::{Chunk, Holding, Machine, SnapshotError, SnapshotSink};
+use super::{Applier, ApplyOutput};
+use crate::group::{BufferLimits, Chunk, SnapshotError, SnapshotSink, StateMachine};
 use crate::input::Input;
 use crate::ops::OperationId;
 use crate::planted::{Bug, OrBug};
@@ -18,7 +18,7 @@ pub(super) struct Sinks<S: Store> {
     active: BTreeMap<GroupId, SnapshotSink<S>>,
     /// Chunks that wait for the bulk load of earlier chunks to finish.
     deferred: BTreeMap<GroupId, (ReplicaName, u64, Chunk)>,
-    holding: Holding,
+    holding: BufferLimits,
     /// Groups whose snapshot is complete but not yet durably installed.
     installing: BTreeSet<GroupId>,
     /// Groups with an abandoned partial snapshot in the store.
@@ -27,7 +27,7 @@ pub(super) struct Sinks<S: Store> {
 
 impl<S: Store> Sinks<S> {
     /// Resumes the incoming snapshots that the previous process left in the store.
-    pub(super) fn open(store: &S, holding: Holding) -> Result<Self, StoreError> {
+    pub(super) fn open(store: &S, holding: BufferLimits) -> Result<Self, StoreError> {
         let mut active = BTreeMap::new();
         for name in SnapshotSink::<S>::list(store)? {
             if let Some(sink) = SnapshotSink::resume(store.clone(), name.group)? {
@@ -97,10 +97,10 @@ impl<S: Store> Sinks<S> {
     }
 
     /// Returns the buffer limits for a group's sink. The sink may not buffer if too many other sinks do.
-    fn buffer_limits(&self, group: GroupId) -> Holding {
-        let others = self.active.iter().filter(|(of, sink)| **of != group && sink.holds()).count();
-        let most = if others < MAX_BUFFERING_SINKS { self.holding.most } else { 0 };
-        Holding { most, ..self.holding }
+    fn buffer_limits(&self, group: GroupId) -> BufferLimits {
+        let others = self.active.iter().filter(|(of, sink)| **of != group && sink.is_buffering()).count();
+        let max_bytes = if others < MAX_BUFFERING_SINKS { self.holding.max_bytes } else { 0 };
+        BufferLimits { max_bytes, ..self.holding }
     }
 
     fn must_wait(&self, group: GroupId, chunk: &Chunk) -> bool {
@@ -113,7 +113,7 @@ impl<S: Store> Sinks<S> {
     }
 }
 
-impl<S: Store> Stage<S> {
+impl<S: Store> Applier<S> {
     /// Returns true if a deferred chunk can be stored now, for example because a bulk load has finished.
     #[must_use]
     pub fn has_deferred(&self) -> bool {
@@ -121,9 +121,9 @@ impl<S: Store> Stage<S> {
     }
 
     /// Stores one deferred chunk, if any is ready. After an error the caller must retry.
-    pub fn store_deferred(&mut self) -> Result<Done, StoreError> {
+    pub fn store_deferred(&mut self) -> Result<ApplyOutput, StoreError> {
         let Some(group) = self.pending_follow_up.or_else(|| self.sinks.next_deferred()) else {
-            return Ok(Done::default());
+            return Ok(ApplyOutput::default());
         };
         self.run_with_follow_up(|applier, output| {
             if let Some((name, snapshot, chunk)) = applier.sinks.deferred.get(&group).cloned() {
@@ -146,7 +146,7 @@ impl<S: Store> Stage<S> {
     /// Decided entries are retried until the store accepts them, but a snapshot must not block the applier. Other
     /// groups need its disk space, and the task that cancels it may be queued behind it. Returns `None` without
     /// abandoning the snapshot if it is complete, or if only the follow-up work failed.
-    pub fn give_up_piece(&mut self, group: GroupId, snapshot: u64) -> Option<Done> {
+    pub fn abandon_snapshot(&mut self, group: GroupId, snapshot: u64) -> Option<ApplyOutput> {
         if self.pending_follow_up.is_some() || self.sinks.installing.contains(&group) {
             return None;
         }
@@ -164,7 +164,7 @@ impl<S: Store> Stage<S> {
         name: ReplicaName,
         snapshot: u64,
         chunk: &Bytes,
-        output: &mut Done,
+        output: &mut ApplyOutput,
     ) -> Result<GroupId, StoreError> {
         match Chunk::from_bytes(chunk) {
             Ok(chunk) => self.store_chunk(name, snapshot, &chunk, output)?,
@@ -178,7 +178,7 @@ impl<S: Store> Stage<S> {
         name: ReplicaName,
         snapshot: u64,
         chunk: &Chunk,
-        output: &mut Done,
+        output: &mut ApplyOutput,
     ) -> Result<(), StoreError> {
         let group = name.group;
         if !self.sinks.installing.contains(&group) {
@@ -210,7 +210,7 @@ impl<S: Store> Stage<S> {
         }
         let rejected = rejected_chunk(group, snapshot);
         let Some(sink) = self.sinks.active.get_mut(&group) else { return Ok(Some(rejected)) };
-        let added = sink.add_holding(chunk, holding);
+        let added = sink.add_buffered(chunk, holding);
         let omitted_operation = sink.omitted_operation().filter(|operation| self.awaits_import(*operation));
         if let Some(operation) = omitted_operation {
             self.sinks.drop_sink(group);
@@ -229,8 +229,8 @@ impl<S: Store> Stage<S> {
             Err(SnapshotError::Store(error)) => Err(error),
             Err(
                 SnapshotError::Chunk(_)
-                | SnapshotError::Other
-                | SnapshotError::Order
+                | SnapshotError::WrongSnapshot
+                | SnapshotError::OutOfOrder
                 | SnapshotError::Incomplete
                 | SnapshotError::Mismatch
                 | SnapshotError::Stale(_),
@@ -240,7 +240,7 @@ impl<S: Store> Stage<S> {
 
     /// Installs a complete snapshot in place of the group's state machine. Returns false if the snapshot is invalid or
     /// stale. A retry after an error resumes from the state in the store.
-    fn install_snapshot(&mut self, group: GroupId, output: &mut Done) -> Result<bool, StoreError> {
+    fn install_snapshot(&mut self, group: GroupId, output: &mut ApplyOutput) -> Result<bool, StoreError> {
         // Close the read gate before the old tablets are dropped.
         self.begin_move(group);
         if let Some(sink) = self.sinks.take(&self.store, group)? {
@@ -259,7 +259,7 @@ impl<S: Store> Stage<S> {
                 }
             }
         }
-        let targets = self.machines.get(&group).map(Machine::parted_for).unwrap_or_default();
+        let targets = self.machines.get(&group).map(StateMachine::retained_for).unwrap_or_default();
         targets.into_iter().chain([group]).try_for_each(|target| self.discard_retained(target))?;
         // The snapshot must be durable before the log entries that it replaces are truncated.
         self.store.flush()?;
@@ -273,7 +273,7 @@ impl<S: Store> Stage<S> {
     fn awaits_import(&self, operation: OperationId) -> bool {
         self.state(operation.coordinator).is_some_and(|target| {
             let is_pending = target.pending.as_ref().is_some_and(|pending| pending.operation() == operation);
-            (target.applied < operation.slot || is_pending) && !self.is_spent(operation.coordinator)
+            (target.applied < operation.slot || is_pending) && !self.needs_no_imports(operation.coordinator)
         })
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::group::{Chunk, SnapshotSource};
 use crate::input::Input;
-use crate::message::Piece;
+use crate::message::SnapshotPiece;
 use crate::planted::{Bug, OrBug};
 use crate::store::{Read, StoreError};
 use crate::time::Instant;
@@ -107,25 +107,25 @@ impl<V: Read> Sources<V> {
     }
 
     /// Prepares the read of one chunk of snapshot `number`.
-    pub(super) fn reading(
+    pub(super) fn prepare_read(
         &mut self,
         (group, to): (GroupId, ReplicaName),
         number: u64,
         cursor: Option<&Bytes>,
         bytes: usize,
         now: Instant,
-    ) -> Reading<V> {
+    ) -> ChunkRead<V> {
         let source = self.pinned.get_mut(&number).filter(|source| source.group == group);
         let shared = source.map(|source| {
             source.last_used = now;
             source.shared.clone()
         });
-        Reading { group, to, number, cursor: cursor.cloned(), bytes, shared }
+        ChunkRead { group, to, number, cursor: cursor.cloned(), bytes, shared }
     }
 }
 
 /// A pending read of one snapshot chunk, which any thread may execute.
-pub struct Reading<V: Read> {
+pub struct ChunkRead<V: Read> {
     group: GroupId,
     to: ReplicaName,
     number: u64,
@@ -134,11 +134,12 @@ pub struct Reading<V: Read> {
     shared: Option<Arc<Shared<V>>>,
 }
 
-impl<V: Read> Reading<V> {
+impl<V: Read> ChunkRead<V> {
     /// Reads the chunk and returns it as an input for the node. The snapshot ID is zero if the snapshot is gone.
     pub fn read(&self) -> Result<Input, StoreError> {
         let cursor = self.cursor.clone();
-        let mut piece = Piece { snapshot: 0, slot: Slot(0), cursor: cursor.clone(), after: None, chunk: Bytes::new() };
+        let mut piece =
+            SnapshotPiece { snapshot: 0, slot: Slot(0), cursor: cursor.clone(), after: None, chunk: Bytes::new() };
         if let Some(shared) = &self.shared {
             let mut reader = shared.reader.lock().unwrap_or_else(PoisonError::into_inner);
             piece.slot = reader.source.header().state.applied;
@@ -159,7 +160,7 @@ impl<V: Read> Reading<V> {
 
     /// Prefetches the chunk that follows the chunk in `input`.
     pub fn read_ahead(&self, input: &Input) -> Result<(), StoreError> {
-        let Input::SnapshotRead { piece: Piece { after: Some(after), .. }, .. } = input else { return Ok(()) };
+        let Input::SnapshotRead { piece: SnapshotPiece { after: Some(after), .. }, .. } = input else { return Ok(()) };
         let Some(shared) = &self.shared else { return Ok(()) };
         let mut reader = shared.reader.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(chunk) = reader.source.chunk(Some(after), self.bytes)? {

@@ -1,11 +1,11 @@
 //! Executes the core's tasks for state machines: creation, removal, expiry scans, recounts and snapshots.
 
-use super::Stage;
-use super::output::{Done, report};
-use super::sources::Reading;
+use super::Applier;
+use super::output::{ApplyOutput, report};
+use super::sources::ChunkRead;
 use crate::codec::Encode;
-use crate::effects::MachineOrder;
-use crate::group::{GroupState, Machine, delete_merge_marker};
+use crate::effects::ApplierTask;
+use crate::group::{GroupState, StateMachine, delete_merge_marker};
 use crate::input::Input;
 use crate::planted::{self, Bug};
 use crate::store::{Store, StoreError};
@@ -15,36 +15,38 @@ use crate::types::{GroupId, ReplicaName, TabletId};
 /// The maximum number of expired items in one `Expire` entry.
 const MAX_EXPIRED: usize = 1_000;
 
-impl<S: Store> Stage<S> {
+impl<S: Store> Applier<S> {
     /// Executes a task from the core. After an error the caller may retry with the same task.
-    pub fn order(&mut self, order: &MachineOrder, now: Instant) -> Result<Done, StoreError> {
+    pub fn execute(&mut self, order: &ApplierTask, now: Instant) -> Result<ApplyOutput, StoreError> {
         self.release_idle_views(now);
         match order {
-            MachineOrder::Expired { group, due } => {
+            ApplierTask::Expired { group, due } => {
                 let (expired, next_expiry) = match self.machines.get_mut(group) {
                     Some(machine) => (machine.expired_at(*due, MAX_EXPIRED)?, machine.next_expiry()),
                     None => (Vec::new(), None),
                 };
-                Ok(Done::one(Input::Expired { group: *group, body: expired.to_bytes(), next_expiry }))
+                Ok(ApplyOutput::one(Input::Expired { group: *group, body: expired.to_bytes(), next_expiry }))
             }
-            MachineOrder::Count { group, count } => {
+            ApplierTask::Count { group, count } => {
                 let counted = self.counts.advance(*group, self.machines.get(group), *count, now)?;
-                Ok(Done::one(counted))
+                Ok(ApplyOutput::one(counted))
             }
-            MachineOrder::ReadSnapshot { group, to, snapshot, cursor, bytes } => {
+            ApplierTask::ReadSnapshot { group, to, snapshot, cursor, bytes } => {
                 let number = self.pinned(*group, *to, *snapshot, now);
-                Ok(Done::one(self.sources.reading((*group, *to), number, cursor.as_ref(), *bytes, now).read()?))
+                Ok(ApplyOutput::one(
+                    self.sources.prepare_read((*group, *to), number, cursor.as_ref(), *bytes, now).read()?,
+                ))
             }
-            MachineOrder::Create { replica, state } => {
+            ApplierTask::Create { replica, state } => {
                 self.run_with_follow_up(|applier, output| applier.create(*replica, state, output))
             }
-            MachineOrder::StoreSnapshot { replica, snapshot, chunk, .. } => {
+            ApplierTask::StoreSnapshot { replica, snapshot, chunk, .. } => {
                 self.run_with_follow_up(|applier, output| applier.store_snapshot(*replica, *snapshot, chunk, output))
             }
-            MachineOrder::Spent { replica } => {
+            ApplierTask::Obsolete { replica } => {
                 self.run_with_follow_up(|applier, output| Ok(applier.waive_imports(*replica, output)))
             }
-            MachineOrder::Destroy { replica } => {
+            ApplierTask::Destroy { replica } => {
                 self.run_with_follow_up(|applier, output| applier.remove(*replica, output))
             }
         }
@@ -54,8 +56,8 @@ impl<S: Store> Stage<S> {
     /// has already succeeded.
     pub(super) fn run_with_follow_up(
         &mut self,
-        work: impl FnOnce(&mut Self, &mut Done) -> Result<GroupId, StoreError>,
-    ) -> Result<Done, StoreError> {
+        work: impl FnOnce(&mut Self, &mut ApplyOutput) -> Result<GroupId, StoreError>,
+    ) -> Result<ApplyOutput, StoreError> {
         let mut output = std::mem::take(&mut self.unfinished);
         let result = self.pending_follow_up.map_or_else(|| work(self, &mut output), Ok);
         let result = result.and_then(|group| {
@@ -71,7 +73,7 @@ impl<S: Store> Stage<S> {
     }
 
     /// Records that a replica needs no more imports. State machines that stalled to retain data for it can then resume.
-    fn waive_imports(&mut self, replica: ReplicaName, output: &mut Done) -> GroupId {
+    fn waive_imports(&mut self, replica: ReplicaName, output: &mut ApplyOutput) -> GroupId {
         let ReplicaName { group, incarnation, .. } = replica;
         if self.target_applied(group).is_some() && self.imports_waived.insert(group, incarnation) != Some(incarnation) {
             output.moved.push(group);
@@ -79,7 +81,7 @@ impl<S: Store> Stage<S> {
         group
     }
 
-    fn remove(&mut self, replica: ReplicaName, output: &mut Done) -> Result<GroupId, StoreError> {
+    fn remove(&mut self, replica: ReplicaName, output: &mut ApplyOutput) -> Result<GroupId, StoreError> {
         self.sinks.abandon(replica);
         self.sinks.delete_abandoned(&self.store)?;
         delete_merge_marker(&self.store, replica.group)?;
@@ -98,10 +100,15 @@ impl<S: Store> Stage<S> {
         tablet
     }
 
-    fn create(&mut self, name: ReplicaName, state: &GroupState, output: &mut Done) -> Result<GroupId, StoreError> {
+    fn create(
+        &mut self,
+        name: ReplicaName,
+        state: &GroupState,
+        output: &mut ApplyOutput,
+    ) -> Result<GroupId, StoreError> {
         if !self.machines.contains_key(&name.group) {
             let tablet = self.allocate_tablet();
-            let machine = Machine::create(self.store.clone(), name, state.clone(), tablet)?;
+            let machine = StateMachine::create(self.store.clone(), name, state.clone(), tablet)?;
             self.awaiting_creation.remove(&name.group);
             self.machines.insert(name.group, machine.with_limits(self.limits.clone()));
         }
@@ -110,18 +117,18 @@ impl<S: Store> Stage<S> {
         Ok(name.group)
     }
 
-    pub(super) fn report_installed(&self, group: GroupId, output: &mut Done) {
+    pub(super) fn report_installed(&self, group: GroupId, output: &mut ApplyOutput) {
         let installed = self.machines.get(&group).map(|machine| Input::Installed { group, report: report(machine) });
         output.inputs.extend(installed);
         output.moved.push(group);
     }
 
-    /// Prepares a [`MachineOrder::ReadSnapshot`] so that the I/O layer can run it on another thread.
-    pub fn reading(&mut self, order: &MachineOrder, now: Instant) -> Option<Reading<S::View>> {
-        let MachineOrder::ReadSnapshot { group, to, snapshot, cursor, bytes } = order else { return None };
+    /// Prepares a [`ApplierTask::ReadSnapshot`] so that the I/O layer can run it on another thread.
+    pub fn prepare_chunk_read(&mut self, order: &ApplierTask, now: Instant) -> Option<ChunkRead<S::View>> {
+        let ApplierTask::ReadSnapshot { group, to, snapshot, cursor, bytes } = order else { return None };
         self.release_idle_views(now);
         let number = self.pinned(*group, *to, *snapshot, now);
-        Some(self.sources.reading((*group, *to), number, cursor.as_ref(), *bytes, now))
+        Some(self.sources.prepare_read((*group, *to), number, cursor.as_ref(), *bytes, now))
     }
 
     /// Returns the ID of the snapshot to read, and pins a new snapshot if `snapshot` is zero. Returns zero if too many

@@ -16,7 +16,7 @@ use super::{Configuration, GroupState, Link, TabletMap};
 use crate::codec::{Decode, Encode};
 use crate::command::{Command, LaneUse, MAX_BATCH_OPERATIONS, MAX_IDEMPOTENCY_KEY_BYTES, Operation, Outcome};
 use crate::entry::{Entry, EntryKind};
-use crate::ops::transitions::Reshaped;
+use crate::ops::transitions::RangeChange;
 use crate::ops::{Begin, Decide, OperationId, Prepare, Recover, Resolve, Split};
 use crate::planted::{Bug, OrBug};
 use crate::store::{Store, StoreError};
@@ -76,7 +76,7 @@ pub(super) struct ApplyContext<'a, S: Store> {
     /// The last configuration that this batch applied.
     pub(super) configuration: Option<Configuration>,
     /// The range change that the last entry made, which may involve other state machines.
-    pub(super) reshaped: Option<Reshaped>,
+    pub(super) reshaped: Option<RangeChange>,
 }
 
 impl<S: Store> ApplyContext<'_, S> {
@@ -84,7 +84,7 @@ impl<S: Store> ApplyContext<'_, S> {
     pub(super) fn entry(&mut self, slot: Slot, entry: &Entry) -> Result<Vec<Outcome>, StoreError> {
         assert_eq!(slot, self.state.applied.next(), "entries must be applied in slot order without gaps");
         self.state.log_time = self.state.log_time.after_micros(entry.clock.advance_micros);
-        self.clock = entry.clock.stamp.min(MAX_CLOCK);
+        self.clock = entry.clock.revision.min(MAX_CLOCK);
         let mut outcomes = Vec::new();
         match entry.kind {
             EntryKind::Noop => {}
@@ -94,10 +94,10 @@ impl<S: Store> ApplyContext<'_, S> {
             EntryKind::FeatureLevel => self.raise_feature_level(entry.body.clone()),
             EntryKind::Links => self.relink(entry.body.clone()),
             EntryKind::Split
-            | EntryKind::Begin
-            | EntryKind::Prepare
-            | EntryKind::Decide
-            | EntryKind::Resolve
+            | EntryKind::TransferBegin
+            | EntryKind::TransferPrepare
+            | EntryKind::TransferDecide
+            | EntryKind::TransferResolve
             | EntryKind::Settle
             | EntryKind::Recover => self.apply_group_operation(slot, entry),
             EntryKind::Correct => self.correct(entry.body.clone()),
@@ -109,9 +109,9 @@ impl<S: Store> ApplyContext<'_, S> {
 
     /// Allocates a version that is above all earlier versions of this group and not behind the leader's clock.
     pub(super) fn next_version(&mut self) -> Version {
-        let next = self.state.stamp.next().or_bug(Bug::SharedVersion, || self.state.stamp);
-        self.state.stamp = next.max(self.clock);
-        self.state.stamp
+        let next = self.state.revision.next().or_bug(Bug::SharedVersion, || self.state.revision);
+        self.state.revision = next.max(self.clock);
+        self.state.revision
     }
 
     fn commands(&mut self, body: &Bytes) -> Result<Vec<Outcome>, StoreError> {
@@ -144,12 +144,12 @@ impl<S: Store> ApplyContext<'_, S> {
         }
         // Raise the group's revision above the client's. If the lane is evicted, the eviction watermark then covers
         // retries of this operation.
-        self.state.stamp = self.state.stamp.max(lane.stamp);
+        self.state.revision = self.state.revision.max(lane.revision);
         let version = self.next_version();
         let outcome = self.execute_idempotent(&command, version)?;
-        let forgotten = self.lanes.record(lane, self.state.stamp, &outcome, self.limits);
+        let forgotten = self.lanes.record(lane, self.state.revision, &outcome, self.limits);
         if let Some(forgotten) = forgotten.or_bug(Bug::LaneEvictedSilently, || None) {
-            self.state.forgotten = self.state.forgotten.max(forgotten);
+            self.state.evicted_revision = self.state.evicted_revision.max(forgotten);
         }
         Ok(outcome)
     }
@@ -157,9 +157,9 @@ impl<S: Store> ApplyContext<'_, S> {
     /// Returns the outcome for a duplicate, a possible duplicate or an attempt whose revision is too far ahead. Returns
     /// `None` if the operation must be applied.
     fn deduplicate(&self, attempt: &LaneUse) -> Option<Outcome> {
-        let current = self.state.stamp.max(self.clock);
-        let acceptable = current.max(self.state.forgotten.next());
-        let known = self.lanes.get((attempt.session, attempt.lane));
+        let current = self.state.revision.max(self.clock);
+        let acceptable = current.max(self.state.evicted_revision.next());
+        let known = self.lanes.get((attempt.client_id, attempt.lane));
         if let Some(known) = known {
             if attempt.sequence == known.sequence {
                 return Some(known.outcome.clone());
@@ -170,11 +170,11 @@ impl<S: Store> ApplyContext<'_, S> {
         }
         // A range transfer can restore an older state of a lane that was evicted here. A higher sequence number on a
         // known lane may therefore still be a retry.
-        let trusts_lane = known.is_some() && !self.state.is_corrected().or_bug(Bug::KnownLaneTrusted, || false);
-        if attempt.stamp <= self.state.forgotten && !trusts_lane {
+        let trusts_lane = known.is_some() && !self.state.has_apply_fixes().or_bug(Bug::KnownLaneTrusted, || false);
+        if attempt.revision <= self.state.evicted_revision && !trusts_lane {
             return Some(Outcome::Forgotten { stamp: acceptable });
         }
-        if attempt.stamp.0 > current.0.saturating_add(self.limits.max_stamp_ahead_micros) {
+        if attempt.revision.0 > current.0.saturating_add(self.limits.max_revision_ahead_micros) {
             return Some(Outcome::StampAhead { stamp: acceptable });
         }
         None
@@ -211,26 +211,26 @@ impl<S: Store> ApplyContext<'_, S> {
         match entry.kind {
             EntryKind::Split => {
                 if let Ok(split) = Split::from_all(body) {
-                    self.reshaped = self.state.split(&split, slot).map(|child| Reshaped::Born(Box::new(child)));
+                    self.reshaped = self.state.split(&split, slot).map(|child| RangeChange::Split(Box::new(child)));
                 }
             }
-            EntryKind::Begin => {
+            EntryKind::TransferBegin => {
                 if let Ok(begin) = Begin::from_all(body) {
                     self.state.begin(&begin, slot);
                 }
             }
-            EntryKind::Prepare => {
+            EntryKind::TransferPrepare => {
                 if let Ok(prepare) = Prepare::from_all(body) {
                     let (records, lanes) = (*self.idempotency_records, &*self.lanes);
                     self.state.prepare(&prepare, slot, records, || lanes.encode_all());
                 }
             }
-            EntryKind::Decide => {
+            EntryKind::TransferDecide => {
                 if let Ok(decide) = Decide::from_all(body) {
                     self.reshaped = self.state.decide(&decide, slot);
                 }
             }
-            EntryKind::Resolve => {
+            EntryKind::TransferResolve => {
                 if let Ok(resolve) = Resolve::from_all(body) {
                     self.reshaped = self.state.resolve(&resolve, slot);
                 }
@@ -238,7 +238,7 @@ impl<S: Store> ApplyContext<'_, S> {
             EntryKind::Recover => {
                 if let Ok(recover) = Recover::from_all(body) {
                     let child = self.state.recover(&recover, slot);
-                    self.reshaped = child.map(|child| Reshaped::Recovered(Box::new(child)));
+                    self.reshaped = child.map(|child| RangeChange::Recovered(Box::new(child)));
                 }
             }
             EntryKind::Settle => {
@@ -273,8 +273,8 @@ impl<S: Store> ApplyContext<'_, S> {
         let state = &*self.state;
         for number in [
             state.applied.0,
-            state.stamp.0,
-            state.forgotten.0,
+            state.revision.0,
+            state.evicted_revision.0,
             state.log_time.0,
             state.keys,
             state.bytes,

@@ -15,14 +15,14 @@
 //! found at one slot holds at all later slots. A range change invalidates the difference, so the entry carries the
 //! range version.
 //!
-//! An estimate that was too low can become negative. Counters therefore wrap, and [`shown`] maps negative values to 0.
+//! An estimate that was too low can become negative. Counters therefore wrap, and [`non_negative`] maps negative values to 0.
 
 use super::TabletMap;
 use super::apply::ApplyContext;
 use super::kv;
 use super::layout::{self, Keyspace, corrupt};
 use super::state::GroupState;
-use super::state_machine::Machine;
+use super::state_machine::StateMachine;
 use crate::codec::Decode;
 use crate::codec_struct;
 use crate::ring::Position;
@@ -47,7 +47,7 @@ codec_struct!(Correction { range_version, keys, bytes, idempotency_records });
 
 /// Returns a counter's value for display and for limits. A negative estimate counts as zero.
 #[must_use]
-pub const fn shown(counter: u64) -> u64 {
+pub const fn non_negative(counter: u64) -> u64 {
     if counter > u64::MAX / 2 { 0 } else { counter }
 }
 
@@ -60,14 +60,14 @@ pub const fn half(counter: u64) -> u64 {
 impl GroupState {
     /// Returns the number of user keys, which may be an estimate.
     #[must_use]
-    pub const fn shown_keys(&self) -> u64 {
-        shown(self.keys)
+    pub const fn estimated_keys(&self) -> u64 {
+        non_negative(self.keys)
     }
 
     /// Returns the size of the user keys and values in bytes, which may be an estimate.
     #[must_use]
-    pub const fn shown_bytes(&self) -> u64 {
-        shown(self.bytes)
+    pub const fn estimated_bytes(&self) -> u64 {
+        non_negative(self.bytes)
     }
 }
 
@@ -75,20 +75,20 @@ impl<S: Store> ApplyContext<'_, S> {
     /// Applies a `Correct` entry, unless the counters are already exact or the range has changed.
     pub(super) fn correct(&mut self, body: Bytes) {
         let Ok(correction) = Correction::from_all(body) else { return };
-        if self.state.counted || correction.range_version != self.state.range_version {
+        if self.state.has_exact_counts || correction.range_version != self.state.range_version {
             return;
         }
         self.save_state();
         self.state.keys = self.state.keys.wrapping_add(correction.keys);
         self.state.bytes = self.state.bytes.wrapping_add(correction.bytes);
         *self.idempotency_records = self.idempotency_records.wrapping_add(correction.idempotency_records);
-        self.state.counted = true;
+        self.state.has_exact_counts = true;
     }
 }
 
 /// An incremental recount of a group's range in a pinned view.
 #[derive(Debug)]
-pub struct Counting<V: Read> {
+pub struct Recount<V: Read> {
     view: V,
     tablets: TabletMap,
     /// The difference so far. It starts as the negated counters, and every record found is added.
@@ -97,9 +97,9 @@ pub struct Counting<V: Read> {
     cursor: Option<Vec<u8>>,
 }
 
-impl<S: Store> Machine<S> {
+impl<S: Store> StateMachine<S> {
     /// Pins the current state and starts a recount.
-    pub fn counting(&self) -> Counting<S::View> {
+    pub fn start_recount(&self) -> Recount<S::View> {
         let state = self.state();
         let difference = Correction {
             range_version: state.range_version,
@@ -107,7 +107,7 @@ impl<S: Store> Machine<S> {
             bytes: state.bytes.wrapping_neg(),
             idempotency_records: self.idempotency_records().wrapping_neg(),
         };
-        Counting {
+        Recount {
             view: self.store().view(),
             tablets: self.tablets().clone(),
             difference,
@@ -117,7 +117,7 @@ impl<S: Store> Machine<S> {
     }
 }
 
-impl<V: Read> Counting<V> {
+impl<V: Read> Recount<V> {
     /// Returns the version of the range being counted.
     pub fn range_version(&self) -> RangeVersion {
         self.difference.range_version
@@ -177,9 +177,9 @@ mod tests {
 
     #[test]
     fn negative_estimate_stays_negative_when_halved() {
-        assert_eq!((half(7), shown(half(7))), (3, 3));
+        assert_eq!((half(7), non_negative(half(7))), (3, 3));
         let below = 0u64.wrapping_sub(10);
-        assert_eq!(shown(half(below)), 0);
+        assert_eq!(non_negative(half(below)), 0);
         assert_eq!(half(below).wrapping_add(5), 0);
     }
 }

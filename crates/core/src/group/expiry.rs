@@ -18,7 +18,7 @@ use super::apply::ApplyContext;
 use super::idempotency;
 use super::layout::{self, KEYSPACE_PREFIX, Keyspace, corrupt};
 use super::release;
-use super::state_machine::Machine;
+use super::state_machine::StateMachine;
 use super::tablets::Location;
 use crate::codec::Decode;
 use crate::ops::Pending;
@@ -76,14 +76,14 @@ struct DeadlineScan {
     sealed_deadline: Option<LogTime>,
 }
 
-impl<S: Store> Machine<S> {
+impl<S: Store> StateMachine<S> {
     /// Returns up to `limit` items that are due at the group's log time, for the body of an `Expire` entry.
     pub fn expired(&mut self, limit: usize) -> Result<Vec<Expiry>, StoreError> {
         self.expired_at(self.state().log_time, limit)
     }
 
     /// Returns up to `limit` items that are due at `log_time`. A scan that finds none advances
-    /// [`Machine::next_expiry`].
+    /// [`StateMachine::next_expiry`].
     pub fn expired_at(&mut self, log_time: LogTime, limit: usize) -> Result<Vec<Expiry>, StoreError> {
         if self.next_expiry().is_none_or(|next| next > log_time) {
             return Ok(Vec::new());

@@ -1,15 +1,15 @@
 //! `Idempotency-Key` records, which store the outcome of a write so that a retry gets the same outcome.
 //!
 //! A record is stored at the position of the written key, so it follows the key through splits and merges. It is scoped
-//! by method, and expires like a key with a TTL after [`Limits::idempotency_life_micros`] of log time. Beyond
+//! by method, and expires like a key with a TTL after [`Limits::idempotency_ttl_micros`] of log time. Beyond
 //! [`Limits::max_idempotency_records`], the oldest record is evicted. Every replica evicts the same record at the same
 //! slot, because the eviction order does not depend on tablets or their clock offsets.
 //!
-//! [`Limits::idempotency_life_micros`]: super::Limits::idempotency_life_micros
+//! [`Limits::idempotency_ttl_micros`]: super::Limits::idempotency_life_micros
 //! [`Limits::max_idempotency_records`]: super::Limits::max_idempotency_records
 
 use super::apply::ApplyContext;
-use super::count::shown;
+use super::count::non_negative;
 use super::layout::{self, KEYSPACE_PREFIX, Keyspace, corrupt, undecodable, unversioned, versioned};
 use super::tablets::{Location, MAX_DEADLINE, shifted};
 use crate::codec::Decode;
@@ -140,7 +140,7 @@ pub(super) fn index_key(tablet: TabletId, age: (LogTime, Version), suffix: &[u8]
     layout::deadline_key(tablet, Keyspace::IdempotencyDeadlines, age, suffix)
 }
 
-impl<S: Store> super::Machine<S> {
+impl<S: Store> super::StateMachine<S> {
     /// Returns true if a write of `key` is recorded under this idempotency key, so that another would not be executed.
     pub fn has_idempotency_record(&self, key: &Key, idempotency: &Idempotency) -> Result<bool, StoreError> {
         let Some(piece) = self.tablets().find(&key.position().0) else { return Ok(false) };
@@ -173,9 +173,9 @@ impl<S: Store> ApplyContext<'_, S> {
             return Ok(outcome);
         }
         // Evict only one record while the counter is an estimate, because it may be far too high.
-        let max_evicted = if self.state.counted || !self.state.is_corrected() { MAX_EVICTED } else { 1 };
+        let max_evicted = if self.state.has_exact_counts || !self.state.has_apply_fixes() { MAX_EVICTED } else { 1 };
         for _ in 0..max_evicted {
-            if shown(*self.idempotency_records) <= self.limits.max_idempotency_records || !self.evict_oldest()? {
+            if non_negative(*self.idempotency_records) <= self.limits.max_idempotency_records || !self.evict_oldest()? {
                 break;
             }
         }
@@ -227,7 +227,7 @@ impl<S: Store> ApplyContext<'_, S> {
         version: Version,
         outcome: &Outcome,
     ) {
-        let deadline = self.state.log_time.after_micros(self.limits.idempotency_life_micros).min(MAX_DEADLINE);
+        let deadline = self.state.log_time.after_micros(self.limits.idempotency_ttl_micros).min(MAX_DEADLINE);
         let stored = located.location.stored_time(deadline);
         let record = Record { version, deadline: stored, digest: idempotency.digest, outcome: outcome.clone() };
         self.batch.put(&located.at, &versioned(FORMAT, &record));
@@ -256,7 +256,7 @@ impl<S: Store> ApplyContext<'_, S> {
             self.scratch.idempotency.created.first_key_value().map(|(age, location)| (age.clone(), *location));
         let oldest = self.oldest_stored()?.into_iter().chain(created).min_by(|(age, _), (other, _)| age.cmp(other));
         let Some((Age { deadline, version, suffix }, location)) = oldest else {
-            let estimate = !self.state.counted;
+            let estimate = !self.state.has_exact_counts;
             return if estimate { Ok(false) } else { Err(corrupt("fewer idempotency records than counted")) };
         };
         let at = layout::data_key(location.tablet, Keyspace::Idempotency, &suffix);

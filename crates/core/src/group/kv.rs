@@ -3,7 +3,7 @@
 use super::apply::ApplyContext;
 use super::layout::{self, KEYSPACE_PREFIX, Keyspace, corrupt};
 use super::limits::Limits;
-use super::state_machine::Machine;
+use super::state_machine::StateMachine;
 use super::tablets::{MAX_DEADLINE, TabletMap, shifted};
 use crate::command::{Condition, Found, Operation, Outcome, Write};
 use crate::planted::{Bug, OrBug};
@@ -181,10 +181,10 @@ fn holds(condition: Condition, current: Option<&KeyMeta>) -> bool {
     condition.holds(current.map(|current| current.version))
 }
 
-impl<S: Store> Machine<S> {
+impl<S: Store> StateMachine<S> {
     /// Returns a key's version: `Some(None)` if the key is absent, and `None` if it is sealed or in another group.
     pub fn version_of(&self, key: &Key) -> Result<Option<Option<Version>>, StoreError> {
-        let (position, served) = (key.position(), self.served());
+        let (position, served) = (key.position(), self.readable_tablets());
         let Some(piece) = served.find(&position.0) else { return Ok(None) };
         let mut found = Ok(None);
         self.store().inspect(&layout::data_key(piece.tablet, Keyspace::Values, &position.0), &mut |record| {
@@ -294,7 +294,7 @@ impl<S: Store> ApplyContext<'_, S> {
             return Ok(current);
         }
         if let Some(current) =
-            self.store.recall(&self.scratch.key).and_then(|summary| KeyMeta::from_summary(key, summary))
+            self.store.cached_summary(&self.scratch.key).and_then(|summary| KeyMeta::from_summary(key, summary))
         {
             return Ok(Some(current));
         }

@@ -37,12 +37,12 @@ pub(super) struct Lane {
     /// The sequence number of the last operation applied.
     pub(super) sequence: u64,
     /// The group's revision right after the last operation. It is higher than the revision that the client sent.
-    pub(super) stamp: Version,
+    pub(super) revision: Version,
     /// The outcome of the last operation.
     pub(super) outcome: Outcome,
 }
 
-codec_struct!(Lane { key, sequence, stamp, outcome });
+codec_struct!(Lane { key, sequence, revision, outcome });
 
 impl Lane {
     fn weight(&self) -> usize {
@@ -151,11 +151,12 @@ impl Lanes {
     pub(super) fn record(
         &mut self,
         lane: &LaneUse,
-        stamp: Version,
+        revision: Version,
         outcome: &Outcome,
         limits: &Limits,
     ) -> Option<Version> {
-        let lane = Lane { key: (lane.session, lane.lane), sequence: lane.sequence, stamp, outcome: outcome.clone() };
+        let lane =
+            Lane { key: (lane.client_id, lane.lane), sequence: lane.sequence, revision, outcome: outcome.clone() };
         append(&lane, &mut self.unsaved);
         self.unsaved_count += 1;
         self.set(lane);
@@ -171,7 +172,7 @@ impl Lanes {
                 break;
             }
             let lane = &self.nodes[self.oldest as usize].lane;
-            let (key, stamp) = (lane.key, lane.stamp);
+            let (key, stamp) = (lane.key, lane.revision);
             evicted = evicted.max(Some(stamp));
             self.unsaved.put_u8(2);
             key.encode(&mut self.unsaved);
@@ -310,12 +311,12 @@ impl Lanes {
         while encoded.has_remaining() {
             let theirs = Lane::decode(&mut encoded)?;
             let own = all.get(&theirs.key);
-            let stamp = own.filter(|_| keep_max_revision).map(|own| own.stamp.max(theirs.stamp));
+            let stamp = own.filter(|_| keep_max_revision).map(|own| own.revision.max(theirs.revision));
             let mut lane = match own {
                 Some(own) if own.sequence >= theirs.sequence => own.clone(),
                 Some(_) | None => theirs,
             };
-            lane.stamp = stamp.unwrap_or(lane.stamp);
+            lane.revision = stamp.unwrap_or(lane.revision);
             if own != Some(&lane) {
                 append(&lane, &mut self.unsaved);
                 self.unsaved_count += 1;
@@ -344,7 +345,7 @@ impl Lanes {
     /// Inserts lanes in order of revision. Revisions increase with every operation, so this restores the LRU order.
     fn with_lanes(mut self, states: BTreeMap<LaneKey, Lane>) -> Self {
         let mut states: Vec<Lane> = states.into_values().collect();
-        states.sort_by_key(|lane| lane.stamp);
+        states.sort_by_key(|lane| lane.revision);
         for lane in states {
             self.set(lane);
         }
@@ -435,7 +436,7 @@ pub(crate) fn newest_lanes(all: &Bytes, max_bytes: usize) -> Result<(Bytes, Opti
     let (mut rest, mut lanes) = (all.clone(), Vec::new());
     while rest.has_remaining() {
         let from = all.len() - rest.len();
-        lanes.push((Lane::decode(&mut rest)?.stamp, from..all.len() - rest.len()));
+        lanes.push((Lane::decode(&mut rest)?.revision, from..all.len() - rest.len()));
     }
     lanes.sort_by_key(|(stamp, _)| std::cmp::Reverse(*stamp));
     let mut kept = BytesMut::new();
@@ -477,7 +478,7 @@ mod tests {
     const GROUP: GroupId = GroupId(9);
 
     fn attempt(client: u8, sequence: u64) -> LaneUse {
-        LaneUse { session: ClientId(client.into()), lane: 0, sequence, stamp: Version(0) }
+        LaneUse { client_id: ClientId(client.into()), lane: 0, sequence, revision: Version(0) }
     }
 
     fn limits(max_lanes: usize, lane_log_slack: usize) -> Limits {
@@ -515,7 +516,7 @@ mod tests {
         theirs.record(&attempt(1, 9), Version(10), &Outcome::NotFound, &limits);
         theirs.record(&attempt(2, 0), Version(2000), &Outcome::NotFound, &limits);
         assert_eq!(own.merge(theirs.encode_all(), true, &limits).unwrap(), None);
-        let lane = |client: u8| own.get((ClientId(client.into()), 0)).map(|lane| (lane.sequence, lane.stamp));
+        let lane = |client: u8| own.get((ClientId(client.into()), 0)).map(|lane| (lane.sequence, lane.revision));
         assert_eq!((lane(1), lane(2)), (Some((9, Version(1000))), Some((1, Version(2000)))));
         let evicted = own.record(&attempt(3, 1), Version(2001), &Outcome::NotFound, &limits);
         assert_eq!(evicted, Some(Version(1000)), "a late retry of sequence 8 must not count as new");
@@ -543,7 +544,7 @@ mod tests {
             let mut lanes = Lanes::new();
             let mut evicted = None;
             for number in 1.. {
-                let lane = LaneUse { session: ClientId(7), lane: number, sequence: 1, stamp: Version(1) };
+                let lane = LaneUse { client_id: ClientId(7), lane: number, sequence: 1, revision: Version(1) };
                 evicted = evicted.or(lanes.record(&lane, Version(number.into()), &outcome, &limits));
                 if evicted.is_some() {
                     break;
@@ -591,7 +592,7 @@ mod tests {
         let mut batch = MapBatch::default();
         batch.put(&layout::lanes_record(GROUP, Slot(1), 0), &[FORMAT, 1, 2, 3]);
         store.write(batch).unwrap();
-        assert!(matches!(Lanes::load(&store, GROUP), Err(StoreError::Damaged(_))));
+        assert!(matches!(Lanes::load(&store, GROUP), Err(StoreError::Corrupt(_))));
     }
 
     proptest! {

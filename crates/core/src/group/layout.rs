@@ -365,19 +365,19 @@ pub(super) fn walk(
 
 /// Returns the error for a corrupt record.
 pub(super) fn corrupt(what: &str) -> StoreError {
-    StoreError::Damaged(what.to_owned())
+    StoreError::Corrupt(what.to_owned())
 }
 
 /// Returns a function that converts a decoding error into the error for a corrupt record.
 pub(super) fn undecodable(what: &'static str) -> impl Fn(DecodeError) -> StoreError {
-    move |error| StoreError::Damaged(format!("{what}: {error}"))
+    move |error| StoreError::Corrupt(format!("{what}: {error}"))
 }
 
 /// Checks and strips a record's format byte.
 pub(super) fn unversioned(record: Bytes, version: u8, what: &'static str) -> Result<Bytes, StoreError> {
     match record.first() {
         Some(first) if *first == version => Ok(record.slice(1..)),
-        _ => Err(StoreError::Damaged(format!("{what}: unsupported format version"))),
+        _ => Err(StoreError::Corrupt(format!("{what}: unsupported format version"))),
     }
 }
 

@@ -9,9 +9,9 @@ pub struct Limits {
     /// The maximum memory size of the lanes, in bytes. Their smaller encoding must fit in one range transfer entry.
     pub max_lane_bytes: usize,
     /// The maximum lead of a client's revision over the group's, in microseconds.
-    pub max_stamp_ahead_micros: u64,
+    pub max_revision_ahead_micros: u64,
     /// The lifetime of an idempotency record, in microseconds of log time.
-    pub idempotency_life_micros: u64,
+    pub idempotency_ttl_micros: u64,
     /// The maximum number of idempotency records in a group. It can be exceeded after a merge or during a seal.
     pub max_idempotency_records: u64,
     /// The lane log is compacted when it has this many changes more than four per lane. This limit is local.
@@ -19,7 +19,7 @@ pub struct Limits {
     /// The number of recently written keys whose version and size are cached. This limit is local.
     pub recent_keys: usize,
     /// The buffer sizes for an incoming snapshot. These limits are local.
-    pub holding: Holding,
+    pub snapshot_buffer: BufferLimits,
 }
 
 impl Default for Limits {
@@ -27,21 +27,21 @@ impl Default for Limits {
         Self {
             max_lanes: 1 << 16,
             max_lane_bytes: 12 << 20,
-            max_stamp_ahead_micros: 3_600_000_000,
-            idempotency_life_micros: 24 * 3_600_000_000,
+            max_revision_ahead_micros: 3_600_000_000,
+            idempotency_ttl_micros: 24 * 3_600_000_000,
             max_idempotency_records: 1 << 17,
             lane_log_slack: 4096,
             recent_keys: 1 << 14,
-            holding: Holding { most: 8 << 20, least: 1 << 20 },
+            snapshot_buffer: BufferLimits { max_bytes: 8 << 20, min_load_bytes: 1 << 20 },
         }
     }
 }
 
 /// The limits for buffering a snapshot's values before a bulk load, in bytes of chunks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Holding {
+pub struct BufferLimits {
     /// The size at which the buffer is written to the store. Zero disables buffering.
-    pub most: usize,
+    pub max_bytes: usize,
     /// The minimum size for a bulk load. A smaller buffer is not worth an SST file and is written as a batch.
-    pub least: usize,
+    pub min_load_bytes: usize,
 }

@@ -9,7 +9,7 @@ use crate::ring::{HASH_BYTES, Position};
 use crate::scan::{
     MAX_PAGE_BYTES, MAX_PAGE_EXAMINED_BYTES, MAX_PAGE_RECORDS, MAX_PAGE_ROWS, Page, PageLimits, RowsBuilder, Scan,
 };
-use crate::store::{Browse, StoreError, Visit};
+use crate::store::{RangeScan, StoreError, Visit};
 use crate::time::LogTime;
 use bytes::Bytes;
 
@@ -20,7 +20,7 @@ const SAMPLE_ROWS: usize = 32;
 ///
 /// A page never extends past `tablets` or the end of the ring. Remaining TTLs are computed from the log time `now`.
 pub fn read_page(
-    view: &impl Browse,
+    view: &impl RangeScan,
     tablets: &TabletMap,
     scan: &Scan,
     limits: PageLimits,
@@ -88,7 +88,7 @@ impl<'a> PageBuilder<'a> {
     /// Adds the keys of a span. If the page fills up before the last key, returns the position where the scan resumes.
     fn fill(
         &mut self,
-        view: &impl Browse,
+        view: &impl RangeScan,
         location: Location,
         from: &Position,
         to: Option<&Position>,
@@ -96,10 +96,10 @@ impl<'a> PageBuilder<'a> {
         let (start, end) = layout::positions(location.tablet, Keyspace::Values, from, to);
         let reverse = self.scan.is_reverse();
         let mut result = Ok(None);
-        view.browse(&start, &end, reverse, &mut |at, record| {
+        view.scan_range(&start, &end, reverse, &mut |at, record| {
             let position = &at[KEYSPACE_PREFIX..];
             let is_exhausted = self.records_left == 0 || self.examined_bytes >= MAX_PAGE_EXAMINED_BYTES;
-            if is_exhausted || self.rows.has(self.max_rows, self.max_bytes) {
+            if is_exhausted || self.rows.is_full(self.max_rows, self.max_bytes) {
                 result = Ok(Some(Position(Bytes::copy_from_slice(if reverse { &self.last } else { position }))));
                 return Visit::Stop;
             }

@@ -31,15 +31,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The generation and lease deadline that a reader loaded in step 1.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Glance {
+pub struct ReadPermit {
     generation: u64,
     deadline: Instant,
 }
 
-impl Glance {
+impl ReadPermit {
     /// Returns true if the lease is still valid (step 2). `now` must have been read after the read request began.
     #[must_use]
-    pub fn holds(&self, now: Instant) -> bool {
+    pub fn is_lease_valid(&self, now: Instant) -> bool {
         (now < self.deadline).or_bug(Bug::ReadWithoutLease, || self.deadline != Instant(0))
     }
 
@@ -79,7 +79,7 @@ impl ReadGate {
     /// Returns a gate that admits no reader. It stands in until a replica's real gate is known, because readers could
     /// not otherwise be stopped when the data moves.
     #[must_use]
-    pub fn shut() -> Self {
+    pub fn closed() -> Self {
         let gate = Self::default();
         gate.begin_move();
         gate
@@ -87,33 +87,33 @@ impl ReadGate {
 
     /// Loads the generation and the lease deadline (step 1).
     #[must_use]
-    pub fn glance(&self) -> Glance {
+    pub fn permit(&self) -> ReadPermit {
         let generation = self.generation.load(Ordering::SeqCst);
-        Glance { generation, deadline: Instant(self.deadline.load(Ordering::SeqCst)) }
+        ReadPermit { generation, deadline: Instant(self.deadline.load(Ordering::SeqCst)) }
     }
 
     /// Returns true if the applied slot has reached the floor (step 3).
     #[must_use]
-    pub fn settled(&self) -> bool {
+    pub fn has_applied_floor(&self) -> bool {
         let floor = self.floor.load(Ordering::SeqCst);
         self.applied.load(Ordering::SeqCst) >= floor
     }
 
     /// Returns true if the generation is unchanged, so the read's result may be returned (step 5).
     #[must_use]
-    pub fn confirms(&self, permit: Glance) -> bool {
+    pub fn confirms(&self, permit: ReadPermit) -> bool {
         (self.generation.load(Ordering::SeqCst) == permit.generation).or_bug(Bug::GenerationNotChecked, || true)
     }
 
     /// Performs steps 1 to 3, and returns a permit if the read may proceed.
     #[must_use]
-    pub fn admit(&self, clock: impl FnOnce() -> Instant) -> Option<Glance> {
-        let permit = self.glance();
-        (permit.deadline != Instant(0) && permit.holds(clock()) && self.settled()).then_some(permit)
+    pub fn admit(&self, clock: impl FnOnce() -> Instant) -> Option<ReadPermit> {
+        let permit = self.permit();
+        (permit.deadline != Instant(0) && permit.is_lease_valid(clock()) && self.has_applied_floor()).then_some(permit)
     }
 
     /// Revokes the lease. New lease reads are rejected, and reads in progress fail at step 5.
-    pub fn withdraw(&self) {
+    pub fn revoke(&self) {
         self.deadline.store(0, Ordering::SeqCst);
         self.generation.fetch_add(1, Ordering::SeqCst);
     }
@@ -121,7 +121,7 @@ impl ReadGate {
     /// Rejects all reads until [`ReadGate::end_move`]. The applier calls this before it replaces or deletes data.
     pub fn begin_move(&self) {
         self.moving.store(1, Ordering::SeqCst);
-        self.withdraw();
+        self.revoke();
     }
 
     /// Allows reads again, after the I/O layer has published the new tablet map.
@@ -131,8 +131,8 @@ impl ReadGate {
 
     /// Performs step 1 for a read that needs no lease. Returns `None` while the data is moving.
     #[must_use]
-    pub fn glance_at_rest(&self) -> Option<Glance> {
-        let permit = self.glance();
+    pub fn permit_without_lease(&self) -> Option<ReadPermit> {
+        let permit = self.permit();
         (self.moving.load(Ordering::SeqCst) == 0).then_some(permit)
     }
 
@@ -150,7 +150,7 @@ impl ReadGate {
 
     /// Returns true if no lease is published.
     #[must_use]
-    pub fn is_withdrawn(&self) -> bool {
+    pub fn is_revoked(&self) -> bool {
         self.deadline.load(Ordering::SeqCst) == 0
     }
 

@@ -60,8 +60,8 @@ impl ReplicaMeta {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct ApplyState {
     pub(super) applied: Slot,
-    pub(super) stamp: Version,
-    pub(super) forgotten: Version,
+    pub(super) revision: Version,
+    pub(super) evicted_revision: Version,
     pub(super) log_time: LogTime,
     pub(super) keys: u64,
     pub(super) bytes: u64,
@@ -69,7 +69,16 @@ pub(super) struct ApplyState {
     pub(super) fingerprint: u64,
 }
 
-codec_struct!(ApplyState { applied, stamp, forgotten, log_time, keys, bytes, idempotency_records, fingerprint });
+codec_struct!(ApplyState {
+    applied,
+    revision,
+    evicted_revision,
+    log_time,
+    keys,
+    bytes,
+    idempotency_records,
+    fingerprint
+});
 
 impl ApplyState {
     fn parse(bytes: Bytes) -> Result<Self, StoreError> {
@@ -80,8 +89,8 @@ impl ApplyState {
     pub(super) fn new(state: &GroupState, idempotency_records: u64, fingerprint: u64) -> Self {
         Self {
             applied: state.applied,
-            stamp: state.stamp,
-            forgotten: state.forgotten,
+            revision: state.revision,
+            evicted_revision: state.evicted_revision,
             log_time: state.log_time,
             keys: state.keys,
             bytes: state.bytes,
@@ -92,8 +101,8 @@ impl ApplyState {
 
     pub(super) fn restore(&self, state: &mut GroupState) {
         state.applied = self.applied;
-        state.stamp = self.stamp;
-        state.forgotten = self.forgotten;
+        state.revision = self.revision;
+        state.evicted_revision = self.evicted_revision;
         state.log_time = self.log_time;
         state.keys = self.keys;
         state.bytes = self.bytes;

@@ -14,13 +14,13 @@ use super::lanes::Lanes;
 use super::layout::{self, corrupt, undecodable};
 use super::records::{ApplyState, ReplicaMeta, RetainedRange, merge_marker, put_records};
 use super::release::release;
-use super::state_machine::{Applied, Machine};
+use super::state_machine::{ApplyResult, StateMachine};
 use super::{GroupState, TabletMap};
 use crate::codec::Encode;
 use crate::durable::Merger;
 use crate::entry::Entry;
-use crate::ops::transitions::Reshaped;
-use crate::ops::{OperationId, Pending, Surrender, Takeover};
+use crate::ops::transitions::RangeChange;
+use crate::ops::{OperationId, Pending, RangeTransfer, SealedRange};
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::KeyRange;
 use crate::store::{Batch, Store, StoreError};
@@ -31,13 +31,13 @@ use xxhash_rust::xxh3::xxh3_64;
 /// The other local state machines that an entry involves, and the entry's effects on them.
 pub struct Colocated<'a, S: Store> {
     /// Input: the source of a range transfer into this group.
-    pub source: Option<&'a mut Machine<S>>,
+    pub source: Option<&'a mut StateMachine<S>>,
     /// Input: true if a child may be created, because this node has no state of it yet.
     pub may_create_child: bool,
     /// Input: the applied slot of the local target, if any, for a range transfer out of this group.
     pub target: Option<Slot>,
     /// Output: the child that the entry created.
-    pub created: Option<Machine<S>>,
+    pub created: Option<StateMachine<S>>,
     /// Output: true if a merge removed the source.
     pub source_removed: bool,
 }
@@ -51,35 +51,35 @@ impl<S: Store> Colocated<'_, S> {
 }
 
 /// The in-memory changes to make once the batch is written.
-pub(super) struct RangeChange<S: Store> {
+pub(super) struct TabletChange<S: Store> {
     pub(super) tablets: TabletMap,
     retained: Option<RetainedRange>,
-    created: Option<Machine<S>>,
+    created: Option<StateMachine<S>>,
     /// True if a merge removes the source.
     removes_source: bool,
     /// The operation whose range was imported from the source.
     exported: Option<OperationId>,
 }
 
-impl<S: Store> RangeChange<S> {
+impl<S: Store> TabletChange<S> {
     pub(super) fn retained(&self) -> Option<&RetainedRange> {
         self.retained.as_ref()
     }
 }
 
-impl<S: Store> Machine<S> {
-    /// Like [`Machine::apply`], for one entry that may also change other local state machines in the same batch.
+impl<S: Store> StateMachine<S> {
+    /// Like [`StateMachine::apply`], for one entry that may also change other local state machines in the same batch.
     pub fn apply_colocated(
         &mut self,
         slot: Slot,
         entry: &Entry,
         colocated: &mut Colocated<'_, S>,
-    ) -> Result<Applied, StoreError> {
+    ) -> Result<ApplyResult, StoreError> {
         self.apply_with(&[(slot, entry.clone())], colocated)
     }
 
     /// Returns the pieces that may be read: the group's range without any sealed part.
-    pub fn served(&self) -> TabletMap {
+    pub fn readable_tablets(&self) -> TabletMap {
         match self.state().pending.as_ref().and_then(Pending::sealed).or_bug(Bug::SealedRead, || None) {
             Some(sealed) => self.tablets().cut(sealed).1,
             None => self.tablets().clone(),
@@ -102,21 +102,21 @@ impl<S: Store> Machine<S> {
     /// Adds the store writes for a range change to `batch`, and returns the in-memory changes.
     pub(super) fn reshape(
         &mut self,
-        reshaped: Reshaped,
+        reshaped: RangeChange,
         colocated: &Colocated<'_, S>,
         batch: &mut S::Batch,
-    ) -> Result<RangeChange<S>, StoreError> {
+    ) -> Result<TabletChange<S>, StoreError> {
         match reshaped {
-            Reshaped::Born(child) => self.create_child(*child, half(self.idempotency_records()), colocated, batch),
-            Reshaped::Recovered(child) => {
+            RangeChange::Split(child) => self.create_child(*child, half(self.idempotency_records()), colocated, batch),
+            RangeChange::Recovered(child) => {
                 let mut change = self.create_child(*child, self.idempotency_records(), colocated, batch)?;
                 self.release_rest(&mut change, batch)?;
                 Ok(change)
             }
-            Reshaped::Gained { operation, takeover, surrender, offset_micros } => {
-                self.import_range(operation, &takeover, &surrender, offset_micros, colocated, batch)
+            RangeChange::Gained { operation, transfer, sealed_range, offset_micros } => {
+                self.import_range(operation, &transfer, &sealed_range, offset_micros, colocated, batch)
             }
-            Reshaped::Lost { operation, moving, committed } => {
+            RangeChange::Lost { operation, moving, committed } => {
                 self.give_up_range(operation, &moving, committed, colocated, batch)
             }
         }
@@ -130,7 +130,7 @@ impl<S: Store> Machine<S> {
         records: u64,
         colocated: &Colocated<'_, S>,
         batch: &mut S::Batch,
-    ) -> Result<RangeChange<S>, StoreError> {
+    ) -> Result<TabletChange<S>, StoreError> {
         let (inside, outside) = self.tablets().cut(&child.range);
         self.set_idempotency_records(self.idempotency_records().wrapping_sub(records));
         let mut created = None;
@@ -151,11 +151,11 @@ impl<S: Store> Machine<S> {
             // The child gets its data from a snapshot, or has no replica on this node.
             self.release_except(&inside, &outside, batch)?;
         }
-        Ok(RangeChange { tablets: outside, retained: None, created, removes_source: false, exported: None })
+        Ok(TabletChange { tablets: outside, retained: None, created, removes_source: false, exported: None })
     }
 
     /// Releases the pieces that a recovery does not pass to the child, because other groups own their ranges.
-    fn release_rest(&self, change: &mut RangeChange<S>, batch: &mut S::Batch) -> Result<(), StoreError> {
+    fn release_rest(&self, change: &mut TabletChange<S>, batch: &mut S::Batch) -> Result<(), StoreError> {
         let rest = std::mem::take(&mut change.tablets);
         if rest.0.is_empty() {
             return Ok(());
@@ -170,42 +170,42 @@ impl<S: Store> Machine<S> {
     fn import_range(
         &mut self,
         operation: OperationId,
-        takeover: &Takeover,
-        surrender: &Surrender,
+        transfer: &RangeTransfer,
+        sealed_range: &SealedRange,
         offset_micros: i64,
         colocated: &Colocated<'_, S>,
         batch: &mut S::Batch,
-    ) -> Result<RangeChange<S>, StoreError> {
+    ) -> Result<TabletChange<S>, StoreError> {
         let source = colocated.source.as_deref().ok_or_else(|| corrupt("a range transfer has no local source"))?;
         let retained = source.retained().iter().find(|retained| retained.operation == operation).cloned();
         let pieces = match &retained {
             Some(retained) => retained.tablets.clone(),
-            None => source.tablets().cut(&takeover.moving).0,
+            None => source.tablets().cut(&transfer.moving).0,
         };
         let tablets = self.tablets().clone().join(pieces.shifted(offset_micros));
-        let lanes = if takeover.merge { source.lanes_ref().encode_all() } else { surrender.lanes.clone() };
+        let lanes = if transfer.merge { source.lanes_ref().encode_all() } else { sealed_range.lanes.clone() };
         if !planted::on(Bug::LanesNotGained) {
             let limits = self.limits();
-            let keep_max_revision = self.state().is_corrected();
+            let keep_max_revision = self.state().has_apply_fixes();
             let forgotten = self.lanes_mut().merge(lanes, keep_max_revision, &limits);
             let forgotten = forgotten.map_err(undecodable("lanes of a range transfer"))?;
             self.raise_evicted_revision(forgotten);
         }
-        self.set_idempotency_records(self.idempotency_records().wrapping_add(surrender.idempotency_records));
+        self.set_idempotency_records(self.idempotency_records().wrapping_add(sealed_range.idempotency_records));
         let theirs = match &retained {
             // The source no longer tracks the deadlines in a retained range, so search from the beginning.
             Some(_) => Some(LogTime(0)),
             None => source.earliest_expiry().map(|next| LogTime(next.0.saturating_add_signed(offset_micros))),
         };
         self.set_next_expiry(self.next_expiry().into_iter().chain(theirs).min());
-        if takeover.merge {
-            let (start, end) = layout::replica_span(takeover.loser);
+        if transfer.merge {
+            let (start, end) = layout::replica_span(transfer.source);
             batch.delete_range(&start, &end);
             let kept = ReplicaMeta { tablets: tablets.clone(), ..self.meta() }.pieces();
-            let changing = [(self.name().group, Some(&kept)), (takeover.loser, None)];
+            let changing = [(self.name().group, Some(&kept)), (transfer.source, None)];
             release(self.store(), batch, &source.meta().pieces(), &changing)?;
             let merger = Merger { into: operation.coordinator, at: self.state().applied };
-            batch.put(&layout::merge_marker(takeover.loser), &merge_marker(source.name(), merger));
+            batch.put(&layout::merge_marker(transfer.source), &merge_marker(source.name(), merger));
         } else {
             let mut meta = source.meta();
             // A retained range belongs to an older operation. Importing it must not overwrite the marker of the pending
@@ -214,13 +214,13 @@ impl<S: Store> Machine<S> {
                 meta.exported = Some(operation);
             }
             meta.retained.retain(|retained| retained.operation != operation);
-            batch.put(&layout::replica_record(takeover.loser, layout::ReplicaRecord::ReplicaMeta), &meta.record());
+            batch.put(&layout::replica_record(transfer.source, layout::ReplicaRecord::ReplicaMeta), &meta.record());
         }
-        Ok(RangeChange {
+        Ok(TabletChange {
             tablets,
             retained: None,
             created: None,
-            removes_source: takeover.merge,
+            removes_source: transfer.merge,
             exported: Some(operation),
         })
     }
@@ -238,7 +238,7 @@ impl<S: Store> Machine<S> {
         committed: Slot,
         colocated: &Colocated<'_, S>,
         batch: &mut S::Batch,
-    ) -> Result<RangeChange<S>, StoreError> {
+    ) -> Result<TabletChange<S>, StoreError> {
         let (inside, outside) = self.tablets().cut(moving);
         self.set_idempotency_records(self.idempotency_records().wrapping_sub(half(self.idempotency_records())));
         // Retain the pieces for a lagging local target. A target that arrives as a snapshot does not need them.
@@ -247,12 +247,12 @@ impl<S: Store> Machine<S> {
             self.release_except(&inside, &outside, batch)?;
         }
         let retained = lags.then_some(RetainedRange { operation, committed, tablets: inside });
-        Ok(RangeChange { tablets: outside, retained, created: None, removes_source: false, exported: None })
+        Ok(TabletChange { tablets: outside, retained, created: None, removes_source: false, exported: None })
     }
 
     /// Returns the target groups for which a range is retained.
     #[must_use]
-    pub fn parted_for(&self) -> Vec<GroupId> {
+    pub fn retained_for(&self) -> Vec<GroupId> {
         self.retained().iter().map(|retained| retained.operation.coordinator).collect()
     }
 
@@ -284,7 +284,7 @@ impl<S: Store> Machine<S> {
     }
 
     /// Makes the in-memory changes after the batch has been written.
-    pub(super) fn finish_reshape(&mut self, change: RangeChange<S>, colocated: &mut Colocated<'_, S>) {
+    pub(super) fn finish_reshape(&mut self, change: TabletChange<S>, colocated: &mut Colocated<'_, S>) {
         self.set_tablets(change.tablets);
         self.push_retained(change.retained);
         colocated.source_removed = change.removes_source;

@@ -16,7 +16,7 @@ const SEARCH_PREFIX_BYTES: usize = 32;
 /// 1. The position given by the store's size estimates.
 /// 2. The middle of the hash range, because partitions are spread evenly over the ring.
 /// 3. The position where the scan stopped, if the range is within one partition.
-pub fn middle(
+pub fn find_split_point(
     read: &impl Read,
     tablets: &TabletMap,
     range: &KeyRange,
@@ -135,11 +135,11 @@ mod tests {
         let store = filled(&[b"a", b"b", b"c", b"z"]);
         let whole = KeyRange::whole();
         let tablets = TabletMap::single(whole.clone(), TabletId(1));
-        assert_eq!(middle(&store, &tablets, &whole, 10).unwrap(), Some(position(b"c")));
+        assert_eq!(find_split_point(&store, &tablets, &whole, 10).unwrap(), Some(position(b"c")));
         // The ring order from "c" is c, z, a, b.
         let range = KeyRange { start: position(b"c"), end: position(b"c") };
         let tablets = TabletMap::single(range.clone(), TabletId(1));
-        assert_eq!(middle(&store, &tablets, &range, 10).unwrap(), Some(position(b"a")));
+        assert_eq!(find_split_point(&store, &tablets, &range, 10).unwrap(), Some(position(b"a")));
     }
 
     #[test]
@@ -148,15 +148,15 @@ mod tests {
         let whole = KeyRange::whole();
         let tablets = TabletMap::single(whole.clone(), TabletId(1));
         let last = position(b"the last of the two, which is far longer than the first");
-        assert_eq!(middle(&store, &tablets, &whole, 10).unwrap(), Some(last));
+        assert_eq!(find_split_point(&store, &tablets, &whole, 10).unwrap(), Some(last));
     }
 
     #[test]
     fn fewer_than_two_keys_do_not_split() {
         let whole = KeyRange::whole();
         let tablets = TabletMap::single(whole.clone(), TabletId(1));
-        assert_eq!(middle(&filled(&[]), &tablets, &whole, 10).unwrap(), None);
-        assert_eq!(middle(&filled(&[b"only"]), &tablets, &whole, 10).unwrap(), None);
+        assert_eq!(find_split_point(&filled(&[]), &tablets, &whole, 10).unwrap(), None);
+        assert_eq!(find_split_point(&filled(&[b"only"]), &tablets, &whole, 10).unwrap(), None);
     }
 
     /// A store that provides size estimates.
@@ -195,14 +195,14 @@ mod tests {
         let mut positions: Vec<&[u8]> = names.iter().map(String::as_bytes).collect();
         positions.push(&[0xff; 12]);
         let store = SizedStore(filled(&positions));
-        let found = middle(&store, &tablets, &whole, 10).unwrap().unwrap();
+        let found = find_split_point(&store, &tablets, &whole, 10).unwrap().unwrap();
         let before = names.iter().filter(|name| name.as_bytes() < &found.0[..]).count();
         assert!((95..=105).contains(&before), "{before} of 200 keys are before {found:?}");
         // This range starts inside the partition, so keys 150 to 199 come before keys 0 to 149.
         let start = Position(Bytes::copy_from_slice(b"!hashhas/users/0150"));
         let range = KeyRange { start: start.clone(), end: start };
         let tablets = TabletMap::single(range.clone(), TabletId(1));
-        let found = middle(&store, &tablets, &range, 10).unwrap().unwrap();
+        let found = find_split_point(&store, &tablets, &range, 10).unwrap().unwrap();
         let before = names.iter().filter(|name| name.as_bytes() < &found.0[..]).count();
         assert!((45..=55).contains(&before), "{before} of 200 keys are before {found:?}");
     }
@@ -212,10 +212,13 @@ mod tests {
         let store = filled(&[b"a", b"b", b"c", b"z"]);
         let whole = KeyRange::whole();
         let tablets = TabletMap::single(whole.clone(), TabletId(1));
-        assert_eq!(middle(&store, &tablets, &whole, 2).unwrap(), Some(position(&(1_u64 << 63).to_be_bytes())));
+        assert_eq!(
+            find_split_point(&store, &tablets, &whole, 2).unwrap(),
+            Some(position(&(1_u64 << 63).to_be_bytes()))
+        );
         let range = KeyRange { start: position(b"hashhash/a"), end: position(b"hashhash/z") };
         let store = filled(&[b"hashhash/a", b"hashhash/b", b"hashhash/c", b"hashhash/d"]);
         let tablets = TabletMap::single(range.clone(), TabletId(1));
-        assert_eq!(middle(&store, &tablets, &range, 2).unwrap(), Some(position(b"hashhash/c")));
+        assert_eq!(find_split_point(&store, &tablets, &range, 2).unwrap(), Some(position(b"hashhash/c")));
     }
 }

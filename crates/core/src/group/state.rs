@@ -4,7 +4,7 @@
 //! neighbour does not abort a range change.
 
 use crate::codec::{Decode, DecodeError, Encode};
-use crate::ops::{Gain, Obligation, Pending, Recovered};
+use crate::ops::{Import, OutboxItem, Pending, RecoveryRecord};
 use crate::ring::{Key, KeyRange};
 use crate::time::LogTime;
 use crate::types::{
@@ -215,24 +215,24 @@ pub struct GroupState {
     /// The number of group operations that the group has voted on or seen aborted.
     pub operations: OperationCounter,
     /// Decisions of group operations that still have to be delivered to other groups.
-    pub outbox: Vec<Obligation>,
+    pub outbox: Vec<OutboxItem>,
     /// The last [`crate::ops::MAX_ABSORBED`] groups merged into this group, each with the slot of the merge. A node
     /// that was offline may still have replicas of them.
     pub absorbed: Vec<(GroupId, Slot)>,
     /// The last [`crate::ops::MAX_CHILDREN`] groups split off this group, each with the slot of the split.
     pub children: Vec<(GroupId, Slot)>,
     /// The last [`crate::ops::MAX_GAINED`] range transfers into this group, oldest first.
-    pub gained: Vec<Gain>,
-    /// For operations begun up to this slot, `gained` no longer shows whether they were committed.
-    pub forgotten_gains: Slot,
+    pub transfers_in: Vec<Import>,
+    /// For operations begun up to this slot, `transfers_in` no longer shows whether they were committed.
+    pub transfers_pruned_through: Slot,
     /// The last [`crate::ops::MAX_RECOVERED`] groups that this group was recovered from, oldest first.
-    pub recovered: Vec<Recovered>,
+    pub recovered: Vec<RecoveryRecord>,
     /// The slot of the last range change. A replica that has not applied this slot may lack data.
-    pub reshaped: Slot,
+    pub range_changed_at: Slot,
     /// The group's revision: the version of the last operation applied.
-    pub stamp: Version,
+    pub revision: Version,
     /// The lane eviction watermark: the highest revision that any evicted lane could have used.
-    pub forgotten: Version,
+    pub evicted_revision: Version,
     /// The replicated clock.
     pub log_time: LogTime,
     /// The formats and entry kinds that the group may use.
@@ -242,7 +242,7 @@ pub struct GroupState {
     /// The size of the user keys and values, in bytes.
     pub bytes: u64,
     /// True if `keys` and `bytes` are exact. After a range change they are estimates until the next recount.
-    pub counted: bool,
+    pub has_exact_counts: bool,
 }
 
 codec_struct!(GroupState {
@@ -258,27 +258,27 @@ codec_struct!(GroupState {
     outbox,
     absorbed,
     children,
-    gained,
-    forgotten_gains,
+    transfers_in,
+    transfers_pruned_through,
     recovered,
-    reshaped,
-    stamp,
-    forgotten,
+    range_changed_at,
+    revision,
+    evicted_revision,
     log_time,
     feature_level,
     keys,
     bytes,
-    counted,
+    has_exact_counts,
 });
 
 impl GroupState {
     /// Returns true if the group `merged`, merged into this group at `merged_at`, has yet to be tombstoned. Until then,
     /// a member may still need to import its data.
     #[must_use]
-    pub fn owes_burial(&self, merged: GroupId, merged_at: Slot) -> bool {
-        self.outbox.iter().any(|obligation| {
-            matches!(obligation, Obligation::Bury { loser: source, at, .. } if *source == merged && *at == merged_at)
-        })
+    pub fn has_pending_tombstone(&self, merged: GroupId, merged_at: Slot) -> bool {
+        self.outbox.iter().any(
+            |item| matches!(item, OutboxItem::Tombstone { source, at, .. } if *source == merged && *at == merged_at),
+        )
     }
 
     /// Returns the state at slot 1 of a cluster's first group, which owns the whole ring and is its own neighbour. All
@@ -305,17 +305,17 @@ impl GroupState {
             outbox: Vec::new(),
             absorbed: Vec::new(),
             children: Vec::new(),
-            gained: Vec::new(),
-            forgotten_gains: Slot(0),
+            transfers_in: Vec::new(),
+            transfers_pruned_through: Slot(0),
             recovered: Vec::new(),
-            reshaped: Slot(1),
-            stamp: Version(log_time.0),
-            forgotten: Version(0),
+            range_changed_at: Slot(1),
+            revision: Version(log_time.0),
+            evicted_revision: Version(0),
             log_time,
             feature_level: FeatureLevel::FIRST,
             keys: 0,
             bytes: 0,
-            counted: true,
+            has_exact_counts: true,
         }
     }
 

@@ -1,7 +1,7 @@
 //! A replica's state machine: the group state, the data in its tablets, and the lanes.
 //!
 //! The state machine applies decided entries deterministically, so replicas at the same slot have the same state.
-//! [`Machine::fingerprint`] checks this cheaply, and [`Machine::full_fingerprint`] by a full scan. The in-memory state
+//! [`StateMachine::fingerprint`] checks this cheaply, and [`StateMachine::full_fingerprint`] by a full scan. The in-memory state
 //! always matches the store, because the data, the applied slot and the lanes are written in one batch.
 
 mod audit;
@@ -12,7 +12,7 @@ use super::layout::{self, ReplicaRecord, corrupt};
 use super::limits::Limits;
 use super::records::{ApplyState, ReplicaMeta, RetainedRange, merge_marker, put_records, read_records};
 use super::release::release;
-use super::reshape::{Colocated, RangeChange};
+use super::reshape::{Colocated, TabletChange};
 use super::tablet_ids::put_highest_tablet;
 use super::{Configuration, GroupState, TabletMap, expiry};
 use crate::codec::Encode;
@@ -29,7 +29,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The result of applying a batch of entries.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Applied {
+pub struct ApplyResult {
     /// The last slot applied.
     pub through: Slot,
     /// The slot of each entry, with one outcome per command in the entry.
@@ -39,14 +39,14 @@ pub struct Applied {
     /// The group's log time after the last entry.
     pub log_time: LogTime,
     /// The group's revision after the last entry.
-    pub stamp: Version,
+    pub revision: Version,
     /// The new configuration, if one of the entries changed it.
     pub configuration: Option<Configuration>,
 }
 
 /// One replica's state machine.
 #[derive(Debug)]
-pub struct Machine<S: Store> {
+pub struct StateMachine<S: Store> {
     store: S,
     limits: Limits,
     name: ReplicaName,
@@ -55,7 +55,7 @@ pub struct Machine<S: Store> {
     exported: Option<OperationId>,
     state: GroupState,
     /// The group state as of its last metadata change, for sharing with other threads.
-    shape: Arc<GroupState>,
+    shared_state: Arc<GroupState>,
     idempotency_records: u64,
     /// A lower bound on the deadline and version of all idempotency records.
     idempotency_front: (LogTime, Version),
@@ -72,7 +72,7 @@ pub struct Machine<S: Store> {
     stale: bool,
 }
 
-impl<S: Store> Machine<S> {
+impl<S: Store> StateMachine<S> {
     /// Creates a replica with `state` and no data in the store. `tablet` must never have been used.
     pub fn create(store: S, name: ReplicaName, state: GroupState, tablet: TabletId) -> Result<Self, StoreError> {
         assert_eq!(name.group, state.group, "the replica and its state must belong to the same group");
@@ -117,7 +117,7 @@ impl<S: Store> Machine<S> {
     pub(super) fn from_records(store: S, meta: ReplicaMeta, apply_state: &ApplyState, lanes: Lanes) -> Self {
         let ReplicaMeta { name, tablets, retained, exported, mut state } = meta;
         apply_state.restore(&mut state);
-        let shape = Arc::new(state.clone());
+        let shared_state = Arc::new(state.clone());
         Self {
             store,
             limits: Limits::default(),
@@ -126,7 +126,7 @@ impl<S: Store> Machine<S> {
             retained,
             exported,
             state,
-            shape,
+            shared_state,
             idempotency_records: apply_state.idempotency_records,
             idempotency_front: (LogTime(0), Version(0)),
             fingerprint: apply_state.fingerprint,
@@ -211,17 +211,17 @@ impl<S: Store> Machine<S> {
     /// Applies decided entries in one store batch. The entries must directly follow the applied slot.
     ///
     /// After an error the state machine is reset to the state in the store. The caller reads the applied slot from
-    /// [`Machine::state`] and retries the entries after it.
-    pub fn apply(&mut self, entries: &[(Slot, Entry)]) -> Result<Applied, StoreError> {
+    /// [`StateMachine::state`] and retries the entries after it.
+    pub fn apply(&mut self, entries: &[(Slot, Entry)]) -> Result<ApplyResult, StoreError> {
         self.apply_with(entries, &mut Colocated::none())
     }
 
-    /// Like [`Machine::apply`], with access to the other state machines that the last entry may involve.
+    /// Like [`StateMachine::apply`], with access to the other state machines that the last entry may involve.
     pub(super) fn apply_with(
         &mut self,
         entries: &[(Slot, Entry)],
         colocated: &mut Colocated<'_, S>,
-    ) -> Result<Applied, StoreError> {
+    ) -> Result<ApplyResult, StoreError> {
         self.reload_if_stale()?;
         let apply_state = ApplyState::new(&self.state, self.idempotency_records, self.fingerprint);
         let mut before = None;
@@ -256,7 +256,7 @@ impl<S: Store> Machine<S> {
         entries: &[(Slot, Entry)],
         colocated: &mut Colocated<'_, S>,
         before: &mut Option<GroupState>,
-    ) -> Result<(Applied, bool), StoreError> {
+    ) -> Result<(ApplyResult, bool), StoreError> {
         let mut work = ApplyContext {
             store: &self.store,
             limits: &self.limits,
@@ -291,7 +291,7 @@ impl<S: Store> Machine<S> {
         if let Some(error) = failed {
             return Err(error);
         }
-        let change: Option<RangeChange<S>> =
+        let change: Option<TabletChange<S>> =
             reshaped.map(|reshaped| self.reshape(reshaped, colocated, &mut batch)).transpose()?;
         if !entries.is_empty() {
             self.lanes.save(&mut batch, self.name.group, self.state.applied, &self.limits);
@@ -300,7 +300,7 @@ impl<S: Store> Machine<S> {
             if before.is_some() {
                 let tablets = change.as_ref().map_or(&self.tablets, |change| &change.tablets);
                 let retained =
-                    self.retained.iter().chain(change.iter().filter_map(RangeChange::retained)).cloned().collect();
+                    self.retained.iter().chain(change.iter().filter_map(TabletChange::retained)).cloned().collect();
                 let (tablets, exported) = (tablets.clone(), self.pending_exported());
                 let meta = ReplicaMeta { name: self.name, tablets, retained, exported, state: self.state.clone() };
                 batch.put(&layout::replica_record(self.name.group, ReplicaRecord::ReplicaMeta), &meta.record());
@@ -308,18 +308,18 @@ impl<S: Store> Machine<S> {
             self.store.write(batch)?;
         }
         if before.is_some() {
-            self.shape = Arc::new(self.state.clone());
+            self.shared_state = Arc::new(self.state.clone());
         }
         if let Some(change) = change {
             self.finish_reshape(change, colocated);
         }
         self.next_expiry = self.next_expiry.into_iter().chain(earliest).min();
-        let applied = Applied {
+        let applied = ApplyResult {
             through: self.state.applied,
             outcomes,
             next_expiry: self.next_expiry,
             log_time: self.state.log_time,
-            stamp: self.state.stamp,
+            revision: self.state.revision,
             configuration,
         };
         Ok((applied, expired))
@@ -337,7 +337,7 @@ impl<S: Store> Machine<S> {
     }
 
     /// Deletes the state machine of a group that another group has replaced, and leaves only a merge marker.
-    pub(crate) fn end(self, merger: Merger) -> Result<(), StoreError> {
+    pub(crate) fn destroy_merged(self, merger: Merger) -> Result<(), StoreError> {
         let mut batch = S::Batch::default();
         release(&self.store, &mut batch, &self.meta().pieces(), &[(self.name.group, None)])?;
         let (start, end) = layout::replica_span(self.name.group);
@@ -356,8 +356,8 @@ impl<S: Store> Machine<S> {
     }
 
     /// Returns the group state as of its last metadata change. Its applied slot and counters may be outdated.
-    pub fn shape(&self) -> &Arc<GroupState> {
-        &self.shape
+    pub fn shared_state(&self) -> &Arc<GroupState> {
+        &self.shared_state
     }
 
     pub(super) fn meta(&self) -> ReplicaMeta {
@@ -405,7 +405,7 @@ impl<S: Store> Machine<S> {
     }
 
     pub(super) fn raise_evicted_revision(&mut self, forgotten: Option<Version>) {
-        self.state.forgotten = self.state.forgotten.max(forgotten.unwrap_or_default());
+        self.state.evicted_revision = self.state.evicted_revision.max(forgotten.unwrap_or_default());
     }
 
     pub(super) fn set_idempotency_records(&mut self, records: u64) {

@@ -13,15 +13,15 @@
 //! have odd send times, and periodic heartbeats even ones. The reply must not count for the other groups in the set: it
 //! would confirm reads that arrived after the heartbeat was sent.
 //!
-//! A lost heartbeat needs no timer here. Each group widens its own round after [`patience`].
+//! A lost heartbeat needs no timer here. Each group widens its own round after [`widen_timeout`].
 
-use super::{Beat, Covered, Covers, say};
+use super::{HeartbeatGroup, Heartbeats, NodeHeartbeat, say};
 use crate::config::ReadMode;
 use crate::effects::Effects;
 use crate::message::PeerMessage;
 use crate::node::Node;
 use crate::paxos::leader::{Activity, Leading};
-use crate::paxos::round::patience;
+use crate::paxos::round::widen_timeout;
 use crate::planted::{self, Bug};
 use crate::replica::Context;
 use crate::time::{Instant, Now};
@@ -30,129 +30,160 @@ use std::collections::BTreeSet;
 
 /// The batched rounds with one peer. Both collections are subsets of the heartbeat set.
 #[derive(Debug, Default)]
-pub(super) struct ReadBeats {
+pub(super) struct ReadRounds {
     /// The groups that wait for the next round.
-    next: BTreeSet<Covered>,
+    next: BTreeSet<HeartbeatGroup>,
     /// The groups of the round in flight.
-    open: Vec<Covered>,
-    stamp: Instant,
+    open: Vec<HeartbeatGroup>,
+    send_time: Instant,
     sent_at: Instant,
 }
 
 /// Returns true if the send time belongs to a batched ReadIndex round.
-pub(super) fn is_read_stamp(stamp: Instant) -> bool {
-    stamp.0 % 2 == 1
+pub(super) fn is_read_round(sent_at: Instant) -> bool {
+    sent_at.0 % 2 == 1
 }
 
 /// Returns the send time for a periodic node heartbeat.
-pub(super) fn periodic_stamp(now: Instant) -> Instant {
+pub(super) fn periodic_send_time(now: Instant) -> Instant {
     Instant(now.0 & !1)
 }
 
-impl Covers {
+impl Heartbeats {
     /// Records that a local replica has promised a ballot. The next heartbeat of each set must check all groups again.
     pub(crate) fn on_promise(&mut self) {
         if !planted::on(Bug::ReadBeatIgnoresPromise) {
-            self.held.values_mut().for_each(|held| held.checked_at = None);
+            self.incoming.values_mut().for_each(|held| held.checked_at = None);
         }
     }
 }
 
 impl Node {
     /// Starts a round with each peer for which groups wait, unless the previous round is about to end.
-    pub(crate) fn send_read_beats(&mut self, now: Now, effects: &mut Effects) {
-        let mut waiting = std::mem::take(&mut self.covers.awaited);
+    pub(crate) fn send_read_rounds(&mut self, now: Now, effects: &mut Effects) {
+        let mut waiting = std::mem::take(&mut self.heartbeats.awaited);
         waiting.retain(|node| {
-            let Some(given) = self.covers.given.get_mut(node) else { return false };
+            let Some(given) = self.heartbeats.outgoing.get_mut(node) else { return false };
             let (Some(generation), beats) = (given.generation, &mut given.reads) else { return false };
-            if !beats.open.is_empty() && now.instant.since(beats.sent_at) < patience(&self.config) {
+            if !beats.open.is_empty() && now.instant.since(beats.sent_at) < widen_timeout(&self.config) {
                 return true;
             }
-            let last_stamp = |covered: &Covered| Some(self.replicas.get(&covered.group)?.as_leader()?.last_stamp);
-            let latest = beats.next.iter().filter_map(last_stamp).fold(beats.stamp, Instant::max);
-            let stamp = Instant(now.instant.0.max(latest.0 + 1) | 1);
-            let leads = |covered: &Covered| {
+            let last_stamp =
+                |member: &HeartbeatGroup| Some(self.replicas.get(&member.group)?.as_leader()?.last_sent_at);
+            let latest = beats.next.iter().filter_map(last_stamp).fold(beats.send_time, Instant::max);
+            let sent_at = Instant(now.instant.0.max(latest.0 + 1) | 1);
+            let leads = |member: &HeartbeatGroup| {
                 self.replicas
-                    .get_mut(&covered.group)
+                    .get_mut(&member.group)
                     .and_then(|replica| replica.leading())
-                    .is_some_and(|mut leading| leading.beats(*node, covered, stamp))
+                    .is_some_and(|mut leading| leading.join_node_heartbeat(*node, member, sent_at))
             };
             beats.open = std::mem::take(&mut beats.next).into_iter().filter(leads).collect();
-            (beats.stamp, beats.sent_at) = (stamp, now.instant);
+            (beats.send_time, beats.sent_at) = (sent_at, now.instant);
             if !beats.open.is_empty() {
                 say(
                     effects,
                     *node,
-                    PeerMessage::Beat { generation, stamp, lease_nanos: 0, vouches: 0, except: Vec::new() },
+                    PeerMessage::NodeHeartbeat {
+                        generation,
+                        sent_at,
+                        lease_nanos: 0,
+                        freshness_reply: 0,
+                        except: Vec::new(),
+                    },
                 );
             }
             false
         });
-        self.covers.awaited = waiting;
+        self.heartbeats.awaited = waiting;
     }
 
     /// Acknowledges a round without visiting the groups, if they were checked recently and none has promised since.
     /// Returns true on success.
-    pub(super) fn answer_read_beat(&self, now: Now, from: NodeId, beat: &Beat, effects: &mut Effects) -> bool {
-        let Beat { generation, stamp, lease_nanos, vouches, .. } = *beat;
-        let Some(held) = self.covers.held.get(&from).filter(|held| held.generation == generation) else { return false };
+    pub(super) fn answer_read_round(
+        &self,
+        now: Now,
+        from: NodeId,
+        heartbeat: &NodeHeartbeat,
+        effects: &mut Effects,
+    ) -> bool {
+        let NodeHeartbeat { generation, sent_at, lease_nanos, freshness_reply, .. } = *heartbeat;
+        let Some(held) = self.heartbeats.incoming.get(&from).filter(|held| held.generation == generation) else {
+            return false;
+        };
         // Older releases also use odd send times for periodic heartbeats, which must still reset election timeouts.
         let is_checked = held.checked_at.is_some_and(|at| now.instant.since(at) < self.config.heartbeat / 2);
-        let answers = is_checked && is_read_stamp(stamp) && lease_nanos == 0 && vouches == 0;
+        let answers = is_checked && is_read_round(sent_at) && lease_nanos == 0 && freshness_reply == 0;
         if answers {
-            say(effects, from, PeerMessage::Beaten { generation, stamp, lease_nanos, ask: held.asked.0 });
+            say(
+                effects,
+                from,
+                PeerMessage::NodeHeartbeatAck { generation, sent_at, lease_nanos, freshness_request: held.asked.0 },
+            );
         }
         answers
     }
 
     /// Handles a peer's acknowledgement of a batched round.
-    pub(super) fn on_read_beaten(&mut self, now: Now, from: NodeId, stamp: Instant, effects: &mut Effects) {
-        let Some(given) = self.covers.given.get_mut(&from).filter(|given| given.reads.stamp == stamp) else { return };
+    pub(super) fn on_read_round_ack(&mut self, now: Now, from: NodeId, sent_at: Instant, effects: &mut Effects) {
+        let Some(given) = self.heartbeats.outgoing.get_mut(&from).filter(|given| given.reads.send_time == sent_at)
+        else {
+            return;
+        };
         let mut groups = std::mem::take(&mut given.reads.open);
         let mut replicas = std::mem::take(&mut self.replicas);
         let mut cx = self.context(now, effects);
-        groups.retain(|covered| {
+        groups.retain(|member| {
             replicas
-                .get_mut(&covered.group)
+                .get_mut(&member.group)
                 .and_then(|replica| replica.leading())
-                .is_some_and(|mut leading| leading.on_read_beaten(from, covered, stamp, &mut cx))
+                .is_some_and(|mut leading| leading.on_read_round_ack(from, member, sent_at, &mut cx))
         });
         self.replicas = replicas;
-        self.touched.extend(groups.iter().map(|covered| covered.group));
+        self.touched.extend(groups.iter().map(|member| member.group));
     }
 }
 
 impl Leading<'_> {
     /// Adds this group to the next batched round with `node`. Returns false if it must send its own heartbeat.
-    pub(crate) fn join_read_beat(&self, node: NodeId, cx: &mut Context<'_>) -> bool {
+    pub(crate) fn join_read_round(&self, node: NodeId, cx: &mut Context<'_>) -> bool {
         let Some(peer) = self.leader.peers.get(&node) else { return false };
         // An older release would visit the whole set for each round. A distant peer would reply after the timeout.
-        let is_cheap = peer.level >= FeatureLevel::MEMBER_READS && peer.trip < patience(cx.config);
+        let is_cheap = peer.level >= FeatureLevel::MEMBER_READS && peer.round_trip < widen_timeout(cx.config);
         if !is_cheap || cx.config.read_mode != ReadMode::Quorum || self.is_busy_with(&[Activity::LeaderTransfer]) {
             return false;
         }
-        let covered =
-            Covered { group: self.state.name.group, incarnation: peer.name.incarnation, ballot: self.leader.ballot };
-        let given = cx.covers.given.get_mut(&node);
-        let Some(given) = given.filter(|given| given.generation.is_some() && given.groups.contains(&covered)) else {
+        let member = HeartbeatGroup {
+            group: self.state.name.group,
+            incarnation: peer.name.incarnation,
+            ballot: self.leader.ballot,
+        };
+        let given = cx.heartbeats.outgoing.get_mut(&node);
+        let Some(given) = given.filter(|given| given.generation.is_some() && given.groups.contains(&member)) else {
             return false;
         };
-        given.reads.next.insert(covered);
-        cx.covers.awaited.insert(node);
+        given.reads.next.insert(member);
+        cx.heartbeats.awaited.insert(node);
         true
     }
 
     /// Counts a batched acknowledgement, and releases the reads that it confirms. Returns true if reads still wait.
-    fn on_read_beaten(&mut self, from: NodeId, covered: &Covered, stamp: Instant, cx: &mut Context<'_>) -> bool {
-        if self.leader.ballot != covered.ballot {
+    fn on_read_round_ack(
+        &mut self,
+        from: NodeId,
+        member: &HeartbeatGroup,
+        sent_at: Instant,
+        cx: &mut Context<'_>,
+    ) -> bool {
+        if self.leader.ballot != member.ballot {
             return false;
         }
-        if self.state.gone
-            || self.leader.peers.get(&from).is_none_or(|peer| peer.name.incarnation != covered.incarnation)
+        if self.state.tombstoned
+            || self.leader.peers.get(&from).is_none_or(|peer| peer.name.incarnation != member.incarnation)
         {
             return false;
         }
-        self.leader.granted(from, stamp, 0, cx);
+        self.leader.record_reply(from, sent_at, 0, cx);
         self.release_reads(cx);
 
         self.leader.rounds.wanted_by_reads &= self.leader.has_readers();

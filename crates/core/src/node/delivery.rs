@@ -3,7 +3,7 @@
 use super::Node;
 use crate::durable::Merger;
 use crate::effects::{Effects, Outgoing};
-use crate::heartbeats::{Beat, Beaten};
+use crate::heartbeats::{NodeHeartbeat, NodeHeartbeatAck};
 use crate::message::{Envelope, Message, PeerMessage};
 use crate::ops::messages::{GroupEnvelope, GroupMessage};
 use crate::planted::{Bug, OrBug};
@@ -20,17 +20,29 @@ impl Node {
                 self.on_gone(now, to, Merger { into, at }, effects);
             }
             PeerMessage::Gone { .. } | PeerMessage::Gossip { .. } => {}
-            PeerMessage::Cover { proposal, groups } => self.on_cover(now, from, proposal, groups, effects),
-            PeerMessage::Covered { proposal, generation, without } => {
-                self.on_covered(now, from, (proposal, generation), &without);
+            PeerMessage::HeartbeatSet { proposal, groups } => {
+                self.on_heartbeat_set(now, from, proposal, groups, effects)
             }
-            PeerMessage::Beat { generation, stamp, lease_nanos, vouches, except } => {
-                self.on_beat(now, from, &Beat { generation, stamp, lease_nanos, vouches, except }, effects);
+            PeerMessage::HeartbeatSetAck { proposal, generation, without } => {
+                self.on_heartbeat_set_ack(now, from, (proposal, generation), &without);
             }
-            PeerMessage::Beaten { generation, stamp, lease_nanos, ask } => {
-                self.on_beaten(now, from, &Beaten { generation, stamp, lease_nanos, ask }, effects);
+            PeerMessage::NodeHeartbeat { generation, sent_at, lease_nanos, freshness_reply, except } => {
+                self.on_node_heartbeat(
+                    now,
+                    from,
+                    &NodeHeartbeat { generation, sent_at, lease_nanos, freshness_reply, except },
+                    effects,
+                );
             }
-            PeerMessage::Uncovered { generation } => self.on_uncovered(from, generation),
+            PeerMessage::NodeHeartbeatAck { generation, sent_at, lease_nanos, freshness_request } => {
+                self.on_node_heartbeat_ack(
+                    now,
+                    from,
+                    &NodeHeartbeatAck { generation, sent_at, lease_nanos, freshness_request },
+                    effects,
+                );
+            }
+            PeerMessage::HeartbeatSetDropped { generation } => self.on_heartbeat_set_dropped(from, generation),
             PeerMessage::Replica { envelope } => {
                 if envelope.from.node == from && envelope.from.group == envelope.to.group {
                     self.on_envelope(now, envelope, effects);
@@ -43,8 +55,8 @@ impl Node {
     /// this node, the reply names its last known members.
     fn on_group_envelope(&mut self, now: Now, from: NodeId, envelope: GroupEnvelope, effects: &mut Effects) {
         let GroupEnvelope { from: group, to, message } = envelope;
-        let target = self.heir_of(to);
-        let asks = message.asks();
+        let target = self.merge_target_of(to);
+        let asks = message.is_redirectable();
         if let GroupMessage::Resolve { operation, .. } = &message
             && target != to
         {
@@ -55,9 +67,9 @@ impl Node {
             effects.messages.push(Outgoing { to: from, address: None, bulk: false, message });
             return;
         }
-        let is_hosted = self.with(now, target, effects, |replica, cx| match replica.leading() {
+        let is_hosted = self.with_replica(now, target, effects, |replica, cx| match replica.leading() {
             Some(mut leading) => leading.on_group_message(from, (group, to), message, cx),
-            None => replica.state.point_on(from, (group, to), &message, cx),
+            None => replica.state.redirect(from, (group, to), &message, cx),
         });
         if is_hosted {
             return;
@@ -80,36 +92,36 @@ impl Node {
             Some(replica) if (replica.state.name == to).or_bug(Bug::IncarnationIgnored, || true) => {}
             Some(replica) if replica.state.name.incarnation < to.incarnation => {
                 // The message is for a later incarnation, so the local replica was removed and must find that out.
-                self.with(now, to.group, effects, |replica, cx| replica.state.ask_membership_of(from, cx));
+                self.with_replica(now, to.group, effects, |replica, cx| replica.state.ask_membership_of(from, cx));
                 return;
             }
             Some(_) => {
                 // A peer that addresses an earlier incarnation knows only old members, and may have no other contact.
                 if let Message::AskMembership { configuration } = message {
-                    self.with(now, to.group, effects, |replica, cx| {
+                    self.with_replica(now, to.group, effects, |replica, cx| {
                         replica.on_ask_membership(from, configuration, cx);
                     });
                 }
                 return;
             }
             None => {
-                self.tell_gone(from, effects);
+                self.send_gone(from, effects);
                 if matches!(message, Message::AskMembership { .. }) {
-                    self.tell_of_removal(from, to, effects);
-                    self.tell_merged(from, to, effects);
+                    self.send_last_membership(from, to, effects);
+                    self.send_merged(from, to, effects);
                 }
                 let invites = matches!(message, Message::Accept { .. } | Message::PreVote { .. });
                 if !invites || !self.may_host(to) {
                     return;
                 }
-                if !self.has_room_for(to) {
-                    self.refuse_for_room(from, to, &message, effects);
+                if !self.has_capacity_for(to) {
+                    self.refuse_replica(from, to, &message, effects);
                     return;
                 }
                 self.invite(now, to, from, effects);
             }
         }
-        self.with(now, to.group, effects, |replica, cx| replica.on_message(from, message, cx));
+        self.with_replica(now, to.group, effects, |replica, cx| replica.on_message(from, message, cx));
     }
 
     /// Delivers messages between two local groups, and returns true if there were any. These messages describe applied

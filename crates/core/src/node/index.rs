@@ -12,7 +12,7 @@ struct Indexed {
     /// The oldest write batch whose fsync the replica waits for.
     unsynced: Option<WriteId>,
     /// True if the replica has lost contact with its leader or a member.
-    lonely: bool,
+    isolated: bool,
     /// True if the replica leads its group.
     led: bool,
     /// The leader and the promised ballot; `None` if the node has no replica of the group.
@@ -27,7 +27,7 @@ pub(crate) struct Index {
     pub(super) deadlines: BTreeSet<(Instant, GroupId)>,
     pub(super) unsynced: BTreeSet<(WriteId, GroupId)>,
     /// The groups whose replica has lost contact with its leader or a member.
-    pub(crate) lonely: BTreeSet<GroupId>,
+    pub(crate) isolated: BTreeSet<GroupId>,
     /// The groups that this node leads.
     pub(crate) led: BTreeSet<GroupId>,
     /// The groups for the next call of [`Node::take_changed`].
@@ -47,7 +47,7 @@ impl Index {
         let old = old.unwrap_or_default();
         exchange(&mut self.deadlines, old.deadline, new.deadline, group);
         exchange(&mut self.unsynced, old.unsynced, new.unsynced, group);
-        for (set, old, new) in [(&mut self.lonely, old.lonely, new.lonely), (&mut self.led, old.led, new.led)] {
+        for (set, old, new) in [(&mut self.isolated, old.isolated, new.isolated), (&mut self.led, old.led, new.led)] {
             match (old, new) {
                 (false, true) => drop(set.insert(group)),
                 (true, false) => drop(set.remove(&group)),
@@ -76,7 +76,7 @@ impl Node {
         let indexed = replica.map(|replica| Indexed {
             deadline: replica.deadline(),
             unsynced: replica.state.unsynced.front().map(|(first, _)| *first),
-            lonely: self.is_lonely(replica),
+            isolated: self.is_isolated(replica),
             led: leadership.is_some_and(|(leader, _)| leader == Some(self.record.node)),
             leadership,
         });

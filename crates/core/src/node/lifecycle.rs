@@ -2,9 +2,9 @@
 
 use super::{AfterSync, MAX_MERGERS, Node};
 use crate::durable::{Merger, Tombstone, Write};
-use crate::effects::{Effects, MachineOrder, Outgoing, Refused};
+use crate::effects::{ApplierTask, Effects, Outgoing, Refused};
 use crate::group::Configuration;
-use crate::input::MachineReport;
+use crate::input::ApplyReport;
 use crate::message::{Envelope, Message, PeerMessage, Refusal};
 use crate::ops::recovery::is_recovery;
 use crate::paxos::acceptor::Unsynced;
@@ -16,19 +16,19 @@ use crate::types::{Ballot, GroupId, Incarnation, NodeId, ReplicaName, Slot};
 impl Node {
     /// Creates the replica of a child group after a split has created its state machine. If an empty replica already
     /// exists, it receives the state machine.
-    pub(super) fn on_born(
+    pub(super) fn on_child_created(
         &mut self,
         now: Now,
         child: ReplicaName,
         leader: NodeId,
-        report: MachineReport,
+        report: ApplyReport,
         effects: &mut Effects,
     ) {
-        self.heed_recoveries(&report, effects);
+        self.fence_lost_voters(&report, effects);
         match self.replicas.get(&child.group) {
             Some(replica) if replica.state.name == child => {
-                self.with(now, child.group, effects, |replica, cx| {
-                    replica.on_born(report, cx);
+                self.with_replica(now, child.group, effects, |replica, cx| {
+                    replica.on_child_created(report, cx);
                     if planted::on(Bug::FirstBallotLedAgain) && leader == child.node {
                         replica.state.promised = Ballot::ZERO;
                         replica.lead_first_ballot(cx);
@@ -36,53 +36,53 @@ impl Node {
                 });
             }
             // The replica limit does not apply, because this node may have the only copy of the child's data.
-            None if !self.has_buried(child) => {
+            None if !self.is_tombstoned(child) => {
                 // Record a peer that can supply the state if the store loses it after the parent has moved on.
                 let inviter = another_member(child, Some(leader), &report.state.configuration);
                 effects.writes.push(Write::Create { replica: child, after: Slot(1), inviter });
-                let mut replica = Replica::blank(child, Slot(1), &mut self.context(now, effects));
+                let mut replica = Replica::empty(child, Slot(1), &mut self.context(now, effects));
                 replica.state.inviter = inviter;
                 replica.state.unsynced.push_back((self.next_write, Unsynced::Created));
                 self.replicas.insert(child.group, Box::new(replica));
-                self.with(now, child.group, effects, |replica, cx| {
-                    replica.on_born(report, cx);
+                self.with_replica(now, child.group, effects, |replica, cx| {
+                    replica.on_child_created(report, cx);
                     if leader == child.node {
                         replica.lead_first_ballot(cx);
                     }
                 });
             }
             // This replica of the child was already removed before the local parent applied the split.
-            Some(_) | None => effects.orders.push(MachineOrder::Destroy { replica: child }),
+            Some(_) | None => effects.tasks.push(ApplierTask::Destroy { replica: child }),
         }
     }
 
     /// Handles the applier's report that a target group has imported the whole state machine of a source group.
-    pub(super) fn on_merged(&mut self, now: Now, loser: ReplicaName, merger: Merger, effects: &mut Effects) {
-        if self.replicas.get(&loser.group).is_some_and(|replica| replica.state.name == loser) {
-            self.with(now, loser.group, effects, |replica, cx| replica.on_merged(merger, cx));
-            self.merged.insert(loser.group);
+    pub(super) fn on_merged(&mut self, now: Now, source: ReplicaName, merger: Merger, effects: &mut Effects) {
+        if self.replicas.get(&source.group).is_some_and(|replica| replica.state.name == source) {
+            self.with_replica(now, source.group, effects, |replica, cx| replica.on_merged(merger, cx));
+            self.merged.insert(source.group);
             // The local target replica may have been tombstoned during the import.
             self.settle_merged(now, None, effects);
             if planted::on(Bug::BuriedAtOnce) {
-                self.with(now, loser.group, effects, |replica, cx| replica.on_settled(merger, cx));
+                self.with_replica(now, source.group, effects, |replica, cx| replica.on_settled(merger, cx));
             }
         } else {
-            effects.orders.push(MachineOrder::Destroy { replica: loser });
+            effects.tasks.push(ApplierTask::Destroy { replica: source });
         }
     }
 
     /// Tombstones the replicas that were merged into the given target group. All voters must have imported the data,
     /// and the local store must have flushed it.
-    pub(super) fn settle_merged(&mut self, now: Now, gainer: Option<GroupId>, effects: &mut Effects) {
+    pub(super) fn settle_merged(&mut self, now: Now, target: Option<GroupId>, effects: &mut Effects) {
         let mut settled = Vec::new();
         for group in &self.merged {
             let Some(Role::Merged(merger)) = self.replicas.get(group).map(|replica| &replica.role) else { continue };
             let gained = self.replicas.get(&merger.into);
             let report = gained.and_then(|gained| gained.state.report.as_ref());
-            let owed = report.is_some_and(|report| report.state.owes_burial(*group, merger.at));
+            let undelivered = report.is_some_and(|report| report.state.has_pending_tombstone(*group, merger.at));
             let durable =
                 gained.is_none_or(|gained| (gained.state.flushed >= merger.at).or_bug(Bug::AssembledInMemory, || true));
-            if (gainer == Some(merger.into) || gained.is_none()) && durable && !owed {
+            if (target == Some(merger.into) || gained.is_none()) && durable && !undelivered {
                 settled.push((*group, *merger));
             }
         }
@@ -92,7 +92,7 @@ impl Node {
             // as merged. A former member of the recovered group can: its removal needed a majority with the data.
             let has_part = self.replicas.contains_key(&merger.into) || self.tombstones.get(merger.into).is_some();
             let left_out = is_recovery(merger) && !has_part;
-            self.with(now, group, effects, |replica, cx| {
+            self.with_replica(now, group, effects, |replica, cx| {
                 if left_out { replica.on_left_out(cx) } else { replica.on_settled(merger, cx) }
             });
         }
@@ -102,22 +102,22 @@ impl Node {
     /// replica stays only if the local target replica still needs it.
     pub(super) fn on_gone(&mut self, now: Now, to: ReplicaName, merger: Merger, effects: &mut Effects) {
         // The merge did not wait for a target replica that was not yet added or already removed.
-        let awaited = |gainer: &Replica| !gainer.state.is_no_member() && !matches!(gainer.role, Role::Retired(_));
+        let awaited = |target: &Replica| !target.state.is_excluded() && !matches!(target.role, Role::Retired(_));
         let waits =
-            self.replicas.get(&merger.into).is_some_and(|gainer| awaited(gainer) && gainer.state.flushed < merger.at);
+            self.replicas.get(&merger.into).is_some_and(|target| awaited(target) && target.state.flushed < merger.at);
         let named = self.replicas.get(&to.group).is_some_and(|replica| replica.state.name == to);
         if named && !waits {
-            self.with(now, to.group, effects, |replica, cx| replica.on_gone(merger, cx));
+            self.with_replica(now, to.group, effects, |replica, cx| replica.on_gone(merger, cx));
         }
     }
 
-    pub(super) fn bury(&mut self, group: GroupId, effects: &mut Effects) {
+    pub(super) fn remove_replica(&mut self, group: GroupId, effects: &mut Effects) {
         let Some(mut replica) = self.replicas.remove(&group) else { return };
         replica.state.member_reads.refuse_all(&Refused::NoReplica, effects);
-        self.eager.remove(&group);
+        self.awaiting_apply.remove(&group);
         self.merged.remove(&group);
         if planted::on(Bug::TombstoneForgotten) {
-            effects.orders.push(MachineOrder::Destroy { replica: replica.state.name });
+            effects.tasks.push(ApplierTask::Destroy { replica: replica.state.name });
             return;
         }
         self.after_sync.push_back((self.next_write, AfterSync::Destroy(replica.state.name)));
@@ -131,21 +131,21 @@ impl Node {
 
     /// Returns the group that `group` was ultimately merged into, as far as this node knows; otherwise `group`.
     #[must_use]
-    pub fn heir_of(&self, group: GroupId) -> GroupId {
-        let mut heir = group;
+    pub fn merge_target_of(&self, group: GroupId) -> GroupId {
+        let mut merge_target = group;
         if planted::on(Bug::HeirUnknown) {
-            return heir;
+            return merge_target;
         }
         for _ in 0..MAX_MERGERS {
-            let merger = match self.replicas.get(&heir).map(|replica| &replica.role) {
+            let merger = match self.replicas.get(&merge_target).map(|replica| &replica.role) {
                 Some(Role::Merged(merger)) => Some(*merger),
                 Some(Role::Follower(_) | Role::Candidate(_) | Role::Leader(_) | Role::Retired(_)) => None,
-                None => self.tombstones.get(heir).and_then(|gone| gone.merged),
+                None => self.tombstones.get(merge_target).and_then(|gone| gone.merged),
             };
-            let Some(merger) = merger.or_else(|| self.absorber_of(heir)) else { break };
-            heir = merger.into;
+            let Some(merger) = merger.or_else(|| self.absorber_of(merge_target)) else { break };
+            merge_target = merger.into;
         }
-        heir
+        merge_target
     }
 
     /// Finds the merge target of a group without a local replica, in the state of the local groups. This works on a
@@ -168,7 +168,7 @@ impl Node {
             // The previous inviter may not know the group, so try the new one.
             if waiting.state.report.is_none() && waiting.state.inviter != Some(inviter) {
                 waiting.state.inviter = Some(inviter);
-                waiting.state.ask_at = now.instant;
+                waiting.state.membership_query_at = now.instant;
                 self.touched.insert(name.group);
             }
             return;
@@ -179,9 +179,9 @@ impl Node {
         // Slot 1 stands for the creation of the group, and is in no log.
         let after = Slot(u64::from(name.incarnation == Incarnation(1)));
         effects.writes.push(Write::Create { replica: name, after, inviter: Some(inviter) });
-        let mut replica = Replica::blank(name, after, &mut self.context(now, effects));
+        let mut replica = Replica::empty(name, after, &mut self.context(now, effects));
         replica.state.inviter = Some(inviter);
-        replica.state.ask_at = now.instant;
+        replica.state.membership_query_at = now.instant;
         replica.state.unsynced.push_back((self.next_write, Unsynced::Created));
         self.replicas.insert(name.group, Box::new(replica));
         self.touched.insert(name.group);
@@ -189,12 +189,12 @@ impl Node {
 
     /// Returns true if the node belongs to a cluster and no tombstone forbids this replica.
     pub(super) fn may_host(&self, name: ReplicaName) -> bool {
-        self.record.cluster.is_some() && !self.has_buried(name)
+        self.record.cluster.is_some() && !self.is_tombstoned(name)
     }
 
     /// Returns true if the replica limits allow an invited replica. An initial member is always allowed, because its
     /// group already counts it as a voter.
-    pub(super) fn has_room_for(&self, name: ReplicaName) -> bool {
+    pub(super) fn has_capacity_for(&self, name: ReplicaName) -> bool {
         let is_child = name.incarnation == Incarnation(1);
         let fits = !self.is_full() && (is_child || self.incoming() < self.config.max_incoming);
         fits || is_child.or_bug(Bug::FullNodeRefusesChild, || false)
@@ -215,38 +215,38 @@ impl Node {
 
     fn is_incoming(&self, replica: &Replica) -> bool {
         let Role::Follower(follower) = &replica.role else { return false };
-        let lately = self.now.instant.since(follower.heard_at) <= self.config.change_patience;
-        replica.state.report.is_none() && lately
+        let window = self.now.instant.since(follower.last_contact) <= self.config.change_timeout;
+        replica.state.report.is_none() && window
     }
 
     /// Replies to a leader that this node has no capacity for the new replica.
-    pub(super) fn refuse_for_room(&self, from: ReplicaName, to: ReplicaName, message: &Message, effects: &mut Effects) {
+    pub(super) fn refuse_replica(&self, from: ReplicaName, to: ReplicaName, message: &Message, effects: &mut Effects) {
         let Message::Accept { ballot, .. } = message else { return };
-        let refusal = Refusal::NoRoom;
+        let refusal = Refusal::NoCapacity;
         let message = Message::Refuse { ballot: *ballot, refusal, promised: Ballot::ZERO, decided: Slot(0) };
         let message = PeerMessage::Replica { envelope: Envelope { from: to, to: from, message } };
         effects.messages.push(Outgoing { to: from.node, address: None, bulk: false, message });
     }
 
     /// Returns true if a tombstone forbids a replica with this name.
-    pub(super) fn has_buried(&self, name: ReplicaName) -> bool {
+    pub(super) fn is_tombstoned(&self, name: ReplicaName) -> bool {
         self.tombstones.get(name.group).is_some_and(|gone| {
             name.incarnation <= gone.replica.incarnation.max(gone.removed_by) || gone.merged.is_some()
         })
     }
 
     /// Returns true if all voters of the merge target have imported the source group's data.
-    fn has_settled(&self, loser: GroupId, merger: Merger) -> bool {
-        let gainer = self.replicas.get(&merger.into).filter(|gainer| gainer.state.flushed >= merger.at);
-        gainer.and_then(|gainer| gainer.state.report.as_ref()).is_some_and(|report| {
+    fn has_settled(&self, source: GroupId, merger: Merger) -> bool {
+        let target = self.replicas.get(&merger.into).filter(|target| target.state.flushed >= merger.at);
+        target.and_then(|target| target.state.report.as_ref()).is_some_and(|report| {
             // After a recovery, the survivors' old replicas may hold the only copies of the data.
-            let recovered = report.state.recovered.iter().any(|recovered| recovered.group == loser);
-            !recovered && !report.state.owes_burial(loser, merger.at)
+            let recovered = report.state.recovered.iter().any(|recovered| recovered.group == source);
+            !recovered && !report.state.has_pending_tombstone(source, merger.at)
         })
     }
 
     /// Notifies a remote replica that its group's merge is complete.
-    pub(super) fn tell_gone(&self, to: ReplicaName, effects: &mut Effects) {
+    pub(super) fn send_gone(&self, to: ReplicaName, effects: &mut Effects) {
         let merger = self.tombstones.get(to.group).and_then(|gone| gone.merged);
         // All nodes with a tombstone may have left, so later members of the target reply too.
         let merger = merger.or_else(|| self.absorber_of(to.group).filter(|merger| self.has_settled(to.group, *merger)));
@@ -259,7 +259,7 @@ impl Node {
 
     /// Replies on behalf of a merged replica that no longer exists. The reply does not wait until all voters have
     /// imported the data, because the requester's node may need it in order to import.
-    pub(super) fn tell_merged(&self, to: ReplicaName, gone: ReplicaName, effects: &mut Effects) {
+    pub(super) fn send_merged(&self, to: ReplicaName, gone: ReplicaName, effects: &mut Effects) {
         let merger = self.tombstones.get(gone.group).and_then(|tombstone| tombstone.merged);
         if merger.or_else(|| self.absorber_of(gone.group)).is_some().or_bug(Bug::MergedChildUntold, || false) {
             let message = Message::Merged { decided: Slot(0) };
@@ -269,7 +269,7 @@ impl Node {
     }
 
     /// Answers a membership query with the configuration from a tombstone. The requester may know no other peer.
-    pub(super) fn tell_of_removal(&self, to: ReplicaName, gone: ReplicaName, effects: &mut Effects) {
+    pub(super) fn send_last_membership(&self, to: ReplicaName, gone: ReplicaName, effects: &mut Effects) {
         let last = self.tombstones.get(gone.group);
         if let Some(Tombstone { replica, configuration: Some(configuration), .. }) = last {
             let message = Message::Membership { configuration: configuration.clone() };

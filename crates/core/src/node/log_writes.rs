@@ -2,8 +2,8 @@
 
 use super::{AfterSync, Node};
 use crate::durable::Write;
-use crate::effects::{Effects, MachineOrder, Reply};
-use crate::entry::Room;
+use crate::effects::{ApplierTask, Effects, Reply};
+use crate::entry::DiskSpace;
 use crate::planted::{Bug, OrBug};
 use crate::time::Now;
 use crate::types::{GroupId, WriteId};
@@ -14,7 +14,7 @@ impl Node {
         while self.outstanding.front().is_some_and(|batch| batch.write <= write) {
             self.outstanding.pop_front();
         }
-        self.look_for_reserve();
+        self.reset_reserve();
         while let Some((first, what)) = self.after_sync.front().copied() {
             if first > write {
                 break;
@@ -27,38 +27,38 @@ impl Node {
                 }
                 AfterSync::Lease(nanos) => self.lease_on_disk = self.lease_on_disk.max(nanos),
                 AfterSync::Bind => {
-                    self.birth.is_bound_on_disk = true;
+                    self.bootstrap.is_bound_on_disk = true;
                     self.send_bind(effects);
                 }
                 AfterSync::Bound(to) => {
-                    self.birth.is_bound_on_disk = true;
+                    self.bootstrap.is_bound_on_disk = true;
                     self.send_bound(to, effects);
                 }
-                AfterSync::Condemned(request) => effects.replies.push((request, Reply::Done)),
-                AfterSync::Destroy(replica) => effects.orders.push(MachineOrder::Destroy { replica }),
+                AfterSync::Fenced(request) => effects.replies.push((request, Reply::Done)),
+                AfterSync::Destroy(replica) => effects.tasks.push(ApplierTask::Destroy { replica }),
             }
         }
         let waiting: BTreeSet<GroupId> =
             self.index.unsynced.iter().take_while(|(first, _)| *first <= write).map(|(_, group)| *group).collect();
         for group in waiting {
-            self.with(now, group, effects, |replica, cx| replica.on_synced(write, cx));
+            self.with_replica(now, group, effects, |replica, cx| replica.on_synced(write, cx));
         }
     }
 
     /// Lets the outstanding batches use the disk reserve, by appending a write that is entitled to it. A batch that hit
     /// a full disk would otherwise block all groups until space is freed.
-    pub(super) fn press_outstanding(&mut self, effects: &mut Effects) {
+    pub(super) fn unblock_outstanding(&mut self, effects: &mut Effects) {
         let bytes: usize = self.outstanding.iter().map(|batch| batch.bytes).sum();
         if bytes > 0 && crate::paxos::disk_space::fits_reserve(bytes).or_bug(Bug::FullDiskHeldUp, || false) {
-            self.taken += bytes;
+            self.reserve_used += bytes;
             self.write_record(effects);
         }
     }
 
     /// Resets the reserve usage once the disk has free space again and all batches are fsynced.
-    pub(super) fn look_for_reserve(&mut self) {
-        if self.room > Room::Reserve && self.outstanding.is_empty() {
-            self.taken = 0;
+    pub(super) fn reset_reserve(&mut self) {
+        if self.disk_space > DiskSpace::Reserve && self.outstanding.is_empty() {
+            self.reserve_used = 0;
         }
     }
 

@@ -3,7 +3,7 @@
 use super::Node;
 use crate::durable::{NodeRecord, PeerRecord, Write};
 use crate::effects::Effects;
-use crate::input::MachineReport;
+use crate::input::ApplyReport;
 use crate::message::{Hello, HelloError};
 use crate::planted::{Bug, OrBug};
 use crate::types::NodeId;
@@ -40,10 +40,10 @@ impl Node {
         {
             return Err(HelloError::OtherCluster);
         }
-        if self.is_condemned(hello.from) {
-            return Err(HelloError::Condemned);
+        if self.is_fenced(hello.from) {
+            return Err(HelloError::Fenced);
         }
-        let seen = PeerRecord { node: hello.from, boot: hello.boot, nonce: hello.nonce, condemned: false };
+        let seen = PeerRecord { node: hello.from, boot: hello.boot, nonce: hello.nonce, fenced: false };
         match self.peers.get(&hello.from) {
             Some(known) if *known == seen => return Ok(()),
             Some(known) if self.is_rolled_back(hello, known) => return Err(HelloError::RolledBack),
@@ -57,35 +57,35 @@ impl Node {
     /// Returns true if `node` is fenced. The I/O layer must close its connections; the node learns the reason from its
     /// next handshake.
     #[must_use]
-    pub fn is_condemned(&self, node: NodeId) -> bool {
-        self.peers.get(&node).is_some_and(|peer| peer.condemned).or_bug(Bug::CondemnedHeard, || false)
+    pub fn is_fenced(&self, node: NodeId) -> bool {
+        self.peers.get(&node).is_some_and(|peer| peer.fenced).or_bug(Bug::CondemnedHeard, || false)
     }
 
     /// Returns all fenced nodes.
-    pub(super) fn condemned(&self) -> BTreeSet<NodeId> {
-        self.peers.values().filter(|peer| peer.condemned).map(|peer| peer.node).collect()
+    pub(super) fn fenced_nodes(&self) -> BTreeSet<NodeId> {
+        self.peers.values().filter(|peer| peer.fenced).map(|peer| peer.node).collect()
     }
 
     /// Fences `nodes`. If this node is one of them, it abandons its id.
-    pub(super) fn condemn(&mut self, nodes: &[NodeId], effects: &mut Effects) {
+    pub(super) fn fence(&mut self, nodes: &[NodeId], effects: &mut Effects) {
         for node in nodes {
             if *node == self.record.node {
-                self.give_up(effects);
+                self.abandon_id(effects);
                 return;
             }
             let record =
-                self.peers.entry(*node).or_insert(PeerRecord { node: *node, boot: 0, nonce: 0, condemned: false });
-            if !record.condemned {
-                record.condemned = true;
+                self.peers.entry(*node).or_insert(PeerRecord { node: *node, boot: 0, nonce: 0, fenced: false });
+            if !record.fenced {
+                record.fenced = true;
                 effects.writes.push(Write::Peer { record: *record });
             }
         }
     }
 
     /// Fences the nodes that a recovery of this group has excluded. Later members learn of the fencing this way.
-    pub(super) fn heed_recoveries(&mut self, report: &MachineReport, effects: &mut Effects) {
+    pub(super) fn fence_lost_voters(&mut self, report: &ApplyReport, effects: &mut Effects) {
         for recovered in &report.state.recovered {
-            self.condemn(&recovered.condemned, effects);
+            self.fence(&recovered.fenced, effects);
         }
     }
 
@@ -97,10 +97,10 @@ impl Node {
             .or_bug(Bug::LineageNotChecked, || is_rolled_back && hello.boot <= known.boot)
     }
 
-    pub(super) fn give_up(&mut self, effects: &mut Effects) {
+    pub(super) fn abandon_id(&mut self, effects: &mut Effects) {
         self.record.given_up = true;
         for replica in self.replicas.values() {
-            replica.state.word.withdraw();
+            replica.state.read_gate.revoke();
         }
         self.write_record(effects);
         effects.messages.clear();

@@ -2,14 +2,14 @@
 
 use super::index::Index;
 use super::lifecycle::another_member;
-use super::{AfterSync, Boot, Machines, Node, RecoverError};
-use crate::bootstrap::Birth;
+use super::{AfterSync, Boot, Node, RecoverError, StateMachines};
+use crate::bootstrap::Bootstrap;
 use crate::config::Config;
 use crate::durable::{HardState, MAX_NONCES, NodeRecord, Recovered, RecoveredReplica, Tombstones, Write};
-use crate::effects::{Effects, MachineOrder};
-use crate::entry::Room;
-use crate::heartbeats::Covers;
-use crate::ops::neighbour_probes::Looking;
+use crate::effects::{ApplierTask, Effects};
+use crate::entry::DiskSpace;
+use crate::heartbeats::Heartbeats;
+use crate::ops::neighbour_probes::Probing;
 use crate::replica::Replica;
 use crate::rng::Rng;
 use crate::time::Now;
@@ -23,7 +23,7 @@ impl Node {
         config: Config,
         boot: Boot,
         recovered: Recovered,
-        machines: Machines,
+        machines: StateMachines,
         now: Now,
     ) -> Result<(Self, Effects), RecoverError> {
         let mut record = recovered.node.unwrap_or(NodeRecord {
@@ -48,28 +48,28 @@ impl Node {
             replicas: BTreeMap::new(),
             tombstones: Tombstones::default(),
             rng: Rng::new(boot.seed),
-            birth: Birth::new(boot.origin),
+            bootstrap: Bootstrap::new(boot.origin),
             after_sync: VecDeque::from([(WriteId(1), AfterSync::Boot)]),
             next_write: WriteId(1),
             outstanding: VecDeque::new(),
-            room: Room::Enough,
-            taken: 0,
+            disk_space: DiskSpace::Enough,
+            reserve_used: 0,
             booted: false,
             lease_on_disk: 0,
             cluster_level: FeatureLevel::FIRST,
-            short: false,
+            low_disk_space: false,
             congested: false,
             touched: BTreeSet::new(),
-            wanted: Vec::new(),
-            looking: Looking::default(),
+            invitations: Vec::new(),
+            probing: Probing::default(),
             index: Index::default(),
-            covers: Covers::default(),
-            eager: BTreeSet::new(),
+            heartbeats: Heartbeats::default(),
+            awaiting_apply: BTreeSet::new(),
             merged: BTreeSet::new(),
             now,
             config,
         };
-        node.birth.is_bound_on_disk = node.record.binding.is_some();
+        node.bootstrap.is_bound_on_disk = node.record.binding.is_some();
         node.tombstones = recovered.tombstones.into_iter().collect();
         let mut effects = Effects::default();
         node.recover_orphans(&recovered.replicas, &machines, &mut effects)?;
@@ -90,7 +90,7 @@ impl Node {
     fn recover_orphans(
         &mut self,
         replicas: &[RecoveredReplica],
-        machines: &Machines,
+        machines: &StateMachines,
         effects: &mut Effects,
     ) -> Result<(), RecoverError> {
         let lives = |name: &ReplicaName| replicas.iter().any(|replica| replica.replica.group == name.group);
@@ -99,11 +99,12 @@ impl Node {
             if name.incarnation == Incarnation(1) && self.may_host(*name) {
                 let inviter = another_member(*name, None, &report.state.configuration);
                 effects.writes.push(Write::Create { replica: *name, after: Slot(1), inviter });
-                let hard = HardState::default();
-                let born = RecoveredReplica { replica: *name, inviter, hard, truncated: Slot(1), entries: Vec::new() };
-                self.recover_replica(born, machines, effects)?;
+                let hard_state = HardState::default();
+                let created =
+                    RecoveredReplica { replica: *name, inviter, hard_state, truncated: Slot(1), entries: Vec::new() };
+                self.recover_replica(created, machines, effects)?;
             } else {
-                effects.orders.push(MachineOrder::Destroy { replica: *name });
+                effects.tasks.push(ApplierTask::Destroy { replica: *name });
             }
         }
         // Delete the data of earlier incarnations, in case the crash lost the first deletion.
@@ -111,16 +112,16 @@ impl Node {
             replicas.iter().any(|replica| replica.replica.group == name.group && replica.replica != *name)
         };
         let former = machines.live.iter().map(|(name, _)| *name).filter(another);
-        effects.orders.extend(former.map(|replica| MachineOrder::Destroy { replica }));
+        effects.tasks.extend(former.map(|replica| ApplierTask::Destroy { replica }));
         let left = machines.merged.iter().map(|(name, _)| *name).filter(|name| !lives(name));
-        effects.orders.extend(left.map(|replica| MachineOrder::Destroy { replica }));
+        effects.tasks.extend(left.map(|replica| ApplierTask::Destroy { replica }));
         Ok(())
     }
 
     fn recover_replica(
         &mut self,
         recovered: RecoveredReplica,
-        machines: &Machines,
+        machines: &StateMachines,
         effects: &mut Effects,
     ) -> Result<(), RecoverError> {
         let name = recovered.replica;
@@ -136,13 +137,13 @@ impl Node {
         let begins = report.is_none() && name.incarnation == Incarnation(1) && recovered.truncated <= Slot(1);
         let missing = begins && genesis && merger.is_none();
         if recovered.truncated > applied && !begins && merger.is_none() {
-            return Err(RecoverError::Damaged { group: name.group, applied, truncated: recovered.truncated });
+            return Err(RecoverError::Corrupt { group: name.group, applied, truncated: recovered.truncated });
         }
         let now = self.now;
         let mut cx = self.context(now, effects);
         let mut replica = Replica::recover(recovered, report, &mut cx);
         if let Some(merger) = merger {
-            replica.state.decided = replica.state.hard.decided;
+            replica.state.decided = replica.state.hard_state.decided;
             replica.on_merged(merger, &mut cx);
             self.merged.insert(name.group);
         }

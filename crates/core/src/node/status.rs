@@ -3,7 +3,7 @@
 use super::Node;
 use crate::group::read_gate::ReadGate;
 use crate::group::{Configuration, Link, Member};
-use crate::ops::neighbour_probes::Looked;
+use crate::ops::neighbour_probes::ProbeCounts;
 use crate::policy::{Busy, GroupLoad};
 use crate::readiness::Membership;
 use crate::replica::{Replica, Role};
@@ -51,7 +51,7 @@ impl Node {
             .state
             .configuration
             .as_ref()
-            .is_some_and(|known| known.has(replica.state.name) && !replica.state.votes());
+            .is_some_and(|known| known.has(replica.state.name) && !replica.state.is_voter());
         let role = match &replica.role {
             Role::Merged(_) => "merged",
             _ if replica.state.report.is_none() => "joining",
@@ -74,14 +74,18 @@ impl Node {
             flushed: replica.state.flushed,
             configuration: replica.state.configuration.clone(),
             pending: if leads { replica.state.cursor.through.0.saturating_sub(replica.state.decided.0) } else { 0 },
-            lease: if leads { replica.state.word.glance().remaining(now.instant) } else { std::time::Duration::ZERO },
+            lease: if leads {
+                replica.state.read_gate.permit().remaining(now.instant)
+            } else {
+                std::time::Duration::ZERO
+            },
         }
     }
 
     /// Returns a replica's read gate, which stays valid until the replica is deleted or the process exits.
     #[must_use]
     pub fn read_gate(&self, group: GroupId) -> Option<Arc<ReadGate>> {
-        self.replicas.get(&group).map(|replica| replica.state.word.clone())
+        self.replicas.get(&group).map(|replica| replica.state.read_gate.clone())
     }
 
     /// Returns the group's leader as the local replica knows it, and the promised ballot.
@@ -106,20 +110,20 @@ impl Node {
     /// the report is too old or refers to another range.
     #[must_use]
     pub fn neighbour_loads(&self, group: GroupId, now: Instant) -> [Option<GroupLoad>; 2] {
-        let span = self.config.look_around;
+        let span = self.config.probe_interval;
         self.replicas.get(&group).map(|replica| replica.neighbour_loads(now, span)).unwrap_or_default()
     }
 
     /// Returns the far links of a group that this node leads.
     #[must_use]
     pub fn far_links(&self, group: GroupId) -> Option<&FarLinks> {
-        Some(self.replicas.get(&group)?.as_leader()?.operations.surroundings.far_links())
+        Some(self.replicas.get(&group)?.as_leader()?.operations.probes.far_links())
     }
 
     /// Returns the counters of neighbour probes.
     #[must_use]
-    pub fn looked(&self) -> Looked {
-        self.looking.looked
+    pub fn probe_counts(&self) -> ProbeCounts {
+        self.probing.counts
     }
 
     /// Returns the groups led here whose neighbour or source group has repeatedly failed to reply. All its known
@@ -127,8 +131,8 @@ impl Node {
     pub fn seeking_neighbours(&self) -> impl Iterator<Item = GroupId> + '_ {
         let seeks = |replica: &Replica| {
             replica.as_leader().is_some_and(|leader| {
-                leader.operations.telling.seeks_neighbour()
-                    || leader.operations.sought_losers(&replica.state).next().is_some()
+                leader.operations.link_updates.seeks_neighbour()
+                    || leader.operations.silent_sources(&replica.state).next().is_some()
             })
         };
         self.replicas.values().filter(move |replica| seeks(replica)).map(|replica| replica.state.name.group)
@@ -141,12 +145,13 @@ impl Node {
         else {
             return Vec::new();
         };
-        let sought = replica.as_leader().into_iter().flat_map(|leader| leader.operations.sought_losers(&replica.state));
-        let traces = sought.flat_map(|loser| {
-            let ends = [routes.owner(&loser.range.start), routes.closest_before(&loser.range.end).next()];
-            routes.group(loser.group).into_iter().chain(ends.into_iter().flatten())
+        let sought =
+            replica.as_leader().into_iter().flat_map(|leader| leader.operations.silent_sources(&replica.state));
+        let traces = sought.flat_map(|source| {
+            let ends = [routes.owner(&source.range.start), routes.closest_before(&source.range.end).next()];
+            routes.group(source.group).into_iter().chain(ends.into_iter().flatten())
         });
-        routes.beside(&report.state.range).chain(traces).map(|route| route.link()).collect()
+        routes.adjacent(&report.state.range).chain(traces).map(|route| route.link()).collect()
     }
 
     /// Returns the groups that have a replica on this node.
@@ -170,14 +175,14 @@ impl Node {
         let leader = replica.as_leader()?;
         let configuration = replica.state.configuration.as_ref()?;
         let voters = leader.peers.values().filter(|peer| configuration.is_voter(peer.name));
-        let best = voters.max_by_key(|peer| (able(peer.name.node), peer.through, peer.answered_at));
+        let best = voters.max_by_key(|peer| (able(peer.name.node), peer.through, peer.replied_at));
         best.map(|peer| peer.name.node)
     }
 
     /// Returns true if a replica waits for its state machine, so that [`Input::Applied`] must not be delayed.
     #[must_use]
-    pub fn waits_for_machines(&self) -> bool {
-        !self.eager.is_empty()
+    pub fn waits_for_apply(&self) -> bool {
+        !self.awaiting_apply.is_empty()
     }
 
     /// Returns true if an [`Input::MemberRead`] waits at this node's follower. The I/O layer must then apply the

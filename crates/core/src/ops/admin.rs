@@ -10,11 +10,11 @@
 //! finishes a group operation that has reached the log.
 
 use super::messages::GroupMessage;
-use super::{Begin, Obligation, OperationId, Pending, Split, Takeover};
+use super::{Begin, OperationId, OutboxItem, Pending, RangeTransfer, Split};
 use crate::codec::Encode;
 use crate::codec_enum;
 use crate::effects::{Refused, Reply};
-use crate::entry::{EntryKind, Room};
+use crate::entry::{DiskSpace, EntryKind};
 use crate::group::{Configuration, GroupState, Link, Role as MemberRole};
 use crate::paxos::leader::{Activity, Leader, Leading, Peer};
 use crate::planted::{Bug, OrBug};
@@ -37,14 +37,14 @@ codec_enum!(Side { 1 => Predecessor, 2 => Successor });
 
 /// A requested change of a group's key range.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Order {
+pub enum AdminOperation {
     /// Moves the upper part of the range to a new group.
     Split {
         /// The first position of the new group.
         at: Position,
     },
     /// Acquires all or part of a neighbour's range.
-    TakeOver {
+    Transfer {
         /// The neighbour that gives up the range.
         from: Side,
         /// The new boundary between the two groups; `None` to merge them.
@@ -54,7 +54,7 @@ pub enum Order {
 
 /// The neighbour's reply to `Inspect`.
 #[derive(Clone, Debug)]
-pub(crate) struct Inspected {
+pub(crate) struct Inspection {
     link: Link,
     operations: OperationCounter,
     leader: NodeId,
@@ -63,7 +63,7 @@ pub(crate) struct Inspected {
 
 /// The stage of an admin operation.
 #[derive(Clone, Debug)]
-enum Stage {
+enum AdminStage {
     /// The split that creates this child is proposed.
     Splitting(GroupId),
     /// The neighbour is being inspected and aligned.
@@ -76,10 +76,10 @@ enum Stage {
 
 /// An admin operation in progress.
 #[derive(Clone, Debug)]
-pub(crate) struct UnderWay {
+pub(crate) struct AdminTask {
     request: RequestId,
-    order: Order,
-    stage: Stage,
+    operation: AdminOperation,
+    stage: AdminStage,
     deadline: Instant,
     /// The end of the current backoff.
     pause_until: Instant,
@@ -88,22 +88,22 @@ pub(crate) struct UnderWay {
     neighbour: Option<GroupId>,
     /// The range version that the requester expects the source group to have, if given.
     neighbour_version: Option<RangeVersion>,
-    inspected: Option<Inspected>,
+    inspected: Option<Inspection>,
     /// The current obstacle, for the error message after a timeout.
     reason: String,
 }
 
-impl UnderWay {
+impl AdminTask {
     /// Returns the reply to the operator if this leader steps down. The next leader may finish a proposed operation, so
     /// an automatic retry could take a range from the wrong neighbour.
-    pub(crate) fn left_by_leader(self) -> (RequestId, Reply) {
+    pub(crate) fn reply_on_step_down(self) -> (RequestId, Reply) {
         let reply = match self.stage {
             // A redirected retry might find a different neighbour.
-            Stage::Preparing if self.neighbour.is_some() => Reply::Refused(Refused::Invalid(
+            AdminStage::Preparing if self.neighbour.is_some() => Reply::Refused(Refused::Invalid(
                 "the leader changed before the operation began: request it again".to_owned(),
             )),
-            Stage::Preparing => Reply::Refused(Refused::NotLeader { leader: None }),
-            Stage::Splitting(_) | Stage::Beginning | Stage::Running(_) => Reply::Lost,
+            AdminStage::Preparing => Reply::Refused(Refused::NotLeader { leader: None }),
+            AdminStage::Splitting(_) | AdminStage::Beginning | AdminStage::Running(_) => Reply::Lost,
         };
         (self.request, reply)
     }
@@ -111,17 +111,17 @@ impl UnderWay {
     /// Returns true if this operation of `own` gives way to an operation of `other`. When two groups prepare transfers
     /// from each other, the lower id goes first; otherwise both would wait indefinitely.
     pub(crate) fn yields(&self, own: GroupId, other: GroupId) -> bool {
-        matches!(self.stage, Stage::Preparing) && other < own
+        matches!(self.stage, AdminStage::Preparing) && other < own
     }
 }
 
 impl Leading<'_> {
     /// Validates and starts a split or a range transfer.
-    pub(crate) fn on_order(
+    pub(crate) fn on_admin_operation(
         &mut self,
         request: RequestId,
-        order: Order,
-        (seen, loser): (Option<RangeVersion>, Option<(GroupId, RangeVersion)>),
+        operation: AdminOperation,
+        (seen, source): (Option<RangeVersion>, Option<(GroupId, RangeVersion)>),
         cx: &mut Context<'_>,
     ) {
         let seen = seen.or_bug(Bug::RangeSeenIgnored, || None);
@@ -134,8 +134,8 @@ impl Leading<'_> {
             }
             Some(report) => {
                 let busy = self.is_busy_with(Activity::EXCLUSIVE) || self.is_busy_with(&[Activity::AdminOperation]);
-                self.order_refusal(&report.state, &order, busy)
-                    .or_else(|| self.split_too_early(&report.state, &order, cx))
+                self.admin_refusal(&report.state, &operation, busy)
+                    .or_else(|| self.split_too_early(&report.state, &operation, cx))
             }
             None => Some(Refused::NotLeader { leader: None }),
         };
@@ -147,50 +147,50 @@ impl Leading<'_> {
         let child = GroupId(cx.rng.next());
         let Some(report) = &self.state.report else { return };
         let range_version = report.state.range_version;
-        let stage = match &order {
-            Order::Split { at } => {
+        let stage = match &operation {
+            AdminOperation::Split { at } => {
                 let split = Split { at: at.clone(), child, leader: node, range_version, keeps_version: false };
-                self.leader.propose_own(EntryKind::Split, split.to_bytes());
-                Stage::Splitting(child)
+                self.leader.queue_internal(EntryKind::Split, split.to_bytes());
+                AdminStage::Splitting(child)
             }
-            Order::TakeOver { .. } => Stage::Preparing,
+            AdminOperation::Transfer { .. } => AdminStage::Preparing,
         };
-        self.leader.operations.nudged = true;
-        self.leader.operations.order = Some(UnderWay {
+        self.leader.operations.woken = true;
+        self.leader.operations.admin_task = Some(AdminTask {
             request,
-            order,
+            operation,
             stage,
-            deadline: now.after(cx.config.order_patience),
+            deadline: now.after(cx.config.admin_timeout),
             pause_until: now,
             pauses: 0,
-            neighbour: loser.map(|(group, _)| group),
-            neighbour_version: loser.map(|(_, version)| version),
+            neighbour: source.map(|(group, _)| group),
+            neighbour_version: source.map(|(_, version)| version),
             inspected: None,
             reason: "the neighbour does not answer".to_owned(),
         });
     }
 
     /// Returns the rejection if the group is busy or the operation is invalid.
-    fn order_refusal(&self, state: &GroupState, order: &Order, busy: bool) -> Option<Refused> {
+    fn admin_refusal(&self, state: &GroupState, order: &AdminOperation, busy: bool) -> Option<Refused> {
         if busy || state.pending.is_some().or_bug(Bug::TwoPendingOperations, || false) {
             return Some(Refused::Invalid("the group is busy with another operation".to_owned()));
         }
         let why = match order {
-            Order::Split { at } => {
+            AdminOperation::Split { at } => {
                 let (child, leader) = (GroupId(0), self.state.name.node);
                 let range_version = state.range_version;
                 state.split_refusal(&Split { at: at.clone(), child, leader, range_version, keeps_version: false })
             }
-            Order::TakeOver { .. } if state.range.is_whole() => Some("the group has no neighbour"),
-            Order::TakeOver { boundary: Some(at), .. } if state.range.contains(at) => {
+            AdminOperation::Transfer { .. } if state.range.is_whole() => Some("the group has no neighbour"),
+            AdminOperation::Transfer { boundary: Some(at), .. } if state.range.contains(at) => {
                 Some("the boundary is inside the group's own range: send the request to the neighbour instead")
             }
-            Order::TakeOver { .. } => {
+            AdminOperation::Transfer { .. } => {
                 let learners = state.configuration.members.iter().any(|member| member.role == MemberRole::Learner);
                 learners.then_some("the group has learners")
             }
         };
-        let awaited = self.awaited_by_neighbour(state).filter(|_| matches!(order, Order::Split { .. }));
+        let awaited = self.awaited_by_neighbour(state).filter(|_| matches!(order, AdminOperation::Split { .. }));
         let awaited = awaited.or_bug(Bug::RecoveredSplitsUnknown, || None);
         why.map(|why| Refused::Invalid(why.to_owned())).or_else(|| awaited.map(|why| Refused::GivenUp(why.to_owned())))
     }
@@ -200,9 +200,9 @@ impl Leading<'_> {
     /// A member that has not imported the last transfer can accept the split but cannot create the child, which might
     /// then exist on one node only. A split can also evict the oldest child from the group's list. Snapshots do not
     /// wait for an evicted child, so a majority must hold it first.
-    fn split_too_early(&self, state: &GroupState, order: &Order, cx: &Context<'_>) -> Option<Refused> {
-        let Order::Split { .. } = order else { return None };
-        let gained = state.gained.last().or_bug(Bug::SplitBeforeAssembled, || None).map(|gain| gain.at);
+    fn split_too_early(&self, state: &GroupState, order: &AdminOperation, cx: &Context<'_>) -> Option<Refused> {
+        let AdminOperation::Split { .. } = order else { return None };
+        let gained = state.transfers_in.last().or_bug(Bug::SplitBeforeAssembled, || None).map(|gain| gain.at);
         let forgets = (state.children.len() >= super::MAX_CHILDREN).or_bug(Bug::ChildForgottenEarly, || false);
         let forgotten = state.children.first().filter(|_| forgets).map(|(_, at)| *at);
         let at = gained.max(forgotten)?;
@@ -210,70 +210,72 @@ impl Leading<'_> {
             true => "most members have yet to apply the group's earlier splits",
             false => "most members have yet to apply the group's last range transfer",
         };
-        (!self.most_have_applied(&state.configuration, at, cx)).then(|| Refused::Later(why.to_owned()))
+        (!self.majority_has_applied(&state.configuration, at, cx)).then(|| Refused::Later(why.to_owned()))
     }
 
     /// Cancels a range transfer that has not reached the log, in favour of more urgent work.
-    pub(crate) fn give_way(&mut self, why: &str, cx: &mut Context<'_>) {
-        if self.leader.operations.order.as_ref().is_some_and(|order| matches!(order.stage, Stage::Preparing)) {
-            self.end_order(Reply::Refused(Refused::Later(why.to_owned())), cx);
+    pub(crate) fn cancel_preparation(&mut self, why: &str, cx: &mut Context<'_>) {
+        if self.leader.operations.admin_task.as_ref().is_some_and(|order| matches!(order.stage, AdminStage::Preparing))
+        {
+            self.end_admin_task(Reply::Refused(Refused::Later(why.to_owned())), cx);
         }
     }
 
     /// Ends the current admin operation with `reply`.
-    fn end_order(&mut self, reply: Reply, cx: &mut Context<'_>) {
-        if let Some(order) = self.leader.operations.order.take() {
+    fn end_admin_task(&mut self, reply: Reply, cx: &mut Context<'_>) {
+        if let Some(order) = self.leader.operations.admin_task.take() {
             cx.reply(order.request, reply);
         }
     }
 
     /// Takes the next step of the current admin operation. `due` is true if unanswered messages must be resent.
-    pub(crate) fn advance_order(&mut self, state: &GroupState, due: bool, cx: &mut Context<'_>) {
-        let Some(order) = self.leader.operations.order.clone() else { return };
+    pub(crate) fn advance_admin_task(&mut self, state: &GroupState, due: bool, cx: &mut Context<'_>) {
+        let Some(order) = self.leader.operations.admin_task.clone() else { return };
         match order.stage {
-            Stage::Splitting(child) => {
-                if self.under_way(EntryKind::Split) {
+            AdminStage::Splitting(child) => {
+                if self.is_in_flight(EntryKind::Split) {
                     return;
                 }
                 // Check the list of children, because the child may no longer be a neighbour by now.
-                let born = state.children.iter().any(|(born, _)| *born == child);
-                let born = born.or_bug(Bug::SplitJudgedByLink, || state.links.successor.group == child);
+                let created = state.children.iter().any(|(created, _)| *created == child);
+                let created = created.or_bug(Bug::SplitJudgedByLink, || state.links.successor.group == child);
                 let why = || Reply::Refused(Refused::Invalid("the group has changed meanwhile".to_owned()));
-                self.end_order(if born { Reply::Born { child } } else { why() }, cx);
+                self.end_admin_task(if created { Reply::GroupCreated { child } } else { why() }, cx);
             }
-            Stage::Beginning => {
-                if self.under_way(EntryKind::Begin) {
+            AdminStage::Beginning => {
+                if self.is_in_flight(EntryKind::TransferBegin) {
                     return;
                 }
                 match &state.pending {
-                    Some(Pending::Gains { operation, .. }) => self.set_order_stage(Stage::Running(*operation)),
-                    Some(Pending::Loses { .. }) | None => self.pause_order("the group has changed meanwhile", cx),
+                    Some(Pending::Target { operation, .. }) => self.set_admin_stage(AdminStage::Running(*operation)),
+                    Some(Pending::Source { .. }) | None => self.back_off("the group has changed meanwhile", cx),
                 }
             }
-            Stage::Running(operation) => self.conclude_order(state, operation, cx),
-            Stage::Preparing if cx.now.instant >= order.deadline => {
-                self.end_order(Reply::Refused(Refused::GivenUp(order.reason)), cx);
+            AdminStage::Running(operation) => self.conclude_admin_task(state, operation, cx),
+            AdminStage::Preparing if cx.now.instant >= order.deadline => {
+                self.end_admin_task(Reply::Refused(Refused::GivenUp(order.reason)), cx);
             }
-            Stage::Preparing if cx.now.instant < order.pause_until => {}
-            Stage::Preparing if state.pending.is_some().or_bug(Bug::TwoPendingOperations, || false) => {}
-            Stage::Preparing => self.prepare_takeover(state, &order, due, cx),
+            AdminStage::Preparing if cx.now.instant < order.pause_until => {}
+            AdminStage::Preparing if state.pending.is_some().or_bug(Bug::TwoPendingOperations, || false) => {}
+            AdminStage::Preparing => self.prepare_transfer(state, &order, due, cx),
         }
     }
 
-    fn set_order_stage(&mut self, stage: Stage) {
-        if let Some(order) = &mut self.leader.operations.order {
+    fn set_admin_stage(&mut self, stage: AdminStage) {
+        if let Some(order) = &mut self.leader.operations.admin_task {
             order.stage = stage;
         }
     }
 
     /// Replies once the two-phase commit has committed, or retries after an abort.
-    fn conclude_order(&mut self, state: &GroupState, operation: OperationId, cx: &mut Context<'_>) {
+    fn conclude_admin_task(&mut self, state: &GroupState, operation: OperationId, cx: &mut Context<'_>) {
         if state.pending.as_ref().is_some_and(|pending| pending.operation() == operation) {
             return;
         }
-        let aborted = state.outbox.iter().any(
-            |obligation| matches!(obligation, Obligation::Tell { operation: of, committed: None, .. } if *of == operation),
-        );
+        let aborted = state
+            .outbox
+            .iter()
+            .any(|item| matches!(item, OutboxItem::Deliver { operation: of, committed: None, .. } if *of == operation));
         if aborted {
             let reason = self
                 .leader
@@ -281,34 +283,34 @@ impl Leading<'_> {
                 .no_reason
                 .clone()
                 .unwrap_or_else(|| "the neighbour did not vote in time".to_owned());
-            self.pause_order(&reason, cx);
+            self.back_off(&reason, cx);
         } else {
-            self.end_order(Reply::Done, cx);
+            self.end_admin_task(Reply::Done, cx);
         }
     }
 
     /// Schedules a retry with randomized exponential backoff, which resolves conflicts between two groups.
-    fn pause_order(&mut self, reason: &str, cx: &mut Context<'_>) {
-        let Some(order) = &mut self.leader.operations.order else { return };
+    fn back_off(&mut self, reason: &str, cx: &mut Context<'_>) {
+        let Some(order) = &mut self.leader.operations.admin_task else { return };
         let most = cx.config.group_resend * (2 << order.pauses.min(5));
         order.pauses += 1;
-        order.stage = Stage::Preparing;
+        order.stage = AdminStage::Preparing;
         order.inspected = None;
         reason.clone_into(&mut order.reason);
-        order.pause_until = cx.now.instant.after(cx.rng.span(Duration::ZERO, most));
+        order.pause_until = cx.now.instant.after(cx.rng.duration_between(Duration::ZERO, most));
     }
 
     /// Records the neighbour's reply to `Inspect`.
     pub(crate) fn on_inspected(&mut self, link: Link, operations: OperationCounter, leader: NodeId, busy: bool) {
-        if let Some(order) = &mut self.leader.operations.order {
-            order.inspected = Some(Inspected { link, operations, leader, busy });
-            self.leader.operations.nudged = true;
+        if let Some(order) = &mut self.leader.operations.admin_task {
+            order.inspected = Some(Inspection { link, operations, leader, busy });
+            self.leader.operations.woken = true;
         }
     }
 
     /// Inspects and aligns the neighbour, and then proposes `TransferBegin`.
-    fn prepare_takeover(&mut self, state: &GroupState, order: &UnderWay, due: bool, cx: &mut Context<'_>) {
-        let Order::TakeOver { from, boundary } = &order.order else { return };
+    fn prepare_transfer(&mut self, state: &GroupState, order: &AdminTask, due: bool, cx: &mut Context<'_>) {
+        let AdminOperation::Transfer { from, boundary } = &order.operation else { return };
         let neighbour = match from {
             Side::Predecessor => &state.links.predecessor,
             Side::Successor => &state.links.successor,
@@ -317,46 +319,46 @@ impl Leading<'_> {
         if meant != neighbour.group {
             let why = "another group has become the neighbour".to_owned();
             // The error must not be retryable: the requester has to look at the ring again.
-            return self.end_order(Reply::Refused(Refused::Invalid(why)), cx);
+            return self.end_admin_task(Reply::Refused(Refused::Invalid(why)), cx);
         }
-        if let Some(order) = &mut self.leader.operations.order {
+        if let Some(order) = &mut self.leader.operations.admin_task {
             order.neighbour = Some(meant);
         }
         let heard = order.inspected.as_ref().filter(|inspected| inspected.link.group == neighbour.group);
         let Some(inspected) = heard else {
             if due {
-                self.tell_group(neighbour, &GroupMessage::Inspect, cx);
+                self.send_to_group(neighbour, &GroupMessage::Inspect, cx);
             }
             return;
         };
         // Check this first: a neighbour that awaits the outcome of a transfer still reports its old range.
         if inspected.busy {
-            return self.pause_order("the neighbour is busy with another operation", cx);
+            return self.back_off("the neighbour is busy with another operation", cx);
         }
         let seen = order.neighbour_version.or_bug(Bug::NeighbourSeenIgnored, || None);
         if seen.is_some_and(|seen| seen != inspected.link.range_version) {
             let why = "the neighbour's range has changed since the request was made".to_owned();
-            return self.end_order(Reply::Refused(Refused::Invalid(why)), cx);
+            return self.end_admin_task(Reply::Refused(Refused::Invalid(why)), cx);
         }
         let begin = match begin_of(state, *from, boundary.as_ref(), inspected) {
             Ok(begin) => begin,
-            Err(why) => return self.end_order(Reply::Refused(Refused::Invalid(why.to_owned())), cx),
+            Err(why) => return self.end_admin_task(Reply::Refused(Refused::Invalid(why.to_owned())), cx),
         };
         // A repartition needs all members to be healthy, because the source stays sealed until every voter has imported
         // the range. A member that needs a snapshot or has a full disk can take a long time. A member that lacks a
         // split could deadlock with the child's replica.
-        let patience = cx.config.election_max;
-        let (reshaped, truncated) = (state.reshaped, self.state.log.truncated());
+        let timeout = cx.config.election_max;
+        let (reshaped, truncated) = (state.range_changed_at, self.state.log.truncated());
         let falls_behind = |peer: &Peer| {
-            let silent = !peer.has_answered() || cx.now.instant.since(peer.answered_at) > patience;
-            let lags = peer.room < Room::Enough || peer.applied < reshaped || peer.through < truncated;
+            let silent = !peer.has_replied() || cx.now.instant.since(peer.replied_at) > timeout;
+            let lags = peer.disk_space < DiskSpace::Enough || peer.applied < reshaped || peer.through < truncated;
             (silent || lags).or_bug(Bug::MovesWhileSilent, || false)
         };
-        let lags = self.state.assembled_through(cx) < reshaped
-            || (cx.room < Room::Enough).or_bug(Bug::FullLeaderShifts, || false)
+        let lags = self.state.durably_applied(cx) < reshaped
+            || (cx.disk_space < DiskSpace::Enough).or_bug(Bug::FullLeaderShifts, || false)
             || self.leader.peers.values().any(falls_behind);
         if boundary.is_some() && lags {
-            return self.pause_order("a member of this group does not answer, lags behind or has a full disk", cx);
+            return self.back_off("a member of this group does not answer, lags behind or has a full disk", cx);
         }
         let aligned = super::transitions::same_voters(&state.configuration.members, &inspected.link.members);
         let together = inspected.leader == self.state.name.node;
@@ -366,17 +368,17 @@ impl Leading<'_> {
             let align = GroupMessage::Align { members: members.collect(), leader: self.state.name.node };
             let link = inspected.link.clone();
             self.forget_inspected("the neighbour does not have this group's members and leader yet");
-            self.tell_group(&link, &align, cx);
+            self.send_to_group(&link, &align, cx);
             return;
         }
-        if !self.lock_under_way() {
-            self.leader.propose_own(EntryKind::Begin, begin.to_bytes());
-            self.set_order_stage(Stage::Beginning);
+        if !self.is_operation_in_flight() {
+            self.leader.queue_internal(EntryKind::TransferBegin, begin.to_bytes());
+            self.set_admin_stage(AdminStage::Beginning);
         }
     }
 
     fn forget_inspected(&mut self, reason: &str) {
-        if let Some(order) = &mut self.leader.operations.order {
+        if let Some(order) = &mut self.leader.operations.admin_task {
             order.inspected = None;
             reason.clone_into(&mut order.reason);
         }
@@ -388,7 +390,7 @@ fn begin_of(
     state: &GroupState,
     from: Side,
     boundary: Option<&Position>,
-    inspected: &Inspected,
+    inspected: &Inspection,
 ) -> Result<Begin, &'static str> {
     let range = &inspected.link.range;
     let adjacent = match from {
@@ -406,8 +408,8 @@ fn begin_of(
         (Some(at), Side::Successor) => KeyRange { start: range.start.clone(), end: at.clone() },
         (Some(at), Side::Predecessor) => KeyRange { start: at.clone(), end: range.end.clone() },
     };
-    let takeover = Takeover {
-        loser: inspected.link.group,
+    let transfer = RangeTransfer {
+        source: inspected.link.group,
         moving,
         merge: boundary.is_none(),
         range_version: inspected.link.range_version,
@@ -417,8 +419,8 @@ fn begin_of(
     Ok(Begin {
         range_version: state.range_version,
         configuration_version: state.configuration.version,
-        takeover,
-        loser: inspected.link.clone(),
+        transfer,
+        source: inspected.link.clone(),
     })
 }
 

@@ -12,7 +12,7 @@
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::codec_struct;
 use crate::group::{Link, TabletMap};
-use crate::ring::routing::steps_from;
+use crate::ring::routing::distance_from;
 use crate::ring::{KeyRange, Position};
 use crate::types::{ConfigurationVersion, GroupId, NodeId, RangeVersion, ReplicaName, Slot, TabletId};
 use bytes::{Bytes, BytesMut};
@@ -64,47 +64,47 @@ codec_struct!(RecoveryOrder { survivors, claims, configuration_version, voters, 
 
 /// The part of a lost group's range that the recovered group keeps.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Kept {
+pub struct KeptRange {
     /// The kept range.
     pub range: KeyRange,
     /// An upper bound for the range versions of all earlier owners.
     pub range_version: RangeVersion,
 }
 
-codec_struct!(Kept { range, range_version });
+codec_struct!(KeptRange { range, range_version });
 
 /// Encodes the optional last field of a `Recover` entry, which older releases do not write.
-pub(super) fn encode_kept(kept: Option<&Kept>, out: &mut BytesMut) {
+pub(super) fn encode_kept(kept: Option<&KeptRange>, out: &mut BytesMut) {
     if let Some(kept) = kept {
         kept.encode(out);
     }
 }
 
 /// The counterpart of [`encode_kept`].
-pub(super) fn decode_kept(from: &mut Bytes) -> Result<Option<Kept>, DecodeError> {
-    if from.is_empty() { Ok(None) } else { Kept::decode(from).map(Some) }
+pub(super) fn decode_kept(from: &mut Bytes) -> Result<Option<KeptRange>, DecodeError> {
+    if from.is_empty() { Ok(None) } else { KeptRange::decode(from).map(Some) }
 }
 
 /// The margin by which a recovered range's version exceeds all claims. Caches prefer the highest version, and may still
 /// hold an unreported version of another lost owner.
-const LEAP: u64 = 1000;
+const VERSION_MARGIN: u64 = 1000;
 
 /// The part of a group's range that no other live group claims.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Left {
+pub(super) enum Unclaimed {
     /// One contiguous range.
-    Part(Kept),
+    Part(KeptRange),
     /// Several separate ranges, of which the last starts at this position.
     Parts(Position),
 }
 
 /// Returns the part of a group's range that no other live group claims, or an error if nothing remains. The group's own
 /// claims do not shrink the range, because the later owner of the rest may be lost too.
-pub(super) fn left_beside(
+pub(super) fn unclaimed_range(
     group: GroupId,
     (range, known): (&KeyRange, RangeVersion),
     claims: &[Claim],
-) -> Result<Left, String> {
+) -> Result<Unclaimed, String> {
     let (own, others): (Vec<&Claim>, Vec<&Claim>) =
         claims.iter().filter(|claim| claim.range_version >= known).partition(|claim| claim.group == group);
     let mut newest = own.into_iter().map(|own| own.range_version).fold(known, RangeVersion::max);
@@ -118,16 +118,18 @@ pub(super) fn left_beside(
         }
     }
     let starts = left.0.iter().map(|piece| &piece.range.start);
-    let last = starts.max_by_key(|start| steps_from(&range.start, start));
+    let last = starts.max_by_key(|start| distance_from(&range.start, start));
     match (&left.0[..], last, taker) {
         (_, _, None) => Ok(range.clone()),
         ([part], ..) => Ok(part.range.clone()),
-        (_, Some(last), _) => return Ok(Left::Parts(last.clone())),
+        (_, Some(last), _) => return Ok(Unclaimed::Parts(last.clone())),
         (_, None, Some(taker)) => {
             Err(format!("the survivors' whole range now belongs to other groups, including group {taker}"))
         }
     }
-    .map(|range| Left::Part(Kept { range, range_version: RangeVersion(newest.0.saturating_add(LEAP)) }))
+    .map(|range| {
+        Unclaimed::Part(KeptRange { range, range_version: RangeVersion(newest.0.saturating_add(VERSION_MARGIN)) })
+    })
 }
 
 #[cfg(test)]
@@ -145,9 +147,9 @@ mod tests {
 
     /// Returns the kept range, and the highest version among the relevant claims.
     fn kept(start: u8, end: u8, claims: &[Claim]) -> Result<(KeyRange, u64), String> {
-        match left_beside(GroupId(1), (&range(start, end), RangeVersion(5)), claims)? {
-            Left::Part(kept) => Ok((kept.range, kept.range_version.0 - LEAP)),
-            Left::Parts(at) => Err(format!("parts, one at {at}")),
+        match unclaimed_range(GroupId(1), (&range(start, end), RangeVersion(5)), claims)? {
+            Unclaimed::Part(kept) => Ok((kept.range, kept.range_version.0 - VERSION_MARGIN)),
+            Unclaimed::Parts(at) => Err(format!("parts, one at {at}")),
         }
     }
 

@@ -3,10 +3,10 @@
 //! The target group's leader runs this code. Every step follows from the applied state, so a new leader resumes the
 //! operation; only the timers restart.
 
-use super::admin::{UnderWay, all_applied};
-use super::messages::{GroupMessage, Standing, Vote};
+use super::admin::{AdminTask, all_applied};
+use super::messages::{GroupMessage, TransferStatus, Vote};
 use super::recovery::slot_here;
-use super::{Decide, Obligation, OperationId, Pending, Prepare, Surrender, Takeover};
+use super::{Decide, OperationId, OutboxItem, Pending, Prepare, RangeTransfer, SealedRange};
 use crate::codec::Encode;
 use crate::entry::EntryKind;
 use crate::group::{Configuration, GroupState, Link, Member, newest_lanes};
@@ -19,25 +19,25 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The limit on lane data in a commit entry, in bytes. On a full disk, the entry must fit into the shared reserve.
-const MOST_COMMITTED_LANES: usize = 512 << 10;
+const MAX_COMMIT_LANE_BYTES: usize = 512 << 10;
 
 /// The limit on outcome queries that wait for a ReadIndex round.
-const MOST_ASKED: usize = 64;
+const MAX_OUTCOME_QUERIES: usize = 64;
 
 /// After this many unacknowledged deliveries of an outcome, the coordinator searches the routes for the source.
-const SEEK_TELLINGS: u32 = 16;
+const DELIVERIES_BEFORE_SEARCH: u32 = 16;
 
 /// A leader's volatile state for group operations. Losing it does not affect safety.
 #[derive(Debug, Default)]
 pub(crate) struct Operations {
     /// The admin operation in progress.
-    pub(crate) order: Option<UnderWay>,
+    pub(crate) admin_task: Option<AdminTask>,
     /// The source group's vote on the pending operation.
     pub(crate) vote: Option<(OperationId, Vote)>,
     /// Configurations of other groups that may be newer than the links.
     pub(crate) moved: BTreeMap<GroupId, Configuration>,
     /// The number of outcome messages sent since the outbox last had no outcome to deliver.
-    tellings: u32,
+    deliveries: u32,
     /// Nodes from routing hints that may know where a silent source group has gone.
     hinted: Vec<Member>,
     /// The reason for the last negative vote.
@@ -49,51 +49,51 @@ pub(crate) struct Operations {
     /// The operation whose `TransferResolve` this leader has proposed, and the node that waits for the reply.
     pub(crate) resolving: Option<(OperationId, NodeId)>,
     /// Queries about unknown operations, each with the last send time and the decided slot at its first arrival.
-    asked: BTreeMap<OperationId, (Instant, Slot)>,
+    queries: BTreeMap<OperationId, (Instant, Slot)>,
     /// The time at which unanswered messages are resent.
-    again_at: Instant,
+    resend_at: Instant,
     /// True while an operation or an outbox item is unfinished.
     outstanding: bool,
     /// True if an event may allow the next step before the timer expires.
-    pub(crate) nudged: bool,
+    pub(crate) woken: bool,
     /// The applied state at the last step, to detect changes.
     seen: Option<Arc<GroupState>>,
     /// The progress of link updates to the neighbours.
-    pub(crate) telling: super::links::Telling,
+    pub(crate) link_updates: super::links::LinkUpdates,
     /// The results of neighbour probes.
-    pub(crate) surroundings: super::neighbour_probes::Surroundings,
+    pub(crate) probes: super::neighbour_probes::NeighbourProbes,
 }
 
 impl Operations {
     /// Returns the last known links of source groups that do not acknowledge an outcome. Such a group may have learned
     /// the outcome and then moved to other nodes.
-    pub(crate) fn sought_losers<'a>(&self, state: &'a ReplicaState) -> impl Iterator<Item = &'a Link> {
-        let seeks = self.tellings >= SEEK_TELLINGS;
+    pub(crate) fn silent_sources<'a>(&self, state: &'a ReplicaState) -> impl Iterator<Item = &'a Link> {
+        let seeks = self.deliveries >= DELIVERIES_BEFORE_SEARCH;
         let report = state.report.as_ref().filter(|_| seeks.or_bug(Bug::LoserNotSought, || false));
-        report.into_iter().flat_map(|report| &report.state.outbox).filter_map(|obligation| match obligation {
-            Obligation::Tell { loser, .. } => Some(loser),
-            Obligation::Bury { .. } => None,
+        report.into_iter().flat_map(|report| &report.state.outbox).filter_map(|item| match item {
+            OutboxItem::Deliver { source, .. } => Some(source),
+            OutboxItem::Tombstone { .. } => None,
         })
     }
 
     /// Returns the time of the next retransmission or probe.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        let again = self.outstanding.then_some(self.again_at);
-        again.into_iter().chain(self.telling.deadline()).chain(self.surroundings.deadline()).min()
+        let again = self.outstanding.then_some(self.resend_at);
+        again.into_iter().chain(self.link_updates.deadline()).chain(self.probes.deadline()).min()
     }
 }
 
 impl Leading<'_> {
     /// Returns true if an entry of this kind is queued, or proposed and not yet applied.
-    pub(crate) fn under_way(&self, kind: EntryKind) -> bool {
-        self.leader.has_own(kind) || self.state.has_unapplied(kind)
+    pub(crate) fn is_in_flight(&self, kind: EntryKind) -> bool {
+        self.leader.has_queued(kind) || self.state.has_unapplied(kind)
     }
 
     /// Returns true if a queued or unapplied entry starts a group operation or conflicts with one.
-    pub(crate) fn lock_under_way(&self) -> bool {
+    pub(crate) fn is_operation_in_flight(&self) -> bool {
         let locks = |kind: EntryKind| match kind {
-            EntryKind::Begin
-            | EntryKind::Prepare
+            EntryKind::TransferBegin
+            | EntryKind::TransferPrepare
             | EntryKind::Split
             | EntryKind::Configuration
             | EntryKind::Recover => true,
@@ -102,19 +102,19 @@ impl Leading<'_> {
             | EntryKind::Expire
             | EntryKind::FeatureLevel
             | EntryKind::Links
-            | EntryKind::Decide
-            | EntryKind::Resolve
+            | EntryKind::TransferDecide
+            | EntryKind::TransferResolve
             | EntryKind::Settle
             | EntryKind::Correct => false,
         };
-        let queued = self.leader.own_kinds().any(locks);
+        let queued = self.leader.queued_kinds().any(locks);
         queued || self.state.log.above(self.state.applied).any(|(_, _, entry)| locks(entry.kind))
     }
 
     /// Returns true if the group has a pending operation, or is about to have one.
-    pub(crate) fn is_locked(&self) -> bool {
+    pub(crate) fn has_pending_operation(&self) -> bool {
         let pending = self.state.report.as_ref().is_some_and(|report| report.state.pending.is_some());
-        (pending || self.lock_under_way()).or_bug(Bug::ConfigurationWhileLocked, || false)
+        (pending || self.is_operation_in_flight()).or_bug(Bug::ConfigurationWhileLocked, || false)
     }
 
     /// Advances group operations after a state change, a message or a timeout.
@@ -126,31 +126,31 @@ impl Leading<'_> {
         }
         let operations = &mut self.leader.operations;
         let changed = operations.seen.as_ref().is_none_or(|seen| !Arc::ptr_eq(seen, &state));
-        let due = now >= operations.again_at;
-        let waits = operations.outstanding || operations.order.is_some();
-        let nudged = std::mem::take(&mut operations.nudged);
-        let begins = changed || nudged || (due && waits) || operations.telling.is_due(now);
+        let due = now >= operations.resend_at;
+        let waits = operations.outstanding || operations.admin_task.is_some();
+        let woken = std::mem::take(&mut operations.woken);
+        let begins = changed || woken || (due && waits) || operations.link_updates.is_due(now);
         if !begins {
             return;
         }
         operations.seen = Some(state.clone());
         if due {
-            operations.again_at = now.after(cx.config.group_resend);
+            operations.resend_at = now.after(cx.config.group_resend);
         }
         match &state.pending {
-            Some(Pending::Gains { operation, takeover, loser }) => {
-                self.advance_coordinator(&state, *operation, takeover, loser, due, cx);
+            Some(Pending::Target { operation, transfer, source }) => {
+                self.advance_coordinator(&state, *operation, transfer, source, due, cx);
             }
-            Some(Pending::Loses { operation, gainer, .. }) => self.advance_participant(*operation, gainer, due, cx),
+            Some(Pending::Source { operation, target, .. }) => self.advance_participant(*operation, target, due, cx),
             None => {}
         }
         self.answer_prepared(&state, cx);
         self.answer_resolved(cx);
-        self.advance_order(&state, due, cx);
-        self.advance_obligations(&state, due, cx);
-        self.tell_neighbours(&state, cx);
+        self.advance_admin_task(&state, due, cx);
+        self.advance_outbox(&state, due, cx);
+        self.send_link_updates(&state, cx);
         let operations = &mut self.leader.operations;
-        operations.outstanding = state.pending.is_some() || !state.outbox.is_empty() || operations.order.is_some();
+        operations.outstanding = state.pending.is_some() || !state.outbox.is_empty() || operations.admin_task.is_some();
     }
 
     /// Returns the time since this leader first saw the operation.
@@ -171,45 +171,51 @@ impl Leading<'_> {
         &mut self,
         state: &GroupState,
         operation: OperationId,
-        takeover: &Takeover,
-        loser: &Link,
+        transfer: &RangeTransfer,
+        source: &Link,
         due: bool,
         cx: &mut Context<'_>,
     ) {
         let waited = self.pending_for(operation, cx.now.instant);
-        if self.under_way(EntryKind::Decide) {
+        if self.is_in_flight(EntryKind::TransferDecide) {
             return;
         }
         let vote = self.leader.operations.vote.clone().filter(|(of, _)| *of == operation).map(|(_, vote)| vote);
         let commit = match vote {
-            Some(Vote::Yes { surrender }) if self.may_assemble(operation, takeover.loser, &surrender, cx) => {
-                fit_for_entry(surrender, state, cx.config.entry_bytes)
+            Some(Vote::Yes { sealed_range }) if self.can_import(operation, transfer.source, &sealed_range, cx) => {
+                fit_for_entry(sealed_range, state, cx.config.entry_bytes)
             }
             Some(Vote::Yes { .. }) | None => {
-                if waited > cx.config.seal_patience {
+                if waited > cx.config.seal_timeout {
                     if planted::on(Bug::AbortToldBeforeDecided) {
-                        self.tell_group(loser, &GroupMessage::Resolve { operation, committed: None }, cx);
+                        self.send_to_group(source, &GroupMessage::Resolve { operation, committed: None }, cx);
                         return;
                     }
                     None
                 } else {
                     if due {
-                        let prepare = Prepare { operation, takeover: takeover.clone(), gainer: state.link() };
-                        self.tell_group(loser, &GroupMessage::Prepare { prepare }, cx);
+                        let prepare = Prepare { operation, transfer: transfer.clone(), target: state.link() };
+                        self.send_to_group(source, &GroupMessage::Prepare { prepare }, cx);
                     }
                     return;
                 }
             }
             Some(Vote::No { .. }) => None,
         };
-        self.leader.propose_own(EntryKind::Decide, Decide { operation, commit }.to_bytes());
+        self.leader.queue_internal(EntryKind::TransferDecide, Decide { operation, commit }.to_bytes());
     }
 
     /// Returns true if the local source replica has applied the seal. An earlier commit would stall the state machine.
-    fn may_assemble(&self, operation: OperationId, loser: GroupId, surrender: &Surrender, cx: &Context<'_>) -> bool {
-        cx.beside.get(&loser).and_then(|beside| beside.state.report.as_ref()).is_some_and(|report| {
+    fn can_import(
+        &self,
+        operation: OperationId,
+        source: GroupId,
+        sealed_range: &SealedRange,
+        cx: &Context<'_>,
+    ) -> bool {
+        cx.local_replicas.get(&source).and_then(|local| local.state.report.as_ref()).is_some_and(|report| {
             let sealed = report.state.pending.as_ref().is_some_and(|pending| pending.operation() == operation);
-            sealed && report.applied >= surrender.seal
+            sealed && report.applied >= sealed_range.seal
         })
     }
 
@@ -226,46 +232,46 @@ impl Leading<'_> {
                 operations.no_reason = Some(reason.clone());
             }
             operations.vote = Some((operation, vote));
-            operations.nudged = true;
+            operations.woken = true;
         }
     }
 
     /// Delivers the outcomes in the outbox, and settles completed merges.
-    fn advance_obligations(&mut self, state: &GroupState, due: bool, cx: &mut Context<'_>) {
-        let applied = self.state.assembled_through(cx);
+    fn advance_outbox(&mut self, state: &GroupState, due: bool, cx: &mut Context<'_>) {
+        let applied = self.state.durably_applied(cx);
         let members = self.state.configuration.clone();
-        if !state.outbox.iter().any(|obligation| matches!(obligation, Obligation::Tell { .. })) {
-            (self.leader.operations.tellings, self.leader.operations.hinted) = (0, Vec::new());
+        if !state.outbox.iter().any(|item| matches!(item, OutboxItem::Deliver { .. })) {
+            (self.leader.operations.deliveries, self.leader.operations.hinted) = (0, Vec::new());
         }
         let first = Slot(0).or_bug(Bug::OutboxNotInherited, || self.leader.barrier);
-        for obligation in state.outbox.iter().filter(|obligation| obligation.operation().slot >= first) {
-            match obligation {
+        for item in state.outbox.iter().filter(|item| item.operation().slot >= first) {
+            match item {
                 // The source must keep the data until all voters have imported it from their local source replicas.
-                Obligation::Tell { operation, committed: Some(at), .. }
+                OutboxItem::Deliver { operation, committed: Some(at), .. }
                     if !all_applied(
                         self.leader,
                         members.as_ref(),
                         applied,
                         slot_here(self.state.name.group, operation, *at),
                     ) => {}
-                Obligation::Tell { operation, loser, committed } if due => {
+                OutboxItem::Deliver { operation, source, committed } if due => {
                     let committed = (*committed)
                         .or_bug(Bug::DecisionLostAtLeaderChange, || committed.filter(|at| *at >= self.leader.barrier));
                     let message = GroupMessage::Resolve { operation: *operation, committed };
-                    self.leader.operations.tellings = self.leader.operations.tellings.saturating_add(1);
-                    let mut loser = loser.clone();
+                    self.leader.operations.deliveries = self.leader.operations.deliveries.saturating_add(1);
+                    let mut source = source.clone();
                     for hinted in &self.leader.operations.hinted {
-                        if loser.members.iter().all(|member| member.node != hinted.node) {
-                            loser.members.push(hinted.clone());
+                        if source.members.iter().all(|member| member.node != hinted.node) {
+                            source.members.push(hinted.clone());
                         }
                     }
-                    self.tell_group_as(operation.coordinator, &loser, &message, cx);
+                    self.send_to_group_as(operation.coordinator, &source, &message, cx);
                 }
-                Obligation::Tell { .. } => {}
-                Obligation::Bury { operation, at, .. } => {
-                    let assembled =
+                OutboxItem::Deliver { .. } => {}
+                OutboxItem::Tombstone { operation, at, .. } => {
+                    let has_imported =
                         all_applied(self.leader, members.as_ref(), applied, *at).or_bug(Bug::BuriedAtOnce, || true);
-                    if assembled && !self.under_way(EntryKind::Settle) {
+                    if has_imported && !self.is_in_flight(EntryKind::Settle) {
                         self.settle_operation(*operation);
                     }
                 }
@@ -275,75 +281,83 @@ impl Leading<'_> {
 
     /// Adds the members of these groups to the recipients of outcomes. A wrong hint is harmless: only the source, or a
     /// node that knows its merge target, acknowledges an outcome.
-    pub(crate) fn hint_at_losers(&mut self, links: &[Link]) {
-        if self.leader.operations.sought_losers(self.state).next().is_some() {
+    pub(crate) fn add_source_hints(&mut self, links: &[Link]) {
+        if self.leader.operations.silent_sources(self.state).next().is_some() {
             self.leader.operations.hinted = links.iter().flat_map(|link| link.members.iter().cloned()).collect();
         }
     }
 
     fn settle_operation(&mut self, operation: OperationId) {
-        self.leader.propose_own(EntryKind::Settle, operation.to_bytes());
+        self.leader.queue_internal(EntryKind::Settle, operation.to_bytes());
     }
 
     /// Removes an outcome from the outbox after the source group has applied it.
     pub(crate) fn on_resolved(&mut self, operation: OperationId) {
-        let owed = self.state.report.as_ref().is_some_and(|report| {
-            let told = |obligation: &Obligation| matches!(obligation, Obligation::Tell { operation: of, .. } if *of == operation);
+        let undelivered = self.state.report.as_ref().is_some_and(|report| {
+            let told =
+                |item: &OutboxItem| matches!(item, OutboxItem::Deliver { operation: of, .. } if *of == operation);
             report.state.outbox.iter().any(told)
         });
-        if owed && !self.under_way(EntryKind::Settle) {
+        if undelivered && !self.is_in_flight(EntryKind::Settle) {
             self.settle_operation(operation);
         }
     }
 
     /// Answers a sealed source group's query for the outcome of an operation. The caller has checked that the barrier
     /// is applied.
-    pub(crate) fn on_ask(&mut self, node: NodeId, group: GroupId, operation: OperationId, cx: &mut Context<'_>) {
+    pub(crate) fn on_query_outcome(
+        &mut self,
+        node: NodeId,
+        group: GroupId,
+        operation: OperationId,
+        cx: &mut Context<'_>,
+    ) {
         let Some(report) = &self.state.report else { return };
-        let owed = report.state.outbox.iter().find(|obligation| obligation.operation() == operation);
+        let undelivered = report.state.outbox.iter().find(|item| item.operation() == operation);
         let pending = report.state.pending.as_ref().is_some_and(|pending| pending.operation() == operation);
         let own = self.state.name.group;
-        let (members, applied) = (self.state.configuration.as_ref(), self.state.assembled_through(cx));
-        let assembled = |at: Slot| all_applied(self.leader, members, applied, slot_here(own, &operation, at));
-        let standing = match owed {
-            Some(Obligation::Tell { committed: Some(at), .. }) => {
-                let standing = if assembled(*at) { Standing::Committed { at: *at } } else { Standing::Undecided };
-                standing.or_bug(Bug::AbortAfterCommit, || Standing::Aborted)
+        let (members, applied) = (self.state.configuration.as_ref(), self.state.durably_applied(cx));
+        let has_imported = |at: Slot| all_applied(self.leader, members, applied, slot_here(own, &operation, at));
+        let status = match undelivered {
+            Some(OutboxItem::Deliver { committed: Some(at), .. }) => {
+                let status =
+                    if has_imported(*at) { TransferStatus::Committed { at: *at } } else { TransferStatus::Undecided };
+                status.or_bug(Bug::AbortAfterCommit, || TransferStatus::Aborted)
             }
-            Some(Obligation::Bury { at, .. }) => Standing::Committed { at: *at },
-            Some(Obligation::Tell { committed: None, .. }) => Standing::Aborted,
-            None if pending => Standing::Undecided,
+            Some(OutboxItem::Tombstone { at, .. }) => TransferStatus::Committed { at: *at },
+            Some(OutboxItem::Deliver { committed: None, .. }) => TransferStatus::Aborted,
+            None if pending => TransferStatus::Undecided,
 
             // The operation is already settled. The sender either lags behind its group or was recovered.
             None => {
-                let current = self.knows_what_was_decided(operation, cx);
-                let standing = self.state.standing_of_unknown(operation, current);
-                match standing.or_bug(Bug::NoRecordIsAbort, || Some(Standing::Aborted)) {
-                    Some(standing) => standing,
+                let current = self.is_current_for(operation, cx);
+                let status = self.state.infer_status(operation, current);
+                match status.or_bug(Bug::NoRecordIsAbort, || Some(TransferStatus::Aborted)) {
+                    Some(status) => status,
                     None => return,
                 }
             }
         };
-        self.state.tell_as(
+        self.state.send_as(
             operation.coordinator,
             (node, None),
             group,
-            GroupMessage::Answer { operation, standing },
+            GroupMessage::OutcomeReply { operation, status },
             cx,
         );
     }
 
     /// Returns true if this leader has applied every entry decided before the first query about `operation`. The check
     /// works like a ReadIndex read, and the sender retries until it succeeds.
-    pub(super) fn knows_what_was_decided(&mut self, operation: OperationId, cx: &Context<'_>) -> bool {
+    pub(super) fn is_current_for(&mut self, operation: OperationId, cx: &Context<'_>) -> bool {
         let is_leased = cx.now.instant < self.lease_deadline(cx);
-        let (round, decided, applied) = (self.confirmed_stamp(), self.state.decided, self.state.applied);
-        let asked = &mut self.leader.operations.asked;
-        if asked.len() >= MOST_ASKED && !asked.contains_key(&operation) {
+        let (round, decided, applied) = (self.confirmed_at(), self.state.decided, self.state.applied);
+        let asked = &mut self.leader.operations.queries;
+        if asked.len() >= MAX_OUTCOME_QUERIES && !asked.contains_key(&operation) {
             // Dropping queries is safe, because live senders retry.
             asked.clear();
         }
-        let (after, decided) = *asked.entry(operation).or_insert((self.leader.last_stamp, decided));
+        let (after, decided) = *asked.entry(operation).or_insert((self.leader.last_sent_at, decided));
         let is_confirmed = is_leased || round > after;
         if is_confirmed && applied >= decided.or_bug(Bug::BusyLoserSilent, || self.state.decided) {
             asked.remove(&operation);
@@ -362,13 +376,18 @@ impl ReplicaState {
 }
 
 /// Evicts the oldest lanes until the commit fits into an entry. Returns `None` if the lanes cannot be decoded.
-pub(super) fn fit_for_entry(mut surrender: Surrender, gainer: &GroupState, entry_bytes: usize) -> Option<Surrender> {
+pub(super) fn fit_for_entry(
+    mut sealed_range: SealedRange,
+    target: &GroupState,
+    entry_bytes: usize,
+) -> Option<SealedRange> {
     // At feature level 1, the target would trust its own outdated copy of an evicted lane.
-    let level = gainer.feature_level.max(surrender.feature_level);
-    if (level >= FeatureLevel::CORRECTED).or_bug(Bug::CommitWithAllLanes, || false) {
-        let (lanes, forgotten) = newest_lanes(&surrender.lanes, entry_bytes.min(MOST_COMMITTED_LANES)).ok()?;
+    let level = target.feature_level.max(sealed_range.feature_level);
+    if (level >= FeatureLevel::APPLY_FIXES).or_bug(Bug::CommitWithAllLanes, || false) {
+        let (lanes, forgotten) = newest_lanes(&sealed_range.lanes, entry_bytes.min(MAX_COMMIT_LANE_BYTES)).ok()?;
         let forgotten = forgotten.or_bug(Bug::LeftOutUnforgotten, || None);
-        (surrender.lanes, surrender.forgotten) = (lanes, surrender.forgotten.max(forgotten.unwrap_or_default()));
+        (sealed_range.lanes, sealed_range.evicted_revision) =
+            (lanes, sealed_range.evicted_revision.max(forgotten.unwrap_or_default()));
     }
-    Some(surrender)
+    Some(sealed_range)
 }

@@ -1,6 +1,6 @@
 //! The bodies of group operation entries, and the records that they leave in a group's replicated state.
 
-use super::claims::{self, Kept};
+use super::claims::{self, KeptRange};
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::group::Link;
 use crate::ring::{KeyRange, Position};
@@ -16,7 +16,7 @@ use std::fmt;
 pub const MAX_CHILDREN: usize = 16;
 
 /// The number of recent incoming range transfers that a group remembers.
-pub const MAX_GAINED: usize = 16;
+pub const MAX_TRANSFERS_IN: usize = 16;
 
 /// The number of groups merged into it that a group remembers.
 pub const MAX_ABSORBED: usize = 64;
@@ -94,9 +94,9 @@ pub struct Recover {
     pub range_version: RangeVersion,
     /// The part of the range to keep; `None` keeps all of it under the next version. Older releases support only
     /// `None`.
-    pub kept: Option<Kept>,
+    pub kept: Option<KeptRange>,
     /// Voters that were removed before the loss, and are therefore not fenced. Requires `kept`.
-    pub spared: Vec<NodeId>,
+    pub already_removed: Vec<NodeId>,
 }
 
 impl Encode for Recover {
@@ -106,8 +106,8 @@ impl Encode for Recover {
         self.survivors.encode(out);
         self.range_version.encode(out);
         claims::encode_kept(self.kept.as_ref(), out);
-        if !self.spared.is_empty() {
-            self.spared.encode(out);
+        if !self.already_removed.is_empty() {
+            self.already_removed.encode(out);
         }
     }
 }
@@ -120,20 +120,24 @@ impl Decode for Recover {
             survivors: Decode::decode(from)?,
             range_version: Decode::decode(from)?,
             kept: claims::decode_kept(from)?,
-            spared: if from.is_empty() { Vec::new() } else { spared(from)? },
+            already_removed: if from.is_empty() { Vec::new() } else { already_removed(from)? },
         })
     }
 }
 
 /// Decodes the optional last field of a `Recover` entry, which is omitted if empty.
-fn spared(from: &mut Bytes) -> Result<Vec<NodeId>, DecodeError> {
-    let spared = Vec::decode(from)?;
-    if spared.is_empty() { Err(DecodeError::Invalid("an empty list that must be omitted")) } else { Ok(spared) }
+fn already_removed(from: &mut Bytes) -> Result<Vec<NodeId>, DecodeError> {
+    let already_removed = Vec::decode(from)?;
+    if already_removed.is_empty() {
+        Err(DecodeError::Invalid("an empty list that must be omitted"))
+    } else {
+        Ok(already_removed)
+    }
 }
 
 /// The record of a recovery, kept for auditing and for outcome queries about the lost group.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Recovered {
+pub struct RecoveryRecord {
     /// The group that lost its majority.
     pub group: GroupId,
     /// The lost group's last slot.
@@ -143,20 +147,20 @@ pub struct Recovered {
     /// The surviving members.
     pub survivors: Vec<NodeId>,
     /// The lost voters, which are permanently fenced.
-    pub condemned: Vec<NodeId>,
+    pub fenced: Vec<NodeId>,
     /// The lost group's recent committed transfers, each with its commit slot.
-    pub gained: Vec<(OperationId, Slot)>,
+    pub transfers_in: Vec<(OperationId, Slot)>,
     /// The outcomes of operations that began up to this slot are no longer known.
-    pub forgotten_gains: Slot,
+    pub transfers_pruned_through: Slot,
 }
 
-codec_struct!(Recovered { group, at, log_time, survivors, condemned, gained, forgotten_gains });
+codec_struct!(RecoveryRecord { group, at, log_time, survivors, fenced, transfers_in, transfers_pruned_through });
 
 /// A range transfer, with the versions that the source group must have.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Takeover {
+pub struct RangeTransfer {
     /// The source group.
-    pub loser: GroupId,
+    pub source: GroupId,
     /// The range that moves.
     pub moving: KeyRange,
     /// True if the whole range of the source moves, which ends that group.
@@ -169,7 +173,7 @@ pub struct Takeover {
     pub operations: OperationCounter,
 }
 
-codec_struct!(Takeover { loser, moving, merge, range_version, configuration_version, operations });
+codec_struct!(RangeTransfer { source, moving, merge, range_version, configuration_version, operations });
 
 /// Body of a `TransferBegin` entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -179,12 +183,12 @@ pub struct Begin {
     /// The configuration version that the coordinator must have.
     pub configuration_version: ConfigurationVersion,
     /// The description of the transfer.
-    pub takeover: Takeover,
+    pub transfer: RangeTransfer,
     /// The source's link, for addressing messages.
-    pub loser: Link,
+    pub source: Link,
 }
 
-codec_struct!(Begin { range_version, configuration_version, takeover, loser });
+codec_struct!(Begin { range_version, configuration_version, transfer, source });
 
 /// Body of a `TransferPrepare` entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -192,22 +196,22 @@ pub struct Prepare {
     /// The operation's id.
     pub operation: OperationId,
     /// The description of the transfer.
-    pub takeover: Takeover,
+    pub transfer: RangeTransfer,
     /// The target's link, which cannot change while the operation is pending.
-    pub gainer: Link,
+    pub target: Link,
 }
 
-codec_struct!(Prepare { operation, takeover, gainer });
+codec_struct!(Prepare { operation, transfer, target });
 
 /// The content of a yes vote: the metadata of the moving range at its seal.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Surrender {
+pub struct SealedRange {
     /// The slot of the seal.
     pub seal: Slot,
     /// The source's revision: the version of its last write.
-    pub stamp: Version,
+    pub revision: Version,
     /// The highest revision that an evicted lane of the source could have used.
-    pub forgotten: Version,
+    pub evicted_revision: Version,
     /// The source's log time.
     pub log_time: LogTime,
     /// The source's feature level.
@@ -226,10 +230,10 @@ pub struct Surrender {
     pub lanes: Bytes,
 }
 
-codec_struct!(Surrender {
+codec_struct!(SealedRange {
     seal,
-    stamp,
-    forgotten,
+    revision,
+    evicted_revision,
     log_time,
     feature_level,
     keys,
@@ -246,7 +250,7 @@ pub struct Decide {
     /// The operation's id.
     pub operation: OperationId,
     /// The source's yes vote for a commit; `None` for an abort.
-    pub commit: Option<Surrender>,
+    pub commit: Option<SealedRange>,
 }
 
 codec_struct!(Decide { operation, commit });
@@ -267,30 +271,30 @@ codec_struct!(Resolve { operation, committed });
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Pending {
     /// The group is the target, and coordinates the transfer.
-    Gains {
+    Target {
         /// The operation's id.
         operation: OperationId,
         /// The description of the transfer.
-        takeover: Takeover,
+        transfer: RangeTransfer,
         /// The source's link, for addressing messages.
-        loser: Link,
+        source: Link,
     },
     /// The group is the source. It has sealed the range and voted yes.
-    Loses {
+    Source {
         /// The operation's id.
         operation: OperationId,
         /// The description of the transfer.
-        takeover: Takeover,
+        transfer: RangeTransfer,
         /// The target's link.
-        gainer: Link,
+        target: Link,
         /// The content of the yes vote.
-        surrender: Surrender,
+        sealed_range: SealedRange,
     },
 }
 
 codec_enum!(Pending {
-    1 => Gains { operation, takeover, loser },
-    2 => Loses { operation, takeover, gainer, surrender },
+    1 => Target { operation, transfer, source },
+    2 => Source { operation, transfer, target, sealed_range },
 });
 
 impl Pending {
@@ -298,15 +302,15 @@ impl Pending {
     #[must_use]
     pub fn operation(&self) -> OperationId {
         match self {
-            Self::Gains { operation, .. } | Self::Loses { operation, .. } => *operation,
+            Self::Target { operation, .. } | Self::Source { operation, .. } => *operation,
         }
     }
 
     /// Returns the description of the transfer.
     #[must_use]
-    pub fn takeover(&self) -> &Takeover {
+    pub fn transfer(&self) -> &RangeTransfer {
         match self {
-            Self::Gains { takeover, .. } | Self::Loses { takeover, .. } => takeover,
+            Self::Target { transfer, .. } | Self::Source { transfer, .. } => transfer,
         }
     }
 
@@ -314,8 +318,8 @@ impl Pending {
     #[must_use]
     pub fn seal(&self) -> Option<Slot> {
         match self {
-            Self::Gains { .. } => None,
-            Self::Loses { surrender, .. } => Some(surrender.seal),
+            Self::Target { .. } => None,
+            Self::Source { sealed_range, .. } => Some(sealed_range.seal),
         }
     }
 
@@ -323,8 +327,8 @@ impl Pending {
     #[must_use]
     pub fn sealed(&self) -> Option<&KeyRange> {
         match self {
-            Self::Gains { .. } => None,
-            Self::Loses { takeover, .. } => Some(&takeover.moving),
+            Self::Target { .. } => None,
+            Self::Source { transfer, .. } => Some(&transfer.moving),
         }
     }
 }
@@ -332,53 +336,53 @@ impl Pending {
 /// An applied incoming transfer. Until the store is flushed, a crash makes the node repeat the import from its local
 /// source replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Gain {
+pub struct Import {
     /// The operation's id.
     pub operation: OperationId,
     /// The slot of the commit.
     pub at: Slot,
     /// The source group.
-    pub loser: GroupId,
+    pub source: GroupId,
     /// The slot of the seal in the source's log.
     pub seal: Slot,
 }
 
-codec_struct!(Gain { operation, at, loser, seal });
+codec_struct!(Import { operation, at, source, seal });
 
 /// An item in the outbox: work that remains after a decision.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Obligation {
+pub enum OutboxItem {
     /// The outcome must be delivered to the source group.
-    Tell {
+    Deliver {
         /// The operation's id.
         operation: OperationId,
         /// The source's link. Its members cannot change before it learns the outcome.
-        loser: Link,
+        source: Link,
         /// The slot of the commit; `None` for an abort.
         committed: Option<Slot>,
     },
     /// The merged source must be tombstoned once every voter has imported its data.
-    Bury {
+    Tombstone {
         /// The operation's id.
         operation: OperationId,
         /// The group that was merged.
-        loser: GroupId,
+        source: GroupId,
         /// The slot of the merge.
         at: Slot,
     },
 }
 
-codec_enum!(Obligation {
-    1 => Tell { operation, loser, committed },
-    2 => Bury { operation, loser, at },
+codec_enum!(OutboxItem {
+    1 => Deliver { operation, source, committed },
+    2 => Tombstone { operation, source, at },
 });
 
-impl Obligation {
+impl OutboxItem {
     /// Returns the operation's id.
     #[must_use]
     pub fn operation(&self) -> OperationId {
         match self {
-            Self::Tell { operation, .. } | Self::Bury { operation, .. } => *operation,
+            Self::Deliver { operation, .. } | Self::Tombstone { operation, .. } => *operation,
         }
     }
 
@@ -387,8 +391,8 @@ impl Obligation {
     #[must_use]
     pub const fn is_inherited(&self) -> bool {
         match self {
-            Self::Tell { .. } => true,
-            Self::Bury { .. } => false,
+            Self::Deliver { .. } => true,
+            Self::Tombstone { .. } => false,
         }
     }
 }

@@ -24,47 +24,47 @@ use crate::time::Instant;
 use crate::types::{ConfigurationVersion, GroupId, NodeId, RangeVersion};
 
 /// The longest retransmission interval, as a multiple of [`crate::Config::group_resend`].
-const MOST_ROUNDS: u32 = 32;
+const MAX_ROUNDS: u32 = 32;
 
 /// The retransmission interval, in the same unit, from which routing hints are used to find a silent neighbour.
 const SEEK_ROUNDS: u32 = 8;
 
 /// A link update: the recipient, and the sender's range and configuration versions.
-type Told = (GroupId, RangeVersion, ConfigurationVersion);
+type LinkUpdate = (GroupId, RangeVersion, ConfigurationVersion);
 
 /// The progress of link updates. A new leader sends them again.
 #[derive(Debug, Default)]
-pub(crate) struct Telling {
+pub(crate) struct LinkUpdates {
     /// The update that the predecessor and the successor should have. `known` holds the acknowledged updates.
-    wanted: [Option<Told>; 2],
-    known: [Option<Told>; 2],
+    wanted: [Option<LinkUpdate>; 2],
+    known: [Option<LinkUpdate>; 2],
     /// The members of this group that each neighbour has acknowledged.
     reached: [Vec<NodeId>; 2],
-    again_at: Instant,
+    resend_at: Instant,
     rounds: u32,
 }
 
-impl Telling {
-    fn owes(&self) -> bool {
+impl LinkUpdates {
+    fn is_pending(&self) -> bool {
         self.wanted.iter().zip(&self.known).any(|(wanted, known)| wanted.is_some() && wanted != known)
     }
 
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.owes().then_some(self.again_at)
+        self.is_pending().then_some(self.resend_at)
     }
 
     /// Returns true if a neighbour has been silent for so long that routing hints should be tried.
     pub(crate) fn seeks_neighbour(&self) -> bool {
-        self.owes() && self.rounds >= SEEK_ROUNDS
+        self.is_pending() && self.rounds >= SEEK_ROUNDS
     }
 
     pub(crate) fn is_due(&self, now: Instant) -> bool {
-        self.owes() && now >= self.again_at
+        self.is_pending() && now >= self.resend_at
     }
 }
 
 /// Returns the updates that the predecessor and the successor should have.
-fn wanted(state: &GroupState) -> [Option<Told>; 2] {
+fn wanted(state: &GroupState) -> [Option<LinkUpdate>; 2] {
     let (range, configuration) = (state.range_version, state.configuration.version);
     let neighbours = [&state.links.predecessor, &state.links.successor];
     neighbours.map(|link| (link.group != state.group).then_some((link.group, range, configuration)))
@@ -73,69 +73,69 @@ fn wanted(state: &GroupState) -> [Option<Told>; 2] {
 impl Leading<'_> {
     /// Returns true if both neighbours have acknowledged the current link. A sealed neighbour acknowledges it only
     /// after learning its operation's outcome.
-    fn is_known_around(&self, state: &GroupState) -> bool {
-        let known = &self.leader.operations.telling.known;
+    fn is_known_to_neighbours(&self, state: &GroupState) -> bool {
+        let known = &self.leader.operations.link_updates.known;
         wanted(state).iter().zip(known).all(|(wanted, known)| wanted.is_none() || wanted == known)
     }
 
     /// Returns the reason why a recovered group must not split or be merged yet. Only this group can answer a sealed
     /// neighbour's query about the lost group, so it must stay adjacent.
     pub(crate) fn awaited_by_neighbour(&self, state: &GroupState) -> Option<&'static str> {
-        let awaited = !state.recovered.is_empty() && !self.is_known_around(state);
+        let awaited = !state.recovered.is_empty() && !self.is_known_to_neighbours(state);
         awaited.then_some("the group was recovered, and a neighbour has not confirmed yet")
     }
 
     /// Returns true if each neighbour knows at least one member of `next`, and so could still reach the group.
     pub(crate) fn is_reachable_with(&self, next: &Configuration) -> bool {
-        let telling = &self.leader.operations.telling;
-        telling
+        let updates = &self.leader.operations.link_updates;
+        updates
             .wanted
             .iter()
-            .zip(&telling.reached)
+            .zip(&updates.reached)
             .all(|(wanted, reached)| wanted.is_none() || reached.iter().any(|node| next.member(*node).is_some()))
     }
 
     /// Sends the current link to the neighbours that have not acknowledged it, with exponential backoff.
-    pub(crate) fn tell_neighbours(&mut self, state: &GroupState, cx: &mut Context<'_>) {
+    pub(crate) fn send_link_updates(&mut self, state: &GroupState, cx: &mut Context<'_>) {
         let now = cx.now.instant;
         let neighbours = [&state.links.predecessor, &state.links.successor];
         let wanted = wanted(state);
-        let telling = &mut self.leader.operations.telling;
-        if telling.wanted != wanted {
-            telling.wanted = wanted;
-            telling.rounds = 0;
-            telling.again_at = now;
+        let updates = &mut self.leader.operations.link_updates;
+        if updates.wanted != wanted {
+            updates.wanted = wanted;
+            updates.rounds = 0;
+            updates.resend_at = now;
         }
-        if !telling.is_due(now) {
+        if !updates.is_due(now) {
             return;
         }
-        telling.rounds = (telling.rounds * 2).clamp(1, MOST_ROUNDS);
-        telling.again_at = now.after(cx.config.group_resend * telling.rounds);
-        let known = telling.known;
+        updates.rounds = (updates.rounds * 2).clamp(1, MAX_ROUNDS);
+        updates.resend_at = now.after(cx.config.group_resend * updates.rounds);
+        let known = updates.known;
         let same = wanted[0] == wanted[1];
         for (index, link) in neighbours.into_iter().enumerate() {
             let twice = same && index == 1;
             if wanted[index].is_some() && wanted[index] != known[index] && !twice {
-                self.tell_group(link, &GroupMessage::Neighbour { link: state.link() }, cx);
+                self.send_to_group(link, &GroupMessage::Neighbour { link: state.link() }, cx);
             }
         }
     }
 
     /// Sends this group's link to possible neighbours from routing hints, if the hints are newer than its links.
-    pub(crate) fn on_found(&mut self, links: &[Link], cx: &mut Context<'_>) {
-        self.hint_at_losers(links);
+    pub(crate) fn on_routing_hints(&mut self, links: &[Link], cx: &mut Context<'_>) {
+        self.add_source_hints(links);
         let Some(state) = self
             .state
             .report
             .as_ref()
             .map(|report| &report.state)
-            .filter(|_| self.leader.operations.telling.seeks_neighbour())
+            .filter(|_| self.leader.operations.link_updates.seeks_neighbour())
         else {
             return;
         };
         let own = GroupMessage::Neighbour { link: state.link() };
-        for link in links.iter().filter(|link| state.is_news(link, false) || state.is_news(link, true)) {
-            self.tell_group(link, &own, cx);
+        for link in links.iter().filter(|link| state.is_link_update(link, false) || state.is_link_update(link, true)) {
+            self.send_to_group(link, &own, cx);
         }
     }
 
@@ -143,42 +143,42 @@ impl Leading<'_> {
     pub(crate) fn on_neighbour(&mut self, node: NodeId, link: Link, cx: &mut Context<'_>) {
         let Some(state) = self.state.report.as_ref().map(|report| report.state.clone()) else { return };
         let ends = state.pending.as_ref().is_some_and(|pending| pending.sealed().is_some());
-        let news = state.is_news(&link, false) || state.is_news(&link, true);
+        let news = state.is_link_update(&link, false) || state.is_link_update(&link, true);
         let sides = [&state.links.predecessor, &state.links.successor];
         let adjacent = link.range.start == state.range.end || link.range.end == state.range.start;
         // A link that is not new is either already stored or superseded.
         let old = sides.iter().any(|known| known.group == link.group && !is_newer(&link, known));
         let known = (!ends && !news && (adjacent || old)).or_bug(Bug::LinkAcknowledgedUnread, || true);
         if news && !ends {
-            self.take_link(link.clone());
+            self.propose_link(link.clone());
         }
         let (group, own) = (link.group, state.link());
-        self.state.tell_node(node, None, group, GroupMessage::Heard { of: link, known, link: own }, cx);
+        self.state.send_to_node(node, None, group, GroupMessage::NeighbourAck { of: link, known, link: own }, cx);
     }
 
     /// Handles a neighbour's reply to a link update.
-    pub(crate) fn on_heard(&mut self, of: &Link, known: bool, link: Link) {
+    pub(crate) fn on_neighbour_ack(&mut self, of: &Link, known: bool, link: Link) {
         let Some(state) = self.state.report.as_ref().map(|report| report.state.clone()) else { return };
         let current = state.link();
         if known && *of == current {
             let told = (link.group, current.range_version, current.configuration_version);
-            let telling = &mut self.leader.operations.telling;
-            for side in 0..telling.known.len() {
-                if telling.wanted[side] == Some(told) {
-                    telling.known[side] = Some(told);
-                    telling.reached[side] = current.members.iter().map(|member| member.node).collect();
+            let updates = &mut self.leader.operations.link_updates;
+            for side in 0..updates.known.len() {
+                if updates.wanted[side] == Some(told) {
+                    updates.known[side] = Some(told);
+                    updates.reached[side] = current.members.iter().map(|member| member.node).collect();
                 }
             }
         }
-        if state.is_news(&link, false) || state.is_news(&link, true) {
-            self.take_link(link);
+        if state.is_link_update(&link, false) || state.is_link_update(&link, true) {
+            self.propose_link(link);
         }
     }
 
-    fn take_link(&mut self, link: Link) {
-        if self.under_way(EntryKind::Links) {
+    fn propose_link(&mut self, link: Link) {
+        if self.is_in_flight(EntryKind::Links) {
             return;
         }
-        self.leader.propose_own(EntryKind::Links, vec![link].to_bytes());
+        self.leader.queue_internal(EntryKind::Links, vec![link].to_bytes());
     }
 }

@@ -4,7 +4,7 @@
 //! it. Messages may be lost, duplicated and delayed, so each is self-contained and is checked against the applied
 //! state.
 
-use super::{OperationId, Prepare, Surrender};
+use super::{OperationId, Prepare, SealedRange};
 use crate::group::{Configuration, Descriptor, Link};
 use crate::policy::GroupLoad;
 use crate::types::{GroupId, NodeId, OperationCounter, RangeVersion, Slot};
@@ -30,7 +30,7 @@ pub enum Vote {
     /// The source has sealed the range.
     Yes {
         /// The metadata of the sealed range.
-        surrender: Surrender,
+        sealed_range: SealedRange,
     },
     /// The source is busy, or its versions have changed.
     No {
@@ -39,11 +39,11 @@ pub enum Vote {
     },
 }
 
-codec_enum!(Vote { 1 => Yes { surrender }, 2 => No { reason } });
+codec_enum!(Vote { 1 => Yes { sealed_range }, 2 => No { reason } });
 
 /// The status of a range transfer at its coordinator.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Standing {
+pub enum TransferStatus {
     /// The outcome is not available yet.
     Undecided,
     /// The transfer was committed.
@@ -55,7 +55,7 @@ pub enum Standing {
     Aborted,
 }
 
-codec_enum!(Standing { 1 => Undecided, 2 => Committed { at }, 3 => Aborted });
+codec_enum!(TransferStatus { 1 => Undecided, 2 => Committed { at }, 3 => Aborted });
 
 /// A message between the leaders of two groups.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -105,16 +105,16 @@ pub enum GroupMessage {
         operation: OperationId,
     },
     /// Asks the coordinator for the outcome of an operation.
-    Ask {
+    QueryOutcome {
         /// The operation's id.
         operation: OperationId,
     },
     /// The coordinator's reply to an outcome query.
-    Answer {
+    OutcomeReply {
         /// The operation's id.
         operation: OperationId,
         /// The operation's status.
-        standing: Standing,
+        status: TransferStatus,
     },
     /// Sends a link update to a ring neighbour.
     Neighbour {
@@ -127,7 +127,7 @@ pub enum GroupMessage {
         configuration: Configuration,
     },
     /// The reply to [`GroupMessage::Neighbour`].
-    Heard {
+    NeighbourAck {
         /// The link that was received.
         of: Link,
         /// True if that link or a newer one is applied; false if the sender must retry.
@@ -136,7 +136,7 @@ pub enum GroupMessage {
         link: Link,
     },
     /// Requests a group's load and one of its far links ([`super::neighbour_probes`]).
-    Look {
+    Probe {
         /// The level of the requested far link.
         level: u8,
         /// The sender's range version, to which its load refers.
@@ -145,7 +145,7 @@ pub enum GroupMessage {
         load: Option<GroupLoad>,
     },
     /// The reply to a probe. All its fields are hints.
-    Seen {
+    ProbeReply {
         /// The requested level.
         level: u8,
         /// The replying group.
@@ -165,36 +165,36 @@ codec_enum!(GroupMessage {
     5 => Voted { operation, vote },
     6 => Resolve { operation, committed },
     7 => Resolved { operation },
-    8 => Ask { operation },
-    9 => Answer { operation, standing },
+    8 => QueryOutcome { operation },
+    9 => OutcomeReply { operation, status },
     10 => Neighbour { link },
-    11 => Heard { of, known, link },
+    11 => NeighbourAck { of, known, link },
     12 => Moved { configuration },
-    13 => Look { level, range_version, load },
-    14 => Seen { level, own, link, load },
+    13 => Probe { level, range_version, load },
+    14 => ProbeReply { level, own, link, load },
 });
 
 impl GroupMessage {
     /// Returns true for a request that a non-leader answers with `Moved`. Replies are never redirected, because two
     /// nodes could then redirect each other endlessly.
     #[must_use]
-    pub fn asks(&self) -> bool {
+    pub fn is_redirectable(&self) -> bool {
         match self {
             Self::Inspect
             | Self::Align { .. }
             | Self::Prepare { .. }
             | Self::Resolve { .. }
-            | Self::Ask { .. }
+            | Self::QueryOutcome { .. }
             | Self::Neighbour { .. } => true,
             Self::Inspected { .. }
             | Self::Voted { .. }
             | Self::Resolved { .. }
-            | Self::Answer { .. }
-            | Self::Heard { .. }
+            | Self::OutcomeReply { .. }
+            | Self::NeighbourAck { .. }
             | Self::Moved { .. }
             // A probe has its own retry, which goes to all members.
-            | Self::Look { .. }
-            | Self::Seen { .. } => false,
+            | Self::Probe { .. }
+            | Self::ProbeReply { .. } => false,
         }
     }
 }

@@ -6,7 +6,7 @@
 //!   | <--- ProbeReply(i, self, link at i, load) - |  the link becomes the sender's link at level i + 1
 //! ```
 //!
-//! In every [`crate::Config::look_around`] interval, a leader probes its successor. If far links are enabled, it also
+//! In every [`crate::Config::probe_neighbours`] interval, a leader probes its successor. If far links are enabled, it also
 //! probes one further level, round-robin ([`FarLinks`]). A probe goes to the last known leader, and is retried once to
 //! all members. After that the link is dropped, unless it is the successor, which is part of the replicated state.
 //!
@@ -18,58 +18,58 @@ use crate::group::{Descriptor, GroupState, Link};
 use crate::paxos::leader::{Activity, Leading};
 use crate::policy::GroupLoad;
 use crate::replica::{Context, Replica};
-use crate::ring::routing::{FarLinks, Question};
+use crate::ring::routing::{FarLinks, LinkQuery};
 use crate::time::{Instant, nanos};
 use crate::types::{GroupId, NodeId, RangeVersion};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The number of probe intervals for which a load report stays valid.
-const MOST_TURNS: u32 = 4;
+const LOAD_VALID_INTERVALS: u32 = 4;
 
 /// The number of phases over which a node spreads its probes. Groups in the same phase share a batch.
-const PARTS: u64 = 16;
+const PHASES: u64 = 16;
 
 /// The number of link levels that probes of the successor alone can maintain.
 const NEAR_LEVELS: usize = 2;
 
 /// A node's settings and counters for neighbour probes.
 #[derive(Debug, Default)]
-pub(crate) struct Looking {
+pub(crate) struct Probing {
     /// True if leaders also probe beyond their successor.
     pub(crate) far: bool,
-    pub(crate) looked: Looked,
+    pub(crate) counts: ProbeCounts,
 }
 
 /// The counters of neighbour probes since the process started.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Looked {
+pub struct ProbeCounts {
     /// The number of probes sent.
-    pub asked: u64,
+    pub sent: u64,
     /// The number of probes without a reply within one interval.
     pub unanswered: u64,
 }
 
 /// A neighbour's load report.
 #[derive(Clone, Copy, Debug)]
-struct Heard {
+struct LoadReport {
     load: GroupLoad,
     group: GroupId,
     range_version: RangeVersion,
     at: Instant,
 }
 
-impl Heard {
+impl LoadReport {
     /// Returns the load if the report is recent and matches the current link.
     fn current(&self, link: &Link, now: Instant, turn: Duration) -> Option<GroupLoad> {
         let same = self.group == link.group && self.range_version == link.range_version;
-        (same && now.since(self.at) <= turn * MOST_TURNS).then_some(self.load)
+        (same && now.since(self.at) <= turn * LOAD_VALID_INTERVALS).then_some(self.load)
     }
 }
 
 /// An unanswered probe of a far link.
 #[derive(Clone, Copy, Debug)]
-struct Open {
+struct OpenProbe {
     group: GroupId,
     level: usize,
     /// True if the probe was sent to all members.
@@ -78,23 +78,23 @@ struct Open {
 
 /// The probe state of one leader.
 #[derive(Debug, Default)]
-pub(crate) struct Surroundings {
+pub(crate) struct NeighbourProbes {
     links: FarLinks,
     /// The successor that has not answered yet.
     near: Option<GroupId>,
-    further: Option<Open>,
+    further: Option<OpenProbe>,
     load: Option<GroupLoad>,
     /// The load reports of the predecessor and the successor.
-    heard: [Option<Heard>; 2],
+    loads: [Option<LoadReport>; 2],
     /// True if the ring has other groups.
-    beside_others: bool,
+    has_neighbours: bool,
     /// The time of the next probe; `None` until the barrier is applied.
-    again_at: Option<Instant>,
+    probe_at: Option<Instant>,
 }
 
-impl Surroundings {
+impl NeighbourProbes {
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.again_at.filter(|_| self.beside_others)
+        self.probe_at.filter(|_| self.has_neighbours)
     }
 
     pub(crate) fn note_load(&mut self, load: GroupLoad) {
@@ -111,50 +111,50 @@ impl Surroundings {
     }
 
     /// Returns this interval's probes, each with a flag that is true if it goes to all members.
-    fn questions(&mut self, looking: &mut Looking) -> Vec<(Question, bool)> {
+    fn next_probes(&mut self, probing: &mut Probing) -> Vec<(LinkQuery, bool)> {
         let mut questions = Vec::new();
         if let Some(successor) = self.links.level(0).cloned() {
             let silent = self.near.replace(successor.group) == Some(successor.group);
-            looking.looked.unanswered += u64::from(silent);
-            questions.push((Question { ask: successor, level: 0 }, silent));
+            probing.counts.unanswered += u64::from(silent);
+            questions.push((LinkQuery { target: successor, level: 0 }, silent));
         }
-        if looking.far {
-            questions.extend(self.further_question(looking));
+        if probing.far {
+            questions.extend(self.next_far_probe(probing));
         } else {
             self.further = None;
             // Links that are no longer probed would become stale.
             self.links.truncate(NEAR_LEVELS);
         }
-        looking.looked.asked += questions.len() as u64;
+        probing.counts.sent += questions.len() as u64;
         questions
     }
 
     /// Returns a retry of the unanswered far probe, or else the probe of the next level.
-    fn further_question(&mut self, looking: &mut Looking) -> Option<(Question, bool)> {
+    fn next_far_probe(&mut self, probing: &mut Probing) -> Option<(LinkQuery, bool)> {
         if let Some(open) = self.further.take() {
-            looking.looked.unanswered += 1;
-            let ask = self.links.level(open.level).filter(|link| link.group == open.group && !open.to_all).cloned();
-            if let Some(ask) = ask {
-                self.further = Some(Open { to_all: true, ..open });
-                return Some((Question { ask, level: open.level }, true));
+            probing.counts.unanswered += 1;
+            let target = self.links.level(open.level).filter(|link| link.group == open.group && !open.to_all).cloned();
+            if let Some(target) = target {
+                self.further = Some(OpenProbe { to_all: true, ..open });
+                return Some((LinkQuery { target, level: open.level }, true));
             }
             if open.to_all {
                 self.links.forget(open.group);
             }
         }
         // Skip level 0, because the successor is probed in every interval anyway.
-        let question = self.links.question().filter(|question| question.level > 0)?;
-        self.further = Some(Open { group: question.ask.group, level: question.level, to_all: false });
+        let question = self.links.next_query().filter(|question| question.level > 0)?;
+        self.further = Some(OpenProbe { group: question.target.group, level: question.level, to_all: false });
         Some((question, false))
     }
 
     /// Records a group's load if the group is a neighbour.
-    fn hear(&mut self, state: &GroupState, from: (GroupId, RangeVersion), load: Option<GroupLoad>, at: Instant) {
+    fn record_load(&mut self, state: &GroupState, from: (GroupId, RangeVersion), load: Option<GroupLoad>, at: Instant) {
         let Some(load) = load else { return };
         let (group, range_version) = from;
-        for (link, heard) in [&state.links.predecessor, &state.links.successor].into_iter().zip(&mut self.heard) {
+        for (link, heard) in [&state.links.predecessor, &state.links.successor].into_iter().zip(&mut self.loads) {
             if link.group == group {
-                *heard = Some(Heard { load, group, range_version, at });
+                *heard = Some(LoadReport { load, group, range_version, at });
             }
         }
     }
@@ -167,10 +167,10 @@ impl Surroundings {
 }
 
 /// Returns the time of a group's next probe. The phase depends on the group id, to spread a node's probes.
-fn next_turn(now: Instant, group: GroupId, every: Duration) -> Instant {
-    let part = (nanos(every) / PARTS).max(1);
+fn next_probe_time(now: Instant, group: GroupId, every: Duration) -> Instant {
+    let part = (nanos(every) / PHASES).max(1);
     let (here, own) = (now.0 / part, group.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 60);
-    let ahead = (own + PARTS - here % PARTS - 1) % PARTS + 1;
+    let ahead = (own + PHASES - here % PHASES - 1) % PHASES + 1;
     Instant(here.saturating_add(ahead).saturating_mul(part))
 }
 
@@ -179,46 +179,46 @@ impl Replica {
     pub(crate) fn neighbour_loads(&self, now: Instant, turn: Duration) -> [Option<GroupLoad>; 2] {
         let (Some(report), Some(leader)) = (&self.state.report, self.as_leader()) else { return [None; 2] };
         let links = [&report.state.links.predecessor, &report.state.links.successor];
-        let mut heard = leader.operations.surroundings.heard.into_iter();
+        let mut heard = leader.operations.probes.loads.into_iter();
         links.map(|link| heard.next().flatten()?.current(link, now, turn))
     }
 }
 
 impl Leading<'_> {
     /// Sends the probes that are due.
-    pub(crate) fn look_around(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn probe_neighbours(&mut self, cx: &mut Context<'_>) {
         let (now, group) = (cx.now.instant, self.state.name.group);
-        let surroundings = &self.leader.operations.surroundings;
-        if surroundings.again_at.is_some_and(|at| now < at) || self.is_busy_with(Activity::PAUSING) {
+        let probes = &self.leader.operations.probes;
+        if probes.probe_at.is_some_and(|at| now < at) || self.is_busy_with(Activity::PAUSING) {
             return;
         }
         let Some(report) = &self.state.report else { return };
         let state = &report.state;
-        let surroundings = &mut self.leader.operations.surroundings;
-        let first = surroundings.again_at.replace(next_turn(now, group, cx.config.look_around)).is_none();
-        surroundings.set_successor(state);
-        surroundings.beside_others = state.links.successor.group != group;
-        if first || !surroundings.beside_others {
+        let probes = &mut self.leader.operations.probes;
+        let first = probes.probe_at.replace(next_probe_time(now, group, cx.config.probe_interval)).is_none();
+        probes.set_successor(state);
+        probes.has_neighbours = state.links.successor.group != group;
+        if first || !probes.has_neighbours {
             return;
         }
-        let (range_version, load) = (state.range_version, surroundings.load);
-        for (question, to_all) in surroundings.questions(cx.looking) {
+        let (range_version, load) = (state.range_version, probes.load);
+        for (question, to_all) in probes.next_probes(cx.probing) {
             let level = u8::try_from(question.level).unwrap_or(u8::MAX);
-            self.ask_ahead(&question.ask, to_all, GroupMessage::Look { level, range_version, load }, cx);
+            self.send_probe(&question.target, to_all, GroupMessage::Probe { level, range_version, load }, cx);
         }
     }
 
     /// Sends a probe to another group's leader if known, and otherwise to all its members.
-    fn ask_ahead(&self, whom: &Descriptor, to_all: bool, message: GroupMessage, cx: &mut Context<'_>) {
-        let leader = whom.leader.filter(|_| !to_all).and_then(|node| whom.configuration.member(node));
+    fn send_probe(&self, group: &Descriptor, to_all: bool, message: GroupMessage, cx: &mut Context<'_>) {
+        let leader = group.leader.filter(|_| !to_all).and_then(|node| group.configuration.member(node));
         match leader {
-            Some(to) => self.state.tell_node(to.node, Some(to.address.clone()), whom.group, message, cx),
-            None => self.tell_group(&whom.link(), &message, cx),
+            Some(to) => self.state.send_to_node(to.node, Some(to.address.clone()), group.group, message, cx),
+            None => self.send_to_group(&group.link(), &message, cx),
         }
     }
 
     /// Answers another group's probe.
-    pub(crate) fn on_look(
+    pub(crate) fn on_probe(
         &mut self,
         node: NodeId,
         from: GroupId,
@@ -228,20 +228,20 @@ impl Leading<'_> {
     ) {
         let Some(report) = &self.state.report else { return };
         let state = &report.state;
-        let surroundings = &mut self.leader.operations.surroundings;
-        surroundings.hear(state, (from, range_version), load, cx.now.instant);
-        surroundings.set_successor(state);
-        let seen = GroupMessage::Seen {
+        let probes = &mut self.leader.operations.probes;
+        probes.record_load(state, (from, range_version), load, cx.now.instant);
+        probes.set_successor(state);
+        let seen = GroupMessage::ProbeReply {
             level: u8::try_from(level).unwrap_or(u8::MAX),
             own: state.descriptor(Some(self.state.name.node), self.leader.ballot),
-            link: surroundings.links.level(level).map(|link| Descriptor::clone(link)),
-            load: surroundings.load,
+            link: probes.links.level(level).map(|link| Descriptor::clone(link)),
+            load: probes.load,
         };
-        self.state.tell_node(node, None, from, seen, cx);
+        self.state.send_to_node(node, None, from, seen, cx);
     }
 
     /// Updates the loads and far links from a probe reply.
-    pub(crate) fn on_seen(
+    pub(crate) fn on_probe_reply(
         &mut self,
         level: usize,
         own: &Descriptor,
@@ -250,12 +250,12 @@ impl Leading<'_> {
         cx: &Context<'_>,
     ) {
         let Some(report) = &self.state.report else { return };
-        let surroundings = &mut self.leader.operations.surroundings;
+        let probes = &mut self.leader.operations.probes;
         // An unsolicited or late reply may be stale.
-        if surroundings.is_answered(own.group, level) {
-            surroundings.hear(&report.state, (own.group, own.range_version), load, cx.now.instant);
-            surroundings.links.heard(level, own);
-            surroundings.links.answered(report.state.group, &report.state.range, level, link.map(Arc::new));
+        if probes.is_answered(own.group, level) {
+            probes.record_load(&report.state, (own.group, own.range_version), load, cx.now.instant);
+            probes.links.update(level, own);
+            probes.links.on_reply(report.state.group, &report.state.range, level, link.map(Arc::new));
         }
     }
 }

@@ -1,8 +1,8 @@
 //! The participant of a range transfer's two-phase commit: the source group's leader votes and applies the outcome.
 //! This file also dispatches all messages between groups.
 
-use super::messages::{GroupMessage, Standing, Vote};
-use super::{OperationId, Pending, Prepare, Resolve, Surrender};
+use super::messages::{GroupMessage, TransferStatus, Vote};
+use super::{OperationId, Pending, Prepare, Resolve, SealedRange};
 use crate::codec::Encode;
 use crate::entry::EntryKind;
 use crate::group::{GroupState, Link};
@@ -40,53 +40,55 @@ impl Leading<'_> {
                 self.on_resolve(node, operation, committed, cx);
             }
             GroupMessage::Resolved { operation } => self.on_resolved(operation),
-            GroupMessage::Ask { operation } => self.on_ask(node, from, operation, cx),
-            GroupMessage::Answer { operation, standing } if operation.coordinator == from => match standing {
-                Standing::Undecided => {}
-                Standing::Committed { at } => self.on_resolve(node, operation, Some(at), cx),
-                Standing::Aborted => self.on_resolve(node, operation, None, cx),
+            GroupMessage::QueryOutcome { operation } => self.on_query_outcome(node, from, operation, cx),
+            GroupMessage::OutcomeReply { operation, status } if operation.coordinator == from => match status {
+                TransferStatus::Undecided => {}
+                TransferStatus::Committed { at } => self.on_resolve(node, operation, Some(at), cx),
+                TransferStatus::Aborted => self.on_resolve(node, operation, None, cx),
             },
             GroupMessage::Neighbour { link } if link.group == from => self.on_neighbour(node, link, cx),
-            GroupMessage::Heard { of, known, link } if link.group == from => self.on_heard(&of, known, link),
-            GroupMessage::Moved { configuration } => self.on_moved(from, configuration),
-            GroupMessage::Look { level, range_version, load } => {
-                self.on_look(node, from, usize::from(level), (range_version, load), cx);
+            GroupMessage::NeighbourAck { of, known, link } if link.group == from => {
+                self.on_neighbour_ack(&of, known, link)
             }
-            GroupMessage::Seen { level, own, link, load } if own.group == from => {
-                self.on_seen(usize::from(level), &own, link, load, cx);
+            GroupMessage::Moved { configuration } => self.on_moved(from, configuration),
+            GroupMessage::Probe { level, range_version, load } => {
+                self.on_probe(node, from, usize::from(level), (range_version, load), cx);
+            }
+            GroupMessage::ProbeReply { level, own, link, load } if own.group == from => {
+                self.on_probe_reply(usize::from(level), &own, link, load, cx);
             }
             GroupMessage::Inspected { .. }
             | GroupMessage::Align { .. }
             | GroupMessage::Resolve { .. }
-            | GroupMessage::Answer { .. }
+            | GroupMessage::OutcomeReply { .. }
             | GroupMessage::Neighbour { .. }
-            | GroupMessage::Heard { .. }
-            | GroupMessage::Seen { .. } => {}
+            | GroupMessage::NeighbourAck { .. }
+            | GroupMessage::ProbeReply { .. } => {}
         }
     }
 
     /// Adopts the members and leader of the group `by`, which prepares a range transfer from this group.
     fn on_align(&mut self, by: GroupId, members: &[(NodeId, String)], leader: NodeId, cx: &mut Context<'_>) {
-        if self.is_busy_for(by) || self.is_locked() || members.is_empty() {
+        if self.is_busy_for(by) || self.has_pending_operation() || members.is_empty() {
             return;
         }
-        self.give_way("a neighbour's range transfer takes precedence", cx);
+        self.cancel_preparation("a neighbour's range transfer takes precedence", cx);
         self.align(members, leader, cx);
     }
 
     /// Returns true if an activity of this leader takes precedence over a range transfer to the group `target`.
     fn is_busy_for(&self, target: GroupId) -> bool {
-        let own = self.leader.operations.order.as_ref();
+        let own = self.leader.operations.admin_task.as_ref();
         self.is_busy_with(Activity::EXCLUSIVE) || own.is_some_and(|own| !own.yields(self.state.name.group, target))
     }
 
     /// Replies with this group's link, its leader, and whether it is busy.
     fn on_inspect(&mut self, node: NodeId, from: GroupId, cx: &mut Context<'_>) {
         let Some(state) = self.state.report.as_ref().map(|report| report.state.clone()) else { return };
-        let locked = self.is_locked().or_bug(Bug::TwoPendingOperations, || false);
+        let locked = self.has_pending_operation().or_bug(Bug::TwoPendingOperations, || false);
         let busy = self.is_busy_for(from) || locked;
         let (link, operations, leader) = (state.link(), state.operations, self.state.name.node);
-        self.state.tell_node(node, None, from, GroupMessage::Inspected { link, operations, leader, busy }, cx);
+        self.state.send_to_node(node, None, from, GroupMessage::Inspected { link, operations, leader, busy }, cx);
     }
 
     /// Handles a vote request: proposes the seal, repeats an earlier yes, or votes no.
@@ -96,84 +98,85 @@ impl Leading<'_> {
         if operation.coordinator != from {
             return;
         }
-        if let Some(Pending::Loses { operation: held, surrender, .. }) = &state.pending
+        if let Some(Pending::Source { operation: held, sealed_range, .. }) = &state.pending
             && *held == operation
         {
-            let vote = self.vote_yes(surrender, cx);
-            return self.state.tell_node(node, None, from, GroupMessage::Voted { operation, vote }, cx);
+            let vote = self.vote_yes(sealed_range, cx);
+            return self.state.send_to_node(node, None, from, GroupMessage::Voted { operation, vote }, cx);
         }
 
-        if self.under_way(EntryKind::Prepare) {
+        if self.is_in_flight(EntryKind::TransferPrepare) {
             // The seal in flight may belong to this operation. The coordinator retries.
             return;
         }
         // This group's own admin operation is no obstacle until it has proposed an entry.
-        let busy = self.is_busy_with(Activity::EXCLUSIVE) || self.lock_under_way();
-        let ends = prepare.takeover.merge.or_bug(Bug::RecoveredEndsUnknown, || false);
+        let busy = self.is_busy_with(Activity::EXCLUSIVE) || self.is_operation_in_flight();
+        let ends = prepare.transfer.merge.or_bug(Bug::RecoveredEndsUnknown, || false);
         let refusal = if busy {
             Some("the group is busy with another change")
         } else if let Some(why) = self.awaited_by_neighbour(&state).filter(|_| ends) {
             Some(why)
-        } else if prepare.takeover.merge && !self.has_borne_children(&state, cx) {
+        } else if prepare.transfer.merge && !self.majority_has_children(&state, cx) {
             Some("most members have yet to apply the group's last split")
         } else {
             state.prepare_refusal(&prepare)
         };
         if let Some(reason) = refusal {
             let vote = Vote::No { reason: reason.to_owned() };
-            return self.state.tell_node(node, None, from, GroupMessage::Voted { operation, vote }, cx);
+            return self.state.send_to_node(node, None, from, GroupMessage::Voted { operation, vote }, cx);
         }
         self.leader.operations.voting = Some((operation, node));
-        self.leader.propose_own(EntryKind::Prepare, prepare.to_bytes());
+        self.leader.queue_internal(EntryKind::TransferPrepare, prepare.to_bytes());
     }
 
     /// Returns true if a majority has created every child. Otherwise a member could accept the seal without having
     /// applied the split, and a snapshot of the target would then delete the child's data.
-    fn has_borne_children(&self, state: &GroupState, cx: &Context<'_>) -> bool {
+    fn majority_has_children(&self, state: &GroupState, cx: &Context<'_>) -> bool {
         let last = state.children.last().or_bug(Bug::MergedBeforeChild, || None);
-        last.is_none_or(|(_, at)| self.most_have_applied(&state.configuration, *at, cx))
+        last.is_none_or(|(_, at)| self.majority_has_applied(&state.configuration, *at, cx))
     }
 
     /// Returns a yes vote with the current log time, because the TTLs of the moving keys have run on since the seal.
-    fn vote_yes(&self, surrender: &Surrender, cx: &Context<'_>) -> Vote {
+    fn vote_yes(&self, sealed_range: &SealedRange, cx: &Context<'_>) -> Vote {
         let now = self.log_time_now(cx).or_bug(Bug::ClockOfSeal, || None);
-        let log_time = now.unwrap_or(surrender.log_time);
-        Vote::Yes { surrender: Surrender { log_time, ..surrender.clone() } }
+        let log_time = now.unwrap_or(sealed_range.log_time);
+        Vote::Yes { sealed_range: SealedRange { log_time, ..sealed_range.clone() } }
     }
 
     /// Sends the vote once the `TransferPrepare` entry is applied.
     pub(crate) fn answer_prepared(&mut self, state: &GroupState, cx: &mut Context<'_>) {
-        if self.under_way(EntryKind::Prepare) {
+        if self.is_in_flight(EntryKind::TransferPrepare) {
             return;
         }
         let Some((operation, node)) = self.leader.operations.voting.take() else { return };
         let vote = match &state.pending {
-            Some(Pending::Loses { operation: held, surrender, .. }) if *held == operation => {
-                self.vote_yes(surrender, cx)
+            Some(Pending::Source { operation: held, sealed_range, .. }) if *held == operation => {
+                self.vote_yes(sealed_range, cx)
             }
             Some(_) | None => Vote::No { reason: "the group has changed".to_owned() },
         };
-        self.state.tell_node(node, None, operation.coordinator, GroupMessage::Voted { operation, vote }, cx);
+        self.state.send_to_node(node, None, operation.coordinator, GroupMessage::Voted { operation, vote }, cx);
     }
 
     /// Queries the coordinator if the outcome of the pending operation is overdue.
     pub(crate) fn advance_participant(
         &mut self,
         operation: OperationId,
-        gainer: &Link,
+        target: &Link,
         due: bool,
         cx: &mut Context<'_>,
     ) {
         let waited = self.pending_for(operation, cx.now.instant);
         let asks = due && waited > cx.config.group_resend * 3;
         let asks = asks.or_bug(Bug::RecoveryPresumesAbort, || {
-            if self.state.recovery.is_some() && !self.under_way(EntryKind::Resolve) {
-                self.leader.propose_own(EntryKind::Resolve, Resolve { operation, committed: None }.to_bytes());
+            if self.state.recovery.is_some() && !self.is_in_flight(EntryKind::TransferResolve) {
+                self.leader
+                    .queue_internal(EntryKind::TransferResolve, Resolve { operation, committed: None }.to_bytes());
             }
             asks && self.state.recovery.is_none()
         });
         if asks {
-            self.tell_group(gainer, &GroupMessage::Ask { operation }, cx);
+            self.send_to_group(target, &GroupMessage::QueryOutcome { operation }, cx);
         }
     }
 
@@ -183,47 +186,53 @@ impl Leading<'_> {
         let held = state.pending.as_ref().filter(|pending| pending.operation() == operation);
         match held {
             // A committed merge needs no entry here: each replica ends when its local target imports the data.
-            Some(Pending::Loses { takeover, .. }) if takeover.merge && committed.is_some() => return,
+            Some(Pending::Source { transfer, .. }) if transfer.merge && committed.is_some() => return,
             Some(_) => {}
             // The commit was already applied, unless this leader is deposed and has missed the seal.
             None if committed.is_some() => {
-                if self.knows_what_was_decided(operation, cx) {
-                    self.state.tell_node(node, None, operation.coordinator, GroupMessage::Resolved { operation }, cx);
+                if self.is_current_for(operation, cx) {
+                    self.state.send_to_node(
+                        node,
+                        None,
+                        operation.coordinator,
+                        GroupMessage::Resolved { operation },
+                        cx,
+                    );
                 }
                 return;
             }
             // The aborted operation's vote request may still be in flight. Raising the counter invalidates it.
             None => {}
         }
-        if self.under_way(EntryKind::Resolve) || self.lock_under_way() {
+        if self.is_in_flight(EntryKind::TransferResolve) || self.is_operation_in_flight() {
             // The coordinator retries.
             return;
         }
         self.leader.operations.resolving = Some((operation, node));
-        self.leader.propose_own(EntryKind::Resolve, Resolve { operation, committed }.to_bytes());
+        self.leader.queue_internal(EntryKind::TransferResolve, Resolve { operation, committed }.to_bytes());
     }
 
     /// Acknowledges an outcome as soon as it is applied.
     pub(crate) fn answer_resolved(&mut self, cx: &mut Context<'_>) {
-        if self.under_way(EntryKind::Resolve) {
+        if self.is_in_flight(EntryKind::TransferResolve) {
             return;
         }
         let Some((operation, node)) = self.leader.operations.resolving.take() else { return };
-        self.state.tell_node(node, None, operation.coordinator, GroupMessage::Resolved { operation }, cx);
+        self.state.send_to_node(node, None, operation.coordinator, GroupMessage::Resolved { operation }, cx);
     }
 }
 
 impl ReplicaState {
     /// Replies from a non-leader with the current members, because the sender may not know the leader's node.
-    pub(crate) fn point_on(
+    pub(crate) fn redirect(
         &self,
         node: NodeId,
         (from, to): (GroupId, GroupId),
         message: &GroupMessage,
         cx: &mut Context<'_>,
     ) {
-        if let Some(configuration) = self.configuration.clone().filter(|_| message.asks()) {
-            self.tell_as(to, (node, None), from, GroupMessage::Moved { configuration }, cx);
+        if let Some(configuration) = self.configuration.clone().filter(|_| message.is_redirectable()) {
+            self.send_as(to, (node, None), from, GroupMessage::Moved { configuration }, cx);
         }
     }
 }

@@ -15,15 +15,15 @@
 //! The group serves no requests during a recovery. The recovery exists only in one replica's memory; after a failure,
 //! the next attempt finds the entries that were decided.
 
-use super::claims::{self, Claim, Left, MAX_CLAIMS, RecoveryOrder};
-use super::{Begin, Decide, OperationId, Pending, Prepare, Recover, Split, Takeover};
+use super::claims::{self, Claim, MAX_CLAIMS, RecoveryOrder, Unclaimed};
+use super::{Begin, Decide, OperationId, Pending, Prepare, RangeTransfer, Recover, Split};
 use crate::codec::{Decode, Encode};
 use crate::durable::Merger;
 use crate::effects::{Refused, Reply};
 use crate::entry::{Entry, EntryKind};
 use crate::group::{Configuration, GroupState, Member, Role as MemberRole};
 use crate::message::Message;
-use crate::ops::messages::Standing;
+use crate::ops::messages::TransferStatus;
 use crate::paxos::leader::{Activity, Leading, StepDown};
 use crate::paxos::quorum::{Quorum, majority_of};
 use crate::planted::{Bug, OrBug};
@@ -42,9 +42,9 @@ pub(crate) struct Recovery {
     /// The surviving voters, sorted by id.
     survivors: Vec<NodeId>,
     /// The nodes that were fenced when the recovery started.
-    condemned: BTreeSet<NodeId>,
+    fenced: BTreeSet<NodeId>,
     /// Voters that were removed before the loss, although some survivors missed the removal. They are not fenced.
-    spared: Vec<NodeId>,
+    already_removed: Vec<NodeId>,
     /// The ranges that other groups claim, which may be newer than the survivors' state.
     claims: Vec<Claim>,
     /// The configuration that has lost its majority.
@@ -78,7 +78,7 @@ impl Recovery {
 
     /// Returns true if the survivors replace the majority of `configuration`. A newer configuration may have a live
     /// majority of its own.
-    pub(crate) fn stands_for(&self, configuration: &Configuration) -> bool {
+    pub(crate) fn replaces_majority_of(&self, configuration: &Configuration) -> bool {
         configuration.version <= self.lost
     }
 
@@ -93,7 +93,7 @@ impl Recovery {
     fn may_adopt(&self, entry: &Entry, state: &GroupState) -> bool {
         match entry.kind {
             EntryKind::Recover => Recover::from_all(entry.body.clone()).is_ok_and(|found| {
-                let Ok(Left::Part(kept)) = self.left(state) else { return false };
+                let Ok(Unclaimed::Part(kept)) = self.unclaimed_range(state) else { return false };
                 let left = found.survivors.iter().filter(|node| self.survivors.contains(node)).count();
                 if left < majority_of(found.survivors.len()) {
                     // The group that this entry creates would have no live majority either.
@@ -119,11 +119,12 @@ impl Recovery {
     }
 
     /// Returns the part of the range that the survivors may keep, or the reason why they cannot continue.
-    fn left(&self, state: &GroupState) -> Result<Left, String> {
+    fn unclaimed_range(&self, state: &GroupState) -> Result<Unclaimed, String> {
         let claims = self.claims.as_slice().or_bug(Bug::ClaimsIgnored, || &[]);
-        let left = claims::left_beside(state.group, (&state.range, state.range_version), claims)?;
-        let whole = matches!(&left, Left::Part(kept) if kept.range == state.range) && self.spared.is_empty();
-        if whole || self.understand(state) {
+        let left = claims::unclaimed_range(state.group, (&state.range, state.range_version), claims)?;
+        let whole =
+            matches!(&left, Unclaimed::Part(kept) if kept.range == state.range) && self.already_removed.is_empty();
+        if whole || self.supports_partial_range(state) {
             return Ok(left);
         }
         let why = "the group changed before it was lost, which older releases cannot recover: upgrade the survivors";
@@ -132,8 +133,8 @@ impl Recovery {
 
     /// Returns true if all survivors support a recovery that changes the range. Older releases can only recover the
     /// whole range under the next version.
-    fn understand(&self, state: &GroupState) -> bool {
-        self.survivors.len() == 1 || state.is_corrected()
+    fn supports_partial_range(&self, state: &GroupState) -> bool {
+        self.survivors.len() == 1 || state.has_apply_fixes()
     }
 }
 
@@ -143,22 +144,22 @@ impl Replica {
         &mut self,
         request: RequestId,
         mut order: RecoveryOrder,
-        condemned: &BTreeSet<NodeId>,
+        fenced: &BTreeSet<NodeId>,
         cx: &mut Context<'_>,
     ) {
         order.survivors.sort_unstable();
         order.survivors.dedup();
-        let to_condemn = order.asks_for.iter().flatten();
-        let condemned = condemned.iter().chain(to_condemn).copied().collect();
+        let to_fence = order.asks_for.iter().flatten();
+        let fenced = fenced.iter().chain(to_fence).copied().collect();
         let known = self.state.configuration.iter().filter(|known| known.version <= order.configuration_version);
         let left = known.flat_map(Configuration::voters).map(|member| member.node);
         let is_spared = |node: &NodeId| (!order.voters.contains(node)).or_bug(Bug::SparedForgotten, || false);
-        let spared: Vec<NodeId> = left.filter(is_spared).collect();
+        let already_removed: Vec<NodeId> = left.filter(is_spared).collect();
         let claims = order.claims;
         let too_many =
             || format!("a request may name at most {MAX_CLAIMS} claims of other groups, not {}", claims.len());
         let refusal = (claims.len() > MAX_CLAIMS).then(too_many);
-        if let Some(why) = refusal.or_else(|| self.recovery_refusal(&order.survivors, &spared, &condemned, cx)) {
+        if let Some(why) = refusal.or_else(|| self.recovery_refusal(&order.survivors, &already_removed, &fenced, cx)) {
             cx.reply(request, Reply::Refused(Refused::Invalid(why)));
         } else if let Some((from, _)) =
             order.ahead.filter(|(_, slot)| (*slot > self.state.decided).or_bug(Bug::AheadIgnored, || false))
@@ -170,17 +171,17 @@ impl Replica {
         } else if order.asks_for.is_some().or_bug(Bug::AskedIsOrdered, || false) {
             cx.reply(request, Reply::Done);
         } else {
-            let deadline = cx.now.instant.after(cx.config.change_patience);
-            self.begin_recovery(Some(request), (order.survivors, spared), claims, condemned, deadline, cx);
+            let deadline = cx.now.instant.after(cx.config.change_timeout);
+            self.begin_recovery(Some(request), (order.survivors, already_removed), claims, fenced, deadline, cx);
         }
     }
 
     fn begin_recovery(
         &mut self,
         request: Option<RequestId>,
-        (survivors, spared): (Vec<NodeId>, Vec<NodeId>),
+        (survivors, already_removed): (Vec<NodeId>, Vec<NodeId>),
         claims: Vec<Claim>,
-        condemned: BTreeSet<NodeId>,
+        fenced: BTreeSet<NodeId>,
         deadline: Instant,
         cx: &mut Context<'_>,
     ) {
@@ -188,27 +189,28 @@ impl Replica {
         let child = GroupId(cx.rng.next());
         let reason = "some survivors have not voted for this replica".to_owned();
         self.state.recovery =
-            Some(Recovery { request, survivors, spared, condemned, claims, lost, child, deadline, reason });
+            Some(Recovery { request, survivors, already_removed, fenced, claims, lost, child, deadline, reason });
         self.step_down(None, cx);
-        self.stand(cx);
+        self.campaign(cx);
     }
 
     /// Starts an auxiliary recovery that seals this group again. A recovering local target needs this if it is stalled
     /// because only lost members had the original seal.
-    fn help_gainer(&mut self, cx: &mut Context<'_>) {
+    fn reseal_for_target(&mut self, cx: &mut Context<'_>) {
         // A group with a leader has a majority, and seals itself normally.
-        let nobody_recovers = cx.beside.values().all(|gainer| gainer.state.recovery.is_none());
-        if nobody_recovers || !matches!(self.role, Role::Candidate(_)) {
+        let no_recovery = cx.local_replicas.values().all(|target| target.state.recovery.is_none());
+        if no_recovery || !matches!(self.role, Role::Candidate(_)) {
             return;
         }
-        let Some(Awaited::Seal(prepare, _)) = self.state.awaited_beside(cx) else { return };
-        let Some(gainer) = cx.beside.get(&prepare.gainer.group).filter(|gainer| gainer.state.stalled.is_some()) else {
+        let Some(Awaited::Seal(prepare, _)) = self.state.awaited_by_target(cx) else { return };
+        let Some(target) = cx.local_replicas.get(&prepare.target.group).filter(|target| target.state.stalled.is_some())
+        else {
             return;
         };
-        let Some(recovery) = gainer.state.recovery.as_ref().filter(|_| gainer.is_leader()) else { return };
-        if self.recovery_refusal(&recovery.survivors, &recovery.spared, &recovery.condemned, cx).is_none() {
-            let left = (recovery.survivors.clone(), recovery.spared.clone());
-            self.begin_recovery(None, left, Vec::new(), recovery.condemned.clone(), recovery.deadline, cx);
+        let Some(recovery) = target.state.recovery.as_ref().filter(|_| target.is_leader()) else { return };
+        if self.recovery_refusal(&recovery.survivors, &recovery.already_removed, &recovery.fenced, cx).is_none() {
+            let left = (recovery.survivors.clone(), recovery.already_removed.clone());
+            self.begin_recovery(None, left, Vec::new(), recovery.fenced.clone(), recovery.deadline, cx);
         }
     }
 
@@ -216,16 +218,16 @@ impl Replica {
     fn recovery_refusal(
         &self,
         survivors: &[NodeId],
-        spared: &[NodeId],
-        condemned: &BTreeSet<NodeId>,
+        already_removed: &[NodeId],
+        fenced: &BTreeSet<NodeId>,
         cx: &Context<'_>,
     ) -> Option<String> {
         let configuration = self.state.configuration.as_ref();
-        let Some(configuration) = configuration.filter(|_| self.state.report.is_some() && self.state.votes()) else {
+        let Some(configuration) = configuration.filter(|_| self.state.report.is_some() && self.state.is_voter()) else {
             return Some("the local replica is not a voter in its newest configuration".to_owned());
         };
         let heard = |member: &&Member| {
-            let known = [survivors, spared].concat().contains(&member.node) || condemned.contains(&member.node);
+            let known = [survivors, already_removed].concat().contains(&member.node) || fenced.contains(&member.node);
             (!known).or_bug(Bug::RecoversUncondemned, || false)
         };
         if matches!(self.role, Role::Retired(_) | Role::Merged(_)) {
@@ -238,7 +240,7 @@ impl Replica {
             Some("the contacted node is not among the survivors".to_owned())
         } else if survivors.len() >= configuration.majority() {
             Some("the survivors are a majority: the group needs no recovery".to_owned())
-        } else if self.leader_lives(None, cx) {
+        } else if self.has_active_leader(None, cx) {
             Some("the group has a leader".to_owned())
         } else {
             // The request may be based on old members. The entry would then fence nodes that are alive.
@@ -250,11 +252,11 @@ impl Replica {
     /// Abandons a recovery that has timed out, and reports the obstacle.
     pub(crate) fn tick_recovery(&mut self, cx: &mut Context<'_>) {
         if self.state.recovery.is_none() {
-            self.help_gainer(cx);
+            self.reseal_for_target(cx);
         }
         if let Some(recovery) = self.state.recovery.take_if(|recovery| cx.now.instant >= recovery.deadline) {
             // A proposed `Recover` entry may already be decided, so the outcome is unknown.
-            let is_queued = self.as_leader().is_some_and(|leader| leader.has_own(EntryKind::Recover));
+            let is_queued = self.as_leader().is_some_and(|leader| leader.has_queued(EntryKind::Recover));
             let ends = is_queued || self.state.has_unapplied(EntryKind::Recover);
             let reply = if ends { Reply::Lost } else { Reply::Refused(Refused::GivenUp(recovery.reason)) };
             cx.reply_to(recovery.request, reply);
@@ -269,16 +271,16 @@ impl Leading<'_> {
     #[must_use]
     pub(crate) fn advance_recovery(&mut self, cx: &mut Context<'_>) -> Option<StepDown> {
         self.state.recovery.as_ref()?;
-        let awaited = self.state.awaited_beside(cx);
-        let ends = self.under_way(EntryKind::Split) || self.under_way(EntryKind::Recover);
+        let awaited = self.state.awaited_by_target(cx);
+        let ends = self.is_in_flight(EntryKind::Split) || self.is_in_flight(EntryKind::Recover);
         // No leadership transfer starts during a recovery.
         let is_busy = self.is_busy_with(&[Activity::Barrier, Activity::StructuralEntry, Activity::MembershipChange]);
         let (Some(recovery), Some(report)) = (&mut self.state.recovery, &self.state.report) else { return None };
         if is_busy {
-            if let (Some(_), Some(Pending::Gains { takeover, .. })) = (self.state.stalled, &report.state.pending) {
+            if let (Some(_), Some(Pending::Target { transfer, .. })) = (self.state.stalled, &report.state.pending) {
                 recovery.reason = format!(
                     "the local replica of group {} lacks data that it has transferred to this group",
-                    takeover.loser
+                    transfer.source
                 );
             }
             return None;
@@ -286,23 +288,23 @@ impl Leading<'_> {
         match awaited {
             Some(Awaited::Seal(prepare, seal)) => {
                 // A target with a live majority gets the data from a snapshot. The local source data may be too old.
-                let gainer = prepare.gainer.group;
-                if cx.beside.get(&gainer).is_some_and(|gainer| gainer.state.recovery.is_some()) {
+                let target = prepare.target.group;
+                if cx.local_replicas.get(&target).is_some_and(|target| target.state.recovery.is_some()) {
                     self.seal_again(&prepare, seal);
                     return None;
                 }
                 recovery.reason = format!(
-                    "group {gainer} has yet to import a range from this group: if it is lost too, recover it first"
+                    "group {target} has yet to import a range from this group: if it is lost too, recover it first"
                 );
                 return None;
             }
-            Some(Awaited::Begin(gainer)) => {
-                recovery.reason = format!("group {gainer} may have acquired a range of this group: recover it first");
+            Some(Awaited::Begin(target)) => {
+                recovery.reason = format!("group {target} may have acquired a range of this group: recover it first");
                 return None;
             }
             None if recovery.request.is_none() => {
                 // Keep leading until the target is recovered, so that the other survivors receive the seal.
-                if cx.beside.values().all(|gainer| gainer.state.recovery.is_none()) {
+                if cx.local_replicas.values().all(|target| target.state.recovery.is_none()) {
                     self.state.recovery = None;
                     return Some(StepDown::Plain);
                 }
@@ -312,17 +314,18 @@ impl Leading<'_> {
         }
         let state = &report.state;
         let (leader, range_version) = (self.state.name.node, state.range_version);
-        let next = recovery.left(state).and_then(|left| match left {
+        let next = recovery.unclaimed_range(state).and_then(|left| match left {
             // The split-off part needs a separate recovery request.
-            Left::Parts(at) => {
+            Unclaimed::Parts(at) => {
                 let split = Split { at, child: recovery.child, leader, range_version, keeps_version: true };
                 let refusal = state.split_refusal(&split).map(str::to_owned);
                 refusal.map_or_else(|| Ok((EntryKind::Split, split.to_bytes())), Err)
             }
-            Left::Part(kept) => {
-                let (child, survivors, spared) = (recovery.child, recovery.survivors.clone(), recovery.spared.clone());
-                let kept = recovery.understand(state).then_some(kept);
-                let recover = Recover { child, leader, survivors, range_version, kept, spared };
+            Unclaimed::Part(kept) => {
+                let (child, survivors, already_removed) =
+                    (recovery.child, recovery.survivors.clone(), recovery.already_removed.clone());
+                let kept = recovery.supports_partial_range(state).then_some(kept);
+                let recover = Recover { child, leader, survivors, range_version, kept, already_removed };
                 let refusal = state.recover_refusal(&recover).map(str::to_owned);
                 refusal.map_or_else(|| Ok((EntryKind::Recover, recover.to_bytes())), Err)
             }
@@ -334,7 +337,7 @@ impl Leading<'_> {
                 if kind == EntryKind::Split {
                     recovery.child = GroupId(cx.rng.next());
                 }
-                self.leader.propose_own(kind, body);
+                self.leader.queue_internal(kind, body);
             }
         }
         None
@@ -345,11 +348,11 @@ impl Leading<'_> {
     fn seal_again(&mut self, prepare: &Prepare, seal: Slot) {
         let refusal = self.state.report.as_ref().and_then(|report| report.state.prepare_refusal(prepare));
         if let (Some(why), Some(recovery)) = (refusal, &mut self.state.recovery) {
-            recovery.reason = format!("group {} has acquired a range of this group, but {why}", prepare.gainer.group);
-        } else if !self.under_way(EntryKind::Prepare) {
+            recovery.reason = format!("group {} has acquired a range of this group, but {why}", prepare.target.group);
+        } else if !self.is_in_flight(EntryKind::TransferPrepare) {
             let before = seal.0.saturating_sub(self.state.cursor.through.next().0);
-            (0..before).for_each(|_| self.leader.propose_own(EntryKind::Noop, Bytes::new()));
-            self.leader.propose_own(EntryKind::Prepare, prepare.to_bytes());
+            (0..before).for_each(|_| self.leader.queue_internal(EntryKind::Noop, Bytes::new()));
+            self.leader.queue_internal(EntryKind::TransferPrepare, prepare.to_bytes());
         }
     }
 }
@@ -358,48 +361,51 @@ impl ReplicaState {
     /// Returns true if a recovery may adopt an entry that was possibly never decided.
     pub(crate) fn may_recover_with(&self, entry: &Entry) -> bool {
         let (Some(recovery), Some(report)) = (&self.recovery, &self.report) else { return true };
-        if entry.kind != EntryKind::Decide {
+        if entry.kind != EntryKind::TransferDecide {
             return recovery.may_adopt(entry, &report.state);
         }
         let Ok(Decide { operation, commit: Some(_) }) = Decide::from_all(entry.body.clone()) else { return true };
-        let begun = || Begin::from_all(self.log.get(operation.slot)?.1.body.clone()).ok().map(|begin| begin.takeover);
+        let begun = || Begin::from_all(self.log.get(operation.slot)?.1.body.clone()).ok().map(|begin| begin.transfer);
         let pending = report.state.pending.as_ref().filter(|pending| pending.operation() == operation);
-        let Some(takeover) = pending.map(|pending| pending.takeover().clone()).or_else(begun) else { return true };
+        let Some(transfer) = pending.map(|pending| pending.transfer().clone()).or_else(begun) else { return true };
         // A sealed source cannot change its members, so it would have lost its majority too. If it is alive, or a newer
         // live group owns the moving range, the transfer was aborted.
-        let later = |claim: &Claim| claim.group != report.state.group && claim.range_version > takeover.range_version;
-        let owns = |claim: &Claim| claim.group == takeover.loser || later(claim);
-        !recovery.claims.iter().any(|claim| claim.lives && claim.range.overlaps(&takeover.moving) && owns(claim))
+        let later = |claim: &Claim| claim.group != report.state.group && claim.range_version > transfer.range_version;
+        let owns = |claim: &Claim| claim.group == transfer.source || later(claim);
+        !recovery.claims.iter().any(|claim| claim.lives && claim.range.overlaps(&transfer.moving) && owns(claim))
     }
 
     /// Returns the transfer from this group that a local target replica waits for, if any.
-    fn awaited_beside(&self, cx: &Context<'_>) -> Option<Awaited> {
+    fn awaited_by_target(&self, cx: &Context<'_>) -> Option<Awaited> {
         let state = &self.report.as_ref().filter(|report| report.state.pending.is_none())?.state;
-        let own = |takeover: &Takeover| takeover.loser == state.group;
-        cx.beside.values().filter(|gainer| !gainer.state.gone).find_map(|gainer| {
-            let known = &gainer.state.report.as_ref()?.state;
-            let decides =
-                gainer.state.log.above(gainer.state.applied).filter(|(_, _, entry)| entry.kind == EntryKind::Decide);
+        let own = |transfer: &RangeTransfer| transfer.source == state.group;
+        cx.local_replicas.values().filter(|target| !target.state.tombstoned).find_map(|target| {
+            let known = &target.state.report.as_ref()?.state;
+            let decides = target
+                .state
+                .log
+                .above(target.state.applied)
+                .filter(|(_, _, entry)| entry.kind == EntryKind::TransferDecide);
             decides.into_iter().find_map(|(_, _, entry)| {
                 let Decide { operation, commit } = Decide::from_all(entry.body.clone()).ok()?;
                 let seal = commit?.seal;
-                if let Some(Pending::Gains { operation: open, takeover, .. }) = &known.pending
+                if let Some(Pending::Target { operation: open, transfer, .. }) = &known.pending
                     && *open == operation
                 {
                     // Use the local versions: the lost entries may have raised them, and only the range matters.
-                    let takeover = Takeover {
+                    let transfer = RangeTransfer {
                         range_version: state.range_version,
                         configuration_version: state.configuration.version,
                         operations: state.operations,
-                        ..takeover.clone()
+                        ..transfer.clone()
                     };
-                    let prepare = Prepare { operation, gainer: known.link(), takeover };
-                    return own(&prepare.takeover).then(|| Awaited::Seal(Box::new(prepare), seal));
+                    let prepare = Prepare { operation, target: known.link(), transfer };
+                    return own(&prepare.transfer).then(|| Awaited::Seal(Box::new(prepare), seal));
                 }
                 let (_, begin) =
-                    gainer.state.log.get(operation.slot).filter(|_| operation.slot > gainer.state.applied)?;
+                    target.state.log.get(operation.slot).filter(|_| operation.slot > target.state.applied)?;
                 let begin = Begin::from_all(begin.body.clone()).ok()?;
-                own(&begin.takeover).then_some(Awaited::Begin(known.group))
+                own(&begin.transfer).then_some(Awaited::Begin(known.group))
             })
         })
     }
@@ -412,7 +418,7 @@ impl ReplicaState {
     /// Cancels the recovery if it has decided a new configuration. The new members may have a live majority.
     pub(crate) fn reconsider_recovery(&mut self, cx: &mut Context<'_>) {
         let changed = |recovery: &mut Recovery| {
-            self.configuration.as_ref().is_some_and(|configuration| !recovery.stands_for(configuration))
+            self.configuration.as_ref().is_some_and(|configuration| !recovery.replaces_majority_of(configuration))
         };
         if let Some(recovery) = self.recovery.take_if(changed) {
             let why = "a pending membership change has been decided: check the group's new members";
@@ -424,7 +430,7 @@ impl ReplicaState {
     pub(crate) fn conclude_recovery(&mut self, merger: Merger, cx: &mut Context<'_>) {
         let Some(recovery) = self.recovery.take() else { return };
         let reply = if is_recovery(merger) {
-            Reply::Born { child: merger.into }
+            Reply::GroupCreated { child: merger.into }
         } else {
             Reply::Refused(Refused::GivenUp(format!("the group was merged into {}", merger.into)))
         };
@@ -436,20 +442,20 @@ impl ReplicaState {
     ///
     /// Such a query comes after a recovery of the source or of the coordinator. The group remembers its recent commits,
     /// so a recent operation that is not among them was aborted.
-    pub(crate) fn standing_of_unknown(&self, operation: OperationId, current: bool) -> Option<Standing> {
+    pub(crate) fn infer_status(&self, operation: OperationId, current: bool) -> Option<TransferStatus> {
         let state = &self.report.as_ref()?.state;
         if let Some(recovered) = state.recovered.iter().find(|recovered| recovered.group == operation.coordinator) {
-            return match recovered.gained.iter().find(|(gained, _)| *gained == operation) {
-                Some((_, at)) => Some(Standing::Committed { at: *at }),
-                None => (operation.slot > recovered.forgotten_gains).then_some(Standing::Aborted),
+            return match recovered.transfers_in.iter().find(|(gained, _)| *gained == operation) {
+                Some((_, at)) => Some(TransferStatus::Committed { at: *at }),
+                None => (operation.slot > recovered.transfers_pruned_through).then_some(TransferStatus::Aborted),
             };
         }
         if operation.coordinator != self.name.group {
             return None;
         }
-        match state.gained.iter().find(|gain| gain.operation == operation) {
-            Some(gain) => Some(Standing::Committed { at: gain.at }),
-            None => (current && operation.slot > state.forgotten_gains).then_some(Standing::Aborted),
+        match state.transfers_in.iter().find(|gain| gain.operation == operation) {
+            Some(gain) => Some(TransferStatus::Committed { at: gain.at }),
+            None => (current && operation.slot > state.transfers_pruned_through).then_some(TransferStatus::Aborted),
         }
     }
 }
@@ -472,12 +478,12 @@ fn votes_in(configuration: &Configuration, node: NodeId) -> bool {
 /// Returns a message that explains why a pending operation blocks the recovery.
 fn open_operation(pending: &Pending) -> String {
     match pending {
-        Pending::Gains { operation, loser, .. } => {
-            format!("operation {operation} waits for the vote of group {}", loser.group)
+        Pending::Target { operation, source, .. } => {
+            format!("operation {operation} waits for the vote of group {}", source.group)
         }
-        Pending::Loses { operation, gainer, .. } => format!(
+        Pending::Source { operation, target, .. } => format!(
             "operation {operation} waits for the decision of group {}: if that group is lost too, recover it first",
-            gainer.group
+            target.group
         ),
     }
 }

@@ -13,12 +13,12 @@ const MAX_MOVED: usize = 16;
 
 impl Leading<'_> {
     /// Sends a message to every known member of another group.
-    pub(crate) fn tell_group(&self, to: &Link, message: &GroupMessage, cx: &mut Context<'_>) {
-        self.tell_group_as(self.state.name.group, to, message, cx);
+    pub(crate) fn send_to_group(&self, to: &Link, message: &GroupMessage, cx: &mut Context<'_>) {
+        self.send_to_group_as(self.state.name.group, to, message, cx);
     }
 
     /// Sends a message to every known member of another group, on behalf of the group `from`.
-    pub(super) fn tell_group_as(&self, from: GroupId, to: &Link, message: &GroupMessage, cx: &mut Context<'_>) {
+    pub(super) fn send_to_group_as(&self, from: GroupId, to: &Link, message: &GroupMessage, cx: &mut Context<'_>) {
         let moved = self.leader.operations.moved.get(&to.group);
         let moved = moved.filter(|moved| moved.version > to.configuration_version);
         let later = moved.into_iter().flat_map(|moved| &moved.members);
@@ -31,7 +31,7 @@ impl Leading<'_> {
             .filter(|later| to.members.iter().all(|member| member.node != later.node));
         for member in to.members.iter().chain(later) {
             let address = Some(member.address.clone());
-            self.state.tell_as(from, (member.node, address), to.group, message.clone(), cx);
+            self.state.send_as(from, (member.node, address), to.group, message.clone(), cx);
         }
     }
 
@@ -50,7 +50,7 @@ impl Leading<'_> {
 
 impl ReplicaState {
     /// Sends a message to another group's replica on one node.
-    pub(crate) fn tell_node(
+    pub(crate) fn send_to_node(
         &self,
         node: NodeId,
         address: Option<String>,
@@ -58,11 +58,11 @@ impl ReplicaState {
         message: GroupMessage,
         cx: &mut Context<'_>,
     ) {
-        self.tell_as(self.name.group, (node, address), to, message, cx);
+        self.send_as(self.name.group, (node, address), to, message, cx);
     }
 
     /// Sends a message on behalf of `from`, which is this group or a group that it has replaced.
-    pub(crate) fn tell_as(
+    pub(crate) fn send_as(
         &self,
         from: GroupId,
         (node, address): (NodeId, Option<String>),

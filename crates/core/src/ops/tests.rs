@@ -1,7 +1,7 @@
 //! Unit tests for the entries of group operations. `tests/toy_ring.rs` applies them in random order.
 
-use super::messages::{GroupEnvelope, GroupMessage, Standing};
-use super::transitions::{Reshaped, is_newer, joined, remainder, same_voters};
+use super::messages::{GroupEnvelope, GroupMessage, TransferStatus};
+use super::transitions::{RangeChange, is_newer, joined, remainder, same_voters};
 use super::*;
 use crate::codec::{Decode, Encode};
 use crate::group::{Configuration, GroupState, Link, Member, Role};
@@ -38,8 +38,8 @@ fn group(id: u64, start: u8, end: u8) -> GroupState {
     let mut state = GroupState::genesis(ClusterId(1), GroupId(id), configuration, LogTime(1_000 * id));
     state.range = range(start, end);
     state.range_version = RangeVersion(10 * id);
-    state.stamp = Version(100 * id);
-    state.forgotten = Version(10 * id);
+    state.revision = Version(100 * id);
+    state.evicted_revision = Version(10 * id);
     state.feature_level = FeatureLevel(id as u16);
     (state.keys, state.bytes) = (8 * id, 80 * id);
     state
@@ -60,51 +60,51 @@ fn ring(boundaries: &[u8]) -> Vec<GroupState> {
 }
 
 /// Returns the transfer of `moving` at the source's current versions.
-fn takeover(loser: &GroupState, moving: KeyRange) -> Takeover {
-    Takeover {
-        loser: loser.group,
-        merge: moving == loser.range,
+fn takeover(source: &GroupState, moving: KeyRange) -> RangeTransfer {
+    RangeTransfer {
+        source: source.group,
+        merge: moving == source.range,
         moving,
-        range_version: loser.range_version,
-        configuration_version: loser.configuration.version,
-        operations: loser.operations,
+        range_version: source.range_version,
+        configuration_version: source.configuration.version,
+        operations: source.operations,
     }
 }
 
-fn begin_of(gainer: &GroupState, loser: &GroupState, moving: KeyRange) -> Begin {
+fn begin_of(target: &GroupState, source: &GroupState, moving: KeyRange) -> Begin {
     Begin {
-        range_version: gainer.range_version,
-        configuration_version: gainer.configuration.version,
-        takeover: takeover(loser, moving),
-        loser: loser.link(),
+        range_version: target.range_version,
+        configuration_version: target.configuration.version,
+        transfer: takeover(source, moving),
+        source: source.link(),
     }
 }
 
-fn prepare_of(gainer: &GroupState) -> Prepare {
-    let Some(Pending::Gains { operation, takeover, .. }) = &gainer.pending else { panic!("nothing is pending") };
-    Prepare { operation: *operation, takeover: takeover.clone(), gainer: gainer.link() }
+fn prepare_of(target: &GroupState) -> Prepare {
+    let Some(Pending::Target { operation, transfer, .. }) = &target.pending else { panic!("nothing is pending") };
+    Prepare { operation: *operation, transfer: transfer.clone(), target: target.link() }
 }
 
 /// Begins a transfer at the target's slot 5, and seals the source at its slot 7.
-fn lock(gainer: &mut GroupState, loser: &mut GroupState, moving: KeyRange) -> (OperationId, Surrender) {
-    let begin = begin_of(gainer, loser, moving);
-    assert_eq!(gainer.begin_refusal(&begin), None);
-    assert!(gainer.begin(&begin, Slot(5)));
-    let prepare = prepare_of(gainer);
-    assert_eq!(loser.prepare_refusal(&prepare), None);
-    assert!(loser.prepare(&prepare, Slot(7), 6, || Bytes::from_static(b"lanes")));
-    let Some(Pending::Loses { surrender, .. }) = &loser.pending else { panic!("the source is not sealed") };
-    (prepare.operation, surrender.clone())
+fn lock(target: &mut GroupState, source: &mut GroupState, moving: KeyRange) -> (OperationId, SealedRange) {
+    let begin = begin_of(target, source, moving);
+    assert_eq!(target.begin_refusal(&begin), None);
+    assert!(target.begin(&begin, Slot(5)));
+    let prepare = prepare_of(target);
+    assert_eq!(source.prepare_refusal(&prepare), None);
+    assert!(source.prepare(&prepare, Slot(7), 6, || Bytes::from_static(b"lanes")));
+    let Some(Pending::Source { sealed_range, .. }) = &source.pending else { panic!("the source is not sealed") };
+    (prepare.operation, sealed_range.clone())
 }
 
 /// Runs a whole transfer. The target commits at slot 6, and the source of a repartition resolves at slot 8.
-fn take(gainer: &mut GroupState, loser: &mut GroupState, moving: KeyRange) -> Reshaped {
-    let merge = moving == loser.range;
-    let (operation, surrender) = lock(gainer, loser, moving.clone());
-    let gained = gainer.decide(&Decide { operation, commit: Some(surrender) }, Slot(6)).expect("it was pending");
+fn take(target: &mut GroupState, source: &mut GroupState, moving: KeyRange) -> RangeChange {
+    let merge = moving == source.range;
+    let (operation, sealed_range) = lock(target, source, moving.clone());
+    let gained = target.decide(&Decide { operation, commit: Some(sealed_range) }, Slot(6)).expect("it was pending");
     if !merge {
-        let lost = loser.resolve(&Resolve { operation, committed: Some(Slot(6)) }, Slot(8));
-        assert_eq!(lost, Some(Reshaped::Lost { operation, moving, committed: Slot(6) }));
+        let lost = source.resolve(&Resolve { operation, committed: Some(Slot(6)) }, Slot(8));
+        assert_eq!(lost, Some(RangeChange::Lost { operation, moving, committed: Slot(6) }));
     }
     gained
 }
@@ -167,7 +167,7 @@ proptest! {
 #[test]
 fn the_only_group_splits() {
     let mut parent = GroupState {
-        counted: true,
+        has_exact_counts: true,
         configuration: Configuration { version: ConfigurationVersion(4), members: members(&[1, 2, 3]) },
         operations: OperationCounter(9),
         absorbed: vec![(GroupId(40), Slot(2))],
@@ -185,8 +185,8 @@ fn the_only_group_splits() {
     let child = parent.split(&split, Slot(6)).expect("a valid entry");
 
     let version = before.range_version.next();
-    assert_eq!((&parent.range, parent.range_version, parent.reshaped), (&range(0, 9), version, Slot(6)));
-    assert_eq!((&child.range, child.range_version, child.reshaped), (&range(9, 0), version, Slot(1)));
+    assert_eq!((&parent.range, parent.range_version, parent.range_changed_at), (&range(0, 9), version, Slot(6)));
+    assert_eq!((&child.range, child.range_version, child.range_changed_at), (&range(9, 0), version, Slot(1)));
     // Parent and child are each other's predecessor and successor.
     for (state, other) in [(&parent, &child), (&child, &parent)] {
         assert_eq!(named(&state.links.predecessor), named(&other.link()));
@@ -199,14 +199,17 @@ fn the_only_group_splits() {
     );
     assert!(same_voters(&child.configuration.members, &parent.configuration.members));
     assert!(child.configuration.members.iter().all(|member| member.incarnation == Incarnation(1)));
-    assert_eq!((child.stamp, child.forgotten, child.log_time), (before.stamp, before.forgotten, before.log_time));
+    assert_eq!(
+        (child.revision, child.evicted_revision, child.log_time),
+        (before.revision, before.evicted_revision, before.log_time)
+    );
     assert_eq!(
         (child.feature_level, child.operations, child.absorbed.len()),
         (before.feature_level, OperationCounter(0), 0)
     );
     assert_eq!((parent.operations, &parent.absorbed), (before.operations, &before.absorbed));
     // The counters become estimates, but their sum is unchanged.
-    assert!(!parent.counted && !child.counted);
+    assert!(!parent.has_exact_counts && !child.has_exact_counts);
     assert_eq!((parent.keys + child.keys, parent.bytes + child.bytes), (before.keys, before.bytes));
     assert_eq!(parent.configuration, before.configuration);
 }
@@ -264,112 +267,115 @@ fn invalid_split_has_no_effect() {
 
 #[test]
 fn invalid_begin_has_no_effect() {
-    let [mut gainer, mut loser, third] = ring(&[10, 20, 200]).try_into().unwrap();
-    let fits = begin_of(&gainer, &loser, loser.range.clone());
-    let refused = |gainer: &mut GroupState, begin: &Begin| {
-        let before = gainer.clone();
-        assert!(gainer.begin_refusal(begin).is_some(), "{begin:?}");
-        assert!(!gainer.begin(begin, Slot(5)));
-        assert_eq!(*gainer, before);
+    let [mut target, mut source, third] = ring(&[10, 20, 200]).try_into().unwrap();
+    let fits = begin_of(&target, &source, source.range.clone());
+    let refused = |target: &mut GroupState, begin: &Begin| {
+        let before = target.clone();
+        assert!(target.begin_refusal(begin).is_some(), "{begin:?}");
+        assert!(!target.begin(begin, Slot(5)));
+        assert_eq!(*target, before);
     };
     let with = |change: &dyn Fn(&mut Begin)| {
         let mut begin = fits.clone();
         change(&mut begin);
         begin
     };
-    refused(&mut gainer, &with(&|begin| begin.range_version.0 += 1));
-    refused(&mut gainer, &with(&|begin| begin.configuration_version.0 += 1));
-    refused(&mut gainer, &with(&|begin| begin.takeover.loser = GroupId(1)));
-    refused(&mut gainer, &with(&|begin| begin.loser.group = GroupId(3)));
-    refused(&mut gainer, &with(&|begin| begin.loser.members = members(&[1, 2, 4])));
-    refused(&mut gainer, &with(&|begin| begin.loser.members = members(&[1, 2])));
-    refused(&mut gainer, &with(&|begin| begin.loser.members[2].role = Role::Learner));
+    refused(&mut target, &with(&|begin| begin.range_version.0 += 1));
+    refused(&mut target, &with(&|begin| begin.configuration_version.0 += 1));
+    refused(&mut target, &with(&|begin| begin.transfer.source = GroupId(1)));
+    refused(&mut target, &with(&|begin| begin.source.group = GroupId(3)));
+    refused(&mut target, &with(&|begin| begin.source.members = members(&[1, 2, 4])));
+    refused(&mut target, &with(&|begin| begin.source.members = members(&[1, 2])));
+    refused(&mut target, &with(&|begin| begin.source.members[2].role = Role::Learner));
     // The merge flag must match the moving range, which must touch an end of the source's range.
-    refused(&mut gainer, &with(&|begin| begin.takeover.merge = false));
-    refused(&mut gainer, &with(&|begin| begin.takeover.moving = range(20, 30)));
+    refused(&mut target, &with(&|begin| begin.transfer.merge = false));
+    refused(&mut target, &with(&|begin| begin.transfer.moving = range(20, 30)));
     for moving in [range(30, 200), range(21, 30), range(20, 201), range(20, 20)] {
-        let mut begin = with(&|begin| begin.takeover.merge = false);
-        begin.takeover.moving = moving;
-        refused(&mut gainer, &begin);
+        let mut begin = with(&|begin| begin.transfer.merge = false);
+        begin.transfer.moving = moving;
+        refused(&mut target, &begin);
     }
-    let merge = |gainer: &GroupState, loser: &GroupState| begin_of(gainer, loser, loser.range.clone());
+    let merge = |target: &GroupState, source: &GroupState| begin_of(target, source, source.range.clone());
     // A group that is not adjacent cannot be the source.
     let mut far = ring(&[10, 20, 100, 200]);
     let begin = merge(&far[0], &far[2]);
     refused(&mut far[0], &begin);
-    assert!(gainer.begin(&fits, Slot(5)));
-    refused(&mut gainer, &fits);
-    let before = merge(&gainer, &third);
-    refused(&mut gainer, &before);
-    let prepare = prepare_of(&gainer);
-    assert!(loser.prepare(&prepare, Slot(7), 0, Bytes::new));
-    let begin = merge(&loser, &third);
-    refused(&mut loser, &begin);
+    assert!(target.begin(&fits, Slot(5)));
+    refused(&mut target, &fits);
+    let before = merge(&target, &third);
+    refused(&mut target, &before);
+    let prepare = prepare_of(&target);
+    assert!(source.prepare(&prepare, Slot(7), 0, Bytes::new));
+    let begin = merge(&source, &third);
+    refused(&mut source, &begin);
 }
 
 #[test]
 fn invalid_prepare_does_not_seal() {
-    let [mut gainer, loser, third] = ring(&[10, 20, 200]).try_into().unwrap();
-    let begin = begin_of(&gainer, &loser, range(20, 30));
-    assert!(gainer.begin(&begin, Slot(5)));
-    let fits = prepare_of(&gainer);
-    let refused = |loser: &GroupState, change: &dyn Fn(&mut Prepare)| {
-        let (mut loser, mut prepare) = (loser.clone(), fits.clone());
+    let [mut target, source, third] = ring(&[10, 20, 200]).try_into().unwrap();
+    let begin = begin_of(&target, &source, range(20, 30));
+    assert!(target.begin(&begin, Slot(5)));
+    let fits = prepare_of(&target);
+    let refused = |source: &GroupState, change: &dyn Fn(&mut Prepare)| {
+        let (mut source, mut prepare) = (source.clone(), fits.clone());
         change(&mut prepare);
-        let before = loser.clone();
-        assert!(loser.prepare_refusal(&prepare).is_some(), "{prepare:?}");
-        assert!(!loser.prepare(&prepare, Slot(7), 0, || panic!("no lanes are asked for")));
-        assert_eq!(loser, before);
+        let before = source.clone();
+        assert!(source.prepare_refusal(&prepare).is_some(), "{prepare:?}");
+        assert!(!source.prepare(&prepare, Slot(7), 0, || panic!("no lanes are asked for")));
+        assert_eq!(source, before);
     };
-    refused(&loser, &|prepare| prepare.takeover.range_version.0 += 1);
-    refused(&loser, &|prepare| prepare.takeover.configuration_version.0 += 1);
-    refused(&loser, &|prepare| prepare.takeover.operations.0 += 1);
-    refused(&loser, &|prepare| prepare.takeover.loser = GroupId(3));
-    refused(&loser, &|prepare| prepare.takeover.merge = true);
-    refused(&loser, &|prepare| prepare.takeover.moving = range(21, 30));
-    refused(&loser, &|prepare| prepare.takeover.moving = range(20, 200));
-    refused(&loser, &|prepare| prepare.gainer.members = members(&[1, 2, 4]));
+    refused(&source, &|prepare| prepare.transfer.range_version.0 += 1);
+    refused(&source, &|prepare| prepare.transfer.configuration_version.0 += 1);
+    refused(&source, &|prepare| prepare.transfer.operations.0 += 1);
+    refused(&source, &|prepare| prepare.transfer.source = GroupId(3));
+    refused(&source, &|prepare| prepare.transfer.merge = true);
+    refused(&source, &|prepare| prepare.transfer.moving = range(21, 30));
+    refused(&source, &|prepare| prepare.transfer.moving = range(20, 200));
+    refused(&source, &|prepare| prepare.target.members = members(&[1, 2, 4]));
     refused(&third, &|_| {});
     // A group that coordinates its own transfer votes no.
-    let mut coordinates = loser.clone();
-    assert!(coordinates.begin(&begin_of(&loser, &third, third.range.clone()), Slot(5)));
+    let mut coordinates = source.clone();
+    assert!(coordinates.begin(&begin_of(&source, &third, third.range.clone()), Slot(5)));
     refused(&coordinates, &|_| {});
-    let mut locked = loser;
+    let mut locked = source;
     assert!(locked.prepare(&fits, Slot(7), 0, Bytes::new));
     refused(&locked, &|_| {});
-    refused(&locked, &|prepare| prepare.takeover.operations.0 += 1);
+    refused(&locked, &|prepare| prepare.transfer.operations.0 += 1);
 }
 
 #[test]
 fn merge_needs_an_empty_source_outbox() {
-    let [mut gainer, loser] = ring(&[10, 200]).try_into().unwrap();
-    let begin = begin_of(&gainer, &loser, loser.range.clone());
-    assert!(gainer.begin(&begin, Slot(5)));
-    let merge = prepare_of(&gainer);
-    let mut owes = loser.clone();
+    let [mut target, source] = ring(&[10, 200]).try_into().unwrap();
+    let begin = begin_of(&target, &source, source.range.clone());
+    assert!(target.begin(&begin, Slot(5)));
+    let merge = prepare_of(&target);
+    let mut owes = source.clone();
     let operation = OperationId { coordinator: owes.group, slot: Slot(2) };
-    owes.outbox = vec![Obligation::Bury { operation, loser: GroupId(8), at: Slot(3) }];
+    owes.outbox = vec![OutboxItem::Tombstone { operation, source: GroupId(8), at: Slot(3) }];
     assert!(owes.prepare_refusal(&merge).is_some());
     assert!(owes.settle(operation));
     assert_eq!(owes.prepare_refusal(&merge), None);
     // A repartition does not need an empty outbox.
-    owes.outbox = vec![Obligation::Tell { operation, loser: gainer.link(), committed: None }];
+    owes.outbox = vec![OutboxItem::Deliver { operation, source: target.link(), committed: None }];
     let moving = range(200, 220);
-    let part = Prepare { takeover: takeover(&owes, moving), ..merge };
+    let part = Prepare { transfer: takeover(&owes, moving), ..merge };
     assert_eq!(owes.prepare_refusal(&part), None);
 }
 
 #[test]
 fn yes_vote_describes_the_moving_range() {
-    let [mut gainer, mut loser, third] = ring(&[10, 20, 200]).try_into().unwrap();
-    loser.absorbed = vec![(GroupId(30), Slot(2)), (GroupId(31), Slot(3))];
-    let (of_part, of_all) = (range(20, 30), loser.range.clone());
-    let (mut other_gainer, mut other_loser) = (gainer.clone(), loser.clone());
-    let (_, part) = lock(&mut gainer, &mut loser, of_part);
-    let (_, all) = lock(&mut other_gainer, &mut other_loser, of_all);
-    for surrender in [&part, &all] {
-        assert_eq!((surrender.seal, surrender.stamp, surrender.forgotten), (Slot(7), Version(200), Version(20)));
-        assert_eq!((surrender.log_time, surrender.feature_level), (LogTime(2_000), FeatureLevel(2)));
+    let [mut target, mut source, third] = ring(&[10, 20, 200]).try_into().unwrap();
+    source.absorbed = vec![(GroupId(30), Slot(2)), (GroupId(31), Slot(3))];
+    let (of_part, of_all) = (range(20, 30), source.range.clone());
+    let (mut other_target, mut other_source) = (target.clone(), source.clone());
+    let (_, part) = lock(&mut target, &mut source, of_part);
+    let (_, all) = lock(&mut other_target, &mut other_source, of_all);
+    for sealed_range in [&part, &all] {
+        assert_eq!(
+            (sealed_range.seal, sealed_range.revision, sealed_range.evicted_revision),
+            (Slot(7), Version(200), Version(20))
+        );
+        assert_eq!((sealed_range.log_time, sealed_range.feature_level), (LogTime(2_000), FeatureLevel(2)));
     }
     assert_eq!((part.keys, part.bytes, part.idempotency_records), (8, 80, 3));
     assert_eq!((part.outer, part.absorbed.len(), &part.lanes[..]), (None, 0, &b"lanes"[..]));
@@ -379,73 +385,83 @@ fn yes_vote_describes_the_moving_range() {
         (all.outer, all.absorbed, &all.lanes[..]),
         (Some(third.link()), vec![GroupId(30), GroupId(31)], &b""[..])
     );
-    assert_eq!((loser.operations, other_loser.operations), (OperationCounter(1), OperationCounter(1)));
+    assert_eq!((source.operations, other_source.operations), (OperationCounter(1), OperationCounter(1)));
     // The source serves only the unsealed part of its range.
-    assert_eq!((loser.served(), other_loser.served()), (Some(range(30, 200)), None));
-    assert_eq!(gainer.served(), Some(gainer.range.clone()));
+    assert_eq!((source.served(), other_source.served()), (Some(range(30, 200)), None));
+    assert_eq!(target.served(), Some(target.range.clone()));
 }
 
 #[test]
 fn a_successor_is_merged() {
-    let [mut gainer, mut loser, third] = ring(&[10, 20, 200]).try_into().unwrap();
-    loser.absorbed = vec![(GroupId(30), Slot(2))];
-    let before = (gainer.clone(), loser.clone());
-    let moving = loser.range.clone();
-    let Reshaped::Gained { operation, takeover, surrender, offset_micros } = take(&mut gainer, &mut loser, moving)
+    let [mut target, mut source, third] = ring(&[10, 20, 200]).try_into().unwrap();
+    source.absorbed = vec![(GroupId(30), Slot(2))];
+    let before = (target.clone(), source.clone());
+    let moving = source.range.clone();
+    let RangeChange::Gained { operation, transfer, sealed_range, offset_micros } =
+        take(&mut target, &mut source, moving)
     else {
         panic!("nothing was gained")
     };
     assert_eq!(operation, OperationId { coordinator: GroupId(1), slot: Slot(5) });
-    assert_eq!((takeover.loser, takeover.merge, surrender.seal), (GroupId(2), true, Slot(7)));
+    assert_eq!((transfer.source, transfer.merge, sealed_range.seal), (GroupId(2), true, Slot(7)));
     assert_eq!(offset_micros, 0, "a small offset is rounded to zero");
-    assert_eq!((&gainer.range, gainer.range_version, gainer.reshaped), (&range(10, 200), RangeVersion(21), Slot(6)));
-    assert_eq!((gainer.stamp, gainer.forgotten, gainer.feature_level), (Version(200), Version(20), FeatureLevel(2)));
-    assert_eq!((gainer.log_time, gainer.operations), (before.0.log_time, before.0.operations));
-    assert_eq!((gainer.keys, gainer.bytes, gainer.counted), (24, 240, false));
-    assert_eq!(gainer.pending, None);
-    assert_eq!(gainer.outbox, [Obligation::Bury { operation, loser: GroupId(2), at: Slot(6) }]);
-    assert_eq!(gainer.absorbed, [(GroupId(30), Slot(6)), (GroupId(2), Slot(6))]);
-    assert_eq!(named(&gainer.links.successor), named(&third.link()));
-    assert_eq!(gainer.links.predecessor, before.0.links.predecessor);
-    assert!(gainer.settle(operation) && !gainer.settle(operation));
-    assert_eq!(gainer.outbox, []);
+    assert_eq!(
+        (&target.range, target.range_version, target.range_changed_at),
+        (&range(10, 200), RangeVersion(21), Slot(6))
+    );
+    assert_eq!(
+        (target.revision, target.evicted_revision, target.feature_level),
+        (Version(200), Version(20), FeatureLevel(2))
+    );
+    assert_eq!((target.log_time, target.operations), (before.0.log_time, before.0.operations));
+    assert_eq!((target.keys, target.bytes, target.has_exact_counts), (24, 240, false));
+    assert_eq!(target.pending, None);
+    assert_eq!(target.outbox, [OutboxItem::Tombstone { operation, source: GroupId(2), at: Slot(6) }]);
+    assert_eq!(target.absorbed, [(GroupId(30), Slot(6)), (GroupId(2), Slot(6))]);
+    assert_eq!(named(&target.links.successor), named(&third.link()));
+    assert_eq!(target.links.predecessor, before.0.links.predecessor);
+    assert!(target.settle(operation) && !target.settle(operation));
+    assert_eq!(target.outbox, []);
 }
 
 #[test]
 fn a_predecessor_is_merged() {
-    let [first, mut loser, mut gainer] = ring(&[10, 20, 200]).try_into().unwrap();
-    let moving = loser.range.clone();
-    let Reshaped::Gained { offset_micros, .. } = take(&mut gainer, &mut loser, moving) else { panic!() };
+    let [first, mut source, mut target] = ring(&[10, 20, 200]).try_into().unwrap();
+    let moving = source.range.clone();
+    let RangeChange::Gained { offset_micros, .. } = take(&mut target, &mut source, moving) else { panic!() };
     assert_eq!(offset_micros, 0);
-    assert_eq!((&gainer.range, gainer.range_version), (&range(20, 10), RangeVersion(31)));
-    assert_eq!(named(&gainer.links.predecessor), named(&first.link()));
-    assert_eq!(named(&gainer.links.successor), named(&first.link()));
-    assert_eq!((gainer.stamp, gainer.forgotten, gainer.feature_level), (Version(300), Version(30), FeatureLevel(3)));
+    assert_eq!((&target.range, target.range_version), (&range(20, 10), RangeVersion(31)));
+    assert_eq!(named(&target.links.predecessor), named(&first.link()));
+    assert_eq!(named(&target.links.successor), named(&first.link()));
+    assert_eq!(
+        (target.revision, target.evicted_revision, target.feature_level),
+        (Version(300), Version(30), FeatureLevel(3))
+    );
 }
 
 #[test]
 fn last_group_links_to_itself() {
     for gains in [0, 1] {
         let mut both = ring(&[10, 200]);
-        let mut loser = both.remove(1 - gains);
-        let mut gainer = both.remove(0);
-        let moving = loser.range.clone();
-        take(&mut gainer, &mut loser, moving);
-        assert!(gainer.range.is_whole());
-        let own = gainer.link();
-        assert_eq!((&gainer.links.predecessor, &gainer.links.successor), (&own, &own));
+        let mut source = both.remove(1 - gains);
+        let mut target = both.remove(0);
+        let moving = source.range.clone();
+        take(&mut target, &mut source, moving);
+        assert!(target.range.is_whole());
+        let own = target.link();
+        assert_eq!((&target.links.predecessor, &target.links.successor), (&own, &own));
     }
 }
 
 #[test]
 fn last_two_groups_link_to_each_other() {
-    let [mut gainer, mut loser, third] = ring(&[10, 20, 200]).try_into().unwrap();
-    let moving = loser.range.clone();
-    take(&mut gainer, &mut loser, moving);
-    assert_eq!(named(&gainer.links.predecessor), named(&third.link()));
-    assert_eq!(named(&gainer.links.successor), named(&third.link()));
+    let [mut target, mut source, third] = ring(&[10, 20, 200]).try_into().unwrap();
+    let moving = source.range.clone();
+    take(&mut target, &mut source, moving);
+    assert_eq!(named(&target.links.predecessor), named(&third.link()));
+    assert_eq!(named(&target.links.successor), named(&third.link()));
     // The third group accepts the target's link on both sides.
-    assert!(third.is_news(&gainer.link(), false) && third.is_news(&gainer.link(), true));
+    assert!(third.is_link_update(&target.link(), false) && third.is_link_update(&target.link(), true));
 }
 
 /// Moves the boundary between the first two groups, and checks that they end up with `ranges`.
@@ -459,7 +475,7 @@ fn shift(boundaries: &[u8], first_gains: bool, moving: KeyRange, ranges: [KeyRan
     } else {
         take(&mut second, &mut first, moving.clone())
     };
-    assert!(matches!(gained, Reshaped::Gained { .. }));
+    assert!(matches!(gained, RangeChange::Gained { .. }));
     assert_eq!([first.range.clone(), second.range.clone()], ranges);
     assert_eq!((first.range_version, second.range_version), (version, version));
     assert_eq!((first.pending.as_ref(), second.pending.as_ref()), (None, None));
@@ -474,15 +490,15 @@ fn shift(boundaries: &[u8], first_gains: bool, moving: KeyRange, ranges: [KeyRan
     assert_eq!(named(&second.links.successor), named(&behind));
     // The counters become estimates, but their sum is unchanged.
     assert_eq!((first.keys + second.keys, first.bytes + second.bytes), (24, 240));
-    assert!(!first.counted && !second.counted);
+    assert!(!first.has_exact_counts && !second.has_exact_counts);
     let (gainer, loser) = if first_gains { (&first, &second) } else { (&second, &first) };
-    assert_eq!((gainer.reshaped, loser.reshaped), (Slot(6), Slot(8)));
-    assert!(matches!(&gainer.outbox[..], [Obligation::Tell { committed: Some(Slot(6)), .. }]));
+    assert_eq!((gainer.range_changed_at, loser.range_changed_at), (Slot(6), Slot(8)));
+    assert!(matches!(&gainer.outbox[..], [OutboxItem::Deliver { committed: Some(Slot(6)), .. }]));
     assert_eq!((loser.outbox.len(), loser.absorbed.len(), gainer.absorbed.len()), (0, 0, 0));
     // The source has counted the vote and the outcome, and keeps its own revision.
     assert_eq!((loser.operations, gainer.operations), (OperationCounter(2), OperationCounter(0)));
-    assert_eq!((gainer.stamp, gainer.feature_level), (Version(200), FeatureLevel(2)));
-    assert_eq!(loser.stamp, Version(100 * loser.group.0));
+    assert_eq!((gainer.revision, gainer.feature_level), (Version(200), FeatureLevel(2)));
+    assert_eq!(loser.revision, Version(100 * loser.group.0));
 }
 
 #[test]
@@ -504,70 +520,70 @@ fn a_boundary_moves_either_way() {
 #[test]
 fn abort_changes_only_the_operation_counter() {
     for moving in [range(20, 200), range(20, 100)] {
-        let [mut gainer, mut loser, _] = ring(&[10, 20, 200]).try_into().unwrap();
-        let before = (gainer.clone(), loser.clone());
-        let (operation, surrender) = lock(&mut gainer, &mut loser, moving);
-        assert_eq!(gainer.decide(&Decide { operation, commit: None }, Slot(6)), None);
-        assert_eq!(gainer.outbox, [Obligation::Tell { operation, loser: before.1.link(), committed: None }]);
+        let [mut target, mut source, _] = ring(&[10, 20, 200]).try_into().unwrap();
+        let before = (target.clone(), source.clone());
+        let (operation, sealed_range) = lock(&mut target, &mut source, moving);
+        assert_eq!(target.decide(&Decide { operation, commit: None }, Slot(6)), None);
+        assert_eq!(target.outbox, [OutboxItem::Deliver { operation, source: before.1.link(), committed: None }]);
         // The first decision wins.
-        let late = gainer.clone();
-        assert_eq!(gainer.decide(&Decide { operation, commit: Some(surrender) }, Slot(7)), None);
-        assert_eq!(gainer, late);
-        assert_eq!(loser.resolve(&Resolve { operation, committed: None }, Slot(8)), None);
-        assert!(gainer.settle(operation));
-        assert_eq!(gainer, before.0);
-        assert_eq!(loser.operations, OperationCounter(2));
-        assert_eq!(GroupState { operations: OperationCounter(0), ..loser }, before.1);
+        let late = target.clone();
+        assert_eq!(target.decide(&Decide { operation, commit: Some(sealed_range) }, Slot(7)), None);
+        assert_eq!(target, late);
+        assert_eq!(source.resolve(&Resolve { operation, committed: None }, Slot(8)), None);
+        assert!(target.settle(operation));
+        assert_eq!(target, before.0);
+        assert_eq!(source.operations, OperationCounter(2));
+        assert_eq!(GroupState { operations: OperationCounter(0), ..source }, before.1);
     }
 }
 
 #[test]
 fn a_decision_on_another_operation_does_nothing() {
-    let [mut gainer, mut loser] = ring(&[10, 200]).try_into().unwrap();
-    let moving = loser.range.clone();
-    let (operation, surrender) = lock(&mut gainer, &mut loser, moving);
+    let [mut target, mut source] = ring(&[10, 200]).try_into().unwrap();
+    let moving = source.range.clone();
+    let (operation, sealed_range) = lock(&mut target, &mut source, moving);
     let other = OperationId { slot: Slot(4), ..operation };
-    let before = (gainer.clone(), loser.clone());
-    for commit in [None, Some(surrender.clone())] {
-        assert_eq!(gainer.decide(&Decide { operation: other, commit }, Slot(6)), None);
-        assert_eq!(gainer, before.0);
+    let before = (target.clone(), source.clone());
+    for commit in [None, Some(sealed_range.clone())] {
+        assert_eq!(target.decide(&Decide { operation: other, commit }, Slot(6)), None);
+        assert_eq!(target, before.0);
     }
     // The source increments its counter, and stays sealed.
-    assert_eq!(loser.resolve(&Resolve { operation: other, committed: None }, Slot(8)), None);
-    assert_eq!((loser.operations, &loser.pending), (OperationCounter(2), &before.1.pending));
+    assert_eq!(source.resolve(&Resolve { operation: other, committed: None }, Slot(8)), None);
+    assert_eq!((source.operations, &source.pending), (OperationCounter(2), &before.1.pending));
     // A decision entry has no effect at the source.
-    assert_eq!(loser.decide(&Decide { operation, commit: None }, Slot(9)), None);
-    assert_eq!(loser.pending, before.1.pending);
+    assert_eq!(source.decide(&Decide { operation, commit: None }, Slot(9)), None);
+    assert_eq!(source.pending, before.1.pending);
     // A group that was merged does not end itself.
-    assert_eq!(loser.resolve(&Resolve { operation, committed: Some(Slot(6)) }, Slot(10)), None);
-    assert_eq!((loser.range, loser.pending), (before.1.range, before.1.pending));
+    assert_eq!(source.resolve(&Resolve { operation, committed: Some(Slot(6)) }, Slot(10)), None);
+    assert_eq!((source.range, source.pending), (before.1.range, before.1.pending));
 }
 
 #[test]
 fn prepare_after_abort_does_not_seal() {
-    let [mut gainer, mut loser] = ring(&[10, 200]).try_into().unwrap();
-    let begin = begin_of(&gainer, &loser, loser.range.clone());
-    assert!(gainer.begin(&begin, Slot(5)));
-    let late = prepare_of(&gainer);
-    gainer.decide(&Decide { operation: late.operation, commit: None }, Slot(6));
+    let [mut target, mut source] = ring(&[10, 200]).try_into().unwrap();
+    let begin = begin_of(&target, &source, source.range.clone());
+    assert!(target.begin(&begin, Slot(5)));
+    let late = prepare_of(&target);
+    target.decide(&Decide { operation: late.operation, commit: None }, Slot(6));
     // The abort reaches the source before the vote request does.
-    assert_eq!(loser.resolve(&Resolve { operation: late.operation, committed: None }, Slot(7)), None);
-    assert!(gainer.settle(late.operation));
-    assert!(loser.prepare_refusal(&late).is_some());
-    assert!(!loser.prepare(&late, Slot(8), 0, Bytes::new));
-    assert_eq!(loser.pending, None);
+    assert_eq!(source.resolve(&Resolve { operation: late.operation, committed: None }, Slot(7)), None);
+    assert!(target.settle(late.operation));
+    assert!(source.prepare_refusal(&late).is_some());
+    assert!(!source.prepare(&late, Slot(8), 0, Bytes::new));
+    assert_eq!(source.pending, None);
     // A new transfer still succeeds.
-    take(&mut gainer, &mut loser, range(200, 250));
+    take(&mut target, &mut source, range(200, 250));
 }
 
 #[test]
 fn duplicate_resolve_has_no_effect() {
-    let [mut gainer, mut loser] = ring(&[10, 200]).try_into().unwrap();
-    take(&mut gainer, &mut loser, range(200, 250));
-    let operation = gainer.outbox[0].operation();
-    let before = loser.clone();
-    assert_eq!(loser.resolve(&Resolve { operation, committed: Some(Slot(6)) }, Slot(9)), None);
-    assert_eq!(GroupState { operations: before.operations, ..loser }, before);
+    let [mut target, mut source] = ring(&[10, 200]).try_into().unwrap();
+    take(&mut target, &mut source, range(200, 250));
+    let operation = target.outbox[0].operation();
+    let before = source.clone();
+    assert_eq!(source.resolve(&Resolve { operation, committed: Some(Slot(6)) }, Slot(9)), None);
+    assert_eq!(GroupState { operations: before.operations, ..source }, before);
 }
 
 /// The second of four groups has an outdated predecessor link to the fourth. A merge that makes the fourth its
@@ -583,13 +599,13 @@ fn transfer_does_not_refresh_the_opposite_link() {
             take(&mut second, &mut third, moving);
             assert_eq!(named(&second.links.successor), named(&fourth.link()));
             assert_eq!(second.links.predecessor, old);
-            assert!(second.is_news(&first.link(), false), "the real predecessor is accepted");
+            assert!(second.is_link_update(&first.link(), false), "the real predecessor is accepted");
         } else {
             // The same rule applies to a source whose outdated predecessor link names the target.
             second.links.predecessor.group = third.group;
             take(&mut third, &mut second, range(50, 100));
             assert_eq!(second.links.predecessor, Link { group: third.group, ..old });
-            assert!(second.is_news(&first.link(), false));
+            assert!(second.is_link_update(&first.link(), false));
         }
     }
 }
@@ -604,7 +620,7 @@ fn adjacent_link_replaces_a_wrong_inherited_link() {
     let moving = second.range.clone();
     take(&mut third, &mut second, moving);
     assert_eq!(third.links.predecessor.group, third.group);
-    assert!(third.is_news(&first.link(), false));
+    assert!(third.is_link_update(&first.link(), false));
     third.outbox.clear();
     let moving = third.range.clone();
     take(&mut fourth, &mut third, moving);
@@ -615,20 +631,20 @@ fn adjacent_link_replaces_a_wrong_inherited_link() {
 
 #[test]
 fn only_the_last_of_many_merged_groups_are_remembered() {
-    let [mut gainer, mut loser] = ring(&[10, 200]).try_into().unwrap();
+    let [mut target, mut source] = ring(&[10, 200]).try_into().unwrap();
     let some = |from: u64| (from..from + 50).map(|id| (GroupId(id), Slot(1))).collect::<Vec<_>>();
-    (gainer.absorbed, loser.absorbed) = (some(100), some(200));
-    let moving = loser.range.clone();
-    take(&mut gainer, &mut loser, moving);
-    assert_eq!(gainer.absorbed.len(), MAX_ABSORBED);
-    assert_eq!(gainer.absorbed.first(), Some(&(GroupId(137), Slot(1))));
-    assert_eq!(gainer.absorbed.last(), Some(&(GroupId(2), Slot(6))));
+    (target.absorbed, source.absorbed) = (some(100), some(200));
+    let moving = source.range.clone();
+    take(&mut target, &mut source, moving);
+    assert_eq!(target.absorbed.len(), MAX_ABSORBED);
+    assert_eq!(target.absorbed.first(), Some(&(GroupId(137), Slot(1))));
+    assert_eq!(target.absorbed.last(), Some(&(GroupId(2), Slot(6))));
 }
 
 #[test]
 fn link_update_must_be_newer_and_adjacent() {
     let [first, second, third] = ring(&[10, 20, 200]).try_into().unwrap();
-    let news = |state: &GroupState, link: &Link| (state.is_news(link, false), state.is_news(link, true));
+    let news = |state: &GroupState, link: &Link| (state.is_link_update(link, false), state.is_link_update(link, true));
     assert_eq!(news(&second, &first.link()), (false, false), "it is known");
     let mut link = first.link();
     link.configuration_version.0 += 1;
@@ -658,7 +674,7 @@ fn link_update_must_be_newer_and_adjacent() {
     assert_eq!(state.links.version, second.links.version.next());
     // A group that links to itself accepts any adjacent group.
     let mut alone = group(1, 0, 9);
-    assert!(alone.is_news(&Link { range: range(9, 0), ..other(0, 0) }, true));
+    assert!(alone.is_link_update(&Link { range: range(9, 0), ..other(0, 0) }, true));
     assert!(alone.relink(&[Link { range: range(9, 0), ..other(0, 0) }]));
     assert_eq!((alone.links.predecessor.group, alone.links.successor.group), (GroupId(77), GroupId(77)));
     assert!(!is_newer(&first.link(), &first.link()));
@@ -666,16 +682,16 @@ fn link_update_must_be_newer_and_adjacent() {
 
 #[test]
 fn pending_operation_round_trips() {
-    let [mut gainer, mut loser] = ring(&[10, 200]).try_into().unwrap();
-    let moving = loser.range.clone();
-    let (operation, _) = lock(&mut gainer, &mut loser, moving);
-    for state in [&gainer, &loser] {
+    let [mut target, mut source] = ring(&[10, 200]).try_into().unwrap();
+    let moving = source.range.clone();
+    let (operation, _) = lock(&mut target, &mut source, moving);
+    for state in [&target, &source] {
         assert_eq!(GroupState::from_all(state.to_bytes()).as_ref(), Ok(state));
         assert_eq!(state.pending.as_ref().unwrap().operation(), operation);
-        assert_eq!(state.pending.as_ref().unwrap().takeover().loser, loser.group);
+        assert_eq!(state.pending.as_ref().unwrap().transfer().source, source.group);
     }
-    let message = GroupMessage::Answer { operation, standing: Standing::Committed { at: Slot(9) } };
-    let envelope = GroupEnvelope { from: gainer.group, to: loser.group, message };
+    let message = GroupMessage::OutcomeReply { operation, status: TransferStatus::Committed { at: Slot(9) } };
+    let envelope = GroupEnvelope { from: target.group, to: source.group, message };
     assert_eq!(GroupEnvelope::from_all(envelope.to_bytes()), Ok(envelope));
     assert_eq!(operation.to_string(), "0000000000000001:5");
 }
@@ -687,7 +703,7 @@ fn recover_of(state: &GroupState, survivors: &[u64]) -> Recover {
         survivors: survivors.iter().map(|node| NodeId(*node)).collect(),
         range_version: state.range_version,
         kept: None,
-        spared: Vec::new(),
+        already_removed: Vec::new(),
     }
 }
 
@@ -699,36 +715,39 @@ fn recovered_group_inherits_the_state() {
     parent.operations = OperationCounter(4);
     let before = parent.clone();
     let child = parent.recover(&recover_of(&before, &[2, 3]), Slot(50)).expect("a valid entry");
-    assert_eq!((child.group, child.applied, child.reshaped), (GroupId(99), Slot(1), Slot(1)));
+    assert_eq!((child.group, child.applied, child.range_changed_at), (GroupId(99), Slot(1), Slot(1)));
     assert_eq!((&child.range, child.range_version), (&before.range, before.range_version.next()));
     assert_eq!(
         (&child.links.predecessor, &child.links.successor),
         (&before.links.predecessor, &before.links.successor)
     );
-    assert_eq!((child.keys, child.stamp, child.forgotten), (before.keys, before.stamp, before.forgotten));
+    assert_eq!(
+        (child.keys, child.revision, child.evicted_revision),
+        (before.keys, before.revision, before.evicted_revision)
+    );
     assert_eq!((child.log_time, child.operations), (before.log_time, before.operations));
     assert!(child.configuration.version > before.configuration.version);
     let nodes: Vec<u64> = child.configuration.voters().map(|member| member.node.0).collect();
     assert_eq!(nodes, [2, 3]);
     assert_eq!(child.absorbed, [(GroupId(7), Slot(1)), (before.group, Slot(1))]);
-    assert!(matches!(child.outbox[..], [Obligation::Bury { loser, at: Slot(1), .. }] if loser == before.group));
+    assert!(matches!(child.outbox[..], [OutboxItem::Tombstone { source, at: Slot(1), .. }] if source == before.group));
     let recovered = &child.recovered[0];
     assert_eq!((recovered.group, recovered.at), (before.group, Slot(50)));
-    assert_eq!((&recovered.survivors[..], &recovered.condemned[..]), (&[NodeId(2), NodeId(3)][..], &[NodeId(1)][..]));
-    assert_eq!(parent.reshaped, Slot(50));
+    assert_eq!((&recovered.survivors[..], &recovered.fenced[..]), (&[NodeId(2), NodeId(3)][..], &[NodeId(1)][..]));
+    assert_eq!(parent.range_changed_at, Slot(50));
 }
 
 #[test]
 fn recovered_group_inherits_undelivered_outcomes() {
     let mut ring = ring(&[0, 100]);
-    let (mut loser, mut gainer) = (ring.remove(1), ring.remove(0));
-    take(&mut gainer, &mut loser, range(100, 150));
-    let told = gainer.outbox[0].clone();
-    let Obligation::Tell { operation, committed: Some(Slot(6)), .. } = told else { panic!("{told:?}") };
-    let child = gainer.recover(&recover_of(&gainer.clone(), &[1]), Slot(9)).expect("a valid entry");
+    let (mut source, mut target) = (ring.remove(1), ring.remove(0));
+    take(&mut target, &mut source, range(100, 150));
+    let told = target.outbox[0].clone();
+    let OutboxItem::Deliver { operation, committed: Some(Slot(6)), .. } = told else { panic!("{told:?}") };
+    let child = target.recover(&recover_of(&target.clone(), &[1]), Slot(9)).expect("a valid entry");
     assert_eq!(child.outbox[0], told);
-    assert_eq!(child.gained[0], Gain { operation, at: Slot(1), loser: loser.group, seal: Slot(7) });
-    assert_eq!(child.recovered[0].gained, [(operation, Slot(6))]);
+    assert_eq!(child.transfers_in[0], Import { operation, at: Slot(1), source: source.group, seal: Slot(7) });
+    assert_eq!(child.recovered[0].transfers_in, [(operation, Slot(6))]);
 }
 
 #[test]
@@ -742,74 +761,74 @@ fn a_whole_ring_recovered_is_its_own_neighbour() {
 #[test]
 fn invalid_recovery_has_no_effect() {
     let mut ring = ring(&[0, 100]);
-    let (mut loser, mut gainer) = (ring.remove(1), ring.remove(0));
-    let good = recover_of(&gainer, &[1, 2]);
+    let (mut source, mut target) = (ring.remove(1), ring.remove(0));
+    let good = recover_of(&target, &[1, 2]);
     let bad = [
         Recover { range_version: RangeVersion(1), ..good.clone() },
-        Recover { child: gainer.group, ..good.clone() },
+        Recover { child: target.group, ..good.clone() },
         Recover { leader: NodeId(3), ..good.clone() },
         Recover { survivors: vec![NodeId(1), NodeId(9)], ..good.clone() },
         Recover { survivors: vec![NodeId(2), NodeId(1)], ..good.clone() },
         Recover { survivors: Vec::new(), ..good.clone() },
     ];
     for recover in bad {
-        let before = gainer.clone();
-        assert_eq!(gainer.recover(&recover, Slot(4)), None, "{recover:?}");
-        assert_eq!(gainer, before);
+        let before = target.clone();
+        assert_eq!(target.recover(&recover, Slot(4)), None, "{recover:?}");
+        assert_eq!(target, before);
     }
     // Neither side of a pending transfer can be recovered.
-    let moving = loser.range.clone();
-    lock(&mut gainer, &mut loser, moving);
-    assert_eq!(gainer.recover(&good, Slot(8)), None);
-    assert_eq!(loser.recover(&recover_of(&loser.clone(), &[1]), Slot(8)), None);
+    let moving = source.range.clone();
+    lock(&mut target, &mut source, moving);
+    assert_eq!(target.recover(&good, Slot(8)), None);
+    assert_eq!(source.recover(&recover_of(&source.clone(), &[1]), Slot(8)), None);
 }
 
 /// Operations from before a recovery have slots in the old log. They must not mark new operations as forgotten.
 #[test]
 fn recovered_group_ignores_slots_of_the_old_log() {
     let mut ring = ring(&[0, 100]);
-    let (mut loser, mut gainer) = (ring.remove(1), ring.remove(0));
-    gainer.feature_level = FeatureLevel::CORRECTED;
-    let coordinator = gainer.group;
-    let old = |nth: u64| Gain {
+    let (mut source, mut target) = (ring.remove(1), ring.remove(0));
+    target.feature_level = FeatureLevel::APPLY_FIXES;
+    let coordinator = target.group;
+    let old = |nth: u64| Import {
         operation: OperationId { coordinator, slot: Slot(1_000_000 + nth) },
         at: Slot(1_000_001 + nth),
-        loser: GroupId(50 + nth),
+        source: GroupId(50 + nth),
         seal: Slot(3),
     };
-    gainer.gained = (0..MAX_GAINED as u64).map(old).collect();
-    let mut child = gainer.recover(&recover_of(&gainer.clone(), &[1, 2, 3]), Slot(2_000_000)).expect("a valid entry");
-    take(&mut child, &mut loser, range(100, 150));
-    assert!(child.forgotten_gains < Slot(5));
+    target.transfers_in = (0..MAX_TRANSFERS_IN as u64).map(old).collect();
+    let mut child = target.recover(&recover_of(&target.clone(), &[1, 2, 3]), Slot(2_000_000)).expect("a valid entry");
+    take(&mut child, &mut source, range(100, 150));
+    assert!(child.transfers_pruned_through < Slot(5));
 }
 
 #[test]
 fn only_small_clock_offsets_are_rounded() {
     let moved = |level: FeatureLevel, ahead: u64| {
         let mut ring = ring(&[10, 20, 200]);
-        let (mut loser, mut gainer) = (ring.remove(1), ring.remove(0));
-        (gainer.feature_level, loser.feature_level) = (level, level);
-        gainer.log_time = LogTime(loser.log_time.0 + ahead);
-        let moving = loser.range.clone();
-        let Reshaped::Gained { offset_micros, .. } = take(&mut gainer, &mut loser, moving) else { panic!() };
+        let (mut source, mut target) = (ring.remove(1), ring.remove(0));
+        (target.feature_level, source.feature_level) = (level, level);
+        target.log_time = LogTime(source.log_time.0 + ahead);
+        let moving = source.range.clone();
+        let RangeChange::Gained { offset_micros, .. } = take(&mut target, &mut source, moving) else { panic!() };
         offset_micros
     };
-    assert_eq!(moved(FeatureLevel::CORRECTED, 2_000_000), 2_000_000);
-    assert_eq!(moved(FeatureLevel::CORRECTED, 2_000), 0);
-    assert_eq!(moved(FeatureLevel::CORRECTED, 900_000), 1_000_000, "no key expires early");
+    assert_eq!(moved(FeatureLevel::APPLY_FIXES, 2_000_000), 2_000_000);
+    assert_eq!(moved(FeatureLevel::APPLY_FIXES, 2_000), 0);
+    assert_eq!(moved(FeatureLevel::APPLY_FIXES, 900_000), 1_000_000, "no key expires early");
     assert_eq!(moved(FeatureLevel::FIRST, 2_000), 2_000);
 }
 
 #[test]
 fn lanes_that_a_commit_leaves_out_count_as_forgotten() {
-    let [mut gainer, mut loser] = ring(&[10, 20]).try_into().unwrap();
-    let (_, surrender) = lock(&mut gainer, &mut loser, range(20, 30));
+    let [mut target, mut source] = ring(&[10, 20]).try_into().unwrap();
+    let (_, sealed_range) = lock(&mut target, &mut source, range(20, 30));
     let lane = |stamp: u64| {
         let key = (crate::types::ClientId(stamp.into()), 0_u32);
         [key.to_bytes(), 1_u64.to_bytes(), Version(stamp).to_bytes(), crate::command::Outcome::NotFound.to_bytes()]
             .concat()
     };
-    let surrender = Surrender { lanes: [lane(150), lane(160)].concat().into(), ..surrender };
-    let fitted = coordinator::fit_for_entry(surrender, &gainer, lane(160).len()).expect("lanes");
-    assert_eq!((fitted.lanes, fitted.forgotten), (lane(160).into(), Version(150)));
+    let sealed_range = SealedRange { lanes: [lane(150), lane(160)].concat().into(), ..sealed_range };
+    let fitted = coordinator::fit_for_entry(sealed_range, &target, lane(160).len()).expect("lanes");
+    assert_eq!((fitted.lanes, fitted.evicted_revision), (lane(160).into(), Version(150)));
 }

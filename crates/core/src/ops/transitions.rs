@@ -3,10 +3,10 @@
 //! Each entry is validated when it is applied, because its proposer may have seen an older state. An invalid entry has
 //! no effect.
 
-use super::claims::Kept;
+use super::claims::KeptRange;
 use super::{
-    Begin, Decide, Gain, MAX_ABSORBED, MAX_CHILDREN, MAX_GAINED, MAX_RECOVERED, Obligation, OperationId, Pending,
-    Prepare, Recover, Recovered, Resolve, Split, Surrender, Takeover,
+    Begin, Decide, Import, MAX_ABSORBED, MAX_CHILDREN, MAX_RECOVERED, MAX_TRANSFERS_IN, OperationId, OutboxItem,
+    Pending, Prepare, RangeTransfer, Recover, RecoveryRecord, Resolve, SealedRange, Split,
 };
 use crate::group::count::half;
 use crate::group::{Configuration, GroupState, Link, Links, Member, Role};
@@ -19,16 +19,16 @@ use bytes::Bytes;
 const CLOCK_STEP_MICROS: i64 = 1_000_000;
 
 /// The largest offset that is attributed to the duration of a transfer, and so rounded down to zero.
-pub(crate) const TAKEOVER_MICROS: i64 = 250_000;
+pub(crate) const TRANSFER_MICROS: i64 = 250_000;
 
 /// Rounds the offset that is added to imported TTL deadlines.
 ///
 /// A small offset is mostly the time since the seal. Tablet pieces with different offsets can never be joined, so it
 /// becomes zero or one full step. The expiry grace period keeps keys from expiring early.
-fn coarse(offset_micros: i64) -> i64 {
+fn round_offset(offset_micros: i64) -> i64 {
     match offset_micros {
         offset if offset.abs() >= CLOCK_STEP_MICROS => offset,
-        offset if offset > TAKEOVER_MICROS => CLOCK_STEP_MICROS,
+        offset if offset > TRANSFER_MICROS => CLOCK_STEP_MICROS,
         _ => 0,
     }
 }
@@ -36,9 +36,9 @@ fn coarse(offset_micros: i64) -> i64 {
 /// A range change that the applier must also carry out in the data store.
 #[expect(clippy::large_enum_variant, reason = "there are few of them at any time")]
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Reshaped {
+pub enum RangeChange {
     /// A split has created a child group with this initial state.
-    Born(Box<GroupState>),
+    Split(Box<GroupState>),
     /// A recovery has replaced the group with a new one that has this initial state.
     Recovered(Box<GroupState>),
     /// The group must import a range from the local source replica.
@@ -46,9 +46,9 @@ pub enum Reshaped {
         /// The operation's id.
         operation: OperationId,
         /// The source group and the range.
-        takeover: Takeover,
+        transfer: RangeTransfer,
         /// The range's metadata at the seal.
-        surrender: Surrender,
+        sealed_range: SealedRange,
         /// The target's log time minus the source's.
         offset_micros: i64,
     },
@@ -137,7 +137,7 @@ impl GroupState {
         let upper = KeyRange { start: split.at.clone(), end: self.range.end.clone() };
         self.range.end = split.at.clone();
         self.range_version = range_version;
-        self.reshaped = slot;
+        self.range_changed_at = slot;
         let members: Vec<Member> = self
             .configuration
             .members
@@ -160,13 +160,13 @@ impl GroupState {
             outbox: Vec::new(),
             absorbed: Vec::new(),
             children: Vec::new(),
-            gained: Vec::new(),
-            forgotten_gains: Slot(0),
+            transfers_in: Vec::new(),
+            transfers_pruned_through: Slot(0),
             recovered: Vec::new(),
-            reshaped: Slot(1),
+            range_changed_at: Slot(1),
             keys: half(self.keys),
             bytes: half(self.bytes),
-            counted: false,
+            has_exact_counts: false,
             ..self.clone()
         };
         if alone {
@@ -174,7 +174,7 @@ impl GroupState {
         }
         self.keys = self.keys.wrapping_sub(child.keys);
         self.bytes = self.bytes.wrapping_sub(child.bytes);
-        self.counted = false;
+        self.has_exact_counts = false;
         self.children.push((split.child, slot));
         let too_many = self.children.len().saturating_sub(MAX_CHILDREN);
         self.children.drain(..too_many);
@@ -191,7 +191,7 @@ impl GroupState {
     pub fn recover_refusal(&self, recover: &Recover) -> Option<&'static str> {
         let survives = |node: &NodeId| self.configuration.member(*node).is_some();
         let sorted = recover.survivors.windows(2).all(|pair| pair[0] < pair[1]);
-        let holds = |kept: &Kept| self.range.encloses(&kept.range) && kept.range_version >= self.range_version;
+        let holds = |kept: &KeptRange| self.range.encloses(&kept.range) && kept.range_version >= self.range_version;
         if self.pending.is_some() {
             Some("the group has a pending operation")
         } else if recover.range_version != self.range_version {
@@ -230,33 +230,33 @@ impl GroupState {
             // The version increases, so that peers prefer the new members to the old ones.
             configuration: Configuration { version: self.configuration.version.next(), members },
             range_version,
-            counted: self.counted && range == self.range,
+            has_exact_counts: self.has_exact_counts && range == self.range,
             range,
-            gained: self.gained.iter().map(|gain| Gain { at: first, ..*gain }).collect(),
-            forgotten_gains: Slot(0),
+            transfers_in: self.transfers_in.iter().map(|gain| Import { at: first, ..*gain }).collect(),
+            transfers_pruned_through: Slot(0),
             children: self.children.iter().map(|(child, _)| (*child, first)).collect(),
             absorbed: self.absorbed.iter().map(|(group, _)| (*group, first)).collect(),
-            reshaped: first,
+            range_changed_at: first,
             ..self.clone()
         };
         child.absorbed.push((self.group, first));
         let too_many = child.absorbed.len().saturating_sub(MAX_ABSORBED);
         child.absorbed.drain(..too_many);
-        child.outbox = self.outbox.iter().filter(|owed| owed.is_inherited()).cloned().collect();
+        child.outbox = self.outbox.iter().filter(|undelivered| undelivered.is_inherited()).cloned().collect();
         let operation = OperationId { coordinator: child.group, slot: first };
-        child.outbox.push(Obligation::Bury { operation, loser: self.group, at: first });
-        child.recovered.push(Recovered {
+        child.outbox.push(OutboxItem::Tombstone { operation, source: self.group, at: first });
+        child.recovered.push(RecoveryRecord {
             group: self.group,
             at: slot,
             log_time: self.log_time,
             survivors: recover.survivors.clone(),
-            condemned: lost
+            fenced: lost
                 .into_iter()
-                .filter(|member| member.role == Role::Voter && !recover.spared.contains(&member.node))
+                .filter(|member| member.role == Role::Voter && !recover.already_removed.contains(&member.node))
                 .map(|member| member.node)
                 .collect(),
-            gained: self.gained.iter().map(|gain| (gain.operation, gain.at)).collect(),
-            forgotten_gains: self.forgotten_gains,
+            transfers_in: self.transfers_in.iter().map(|gain| (gain.operation, gain.at)).collect(),
+            transfers_pruned_through: self.transfers_pruned_through,
         });
         let too_many = child.recovered.len().saturating_sub(MAX_RECOVERED);
         child.recovered.drain(..too_many);
@@ -266,25 +266,25 @@ impl GroupState {
             child.links.successor = own;
         }
         child.links.version = child.links.version.next();
-        self.reshaped = slot;
+        self.range_changed_at = slot;
         Some(child)
     }
 
     /// Returns the reason why the transfer cannot begin, if it cannot.
     #[must_use]
     pub fn begin_refusal(&self, begin: &Begin) -> Option<&'static str> {
-        let Begin { takeover, loser, .. } = begin;
-        let range = joined(&self.range, &takeover.moving);
-        let whole = loser.range == takeover.moving;
-        let same = same_voters(&self.configuration.members, &loser.members);
+        let Begin { transfer, source, .. } = begin;
+        let range = joined(&self.range, &transfer.moving);
+        let whole = source.range == transfer.moving;
+        let same = same_voters(&self.configuration.members, &source.members);
         if self.pending.is_some().or_bug(Bug::TwoPendingOperations, || false) {
             Some("the group has a pending operation")
         } else if begin.range_version != self.range_version || begin.configuration_version != self.configuration.version
         {
             Some("the group has changed")
-        } else if takeover.loser == self.group || loser.group != takeover.loser || range.is_none() {
+        } else if transfer.source == self.group || source.group != transfer.source || range.is_none() {
             Some("the other group is not a neighbour")
-        } else if takeover.merge != whole || !takeover.merge && remainder(&loser.range, &takeover.moving).is_none() {
+        } else if transfer.merge != whole || !transfer.merge && remainder(&source.range, &transfer.moving).is_none() {
             Some("the boundary is outside the neighbour's range")
         } else if (!same).or_bug(Bug::UnalignedTakeover, || false) {
             Some("the members differ")
@@ -299,34 +299,34 @@ impl GroupState {
             return false;
         }
         let operation = OperationId { coordinator: self.group, slot };
-        let (takeover, loser) = (begin.takeover.clone(), begin.loser.clone());
-        self.pending = Some(Pending::Gains { operation, takeover, loser });
+        let (transfer, source) = (begin.transfer.clone(), begin.source.clone());
+        self.pending = Some(Pending::Target { operation, transfer, source });
         true
     }
 
     /// Returns the reason to vote no, if there is one.
     #[must_use]
     pub fn prepare_refusal(&self, prepare: &Prepare) -> Option<&'static str> {
-        let Prepare { takeover, gainer, .. } = prepare;
-        let fits = if takeover.merge {
-            self.range == takeover.moving
+        let Prepare { transfer, target, .. } = prepare;
+        let fits = if transfer.merge {
+            self.range == transfer.moving
         } else {
-            remainder(&self.range, &takeover.moving).is_some()
+            remainder(&self.range, &transfer.moving).is_some()
         };
-        let moved = takeover.range_version != self.range_version || !fits;
+        let moved = transfer.range_version != self.range_version || !fits;
         let changed = moved.or_bug(Bug::VersionNotChecked, || false)
-            || takeover.configuration_version != self.configuration.version
-            || (takeover.operations != self.operations).or_bug(Bug::LatePrepareLocks, || false);
+            || transfer.configuration_version != self.configuration.version
+            || (transfer.operations != self.operations).or_bug(Bug::LatePrepareLocks, || false);
         let busy = self.pending.is_some().or_bug(Bug::TwoPendingOperations, || false);
-        if takeover.loser != self.group {
+        if transfer.source != self.group {
             Some("the source id is wrong")
         } else if busy {
             Some("the group has a pending operation")
         } else if changed {
             Some("the group has changed")
-        } else if takeover.merge && !self.outbox.is_empty() {
+        } else if transfer.merge && !self.outbox.is_empty() {
             Some("the group has not settled an older transfer")
-        } else if (!same_voters(&self.configuration.members, &gainer.members)).or_bug(Bug::UnalignedTakeover, || false)
+        } else if (!same_voters(&self.configuration.members, &target.members)).or_bug(Bug::UnalignedTakeover, || false)
         {
             Some("the members differ")
         } else {
@@ -346,98 +346,102 @@ impl GroupState {
         if self.prepare_refusal(prepare).is_some() {
             return false;
         }
-        let takeover = prepare.takeover.clone();
-        let part = |counter: u64| match takeover.merge {
+        let transfer = prepare.transfer.clone();
+        let part = |counter: u64| match transfer.merge {
             true => counter,
-            false if self.is_corrected().or_bug(Bug::HalvedAsHuge, || false) => half(counter),
+            false if self.has_apply_fixes().or_bug(Bug::HalvedAsHuge, || false) => half(counter),
             false => counter / 2,
         };
-        let after_gainer = takeover.moving.start == prepare.gainer.range.end;
-        let outer = if after_gainer { &self.links.successor } else { &self.links.predecessor };
-        let surrender = Surrender {
+        let after_target = transfer.moving.start == prepare.target.range.end;
+        let outer = if after_target { &self.links.successor } else { &self.links.predecessor };
+        let sealed_range = SealedRange {
             seal: slot,
-            stamp: self.stamp,
-            forgotten: self.forgotten,
+            revision: self.revision,
+            evicted_revision: self.evicted_revision,
             log_time: self.log_time,
             feature_level: self.feature_level,
             keys: part(self.keys),
             bytes: part(self.bytes),
             idempotency_records: part(idempotency_records),
-            outer: takeover.merge.then(|| outer.clone()),
-            absorbed: self.absorbed.iter().filter(|_| takeover.merge).map(|(group, _)| *group).collect(),
-            lanes: if takeover.merge { Bytes::new() } else { lanes() },
+            outer: transfer.merge.then(|| outer.clone()),
+            absorbed: self.absorbed.iter().filter(|_| transfer.merge).map(|(group, _)| *group).collect(),
+            lanes: if transfer.merge { Bytes::new() } else { lanes() },
         };
         self.operations = self.operations.next();
-        self.pending =
-            Some(Pending::Loses { operation: prepare.operation, takeover, gainer: prepare.gainer.clone(), surrender });
+        self.pending = Some(Pending::Source {
+            operation: prepare.operation,
+            transfer,
+            target: prepare.target.clone(),
+            sealed_range,
+        });
         true
     }
 
     /// Applies a `TransferDecide` entry, and returns the range to import after a commit. The first decision wins.
-    pub fn decide(&mut self, decide: &Decide, slot: Slot) -> Option<Reshaped> {
-        let Some(Pending::Gains { operation, takeover, loser }) = &self.pending else {
+    pub fn decide(&mut self, decide: &Decide, slot: Slot) -> Option<RangeChange> {
+        let Some(Pending::Target { operation, transfer, source }) = &self.pending else {
             return None;
         };
         if *operation != decide.operation {
             return None;
         }
-        let range = joined(&self.range, &takeover.moving)?;
-        let (operation, takeover, loser) = (*operation, takeover.clone(), loser.clone());
+        let range = joined(&self.range, &transfer.moving)?;
+        let (operation, transfer, source) = (*operation, transfer.clone(), source.clone());
         self.pending = None;
-        let Some(surrender) = &decide.commit else {
-            self.outbox.push(Obligation::Tell { operation, loser, committed: None });
+        let Some(sealed_range) = &decide.commit else {
+            self.outbox.push(OutboxItem::Deliver { operation, source, committed: None });
             return None;
         };
-        let after = self.range.end == takeover.moving.start;
+        let after = self.range.end == transfer.moving.start;
         self.range = range;
-        self.range_version = self.range_version.max(takeover.range_version).next();
-        self.reshaped = slot;
-        self.keys = self.keys.wrapping_add(surrender.keys);
-        self.bytes = self.bytes.wrapping_add(surrender.bytes);
-        self.counted = false;
+        self.range_version = self.range_version.max(transfer.range_version).next();
+        self.range_changed_at = slot;
+        self.keys = self.keys.wrapping_add(sealed_range.keys);
+        self.bytes = self.bytes.wrapping_add(sealed_range.bytes);
+        self.has_exact_counts = false;
         if !planted::on(Bug::StampNotGained) {
-            self.stamp = self.stamp.max(surrender.stamp);
+            self.revision = self.revision.max(sealed_range.revision);
         }
-        self.forgotten = self.forgotten.max(surrender.forgotten);
-        self.feature_level = self.feature_level.max(surrender.feature_level);
-        self.relink_after_gain(&takeover, &loser, surrender, after);
-        self.gained.push(Gain { operation, at: slot, loser: takeover.loser, seal: surrender.seal });
-        let too_many = self.gained.len().saturating_sub(MAX_GAINED);
-        let corrected = self.is_corrected();
-        for gain in self.gained.drain(..too_many) {
+        self.evicted_revision = self.evicted_revision.max(sealed_range.evicted_revision);
+        self.feature_level = self.feature_level.max(sealed_range.feature_level);
+        self.relink_after_gain(&transfer, &source, sealed_range, after);
+        self.transfers_in.push(Import { operation, at: slot, source: transfer.source, seal: sealed_range.seal });
+        let too_many = self.transfers_in.len().saturating_sub(MAX_TRANSFERS_IN);
+        let corrected = self.has_apply_fixes();
+        for gain in self.transfers_in.drain(..too_many) {
             // Operations from before a recovery have slots in the lost group's log.
             if gain.operation.coordinator == self.group || (!corrected).or_bug(Bug::ForgetsInOldSlots, || true) {
-                self.forgotten_gains = self.forgotten_gains.max(gain.operation.slot);
+                self.transfers_pruned_through = self.transfers_pruned_through.max(gain.operation.slot);
             }
         }
-        if takeover.merge {
-            let ended = surrender.absorbed.iter().chain([&takeover.loser]);
+        if transfer.merge {
+            let ended = sealed_range.absorbed.iter().chain([&transfer.source]);
             self.absorbed.extend(ended.map(|group| (*group, slot)));
             let too_many = self.absorbed.len().saturating_sub(MAX_ABSORBED);
             self.absorbed.drain(..too_many);
         }
-        self.outbox.push(if takeover.merge {
-            Obligation::Bury { operation, loser: takeover.loser, at: slot }
+        self.outbox.push(if transfer.merge {
+            OutboxItem::Tombstone { operation, source: transfer.source, at: slot }
         } else {
-            Obligation::Tell { operation, loser, committed: Some(slot) }
+            OutboxItem::Deliver { operation, source, committed: Some(slot) }
         });
-        let offset_micros = self.log_time.0.wrapping_sub(surrender.log_time.0).cast_signed();
+        let offset_micros = self.log_time.0.wrapping_sub(sealed_range.log_time.0).cast_signed();
         let offset_micros =
-            if corrected.or_bug(Bug::OffsetsExact, || false) { coarse(offset_micros) } else { offset_micros };
-        Some(Reshaped::Gained { operation, takeover, surrender: surrender.clone(), offset_micros })
+            if corrected.or_bug(Bug::OffsetsExact, || false) { round_offset(offset_micros) } else { offset_micros };
+        Some(RangeChange::Gained { operation, transfer, sealed_range: sealed_range.clone(), offset_micros })
     }
 
     /// Updates the links after a commit. The new neighbour is the shrunken source, or after a merge the group beyond
     /// it.
-    fn relink_after_gain(&mut self, takeover: &Takeover, loser: &Link, surrender: &Surrender, after: bool) {
+    fn relink_after_gain(&mut self, transfer: &RangeTransfer, source: &Link, sealed_range: &SealedRange, after: bool) {
         self.links.version = self.links.version.next();
-        let next = match &surrender.outer {
+        let next = match &sealed_range.outer {
             Some(outer) if outer.group != self.group => outer.clone(),
             Some(_) => self.link(),
             None => Link {
                 range_version: self.range_version,
-                range: remainder(&loser.range, &takeover.moving).unwrap_or_else(|| loser.range.clone()),
-                ..loser.clone()
+                range: remainder(&source.range, &transfer.moving).unwrap_or_else(|| source.range.clone()),
+                ..source.clone()
             },
         };
         if self.range.is_whole() {
@@ -446,12 +450,12 @@ impl GroupState {
             self.links.successor = own;
             return;
         }
-        self.take_neighbour(&next, after);
+        self.set_neighbour(&next, after);
     }
 
     /// Sets the link on one side. On a ring of two groups it also sets the other side, if the group is still adjacent
     /// there.
-    fn take_neighbour(&mut self, link: &Link, successor: bool) {
+    fn set_neighbour(&mut self, link: &Link, successor: bool) {
         let before = link.range.end == self.range.start;
         let behind = link.range.start == self.range.end;
         let sides = [(!successor, before, &mut self.links.predecessor), (successor, behind, &mut self.links.successor)];
@@ -463,58 +467,58 @@ impl GroupState {
     }
 
     /// Applies a `TransferResolve` entry, and returns the range to drop after a commit.
-    pub fn resolve(&mut self, resolve: &Resolve, slot: Slot) -> Option<Reshaped> {
+    pub fn resolve(&mut self, resolve: &Resolve, slot: Slot) -> Option<RangeChange> {
         self.operations = self.operations.next();
-        let Some(Pending::Loses { operation, takeover, gainer, .. }) = &self.pending else {
+        let Some(Pending::Source { operation, transfer, target, .. }) = &self.pending else {
             return None;
         };
         if *operation != resolve.operation {
             return None;
         }
-        let (operation, takeover, gainer) = (*operation, takeover.clone(), gainer.clone());
+        let (operation, transfer, target) = (*operation, transfer.clone(), target.clone());
         let Some(committed) = resolve.committed else {
             self.pending = None;
             return None;
         };
-        if takeover.merge {
+        if transfer.merge {
             // The target's replicas end a merged group; the group never ends itself.
             return None;
         }
-        let range = remainder(&self.range, &takeover.moving)?;
+        let range = remainder(&self.range, &transfer.moving)?;
         self.pending = None;
-        let after = takeover.moving.start == gainer.range.end;
+        let after = transfer.moving.start == target.range.end;
         self.range = range;
-        self.range_version = self.range_version.max(gainer.range_version).next();
-        self.reshaped = slot;
+        self.range_version = self.range_version.max(target.range_version).next();
+        self.range_changed_at = slot;
         self.keys = self.keys.wrapping_sub(half(self.keys));
         self.bytes = self.bytes.wrapping_sub(half(self.bytes));
-        self.counted = false;
+        self.has_exact_counts = false;
         let wider = Link {
             range_version: self.range_version,
-            range: joined(&gainer.range, &takeover.moving).unwrap_or_else(|| gainer.range.clone()),
-            ..gainer
+            range: joined(&target.range, &transfer.moving).unwrap_or_else(|| target.range.clone()),
+            ..target
         };
         self.links.version = self.links.version.next();
-        self.take_neighbour(&wider, !after);
-        Some(Reshaped::Lost { operation, moving: takeover.moving, committed })
+        self.set_neighbour(&wider, !after);
+        Some(RangeChange::Lost { operation, moving: transfer.moving, committed })
     }
 
-    /// Returns true if entries are applied with the fixes of [`FeatureLevel::CORRECTED`].
+    /// Returns true if entries are applied with the fixes of [`FeatureLevel::APPLY_FIXES`].
     #[must_use]
-    pub fn is_corrected(&self) -> bool {
-        (self.feature_level >= FeatureLevel::CORRECTED).or_bug(Bug::AppliedAsBefore, || false)
+    pub fn has_apply_fixes(&self) -> bool {
+        (self.feature_level >= FeatureLevel::APPLY_FIXES).or_bug(Bug::AppliedAsBefore, || false)
     }
 
     /// Applies a `Settle` entry. Returns true if the operation was in the outbox.
     pub fn settle(&mut self, operation: OperationId) -> bool {
         let before = self.outbox.len();
-        self.outbox.retain(|obligation| obligation.operation() != operation);
+        self.outbox.retain(|item| item.operation() != operation);
         self.outbox.len() < before
     }
 
     /// Returns true if `link` is adjacent on the given side, and supersedes the link stored for that side.
     #[must_use]
-    pub fn is_news(&self, link: &Link, successor: bool) -> bool {
+    pub fn is_link_update(&self, link: &Link, successor: bool) -> bool {
         let known = if successor { &self.links.successor } else { &self.links.predecessor };
         let adjacent = |link: &Link| {
             if successor { link.range.start == self.range.end } else { link.range.end == self.range.start }
@@ -530,7 +534,7 @@ impl GroupState {
         let mut changed = false;
         for link in links {
             for successor in [false, true] {
-                if self.is_news(link, successor) {
+                if self.is_link_update(link, successor) {
                     let side = if successor { &mut self.links.successor } else { &mut self.links.predecessor };
                     *side = link.clone();
                     changed = true;

@@ -50,7 +50,7 @@ pub(crate) enum Unsynced {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Grant {
     pub(crate) ballot: Ballot,
-    pub(crate) stamp: Instant,
+    pub(crate) sent_at: Instant,
     pub(crate) until: Instant,
 }
 
@@ -58,9 +58,9 @@ pub(crate) struct Grant {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Acknowledgement {
     pub(crate) to: ReplicaName,
-    pub(crate) stamp: Instant,
+    pub(crate) sent_at: Instant,
     pub(crate) lease_nanos: u64,
-    pub(crate) want: Option<Slot>,
+    pub(crate) resend_from: Option<Slot>,
     /// True if the reply can be sent; false while it waits for an fsync.
     pub(crate) due: bool,
     /// True if the lease is longer than the persisted maximum, so that the reply must not mention it yet.
@@ -70,13 +70,13 @@ pub(crate) struct Acknowledgement {
 /// The fields of [`Message::Accept`] (phase 2a).
 pub(crate) struct Accept {
     pub(crate) ballot: Ballot,
-    pub(crate) stamp: Instant,
+    pub(crate) sent_at: Instant,
     pub(crate) lease_nanos: u64,
     pub(crate) first: Slot,
     pub(crate) entries: Vec<Entry>,
     pub(crate) decided: Slot,
-    pub(crate) vouches: u64,
-    pub(crate) press: Slot,
+    pub(crate) freshness_reply: u64,
+    pub(crate) use_reserve_through: Slot,
 }
 
 impl Replica {
@@ -132,7 +132,7 @@ impl Replica {
                 decided,
             };
             self.state.send(from, refuse, cx);
-            self.tell_membership_if_removed(from, cx);
+            self.send_membership_if_removed(from, cx);
             return false;
         }
         if matches!(self.role, Role::Retired(_) | Role::Merged(_)) {
@@ -142,7 +142,7 @@ impl Replica {
     }
 
     pub(crate) fn on_accept(&mut self, from: ReplicaName, accept: Accept, cx: &mut Context<'_>) {
-        if self.tell_membership_if_removed(from, cx) {
+        if self.send_membership_if_removed(from, cx) {
             return;
         }
         if accept.ballot < self.state.promised {
@@ -159,12 +159,12 @@ impl Replica {
         if accept.ballot.node != from.node || accept.ballot.incarnation != from.incarnation || from == self.state.name {
             return;
         }
-        if accept.ballot > self.state.promised && self.state.has_missed_a_set(from, accept.decided) {
+        if accept.ballot > self.state.promised && self.state.has_missed_configuration(from, accept.decided) {
             // Former members that missed their removal can elect each other. Send them the configuration.
             return self.on_ask_membership(from, ConfigurationVersion(0), cx);
         }
         if self.state.too_new {
-            let (refusal, promised) = (Refusal::NoRoom, self.state.promised);
+            let (refusal, promised) = (Refusal::NoCapacity, self.state.promised);
             let refuse = Message::Refuse { ballot: accept.ballot, refusal, promised, decided: self.state.decided };
             self.state.send(from, refuse, cx);
             return;
@@ -180,16 +180,16 @@ impl Replica {
         let longest = crate::time::nanos(cx.config.lease_limit);
         let granted = (accept.lease_nanos <= longest).or_bug(Bug::LeaseToldUngranted, || true);
         let lease_nanos = if granted { accept.lease_nanos } else { 0 };
-        let lease_unsynced = self.state.grant_lease(accept.ballot, accept.stamp, lease_nanos, cx);
+        let lease_unsynced = self.state.grant_lease(accept.ballot, accept.sent_at, lease_nanos, cx);
         let wrote = self.state.accept_entries(&accept, cx);
         let gap = accept.first > self.state.cursor.through.next();
-        let want = gap.then(|| self.state.cursor.through.next());
-        self.state.heard_decided = self.state.heard_decided.max(accept.decided);
-        self.state.owed = Some(Acknowledgement {
+        let resend_from = gap.then(|| self.state.cursor.through.next());
+        self.state.leader_decided = self.state.leader_decided.max(accept.decided);
+        self.state.pending_ack = Some(Acknowledgement {
             to: from,
-            stamp: accept.stamp,
+            sent_at: accept.sent_at,
             lease_nanos: if cx.config.read_mode == crate::config::ReadMode::Lease { lease_nanos } else { 0 },
-            want,
+            resend_from,
             due: !wrote,
             lease_unsynced,
         });
@@ -197,11 +197,11 @@ impl Replica {
             accept.decided.min(self.state.cursor.through).or_bug(Bug::DecidedFromAnotherBallot, || accept.decided);
         self.advance_decided(decided, cx);
         if accept.entries.is_empty() {
-            self.state.note_rest(cx);
+            self.state.note_idle(cx);
         }
-        if accept.vouches != 0 {
-            self.state.freshness.vouched(accept.vouches, accept.decided, cx.now.instant);
-            self.state.settle_freshness();
+        if accept.freshness_reply != 0 {
+            self.state.freshness.confirmed(accept.freshness_reply, accept.decided, cx.now.instant);
+            self.state.publish_freshness();
         }
     }
 
@@ -222,9 +222,9 @@ impl Replica {
             Unsynced::Lease => {
                 // An even longer lease may have been granted since.
                 let waits = self.state.unsynced.iter().any(|(_, later)| matches!(later, Unsynced::Lease));
-                if let Some(owed) = &mut self.state.owed {
-                    owed.lease_unsynced &=
-                        waits && (owed.lease_nanos > cx.lease_on_disk).or_bug(Bug::LongerLeaseToldEarly, || false);
+                if let Some(ack) = &mut self.state.pending_ack {
+                    ack.lease_unsynced &=
+                        waits && (ack.lease_nanos > cx.lease_on_disk).or_bug(Bug::LongerLeaseToldEarly, || false);
                 }
             }
         }
@@ -251,11 +251,11 @@ impl ReplicaState {
     pub(crate) fn promise(&mut self, ballot: Ballot, cx: &mut Context<'_>) {
         assert!(ballot > self.promised, "the promised ballot never decreases (invariant I3)");
         self.promised = ballot;
-        cx.covers.on_promise();
+        cx.heartbeats.on_promise();
         // A pending acknowledgement of the old ballot must not be sent under the new one.
-        self.owed = None;
-        self.fruitless = self.fruitless.saturating_add(1);
-        self.barren = self.barren.saturating_add(1);
+        self.pending_ack = None;
+        self.failed_elections = self.failed_elections.saturating_add(1);
+        self.ballots_without_decision = self.ballots_without_decision.saturating_add(1);
         self.reset_cursor(cx);
     }
 
@@ -270,7 +270,7 @@ impl ReplicaState {
         }
         let released = ticket.is_some_and(|ticket| {
             ticket.ballot == self.grant.ballot
-                && ((self.grant.stamp <= ticket.stamp).or_bug(Bug::HandOverRenewed, || true))
+                && ((self.grant.sent_at <= ticket.sent_at).or_bug(Bug::HandOverRenewed, || true))
         });
         let granted = (now < self.grant.until).or_bug(Bug::GrantIgnored, || false);
         (granted && !released).then_some(Refusal::Lease)
@@ -292,7 +292,7 @@ impl ReplicaState {
 
     /// Returns true if a leader with this decided slot has certainly missed a membership change. In doubt the replica
     /// follows the leader, which may need it for a quorum.
-    fn has_missed_a_set(&self, leader: ReplicaName, decided: Slot) -> bool {
+    fn has_missed_configuration(&self, leader: ReplicaName, decided: Slot) -> bool {
         let known = self.configuration.as_ref();
         let is_removed = known.is_some_and(|known| known.version.0 >= leader.incarnation.0 && !known.has(leader));
         let changed_at = self.configuration_entry.or_bug(Bug::LaggingLeaderIgnored, || self.configuration_slot);
@@ -305,7 +305,7 @@ impl ReplicaState {
     pub(crate) fn grant_lease(
         &mut self,
         ballot: Ballot,
-        stamp: Instant,
+        sent_at: Instant,
         lease_nanos: u64,
         cx: &mut Context<'_>,
     ) -> bool {
@@ -316,14 +316,14 @@ impl ReplicaState {
         let until = cx.now.instant.after(Duration::from_nanos(term));
         self.grant = Grant {
             ballot,
-            stamp: stamp.max(if self.grant.ballot == ballot { self.grant.stamp } else { Instant(0) }),
+            sent_at: sent_at.max(if self.grant.ballot == ballot { self.grant.sent_at } else { Instant(0) }),
             until: until.max(self.grant.until),
         };
-        let unsynced = Self::remember_lease(term, cx);
+        let unsynced = Self::persist_lease_length(term, cx);
         if unsynced {
             self.unsynced.push_back((cx.write, Unsynced::Lease));
         }
-        unsynced || self.owed.is_some_and(|owed| owed.lease_unsynced)
+        unsynced || self.pending_ack.is_some_and(|ack| ack.lease_unsynced)
     }
 
     /// Accepts the entries that directly follow the cursor and fit on the disk. Returns true if there were any.
@@ -334,10 +334,10 @@ impl ReplicaState {
         }
         let skip = usize::try_from(next.0 - accept.first.0).unwrap_or(usize::MAX);
         let slots = (next.0..).map(Slot);
-        let has_room = |(slot, entry): &(Slot, &Entry)| {
-            cx.room.admits(entry) || *slot <= accept.press && cx.takes_from_reserve(entry)
+        let fits = |(slot, entry): &(Slot, &Entry)| {
+            cx.disk_space.admits(entry) || *slot <= accept.use_reserve_through && cx.charge_reserve(entry)
         };
-        let fresh = slots.zip(accept.entries.iter().skip(skip)).take_while(has_room);
+        let fresh = slots.zip(accept.entries.iter().skip(skip)).take_while(fits);
         let fresh: Vec<Entry> = fresh.map(|(_, entry)| entry.clone()).collect();
         if fresh.is_empty() {
             return false;
@@ -352,7 +352,7 @@ impl ReplicaState {
         assert_eq!(ballot, self.promised, "entries are accepted in the promised ballot (invariant I3)");
         let held = |(slot, entry): (u64, &Entry)| self.log.get(Slot(slot)).is_some_and(|(_, own)| own == entry);
         if !(first.0..).zip(&entries).all(held) {
-            self.entered_at = cx.now.instant;
+            self.last_entry_at = cx.now.instant;
         }
         let mut slot = first;
         for entry in &entries {
@@ -361,8 +361,8 @@ impl ReplicaState {
             slot = slot.next();
         }
         // An entry that gets here despite a full disk blocks the group, so it may use the disk reserve.
-        let has_room = entries.iter().all(|entry| cx.room.admits(entry)).or_bug(Bug::FullDiskUnpressed, || true);
-        cx.effects.presses |= !has_room;
+        let fits = entries.iter().all(|entry| cx.disk_space.admits(entry)).or_bug(Bug::FullDiskUnpressed, || true);
+        cx.effects.uses_reserve |= !fits;
         cx.write(Write::Accept { group: self.name.group, ballot, first, entries });
         self.unsynced.push_back((cx.write, Unsynced::Stream(ballot, self.cursor.through)));
         if planted::on(Bug::AcceptBeforeSync) {
@@ -373,33 +373,33 @@ impl ReplicaState {
     /// Records that the entries of the promised ballot are fsynced up to `through`, so they may be acknowledged.
     fn on_stream_durable(&mut self, through: Slot) {
         self.cursor.durable = self.cursor.durable.max(Some(through));
-        if let Some(owed) = &mut self.owed {
-            owed.due = true;
+        if let Some(ack) = &mut self.pending_ack {
+            ack.due = true;
         }
     }
 
     /// Sends the pending acknowledgement, if it is due. One acknowledgement covers a whole batch of inputs.
-    pub(crate) fn flush_owed(&mut self, cx: &mut Context<'_>) {
-        let Some(owed) = self.owed else { return };
+    pub(crate) fn flush_ack(&mut self, cx: &mut Context<'_>) {
+        let Some(ack) = self.pending_ack else { return };
         let Some(through) = self.cursor.durable else { return };
-        if !owed.due || owed.to.node != self.cursor.ballot.node {
+        if !ack.due || ack.to.node != self.cursor.ballot.node {
             return;
         }
-        self.owed = Some(Acknowledgement { due: false, want: None, ..owed });
-        let ask = self.freshness.ask(cx);
-        let applied = self.assembled_through(cx);
+        self.pending_ack = Some(Acknowledgement { due: false, resend_from: None, ..ack });
+        let freshness_request = self.freshness.next_request(cx);
+        let applied = self.durably_applied(cx);
         let accepted = Message::Accepted {
             ballot: self.cursor.ballot,
-            stamp: if owed.lease_unsynced { Instant(0) } else { owed.stamp },
-            lease_nanos: if owed.lease_unsynced { 0 } else { owed.lease_nanos },
+            sent_at: if ack.lease_unsynced { Instant(0) } else { ack.sent_at },
+            lease_nanos: if ack.lease_unsynced { 0 } else { ack.lease_nanos },
             through,
-            want: owed.want,
+            resend_from: ack.resend_from,
             applied,
             level: cx.config.feature_level,
-            ask,
-            room: cx.room,
+            freshness_request,
+            disk_space: cx.disk_space,
         };
-        self.send(owed.to, accepted, cx);
+        self.send(ack.to, accepted, cx);
     }
 
     /// Returns true if an action waits for this write batch. An empty batch would never be fsynced.

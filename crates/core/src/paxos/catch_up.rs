@@ -55,15 +55,15 @@ impl Replica {
         cx: &mut Context<'_>,
     ) {
         let next = self.state.decided.next();
-        if self.needs_no_news() || first > next || self.state.report.is_none() {
+        if self.ignores_catch_up() || first > next || self.state.report.is_none() {
             return;
         }
         let skip = usize::try_from(next.0 - first.0).unwrap_or(usize::MAX);
         let told = Slot((first.0 + entries.len() as u64).saturating_sub(1));
         // A candidate or leader may use the disk reserve, because the whole group waits for it to catch up.
-        let stands = matches!(self.role, Role::Candidate(_) | Role::Leader(_));
-        let has_room = |entry: &Entry| cx.room.admits(entry) || stands && cx.takes_from_reserve(entry);
-        let fresh: Vec<Entry> = entries.into_iter().skip(skip).take_while(has_room).collect();
+        let campaigns = matches!(self.role, Role::Candidate(_) | Role::Leader(_));
+        let fits = |entry: &Entry| cx.disk_space.admits(entry) || campaigns && cx.charge_reserve(entry);
+        let fresh: Vec<Entry> = entries.into_iter().skip(skip).take_while(fits).collect();
         if fresh.is_empty() {
             return;
         }
@@ -73,10 +73,10 @@ impl Replica {
             // A higher ballot has decided different entries. Followers must not take this leader's entries as decided.
             self.step_down(None, cx);
         }
-        cx.effects.presses |= stands;
+        cx.effects.uses_reserve |= campaigns;
         let version = self.state.configuration.as_ref().map(|known| known.version).unwrap_or_default();
         let last = Slot(next.0 + fresh.len() as u64 - 1);
-        self.state.entered_at = self.state.entered_with(&fresh, cx);
+        self.state.last_entry_at = self.state.log_time_accounted_until(&fresh, cx);
         let mut slot = next;
         for entry in &fresh {
             // Using the promised ballot is safe: every ballot after the deciding one has the same value.
@@ -108,7 +108,7 @@ impl Replica {
 
     /// Returns true if the replica ignores catch-up data. A leader needs such data only while it waits for an adopted
     /// configuration, because the group may have moved past that configuration long ago.
-    pub(super) fn needs_no_news(&self) -> bool {
+    pub(super) fn ignores_catch_up(&self) -> bool {
         match &self.role {
             Role::Leader(leader) => !leader.awaits_adopted_configuration(),
             Role::Retired(_) | Role::Merged(_) => true,

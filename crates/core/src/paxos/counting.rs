@@ -3,7 +3,7 @@
 //! The leader requests the count in slices and proposes a correction. `group/count.rs` explains why the correction is
 //! valid at any later slot. After a failure the count restarts; a duplicate or late correction has no effect.
 
-use crate::effects::MachineOrder;
+use crate::effects::ApplierTask;
 use crate::entry::EntryKind;
 use crate::paxos::leader::{Activity, Leading};
 use crate::replica::Context;
@@ -16,45 +16,46 @@ pub(crate) enum Count {
     /// No recount is in progress.
     Idle,
     /// The state machine is counting a slice.
-    Asked,
+    Counting,
     /// The correction is queued for proposal.
-    Found,
+    Queued,
     /// The correction is proposed at this slot. If a range change invalidates it, the count restarts.
     Proposed(Slot),
 }
 
 impl Leading<'_> {
     /// Starts a recount if the counters are estimates and the leader is not busy.
-    pub(crate) fn order_count(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn request_count(&mut self, cx: &mut Context<'_>) {
         let unlocked = |state: &crate::group::GroupState| state.pending.is_none();
-        let estimated = self.state.report.as_ref().is_some_and(|report| !report.counted && unlocked(&report.state));
+        let estimated =
+            self.state.report.as_ref().is_some_and(|report| !report.has_exact_counts && unlocked(&report.state));
         let (group, applied) = (self.state.name.group, self.state.applied);
         // Only a new range version invalidates a count, and a recovery can split the range without one.
         let busy = self.is_busy_with(Activity::EXCLUSIVE) || self.is_busy_with(&[Activity::Barrier]);
         let free = match self.leader.count {
             Count::Idle => true,
             Count::Proposed(slot) => slot <= applied,
-            Count::Asked | Count::Found => false,
+            Count::Counting | Count::Queued => false,
         };
         if estimated && free && !busy {
-            self.leader.count = Count::Asked;
-            cx.effects.orders.push(MachineOrder::Count { group, count: 0 });
+            self.leader.count = Count::Counting;
+            cx.effects.tasks.push(ApplierTask::Count { group, count: 0 });
         }
     }
 
     /// Proposes the correction, or requests the next slice.
     pub(crate) fn on_counted(&mut self, count: u64, correction: Option<Bytes>, cx: &mut Context<'_>) {
         let group = self.state.name.group;
-        if self.leader.count != Count::Asked {
+        if self.leader.count != Count::Counting {
             return;
         }
         match correction {
             Some(correction) => {
-                self.leader.count = Count::Found;
-                self.leader.propose_own(EntryKind::Correct, correction);
+                self.leader.count = Count::Queued;
+                self.leader.queue_internal(EntryKind::Correct, correction);
             }
             None if count == 0 => self.leader.count = Count::Idle,
-            None => cx.effects.orders.push(MachineOrder::Count { group, count }),
+            None => cx.effects.tasks.push(ApplierTask::Count { group, count }),
         }
     }
 }

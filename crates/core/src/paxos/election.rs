@@ -31,16 +31,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// A voter rejects the pre-vote of a candidate that is more than this many decided slots behind.
-const MOST_BEHIND: u64 = 256;
+const MAX_CANDIDATE_LAG: u64 = 256;
 
 /// A member with a hung state machine campaigns on average once per this many election timeouts.
-const HUNG_STANDS_ONCE_IN: u64 = 16;
+const HUNG_CAMPAIGN_ODDS: u64 = 16;
 
 /// The minimum interval, in quorum timeouts, at which a leader with a live quorum reacts to a higher ballot.
-const REFUSAL_PATIENCES: u32 = 2;
+const PREEMPTION_TIMEOUTS: u32 = 2;
 
 /// The limit of the exponential backoff of election timeouts, in doublings.
-const MOST_DOUBLED: u32 = 4;
+const MAX_BACKOFF_DOUBLINGS: u32 = 4;
 
 /// The state of the follower role.
 #[derive(Clone, Debug)]
@@ -48,7 +48,7 @@ pub(crate) struct Follower {
     /// The current leader, if known.
     pub(crate) leader: Option<ReplicaName>,
     /// The time of the leader's last message.
-    pub(crate) heard_at: Instant,
+    pub(crate) last_contact: Instant,
     /// The time at which the election timeout expires.
     pub(crate) election_at: Instant,
 }
@@ -56,18 +56,18 @@ pub(crate) struct Follower {
 impl Follower {
     /// Creates a follower without a leader. Every call draws a new random election timeout.
     pub(crate) fn waiting(cx: &mut Context<'_>) -> Self {
-        let wait = cx.rng.span(cx.config.election_min, cx.config.election_max);
-        Self { leader: None, heard_at: cx.now.instant, election_at: cx.now.instant.after(wait) }
+        let wait = cx.rng.duration_between(cx.config.election_min, cx.config.election_max);
+        Self { leader: None, last_contact: cx.now.instant, election_at: cx.now.instant.after(wait) }
     }
 }
 
 /// The stage of a campaign.
 #[derive(Clone, Debug)]
-pub(crate) enum Stage {
+pub(crate) enum CampaignStage {
     /// Collecting pre-votes.
-    Asking(BTreeSet<NodeId>),
+    PreVoting(BTreeSet<NodeId>),
     /// Waiting for the fsync of the candidate's own promise.
-    Binding,
+    Persisting,
     /// Collecting promises.
     Preparing(Promises),
 }
@@ -76,38 +76,38 @@ pub(crate) enum Stage {
 #[derive(Clone, Debug)]
 pub(crate) struct Candidate {
     pub(crate) ballot: Ballot,
-    pub(crate) stage: Stage,
+    pub(crate) stage: CampaignStage,
     /// Proof that the previous leader has released its leases.
     pub(crate) ticket: Option<Ticket>,
     /// The time at which the campaign restarts.
     pub(crate) deadline: Instant,
     /// The time to wait for promises, counted from the fsync of the candidate's own promise.
-    patience: Duration,
+    timeout: Duration,
     /// Voters that granted a pre-vote but would need a snapshot from this candidate.
     behind: BTreeSet<NodeId>,
     /// The number of consecutive pre-vote rounds that failed without the votes in `behind`.
-    spared: u32,
+    rounds_without_laggards: u32,
 }
 
 /// The number of pre-vote rounds in which a candidate ignores lagging voters that form a majority themselves.
-const MOST_SPARED: u32 = 8;
+const MAX_ROUNDS_WITHOUT_LAGGARDS: u32 = 8;
 
 impl Candidate {
     /// Returns true if pre-votes of lagging voters count. They never count in the first round. If they form a majority,
     /// they get more rounds to elect their own leader, which can serve without sending snapshots.
     fn counts_laggards(&self, configuration: &Configuration) -> bool {
         let without = Quorum::majority(configuration).is_met(|node| self.behind.contains(&node));
-        let enough = if without { MOST_SPARED } else { 1 };
-        self.spared >= enough
+        let enough = if without { MAX_ROUNDS_WITHOUT_LAGGARDS } else { 1 };
+        self.rounds_without_laggards >= enough
     }
 }
 
 impl Replica {
     /// Resets the election timeout after a message from the leader of the promised ballot.
     pub(crate) fn follow(&mut self, leader: ReplicaName, cx: &mut Context<'_>) {
-        self.state.conclude_hand_over(Some(leader.node), cx);
-        self.state.fruitless = 0;
-        self.state.ask_at = cx.now.instant.after(cx.config.membership_patience);
+        self.state.conclude_leader_transfer(Some(leader.node), cx);
+        self.state.failed_elections = 0;
+        self.state.membership_query_at = cx.now.instant.after(cx.config.membership_timeout);
         let mut follower = Follower::waiting(cx);
         follower.leader = Some(leader);
         match &self.role {
@@ -119,9 +119,9 @@ impl Replica {
     /// Resets the election timeout after a promise to a candidate, with backoff if earlier elections failed.
     pub(crate) fn postpone_election(&mut self, cx: &mut Context<'_>) {
         let mut follower = Follower::waiting(cx);
-        let more = self.state.candidate_patience(cx).saturating_sub(cx.config.candidate_patience);
+        let more = self.state.candidate_timeout(cx).saturating_sub(cx.config.candidate_timeout);
         if !more.is_zero() {
-            follower.election_at = follower.election_at.after(cx.rng.span(more, more * 2));
+            follower.election_at = follower.election_at.after(cx.rng.duration_between(more, more * 2));
         }
         if matches!(self.role, Role::Follower(_) | Role::Candidate(_)) {
             self.role = Role::Follower(follower);
@@ -131,14 +131,13 @@ impl Replica {
     /// Restarts a campaign that has timed out. A candidate that could not catch up pauses first, because each of its
     /// ballots delays the campaigns of better candidates.
     pub(crate) fn end_candidacy(&mut self, cx: &mut Context<'_>) {
-        let is_behind =
-            |stage: &Stage| matches!(stage, Stage::Preparing(promises) if promises.decided.0 > self.state.decided);
+        let is_behind = |stage: &CampaignStage| matches!(stage, CampaignStage::Preparing(promises) if promises.decided.0 > self.state.decided);
         let is_behind = matches!(&self.role, Role::Candidate(candidate) if is_behind(&candidate.stage));
         let yields = is_behind && self.state.recovery.is_none();
         if !yields.or_bug(Bug::LaggardStandsOn, || false).or_bug(Bug::LaggardElected, || false) {
-            return self.stand(cx);
+            return self.campaign(cx);
         }
-        let pause = cx.config.election_max + self.state.candidate_patience(cx) * 2;
+        let pause = cx.config.election_max + self.state.candidate_timeout(cx) * 2;
         self.step_down_for(pause, cx);
     }
 
@@ -152,11 +151,11 @@ impl Replica {
 
     /// Turns a leader or candidate into a follower of `leader`.
     pub(crate) fn step_down(&mut self, leader: Option<ReplicaName>, cx: &mut Context<'_>) {
-        self.if_leading(|leading| leading.vouch_for_itself(cx));
+        self.if_leading(|leading| leading.record_own_freshness(cx));
         let mut follower = Follower::waiting(cx);
         follower.leader = leader;
         match std::mem::replace(&mut self.role, Role::Follower(follower)) {
-            Role::Leader(old) => self.leave_office(*old, cx),
+            Role::Leader(old) => self.end_leadership(*old, cx),
             Role::Retired(retired) => self.role = Role::Retired(retired),
             Role::Merged(merger) => self.role = Role::Merged(merger),
             Role::Follower(_) | Role::Candidate(_) => {}
@@ -164,7 +163,7 @@ impl Replica {
     }
 
     pub(crate) fn tick_follower(&mut self, cx: &mut Context<'_>) {
-        let votes = self.state.votes();
+        let votes = self.state.is_voter();
         if self.state.configuration.is_none() {
             return;
         }
@@ -174,28 +173,31 @@ impl Replica {
         }
         // A replica with a hung state machine would give up leadership again. It still campaigns occasionally, in case
         // no other member can.
-        if self.state.machine_hangs(cx)
+        if self.state.is_apply_hung(cx)
             && self.state.stalled.is_none()
-            && !cx.rng.next().is_multiple_of(HUNG_STANDS_ONCE_IN)
+            && !cx.rng.next().is_multiple_of(HUNG_CAMPAIGN_ODDS)
         {
             self.step_down(None, cx);
         } else {
-            self.stand(cx);
+            self.campaign(cx);
         }
     }
 
     /// Periodically asks peers whether this replica is still a member, while it has no working leader.
     pub(crate) fn tick_membership(&mut self, cx: &mut Context<'_>) {
-        if cx.now.instant < self.state.ask_at {
+        if cx.now.instant < self.state.membership_query_at {
             return;
         }
         // After a first report of its removal, the replica seeks confirmation more often.
-        let patience = cx.config.membership_patience;
-        self.state.ask_at = cx.now.instant.after(if self.state.removal.is_some() { patience / 3 } else { patience });
+        let timeout = cx.config.membership_timeout;
+        self.state.membership_query_at =
+            cx.now.instant.after(if self.state.removal.is_some() { timeout / 3 } else { timeout });
         let waits = match &self.role {
             Role::Follower(_) | Role::Candidate(_) => true,
             // If the local target replica is not a member, it never learns that all voters have imported the data.
-            Role::Merged(merger) => cx.beside.get(&merger.into).is_some_and(|gainer| gainer.state.is_no_member()),
+            Role::Merged(merger) => {
+                cx.local_replicas.get(&merger.into).is_some_and(|target| target.state.is_excluded())
+            }
             // The adopted configuration may have been decided long ago, by members that have all left since.
             Role::Leader(leader) => leader.awaits_adopted_configuration().or_bug(Bug::AdoptedAsksNobody, || false),
             Role::Retired(_) => false,
@@ -215,7 +217,7 @@ impl Replica {
                 }
                 // Both peers may be dead. A member of another local group may know that this group has ended.
                 let near: Vec<NodeId> =
-                    cx.beside.values().flat_map(|beside| beside.state.others()).map(|other| other.node).collect();
+                    cx.local_replicas.values().flat_map(|local| local.state.others()).map(|other| other.node).collect();
                 if let Some(most) = near.len().checked_sub(1) {
                     let node = near[(cx.rng.next() % (most as u64 + 1)) as usize];
                     self.state.ask_membership_of(ReplicaName { node, ..inviter }, cx);
@@ -226,14 +228,14 @@ impl Replica {
     }
 
     /// Starts a campaign with a pre-vote round.
-    pub(crate) fn stand(&mut self, cx: &mut Context<'_>) {
-        self.stand_with(None, cx);
+    pub(crate) fn campaign(&mut self, cx: &mut Context<'_>) {
+        self.campaign_with(None, cx);
     }
 
-    pub(crate) fn stand_with(&mut self, ticket: Option<Ticket>, cx: &mut Context<'_>) {
+    pub(crate) fn campaign_with(&mut self, ticket: Option<Ticket>, cx: &mut Context<'_>) {
         let Some(configuration) = &self.state.configuration else { return };
         let version = configuration.version;
-        if !self.state.votes() || self.state.report.is_none() {
+        if !self.state.is_voter() || self.state.report.is_none() {
             self.step_down(None, cx);
             return;
         }
@@ -249,14 +251,15 @@ impl Replica {
             self.role = Role::Follower(follower);
             return;
         }
-        let patience = self.state.candidate_patience(cx);
-        let deadline = cx.now.instant.after(cx.rng.span(patience / 2, patience * 3 / 2));
-        let spared = match &self.role {
-            Role::Candidate(former) if !former.behind.is_empty() => former.spared + 1,
+        let timeout = self.state.candidate_timeout(cx);
+        let deadline = cx.now.instant.after(cx.rng.duration_between(timeout / 2, timeout * 3 / 2));
+        let rounds_without_laggards = match &self.role {
+            Role::Candidate(former) if !former.behind.is_empty() => former.rounds_without_laggards + 1,
             Role::Candidate(_) | Role::Follower(_) | Role::Leader(_) | Role::Retired(_) | Role::Merged(_) => 0,
         };
-        let (stage, behind) = (Stage::Asking(BTreeSet::from([self.state.name.node])), BTreeSet::new());
-        self.role = Role::Candidate(Candidate { ballot, stage, ticket, deadline, patience, behind, spared });
+        let (stage, behind) = (CampaignStage::PreVoting(BTreeSet::from([self.state.name.node])), BTreeSet::new());
+        self.role =
+            Role::Candidate(Candidate { ballot, stage, ticket, deadline, timeout, behind, rounds_without_laggards });
         let decided = self.state.decided;
         for other in self.state.others() {
             if self.state.member_votes(other.node) {
@@ -284,11 +287,12 @@ impl Replica {
         }
         // A candidate with a newer configuration takes precedence: the current leader may depend on former members.
         let later = self.state.configuration.as_ref().is_some_and(|known| configuration > known.version);
-        let lives = (!later && self.leader_lives(ticket, cx)).then_some(Refusal::Lease);
+        let lives = (!later && self.has_active_leader(ticket, cx)).then_some(Refusal::Lease);
         // A candidate that is far behind would block better candidates while it catches up. This rule never rejects the
         // most advanced replica.
-        let lags = decided < self.state.log.truncated() || decided.0.saturating_add(MOST_BEHIND) < self.state.decided.0;
-        let lags = (lags && self.state.votes().or_bug(Bug::LaggardElected, || false)).then_some(Refusal::Promised);
+        let lags =
+            decided < self.state.log.truncated() || decided.0.saturating_add(MAX_CANDIDATE_LAG) < self.state.decided.0;
+        let lags = (lags && self.state.is_voter().or_bug(Bug::LaggardElected, || false)).then_some(Refusal::Promised);
         let refusal = self.state.promise_refusal(ballot, ticket, cx).or(lives).or(lags);
         let answer = Message::PreVoted { ballot, refusal, promised: self.state.promised, decided: self.state.decided };
         self.state.send(from, answer, cx);
@@ -296,12 +300,14 @@ impl Replica {
 
     /// Returns true if a leader is active and has not released its ballot with `ticket`. Without this check and without
     /// leases, two replicas that cannot reach each other would depose each other endlessly.
-    pub(crate) fn leader_lives(&self, ticket: Option<Ticket>, cx: &Context<'_>) -> bool {
-        let lately = cx.config.heartbeat * 3;
+    pub(crate) fn has_active_leader(&self, ticket: Option<Ticket>, cx: &Context<'_>) -> bool {
+        let window = cx.config.heartbeat * 3;
         let released = ticket.is_some_and(|ticket| ticket.ballot == self.state.promised);
         let lives = match &self.role {
-            Role::Follower(follower) => follower.leader.is_some() && cx.now.instant.since(follower.heard_at) < lately,
-            Role::Leader(leader) => leader.hears_majority(&self.state, lately, cx),
+            Role::Follower(follower) => {
+                follower.leader.is_some() && cx.now.instant.since(follower.last_contact) < window
+            }
+            Role::Leader(leader) => leader.has_active_quorum(&self.state, window, cx),
             Role::Candidate(_) | Role::Retired(_) | Role::Merged(_) => false,
         };
         lives && !released
@@ -324,7 +330,7 @@ impl Replica {
         }
         match refusal {
             None => {
-                if let Stage::Asking(granted) = &mut candidate.stage {
+                if let CampaignStage::PreVoting(granted) = &mut candidate.stage {
                     let votes = if decided < truncated { &mut candidate.behind } else { granted };
                     votes.insert(from.node);
                 }
@@ -337,21 +343,21 @@ impl Replica {
     fn consider_pre_votes(&mut self, cx: &mut Context<'_>) {
         let Some(configuration) = self.state.configuration.clone() else { return };
         let Role::Candidate(candidate) = &self.role else { return };
-        let Stage::Asking(granted) = &candidate.stage else { return };
+        let CampaignStage::PreVoting(granted) = &candidate.stage else { return };
         let laggards = candidate.counts_laggards(&configuration);
         let votes = |node| granted.contains(&node) || laggards && candidate.behind.contains(&node);
         if !self.state.quorum(&configuration).is_met(votes) {
             return;
         }
         let (ballot, ticket) = (candidate.ballot, candidate.ticket);
-        self.bind(ballot, ticket, cx);
+        self.promise_own_ballot(ballot, ticket, cx);
     }
 
     /// Restarts the campaign if the configuration has changed, because the promises would be from the wrong voters.
     pub(crate) fn restart_candidacy(&mut self, version: ConfigurationVersion, cx: &mut Context<'_>) {
         let changed = self.state.configuration.as_ref().is_some_and(|configuration| configuration.version != version);
         if changed && matches!(self.role, Role::Candidate(_)) {
-            self.stand(cx);
+            self.campaign(cx);
         }
     }
 
@@ -371,12 +377,12 @@ impl Replica {
                     self.state.send(from, Message::CatchUp { first }, cx);
                 }
                 if promised > candidate.ballot && candidate.ballot == ballot {
-                    self.outbid(promised, cx);
+                    self.abandon_campaign(promised, cx);
                 }
             }
             Role::Leader(leader) if leader.ballot == ballot => {
-                if refusal == Refusal::NoRoom {
-                    self.if_leading(|leading| leading.on_no_room(from.node));
+                if refusal == Refusal::NoCapacity {
+                    self.if_leading(|leading| leading.on_replica_rejected(from.node));
                 } else if promised > ballot
                     && let Some(how) = self.leading().and_then(|leading| leading.on_preempted(promised, cx))
                 {
@@ -391,20 +397,20 @@ impl Replica {
     }
 
     /// Ends a campaign that a higher ballot has preempted. The next campaign uses a higher round.
-    fn outbid(&mut self, promised: Ballot, cx: &mut Context<'_>) {
+    fn abandon_campaign(&mut self, promised: Ballot, cx: &mut Context<'_>) {
         let mut follower = Follower::waiting(cx);
-        let patience = self.state.candidate_patience(cx);
-        follower.election_at = cx.now.instant.after(cx.rng.span(patience / 4, patience));
+        let timeout = self.state.candidate_timeout(cx);
+        follower.election_at = cx.now.instant.after(cx.rng.duration_between(timeout / 4, timeout));
         if matches!(self.role, Role::Candidate(_) | Role::Follower(_)) {
             self.role = Role::Follower(follower);
         }
         self.state.seen_round = self.state.seen_round.max(promised.round);
     }
 
-    pub(crate) fn on_hand_over(&mut self, from: ReplicaName, ticket: Ticket, cx: &mut Context<'_>) {
+    pub(crate) fn on_transfer_leader(&mut self, from: ReplicaName, ticket: Ticket, cx: &mut Context<'_>) {
         let follows = matches!(&self.role, Role::Follower(_));
-        if follows && ticket.ballot == self.state.promised && ticket.ballot.node == from.node && self.state.votes() {
-            self.stand_with(Some(ticket), cx);
+        if follows && ticket.ballot == self.state.promised && ticket.ballot.node == from.node && self.state.is_voter() {
+            self.campaign_with(Some(ticket), cx);
         }
     }
 }
@@ -414,21 +420,21 @@ impl Leading<'_> {
     fn on_preempted(self, promised: Ballot, cx: &Context<'_>) -> Option<StepDown> {
         // A member that cannot learn the configuration may keep relaying ballots of former members. A leader with a
         // live quorum therefore reacts only at intervals.
-        let pause = self.state.leader_patience(cx) * REFUSAL_PATIENCES;
-        let is_repeat = self.state.refused_at.is_some_and(|(at, _)| cx.now.instant.since(at) < pause);
+        let pause = self.state.quorum_timeout(cx) * PREEMPTION_TIMEOUTS;
+        let is_repeat = self.state.preempted_at.is_some_and(|(at, _)| cx.now.instant.since(at) < pause);
         if is_repeat
             && self
                 .leader
-                .hears_majority(self.state, cx.config.election_min, cx)
+                .has_active_quorum(self.state, cx.config.election_min, cx)
                 .or_bug(Bug::EachRefusalDeposes, || false)
         {
             return None;
         }
-        let is_barren = self.state.refused_at.is_some_and(|(_, decided)| decided == self.state.decided);
-        self.state.refused_at = Some((cx.now.instant, self.state.decided));
+        let is_stuck = self.state.preempted_at.is_some_and(|(_, decided)| decided == self.state.decided);
+        self.state.preempted_at = Some((cx.now.instant, self.state.decided));
         self.state.seen_round = self.state.seen_round.max(promised.round);
         // Without a decision since the last preemption, let others try: no ballot lasts long enough to time out.
-        let yields = is_barren
+        let yields = is_stuck
             && self
                 .state
                 .recovery
@@ -442,15 +448,15 @@ impl Leading<'_> {
 impl ReplicaState {
     /// Returns the time that a candidate waits for replies. It doubles with each failed election, to allow for slow
     /// disks and networks.
-    fn candidate_patience(&self, cx: &Context<'_>) -> Duration {
-        let doubled = self.fruitless.saturating_sub(1).or_bug(Bug::PatienceFixed, || 0);
-        cx.config.candidate_patience * (1 << doubled.min(MOST_DOUBLED))
+    fn candidate_timeout(&self, cx: &Context<'_>) -> Duration {
+        let doubled = self.failed_elections.saturating_sub(1).or_bug(Bug::PatienceFixed, || 0);
+        cx.config.candidate_timeout * (1 << doubled.min(MAX_BACKOFF_DOUBLINGS))
     }
 
     /// Returns the time after which a leader without replies from a quorum steps down. It doubles with each ballot that
     /// decided nothing, because every new leader must first resend the same, possibly large, entries.
-    pub(crate) fn leader_patience(&self, cx: &Context<'_>) -> Duration {
-        cx.config.election_max * (2 << self.barren.saturating_sub(1).min(MOST_DOUBLED))
+    pub(crate) fn quorum_timeout(&self, cx: &Context<'_>) -> Duration {
+        cx.config.election_max * (2 << self.ballots_without_decision.saturating_sub(1).min(MAX_BACKOFF_DOUBLINGS))
     }
 
     pub(crate) fn member_votes(&self, node: NodeId) -> bool {

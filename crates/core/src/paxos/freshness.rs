@@ -21,68 +21,68 @@ use crate::types::Slot;
 use std::collections::VecDeque;
 
 /// The limit on open requests, and on replies that wait for the state machine.
-const MOST_KEPT: usize = 16;
+const MAX_OPEN_REQUESTS: usize = 16;
 
 /// A replica's evidence about the age of its data.
 #[derive(Debug, Default)]
 pub(crate) struct Freshness {
     /// The open request numbers in ascending order, each with the time at which it was first sent.
-    asks: VecDeque<(u64, Instant)>,
+    requests: VecDeque<(u64, Instant)>,
     /// Slots that are not applied yet. Each covers all writes acknowledged before its time.
-    vouched: VecDeque<(Slot, Instant)>,
+    confirmed: VecDeque<(Slot, Instant)>,
 }
 
 impl Freshness {
     /// Returns the request number for the next acknowledgement. New numbers are rate-limited, because each costs the
     /// leader a lease check.
-    pub(crate) fn ask(&mut self, cx: &Context<'_>) -> u64 {
+    pub(crate) fn next_request(&mut self, cx: &Context<'_>) -> u64 {
         let now = cx.now.instant;
-        if let Some((ask, at)) = self.asks.back()
+        if let Some((ask, at)) = self.requests.back()
             && now.since(*at) < cx.config.heartbeat / 4
         {
             return *ask;
         }
         // On a slow link, a new request would evict one whose reply is still in flight.
-        if self.asks.len() >= MOST_KEPT
-            && let Some((ask, at)) = self.asks.back()
+        if self.requests.len() >= MAX_OPEN_REQUESTS
+            && let Some((ask, at)) = self.requests.back()
             && now.since(*at) < cx.config.election_max * 2
         {
             return *ask;
         }
-        let last = self.asks.back().map_or(cx.record.numbers_after(), |(ask, _)| *ask);
-        if self.asks.len() >= MOST_KEPT {
-            self.asks.pop_front();
+        let last = self.requests.back().map_or(cx.record.numbers_after(), |(ask, _)| *ask);
+        if self.requests.len() >= MAX_OPEN_REQUESTS {
+            self.requests.pop_front();
         }
-        self.asks.push_back((last + 1, now));
+        self.requests.push_back((last + 1, now));
         last + 1
     }
 
     /// Handles a freshness reply: `decided` covers every write acknowledged before the request was sent.
-    pub(crate) fn vouched(&mut self, ask: u64, decided: Slot, now: Instant) {
-        let Some(index) = self.asks.iter().position(|(asked, _)| *asked == ask) else { return };
-        let at = self.asks[index].1;
+    pub(crate) fn confirmed(&mut self, ask: u64, decided: Slot, now: Instant) {
+        let Some(index) = self.requests.iter().position(|(asked, _)| *asked == ask) else { return };
+        let at = self.requests[index].1;
         // The answered request stays in the queue, so that its number is not reused.
-        self.asks.drain(..index);
+        self.requests.drain(..index);
         let at = at.or_bug(Bug::FreshFromArrival, || now);
         self.note(decided, at);
     }
 
     /// Records that `decided` covers every write acknowledged before `at`.
     pub(crate) fn note(&mut self, decided: Slot, at: Instant) {
-        let known = self.vouched.back().is_some_and(|(_, known)| *known >= at);
-        if !known && self.vouched.len() < MOST_KEPT {
-            self.vouched.push_back((decided, at));
+        let known = self.confirmed.back().is_some_and(|(_, known)| *known >= at);
+        if !known && self.confirmed.len() < MAX_OPEN_REQUESTS {
+            self.confirmed.push_back((decided, at));
         }
     }
 
     /// Returns the latest time before which all acknowledged writes are applied, if that time has advanced.
-    pub(crate) fn settle(&mut self, applied: Slot) -> Option<Instant> {
+    pub(crate) fn take_applied(&mut self, applied: Slot) -> Option<Instant> {
         let mut newest = None;
-        while let Some((slot, at)) = self.vouched.front().copied()
+        while let Some((slot, at)) = self.confirmed.front().copied()
             && slot <= applied
         {
             newest = Some(at);
-            self.vouched.pop_front();
+            self.confirmed.pop_front();
         }
         newest
     }
@@ -91,45 +91,45 @@ impl Freshness {
 impl Leading<'_> {
     /// Records the freshness of the leader's own data. The data is current until the end of the lease, or the send time
     /// of the last message that a quorum has confirmed.
-    pub(crate) fn vouch_for_itself(&mut self, cx: &Context<'_>) {
+    pub(crate) fn record_own_freshness(&mut self, cx: &Context<'_>) {
         if self.is_busy_with(&[Activity::Barrier, Activity::StructuralEntry]) {
             return;
         }
-        let until = self.lease_deadline(cx).max(self.confirmed_stamp()).min(cx.now.instant);
+        let until = self.lease_deadline(cx).max(self.confirmed_at()).min(cx.now.instant);
         if until > Instant(0) {
             self.state.freshness.note(self.state.decided, until);
-            self.state.settle_freshness();
+            self.state.publish_freshness();
         }
     }
 
     /// Returns true if this leader knows every write acknowledged before `asked_at`.
-    pub(crate) fn may_vouch(&self, asked_at: Instant, cx: &Context<'_>) -> bool {
+    pub(crate) fn can_confirm_freshness(&self, asked_at: Instant, cx: &Context<'_>) -> bool {
         let settled = !self.is_busy_with(&[Activity::Barrier, Activity::StructuralEntry]);
         let leads = || {
             cx.now.instant < self.lease_deadline(cx)
-                || (self.confirmed_stamp() > asked_at).or_bug(Bug::VouchedWithoutLease, || true)
+                || (self.confirmed_at() > asked_at).or_bug(Bug::VouchedWithoutLease, || true)
         };
         settled && leads()
     }
 
     /// Returns the member's freshness request that the next message may answer; zero for none.
-    pub(crate) fn vouch_for(&mut self, node: crate::types::NodeId, cx: &Context<'_>) -> u64 {
-        let waiting = self.leader.peers.get(&node).filter(|peer| peer.ask != peer.vouched);
-        if waiting.is_none_or(|peer| !self.may_vouch(peer.asked_at, cx)) {
+    pub(crate) fn take_freshness_reply(&mut self, node: crate::types::NodeId, cx: &Context<'_>) -> u64 {
+        let waiting = self.leader.peers.get(&node).filter(|peer| peer.freshness_request != peer.freshness_reply);
+        if waiting.is_none_or(|peer| !self.can_confirm_freshness(peer.freshness_requested_at, cx)) {
             return 0;
         }
         self.leader.peers.get_mut(&node).map_or(0, |peer| {
-            peer.vouched = peer.ask;
-            peer.ask
+            peer.freshness_reply = peer.freshness_request;
+            peer.freshness_request
         })
     }
 }
 
 impl ReplicaState {
     /// Publishes the freshness of the applied data in the read gate.
-    pub(crate) fn settle_freshness(&mut self) {
-        if let Some(at) = self.freshness.settle(self.applied) {
-            self.word.set_fresh(at);
+    pub(crate) fn publish_freshness(&mut self) {
+        if let Some(at) = self.freshness.take_applied(self.applied) {
+            self.read_gate.set_fresh(at);
         }
     }
 }
@@ -139,27 +139,27 @@ mod tests {
     use super::*;
 
     fn asked(asks: &[(u64, u64)]) -> Freshness {
-        Freshness { asks: asks.iter().map(|(ask, at)| (*ask, Instant(*at))).collect(), vouched: VecDeque::new() }
+        Freshness { requests: asks.iter().map(|(ask, at)| (*ask, Instant(*at))).collect(), confirmed: VecDeque::new() }
     }
 
     #[test]
     fn freshness_dates_from_the_request_once_applied() {
         let mut freshness = asked(&[(7, 100), (8, 200)]);
-        freshness.vouched(7, Slot(40), Instant(900));
-        assert_eq!(freshness.settle(Slot(39)), None);
-        freshness.vouched(8, Slot(50), Instant(950));
-        assert_eq!(freshness.settle(Slot(40)), Some(Instant(100)));
-        assert_eq!(freshness.settle(Slot(60)), Some(Instant(200)));
-        assert_eq!(freshness.settle(Slot(60)), None);
+        freshness.confirmed(7, Slot(40), Instant(900));
+        assert_eq!(freshness.take_applied(Slot(39)), None);
+        freshness.confirmed(8, Slot(50), Instant(950));
+        assert_eq!(freshness.take_applied(Slot(40)), Some(Instant(100)));
+        assert_eq!(freshness.take_applied(Slot(60)), Some(Instant(200)));
+        assert_eq!(freshness.take_applied(Slot(60)), None);
     }
 
     #[test]
     fn unknown_and_old_replies_are_ignored() {
         let mut freshness = asked(&[(7, 100), (8, 200)]);
-        freshness.vouched(3, Slot(40), Instant(900));
-        freshness.vouched(8, Slot(50), Instant(950));
-        assert_eq!(freshness.settle(Slot(60)), Some(Instant(200)));
-        freshness.vouched(7, Slot(10), Instant(960));
-        assert_eq!(freshness.settle(Slot(90)), None);
+        freshness.confirmed(3, Slot(40), Instant(900));
+        freshness.confirmed(8, Slot(50), Instant(950));
+        assert_eq!(freshness.take_applied(Slot(60)), Some(Instant(200)));
+        freshness.confirmed(7, Slot(10), Instant(960));
+        assert_eq!(freshness.take_applied(Slot(90)), None);
     }
 }

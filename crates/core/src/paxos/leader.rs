@@ -28,12 +28,12 @@ pub(crate) use streaming::Accepted;
 
 use crate::config::ReadMode;
 use crate::effects::Reply;
-use crate::entry::{EntryKind, Room};
+use crate::entry::{DiskSpace, EntryKind};
 use crate::message::Ticket;
 use crate::ops::coordinator::Operations;
 use crate::paxos::counting::Count;
-use crate::paxos::leader_transfer::HandingOver;
-use crate::paxos::membership::{Change, Structural};
+use crate::paxos::leader_transfer::LeaderTransfer;
+use crate::paxos::membership::{MembershipChange, Structural};
 use crate::paxos::round::{Due, Rounds};
 use crate::planted::{Bug, OrBug};
 use crate::replica::{Context, Replica, ReplicaState};
@@ -85,19 +85,19 @@ pub(crate) struct Leader {
     pub(super) queue: VecDeque<(RequestId, Bytes)>,
     pub(super) queue_bytes: usize,
     /// The free disk space that a quorum has.
-    pub(super) room: Room,
+    pub(super) disk_space: DiskSpace,
     /// The disk space against which the queued commands were last checked.
-    pub(super) queue_room: Room,
+    pub(super) queue_disk_space: DiskSpace,
     /// The number of commands in the last entry.
     last_batch: usize,
     batched_at: Instant,
     /// The time until which queued commands wait for a larger batch.
     lingers_until: Option<Instant>,
     /// Queued internal entries, which are proposed before client commands.
-    pub(super) own: VecDeque<(EntryKind, Bytes)>,
+    pub(super) internal_queue: VecDeque<(EntryKind, Bytes)>,
     pub(crate) waiting: BTreeMap<Slot, Vec<RequestId>>,
     reads: VecDeque<PendingRead>,
-    pub(crate) last_stamp: Instant,
+    pub(crate) last_sent_at: Instant,
     /// Only replies to messages sent after this time count towards the lease.
     pub(crate) lease_after: Instant,
     pub(crate) heartbeat_at: Instant,
@@ -113,10 +113,10 @@ pub(crate) struct Leader {
     expires: bool,
     expiry_asked: bool,
     pub(crate) count: Count,
-    pub(crate) change: Option<Change>,
+    pub(crate) change: Option<MembershipChange>,
     /// A replica whose addition was never decided, and the time of its last membership query.
     pub(super) never_added: Option<(ReplicaName, Instant)>,
-    pub(crate) hand_over: Option<HandingOver>,
+    pub(crate) leader_transfer: Option<LeaderTransfer>,
     /// The time at which the leader's own state machine last applied an entry.
     pub(super) applied_at: Option<Instant>,
     /// The time since which the leader's own state machine has been stalled.
@@ -146,15 +146,15 @@ impl Leader {
             structural: adopted.map(|slot| Structural { slot, adopted: true, members: true }),
             queue: VecDeque::new(),
             queue_bytes: 0,
-            room: Room::Enough,
-            queue_room: Room::Enough,
+            disk_space: DiskSpace::Enough,
+            queue_disk_space: DiskSpace::Enough,
             last_batch: 0,
             batched_at: Instant(0),
             lingers_until: None,
-            own: VecDeque::new(),
+            internal_queue: VecDeque::new(),
             waiting: BTreeMap::new(),
             reads: VecDeque::new(),
-            last_stamp: now,
+            last_sent_at: now,
             lease_after: Instant(0),
             heartbeat_at: now,
             rounds: Rounds::default(),
@@ -167,7 +167,7 @@ impl Leader {
             count: Count::Idle,
             change: None,
             never_added: None,
-            hand_over: None,
+            leader_transfer: None,
             applied_at: None,
             stalled_since: None,
             unaccepted: None,
@@ -185,7 +185,7 @@ impl Leader {
     }
 
     /// Returns true if a read or an activity waits for the state machine.
-    pub(crate) fn waits_for_machine(&self, state: &ReplicaState) -> bool {
+    pub(crate) fn waits_for_apply(&self, state: &ReplicaState) -> bool {
         self.is_busy_with(
             state,
             &[Activity::Barrier, Activity::StructuralEntry, Activity::MembershipChange, Activity::LeaderTransfer],
@@ -194,9 +194,9 @@ impl Leader {
     }
 
     /// Returns true if a quorum has replied within `timeout` (etcd's CheckQuorum).
-    pub(crate) fn hears_majority(&self, state: &ReplicaState, timeout: Duration, cx: &Context<'_>) -> bool {
+    pub(crate) fn has_active_quorum(&self, state: &ReplicaState, timeout: Duration, cx: &Context<'_>) -> bool {
         let Some(configuration) = &state.configuration else { return false };
-        let has_replied = |peer: &Peer| cx.now.instant.since(peer.answered_at) <= timeout;
+        let has_replied = |peer: &Peer| cx.now.instant.since(peer.replied_at) <= timeout;
         state
             .quorum(configuration)
             .is_met(|node| node == state.name.node || self.peers.get(&node).is_some_and(has_replied))
@@ -209,74 +209,74 @@ impl Leader {
 
     /// Returns a ticket that releases every lease that this leader has requested so far.
     pub(crate) fn ticket(&self) -> Ticket {
-        Ticket { ballot: self.ballot, stamp: self.last_stamp }
+        Ticket { ballot: self.ballot, sent_at: self.last_sent_at }
     }
 
-    fn next_stamp(&mut self, now: Instant) -> Instant {
-        self.last_stamp = now.max(Instant(self.last_stamp.0 + 1));
-        self.last_stamp
+    fn next_send_time(&mut self, now: Instant) -> Instant {
+        self.last_sent_at = now.max(Instant(self.last_sent_at.0 + 1));
+        self.last_sent_at
     }
 
     /// Records a member's reply to the message with the given send time, and any lease that the reply grants.
-    pub(crate) fn granted(&mut self, from: NodeId, stamp: Instant, lease_nanos: u64, cx: &Context<'_>) {
+    pub(crate) fn record_reply(&mut self, from: NodeId, sent_at: Instant, lease_nanos: u64, cx: &Context<'_>) {
         let Some(peer) = self.peers.get_mut(&from) else { return };
-        peer.answered_at = cx.now.instant;
-        if stamp <= self.lease_after {
+        peer.replied_at = cx.now.instant;
+        if sent_at <= self.lease_after {
             return;
         }
-        if stamp > peer.stamp {
-            peer.stamp = stamp;
-            peer.trip = cx.now.instant.since(stamp);
+        if sent_at > peer.echoed {
+            peer.echoed = sent_at;
+            peer.round_trip = cx.now.instant.since(sent_at);
         }
         if lease_nanos > 0 {
             let term = Duration::from_nanos(lease_nanos);
-            let term = cx.config.cut(term).or_bug(Bug::LeaseNotCut, || term);
-            let since = stamp.or_bug(Bug::LeaseFromAnswer, || cx.now.instant);
+            let term = cx.config.usable_lease(term).or_bug(Bug::LeaseNotCut, || term);
+            let since = sent_at.or_bug(Bug::LeaseFromAnswer, || cx.now.instant);
             peer.granted_until = peer.granted_until.max(since.after(term));
         }
     }
 
     /// Returns true if the leader has no work other than reads.
-    pub(crate) fn is_quiet_but_for_reads(&self, state: &ReplicaState) -> bool {
+    pub(crate) fn is_idle_except_reads(&self, state: &ReplicaState) -> bool {
         let changes = self
             .is_busy_with(state, &[Activity::StructuralEntry, Activity::MembershipChange, Activity::LeaderTransfer]);
-        !changes && self.queue.is_empty() && self.own.is_empty() && !self.rounds.wanted
+        !changes && self.queue.is_empty() && self.internal_queue.is_empty() && !self.rounds.wanted
     }
 
     /// Returns true if a local read or a member's ReadIndex request is waiting.
     pub(crate) fn has_readers(&self) -> bool {
-        !self.reads.is_empty() || self.has_asks()
+        !self.reads.is_empty() || self.has_read_requests()
     }
 
     /// Discards all lease grants. Only replies to later messages count.
-    pub(crate) fn forget_lease(&mut self) {
-        self.lease_after = self.last_stamp;
+    pub(crate) fn discard_lease(&mut self) {
+        self.lease_after = self.last_sent_at;
         for peer in self.peers.values_mut() {
             peer.granted_until = Instant(0);
-            peer.stamp = Instant(0);
+            peer.echoed = Instant(0);
         }
     }
 
     /// Queues an internal entry.
-    pub(crate) fn propose_own(&mut self, kind: EntryKind, body: Bytes) {
-        self.own.push_back((kind, body));
+    pub(crate) fn queue_internal(&mut self, kind: EntryKind, body: Bytes) {
+        self.internal_queue.push_back((kind, body));
     }
 
     /// Returns the kinds of the queued internal entries.
-    pub(crate) fn own_kinds(&self) -> impl Iterator<Item = EntryKind> + '_ {
-        self.own.iter().map(|(kind, _)| *kind)
+    pub(crate) fn queued_kinds(&self) -> impl Iterator<Item = EntryKind> + '_ {
+        self.internal_queue.iter().map(|(kind, _)| *kind)
     }
 
     /// Returns true if an internal entry of this kind is queued.
-    pub(crate) fn has_own(&self, kind: EntryKind) -> bool {
-        self.own_kinds().any(|own| own == kind)
+    pub(crate) fn has_queued(&self, kind: EntryKind) -> bool {
+        self.queued_kinds().any(|own| own == kind)
     }
 }
 
 impl Replica {
     /// Closes the read gate and fails the waiting requests. The outcome of a proposed command is unknown.
-    pub(crate) fn leave_office(&mut self, leader: Leader, cx: &mut Context<'_>) {
-        self.state.word.withdraw();
+    pub(crate) fn end_leadership(&mut self, leader: Leader, cx: &mut Context<'_>) {
+        self.state.read_gate.revoke();
         let refused = self.refused_not_leader();
         for (request, _) in leader.queue {
             cx.reply(request, Reply::Refused(refused.clone()));
@@ -288,13 +288,13 @@ impl Replica {
             cx.reply(read.request, Reply::Refused(refused.clone()));
         }
         if let Some(change) = leader.change {
-            cx.reply_to(change.request, change.left_by_leader());
+            cx.reply_to(change.request, change.reply_on_step_down());
         }
-        if let Some(hand_over) = leader.hand_over {
-            cx.reply_to(hand_over.request, Reply::Refused(refused));
+        if let Some(transfer) = leader.leader_transfer {
+            cx.reply_to(transfer.request, Reply::Refused(refused));
         }
-        if let Some(order) = leader.operations.order {
-            let (request, reply) = order.left_by_leader();
+        if let Some(order) = leader.operations.admin_task {
+            let (request, reply) = order.reply_on_step_down();
             cx.reply(request, reply);
         }
     }
@@ -302,7 +302,7 @@ impl Replica {
     /// Updates a leader after its state machine has advanced, which may allow it to decide a configuration.
     pub(crate) fn after_apply(&mut self, cx: &mut Context<'_>) {
         let Some(mut leading) = self.leading() else { return };
-        leading.leader_after_apply(cx);
+        leading.on_applied(cx);
         if leading.leader.structural.is_some() {
             self.try_decide(cx);
         }
@@ -316,7 +316,7 @@ impl Replica {
             StepDown::Follow(successor) => self.step_down(Some(successor), cx),
             StepDown::Campaign(ticket) => {
                 self.step_down(None, cx);
-                self.stand_with(Some(ticket), cx);
+                self.campaign_with(Some(ticket), cx);
             }
         }
     }
@@ -327,32 +327,32 @@ impl Replica {
         if let Some(how) = leading.check_health(cx) {
             return self.resign(how, cx);
         }
-        leading.hand_on_if_stalled(cx);
+        leading.transfer_if_stalled(cx);
         leading.propose_level(cx);
-        leading.order_count(cx);
+        leading.request_count(cx);
         // A local flush can complete the configuration's quorum without any new message.
         if leading.leader.structural.is_some_and(|structural| structural.members) {
             self.try_decide(cx);
         }
         let Some(mut leading) = self.leading() else { return };
-        leading.order_expired(cx);
-        leading.keep_time(cx);
+        leading.request_expired(cx);
+        leading.propose_clock_entry(cx);
     }
 }
 
 impl Leading<'_> {
     /// Proposes the barrier after an election, unless an adopted configuration must be decided first.
-    pub(crate) fn take_office(&mut self, cx: &mut Context<'_>) {
-        self.state.word.withdraw();
+    pub(crate) fn propose_barrier(&mut self, cx: &mut Context<'_>) {
+        self.state.read_gate.revoke();
         if self.leader.structural.is_none() {
             self.leader.barrier = self.propose(EntryKind::Noop, Bytes::new(), Vec::new(), cx);
         }
     }
 
     /// Updates log time and key expiry after the state machine has advanced.
-    pub(crate) fn leader_after_apply(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn on_applied(&mut self, cx: &mut Context<'_>) {
         // Expired keys are listed in batches, so more may be due.
-        self.order_expired(cx);
+        self.request_expired(cx);
         let applied = self.state.applied;
         let log_time = self.state.report.as_ref().map(|report| report.log_time);
         let expires = self.state.report.as_ref().is_none_or(|report| report.next_expiry.is_some());
@@ -372,18 +372,18 @@ impl Leading<'_> {
 
     /// Runs the leader's duties at the end of a batch of inputs. Returns how to step down if the leadership has ended.
     #[must_use]
-    pub(crate) fn flush_leader(mut self, cx: &mut Context<'_>) -> Option<StepDown> {
+    pub(crate) fn flush(mut self, cx: &mut Context<'_>) -> Option<StepDown> {
         self.advance_change(cx);
         self.advance_ruling_out(cx);
         self.advance_operations(cx);
-        self.look_around(cx);
+        self.probe_neighbours(cx);
         if let Some(how) = self.advance_recovery(cx) {
             return Some(how);
         }
-        self.look_for_room(cx);
+        self.update_disk_space(cx);
         self.propose_waiting(cx);
         self.release_reads(cx);
-        if let Some(how) = self.advance_hand_over(cx) {
+        if let Some(how) = self.advance_leader_transfer(cx) {
             return Some(how);
         }
         self.replicate(cx);
@@ -405,21 +405,21 @@ impl Leading<'_> {
         let asks_few = self.leader.rounds.widens_at.is_some();
         for node in nodes {
             let is_asked = round.as_ref().is_some_and(|asked| asked.contains(&node));
-            let is_asked = is_asked && !(asks_few && self.join_read_beat(node, cx));
+            let is_asked = is_asked && !(asks_few && self.join_read_round(node, cx));
             self.stream_to(node, due || is_asked, is_asked, cx);
         }
         if (due || round.is_some()) && self.leader.peers.is_empty() {
             // In a group of one, the leader's own grant is the majority.
-            self.leader.next_stamp(cx.now.instant);
+            self.leader.next_send_time(cx.now.instant);
         }
         self.renew_own_grant(cx);
         self.release_reads(cx);
-        self.publish(cx);
+        self.publish_lease(cx);
         if due {
-            self.state.note_rest(cx);
+            self.state.note_idle(cx);
         }
         if due && cx.config.read_mode == ReadMode::Quorum {
-            self.vouch_for_itself(cx);
+            self.record_own_freshness(cx);
         }
     }
 }

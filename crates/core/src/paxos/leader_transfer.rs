@@ -1,7 +1,7 @@
 //! Leadership transfer, on request or because the leader can no longer serve its group.
 
 use crate::effects::{Refused, Reply};
-use crate::entry::Room;
+use crate::entry::DiskSpace;
 use crate::message::Message;
 use crate::paxos::leader::{Activity, Leading, Peer, StepDown};
 use crate::planted::{self, Bug, OrBug};
@@ -14,11 +14,11 @@ use crate::types::{NodeId, RequestId};
 const HUNG_STALLS: u32 = 5;
 
 /// A leader steps down after this many quorum timeouts without a decision.
-const FRUITLESS_PATIENCES: u32 = 12;
+const NO_DECISION_TIMEOUTS: u32 = 12;
 
 /// A leadership transfer in progress.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct HandingOver {
+pub(crate) struct LeaderTransfer {
     /// The request to reply to; `None` if this leader or another group started the transfer.
     pub(crate) request: Option<RequestId>,
     pub(crate) to: NodeId,
@@ -27,7 +27,7 @@ pub(crate) struct HandingOver {
 
 impl Leading<'_> {
     /// Instructs the most advanced voter that satisfies `fits` to campaign. The caller must then step down.
-    pub(super) fn hand_over_to_best(&mut self, fits: impl Fn(&Peer) -> bool, cx: &mut Context<'_>) {
+    pub(super) fn nominate_successor(&mut self, fits: impl Fn(&Peer) -> bool, cx: &mut Context<'_>) {
         let Some(configuration) = self.state.configuration.clone() else { return };
 
         let best = self
@@ -35,18 +35,18 @@ impl Leading<'_> {
             .peers
             .values()
             .filter(|peer| configuration.is_voter(peer.name) && fits(peer))
-            .max_by_key(|peer| (peer.has_answered_lately(cx), peer.through, peer.name))
+            .max_by_key(|peer| (peer.has_replied_recently(cx), peer.through, peer.name))
             .map(|peer| (peer.name, peer.next));
         if let Some((name, next)) = best {
             self.send_accept(name, next, Vec::new(), cx);
 
-            self.state.word.withdraw();
-            self.state.send(name, Message::HandOver { ticket: self.leader.ticket() }, cx);
+            self.state.read_gate.revoke();
+            self.state.send(name, Message::TransferLeader { ticket: self.leader.ticket() }, cx);
         }
     }
 
     /// Starts a leadership transfer on request.
-    pub(crate) fn on_order_hand_over(&mut self, request: RequestId, to: NodeId, cx: &mut Context<'_>) {
+    pub(crate) fn on_transfer_request(&mut self, request: RequestId, to: NodeId, cx: &mut Context<'_>) {
         let votes = self.state.member_votes(to);
         let own = to == self.state.name.node;
 
@@ -59,13 +59,13 @@ impl Leading<'_> {
             cx.reply(request, Reply::Refused(Refused::Invalid(why.to_owned())));
         } else {
             let deadline = cx.now.instant.after(cx.config.election_max * 4);
-            self.leader.hand_over = Some(HandingOver { request: Some(request), to, deadline });
+            self.leader.leader_transfer = Some(LeaderTransfer { request: Some(request), to, deadline });
         }
     }
 
     /// Transfers leadership to a voter that is further ahead if the local state machine has been stalled for longer
     /// than an election timeout. A stalled leader decides entries but cannot reply to clients.
-    pub(crate) fn hand_on_if_stalled(&mut self, cx: &Context<'_>) {
+    pub(crate) fn transfer_if_stalled(&mut self, cx: &Context<'_>) {
         let (stalled, configuration) = (self.state.stalled, &self.state.configuration);
         let Some((slot, _)) = stalled else {
             self.leader.stalled_since = None;
@@ -77,23 +77,25 @@ impl Leading<'_> {
         }
         let votes =
             |peer: &&Peer| configuration.as_ref().is_some_and(|configuration| configuration.is_voter(peer.name));
-        let assembled = self.leader.peers.values().filter(|peer| peer.applied >= slot).filter(votes);
-        if let Some(to) = assembled
-            .max_by_key(|peer| (peer.has_answered_lately(cx), peer.through, peer.name))
+        let has_imported = self.leader.peers.values().filter(|peer| peer.applied >= slot).filter(votes);
+        if let Some(to) = has_imported
+            .max_by_key(|peer| (peer.has_replied_recently(cx), peer.through, peer.name))
             .map(|peer| peer.name.node)
         {
             let deadline = cx.now.instant.after(cx.config.election_max * 4);
-            self.leader.hand_over = Some(HandingOver { request: None, to, deadline });
+            self.leader.leader_transfer = Some(LeaderTransfer { request: None, to, deadline });
         }
     }
 
     /// Checks whether this leader can still serve its group, and returns how to step down if not.
     #[must_use]
     pub(super) fn check_health(&mut self, cx: &mut Context<'_>) -> Option<StepDown> {
-        if !self.leader.hears_majority(self.state, self.state.leader_patience(cx), cx) || self.hand_on_if_refused(cx) {
+        if !self.leader.has_active_quorum(self.state, self.state.quorum_timeout(cx), cx)
+            || self.nominate_if_disks_full(cx)
+        {
             return Some(StepDown::Plain);
         }
-        self.hand_on_if_hung(cx).or_else(|| self.step_down_if_fruitless(cx).then_some(StepDown::Yield))
+        self.resign_if_hung(cx).or_else(|| self.check_undecided_timeout(cx).then_some(StepDown::Yield))
     }
 
     /// Gives up leadership if the local store hangs, even during a membership change, which could never finish.
@@ -101,98 +103,100 @@ impl Leading<'_> {
     /// The leader prefers a voter that has applied more. Failing that, it yields to voters that it cannot reach,
     /// because its followers reject their pre-votes while it leads.
     #[must_use]
-    pub(crate) fn hand_on_if_hung(&mut self, cx: &mut Context<'_>) -> Option<StepDown> {
+    pub(crate) fn resign_if_hung(&mut self, cx: &mut Context<'_>) -> Option<StepDown> {
         let configuration = self.state.configuration.as_ref()?;
-        let (applied, hangs) = (self.state.applied, self.state.machine_hangs(cx));
-        let can_serve = |peer: &Peer| peer.applied > applied && peer.has_answered_lately(cx);
-        let has_heir = || self.leader.peers.values().any(|peer| configuration.is_voter(peer.name) && can_serve(peer));
+        let (applied, hangs) = (self.state.applied, self.state.is_apply_hung(cx));
+        let can_serve = |peer: &Peer| peer.applied > applied && peer.has_replied_recently(cx);
+        let has_successor =
+            || self.leader.peers.values().any(|peer| configuration.is_voter(peer.name) && can_serve(peer));
         // Only the replica that started a recovery can finish it.
         if !hangs || self.state.recovery.is_some().or_bug(Bug::HungMachineLeads, || true) {
             return None;
         }
-        if has_heir() {
-            self.hand_over_to_best(|peer| peer.applied > applied, cx);
+        if has_successor() {
+            self.nominate_successor(|peer| peer.applied > applied, cx);
             return Some(StepDown::Plain);
         }
-        let patience = self.state.leader_patience(cx) * FRUITLESS_PATIENCES;
-        let is_unheard =
-            |peer: &Peer| configuration.is_voter(peer.name) && cx.now.instant.since(peer.answered_at) > patience;
-        let gives_way = self.state.stalled.is_none()
-            && self.leader.peers.values().any(is_unheard).or_bug(Bug::HungLeaderNeedsHeir, || false);
-        gives_way.then_some(StepDown::Yield)
+        let timeout = self.state.quorum_timeout(cx) * NO_DECISION_TIMEOUTS;
+        let is_unreachable =
+            |peer: &Peer| configuration.is_voter(peer.name) && cx.now.instant.since(peer.replied_at) > timeout;
+        let yields = self.state.stalled.is_none()
+            && self.leader.peers.values().any(is_unreachable).or_bug(Bug::HungLeaderNeedsHeir, || false);
+        yields.then_some(StepDown::Yield)
     }
 
     /// Returns true if a quorum replies but has accepted nothing for a long time. A member's disk may hang, or a
     /// proposed configuration may be unreachable from here. Another leader may reach more members.
-    pub(crate) fn step_down_if_fruitless(&mut self, cx: &mut Context<'_>) -> bool {
+    pub(crate) fn check_undecided_timeout(&mut self, cx: &mut Context<'_>) -> bool {
         let (now, first) = (cx.now.instant, self.state.decided.next());
         let waits = first <= self.state.cursor.through && self.state.recovery.is_none() && !self.is_accepted(first, cx);
-        let patience = self.state.leader_patience(cx) * FRUITLESS_PATIENCES;
+        let timeout = self.state.quorum_timeout(cx) * NO_DECISION_TIMEOUTS;
         let next = waits.then(|| self.state.proposed_configuration(first)).flatten();
         let votes = |peer: &Peer| self.state.configuration.iter().chain(&next).any(|set| set.is_voter(peer.name));
         // Keep waiting for a voter that is catching up.
-        let comes = |peer: &Peer| {
+        let catches_up = |peer: &Peer| {
             let moves =
-                (votes(peer) && now.since(peer.progress.at) < patience / 2).or_bug(Bug::IdleLaggardAwaited, || true);
-            peer.through.next() < first && peer.has_answered_lately(cx) && moves
+                (votes(peer) && now.since(peer.progress.at) < timeout / 2).or_bug(Bug::IdleLaggardAwaited, || true);
+            peer.through.next() < first && peer.has_replied_recently(cx) && moves
         };
         // `disk_space.rs` handles full disks. They do not explain a stuck configuration, which may use the reserve.
         let lacks_room =
-            self.leader.room < Room::Enough && (next.is_none().or_bug(Bug::FullKeepsSetUndecided, || true));
-        if !waits || lacks_room || self.leader.peers.values().any(comes) {
+            self.leader.disk_space < DiskSpace::Enough && (next.is_none().or_bug(Bug::FullKeepsSetUndecided, || true));
+        if !waits || lacks_room || self.leader.peers.values().any(catches_up) {
             self.leader.unaccepted = None;
             return false;
         }
         let since = self.leader.unaccepted.filter(|(slot, _)| *slot == first).map_or(now, |(_, since)| since);
         self.leader.unaccepted = Some((first, since));
-        (now.since(since) >= patience).or_bug(Bug::FruitlessLeads, || false).or_bug(Bug::AdoptedAsksNobody, || false)
+        (now.since(since) >= timeout).or_bug(Bug::FruitlessLeads, || false).or_bug(Bug::AdoptedAsksNobody, || false)
     }
 
     /// Completes a leadership transfer once the target has the whole log. Returns how to step down in that case.
     #[must_use]
-    pub(crate) fn advance_hand_over(&mut self, cx: &mut Context<'_>) -> Option<StepDown> {
+    pub(crate) fn advance_leader_transfer(&mut self, cx: &mut Context<'_>) -> Option<StepDown> {
         let (through, decided) = (self.state.cursor.through, self.state.decided);
-        let hand_over = self.leader.hand_over?;
-        if cx.now.instant >= hand_over.deadline {
-            self.leader.hand_over = None;
+        let transfer = self.leader.leader_transfer?;
+        if cx.now.instant >= transfer.deadline {
+            self.leader.leader_transfer = None;
             let why = "the target did not catch up in time".to_owned();
-            cx.reply_to(hand_over.request, Reply::Refused(Refused::GivenUp(why)));
+            cx.reply_to(transfer.request, Reply::Refused(Refused::GivenUp(why)));
             return None;
         }
         // In an idle group, a member that died long ago also has the whole log.
-        let ready = |peer: &&Peer| peer.through == through && peer.has_answered_lately(cx);
-        let peer = self.leader.peers.get(&hand_over.to).filter(ready)?;
+        let ready = |peer: &&Peer| peer.through == through && peer.has_replied_recently(cx);
+        let peer = self.leader.peers.get(&transfer.to).filter(ready)?;
         // Do not wait for decisions that full disks prevent: the target may reach other members.
-        if decided != through && self.leader.room == Room::Enough {
+        if decided != through && self.leader.disk_space == DiskSpace::Enough {
             return None;
         }
         let (name, next) = (peer.name, peer.next);
-        self.state.word.withdraw();
+        self.state.read_gate.revoke();
         self.send_accept(name, next, Vec::new(), cx);
         let ticket = self.leader.ticket();
-        self.leader.hand_over = None;
-        self.state.send(name, Message::HandOver { ticket }, cx);
+        self.leader.leader_transfer = None;
+        self.state.send(name, Message::TransferLeader { ticket }, cx);
         if planted::on(Bug::HandOverToldEarly) {
-            cx.reply_to(hand_over.request, Reply::Done);
+            cx.reply_to(transfer.request, Reply::Done);
             return Some(StepDown::Follow(name));
         }
         // The request succeeds only when the target has become leader.
-        self.state.handed_over =
-            Some(HandingOver { deadline: cx.now.instant.after(cx.config.election_max * 4), ..hand_over });
+        self.state.outgoing_transfer =
+            Some(LeaderTransfer { deadline: cx.now.instant.after(cx.config.election_max * 4), ..transfer });
         Some(StepDown::Follow(name)).or_bug(Bug::HandOverRenewed, || None)
     }
 }
 
 impl ReplicaState {
     /// Returns true if the state machine has had work for a long time without making progress.
-    pub(super) fn machine_hangs(&self, cx: &Context<'_>) -> bool {
-        self.applied < self.handed && cx.now.instant.since(self.moved_at) > cx.config.disk_stall * HUNG_STALLS
+    pub(super) fn is_apply_hung(&self, cx: &Context<'_>) -> bool {
+        self.applied < self.applying
+            && cx.now.instant.since(self.apply_progress_at) > cx.config.disk_stall * HUNG_STALLS
     }
 
     /// Replies to a transfer request once the new leader is known, or after the timeout (`leader` is `None`).
-    pub(crate) fn conclude_hand_over(&mut self, leader: Option<NodeId>, cx: &mut Context<'_>) {
-        if let Some(handed) = self.handed_over.take() {
-            cx.reply_to(handed.request, if leader == Some(handed.to) { Reply::Done } else { Reply::Lost });
+    pub(crate) fn conclude_leader_transfer(&mut self, leader: Option<NodeId>, cx: &mut Context<'_>) {
+        if let Some(transfer) = self.outgoing_transfer.take() {
+            cx.reply_to(transfer.request, if leader == Some(transfer.to) { Reply::Done } else { Reply::Lost });
         }
     }
 }

@@ -29,12 +29,12 @@ impl Leading<'_> {
         if cx.config.read_mode == ReadMode::Quorum || structural {
             return Instant(0);
         }
-        let term = cx.config.cut(cx.config.lease).or_bug(Bug::LeaseNotCut, || cx.config.lease);
+        let term = cx.config.usable_lease(cx.config.lease).or_bug(Bug::LeaseNotCut, || cx.config.lease);
         let granted_until = |member: &Member| {
             if member.node == self.state.name.node {
                 let own =
-                    self.state.grant.ballot == self.leader.ballot && self.state.grant.stamp > self.leader.lease_after;
-                return if own { self.state.grant.stamp.after(term) } else { Instant(0) };
+                    self.state.grant.ballot == self.leader.ballot && self.state.grant.sent_at > self.leader.lease_after;
+                return if own { self.state.grant.sent_at.after(term) } else { Instant(0) };
             }
             self.leader.peers.get(&member.node).map_or(Instant(0), |peer| peer.granted_until)
         };
@@ -44,7 +44,7 @@ impl Leading<'_> {
     }
 
     /// Returns the newest send time that a majority has echoed. This replica was still the leader at that time.
-    pub(crate) fn confirmed_stamp(&self) -> Instant {
+    pub(crate) fn confirmed_at(&self) -> Instant {
         let pending =
             self.leader.structural.as_ref().and_then(|structural| self.state.proposed_configuration(structural.slot));
         let Some(configuration) = &self.state.configuration else { return Instant(0) };
@@ -52,7 +52,7 @@ impl Leading<'_> {
             if member.node == self.state.name.node {
                 return Instant(u64::MAX);
             }
-            self.leader.peers.get(&member.node).map_or(Instant(0), |peer| peer.stamp)
+            self.leader.peers.get(&member.node).map_or(Instant(0), |peer| peer.echoed)
         };
         Quorum::majority(configuration).joint(pending.as_ref()).value(echoed).unwrap_or_default()
     }
@@ -62,16 +62,16 @@ impl Leading<'_> {
         if cx.config.read_mode == ReadMode::Quorum || !self.leader.leases || cx.disk_stalled {
             return;
         }
-        let until = self.leader.last_stamp.max(cx.now.instant).after(cx.config.lease);
+        let until = self.leader.last_sent_at.max(cx.now.instant).after(cx.config.lease);
         self.state.grant = Grant {
             ballot: self.leader.ballot,
-            stamp: self.leader.last_stamp,
+            sent_at: self.leader.last_sent_at,
             until: until.max(self.state.grant.until),
         };
     }
 
     /// Publishes the lease and the decided slot in the read gate, for reads on other threads.
-    pub(crate) fn publish(&self, cx: &Context<'_>) {
+    pub(crate) fn publish_lease(&self, cx: &Context<'_>) {
         let structural = self.is_busy_with(&[Activity::StructuralEntry]).or_bug(Bug::WordNotWithdrawn, || false);
         let barred = self.is_busy_with(&[Activity::Barrier]).or_bug(Bug::NoBarrier, || false);
         if structural || barred || self.is_busy_with(&[Activity::LeaderTransfer]) {
@@ -79,6 +79,6 @@ impl Leading<'_> {
         }
         let deadline = self.lease_deadline(cx);
         let floor = self.state.decided.or_bug(Bug::FloorNotRaised, || crate::types::Slot(0));
-        self.state.word.publish(floor, deadline);
+        self.state.read_gate.publish(floor, deadline);
     }
 }

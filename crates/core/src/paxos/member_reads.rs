@@ -21,59 +21,59 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 /// The limit on one member's open ReadIndex requests, at the member and at the leader.
-pub(crate) const MAX_OPEN_ASKS: usize = 32;
+pub(crate) const MAX_OPEN_READ_REQUESTS: usize = 32;
 
 /// New reads wait at most this long for the previous reply before the member sends another request.
-const ASK_INTERVAL: Duration = Duration::from_millis(5);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A read that waits at a member.
 #[derive(Clone, Copy, Debug)]
 struct WaitingRead {
     request: RequestId,
     /// The first request sent after the read arrived. The reply to it, or to a later request, serves the read.
-    ask: u64,
+    number: u64,
     expires_at: Instant,
 }
 
 /// The reads that wait at a member, in order of arrival.
 #[derive(Debug, Default)]
 pub(crate) struct MemberReads {
-    unvouched: VecDeque<WaitingRead>,
+    awaiting_index: VecDeque<WaitingRead>,
     /// Reads that have their read index, and wait until it is applied.
-    vouched: VecDeque<(Slot, WaitingRead)>,
+    awaiting_apply: VecDeque<(Slot, WaitingRead)>,
     /// The number of requests that this replica has sent since the process started.
-    asks: u64,
+    requests_sent: u64,
     /// The leader and ballot of the last request.
     asked: Option<(ReplicaName, Ballot)>,
     asked_at: Instant,
     /// The time of the next request, if a read needs one.
-    next_ask_at: Option<Instant>,
+    next_request_at: Option<Instant>,
     /// The number of client reads that no request has reported to the leader yet.
     unreported: u32,
 }
 
 impl MemberReads {
     pub(crate) fn is_empty(&self) -> bool {
-        self.unvouched.is_empty() && self.vouched.is_empty()
+        self.awaiting_index.is_empty() && self.awaiting_apply.is_empty()
     }
 
     /// Returns true if a read has its read index and waits only for the state machine.
-    pub(crate) fn waits_for_machine(&self) -> bool {
-        !self.vouched.is_empty()
+    pub(crate) fn waits_for_apply(&self) -> bool {
+        !self.awaiting_apply.is_empty()
     }
 
     /// Returns the time at which the oldest read expires or the next request is due.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        let oldest = self.vouched.front().map(|(_, read)| read).or(self.unvouched.front())?;
-        Some(self.next_ask_at.map_or(oldest.expires_at, |at| at.min(oldest.expires_at)))
+        let oldest = self.awaiting_apply.front().map(|(_, read)| read).or(self.awaiting_index.front())?;
+        Some(self.next_request_at.map_or(oldest.expires_at, |at| at.min(oldest.expires_at)))
     }
 
     /// Rejects the reads that expire at or before `until`.
     fn refuse_until(&mut self, until: Instant, refused: &Refused, effects: &mut Effects) {
-        while let Some((_, read)) = self.vouched.pop_front_if(|(_, read)| read.expires_at <= until) {
+        while let Some((_, read)) = self.awaiting_apply.pop_front_if(|(_, read)| read.expires_at <= until) {
             effects.replies.push((read.request, Reply::Refused(refused.clone())));
         }
-        while let Some(read) = self.unvouched.pop_front_if(|read| read.expires_at <= until) {
+        while let Some(read) = self.awaiting_index.pop_front_if(|read| read.expires_at <= until) {
             effects.replies.push((read.request, Reply::Refused(refused.clone())));
         }
     }
@@ -83,22 +83,22 @@ impl MemberReads {
     }
 
     /// Returns the number of the last request. Numbers increase across restarts.
-    fn last_ask(&self, cx: &Context<'_>) -> u64 {
+    fn last_number(&self, cx: &Context<'_>) -> u64 {
         let base = cx.record.numbers_after().or_bug(Bug::AskNumbersRepeat, || 0);
-        base + self.asks
+        base + self.requests_sent
     }
 
     /// Returns the time of the next request to `leader`; `None` if no read needs one or too many are open.
-    fn ask_due(&self, leader: (ReplicaName, Ballot), cx: &Context<'_>) -> Option<Instant> {
-        let (oldest, newest) = (self.unvouched.front()?, self.unvouched.back()?);
-        let last = self.last_ask(cx);
-        let open = last + 1 - oldest.ask;
+    fn request_due(&self, leader: (ReplicaName, Ballot), cx: &Context<'_>) -> Option<Instant> {
+        let (oldest, newest) = (self.awaiting_index.front()?, self.awaiting_index.back()?);
+        let last = self.last_number(cx);
+        let open = last + 1 - oldest.number;
         if open == 0 || self.asked != Some(leader) {
             return Some(cx.now.instant);
         }
         // Without new reads, another request is only a retransmission.
-        let wait = if newest.ask > last { ASK_INTERVAL } else { cx.config.heartbeat };
-        (open < MAX_OPEN_ASKS as u64).then(|| self.asked_at.after(wait))
+        let wait = if newest.number > last { REQUEST_INTERVAL } else { cx.config.heartbeat };
+        (open < MAX_OPEN_READ_REQUESTS as u64).then(|| self.asked_at.after(wait))
     }
 }
 
@@ -110,13 +110,14 @@ impl Replica {
             return self.serve_as_leader(request, cx, |leading, cx| leading.on_read(request, cx));
         }
         let waiting = &mut self.state.member_reads;
-        if waiting.unvouched.len() + waiting.vouched.len() >= cx.config.queue_reads {
+        if waiting.awaiting_index.len() + waiting.awaiting_apply.len() >= cx.config.queue_reads {
             return cx.reply(request, Reply::Refused(Refused::Overloaded));
         }
-        let next = waiting.last_ask(cx) + 1;
-        let ask = next.or_bug(Bug::ReadJoinsSentAsk, || waiting.unvouched.back().map_or(next, |read| read.ask));
+        let next = waiting.last_number(cx) + 1;
+        let number =
+            next.or_bug(Bug::ReadJoinsSentAsk, || waiting.awaiting_index.back().map_or(next, |read| read.number));
         let expires_at = cx.now.instant.after(cx.config.election_min);
-        waiting.unvouched.push_back(WaitingRead { request, ask, expires_at });
+        waiting.awaiting_index.push_back(WaitingRead { request, number, expires_at });
         waiting.unreported = waiting.unreported.saturating_add(reads);
     }
 
@@ -125,7 +126,7 @@ impl Replica {
         let Role::Follower(follower) = &self.role else { return None };
         let level = self.state.report.as_ref()?.feature_level;
         let is_enabled = (level >= FeatureLevel::MEMBER_READS).or_bug(Bug::AskBelowLevel, || true);
-        let votes = self.state.votes().or_bug(Bug::LearnerAskCounts, || true);
+        let votes = self.state.is_voter().or_bug(Bug::LearnerAskCounts, || true);
         if !is_enabled || !votes || self.state.fetch.is_some() || self.state.recovery.is_some() {
             return None;
         }
@@ -137,18 +138,18 @@ impl Replica {
     }
 
     /// Handles a ReadIndex reply: `slot` is decided, and covers every write acknowledged before the request was sent.
-    pub(crate) fn on_read_vouch(&mut self, ballot: Ballot, ask: u64, slot: Slot, cx: &mut Context<'_>) {
-        if ask > self.state.member_reads.last_ask(cx) {
+    pub(crate) fn on_read_index_reply(&mut self, ballot: Ballot, ask: u64, slot: Slot, cx: &mut Context<'_>) {
+        if ask > self.state.member_reads.last_number(cx) {
             return;
         }
         // The reply stays valid even if this replica has promised another ballot since.
         let waiting = &mut self.state.member_reads;
-        while let Some(read) = waiting.unvouched.pop_front_if(|read| read.ask <= ask) {
-            waiting.vouched.push_back((slot, read));
+        while let Some(read) = waiting.awaiting_index.pop_front_if(|read| read.number <= ask) {
+            waiting.awaiting_apply.push_back((slot, read));
         }
         // Only entries that this leader sent are known to be the decided ones.
         if matches!(self.role, Role::Follower(_)) && ballot == self.state.cursor.ballot {
-            self.state.heard_decided = self.state.heard_decided.max(slot);
+            self.state.leader_decided = self.state.leader_decided.max(slot);
             let held = self.state.cursor.through.or_bug(Bug::VouchDecidesOtherBallot, || slot);
             self.advance_decided(slot.min(held), cx);
         }
@@ -162,13 +163,13 @@ impl Replica {
         let (now, group) = (cx.now.instant, self.state.name.group);
         let Some((leader, ballot)) = self.leader_to_ask() else {
             if planted::on(Bug::MemberReadsDropped) {
-                self.state.member_reads.unvouched.clear();
+                self.state.member_reads.awaiting_index.clear();
             }
             let refused = self.refused_not_leader();
             return self.state.member_reads.refuse_all(&refused, cx.effects);
         };
         let applied = self.state.applied.or_bug(Bug::MemberReadUnapplied, || Slot(u64::MAX));
-        while let Some((_, read)) = self.state.member_reads.vouched.pop_front_if(|(slot, _)| *slot <= applied) {
+        while let Some((_, read)) = self.state.member_reads.awaiting_apply.pop_front_if(|(slot, _)| *slot <= applied) {
             cx.reply(read.request, Reply::ReadNow { group });
         }
         if self.state.member_reads.deadline().is_some_and(|at| at <= now) {
@@ -176,12 +177,12 @@ impl Replica {
             self.state.member_reads.refuse_until(now, &refused, cx.effects);
         }
         let waiting = &mut self.state.member_reads;
-        if waiting.ask_due((leader, ballot), cx).is_some_and(|at| at <= now) {
-            waiting.asks += 1;
+        if waiting.request_due((leader, ballot), cx).is_some_and(|at| at <= now) {
+            waiting.requests_sent += 1;
             (waiting.asked, waiting.asked_at) = (Some((leader, ballot)), now);
-            let (ask, reads) = (waiting.last_ask(cx), std::mem::take(&mut waiting.unreported));
-            self.state.send(leader, Message::ReadAsk { ballot, ask, reads }, cx);
+            let (number, reads) = (waiting.last_number(cx), std::mem::take(&mut waiting.unreported));
+            self.state.send(leader, Message::ReadIndex { ballot, number, reads }, cx);
         }
-        self.state.member_reads.next_ask_at = self.state.member_reads.ask_due((leader, ballot), cx);
+        self.state.member_reads.next_request_at = self.state.member_reads.request_due((leader, ballot), cx);
     }
 }

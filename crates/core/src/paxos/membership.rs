@@ -23,7 +23,7 @@ mod switch;
 
 use crate::codec::{Decode, Encode};
 use crate::effects::{Refused, Reply};
-use crate::entry::{EntryKind, Room};
+use crate::entry::{DiskSpace, EntryKind};
 use crate::group::{Configuration, Role as MemberRole};
 use crate::paxos::leader::Activity;
 
@@ -48,7 +48,7 @@ pub(crate) struct Structural {
 
 /// A membership change in progress.
 #[derive(Clone, Debug)]
-pub(crate) struct Change {
+pub(crate) struct MembershipChange {
     /// The request to reply to; `None` if another group asked for the change.
     pub(crate) request: Option<RequestId>,
     add: Vec<(NodeId, String)>,
@@ -58,37 +58,37 @@ pub(crate) struct Change {
     /// The upper limit for `deadline`.
     limit: Instant,
     /// A periodic sample of the decided slot, with its time. The next field holds the previous sample.
-    marked: (Instant, Slot),
-    marked_before: Slot,
+    sample: (Instant, Slot),
+    previous_sample: Slot,
     /// Only replies to messages sent after this time prove that a member is alive.
     asked: Option<Instant>,
     /// The time of the last no-op entry that tested the members' disks.
     probed: Option<Instant>,
     /// A node that has rejected its new replica.
-    no_room: Option<NodeId>,
+    rejected_by: Option<NodeId>,
     /// True while writes are paused so that all entries before the next configuration get decided.
-    waits: bool,
+    pauses_writes: bool,
     /// Members with full disks that a quorum needs. They must catch up by using their disk reserve.
     needed: Vec<NodeId>,
     stage: ChangeStage,
 }
 
-impl Change {
+impl MembershipChange {
     fn new(request: Option<RequestId>, add: Vec<(NodeId, String)>, remove: Vec<NodeId>, cx: &Context<'_>) -> Self {
         let now = cx.now.instant;
-        let (deadline, limit) = (now.after(cx.config.change_patience), now.after(cx.config.change_limit));
+        let (deadline, limit) = (now.after(cx.config.change_timeout), now.after(cx.config.change_limit));
         Self {
             request,
             add,
             remove,
             deadline,
             limit,
-            marked: (now, Slot(u64::MAX)),
-            marked_before: Slot(u64::MAX),
+            sample: (now, Slot(u64::MAX)),
+            previous_sample: Slot(u64::MAX),
             asked: None,
             probed: None,
-            no_room: None,
-            waits: false,
+            rejected_by: None,
+            pauses_writes: false,
             needed: Vec::new(),
             stage: ChangeStage::Inviting,
         }
@@ -96,17 +96,17 @@ impl Change {
 
     /// Returns true if writes are paused, so that the next configuration directly follows the decided slot.
     pub(crate) fn waits_for_decisions(&self) -> bool {
-        self.waits
+        self.pauses_writes
     }
 
     /// Returns true if the change waits for `node` to catch up by using its disk reserve.
-    pub(super) fn presses(&self, node: NodeId) -> bool {
+    pub(super) fn needs_reserve_of(&self, node: NodeId) -> bool {
         matches!(self.stage, ChangeStage::Inviting | ChangeStage::Learning) && self.needed.contains(&node)
     }
 
     /// Resumes writes and stops using disk reserves, because no configuration is about to be proposed.
-    fn stand_back(&mut self) {
-        self.waits = false;
+    fn resume_writes(&mut self) {
+        self.pauses_writes = false;
         self.needed.clear();
     }
 
@@ -116,9 +116,9 @@ impl Change {
     /// adopt it, although its members are gone. During the pause, full members use their reserve
     /// ([`super::disk_space`]).
     fn must_wait(&mut self, undecided: bool) -> bool {
-        self.waits =
+        self.pauses_writes =
             undecided.or_bug(Bug::SetBehindUndecided, || false).or_bug(Bug::AdoptsStaleConfiguration, || false);
-        self.waits
+        self.pauses_writes
     }
 }
 
@@ -132,62 +132,62 @@ enum ChangeStage {
     Switching,
     /// The final configuration is decided at this slot, and is being announced. Until a majority knows it, an election
     /// would still need the old members.
-    Telling(Slot),
+    Announcing(Slot),
 }
 
-impl Change {
+impl MembershipChange {
     /// Returns the reply to the operator if this leader steps down.
-    pub(crate) fn left_by_leader(&self) -> Reply {
+    pub(crate) fn reply_on_step_down(&self) -> Reply {
         match self.stage {
             ChangeStage::Inviting => Reply::Refused(Refused::NotLeader { leader: None }),
 
             // The outcome is unknown: the learners stay, and the next leader may decide the configuration.
             ChangeStage::Learning | ChangeStage::Switching => Reply::Lost,
-            ChangeStage::Telling(_) => Reply::Lost.or_bug(Bug::ChangeDoneUntold, || Reply::Done),
+            ChangeStage::Announcing(_) => Reply::Lost.or_bug(Bug::ChangeDoneUntold, || Reply::Done),
         }
     }
 
     /// Returns a new learner that has stopped replying. Waiting for it would keep the other new members' nodes busy,
     /// and so block other groups' changes.
-    fn silent(&self, peers: &BTreeMap<NodeId, Peer>, cx: &Context<'_>) -> Option<NodeId> {
-        let patience = (cx.config.change_patience / 4).max(cx.config.election_max * 2);
-        let is_silent = |peer: &Peer| cx.now.instant.since(peer.answered_at) > patience;
+    fn silent_learner(&self, peers: &BTreeMap<NodeId, Peer>, cx: &Context<'_>) -> Option<NodeId> {
+        let timeout = (cx.config.change_timeout / 4).max(cx.config.election_max * 2);
+        let is_silent = |peer: &Peer| cx.now.instant.since(peer.replied_at) > timeout;
         let learning = self.stage == ChangeStage::Learning;
-        let mut newcomers = self.add.iter().map(|(node, _)| *node).filter(|_| learning);
-        newcomers.find(|node| peers.get(node).is_some_and(is_silent))
+        let mut learners = self.add.iter().map(|(node, _)| *node).filter(|_| learning);
+        learners.find(|node| peers.get(node).is_some_and(is_silent))
     }
 
     /// Returns the slot that a learner must hold to count as caught up.
     ///
     /// The slot is a few pipelines behind the decided slot. For slow links under load, a slot decided a short while ago
     /// is enough. It is at least 1, so that an empty learner never counts.
-    fn near(&mut self, decided: Slot, cx: &Context<'_>) -> Slot {
+    fn caught_up_slot(&mut self, decided: Slot, cx: &Context<'_>) -> Slot {
         let now = cx.now.instant;
-        if now.since(self.marked.0) >= cx.config.election_min {
-            self.marked_before = self.marked.1;
-            self.marked = (now, decided);
+        if now.since(self.sample.0) >= cx.config.election_min {
+            self.previous_sample = self.sample.1;
+            self.sample = (now, decided);
         }
         let last = Slot(decided.0.saturating_sub(cx.config.pipeline_entries * 4));
-        last.min(self.marked_before).max(Slot(1))
+        last.min(self.previous_sample).max(Slot(1))
     }
 
     /// Extends the deadline while every learner behind `near` makes progress, because a snapshot can be large.
-    fn wait_for(&mut self, near: Slot, peers: &BTreeMap<NodeId, Peer>, cx: &Context<'_>) {
+    fn extend_deadline(&mut self, near: Slot, peers: &BTreeMap<NodeId, Peer>, cx: &Context<'_>) {
         let behind = self.add.iter().filter_map(|(node, _)| peers.get(node)).filter(|peer| peer.through < near);
-        if let Some(moved) = behind.map(|peer| peer.progress.excused_at()).min() {
-            self.deadline = self.deadline.max(moved.after(cx.config.change_patience)).min(self.limit);
+        if let Some(moved) = behind.map(|peer| peer.progress.last_activity()).min() {
+            self.deadline = self.deadline.max(moved.after(cx.config.change_timeout)).min(self.limit);
         }
     }
 }
 
 impl Context<'_> {
     /// Returns the time for which a written or applied entry proves that a member's disk works.
-    pub(super) fn lately(&self) -> Duration {
+    pub(super) fn health_window(&self) -> Duration {
         self.config.election_max * 4
     }
 
     pub(super) fn is_recent(&self, at: Option<Instant>) -> bool {
-        at.is_some_and(|at| self.now.instant.since(at) <= self.lately())
+        at.is_some_and(|at| self.now.instant.since(at) <= self.health_window())
     }
 }
 
@@ -197,13 +197,13 @@ impl Replica {
         let Some(mut leading) = self.leading() else { return };
         let Some(structural) = leading.finish_structural(cx).filter(|structural| structural.members) else { return };
         let removed = leading.state.is_removed();
-        if removed || !leading.state.votes() {
+        if removed || !leading.state.is_voter() {
             // A removed leader replies to the operator later, once the remaining members know the configuration.
-            let telling = |change: &mut Change| {
-                removed && (matches!(change.stage, ChangeStage::Telling(_))).or_bug(Bug::ChangeDoneUntold, || false)
+            let telling = |change: &mut MembershipChange| {
+                removed && (matches!(change.stage, ChangeStage::Announcing(_))).or_bug(Bug::ChangeDoneUntold, || false)
             };
             let change = leading.leader.change.take_if(telling);
-            leading.hand_over_to_best(|_| true, cx);
+            leading.nominate_successor(|_| true, cx);
             self.resign(StepDown::Plain, cx);
             if removed {
                 self.retire(cx);
@@ -223,13 +223,13 @@ impl Leading<'_> {
     /// Proposes a configuration, after closing the read gate.
     fn propose_configuration(&mut self, configuration: &Configuration, cx: &mut Context<'_>) {
         if !planted::on(Bug::WordNotWithdrawn) {
-            self.state.word.withdraw();
+            self.state.read_gate.revoke();
         }
         let slot = self.propose(EntryKind::Configuration, configuration.to_bytes(), Vec::new(), cx);
         let known = self.state.configuration.clone();
         let name = self.state.name;
         self.leader.structural = Some(Structural { slot, adopted: false, members: true });
-        self.leader.forget_lease();
+        self.leader.discard_lease();
         // Replication to new members starts before the entry is decided, because they must acknowledge it too.
         for member in &configuration.members {
             let is_new = known.as_ref().is_none_or(|known| known.member(member.node).is_none());
@@ -244,16 +244,16 @@ impl Leading<'_> {
     fn finish_structural(&mut self, cx: &mut Context<'_>) -> Option<Structural> {
         let structural = self.leader.structural.take_if(|structural| structural.slot <= self.state.decided)?;
         if !structural.members {
-            self.leader.operations.nudged = true;
+            self.leader.operations.woken = true;
             // Announce the decision before the next heartbeat: clients of the moved range wait until the other members
             // have applied the entry.
             self.leader.rounds.wanted = true;
             return Some(structural);
         }
-        self.leader.forget_lease();
+        self.leader.discard_lease();
         self.state.reconsider_recovery(cx);
         if let Some(change) = self.leader.change.as_mut().filter(|change| change.stage == ChangeStage::Switching) {
-            change.stage = ChangeStage::Telling(structural.slot);
+            change.stage = ChangeStage::Announcing(structural.slot);
             self.leader.rounds.wanted = true;
         }
         self.renew_peers(cx);
@@ -279,9 +279,9 @@ impl Leading<'_> {
     /// delayed one, so the leader proposes the same members under a new version.
     pub(super) fn on_never_added(&mut self, from: ReplicaName, cx: &mut Context<'_>) {
         let must_show = self.rule_out(from, cx);
-        if must_show && self.leader.room == Room::Enough {
+        if must_show && self.leader.disk_space == DiskSpace::Enough {
             self.leader.never_added = Some((from, cx.now.instant));
-            self.leader.propose_own(EntryKind::Noop, Bytes::new());
+            self.leader.queue_internal(EntryKind::Noop, Bytes::new());
         }
     }
 
@@ -297,14 +297,14 @@ impl Leading<'_> {
     /// the members have not yet shown that their disks work.
     fn rule_out(&mut self, from: ReplicaName, cx: &mut Context<'_>) -> bool {
         let Some(configuration) = self.state.configuration.clone() else { return false };
-        let rests = !self.is_unsettled(&configuration, cx) && !self.is_locked();
+        let is_idle = !self.is_unsettled(&configuration, cx) && !self.has_pending_operation();
         let settled = !self.is_busy_with(Activity::EXCLUSIVE)
             && !self.is_busy_with(&[Activity::Barrier, Activity::AdminOperation]);
         let invited = from.incarnation.0 > configuration.version.0 && configuration.member(from.node).is_none();
-        if !(invited && rests && settled) {
+        if !(invited && is_idle && settled) {
             return false;
         }
-        let can_decide = self.can_decide_a_set(&configuration, cx);
+        let can_decide = self.can_decide_configuration(&configuration, cx);
         if can_decide {
             self.propose_configuration(&with_voters(&configuration, &[], &[]), cx);
         }
@@ -326,10 +326,10 @@ impl ReplicaState {
             | EntryKind::FeatureLevel
             | EntryKind::Links
             | EntryKind::Split
-            | EntryKind::Begin
-            | EntryKind::Prepare
-            | EntryKind::Decide
-            | EntryKind::Resolve
+            | EntryKind::TransferBegin
+            | EntryKind::TransferPrepare
+            | EntryKind::TransferDecide
+            | EntryKind::TransferResolve
             | EntryKind::Settle
             | EntryKind::Correct => None,
         }

@@ -5,7 +5,7 @@ use crate::time::Instant;
 use bytes::Bytes;
 
 /// After this many snapshot attempts, further chunk requests no longer count as progress.
-const MOST_SNAPSHOTS: u32 = 4;
+const MAX_SNAPSHOT_ATTEMPTS: u32 = 4;
 
 /// The catch-up progress of one member.
 #[derive(Clone, Debug)]
@@ -15,7 +15,7 @@ pub(super) struct Progress {
     /// The time at which the member last had to wait because no snapshot was available.
     waited_at: Instant,
     /// The smallest lag so far, in slots.
-    least_gap: u64,
+    min_gap: u64,
     /// The snapshot id and the cursor of the last chunk request.
     pulled: (u64, Option<Bytes>),
     /// The number of snapshots that the member has started to fetch.
@@ -24,13 +24,13 @@ pub(super) struct Progress {
 
 impl Progress {
     pub(super) fn new(now: Instant) -> Self {
-        Self { at: now, waited_at: now, least_gap: u64::MAX, pulled: (0, None), snapshots: 0 }
+        Self { at: now, waited_at: now, min_gap: u64::MAX, pulled: (0, None), snapshots: 0 }
     }
 
     /// Records that the member lacks `gap` decided slots.
     pub(super) fn on_gap(&mut self, gap: u64, now: Instant) {
-        if gap < self.least_gap {
-            (self.least_gap, self.at) = (gap, now);
+        if gap < self.min_gap {
+            (self.min_gap, self.at) = (gap, now);
         }
     }
 
@@ -44,7 +44,7 @@ impl Progress {
 
     /// Returns the time of the last progress or forced wait. Only a membership change treats a wait as progress; a
     /// leader that cannot decide entries does not.
-    pub(super) fn excused_at(&self) -> Instant {
+    pub(super) fn last_activity(&self) -> Instant {
         self.at.max(self.waited_at)
     }
 
@@ -54,7 +54,7 @@ impl Progress {
             return;
         }
         self.snapshots += u32::from(self.pulled.0 != snapshot);
-        if self.snapshots <= MOST_SNAPSHOTS && self.pulled.1.as_ref() != cursor {
+        if self.snapshots <= MAX_SNAPSHOT_ATTEMPTS && self.pulled.1.as_ref() != cursor {
             self.at = now;
         }
         self.pulled = (snapshot, cursor.cloned());

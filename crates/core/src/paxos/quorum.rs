@@ -78,7 +78,11 @@ impl<'a> Quorum<'a> {
             let Some((recovery, own)) = self.recovery else { return majority(configuration) };
             let voter = |node| configuration.voters().find(|voter| voter.node == node);
             let survivors = recovery.quorum(own).map(|node| voter(node).map(&of)).min().flatten();
-            if recovery.stands_for(configuration) { survivors } else { survivors.max(majority(configuration)) }
+            if recovery.replaces_majority_of(configuration) {
+                survivors
+            } else {
+                survivors.max(majority(configuration))
+            }
         };
         self.next.into_iter().map(&value).fold(value(self.current), Ord::min)
     }

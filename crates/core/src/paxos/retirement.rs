@@ -23,7 +23,7 @@ pub(crate) struct Removal {
     /// The newest reported configuration.
     newest: Configuration,
     /// The members that have confirmed the removal, with their applied versions.
-    told: BTreeMap<NodeId, ConfigurationVersion>,
+    confirmed_by: BTreeMap<NodeId, ConfigurationVersion>,
 }
 
 /// The state of a removed replica, which waits until the new members no longer need its data.
@@ -32,7 +32,7 @@ pub(crate) struct Retired {
     /// The version of the configuration that removed the replica.
     removed_by: ConfigurationVersion,
     /// The members that have confirmed the removal, with their applied versions.
-    told: BTreeMap<NodeId, ConfigurationVersion>,
+    confirmed_by: BTreeMap<NodeId, ConfigurationVersion>,
     pub(crate) since: Instant,
     pub(crate) ask_at: Instant,
     /// The request with which this replica, as leader, removed itself. It succeeds once a majority confirms.
@@ -44,15 +44,20 @@ impl Replica {
     pub(crate) fn retire(&mut self, cx: &mut Context<'_>) {
         let Some(configuration) = &self.state.configuration else { return };
         let removed_by = configuration.version;
-        self.state.word.withdraw();
+        self.state.read_gate.revoke();
         self.step_down(None, cx);
         self.state.fetch = None;
-        self.state.owed = None;
+        self.state.pending_ack = None;
         let now = cx.now.instant;
-        self.role =
-            Role::Retired(Retired { removed_by, told: BTreeMap::new(), since: now, ask_at: now, request: None });
+        self.role = Role::Retired(Retired {
+            removed_by,
+            confirmed_by: BTreeMap::new(),
+            since: now,
+            ask_at: now,
+            request: None,
+        });
         if planted::on(Bug::RemovedForgetsAtOnce) {
-            self.bury_with(None, cx);
+            self.write_tombstone(None, cx);
         }
     }
 
@@ -61,28 +66,28 @@ impl Replica {
         if cx.now.instant < retired.ask_at {
             return;
         }
-        let is_overdue = cx.now.instant.since(retired.since) >= cx.config.change_patience * 2;
+        let is_overdue = cx.now.instant.since(retired.since) >= cx.config.change_timeout * 2;
         if is_overdue.or_bug(Bug::RetiredAwaitsForEver, || false) {
             // The configuration is decided, but hung stores may prevent a confirmation.
             cx.reply_to(retired.request.take(), Reply::Lost);
         }
         // Poll more often while an operator waits for the reply.
         let awaited = retired.request.is_some();
-        let patience = if awaited { cx.config.heartbeat * 2 } else { cx.config.membership_patience / 3 };
-        retired.ask_at = cx.now.instant.after(patience);
+        let timeout = if awaited { cx.config.heartbeat * 2 } else { cx.config.membership_timeout / 3 };
+        retired.ask_at = cx.now.instant.after(timeout);
         self.state.ask_membership(cx);
     }
 
     pub(crate) fn on_ask_membership(&mut self, from: ReplicaName, version: ConfigurationVersion, cx: &mut Context<'_>) {
         self.if_leading(|leading| leading.on_never_added(from, cx));
-        self.learn_of_asker(from, version, cx);
+        self.catch_up_from_peer(from, version, cx);
         let Some(report) = &self.state.report else { return };
         let configuration = report.state.configuration.clone();
         // A removed replica deletes its data because of this reply, so the reply must remain true after a crash.
         // Otherwise this replica could restart with an undecided configuration whose old voters are gone.
         let newest = self.state.configuration.as_ref().is_some_and(|known| known.version == configuration.version);
-        let assembled = self.state.assembled_through(cx) >= report.applied;
-        let told = newest && self.state.is_configured_for_good() && assembled;
+        let has_imported = self.state.durably_applied(cx) >= report.applied;
+        let told = newest && self.state.is_configuration_durable() && has_imported;
         if !configuration.has(from) && !told {
             return;
         }
@@ -94,7 +99,7 @@ impl Replica {
 
     /// Catches up from a peer that has a newer configuration, if no leader supplies it within an election timeout. The
     /// peer may be the only replica that knows the configuration.
-    fn learn_of_asker(&mut self, from: ReplicaName, version: ConfigurationVersion, cx: &mut Context<'_>) {
+    fn catch_up_from_peer(&mut self, from: ReplicaName, version: ConfigurationVersion, cx: &mut Context<'_>) {
         let Some(known) = self.state.configuration.as_ref().map(|known| known.version).filter(|known| *known < version)
         else {
             return;
@@ -102,19 +107,21 @@ impl Replica {
         let now = cx.now.instant;
         let since = self.state.outdated.filter(|(then, _)| *then == known).map_or(now, |(_, since)| since);
         self.state.outdated = Some((known, since));
-        if now.since(since) > cx.config.election_max && (!self.needs_no_news()).or_bug(Bug::SuccessorUntold, || false) {
+        if now.since(since) > cx.config.election_max
+            && (!self.ignores_catch_up()).or_bug(Bug::SuccessorUntold, || false)
+        {
             self.state.send(from, Message::CatchUp { first: self.state.decided.next() }, cx);
         }
     }
 
     /// Sends the configuration to `from` if either replica was removed. Returns true if this replica is retired.
-    pub(crate) fn tell_membership_if_removed(&mut self, from: ReplicaName, cx: &mut Context<'_>) -> bool {
+    pub(crate) fn send_membership_if_removed(&mut self, from: ReplicaName, cx: &mut Context<'_>) -> bool {
         let retired = matches!(self.role, Role::Retired(_));
         let Some(report) = &self.state.report else { return false };
         let known = if retired { self.state.configuration.as_ref() } else { Some(&report.state.configuration) };
         // The recipient may delete its data, so the configuration must be persisted as decided.
-        let for_good = self.state.is_configured_for_good().or_bug(Bug::RemovalToldUnsynced, || true);
-        if let Some(known) = known.filter(|known| retired || for_good && !known.has(from)) {
+        let is_durable = self.state.is_configuration_durable().or_bug(Bug::RemovalToldUnsynced, || true);
+        if let Some(known) = known.filter(|known| retired || is_durable && !known.has(from)) {
             let configuration = known.clone();
             self.state.send(from, Message::Membership { configuration }, cx);
             return retired;
@@ -140,22 +147,22 @@ impl Replica {
             }
             // An initial member is a voter even before it has replayed its group's creation, so peers may need its
             // vote.
-            let from_birth = self.state.name.incarnation == Incarnation(1);
-            let knows = self.state.configuration.is_some() || from_birth.or_bug(Bug::UnbornRetires, || false);
+            let is_initial = self.state.name.incarnation == Incarnation(1);
+            let knows = self.state.configuration.is_some() || is_initial.or_bug(Bug::UnbornRetires, || false);
             let counts = knows && !matches!(self.role, Role::Retired(_) | Role::Merged(_));
             if adopted {
                 // The adopted configuration is already decided, and the reporter may be the only reachable source.
                 self.state.send(from, Message::CatchUp { first: self.state.decided.next() }, cx);
             }
             if counts {
-                heard = self.state.hear_of_removal(from, &configuration, cx);
+                heard = self.state.record_removal_report(from, &configuration, cx);
                 if heard.is_none() {
                     return;
                 }
             }
             if let Role::Leader(leader) = &mut self.role {
                 // Grants from the old members do not count in the new configuration.
-                leader.forget_lease();
+                leader.discard_lease();
             }
             // This replica receives no more entries. From now on it polls the members of the newer configuration.
             self.state.configuration = Some(configuration);
@@ -166,14 +173,14 @@ impl Replica {
         }
         let Some(newest) = self.state.configuration.clone() else { return };
         let Role::Retired(retired) = &mut self.role else { return };
-        retired.told.extend(heard.unwrap_or_default());
+        retired.confirmed_by.extend(heard.unwrap_or_default());
         if version >= retired.removed_by {
-            retired.told.insert(from.node, version);
+            retired.confirmed_by.insert(from.node, version);
         }
-        let told = &retired.told;
+        let told = &retired.confirmed_by;
         if Quorum::majority(&newest).is_met(|node| told.contains_key(&node)) {
             self.answer_for_removal(cx);
-            self.forget(cx);
+            self.dismiss(cx);
         }
     }
 
@@ -185,24 +192,24 @@ impl Replica {
     }
 
     /// Deletes the replica, now that no other node needs its data.
-    fn forget(&mut self, cx: &mut Context<'_>) {
+    fn dismiss(&mut self, cx: &mut Context<'_>) {
         self.state.dismissed = true;
         // Local state machines that were built from this log must be durable first.
         if !self.state.is_needed_here(cx) {
-            self.bury_with(None, cx);
+            self.write_tombstone(None, cx);
         }
     }
 
     /// Writes the replica's tombstone.
-    fn bury_with(&mut self, merged: Option<Merger>, cx: &mut Context<'_>) {
-        if std::mem::replace(&mut self.state.gone, true) {
+    fn write_tombstone(&mut self, merged: Option<Merger>, cx: &mut Context<'_>) {
+        if std::mem::replace(&mut self.state.tombstoned, true) {
             return;
         }
         if self.is_leader() {
             self.step_down(None, cx);
         }
         self.answer_for_removal(cx);
-        self.state.conclude_hand_over(None, cx);
+        self.state.conclude_leader_transfer(None, cx);
         self.state.merger = merged;
         if !planted::on(Bug::TombstoneForgotten) {
             let (replica, removed_by, configuration) =
@@ -213,12 +220,12 @@ impl Replica {
 
     /// Enters the merged role after the local target replica has imported this replica's data.
     pub(crate) fn on_merged(&mut self, merger: Merger, cx: &mut Context<'_>) {
-        self.state.word.withdraw();
-        self.state.settle(cx);
+        self.state.read_gate.revoke();
+        self.state.persist_decided(cx);
         self.state.conclude_recovery(merger, cx);
         self.step_down(None, cx);
         self.state.fetch = None;
-        self.state.owed = None;
+        self.state.pending_ack = None;
         self.state.stalled = None;
         self.state.report = None;
         self.answer_for_removal(cx);
@@ -227,8 +234,8 @@ impl Replica {
 
     /// Deletes the replica of a merged group, whose data is no longer needed.
     pub(crate) fn on_settled(&mut self, merger: Merger, cx: &mut Context<'_>) {
-        self.state.word.withdraw();
-        self.bury_with(Some(merger), cx);
+        self.state.read_gate.revoke();
+        self.write_tombstone(Some(merger), cx);
     }
 
     /// Handles a report that the group's merge is complete. A replica that is still needed locally asks again later.
@@ -241,8 +248,8 @@ impl Replica {
 
     /// Deletes the replica because its group was recovered without it.
     pub(crate) fn on_left_out(&mut self, cx: &mut Context<'_>) {
-        self.state.word.withdraw();
-        self.bury_with(None, cx);
+        self.state.read_gate.revoke();
+        self.write_tombstone(None, cx);
     }
 
     /// Handles a message in the merged role: the replica no longer votes, but still serves catch-up.
@@ -264,10 +271,10 @@ impl Replica {
             | Message::Decided { .. }
             | Message::Truncated { .. }
             | Message::SnapshotChunk { .. }
-            | Message::HandOver { .. }
+            | Message::TransferLeader { .. }
             | Message::Membership { .. }
-            | Message::ReadAsk { .. }
-            | Message::ReadVouch { .. }
+            | Message::ReadIndex { .. }
+            | Message::ReadIndexReply { .. }
             | Message::Merged { .. } => {}
         }
     }
@@ -289,13 +296,13 @@ impl ReplicaState {
     }
 
     /// Returns true if the newest configuration would still be known as decided after a crash.
-    pub(crate) fn is_configured_for_good(&self) -> bool {
+    pub(crate) fn is_configuration_durable(&self) -> bool {
         self.configuration_slot <= self.decided_on_disk.max(self.flushed)
     }
 
     /// Records a report of this replica's removal. Returns the reporters once they form a majority of the newest
     /// reported configuration.
-    fn hear_of_removal(
+    fn record_removal_report(
         &mut self,
         from: ReplicaName,
         configuration: &Configuration,
@@ -305,21 +312,21 @@ impl ReplicaState {
         let removal = self.removal.get_or_insert_with(|| Removal {
             removed_by: version,
             newest: Configuration { version: ConfigurationVersion(0), ..configuration.clone() },
-            told: BTreeMap::new(),
+            confirmed_by: BTreeMap::new(),
         });
         if version >= removal.removed_by {
-            removal.told.insert(from.node, version);
+            removal.confirmed_by.insert(from.node, version);
         }
         let is_newer = version > removal.newest.version;
         if is_newer {
             removal.newest = configuration.clone();
         }
-        let (newest, told) = (&removal.newest, &removal.told);
+        let (newest, told) = (&removal.newest, &removal.confirmed_by);
         if Quorum::majority(newest).is_met(|node| told.contains_key(&node)) {
-            return self.removal.take().map(|removal| removal.told);
+            return self.removal.take().map(|removal| removal.confirmed_by);
         }
         if is_newer {
-            self.ask_at = cx.now.instant.after(cx.config.heartbeat * 2);
+            self.membership_query_at = cx.now.instant.after(cx.config.heartbeat * 2);
             self.ask_successors(cx);
         }
         None
@@ -337,10 +344,10 @@ impl ReplicaState {
 
     /// Requests the entries up to a newer configuration that includes this replica. A reporter that is no longer a
     /// member may have deleted them, so in that case all members are asked too.
-    fn catch_up_with(&self, teller: ReplicaName, configuration: &Configuration, cx: &mut Context<'_>) {
+    fn catch_up_with(&self, reporter: ReplicaName, configuration: &Configuration, cx: &mut Context<'_>) {
         let first = self.decided.next();
-        self.send(teller, Message::CatchUp { first }, cx);
-        if configuration.has(teller) {
+        self.send(reporter, Message::CatchUp { first }, cx);
+        if configuration.has(reporter) {
             return;
         }
         for member in configuration.members.iter().filter(|member| member.node != self.name.node) {
@@ -371,7 +378,7 @@ impl ReplicaState {
 
     /// Handles a peer's report that the group was merged, and fetches the missing entries up to the seal from it.
     pub(crate) fn on_merged_away(&mut self, from: ReplicaName, decided: Slot, cx: &mut Context<'_>) {
-        self.told_merged = true;
+        self.reported_merged = true;
         if decided > self.decided {
             let first = self.decided.next();
             self.send(from, Message::CatchUp { first }, cx);

@@ -20,7 +20,7 @@ use crate::types::NodeId;
 use std::time::Duration;
 
 /// Returns the timeout after which a round widens to all members.
-pub(crate) fn patience(config: &Config) -> Duration {
+pub(crate) fn widen_timeout(config: &Config) -> Duration {
     config.heartbeat / 8
 }
 
@@ -54,7 +54,7 @@ impl Leading<'_> {
         if !(wanted || wanted_by_reads || due.widens || widens_at.is_some()) {
             return None;
         }
-        let (now, confirmed) = (cx.now.instant, self.confirmed_stamp());
+        let (now, confirmed) = (cx.now.instant, self.confirmed_at());
         let rounds = &mut self.leader.rounds;
         let has_ended = confirmed > rounds.before;
         rounds.widens_at = rounds.widens_at.filter(|_| !has_ended);
@@ -67,15 +67,15 @@ impl Leading<'_> {
         }
         if widens {
             // Raise the round-trip estimate of the slow members, so that later rounds prefer others.
-            for peer in self.leader.peers.values_mut().filter(|peer| peer.stamp <= rounds.before) {
-                peer.trip = peer.trip.max(now.since(rounds.began));
+            for peer in self.leader.peers.values_mut().filter(|peer| peer.echoed <= rounds.before) {
+                peer.round_trip = peer.round_trip.max(now.since(rounds.began));
             }
         }
         let asks_all = rounds.wanted || widens || due.heartbeat;
-        let few = if asks_all { None } else { self.soonest_majority() };
+        let few = if asks_all { None } else { self.fastest_majority() };
         let awaited = few.as_ref().filter(|few| !few.is_empty());
-        let widens_at = awaited.map(|_| now.after(patience(cx.config)));
-        self.leader.rounds = Rounds { before: self.leader.last_stamp, began: now, widens_at, ..Rounds::default() };
+        let widens_at = awaited.map(|_| now.after(widen_timeout(cx.config)));
+        self.leader.rounds = Rounds { before: self.leader.last_sent_at, began: now, widens_at, ..Rounds::default() };
         if planted::on(Bug::RoundsPutOffClock) {
             self.leader.heartbeat_at = now.after(cx.config.heartbeat);
         }
@@ -83,9 +83,9 @@ impl Leading<'_> {
     }
 
     /// Returns the fastest voters that form a majority with the leader; `None` if the quorum may be different.
-    fn soonest_majority(&self) -> Option<Vec<NodeId>> {
+    fn fastest_majority(&self) -> Option<Vec<NodeId>> {
         let configuration = self.state.configuration.as_ref()?;
-        let trip = |node: NodeId| Some((self.leader.peers.get(&node)?.trip, node));
+        let trip = |node: NodeId| Some((self.leader.peers.get(&node)?.round_trip, node));
         let mut others: Vec<_> = configuration.voters().filter_map(|member| trip(member.node)).collect();
         if self.leader.structural.is_some() || others.len() + 1 != configuration.voters().count() {
             return None;

@@ -318,11 +318,11 @@ impl Balancer {
         match outcome {
             Outcome::Done if !is_last => return open.due = now,
             Outcome::Done => {}
-            Outcome::Refused | Outcome::Failed if open.retries < MAX_RETRIES => {
+            Outcome::Rejected | Outcome::Failed if open.retries < MAX_RETRIES => {
                 open.retries += 1;
-                return open.due = now.after(rng.span(RETRY_PAUSE / 4, RETRY_PAUSE));
+                return open.due = now.after(rng.duration_between(RETRY_PAUSE / 4, RETRY_PAUSE));
             }
-            Outcome::Refused | Outcome::Failed => self.streak += 1,
+            Outcome::Rejected | Outcome::Failed => self.streak += 1,
         }
         self.open.remove(index);
         if self.open.is_empty() {

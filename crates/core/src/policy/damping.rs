@@ -41,7 +41,7 @@ pub enum Outcome {
     /// The operation succeeded.
     Done,
     /// A node rejected a new replica at once, because it is already receiving too many.
-    Refused,
+    Rejected,
     /// The operation was abandoned.
     Failed,
 }
@@ -54,7 +54,7 @@ struct DampingTimer {
 
 /// A leader's damping and backoff state for one group. It is not replicated, so a new leader restarts the timers.
 #[derive(Clone, Default, Debug)]
-pub struct Memory {
+pub struct Damping {
     conditions: BTreeMap<Condition, DampingTimer>,
     drawn_for: Option<(NodeId, Instant)>,
     cool_down_since: Option<Instant>,
@@ -63,7 +63,7 @@ pub struct Memory {
     repair_at: Instant,
 }
 
-impl Memory {
+impl Damping {
     /// Records whether `condition` holds. Returns true once it has held for `min` plus a random jitter of up to 50 %.
     pub(super) fn has_held(
         &mut self,
@@ -80,7 +80,7 @@ impl Memory {
         let held = self
             .conditions
             .entry(condition)
-            .or_insert_with(|| DampingTimer { since: now, wait: rng.span(min, min.saturating_mul(3) / 2) });
+            .or_insert_with(|| DampingTimer { since: now, wait: rng.duration_between(min, min.saturating_mul(3) / 2) });
         now.since(held.since) >= held.wait
     }
 
@@ -115,7 +115,7 @@ impl Memory {
                 self.failures = 0;
                 Duration::ZERO
             }
-            Outcome::Refused => {
+            Outcome::Rejected => {
                 self.cool_down_since = Some(now);
                 settings.retry
             }
@@ -126,7 +126,7 @@ impl Memory {
                 settings.retry.saturating_mul(factor).min(settings.retry_limit)
             }
         };
-        self.retry_at = now.after(rng.span(wait / 2, wait));
+        self.retry_at = now.after(rng.duration_between(wait / 2, wait));
         self.repair_at = self.retry_at.min(now.after(settings.retry));
     }
 

@@ -42,13 +42,13 @@ codec_struct!(GroupLoad { keys, bytes, operations_per_second });
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Busy {
     /// The group has a pending group operation.
-    Locked,
+    PendingOperation,
     /// The group's members are being aligned with a neighbour's before a range transfer.
     Aligning,
     /// A membership change is in progress, or a configuration is not yet decided.
     ChangingMembers,
     /// A leadership transfer is in progress.
-    HandingOver,
+    TransferringLeadership,
 }
 
 /// A ring neighbour, according to the link and the latest report from its leader.

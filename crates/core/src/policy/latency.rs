@@ -5,7 +5,7 @@
 //! Leadership moves only for a clear gain. [`super::load`] never moves a leader at an equally clear loss, so the two
 //! policies do not undo each other.
 
-use super::damping::{Condition, Memory};
+use super::damping::{Condition, Damping};
 use super::roster::{Roster, Voter};
 use super::{Action, Proposal, Reason, Situation};
 use crate::rng::Rng;
@@ -46,7 +46,7 @@ pub(super) fn is_near(situation: &Situation<'_>, roster: &Roster<'_>, node: Node
 pub(super) fn propose(
     situation: &Situation<'_>,
     roster: &Roster<'_>,
-    memory: &mut Memory,
+    memory: &mut Damping,
     rng: &mut Rng,
 ) -> Option<Proposal> {
     let Situation { own, settings, now, .. } = *situation;

@@ -8,7 +8,7 @@
 //!
 //! `spread.rs` evens out replicas, bytes and leaders.
 
-use super::damping::{Condition, Memory};
+use super::damping::{Condition, Damping};
 use super::facts::{GroupLoad, Measure, Side};
 use super::nodes::BUSY_PERMILLE;
 use super::roster::{Roster, Voter};
@@ -26,7 +26,7 @@ const MINOR_WORK_PERMILLE: u64 = 25;
 pub(super) fn propose(
     situation: &Situation<'_>,
     roster: &Roster<'_>,
-    memory: &mut Memory,
+    memory: &mut Damping,
     rng: &mut Rng,
 ) -> Vec<Proposal> {
     let switches = situation.settings.switches;
@@ -58,7 +58,7 @@ fn permille(situation: &Situation<'_>, load: GroupLoad) -> (u64, Measure) {
     if operations > bytes { (operations, Measure::Operations) } else { (bytes, Measure::Bytes) }
 }
 
-fn split(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rng: &mut Rng) -> Option<Proposal> {
+fn split(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, rng: &mut Rng) -> Option<Proposal> {
     let Situation { group, settings, now, .. } = *situation;
     let (_, by) = permille(situation, group.load);
     let (value, threshold) = match by {
@@ -80,7 +80,7 @@ fn split(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rn
 
 /// Proposes a merge with the successor if both groups are cold. The merged group keeps this group's members, so there
 /// must be enough of them.
-fn merge(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rng: &mut Rng) -> Option<Proposal> {
+fn merge(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, rng: &mut Rng) -> Option<Proposal> {
     let Situation { group, nodes, settings, now, .. } = *situation;
     let large_enough = |theirs: usize| roster.size() >= settings.min_size.min(theirs);
     let successor = group.neighbour(Side::Successor).filter(|known| large_enough(known.voters().count()));
@@ -111,7 +111,12 @@ fn merge(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rn
 
 /// Proposes to take part of a busier neighbour's range. The less busy group proposes, because the target coordinates a
 /// transfer. Both groups must be on the same nodes, so that no data is copied; otherwise moving replicas is as cheap.
-fn repartition(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rng: &mut Rng) -> Option<Proposal> {
+fn repartition(
+    situation: &Situation<'_>,
+    roster: &Roster<'_>,
+    memory: &mut Damping,
+    rng: &mut Rng,
+) -> Option<Proposal> {
     let Situation { group, settings, now, .. } = *situation;
     let (own, _) = permille(situation, group.load);
     [Side::Successor, Side::Predecessor].into_iter().find_map(|side| {

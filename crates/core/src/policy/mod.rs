@@ -55,7 +55,7 @@ mod traffic;
 pub use absence::{Absence, AbsenceRecords, Absences};
 pub use balancer::Blocked;
 pub use capacity::MAX_MEMBER_SETS;
-pub use damping::{Budget, Condition, Memory, Outcome};
+pub use damping::{Budget, Condition, Damping, Outcome};
 pub use facts::{Busy, GroupFacts, GroupLoad, Measure, Neighbour, RoundTrips, Side};
 pub use host::{Host, LedGroup};
 pub use nodes::{BUSY_PERMILLE, Health, NodeHint, Nodes, Usage};
@@ -72,12 +72,12 @@ use crate::rng::Rng;
 use roster::Roster;
 
 /// Returns the proposals for a group, most urgent first. The caller executes at most one, and reports it with
-/// [`Memory::started`], [`Memory::ended`] and [`Budget::take`].
+/// [`Damping::started`], [`Damping::ended`] and [`Budget::take`].
 ///
 /// A busy group proposes nothing, and its damping timers are reset because the operation will change its load. As an
 /// exception, dead members are replaced during the alignment for a range transfer, which might otherwise never finish.
 #[must_use]
-pub fn decide(situation: &Situation<'_>, memory: &mut Memory, rng: &mut Rng) -> Vec<Proposal> {
+pub fn decide(situation: &Situation<'_>, memory: &mut Damping, rng: &mut Rng) -> Vec<Proposal> {
     let Situation { group, settings, budget, now, .. } = *situation;
     if group.busy.is_some() {
         memory.forget_conditions();
@@ -91,14 +91,14 @@ pub fn decide(situation: &Situation<'_>, memory: &mut Memory, rng: &mut Rng) -> 
     }
     if group.busy.is_some() {
         let lost = settings.switches.resilience.then(|| resilience::replace_lost(situation, &roster, rng));
-        return lost.flatten().filter(|proposal| proposal.action.is_order()).into_iter().collect();
+        return lost.flatten().filter(|proposal| proposal.action.is_actionable()).into_iter().collect();
     }
     let mut proposals = Vec::new();
     if settings.switches.resilience {
         proposals.extend(resilience::repair(situation, &roster, rng));
     }
     // A repair excludes all other proposals, because it changes their inputs.
-    let repairing = proposals.iter().any(|proposal| proposal.action.is_order());
+    let repairing = proposals.iter().any(|proposal| proposal.action.is_actionable());
     // A new member, or a node of release 53e02bc, would count the absence of an unknown member from zero.
     let stays = roster.has_unknown_voter();
     if repairing
@@ -117,7 +117,7 @@ pub fn decide(situation: &Situation<'_>, memory: &mut Memory, rng: &mut Rng) -> 
         proposals.extend(latency::propose(situation, &roster, memory, rng));
     }
     // Actionable proposals come before proposals that only report a blocked action.
-    proposals.sort_by_key(|proposal| !proposal.action.is_order());
+    proposals.sort_by_key(|proposal| !proposal.action.is_actionable());
     proposals
 }
 

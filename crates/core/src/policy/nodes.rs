@@ -81,7 +81,7 @@ pub struct NodeHint {
     /// The free disk space for data, in bytes; 0 if the node considers itself full for any reason.
     pub free_disk_bytes: u64,
     /// The time at which the hint was reported.
-    pub told: Instant,
+    pub reported_at: Instant,
 }
 
 impl NodeHint {

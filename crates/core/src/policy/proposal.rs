@@ -45,7 +45,7 @@ pub enum Action {
 impl Action {
     /// Returns true unless the action is [`Action::Nothing`].
     #[must_use]
-    pub fn is_order(&self) -> bool {
+    pub fn is_actionable(&self) -> bool {
         *self != Self::Nothing
     }
 }

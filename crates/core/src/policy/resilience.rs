@@ -17,7 +17,7 @@
 //! | the successor is below the minimum size and cannot grow | merge it into this group |
 //! | one group per node: the group has its maximum size | split; each half keeps half of the members |
 
-use super::damping::{Condition, Memory};
+use super::damping::{Condition, Damping};
 use super::loss::Loss;
 use super::nodes::NodeHint;
 use super::placement::{Placement, may_host, pick, pick_many};
@@ -42,7 +42,7 @@ pub(super) fn repair(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut R
 pub(super) fn improve(
     situation: &Situation<'_>,
     roster: &Roster<'_>,
-    memory: &mut Memory,
+    memory: &mut Damping,
     rng: &mut Rng,
 ) -> Option<Proposal> {
     remove_learners(roster)
@@ -156,7 +156,7 @@ fn remove_learners(roster: &Roster<'_>) -> Option<Proposal> {
 fn spread_zones(
     situation: &Situation<'_>,
     roster: &Roster<'_>,
-    memory: &mut Memory,
+    memory: &mut Damping,
     rng: &mut Rng,
 ) -> Option<Proposal> {
     let Situation { own, settings, now, .. } = *situation;
@@ -179,7 +179,7 @@ fn spread_zones(
 }
 
 /// Proposes to remove surplus members.
-fn shed(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rng: &mut Rng) -> Option<Proposal> {
+fn shed(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, rng: &mut Rng) -> Option<Proposal> {
     let Situation { own, settings, now, .. } = *situation;
     let (size, target) = (roster.size(), settings.target_size);
     if settings.one_group_per_node() {
@@ -208,7 +208,7 @@ fn shed(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rng
 }
 
 /// With one group per node, proposes to remove a spare member that also serves another group.
-fn release(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rng: &mut Rng) -> Option<Proposal> {
+fn release(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, rng: &mut Rng) -> Option<Proposal> {
     let Situation { own, group, settings, now, .. } = *situation;
     let members = roster.voters.iter().filter_map(|voter| voter.hint);
     let limit = settings.max_replicas_per_node;
@@ -271,7 +271,7 @@ fn is_below(situation: &Situation<'_>, side: Side) -> bool {
 fn split_at_maximum(
     situation: &Situation<'_>,
     roster: &Roster<'_>,
-    memory: &mut Memory,
+    memory: &mut Damping,
     rng: &mut Rng,
 ) -> Option<Proposal> {
     let Situation { group, nodes, settings, now, .. } = *situation;
@@ -295,7 +295,7 @@ fn split_at_maximum(
 }
 
 /// Proposes a merge with a successor that has stayed below the minimum size because no node could join it.
-fn merge_thin(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rng: &mut Rng) -> Option<Proposal> {
+fn merge_thin(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, rng: &mut Rng) -> Option<Proposal> {
     let Situation { group, nodes, settings, now, .. } = *situation;
     let minimum = settings.min_size;
     let thin = group.neighbour(Side::Successor).filter(|successor| {

@@ -1,6 +1,6 @@
 //! A group's members with their health, and the validation of proposed membership changes.
 
-use super::damping::{Condition, Memory};
+use super::damping::{Condition, Damping};
 use super::nodes::{Health, NodeHint};
 use super::{Action, Reason, Situation};
 use crate::group::{Member, Role};
@@ -56,7 +56,7 @@ pub(super) struct Roster<'a> {
 }
 
 impl<'a> Roster<'a> {
-    pub(super) fn new(situation: &Situation<'a>, memory: &mut Memory, rng: &mut Rng) -> Self {
+    pub(super) fn new(situation: &Situation<'a>, memory: &mut Damping, rng: &mut Rng) -> Self {
         let members = &situation.group.descriptor.configuration.members;
         memory.keep_missing(|node| members.iter().any(|member| member.node == node));
         let (voters, learners): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.role == Role::Voter);
@@ -125,7 +125,7 @@ fn majority(size: usize) -> usize {
     size / 2 + 1
 }
 
-fn voter<'a>(situation: &Situation<'a>, member: &'a Member, memory: &mut Memory, rng: &mut Rng) -> Voter<'a> {
+fn voter<'a>(situation: &Situation<'a>, member: &'a Member, memory: &mut Damping, rng: &mut Rng) -> Voter<'a> {
     let Situation { own, settings, now, .. } = *situation;
     let hint = situation.hint(member.node);
     let timeout = settings.replace_dead_after;

@@ -10,11 +10,11 @@ use super::plan::Movable;
 use super::roster::{Roster, Voter};
 use super::traffic::{GroupWork, Meter};
 use super::{
-    Absences, Action, Budget, GroupFacts, GroupLoad, Measure, Memory, Neighbour, NodeHint, Nodes, Outcome, Proposal,
+    Absences, Action, Budget, Damping, GroupFacts, GroupLoad, Measure, Neighbour, NodeHint, Nodes, Outcome, Proposal,
     Reason, RoundTrips, Settings, Side, Situation, decide, latency,
 };
 use crate::group::{Descriptor, Link};
-use crate::ops::admin::{self, Order};
+use crate::ops::admin::{self, AdminOperation};
 use crate::ring::Position;
 use crate::rng::Rng;
 use crate::time::Instant;
@@ -54,10 +54,10 @@ pub enum Command {
 impl Command {
     /// Returns the admin operation for a [`Command::Cut`] whose boundary is `at`.
     #[must_use]
-    pub fn cut(from: Option<admin::Side>, at: Position) -> Order {
+    pub fn cut(from: Option<admin::Side>, at: Position) -> AdminOperation {
         match from {
-            None => Order::Split { at },
-            Some(from) => Order::TakeOver { from, boundary: Some(at) },
+            None => AdminOperation::Split { at },
+            Some(from) => AdminOperation::Transfer { from, boundary: Some(at) },
         }
     }
 }
@@ -75,7 +75,7 @@ pub struct Decision {
 
 #[derive(Debug)]
 struct LedState {
-    memory: Memory,
+    memory: Damping,
     decide_at: Instant,
     /// True while a command is running.
     running: bool,
@@ -174,8 +174,8 @@ impl Runner {
         let mut before = std::mem::take(&mut self.led);
         for group in groups {
             let led = before.remove(&group).unwrap_or_else(|| LedState {
-                memory: Memory::default(),
-                decide_at: now.after(self.rng.span(Duration::ZERO, self.interval)),
+                memory: Damping::default(),
+                decide_at: now.after(self.rng.duration_between(Duration::ZERO, self.interval)),
                 running: false,
                 leaves: None,
                 read_hot: false,
@@ -203,7 +203,7 @@ impl Runner {
 
     /// Runs the per-group policies and starts the most urgent proposal that can be carried out.
     fn decide<H: Host>(&mut self, group: GroupId, poll: &mut Poll<'_, H>) {
-        let next = poll.now.after(self.rng.span(self.interval * 3 / 4, self.interval * 5 / 4));
+        let next = poll.now.after(self.rng.duration_between(self.interval * 3 / 4, self.interval * 5 / 4));
         let Some(led) = self.led.get_mut(&group) else { return };
         led.decide_at = next;
         let Some(state) = poll.host.group(group).filter(|_| !led.running) else { return };
@@ -212,7 +212,7 @@ impl Runner {
         let (settings, budget) = (&self.settings, &self.budget);
         let situation = Situation { group: &facts, own, nodes: &poll.nodes, settings, budget, now: poll.now };
         let resolve = |proposal: Proposal| match command(&proposal, &state, None, poll.host) {
-            None if proposal.action.is_order() => {
+            None if proposal.action.is_actionable() => {
                 let proposal = Proposal { action: Action::Nothing, reason: Reason::Indivisible };
                 Decision { group, proposal, command: None }
             }
@@ -314,7 +314,7 @@ impl Runner {
         let facts = self.facts(&state, poll);
         let (settings, budget) = (&self.settings, &self.budget);
         let situation = Situation { group: &facts, own, nodes: &poll.nodes, settings, budget, now: poll.now };
-        let roster = Roster::new(&situation, &mut Memory::default(), &mut self.rng);
+        let roster = Roster::new(&situation, &mut Damping::default(), &mut self.rng);
         let hints = || roster.voters.iter().map(|voter| voter.hint);
         if !roster.learners.is_empty() || !hints().all(|hint| hint.is_some_and(NodeHint::usable)) {
             return Err(Blocked::NoEligibleNode);

@@ -1,7 +1,7 @@
 //! Chooses split points and finds hot spots from a reservoir sample of the accessed positions.
 
 use super::nodes::random_below;
-use crate::ring::routing::steps_from;
+use crate::ring::routing::distance_from;
 use crate::ring::{KeyRange, Position};
 use crate::rng::Rng;
 use bytes::Bytes;
@@ -114,7 +114,7 @@ impl Sampler {
     /// Returns the samples inside `range`, in ring order.
     fn sorted(&self, range: &KeyRange) -> Vec<&Position> {
         let mut inside: Vec<&Position> = self.kept.iter().filter(|position| range.contains(position)).collect();
-        inside.sort_unstable_by_key(|position| steps_from(&range.start, position));
+        inside.sort_unstable_by_key(|position| distance_from(&range.start, position));
         inside
     }
 

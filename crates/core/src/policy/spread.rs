@@ -10,7 +10,7 @@
 //! The rules are listed by priority, and balancing measured load ranks above all of them. No move may create an
 //! imbalance that a higher rule would undo.
 
-use super::damping::{Condition, Memory};
+use super::damping::{Condition, Damping};
 use super::facts::GroupLoad;
 use super::latency;
 use super::nodes::{BUSY_PERMILLE, NodeHint, random_below};
@@ -108,7 +108,7 @@ fn reason_to_move(situation: &Situation<'_>, from: &NodeHint, to: &NodeHint) -> 
 pub(super) fn migrate<'a>(
     situation: &Situation<'a>,
     roster: &Roster<'a>,
-    memory: &mut Memory,
+    memory: &mut Damping,
     rng: &mut Rng,
 ) -> Option<Proposal> {
     let Situation { own, nodes, settings, now, .. } = *situation;
@@ -159,7 +159,7 @@ fn target<'a>(
 pub(super) fn spread_leaders(
     situation: &Situation<'_>,
     roster: &Roster<'_>,
-    memory: &mut Memory,
+    memory: &mut Damping,
     rng: &mut Rng,
 ) -> Option<Proposal> {
     let Situation { own, settings, now, .. } = *situation;
@@ -178,7 +178,7 @@ pub(super) fn spread_leaders(
     // the target's deficit, and draws only once per hint.
     let (lacks, givers) = (own.leaders.abs_diff(to.leaders).div_ceil(2), to.replicas.saturating_sub(to.leaders));
     let drawn = random_below(rng, usize::try_from(givers).unwrap_or(1)) < usize::try_from(lacks).unwrap_or(1);
-    if !memory.is_first_draw(to.node, to.told) || !drawn {
+    if !memory.is_first_draw(to.node, to.reported_at) || !drawn {
         return None;
     }
     let reason = Reason::TopHeavy { leaders_here: own.leaders, leaders_there: to.leaders };

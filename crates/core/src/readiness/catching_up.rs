@@ -23,7 +23,7 @@ type Target = Option<(Slot, Instant)>;
 /// The catch-up targets of the replicas that existed at startup. Entries decided later do not count, or a busy node
 /// would never become ready.
 #[derive(Debug)]
-pub struct CatchingUp {
+pub struct CatchUpTracker {
     /// The groups that have not caught up yet, each with its target if known.
     pending: BTreeMap<GroupId, Target>,
     /// The time at which the leader of any group was first seen.
@@ -32,14 +32,14 @@ pub struct CatchingUp {
     started_at: Option<Instant>,
 }
 
-impl CatchingUp {
+impl CatchUpTracker {
     /// Starts tracking `groups`.
     pub fn new(groups: impl Iterator<Item = GroupId>) -> Self {
         Self { pending: groups.map(|group| (group, None)).collect(), first_leader_at: None, started_at: None }
     }
 
     /// Returns the group and decided slot of an `Accept`, if that group is still catching up.
-    pub fn listen(&self, message: &PeerMessage) -> Option<(GroupId, Slot)> {
+    pub fn decided_slot_in(&self, message: &PeerMessage) -> Option<(GroupId, Slot)> {
         if self.pending.is_empty() {
             return None;
         }
@@ -50,7 +50,7 @@ impl CatchingUp {
     }
 
     /// Records that the group's leader has decided all slots up to `decided`.
-    pub fn hear(&mut self, group: GroupId, decided: Slot, now: Instant) {
+    pub fn record_decided(&mut self, group: GroupId, decided: Slot, now: Instant) {
         let Some(target) = self.pending.get_mut(&group) else { return };
         let (through, at) = target.get_or_insert((decided, now));
         if now.since(*at) < TARGET_WINDOW {

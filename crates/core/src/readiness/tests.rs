@@ -26,25 +26,25 @@ fn at(seconds: u64) -> Instant {
 
 #[test]
 fn waits_only_for_entries_decided_at_startup() {
-    let mut node = CatchingUp::new([GroupId(1)].into_iter());
+    let mut node = CatchUpTracker::new([GroupId(1)].into_iter());
     assert!(node.lag(&[status(1, "candidate", 3, 3)], at(100)).is_some(), "the group has no leader");
     // A message that was queued for the previous process arrives first.
-    node.hear(GroupId(1), Slot(2), at(100));
+    node.record_decided(GroupId(1), Slot(2), at(100));
     assert!(node.lag(&[status(1, "follower", 3, 3)], at(100)).is_some());
-    node.hear(GroupId(1), Slot(9), at(100));
-    node.hear(GroupId(1), Slot(20), at(101));
+    node.record_decided(GroupId(1), Slot(9), at(100));
+    node.record_decided(GroupId(1), Slot(20), at(101));
     let text = node.lag(&[status(1, "follower", 3, 3)], at(101)).expect("the replica lags");
     assert!(text.contains("3 of the 9 entries"), "{text}");
     assert!(node.lag(&[status(1, "follower", 8, 8)], at(200)).is_some());
     assert_eq!(node.lag(&[status(1, "follower", 9, 9)], at(201)), None);
     // New lag and replicas added after the start do not affect readiness.
-    node.hear(GroupId(1), Slot(90), at(202));
+    node.record_decided(GroupId(1), Slot(90), at(202));
     assert_eq!(node.lag(&[status(1, "follower", 9, 9), status(2, "joining", 0, 0)], at(202)), None);
 }
 
 #[test]
 fn a_group_without_a_leader_is_left_out_after_a_while() {
-    let mut node = CatchingUp::new([GroupId(1), GroupId(2)].into_iter());
+    let mut node = CatchUpTracker::new([GroupId(1), GroupId(2)].into_iter());
     let both = [status(1, "leader", 5, 5), status(2, "candidate", 1, 1)];
     assert!(node.lag(&both, at(50)).is_some_and(|text| text.contains("the leaders of 1 of its groups")));
     assert!(node.lag(&both, at(54)).is_some());
@@ -57,7 +57,7 @@ fn only_groups_of_which_the_node_is_a_member_count() {
         [(Membership::Former, [true, true]), (Membership::Invited, [false, true]), (Membership::Member, [false, false])]
     {
         // The replica of group 2 has been removed since the node started.
-        let mut node = CatchingUp::new((1..=2).map(GroupId));
+        let mut node = CatchUpTracker::new((1..=2).map(GroupId));
         let replicas = [ReplicaStatus { membership, ..status(1, "follower", 1, 9) }];
         let ready = [100, 105].map(|second| unready(&mut node, &replicas, at(second)).is_none());
         assert_eq!(ready, expected, "{membership:?}");
@@ -66,7 +66,7 @@ fn only_groups_of_which_the_node_is_a_member_count() {
 
 #[test]
 fn one_leader_suffices_and_leaderless_list_is_bounded() {
-    let mut node = CatchingUp::new(std::iter::empty());
+    let mut node = CatchUpTracker::new(std::iter::empty());
     let mut replicas: Vec<_> = (1..=7).map(|group| status(group, "follower", 1, 1)).collect();
     assert!(unready(&mut node, &replicas, at(1)).is_some_and(|text| text.ends_with("5 and 2 more")));
     replicas[0].leader = Some(NodeId(2));

@@ -4,16 +4,16 @@ use super::Replica;
 use crate::config::Config;
 use crate::durable::{NodeRecord, Tombstones, Write};
 use crate::effects::{Effects, Reply};
-use crate::entry::Room;
-use crate::heartbeats::Covers;
-use crate::ops::neighbour_probes::Looking;
+use crate::entry::DiskSpace;
+use crate::heartbeats::Heartbeats;
+use crate::ops::neighbour_probes::Probing;
 use crate::rng::Rng;
 use crate::time::Now;
 use crate::types::{FeatureLevel, GroupId, ReplicaName, RequestId, WriteId};
 use std::collections::BTreeMap;
 
 /// The minimum size of a replica's cache of applied entries, in bytes, however many replicas share the node.
-const LEAST_LOG_MEMORY: usize = 64 << 10;
+const MIN_LOG_CACHE_BYTES: usize = 64 << 10;
 
 /// The node's resources, lent to a replica for one step.
 pub(crate) struct Context<'a> {
@@ -26,26 +26,26 @@ pub(crate) struct Context<'a> {
     /// True if an fsync has been outstanding for longer than [`Config::disk_stall`].
     pub(crate) disk_stalled: bool,
     /// The free space of this node's disk.
-    pub(crate) room: Room,
+    pub(crate) disk_space: DiskSpace,
     /// True if disk space is low, so that logs retain few entries for lagging members.
-    pub(crate) short: bool,
+    pub(crate) low_disk_space: bool,
     /// Bytes that this node's replicas have written into the log's disk reserve.
-    pub(crate) taken: &'a mut usize,
+    pub(crate) reserve_used: &'a mut usize,
     pub(crate) record: &'a mut NodeRecord,
     /// The longest granted lease that is recorded on disk, in nanoseconds.
     pub(crate) lease_on_disk: u64,
     /// The highest feature level that all known nodes support.
     pub(crate) cluster_level: FeatureLevel,
     /// The other replicas of this node.
-    pub(crate) beside: &'a BTreeMap<GroupId, Box<Replica>>,
+    pub(crate) local_replicas: &'a BTreeMap<GroupId, Box<Replica>>,
     /// The tombstones of this node's deleted replicas.
     pub(crate) tombstones: &'a Tombstones,
     /// Replicas that the node must create after this step, each with a peer that can supply its state.
-    pub(crate) wanted: &'a mut Vec<(ReplicaName, ReplicaName)>,
+    pub(crate) invitations: &'a mut Vec<(ReplicaName, ReplicaName)>,
     /// The node's settings and counters for neighbour probes.
-    pub(crate) looking: &'a mut Looking,
+    pub(crate) probing: &'a mut Probing,
     /// The node's state for coalesced heartbeats.
-    pub(crate) covers: &'a mut Covers,
+    pub(crate) heartbeats: &'a mut Heartbeats,
 }
 
 impl Context<'_> {
@@ -58,7 +58,7 @@ impl Context<'_> {
     /// Returns one replica's share of the node's cache of applied entries, in bytes.
     pub(crate) fn log_memory(&self) -> usize {
         let all = self.config.log_memory_bytes;
-        (all / (self.beside.len() + 1)).max(all.min(LEAST_LOG_MEMORY))
+        (all / (self.local_replicas.len() + 1)).max(all.min(MIN_LOG_CACHE_BYTES))
     }
 
     pub(crate) fn reply(&mut self, request: RequestId, reply: Reply) {

@@ -4,7 +4,7 @@
 //! local parent or source group. That replica must stay until the result is durable.
 
 use super::{Context, Replica, ReplicaState};
-use crate::ops::{Gain, MAX_GAINED, Pending};
+use crate::ops::{Import, MAX_TRANSFERS_IN, Pending};
 use crate::planted::{self, Bug, OrBug};
 use crate::types::{GroupId, Slot};
 
@@ -12,42 +12,45 @@ impl ReplicaState {
     /// Returns true if a local child or target group could not be rebuilt after a crash without this replica. Also
     /// returns true during replay, when the dependencies are unknown.
     pub(crate) fn is_needed_here(&self, cx: &Context<'_>) -> bool {
-        let reshaped = self.report.as_ref().map(|report| report.state.reshaped).unwrap_or_default();
-        let bore = (self.flushed < reshaped).or_bug(Bug::ParentForgottenUnflushed, || false);
-        let parted =
-            |gainer: &Replica| gainer.may_be_made_of(self.name.group, cx).or_bug(Bug::AssembledInMemory, || false);
+        let reshaped = self.report.as_ref().map(|report| report.state.range_changed_at).unwrap_or_default();
+        let has_unflushed_child = (self.flushed < reshaped).or_bug(Bug::ParentForgottenUnflushed, || false);
+        let imports =
+            |target: &Replica| target.may_import_from(self.name.group, cx).or_bug(Bug::AssembledInMemory, || false);
         // Entries that are being applied may also create a child or give up a range.
-        let works = self.report.is_some() && self.stalled.is_none() && self.applied < self.handed;
+        let works = self.report.is_some() && self.stalled.is_none() && self.applied < self.applying;
         let works = works.or_bug(Bug::ForgottenUnreplayed, || false);
-        bore || works || self.awaits_replay(cx) || cx.beside.values().any(|gainer| parted(gainer))
+        has_unflushed_child
+            || works
+            || self.awaits_replay(cx)
+            || cx.local_replicas.values().any(|target| imports(target))
     }
 
     /// Returns the last applied slot whose effects this node could restore after a crash without help from peers.
     ///
     /// An unflushed range transfer counts only if it can be repeated from the local source replica, which must have
     /// persisted its seal as decided.
-    pub(crate) fn assembled_through(&self, cx: &Context<'_>) -> Slot {
+    pub(crate) fn durably_applied(&self, cx: &Context<'_>) -> Slot {
         let Some(report) = &self.report else { return Slot(0) };
-        let gained = &report.state.gained;
+        let gained = &report.state.transfers_in;
         if planted::on(Bug::AssembledInMemory) {
             return self.applied;
         }
-        let forgotten = gained.len() >= MAX_GAINED && gained[0].at > self.flushed;
-        let safe = |gain: &Gain| {
+        let forgotten = gained.len() >= MAX_TRANSFERS_IN && gained[0].at > self.flushed;
+        let safe = |gain: &Import| {
             let marked = self.decided_on_disk >= gain.at;
             gain.at <= self.flushed
                 || marked
                     && cx
-                        .beside
-                        .get(&gain.loser)
-                        .is_some_and(|loser| !loser.state.gone && loser.state.decided_on_disk >= gain.seal)
+                        .local_replicas
+                        .get(&gain.source)
+                        .is_some_and(|source| !source.state.tombstoned && source.state.decided_on_disk >= gain.seal)
         };
         // A configuration counts only once it is persisted as decided: its old voters may be gone after a crash.
-        let known = self.is_configured_for_good().or_bug(Bug::ChangeDoneUntold, || true);
+        let known = self.is_configuration_durable().or_bug(Bug::ChangeDoneUntold, || true);
         let applied = if known { self.applied } else { self.applied.min(Slot(self.configuration_slot.0 - 1)) };
         // A split counts only once it survives a crash, because later repartitions rely on it.
         let durable = self.decided_on_disk.max(self.flushed).max(Slot(1));
-        let is_unsure = (report.state.reshaped > durable).or_bug(Bug::SplitToldUnsynced, || false);
+        let is_unsure = (report.state.range_changed_at > durable).or_bug(Bug::SplitToldUnsynced, || false);
         let applied = if is_unsure { applied.min(durable) } else { applied };
         match gained.iter().find(|gain| !safe(gain)) {
             _ if forgotten => applied.min(self.flushed),
@@ -58,32 +61,32 @@ impl ReplicaState {
 
     /// Returns true while the state machine replays entries decided before the restart. A stalled or missing state
     /// machine does not count: it waits for another replica, whose own replay counts instead.
-    fn is_unreplayed(&self) -> bool {
+    fn is_replaying(&self) -> bool {
         let moves = self.report.is_some() && self.stalled.is_none();
         moves && (self.applied < self.replays_through).or_bug(Bug::ForgottenUnreplayed, || false)
     }
 
     /// Returns true while any state machine on this node replays entries decided before the restart.
     pub(crate) fn awaits_replay(&self, cx: &Context<'_>) -> bool {
-        self.is_unreplayed() || cx.beside.values().any(|other| other.state.is_unreplayed())
+        self.is_replaying() || cx.local_replicas.values().any(|other| other.state.is_replaying())
     }
 }
 
 impl Replica {
     /// Returns true if this replica may still import data from the given source group, possibly again after a crash.
-    fn may_be_made_of(&self, loser: GroupId, cx: &Context<'_>) -> bool {
+    fn may_import_from(&self, source: GroupId, cx: &Context<'_>) -> bool {
         if let Some(merger) = self.merged_into().or_bug(Bug::MergedGainerNeedsNothing, || None) {
             // A merged replica no longer reports its sources. It may need rebuilding until its merge target is flushed.
-            return cx
-                .beside
-                .get(&merger.into)
-                .is_some_and(|heir| heir.state.report.is_some() && heir.state.flushed < merger.at);
+            return cx.local_replicas.get(&merger.into).is_some_and(|merge_target| {
+                merge_target.state.report.is_some() && merge_target.state.flushed < merger.at
+            });
         }
         let Some(state) = self.state.report.as_ref().map(|report| &report.state) else { return false };
-        let is_in_memory = |gain: &Gain| gain.at > self.state.flushed;
-        let forgot = state.gained.len() >= MAX_GAINED && state.gained.first().is_some_and(is_in_memory);
-        let took = state.gained.iter().any(|gain| gain.loser == loser && is_in_memory(gain));
-        let takes = matches!(&state.pending, Some(Pending::Gains { loser: link, .. }) if link.group == loser);
+        let is_in_memory = |gain: &Import| gain.at > self.state.flushed;
+        let forgot =
+            state.transfers_in.len() >= MAX_TRANSFERS_IN && state.transfers_in.first().is_some_and(is_in_memory);
+        let took = state.transfers_in.iter().any(|gain| gain.source == source && is_in_memory(gain));
+        let takes = matches!(&state.pending, Some(Pending::Target { source: link, .. }) if link.group == source);
         // Two obsolete replicas, each with a pending transfer from the other, must not keep each other alive.
         let is_over = self.state.dismissed
             && (self.state.applied >= self.state.decided).or_bug(Bug::LeftoversKeepEachOther, || false);

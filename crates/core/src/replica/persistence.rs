@@ -9,7 +9,7 @@ use crate::planted::{Bug, OrBug};
 use crate::types::{ReplicaName, Slot, WriteId};
 
 /// Bytes of flushed entries that a replica retains for lagging members while disk space is low.
-const SHORT_RETAIN_BYTES: usize = 2 << 20;
+const LOW_SPACE_RETAIN_BYTES: usize = 2 << 20;
 
 impl Replica {
     /// Runs the actions that waited for the fsync of the batches up to `write`.
@@ -27,58 +27,59 @@ impl Replica {
 
 impl ReplicaState {
     /// Persists a new promise at once. A new decided slot is usually piggybacked on other writes.
-    pub(super) fn flush_hard(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn flush_hard_state(&mut self, cx: &mut Context<'_>) {
         // The persisted slot never decreases, even while a child waits for its parent to replay the split.
-        let known = self.hard.decided.or_bug(Bug::DecidedMarkFalls, || Slot(0));
+        let known = self.hard_state.decided.or_bug(Bug::DecidedMarkFalls, || Slot(0));
         let decided = self.decided.max(known);
-        let state = HardState { promised: self.promised, decided, led_round: self.hard.led_round };
-        let promised = state.promised != self.hard.promised;
-        let rides = !cx.effects.writes.is_empty() && state.decided > self.hard.decided;
-        let lags = state.decided.0 > self.hard.decided.0 + 64;
+        let state = HardState { promised: self.promised, decided, led_round: self.hard_state.led_round };
+        let promised = state.promised != self.hard_state.promised;
+        let piggybacks = !cx.effects.writes.is_empty() && state.decided > self.hard_state.decided;
+        let lags = state.decided.0 > self.hard_state.decided.0 + 64;
         let awaited = cx.effects.writes.is_empty() && self.waits_for(cx.write);
         // Other members wait until the new configuration is persisted as decided.
-        let configured = self.hard.decided < self.configuration_slot && self.configuration_slot <= state.decided;
+        let configured = self.hard_state.decided < self.configuration_slot && self.configuration_slot <= state.decided;
         // A seal, range transfer or split must be persisted as decided, so that this node can repeat it after a crash.
         // Peers may no longer have the data.
         let seal = self.report.as_ref().and_then(|report| report.state.pending.as_ref()).and_then(Pending::seal);
-        let reshaped = self.report.as_ref().map(|report| report.state.reshaped);
-        let moved =
-            |slot: Slot| self.hard.decided < slot && (slot <= state.decided).or_bug(Bug::AssembledInMemory, || false);
+        let reshaped = self.report.as_ref().map(|report| report.state.range_changed_at);
+        let moved = |slot: Slot| {
+            self.hard_state.decided < slot && (slot <= state.decided).or_bug(Bug::AssembledInMemory, || false)
+        };
         let sealed = seal.into_iter().chain(reshaped).any(moved);
         // After a restart, only entries up to the persisted slot are known to be the decided ones.
-        let flushed = self.hard.decided < self.flushed;
-        let rests = std::mem::take(&mut self.rests) && self.hard.decided < state.decided;
-        let needed = promised || awaited || configured || flushed || sealed || rests;
-        if needed || rides || lags {
-            cx.effects.presses |= needed;
-            if state.decided > self.hard.decided {
+        let flushed = self.hard_state.decided < self.flushed;
+        let is_idle = std::mem::take(&mut self.became_idle) && self.hard_state.decided < state.decided;
+        let needed = promised || awaited || configured || flushed || sealed || is_idle;
+        if needed || piggybacks || lags {
+            cx.effects.uses_reserve |= needed;
+            if state.decided > self.hard_state.decided {
                 self.unsynced.push_back((cx.write, Unsynced::Decided(state.decided)));
             }
-            self.hard = state;
-            cx.write(Write::Hard { group: self.name.group, state });
+            self.hard_state = state;
+            cx.write(Write::HardState { group: self.name.group, state });
         }
     }
 
     /// Schedules a write of the decided slot once the group is idle. Otherwise, after a crash of all members, a replica
     /// whose store is ahead of that slot would have to truncate entries that its peers still need.
-    pub(crate) fn note_rest(&mut self, cx: &Context<'_>) {
-        let quiet = cx.now.instant.since(self.entered_at) >= cx.config.heartbeat;
-        let all = self.decided == self.cursor.through && self.hard.decided < self.decided;
-        self.rests |= quiet && all;
+    pub(crate) fn note_idle(&mut self, cx: &Context<'_>) {
+        let quiet = cx.now.instant.since(self.last_entry_at) >= cx.config.heartbeat;
+        let all = self.decided == self.cursor.through && self.hard_state.decided < self.decided;
+        self.became_idle |= quiet && all;
     }
 
     /// Persists the decided slot before the process exits.
-    pub(crate) fn settle(&mut self, cx: &mut Context<'_>) {
-        if self.hard.decided < self.decided && !self.gone {
-            self.hard = HardState { decided: self.decided, ..self.hard };
+    pub(crate) fn persist_decided(&mut self, cx: &mut Context<'_>) {
+        if self.hard_state.decided < self.decided && !self.tombstoned {
+            self.hard_state = HardState { decided: self.decided, ..self.hard_state };
             self.unsynced.push_back((cx.write, Unsynced::Decided(self.decided)));
-            cx.write(Write::Hard { group: self.name.group, state: self.hard });
+            cx.write(Write::HardState { group: self.name.group, state: self.hard_state });
         }
     }
 
     /// Persists the length of the longest lease ever granted. Returns true if the grant must wait for an fsync, which
     /// another local replica may have started.
-    pub(crate) fn remember_lease(nanos: u64, cx: &mut Context<'_>) -> bool {
+    pub(crate) fn persist_lease_length(nanos: u64, cx: &mut Context<'_>) -> bool {
         let longer = nanos > cx.record.longest_lease_nanos;
         if longer {
             cx.record.longest_lease_nanos = nanos;
@@ -97,9 +98,9 @@ impl ReplicaState {
     pub(crate) fn truncate(&mut self, cx: &mut Context<'_>) {
         let few = Slot(self.decided.0.saturating_sub(cx.config.log_retain_slots));
         // When disk space is low, members that lag far behind must use a snapshot instead.
-        let most = if cx.short { SHORT_RETAIN_BYTES } else { usize::MAX };
+        let most = if cx.low_disk_space { LOW_SPACE_RETAIN_BYTES } else { usize::MAX };
         let kept = few.max(self.log.beyond(cx.config.log_retain_bytes.min(most)));
-        let kept = kept.or_bug(Bug::ShortKeepsNothing, || if cx.short { self.flushed } else { kept });
+        let kept = kept.or_bug(Bug::ShortKeepsNothing, || if cx.low_disk_space { self.flushed } else { kept });
         let mut through = self.flushed.min(kept);
         self.pins.retain(|_, (_, until)| (cx.now.instant < *until).or_bug(Bug::LogCutBehindSnapshot, || false));
         through = self.pins.values().map(|(slot, _)| *slot).fold(through, Slot::min);

@@ -3,7 +3,7 @@
 use super::{Context, Replica, ReplicaState, Role};
 use crate::durable::{HardState, RecoveredReplica, Write};
 use crate::group::read_gate::ReadGate;
-use crate::input::MachineReport;
+use crate::input::ApplyReport;
 use crate::paxos::acceptor::{Cursor, Grant};
 use crate::paxos::election::Follower;
 use crate::paxos::freshness::Freshness;
@@ -17,26 +17,26 @@ use std::sync::Arc;
 
 impl Replica {
     /// Creates an empty replica, which waits for a snapshot or a split to supply its state machine.
-    pub(crate) fn blank(name: ReplicaName, after: Slot, cx: &mut Context<'_>) -> Self {
+    pub(crate) fn empty(name: ReplicaName, after: Slot, cx: &mut Context<'_>) -> Self {
         let state = ReplicaState {
             name,
             log: Log::new(after),
             promised: Ballot::ZERO,
             // Round 1 is reserved for the leader that a split appoints; elections use higher rounds.
             seen_round: 1,
-            fruitless: 0,
-            barren: 0,
-            hard: HardState::default(),
+            failed_elections: 0,
+            ballots_without_decision: 0,
+            hard_state: HardState::default(),
             decided_on_disk: Slot(0),
             replays_through: Slot(0),
             decided: Slot(0),
-            heard_decided: Slot(0),
-            entered_at: cx.now.instant,
-            rests: false,
-            moved_at: cx.now.instant,
+            leader_decided: Slot(0),
+            last_entry_at: cx.now.instant,
+            became_idle: false,
+            apply_progress_at: cx.now.instant,
             outdated: None,
-            refused_at: None,
-            handed: Slot(0),
+            preempted_at: None,
+            applying: Slot(0),
             applied: Slot(0),
             flushed: Slot(0),
             configuration: None,
@@ -46,22 +46,22 @@ impl Replica {
             unsynced: VecDeque::new(),
             grant: Grant::default(),
             no_promise_before: Instant(0),
-            owed: None,
+            pending_ack: None,
 
             fetch: None,
             awaits: None,
             removal: None,
             too_new: false,
-            told_merged: false,
+            reported_merged: false,
             dismissed: false,
             pins: BTreeMap::new(),
-            handed_over: None,
+            outgoing_transfer: None,
             report: None,
-            word: Arc::new(ReadGate::default()),
+            read_gate: Arc::new(ReadGate::default()),
             freshness: Freshness::default(),
             member_reads: MemberReads::default(),
             reported_reads: 0,
-            ask_at: cx.now.instant.after(cx.config.membership_patience),
+            membership_query_at: cx.now.instant.after(cx.config.membership_timeout),
             on_disk: false,
             inviter: None,
             state_asked_at: Instant(0),
@@ -69,19 +69,19 @@ impl Replica {
             stalled: None,
             recovery: None,
             merger: None,
-            gone: false,
+            tombstoned: false,
         };
         Self { state, role: Role::Follower(Follower::waiting(cx)) }
     }
 
     /// Restores a replica from its log. `report` describes its state machine, if it has one.
-    pub(crate) fn recover(recovered: RecoveredReplica, report: Option<MachineReport>, cx: &mut Context<'_>) -> Self {
-        let mut replica = Self::blank(recovered.replica, recovered.truncated, cx);
+    pub(crate) fn recover(recovered: RecoveredReplica, report: Option<ApplyReport>, cx: &mut Context<'_>) -> Self {
+        let mut replica = Self::empty(recovered.replica, recovered.truncated, cx);
         replica.state.inviter = recovered.inviter;
         replica.state.on_disk = true;
-        replica.state.promised = recovered.hard.promised;
-        replica.state.hard = recovered.hard;
-        replica.state.decided_on_disk = recovered.hard.decided;
+        replica.state.promised = recovered.hard_state.promised;
+        replica.state.hard_state = recovered.hard_state;
+        replica.state.decided_on_disk = recovered.hard_state.decided;
         for (slot, ballot, entry) in recovered.entries {
             replica.state.log.set(slot, ballot, entry);
         }
@@ -91,9 +91,9 @@ impl Replica {
             replica.state.no_promise_before = cx.now.instant.after(term);
         }
         if let Some(report) = report {
-            replica.state.word.set_applied(report.applied);
+            replica.state.read_gate.set_applied(report.applied);
             replica.state.decided = report.applied;
-            replica.state.handed = report.applied;
+            replica.state.applying = report.applied;
             replica.state.applied = report.applied;
             replica.state.flushed = report.applied;
             replica.state.configuration = Some(report.state.configuration.clone());
@@ -101,17 +101,17 @@ impl Replica {
             replica.state.report = Some(report);
             replica.state.close_gap(cx);
             replica.state.reset_cursor(cx);
-            let decided = recovered.hard.decided;
+            let decided = recovered.hard_state.decided;
             replica.advance_decided(decided, cx);
             replica.state.resume_stream(cx);
         } else {
             replica.state.reset_cursor(cx);
         }
         let mut held = replica.state.log.truncated().max(replica.state.applied);
-        while held < recovered.hard.decided && replica.state.log.get(held.next()).is_some() {
+        while held < recovered.hard_state.decided && replica.state.log.get(held.next()).is_some() {
             held = held.next();
         }
-        replica.state.replays_through = recovered.hard.decided.min(held);
+        replica.state.replays_through = recovered.hard_state.decided.min(held);
         replica
     }
 }

@@ -5,13 +5,13 @@ use crate::durable::{HardState, Merger};
 use crate::effects::Outgoing;
 use crate::group::Configuration;
 use crate::group::read_gate::ReadGate;
-use crate::input::MachineReport;
+use crate::input::ApplyReport;
 use crate::message::{Envelope, Message, PeerMessage};
 use crate::ops::recovery::Recovery;
 use crate::paxos::acceptor::{Acknowledgement, Cursor, Grant, Unsynced};
 use crate::paxos::catch_up::Fetch;
 use crate::paxos::freshness::Freshness;
-use crate::paxos::leader_transfer::HandingOver;
+use crate::paxos::leader_transfer::LeaderTransfer;
 use crate::paxos::log::Log;
 use crate::paxos::member_reads::MemberReads;
 use crate::paxos::retirement::Removal;
@@ -30,11 +30,11 @@ pub(crate) struct ReplicaState {
     /// The highest round that any member has reported. The next campaign uses a higher round.
     pub(crate) seen_round: u64,
     /// The number of consecutive promises that produced no leader.
-    pub(crate) fruitless: u32,
+    pub(crate) failed_elections: u32,
     /// The number of ballots promised since this replica last saw a slot decided.
-    pub(crate) barren: u32,
+    pub(crate) ballots_without_decision: u32,
     /// The values of `promised` and `decided` that were last written to the log.
-    pub(crate) hard: HardState,
+    pub(crate) hard_state: HardState,
     /// The decided slot as of the last fsync.
     pub(crate) decided_on_disk: Slot,
     /// The decided slot at process start. The applied state may be older than before the restart until replay reaches
@@ -43,19 +43,19 @@ pub(crate) struct ReplicaState {
     /// Every slot up to this one is decided (Raft's commit index).
     pub(crate) decided: Slot,
     /// The highest decided slot that a leader has announced. It exceeds `decided` while entries are missing.
-    pub(crate) heard_decided: Slot,
+    pub(crate) leader_decided: Slot,
     /// The time at which the newest entry arrived.
-    pub(crate) entered_at: Instant,
+    pub(crate) last_entry_at: Instant,
     /// True if the group has become idle, so that the next flush persists the decided slot.
-    pub(crate) rests: bool,
+    pub(crate) became_idle: bool,
     /// The last slot passed to the state machine. `applied` and then `flushed` (durable in the store) follow it.
-    pub(crate) handed: Slot,
+    pub(crate) applying: Slot,
     pub(crate) applied: Slot,
     pub(crate) flushed: Slot,
     /// The time at which the state machine last made progress, or received work while idle.
-    pub(crate) moved_at: Instant,
+    pub(crate) apply_progress_at: Instant,
     /// The time at which a higher ballot last preempted this replica as leader, and the decided slot then.
-    pub(crate) refused_at: Option<(Instant, Slot)>,
+    pub(crate) preempted_at: Option<(Instant, Slot)>,
     /// This replica's configuration version when a peer first mentioned a newer one, and the time of that message.
     pub(crate) outdated: Option<(crate::types::ConfigurationVersion, Instant)>,
     /// The newest decided configuration; `None` until a new replica has its first snapshot.
@@ -73,10 +73,10 @@ pub(crate) struct ReplicaState {
     /// The replica promises no ballot before this time, because leases granted before a restart may still be valid.
     pub(crate) no_promise_before: Instant,
     /// The next acknowledgement to send to the leader.
-    pub(crate) owed: Option<Acknowledgement>,
+    pub(crate) pending_ack: Option<Acknowledgement>,
 
     /// The leadership transfer for which this replica has stepped down, until a new leader is known.
-    pub(crate) handed_over: Option<HandingOver>,
+    pub(crate) outgoing_transfer: Option<LeaderTransfer>,
     pub(crate) fetch: Option<Fetch>,
     /// A local group that must import this replica's data before a snapshot may replace that data.
     pub(crate) awaits: Option<GroupId>,
@@ -85,13 +85,13 @@ pub(crate) struct ReplicaState {
     /// True if the replica rejected a snapshot because this release does not support its feature level.
     pub(crate) too_new: bool,
     /// True if another member has reported that the group was merged.
-    pub(crate) told_merged: bool,
+    pub(crate) reported_merged: bool,
     /// True if no other node needs this replica. It stays only while a local replica depends on it.
     pub(crate) dismissed: bool,
     /// For each member that fetches a snapshot: the slot after which the log is retained, and when that pin expires.
     pub(crate) pins: BTreeMap<ReplicaName, (Slot, Instant)>,
-    pub(crate) report: Option<MachineReport>,
-    pub(crate) word: Arc<ReadGate>,
+    pub(crate) report: Option<ApplyReport>,
+    pub(crate) read_gate: Arc<ReadGate>,
     pub(crate) freshness: Freshness,
     pub(crate) member_reads: MemberReads,
     /// The number of member reads that followers have reported while this replica led.
@@ -105,7 +105,7 @@ pub(crate) struct ReplicaState {
     /// The earliest time for the next snapshot request, after a snapshot did not fit on the disk.
     pub(crate) fetch_at: Instant,
     /// The time of the next membership query. Messages from a leader postpone it.
-    pub(crate) ask_at: Instant,
+    pub(crate) membership_query_at: Instant,
     /// The slot at which the state machine is stalled for lack of a source group's data, and the time to request a
     /// snapshot instead.
     pub(crate) stalled: Option<(Slot, Instant)>,
@@ -114,7 +114,7 @@ pub(crate) struct ReplicaState {
     /// The merge target to record in this replica's tombstone.
     pub(crate) merger: Option<Merger>,
     /// Set when the replica is tombstoned: the node drops it.
-    pub(crate) gone: bool,
+    pub(crate) tombstoned: bool,
 }
 
 impl ReplicaState {
@@ -125,12 +125,12 @@ impl ReplicaState {
     }
 
     /// Returns true if this replica, with its incarnation, is a voter in the newest known configuration.
-    pub(crate) fn votes(&self) -> bool {
+    pub(crate) fn is_voter(&self) -> bool {
         self.configuration.as_ref().is_some_and(|configuration| configuration.is_voter(self.name))
     }
 
     /// Returns true if this replica knows a configuration and is not in it.
-    pub(crate) fn is_no_member(&self) -> bool {
+    pub(crate) fn is_excluded(&self) -> bool {
         self.configuration.as_ref().is_some_and(|known| !known.has(self.name))
     }
 
@@ -187,11 +187,11 @@ impl ReplicaState {
             | Message::CatchUp { .. }
             | Message::Truncated { .. }
             | Message::SnapshotPull { .. }
-            | Message::HandOver { .. }
+            | Message::TransferLeader { .. }
             | Message::AskMembership { .. }
             | Message::Membership { .. }
-            | Message::ReadAsk { .. }
-            | Message::ReadVouch { .. }
+            | Message::ReadIndex { .. }
+            | Message::ReadIndexReply { .. }
             | Message::Merged { .. } => false,
         };
         let envelope = Envelope { from: self.name, to, message };

@@ -1,7 +1,7 @@
 //! Key ranges on the ring.
 
 use super::Position;
-use super::routing::steps_from;
+use super::routing::distance_from;
 use crate::codec_struct;
 use std::fmt;
 
@@ -52,7 +52,7 @@ impl KeyRange {
     /// Returns true if this range contains all of `other`.
     #[must_use]
     pub fn encloses(&self, other: &Self) -> bool {
-        let steps = |position| steps_from(&self.start, position);
+        let steps = |position| distance_from(&self.start, position);
         let ends_inside = other.end == self.end || steps(&other.start) < steps(&other.end) && self.contains(&other.end);
         self.is_whole() || !other.is_whole() && self.contains(&other.start) && ends_inside
     }

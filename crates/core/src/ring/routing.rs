@@ -24,9 +24,9 @@ mod hints;
 mod search;
 mod table;
 
-pub use claims::{merged, standing};
-pub use far_links::{FarLinks, Hop, MAX_LEVELS, Question};
-pub use hints::{HINTS_ASIDE, MAX_HINTS, around, best_hints, hint_rank, newest_per_group};
+pub use claims::{active_claims, merge_descriptors};
+pub use far_links::{FarLinks, Hop, LinkQuery, MAX_LEVELS};
+pub use hints::{HINTS_PER_SIDE, MAX_HINTS, around, best_hints, hint_rank, newest_per_group};
 pub use search::{MAX_CANDIDATES, MAX_HOPS, Search};
 pub use table::{MAX_SHADOWED, RoutingTable};
 
@@ -40,7 +40,7 @@ pub const MAX_CLIENT_ROUTES: usize = 1 << 16;
 
 /// Returns a sort key that orders positions by their forward distance from `origin` on the ring.
 #[must_use]
-pub fn steps_from<'a>(origin: &Position, position: &'a Position) -> (bool, &'a Position) {
+pub fn distance_from<'a>(origin: &Position, position: &'a Position) -> (bool, &'a Position) {
     (position < origin, position)
 }
 

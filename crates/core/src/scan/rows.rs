@@ -167,7 +167,7 @@ impl RowsBuilder {
 
     /// Returns true if the builder has at least `rows` rows, or at least `bytes` bytes of keys and values.
     #[must_use]
-    pub const fn has(&self, rows: usize, bytes: usize) -> bool {
+    pub const fn is_full(&self, rows: usize, bytes: usize) -> bool {
         self.count >= rows || self.content_bytes() >= bytes
     }
 
@@ -197,7 +197,7 @@ mod tests {
         };
         let mut full = reserved();
         let capacity = full.packed.capacity();
-        while !full.has(1_000, max_bytes) {
+        while !full.is_full(1_000, max_bytes) {
             full.push(b"key", Version(1), LogTime(1), None, &value);
         }
         assert_eq!(full.packed.capacity(), capacity);

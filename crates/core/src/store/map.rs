@@ -303,8 +303,8 @@ impl Read for MapView {
     }
 }
 
-impl super::Browse for MapView {
-    fn browse(
+impl super::RangeScan for MapView {
+    fn scan_range(
         &self,
         start: &[u8],
         end: &[u8],
@@ -332,7 +332,7 @@ impl Read for MapStore {
     }
 
     /// Returns a summary only after every second batch, to mimic a real index that covers only some values.
-    fn recall(&self, key: &[u8]) -> Option<Summary> {
+    fn cached_summary(&self, key: &[u8]) -> Option<Summary> {
         let shared = lock(&self.shared);
         shared.check_read().ok()?;
         let value = shared.get(key, shared.written).filter(|_| shared.written.is_multiple_of(2))?;

@@ -1,9 +1,9 @@
 //! A node's wait queues for long polls, one per key.
 //!
-//! The queues run on the thread of the [`Stage`], so no entry is applied between checking a key and enqueuing a waiter.
+//! The queues run on the thread of the [`Applier`], so no entry is applied between checking a key and enqueuing a waiter.
 
-use super::{Ask, LONGEST_ASK, Until, Woken};
-use crate::applier::{AppliedEntry, Done, Stage};
+use super::{Ask, MAX_POLL_TIMEOUT, Until, Wakeup};
+use crate::applier::{AppliedEntry, Applier, ApplyOutput};
 use crate::codec::Decode;
 use crate::command::{Command, Outcome};
 use crate::entry::EntryKind;
@@ -25,9 +25,9 @@ const WRITER_GRACE: Duration = Duration::from_millis(500);
 
 /// The reason why a request cannot wait on this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Unwaited {
+pub enum WaitError {
     /// The group does not serve the key, because the key is sealed or belongs to another group.
-    Elsewhere,
+    NotServed,
     /// The node already has [`MAX_WAITERS`] waiters.
     Full,
     /// The store cannot be read.
@@ -64,22 +64,22 @@ struct WaitQueue {
 
 /// All wait queues of one node. `W` is the handle for replying to a poll.
 #[derive(Debug)]
-pub struct Waits<W> {
+pub struct WaitQueues<W> {
     waiters: BTreeMap<u64, Waiter<W>>,
     queues: BTreeMap<GroupId, BTreeMap<Key, WaitQueue>>,
     deadlines: BTreeSet<(Instant, u64)>,
     last_ticket: Version,
-    replies: Vec<(W, Result<Woken, Unwaited>)>,
+    replies: Vec<(W, Result<Wakeup, WaitError>)>,
 }
 
-impl<W> Default for Waits<W> {
+impl<W> Default for WaitQueues<W> {
     fn default() -> Self {
         let (waiters, queues, deadlines) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
         Self { waiters, queues, deadlines, last_ticket: Version(0), replies: Vec::new() }
     }
 }
 
-impl<W> Waits<W> {
+impl<W> WaitQueues<W> {
     /// Returns the number of waiters.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -99,12 +99,12 @@ impl<W> Waits<W> {
     }
 
     /// Removes and returns the replies that are ready to be sent.
-    pub fn take_answers(&mut self) -> Vec<(W, Result<Woken, Unwaited>)> {
+    pub fn take_replies(&mut self) -> Vec<(W, Result<Wakeup, WaitError>)> {
         std::mem::take(&mut self.replies)
     }
 
     /// Handles a poll for a group that this node leads.
-    pub fn ask<S: Store>(&mut self, applier: &Stage<S>, group: GroupId, ask: Ask, reply_to: W, now: Now) {
+    pub fn poll<S: Store>(&mut self, applier: &Applier<S>, group: GroupId, ask: Ask, reply_to: W, now: Now) {
         let (current, is_recorded) = match self.admit(applier, group, &ask) {
             Ok(found) => found,
             Err(error) => return self.replies.push((reply_to, Err(error))),
@@ -112,12 +112,12 @@ impl<W> Waits<W> {
         let Ask { waiter, key, until, ticket, patience_ms } = ask;
         let earlier = self.remove(waiter);
         let kept = earlier.as_ref().map(|entry| entry.ticket).or(ticket).or_bug(Bug::TicketForgotten, || None);
-        let stamp = applier.state(group).map(|state| state.stamp).unwrap_or_default();
+        let stamp = applier.state(group).map(|state| state.revision).unwrap_or_default();
         // Tickets follow the wall clock, so that a later leader issues higher tickets even if nothing was written.
         let ticket = kept.unwrap_or(Version(self.last_ticket.0.saturating_add(1).max(stamp.0).max(now.wall.0)));
         self.last_ticket = self.last_ticket.max(ticket);
         if is_recorded || !until.writes() && until.is_met(current) {
-            self.replies.push((reply_to, Ok(Woken { may_hold: true, ticket })));
+            self.replies.push((reply_to, Ok(Wakeup { may_hold: true, ticket })));
         } else {
             let queue = self.queues.entry(group).or_default().entry(key.clone()).or_default();
             if queue.readers.is_empty() && queue.writers.is_empty() {
@@ -130,7 +130,7 @@ impl<W> Waits<W> {
             } else {
                 queue.readers.insert(waiter);
             }
-            let deadline = now.instant.after(Duration::from_millis(patience_ms.into()).min(LONGEST_ASK));
+            let deadline = now.instant.after(Duration::from_millis(patience_ms.into()).min(MAX_POLL_TIMEOUT));
             self.deadlines.insert((deadline, waiter));
             self.waiters
                 .insert(waiter, Waiter { group, key: key.clone(), until, ticket, reply_to: Some(reply_to), deadline });
@@ -145,17 +145,17 @@ impl<W> Waits<W> {
     /// Checks that the request may wait. Returns the key's version, and whether its write has an idempotency record.
     fn admit<S: Store>(
         &self,
-        applier: &Stage<S>,
+        applier: &Applier<S>,
         group: GroupId,
         ask: &Ask,
-    ) -> Result<(Option<Version>, bool), Unwaited> {
+    ) -> Result<(Option<Version>, bool), WaitError> {
         if self.waiters.len() >= MAX_WAITERS && !self.waiters.contains_key(&ask.waiter) {
-            return Err(Unwaited::Full);
+            return Err(WaitError::Full);
         }
-        let machine = applier.machine(group).ok_or(Unwaited::Elsewhere)?;
-        let current = machine.version_of(&ask.key).map_err(Unwaited::Failed)?.ok_or(Unwaited::Elsewhere)?;
+        let machine = applier.machine(group).ok_or(WaitError::NotServed)?;
+        let current = machine.version_of(&ask.key).map_err(WaitError::Failed)?.ok_or(WaitError::NotServed)?;
         let Until::Holds { idempotency: Some(idempotency), .. } = &ask.until else { return Ok((current, false)) };
-        Ok((current, machine.has_idempotency_record(&ask.key, idempotency).map_err(Unwaited::Failed)?))
+        Ok((current, machine.has_idempotency_record(&ask.key, idempotency).map_err(WaitError::Failed)?))
     }
 
     /// Removes a waiter, and wakes the next writer if its condition holds.
@@ -167,9 +167,9 @@ impl<W> Waits<W> {
 
     /// Wakes the waiters whose keys have changed. Must be called with every output of the applier, before the next
     /// poll.
-    pub fn on_done<S: Store>(&mut self, applier: &Stage<S>, output: &Done, now: Instant) {
+    pub fn on_applied<S: Store>(&mut self, applier: &Applier<S>, output: &ApplyOutput, now: Instant) {
         let mut changed = BTreeSet::new();
-        for applied in &output.results {
+        for applied in &output.entries {
             if let Some(queues) = self.queues.get(&applied.group) {
                 let waited_for = changed_keys(applied).into_iter().filter(|key| queues.contains_key(key));
                 changed.extend(waited_for.map(|key| (applied.group, key)));
@@ -219,7 +219,7 @@ impl<W> Waits<W> {
         for waiter in std::mem::take(&mut queue.readers) {
             if let Some(Waiter { reply_to: Some(reply_to), ticket, deadline, .. }) = self.waiters.remove(&waiter) {
                 self.deadlines.remove(&(deadline, waiter));
-                self.replies.push((reply_to, Ok(Woken { may_hold: true, ticket })));
+                self.replies.push((reply_to, Ok(Wakeup { may_hold: true, ticket })));
             }
         }
         self.wake_next_writer(group, key, now);
@@ -253,7 +253,7 @@ impl<W> Waits<W> {
     fn reply_to_writer(&mut self, waiter: u64, may_hold: bool, now: Instant) {
         let Some(entry) = self.waiters.get_mut(&waiter) else { return };
         self.replies
-            .extend(entry.reply_to.take().map(|reply_to| (reply_to, Ok(Woken { may_hold, ticket: entry.ticket }))));
+            .extend(entry.reply_to.take().map(|reply_to| (reply_to, Ok(Wakeup { may_hold, ticket: entry.ticket }))));
         self.deadlines.remove(&(entry.deadline, waiter));
         entry.deadline = now.after(WRITER_GRACE);
         self.deadlines.insert((entry.deadline, waiter));
@@ -263,7 +263,7 @@ impl<W> Waits<W> {
     fn remove(&mut self, waiter: u64) -> Option<Waiter<W>> {
         let mut entry = self.waiters.remove(&waiter)?;
         self.deadlines.remove(&(entry.deadline, waiter));
-        let woken = Woken { may_hold: false, ticket: entry.ticket };
+        let woken = Wakeup { may_hold: false, ticket: entry.ticket };
         self.replies.extend(entry.reply_to.take().map(|reply_to| (reply_to, Ok(woken))));
         if let Some(queue) = self.queues.get_mut(&entry.group).and_then(|queues| queues.get_mut(&entry.key)) {
             queue.readers.remove(&waiter);

@@ -5,11 +5,11 @@ use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 use scatter_core::group::{Correction, Descriptor, GroupState, Link, Links, Member};
-use scatter_core::ops::claims::Kept;
-use scatter_core::ops::messages::{GroupEnvelope, GroupMessage, Standing, Vote};
+use scatter_core::ops::claims::KeptRange;
+use scatter_core::ops::messages::{GroupEnvelope, GroupMessage, TransferStatus, Vote};
 use scatter_core::ops::{
-    Begin, Decide, Gain, Obligation, OperationId, Pending, Prepare, Recover, Recovered, Resolve, Split, Surrender,
-    Takeover,
+    Begin, Decide, Import, OperationId, OutboxItem, Pending, Prepare, RangeTransfer, Recover, RecoveryRecord, Resolve,
+    SealedRange, Split,
 };
 use scatter_core::policy::GroupLoad;
 use scatter_core::ring::{KeyRange, Position};
@@ -57,10 +57,10 @@ pub(crate) fn split() -> impl Strategy<Value = Split> {
     })
 }
 
-fn takeover() -> impl Strategy<Value = Takeover> {
+fn takeover() -> impl Strategy<Value = RangeTransfer> {
     (group(), range(), any::<(bool, u64, u64, u64)>()).prop_map(
-        |(loser, moving, (merge, range_version, configuration_version, operations))| Takeover {
-            loser,
+        |(source, moving, (merge, range_version, configuration_version, operations))| RangeTransfer {
+            source,
             moving,
             merge,
             range_version: RangeVersion(range_version),
@@ -71,30 +71,30 @@ fn takeover() -> impl Strategy<Value = Takeover> {
 }
 
 pub(crate) fn begin() -> impl Strategy<Value = Begin> {
-    (any::<(u64, u64)>(), takeover(), link()).prop_map(|((range_version, configuration_version), takeover, loser)| {
+    (any::<(u64, u64)>(), takeover(), link()).prop_map(|((range_version, configuration_version), transfer, source)| {
         Begin {
             range_version: RangeVersion(range_version),
             configuration_version: ConfigurationVersion(configuration_version),
-            takeover,
-            loser,
+            transfer,
+            source,
         }
     })
 }
 
 pub(crate) fn prepare() -> impl Strategy<Value = Prepare> {
     let parts = (operation(), takeover(), link());
-    parts.prop_map(|(operation, takeover, gainer)| Prepare { operation, takeover, gainer })
+    parts.prop_map(|(operation, transfer, target)| Prepare { operation, transfer, target })
 }
 
-pub(crate) fn surrender() -> impl Strategy<Value = Surrender> {
+pub(crate) fn surrender() -> impl Strategy<Value = SealedRange> {
     let numbers = any::<(u64, u64, u64, u16, u64, u64, u64)>();
     (slot(), numbers, option::of(link()), vec(group(), 0..4), bytes()).prop_map(
         |(seal, numbers, outer, absorbed, lanes)| {
             let (stamp, forgotten, log_time, feature_level, keys, bytes, idempotency_records) = numbers;
-            Surrender {
+            SealedRange {
                 seal,
-                stamp: Version(stamp),
-                forgotten: Version(forgotten),
+                revision: Version(stamp),
+                evicted_revision: Version(forgotten),
                 log_time: LogTime(log_time),
                 feature_level: FeatureLevel(feature_level),
                 keys,
@@ -118,25 +118,29 @@ pub(crate) fn resolve() -> impl Strategy<Value = Resolve> {
 
 pub(crate) fn pending() -> impl Strategy<Value = Pending> {
     prop_oneof![
-        (operation(), takeover(), link()).prop_map(|(operation, takeover, loser)| Pending::Gains {
+        (operation(), takeover(), link()).prop_map(|(operation, transfer, source)| Pending::Target {
             operation,
-            takeover,
-            loser
+            transfer,
+            source: source
         }),
-        (operation(), takeover(), link(), surrender()).prop_map(|(operation, takeover, gainer, surrender)| {
-            Pending::Loses { operation, takeover, gainer, surrender }
+        (operation(), takeover(), link(), surrender()).prop_map(|(operation, transfer, target, sealed_range)| {
+            Pending::Source { operation, transfer, target, sealed_range }
         }),
     ]
 }
 
-pub(crate) fn obligation() -> impl Strategy<Value = Obligation> {
+pub(crate) fn obligation() -> impl Strategy<Value = OutboxItem> {
     prop_oneof![
-        (operation(), link(), option::of(slot())).prop_map(|(operation, loser, committed)| Obligation::Tell {
+        (operation(), link(), option::of(slot())).prop_map(|(operation, source, committed)| OutboxItem::Deliver {
             operation,
-            loser,
+            source,
             committed
         }),
-        (operation(), group(), slot()).prop_map(|(operation, loser, at)| Obligation::Bury { operation, loser, at }),
+        (operation(), group(), slot()).prop_map(|(operation, source, at)| OutboxItem::Tombstone {
+            operation,
+            source,
+            at
+        }),
     ]
 }
 
@@ -151,7 +155,7 @@ pub(crate) fn correction() -> impl Strategy<Value = Correction> {
 
 pub(crate) fn recover() -> impl Strategy<Value = Recover> {
     let kept =
-        (range(), any::<u64>()).prop_map(|(range, version)| Kept { range, range_version: RangeVersion(version) });
+        (range(), any::<u64>()).prop_map(|(range, version)| KeptRange { range, range_version: RangeVersion(version) });
     let kept = (kept, vec(any::<u64>().prop_map(NodeId), 0..4));
     (group(), any::<u64>(), vec(any::<u64>(), 0..4), any::<u64>(), option::of(kept)).prop_map(
         |(child, leader, survivors, range_version, part)| Recover {
@@ -160,22 +164,22 @@ pub(crate) fn recover() -> impl Strategy<Value = Recover> {
             survivors: survivors.into_iter().map(NodeId).collect(),
             range_version: RangeVersion(range_version),
             kept: part.as_ref().map(|(kept, _)| kept.clone()),
-            spared: part.map(|(_, spared)| spared).unwrap_or_default(),
+            already_removed: part.map(|(_, spared)| spared).unwrap_or_default(),
         },
     )
 }
 
-fn recovered() -> impl Strategy<Value = Recovered> {
+fn recovered() -> impl Strategy<Value = RecoveryRecord> {
     let nodes = || vec(any::<u64>().prop_map(NodeId), 0..4);
     (group(), slot(), any::<u64>(), nodes(), nodes(), vec((operation(), slot()), 0..3), slot()).prop_map(
-        |(group, at, log_time, survivors, condemned, gained, forgotten_gains)| Recovered {
+        |(group, at, log_time, survivors, fenced, transfers_in, transfers_pruned_through)| RecoveryRecord {
             group,
             at,
             log_time: LogTime(log_time),
             survivors,
-            condemned,
-            gained,
-            forgotten_gains,
+            fenced,
+            transfers_in,
+            transfers_pruned_through,
         },
     )
 }
@@ -183,10 +187,10 @@ fn recovered() -> impl Strategy<Value = Recovered> {
 pub(crate) fn state() -> impl Strategy<Value = GroupState> {
     let names = (any::<(u128, u64)>(), slot(), configuration(), any::<u64>(), range());
     let links = (any::<u64>(), link(), link());
-    let gain = (operation(), slot(), group(), slot()).prop_map(|(operation, at, loser, seal)| Gain {
+    let gain = (operation(), slot(), group(), slot()).prop_map(|(operation, at, source, seal)| Import {
         operation,
         at,
-        loser,
+        source,
         seal,
     });
     let history = (vec((group(), slot()), 0..4), vec((group(), slot()), 0..4), vec(gain, 0..3), slot());
@@ -194,11 +198,11 @@ pub(crate) fn state() -> impl Strategy<Value = GroupState> {
     let operations = (option::of(pending()), any::<u64>(), vec(obligation(), 0..3), history);
     let numbers = any::<(u64, u64, u64, u16, u64, u64, bool)>();
     (names, links, operations, recoveries, numbers).prop_map(|(names, links, operations, recoveries, numbers)| {
-        let (forgotten_gains, recovered) = recoveries;
+        let (transfers_pruned_through, recovered) = recoveries;
         let ((cluster, group), applied, configuration, range_version, range) = names;
         let (version, predecessor, successor) = links;
-        let (pending, counter, outbox, (absorbed, children, gained, reshaped)) = operations;
-        let (stamp, forgotten, log_time, feature_level, keys, bytes, counted) = numbers;
+        let (pending, counter, outbox, (absorbed, children, transfers_in, range_changed_at)) = operations;
+        let (stamp, forgotten, log_time, feature_level, keys, bytes, has_exact_counts) = numbers;
         GroupState {
             cluster: ClusterId(cluster),
             group: GroupId(group),
@@ -212,31 +216,31 @@ pub(crate) fn state() -> impl Strategy<Value = GroupState> {
             outbox,
             absorbed,
             children,
-            gained,
-            forgotten_gains,
+            transfers_in,
+            transfers_pruned_through,
             recovered,
-            reshaped,
-            stamp: Version(stamp),
-            forgotten: Version(forgotten),
+            range_changed_at,
+            revision: Version(stamp),
+            evicted_revision: Version(forgotten),
             log_time: LogTime(log_time),
             feature_level: FeatureLevel(feature_level),
             keys,
             bytes,
-            counted,
+            has_exact_counts,
         }
     })
 }
 
 fn vote() -> impl Strategy<Value = Vote> {
     prop_oneof![
-        surrender().prop_map(|surrender| Vote::Yes { surrender }),
+        surrender().prop_map(|sealed_range| Vote::Yes { sealed_range }),
         "[a-z ]{0,12}".prop_map(|reason| Vote::No { reason }),
     ]
 }
 
-fn standing() -> impl Strategy<Value = Standing> {
-    let committed = slot().prop_map(|at: Slot| Standing::Committed { at });
-    prop_oneof![Just(Standing::Undecided), committed, Just(Standing::Aborted)]
+fn standing() -> impl Strategy<Value = TransferStatus> {
+    let committed = slot().prop_map(|at: Slot| TransferStatus::Committed { at });
+    prop_oneof![Just(TransferStatus::Undecided), committed, Just(TransferStatus::Aborted)]
 }
 
 fn message() -> impl Strategy<Value = GroupMessage> {
@@ -249,15 +253,15 @@ fn message() -> impl Strategy<Value = GroupMessage> {
         (vec((node(), "[a-z]{0,8}:[0-9]{1,5}"), 0..4), node())
             .prop_map(|(members, leader)| GroupMessage::Align { members, leader }),
         link().prop_map(|link| GroupMessage::Neighbour { link }),
-        (link(), any::<bool>(), link()).prop_map(|(of, known, link)| GroupMessage::Heard { of, known, link }),
+        (link(), any::<bool>(), link()).prop_map(|(of, known, link)| GroupMessage::NeighbourAck { of, known, link }),
         configuration().prop_map(|configuration| GroupMessage::Moved { configuration }),
     ];
     let hints = prop_oneof![
         (any::<u8>(), any::<u64>(), option::of(load())).prop_map(|(level, range_version, load)| {
-            GroupMessage::Look { level, range_version: RangeVersion(range_version), load }
+            GroupMessage::Probe { level, range_version: RangeVersion(range_version), load }
         }),
         (any::<u8>(), descriptor(), option::of(descriptor()), option::of(load()))
-            .prop_map(|(level, own, link, load)| GroupMessage::Seen { level, own, link, load }),
+            .prop_map(|(level, own, link, load)| GroupMessage::ProbeReply { level, own, link, load }),
     ];
     let operations = prop_oneof![
         prepare().prop_map(|prepare| GroupMessage::Prepare { prepare }),
@@ -265,8 +269,8 @@ fn message() -> impl Strategy<Value = GroupMessage> {
         (operation(), option::of(slot()))
             .prop_map(|(operation, committed)| GroupMessage::Resolve { operation, committed }),
         operation().prop_map(|operation| GroupMessage::Resolved { operation }),
-        operation().prop_map(|operation| GroupMessage::Ask { operation }),
-        (operation(), standing()).prop_map(|(operation, standing)| GroupMessage::Answer { operation, standing }),
+        operation().prop_map(|operation| GroupMessage::QueryOutcome { operation }),
+        (operation(), standing()).prop_map(|(operation, status)| GroupMessage::OutcomeReply { operation, status }),
     ];
     prop_oneof![orders, operations, hints]
 }

@@ -43,7 +43,7 @@ impl Disk {
                 };
                 self.replicas.insert(replica.group, log);
             }
-            Write::Hard { group, state } => {
+            Write::HardState { group, state } => {
                 if let Some(log) = self.replicas.get_mut(group) {
                     log.hard = *state;
                 }
@@ -75,7 +75,7 @@ impl Disk {
         let replica = |log: &ReplicaLog| RecoveredReplica {
             replica: log.replica,
             inviter: log.inviter,
-            hard: log.hard,
+            hard_state: log.hard,
             truncated: log.truncated,
             entries: log.entries.iter().map(|(slot, (ballot, entry))| (*slot, *ballot, entry.clone())).collect(),
         };

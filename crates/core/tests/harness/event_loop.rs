@@ -1,10 +1,10 @@
 //! The test cluster's event loop: it advances time, delivers inputs and carries out effects.
 
 use super::{Cluster, Host, Work, id, render};
-use scatter_core::applier::Done;
+use scatter_core::applier::ApplyOutput;
 use scatter_core::command::Outcome;
 use scatter_core::durable::Write;
-use scatter_core::effects::{LogRead, MachineOrder, Outgoing, Reply};
+use scatter_core::effects::{ApplierTask, LogRead, Outgoing, Reply};
 use scatter_core::message::HelloError;
 use scatter_core::types::RequestId;
 use scatter_core::{Effects, Input};
@@ -56,7 +56,7 @@ impl Cluster {
         self.carry_out(letter, effects);
         if let Err(error) = checked {
             self.record(format!("{letter} -> {sender}"), format!("rejects the handshake: {error}"));
-            if matches!(error, HelloError::RolledBack | HelloError::Condemned) {
+            if matches!(error, HelloError::RolledBack | HelloError::Fenced) {
                 self.input(sender, Input::RolledBack { by: id(letter) });
             }
         }
@@ -130,7 +130,7 @@ impl Cluster {
             self.reply(letter, request, reply);
         }
         let applies = effects.applies.into_iter().map(Work::Apply);
-        let work = applies.chain(effects.orders.into_iter().map(Work::Order));
+        let work = applies.chain(effects.tasks.into_iter().map(Work::Order));
         self.process(letter).work.extend(work);
         self.run_applier(letter);
         for read in effects.log_reads {
@@ -139,7 +139,7 @@ impl Cluster {
         for dial in effects.dials {
             self.dial(letter, dial);
         }
-        if effects.seeks && self.gossips {
+        if effects.discover_peers && self.gossips {
             // Rotate through the hosts, one per second.
             let addresses: Vec<String> = self.hosts.values().map(|host| host.address.clone()).collect();
             self.dial(letter, addresses[(self.now_ms / 1_000) as usize % addresses.len()].clone());
@@ -153,9 +153,9 @@ impl Cluster {
             let applier = &mut self.process(letter).applier;
             let done = match &work {
                 Work::Apply(apply) => applier.apply(apply).unwrap(),
-                Work::Order(order) => applier.order(order, now).unwrap(),
+                Work::Order(order) => applier.execute(order, now).unwrap(),
             };
-            if let Work::Order(order @ MachineOrder::Destroy { .. }) = &work {
+            if let Work::Order(order @ ApplierTask::Destroy { .. }) = &work {
                 self.record_group(letter, order.group(), "destroys its data");
             }
             self.done(letter, done);
@@ -171,24 +171,24 @@ impl Cluster {
         self.record(letter, "abandons its id and exits");
     }
 
-    fn done(&mut self, letter: char, done: Done) {
-        for run in done.results.chunk_by(|one, next| one.group == next.group) {
+    fn done(&mut self, letter: char, done: ApplyOutput) {
+        for run in done.entries.chunk_by(|one, next| one.group == next.group) {
             self.record_group(letter, run[0].group, format!("applied {}", render::slots(run[0].slot, run.len())));
         }
         for input in &done.inputs {
             match input {
-                Input::Born { child, .. } => self.record_group(letter, child.group, "is created"),
+                Input::ChildCreated { child, .. } => self.record_group(letter, child.group, "is created"),
                 Input::Stalled { group, slot } => self.record_group(letter, *group, format!("stalls before {slot}")),
-                Input::Merged { loser, into, at } => {
+                Input::Merged { source, into, at } => {
                     let into = self.names.of(*into);
-                    self.record_group(letter, loser.group, format!("is merged into {into} at {at}"));
+                    self.record_group(letter, source.group, format!("is merged into {into} at {at}"));
                 }
                 _ => {}
             }
         }
         let process = self.process(letter);
         process.inbox.extend(done.inputs);
-        done.moved.iter().for_each(|group| process.applier.published(*group));
+        done.moved.iter().for_each(|group| process.applier.on_tablets_published(*group));
         for answered in done.outcomes {
             let outcome = answered.outcome.unwrap_or(Outcome::Unknown);
             self.answer(letter, answered.request, &render::outcome(&outcome));
@@ -233,7 +233,7 @@ impl Cluster {
         let Some(other) = self.hosts.iter().find(at).map(|(other, _)| *other) else { return };
         if self.network.passes(letter, other) && self.network.passes(other, letter) {
             let cluster = self.process(other).node.cluster();
-            self.input(letter, Input::Answered { address, node: id(other), cluster });
+            self.input(letter, Input::Discovered { address, node: id(other), cluster });
         }
     }
 }

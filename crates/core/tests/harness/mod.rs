@@ -17,10 +17,10 @@ mod trace;
 use disk::Disk;
 use network::Network;
 use render::Names;
-use scatter_core::applier::Stage;
+use scatter_core::applier::Applier;
 use scatter_core::command::Outcome;
 use scatter_core::durable::Write;
-use scatter_core::effects::{Apply, MachineOrder, Reply};
+use scatter_core::effects::{ApplierTask, Apply, Reply};
 use scatter_core::group::Limits;
 use scatter_core::node::{Boot, ReplicaStatus};
 use scatter_core::ring::Key;
@@ -28,7 +28,7 @@ use scatter_core::store::Store;
 use scatter_core::store::map::MapStore;
 use scatter_core::time::{Instant, Now, Wall};
 use scatter_core::types::{FeatureLevel, GroupId, NodeId, RequestId, Slot, WriteId};
-use scatter_core::{Config, Input, Node, Origin, ReadMode};
+use scatter_core::{BootstrapConfig, Config, Input, Node, ReadMode};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ const START_MICROS: u64 = 1_700_000_000_000_000;
 pub(crate) struct Host {
     pub(crate) address: String,
     pub(crate) config: Config,
-    pub(crate) origin: Origin,
+    pub(crate) origin: BootstrapConfig,
     pub(crate) disk: Disk,
     pub(crate) store: MapStore,
     /// The offset of this host's wall clock.
@@ -52,13 +52,13 @@ pub(crate) struct Host {
 /// An item in the applier's queue.
 enum Work {
     Apply(Apply),
-    Order(MachineOrder),
+    Order(ApplierTask),
 }
 
 /// A running node process.
 pub(crate) struct Process {
     pub(crate) node: Node,
-    pub(crate) applier: Stage<MapStore>,
+    pub(crate) applier: Applier<MapStore>,
     pub(crate) boot: u64,
     inbox: VecDeque<Input>,
     syncs: VecDeque<(u64, WriteId, Vec<Write>)>,
@@ -112,7 +112,7 @@ pub(crate) fn address(letter: char) -> String {
 pub(crate) fn config(letter: char) -> Config {
     let timeout = Duration::from_millis(280 + 30 * id(letter).0);
     Config {
-        covers: false,
+        coalesce_heartbeats: false,
         election_min: timeout,
         election_max: timeout,
         feature_level: FeatureLevel::FIRST,
@@ -155,7 +155,7 @@ impl Cluster {
     /// Adds a host without starting it. `founders` and `seeds` are strings of node letters.
     pub(crate) fn add(&mut self, letter: char, address_: String, founders: &str, seeds: &str, config: Config) {
         let list = |letters: &str| letters.chars().map(address).collect::<Vec<_>>();
-        let origin = Origin { address: address_.clone(), founders: list(founders), seeds: list(seeds) };
+        let origin = BootstrapConfig { address: address_.clone(), founders: list(founders), seeds: list(seeds) };
         let host = Host {
             address: address_,
             config,
@@ -192,7 +192,7 @@ impl Cluster {
         assert!(host.process.is_none(), "{letter} is already running");
         let replicas = host.disk.recovered().replicas.iter().map(|replica| replica.replica.group).collect();
         let applier =
-            Stage::open(host.store.clone(), Limits::default(), &replicas, boot_number, host.config.snapshot_patience)
+            Applier::open(host.store.clone(), Limits::default(), &replicas, boot_number, host.config.snapshot_timeout)
                 .unwrap();
         let boot = Boot { fresh_id: id(letter), nonce: boot_number, seed: boot_number, origin: host.origin.clone() };
         let (mut recovered, machines) = (host.disk.recovered(), applier.reports());
@@ -266,7 +266,7 @@ impl Cluster {
     /// Flushes the store and notifies the node, which may then truncate its log.
     pub(crate) fn flush(&mut self, letter: char) {
         let process = self.process(letter);
-        let marks = process.applier.marks();
+        let marks = process.applier.applied_slots();
         for (group, slot) in marks {
             process.inbox.push_back(Input::Flushed { group, slot });
         }

@@ -2,7 +2,7 @@
 
 use super::render;
 use scatter_core::codec::Encode;
-use scatter_core::entry::Room;
+use scatter_core::entry::DiskSpace;
 use scatter_core::message::{Message, PeerMessage};
 use scatter_core::ops::messages::GroupMessage;
 use scatter_core::types::{Ballot, ConfigurationVersion, GroupId, Slot};
@@ -68,7 +68,7 @@ pub(crate) struct Network {
     pub(crate) trace_all: bool,
     /// The last `Accept` on each route, for detecting repeats. The next field holds the last `Accepted`.
     heartbeats: BTreeMap<Route, (Ballot, Slot)>,
-    acks: BTreeMap<Route, (Ballot, Slot, Room)>,
+    acks: BTreeMap<Route, (Ballot, Slot, DiskSpace)>,
     /// The configuration version in the last `Moved` redirect on each route.
     redirects: BTreeMap<Route, ConfigurationVersion>,
     /// The heartbeat sets whose node heartbeat has been traced.
@@ -127,11 +127,11 @@ impl Network {
             PeerMessage::Bind { .. }
             | PeerMessage::Bound { .. }
             | PeerMessage::Gone { .. }
-            | PeerMessage::Cover { .. }
-            | PeerMessage::Covered { .. }
-            | PeerMessage::Uncovered { .. }
+            | PeerMessage::HeartbeatSet { .. }
+            | PeerMessage::HeartbeatSetAck { .. }
+            | PeerMessage::HeartbeatSetDropped { .. }
             | PeerMessage::Gossip { .. } => return true,
-            PeerMessage::Beat { generation, .. } | PeerMessage::Beaten { generation, .. } => {
+            PeerMessage::NodeHeartbeat { generation, .. } | PeerMessage::NodeHeartbeatAck { generation, .. } => {
                 return self.node_heartbeats.insert((from, to, *generation));
             }
         };
@@ -141,9 +141,9 @@ impl Network {
                 let before = self.heartbeats.insert(route, (*ballot, *decided));
                 !entries.is_empty() || before != Some((*ballot, *decided))
             }
-            Message::Accepted { ballot, through, want, room, .. } => {
-                let before = self.acks.insert(route, (*ballot, *through, *room));
-                want.is_some() || before != Some((*ballot, *through, *room))
+            Message::Accepted { ballot, through, resend_from, disk_space, .. } => {
+                let before = self.acks.insert(route, (*ballot, *through, *disk_space));
+                resend_from.is_some() || before != Some((*ballot, *through, *disk_space))
             }
             _ => true,
         }

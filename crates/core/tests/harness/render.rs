@@ -18,11 +18,11 @@ use scatter_core::codec::Decode;
 use scatter_core::command::{Command, Operation, Outcome};
 use scatter_core::durable::{Binding, NodeRecord, Write};
 use scatter_core::effects::{Refused, Reply};
-use scatter_core::entry::{Entry, EntryKind, Room};
+use scatter_core::entry::{DiskSpace, Entry, EntryKind};
 use scatter_core::group::{Configuration, GroupState, Link, Role};
 use scatter_core::message::{Message, PeerMessage, Refusal, Ticket};
-use scatter_core::ops::messages::{GroupEnvelope, GroupMessage, Standing, Vote};
-use scatter_core::ops::{Begin, Decide, OperationId, Pending, Prepare, Recover, Resolve, Split, Takeover};
+use scatter_core::ops::messages::{GroupEnvelope, GroupMessage, TransferStatus, Vote};
+use scatter_core::ops::{Begin, Decide, OperationId, Pending, Prepare, RangeTransfer, Recover, Resolve, Split};
 use scatter_core::policy::GroupLoad;
 use scatter_core::ring::{KeyRange, Position};
 use scatter_core::types::{Ballot, FeatureLevel, GroupId, Incarnation, NodeId, Slot};
@@ -69,9 +69,9 @@ impl Names {
         format!("{} {} v{range_version} c{configuration_version}", self.of(*group), range(it))
     }
 
-    fn takeover(&self, takeover: &Takeover) -> String {
-        let what = if takeover.merge { "all".to_owned() } else { range(&takeover.moving) };
-        format!("{what} of {}", self.of(takeover.loser))
+    fn takeover(&self, transfer: &RangeTransfer) -> String {
+        let what = if transfer.merge { "all".to_owned() } else { range(&transfer.moving) };
+        format!("{what} of {}", self.of(transfer.source))
     }
 }
 
@@ -90,11 +90,11 @@ pub(crate) fn shape(names: &Names, state: &GroupState) -> String {
         words.push_str(&format!(", {} v{}", range(&state.range), state.range_version));
     }
     match &state.pending {
-        Some(Pending::Gains { operation, .. }) => {
+        Some(Pending::Target { operation, .. }) => {
             words.push_str(&format!(", target of {}", names.operation(*operation)))
         }
-        Some(Pending::Loses { operation, takeover, .. }) => {
-            words.push_str(&format!(", sealed {} by {}", range(&takeover.moving), names.operation(*operation)));
+        Some(Pending::Source { operation, transfer, .. }) => {
+            words.push_str(&format!(", sealed {} by {}", range(&transfer.moving), names.operation(*operation)));
         }
         None => {}
     }
@@ -165,10 +165,10 @@ pub(crate) fn entry(names: &Names, entry: &Entry) -> String {
         }
         EntryKind::Links
         | EntryKind::Split
-        | EntryKind::Begin
-        | EntryKind::Prepare
-        | EntryKind::Decide
-        | EntryKind::Resolve
+        | EntryKind::TransferBegin
+        | EntryKind::TransferPrepare
+        | EntryKind::TransferDecide
+        | EntryKind::TransferResolve
         | EntryKind::Settle
         | EntryKind::Recover => between_groups_entry(names, entry.kind, body).unwrap_or("malformed".to_owned()),
         EntryKind::Correct => "correct counters".to_owned(),
@@ -191,16 +191,18 @@ fn between_groups_entry(names: &Names, kind: EntryKind, body: Bytes) -> Option<S
             let survivors: String = survivors.into_iter().map(letter).collect();
             format!("recover as {} with {survivors}, {} leads", names.of(child), letter(leader))
         }
-        EntryKind::Begin => format!("begin transfer of {}", names.takeover(&Begin::from_all(body).ok()?.takeover)),
-        EntryKind::Prepare => {
-            let Prepare { operation, takeover, .. } = Prepare::from_all(body).ok()?;
-            format!("prepare {}, {}", names.operation(operation), names.takeover(&takeover))
+        EntryKind::TransferBegin => {
+            format!("begin transfer of {}", names.takeover(&Begin::from_all(body).ok()?.transfer))
         }
-        EntryKind::Decide => {
+        EntryKind::TransferPrepare => {
+            let Prepare { operation, transfer, .. } = Prepare::from_all(body).ok()?;
+            format!("prepare {}, {}", names.operation(operation), names.takeover(&transfer))
+        }
+        EntryKind::TransferDecide => {
             let Decide { operation, commit } = Decide::from_all(body).ok()?;
             format!("{} {}", if commit.is_some() { "commit" } else { "abort" }, names.operation(operation))
         }
-        EntryKind::Resolve => {
+        EntryKind::TransferResolve => {
             let Resolve { operation, committed } = Resolve::from_all(body).ok()?;
             format!("resolve {}: {}", names.operation(operation), decided(committed))
         }
@@ -226,7 +228,7 @@ fn refusal(refusal: Refusal) -> &'static str {
         Refusal::Promised => "promised",
         Refusal::Lease => "lease active",
         Refusal::Configuration => "newer configuration",
-        Refusal::NoRoom => "no capacity",
+        Refusal::NoCapacity => "no capacity",
     }
 }
 
@@ -235,11 +237,11 @@ pub(crate) fn kind(message: &PeerMessage) -> &'static str {
         PeerMessage::Bind { .. } => "Bind",
         PeerMessage::Bound { .. } => "Bound",
         PeerMessage::Gossip { .. } => "Gossip",
-        PeerMessage::Cover { .. } => "HeartbeatSet",
-        PeerMessage::Covered { .. } => "HeartbeatSetAck",
-        PeerMessage::Beat { .. } => "NodeHeartbeat",
-        PeerMessage::Beaten { .. } => "NodeHeartbeatAck",
-        PeerMessage::Uncovered { .. } => "HeartbeatSetDropped",
+        PeerMessage::HeartbeatSet { .. } => "HeartbeatSet",
+        PeerMessage::HeartbeatSetAck { .. } => "HeartbeatSetAck",
+        PeerMessage::NodeHeartbeat { .. } => "NodeHeartbeat",
+        PeerMessage::NodeHeartbeatAck { .. } => "NodeHeartbeatAck",
+        PeerMessage::HeartbeatSetDropped { .. } => "HeartbeatSetDropped",
         PeerMessage::Replica { envelope } => match &envelope.message {
             Message::PreVote { .. } => "PreVote",
             Message::PreVoted { .. } => "PreVoted",
@@ -253,12 +255,12 @@ pub(crate) fn kind(message: &PeerMessage) -> &'static str {
             Message::Truncated { .. } => "Truncated",
             Message::SnapshotPull { .. } => "SnapshotPull",
             Message::SnapshotChunk { .. } => "SnapshotChunk",
-            Message::HandOver { .. } => "TransferLeader",
+            Message::TransferLeader { .. } => "TransferLeader",
             Message::AskMembership { .. } => "AskMembership",
             Message::Membership { .. } => "Membership",
             Message::Merged { .. } => "Merged",
-            Message::ReadAsk { .. } => "ReadIndex",
-            Message::ReadVouch { .. } => "ReadIndexReply",
+            Message::ReadIndex { .. } => "ReadIndex",
+            Message::ReadIndexReply { .. } => "ReadIndexReply",
         },
         PeerMessage::Group { envelope } => match &envelope.message {
             GroupMessage::Inspect => "Inspect",
@@ -268,13 +270,13 @@ pub(crate) fn kind(message: &PeerMessage) -> &'static str {
             GroupMessage::Voted { .. } => "Voted",
             GroupMessage::Resolve { .. } => "Resolve",
             GroupMessage::Resolved { .. } => "Resolved",
-            GroupMessage::Ask { .. } => "QueryOutcome",
-            GroupMessage::Answer { .. } => "OutcomeReply",
+            GroupMessage::QueryOutcome { .. } => "QueryOutcome",
+            GroupMessage::OutcomeReply { .. } => "OutcomeReply",
             GroupMessage::Neighbour { .. } => "Neighbour",
             GroupMessage::Moved { .. } => "Moved",
-            GroupMessage::Heard { .. } => "NeighbourAck",
-            GroupMessage::Look { .. } => "Probe",
-            GroupMessage::Seen { .. } => "ProbeReply",
+            GroupMessage::NeighbourAck { .. } => "NeighbourAck",
+            GroupMessage::Probe { .. } => "Probe",
+            GroupMessage::ProbeReply { .. } => "ProbeReply",
         },
         PeerMessage::Gone { .. } => "Gone",
     }
@@ -289,11 +291,11 @@ pub(crate) fn destination(message: &PeerMessage) -> Option<GroupId> {
         PeerMessage::Bind { .. }
         | PeerMessage::Bound { .. }
         | PeerMessage::Gossip { .. }
-        | PeerMessage::Cover { .. }
-        | PeerMessage::Covered { .. }
-        | PeerMessage::Beat { .. }
-        | PeerMessage::Beaten { .. }
-        | PeerMessage::Uncovered { .. } => None,
+        | PeerMessage::HeartbeatSet { .. }
+        | PeerMessage::HeartbeatSetAck { .. }
+        | PeerMessage::NodeHeartbeat { .. }
+        | PeerMessage::NodeHeartbeatAck { .. }
+        | PeerMessage::HeartbeatSetDropped { .. } => None,
     }
 }
 
@@ -306,20 +308,20 @@ pub(crate) fn message(names: &Names, message: &PeerMessage) -> String {
     let kind = kind(message);
     let (before, rest) = match message {
         PeerMessage::Gossip { .. } => (String::new(), String::new()),
-        PeerMessage::Cover { groups, .. } => {
+        PeerMessage::HeartbeatSet { groups, .. } => {
             let groups: Vec<String> = groups.iter().map(|covered| names.of(covered.group)).collect();
             (String::new(), groups.join(" "))
         }
-        PeerMessage::Covered { without, .. } => {
+        PeerMessage::HeartbeatSetAck { without, .. } => {
             let without: Vec<String> = without.iter().map(|group| names.of(*group)).collect();
             (
                 String::new(),
                 if without.is_empty() { "all".to_owned() } else { format!("all but {}", without.join(" ")) },
             )
         }
-        PeerMessage::Beat { .. } | PeerMessage::Beaten { .. } | PeerMessage::Uncovered { .. } => {
-            (String::new(), String::new())
-        }
+        PeerMessage::NodeHeartbeat { .. }
+        | PeerMessage::NodeHeartbeatAck { .. }
+        | PeerMessage::HeartbeatSetDropped { .. } => (String::new(), String::new()),
         PeerMessage::Bind { binding: it } | PeerMessage::Bound { binding: it } => (String::new(), binding(it)),
         PeerMessage::Replica { envelope } => {
             (names.before(envelope.to.group), between_replicas(names, &envelope.message))
@@ -344,11 +346,11 @@ fn between_groups(names: &Names, message: &GroupMessage) -> String {
             format!("{{{}}}, {} leads", members.join(" "), letter(*leader))
         }
         GroupMessage::Prepare { prepare } => {
-            format!("{}, {}", names.operation(prepare.operation), names.takeover(&prepare.takeover))
+            format!("{}, {}", names.operation(prepare.operation), names.takeover(&prepare.transfer))
         }
         GroupMessage::Voted { operation, vote } => {
             let vote = match vote {
-                Vote::Yes { surrender } => format!("yes, sealed at {}", surrender.seal),
+                Vote::Yes { sealed_range } => format!("yes, sealed at {}", sealed_range.seal),
                 Vote::No { reason } => format!("no, {reason}"),
             };
             format!("{}: {vote}", names.operation(*operation))
@@ -356,23 +358,23 @@ fn between_groups(names: &Names, message: &GroupMessage) -> String {
         GroupMessage::Resolve { operation, committed } => {
             format!("{}: {}", names.operation(*operation), decided(*committed))
         }
-        GroupMessage::Resolved { operation } | GroupMessage::Ask { operation } => names.operation(*operation),
-        GroupMessage::Answer { operation, standing } => {
-            let standing = match standing {
-                Standing::Undecided => "undecided".to_owned(),
-                Standing::Committed { at } => decided(Some(*at)),
-                Standing::Aborted => decided(None),
+        GroupMessage::Resolved { operation } | GroupMessage::QueryOutcome { operation } => names.operation(*operation),
+        GroupMessage::OutcomeReply { operation, status } => {
+            let status = match status {
+                TransferStatus::Undecided => "undecided".to_owned(),
+                TransferStatus::Committed { at } => decided(Some(*at)),
+                TransferStatus::Aborted => decided(None),
             };
-            format!("{}: {standing}", names.operation(*operation))
+            format!("{}: {status}", names.operation(*operation))
         }
         GroupMessage::Neighbour { link } => names.link(link),
         GroupMessage::Moved { configuration: it } => configuration(it),
-        GroupMessage::Heard { of, known, link } => {
+        GroupMessage::NeighbourAck { of, known, link } => {
             let known = if *known { "is known" } else { "is not applied yet" };
             format!("{} {known}, sender {}", names.link(of), names.link(link))
         }
-        GroupMessage::Look { level, load: it, .. } => format!("level {level}, {}", load(*it)),
-        GroupMessage::Seen { level, own, link, load: it } => {
+        GroupMessage::Probe { level, load: it, .. } => format!("level {level}, {}", load(*it)),
+        GroupMessage::ProbeReply { level, own, link, load: it } => {
             let link = link.as_ref().map_or_else(|| "unknown".to_owned(), |link| names.link(&link.link()));
             format!("level {level} is {link}, sender {}, {}", names.link(&own.link()), load(*it))
         }
@@ -404,8 +406,8 @@ fn between_replicas(names: &Names, message: &Message) -> String {
                 .collect();
             format!("{} d{decided}{}", ballot(*it), accepted.join(""))
         }
-        Message::Accept { ballot: it, first, entries: list, decided, press, .. } => {
-            let reserve = if *press >= *first && !list.is_empty() { ", use reserve" } else { "" };
+        Message::Accept { ballot: it, first, entries: list, decided, use_reserve_through, .. } => {
+            let reserve = if *use_reserve_through >= *first && !list.is_empty() { ", use reserve" } else { "" };
             match list.len() {
                 0 => format!("{} heartbeat d{decided}", ballot(*it)),
                 count => {
@@ -413,14 +415,14 @@ fn between_replicas(names: &Names, message: &Message) -> String {
                 }
             }
         }
-        Message::Accepted { ballot: it, through, want, room, .. } => {
-            let want = want.map(|slot| format!(", resend from {slot}")).unwrap_or_default();
-            let room = match room {
-                Room::Reserve => ", disk full",
-                Room::Removals => ", disk low",
-                Room::Enough => "",
+        Message::Accepted { ballot: it, through, resend_from, disk_space, .. } => {
+            let resend_from = resend_from.map(|slot| format!(", resend from {slot}")).unwrap_or_default();
+            let disk_space = match disk_space {
+                DiskSpace::Reserve => ", disk full",
+                DiskSpace::Removals => ", disk low",
+                DiskSpace::Enough => "",
             };
-            format!("{} through {through}{want}{room}", ballot(*it))
+            format!("{} through {through}{resend_from}{disk_space}", ballot(*it))
         }
         Message::CatchUp { first } => format!("from {first}"),
         Message::Decided { first, entries: list, decided } => {
@@ -429,15 +431,15 @@ fn between_replicas(names: &Names, message: &Message) -> String {
         Message::Truncated { through } => format!("through {through}"),
         Message::SnapshotPull { cursor, .. } => if cursor.is_some() { "next chunk" } else { "first chunk" }.to_owned(),
         Message::SnapshotChunk { piece, .. } => format!("of slot {}", piece.slot),
-        Message::HandOver { ticket: it } => format!("releases {}", ballot(it.ballot)),
+        Message::TransferLeader { ticket: it } => format!("releases {}", ballot(it.ballot)),
         Message::AskMembership { configuration } => format!("c{configuration}"),
         Message::Membership { configuration: it } => configuration(it),
         Message::Merged { decided } => format!("d{decided}"),
-        Message::ReadAsk { ballot: it, ask, reads } => {
-            format!("{} request {}, reads {reads}", ballot(*it), request_number(*ask))
+        Message::ReadIndex { ballot: it, number, reads } => {
+            format!("{} request {}, reads {reads}", ballot(*it), request_number(*number))
         }
-        Message::ReadVouch { ballot: it, ask, slot } => {
-            format!("{} request {} d{slot}", ballot(*it), request_number(*ask))
+        Message::ReadIndexReply { ballot: it, number, slot } => {
+            format!("{} request {} d{slot}", ballot(*it), request_number(*number))
         }
     }
 }
@@ -458,14 +460,16 @@ fn node_record(record: &NodeRecord) -> String {
 pub(crate) fn write(names: &Names, write: &Write) -> String {
     let (group, words) = match write {
         Write::Node { record } => return node_record(record),
-        Write::Peer { record } if record.condemned => return format!("peer {} fenced", letter(record.node)),
+        Write::Peer { record } if record.fenced => return format!("peer {} fenced", letter(record.node)),
         Write::Peer { record } => return format!("peer {} boot {}", letter(record.node), record.boot),
         Write::Create { replica, after, inviter } => {
             let inviter =
                 inviter.map(|by| format!(", invited by {}", name(by.node, by.incarnation))).unwrap_or_default();
             (replica.group, format!("create {} after {after}{inviter}", name(replica.node, replica.incarnation)))
         }
-        Write::Hard { group, state } => (*group, format!("promised {} d{}", ballot(state.promised), state.decided)),
+        Write::HardState { group, state } => {
+            (*group, format!("promised {} d{}", ballot(state.promised), state.decided))
+        }
         Write::Accept { group, ballot: it, first, entries: list } => {
             (*group, format!("accept {} {} {}", ballot(*it), slots(*first, list.len()), entries(names, list)))
         }
@@ -484,7 +488,7 @@ pub(crate) fn write(names: &Names, write: &Write) -> String {
 pub(crate) fn reply(names: &Names, reply: &Reply) -> String {
     match reply {
         Reply::Done => "done".to_owned(),
-        Reply::Born { child } => format!("done, created {}", names.of(*child)),
+        Reply::GroupCreated { child } => format!("done, created {}", names.of(*child)),
         Reply::Lost => "outcome unknown".to_owned(),
         Reply::ReadNow { .. } => "read now".to_owned(),
         Reply::Refused(refused) => match refused {

@@ -6,7 +6,7 @@ use scatter_core::Input;
 use scatter_core::codec::Encode;
 use scatter_core::command::{Command, Condition, Operation};
 use scatter_core::group::{self, GroupState, Link, Role};
-use scatter_core::ops::admin::Order;
+use scatter_core::ops::admin::AdminOperation;
 use scatter_core::ops::claims::{Claim, RecoveryOrder};
 use scatter_core::ring::Key;
 use scatter_core::types::{GroupId, NodeId, RequestId, Slot};
@@ -80,7 +80,8 @@ impl Cluster {
 
     pub(super) fn look_up(&mut self, letter: char, group: GroupId, key: &Key) -> String {
         let host = self.host(letter);
-        let served = host.process.as_ref().and_then(|process| process.applier.served(group)).unwrap_or_default();
+        let served =
+            host.process.as_ref().and_then(|process| process.applier.readable_tablets(group)).unwrap_or_default();
         if served.find(&key.position().0).is_none() {
             return "not the owner".to_owned();
         }
@@ -106,14 +107,20 @@ impl Cluster {
 
     pub(crate) fn transfer_leader_in(&mut self, letter: char, group: GroupId, to: char) -> RequestId {
         let request = self.request("transfer-leader");
-        self.input(letter, Input::HandOver { request, group, to: id(to) });
+        self.input(letter, Input::TransferLeader { request, group, to: id(to) });
         request
     }
 
     /// Requests a split, merge or repartition.
-    pub(crate) fn reshape(&mut self, letter: char, group: GroupId, label: &str, order: Order) -> RequestId {
+    pub(crate) fn reshape(
+        &mut self,
+        letter: char,
+        group: GroupId,
+        label: &str,
+        operation: AdminOperation,
+    ) -> RequestId {
         let request = self.request(label);
-        self.input(letter, Input::Reshape { request, group, order, range_version: None, loser: None });
+        self.input(letter, Input::Reshape { request, group, operation, range_version: None, source: None });
         request
     }
 
@@ -156,7 +163,7 @@ impl Cluster {
         let seeks = self.process(letter).node.seeking_neighbours().any(|seeking| seeking == group);
         let name = self.names.of(group);
         self.record(letter, format!("seeks a neighbour for {name}: {seeks}"));
-        self.input(letter, Input::Found { group, links });
+        self.input(letter, Input::RoutingHints { group, links });
     }
 
     /// Returns the key range claims of all groups that running nodes know.
@@ -172,8 +179,8 @@ impl Cluster {
 
     fn links(&self) -> Vec<Link> {
         let appliers = self.hosts.values().filter_map(|host| Some(&host.process.as_ref()?.applier));
-        let states =
-            appliers.flat_map(|applier| applier.marks().into_iter().filter_map(|(group, _)| applier.state(group)));
+        let states = appliers
+            .flat_map(|applier| applier.applied_slots().into_iter().filter_map(|(group, _)| applier.state(group)));
         let links = |state: &GroupState| [state.link(), state.links.predecessor.clone(), state.links.successor.clone()];
         states.flat_map(links).collect()
     }
@@ -181,7 +188,7 @@ impl Cluster {
     /// Instructs a node to fence the given nodes permanently.
     pub(crate) fn fence(&mut self, letter: char, label: &str, nodes: Vec<NodeId>) -> RequestId {
         let request = self.request(label);
-        self.input(letter, Input::Condemn { request, nodes });
+        self.input(letter, Input::Fence { request, nodes });
         request
     }
 }

@@ -8,7 +8,7 @@ use scatter_core::codec::{Decode, Encode};
 use scatter_core::command::{Command, Condition, Idempotency, LaneUse, Operation, Write};
 use scatter_core::entry::EntryKind;
 use scatter_core::group::{Correction, Expiry, Link};
-use scatter_core::ops::{Begin, Decide, OperationId, Prepare, Resolve, Split, Takeover};
+use scatter_core::ops::{Begin, Decide, OperationId, Prepare, RangeTransfer, Resolve, Split};
 use scatter_core::ring::{Key, KeyRange, Position};
 use scatter_core::types::{
     ClientId, ConfigurationVersion, FeatureLevel, GroupId, NodeId, OperationCounter, RangeVersion, Slot, Version,
@@ -59,10 +59,10 @@ impl Model {
             let known = self.lanes.get(&session).map_or(1, |lane| lane.0);
             let base = if spec.stamp.0 { self.stamp } else { self.forgotten };
             LaneUse {
-                session: ClientId(session.into()),
+                client_id: ClientId(session.into()),
                 lane: 0,
                 sequence: known.saturating_add_signed(offset),
-                stamp: Version(base.saturating_add_signed(spec.stamp.1)),
+                revision: Version(base.saturating_add_signed(spec.stamp.1)),
             }
         });
         let idempotency = spec.idempotency.map(|(key, digest)| Idempotency {
@@ -160,9 +160,9 @@ impl Model {
         Link { group: OTHER, range_version, range: KeyRange { start, end }, ..self.own_link() }
     }
 
-    fn takeover(&self, loser: GroupId, moving: KeyRange, merge: bool) -> Takeover {
-        Takeover {
-            loser,
+    fn takeover(&self, source: GroupId, moving: KeyRange, merge: bool) -> RangeTransfer {
+        RangeTransfer {
+            source,
             moving,
             merge,
             range_version: RangeVersion(self.range_version),
@@ -190,20 +190,25 @@ impl Model {
                 let mut takeover = self.takeover(GROUP, KeyRange { start: moving.0, end: moving.1 }, false);
                 takeover.operations.0 += off(fits);
                 let operation = OperationId { coordinator: OTHER, slot: Slot(self.applied) };
-                let prepare = Prepare { operation, takeover, gainer: self.neighbour(is_successor) };
-                (EntryKind::Prepare, prepare.to_bytes())
+                let prepare = Prepare { operation, transfer: takeover, target: self.neighbour(is_successor) };
+                (EntryKind::TransferPrepare, prepare.to_bytes())
             }
             EntrySpec::Resolve(commit, ours) => {
                 let resolve = Resolve { operation: which(ours), committed: commit.then_some(Slot(9)) };
-                (EntryKind::Resolve, resolve.to_bytes())
+                (EntryKind::TransferResolve, resolve.to_bytes())
             }
             EntrySpec::Begin(is_successor) if !self.range.is_whole() => {
-                let loser = self.neighbour(is_successor);
-                let takeover = self.takeover(OTHER, loser.range.clone(), true);
+                let source = self.neighbour(is_successor);
+                let takeover = self.takeover(OTHER, source.range.clone(), true);
                 let (range_version, configuration_version) = (takeover.range_version, takeover.configuration_version);
-                (EntryKind::Begin, Begin { range_version, configuration_version, takeover, loser }.to_bytes())
+                (
+                    EntryKind::TransferBegin,
+                    Begin { range_version, configuration_version, transfer: takeover, source }.to_bytes(),
+                )
             }
-            EntrySpec::Abort(ours) => (EntryKind::Decide, Decide { operation: which(ours), commit: None }.to_bytes()),
+            EntrySpec::Abort(ours) => {
+                (EntryKind::TransferDecide, Decide { operation: which(ours), commit: None }.to_bytes())
+            }
             EntrySpec::Settle(ours) => {
                 let item = self.outbox.first().copied().filter(|_| ours).unwrap_or(unknown);
                 (EntryKind::Settle, item.to_bytes())

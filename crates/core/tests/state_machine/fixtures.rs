@@ -22,12 +22,12 @@ pub(crate) fn limits() -> Limits {
     Limits {
         max_lanes: 4,
         max_lane_bytes: 1 << 20,
-        max_stamp_ahead_micros: 500,
-        idempotency_life_micros: 3_000,
+        max_revision_ahead_micros: 500,
+        idempotency_ttl_micros: 3_000,
         max_idempotency_records: 3,
         lane_log_slack: 3,
         recent_keys: 6,
-        holding: Limits::default().holding,
+        snapshot_buffer: Limits::default().snapshot_buffer,
     }
 }
 

@@ -19,7 +19,7 @@ use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence::WithSource;
 use scatter_core::command::Outcome;
 use scatter_core::entry::{Entry, EntryClock};
-use scatter_core::group::{Chunk, Correction, Holding, Machine, SnapshotError, SnapshotSink, read};
+use scatter_core::group::{BufferLimits, Chunk, Correction, SnapshotError, SnapshotSink, StateMachine, read};
 use scatter_core::ops::OperationId;
 use scatter_core::ring::KeyRange;
 use scatter_core::store::map::{Fault, MapStore};
@@ -29,7 +29,7 @@ use scatter_core::types::{Slot, TabletId, Version};
 
 struct World {
     store: MapStore,
-    machine: Machine<MapStore>,
+    machine: StateMachine<MapStore>,
     model: Model,
     /// Every entry so far, with its expected outcomes.
     log: Vec<(Entry, Vec<Outcome>)>,
@@ -47,7 +47,7 @@ struct World {
 impl World {
     fn new(range: KeyRange) -> Self {
         let store = MapStore::new();
-        let machine = Machine::create(store.clone(), name(), state(range.clone()), TabletId(1)).unwrap();
+        let machine = StateMachine::create(store.clone(), name(), state(range.clone()), TabletId(1)).unwrap();
         let machine = machine.with_limits(limits());
         store.flush().unwrap();
         let model = Model::new(range.clone());
@@ -65,8 +65,8 @@ impl World {
         }
     }
 
-    fn open(&self) -> Machine<MapStore> {
-        Machine::open(self.store.clone(), GROUP).unwrap().unwrap().with_limits(limits())
+    fn open(&self) -> StateMachine<MapStore> {
+        StateMachine::open(self.store.clone(), GROUP).unwrap().unwrap().with_limits(limits())
     }
 
     /// Builds entries and applies them to the model, so that each entry can depend on the earlier ones.
@@ -80,8 +80,8 @@ impl World {
             };
             let correction = matches!(spec, EntrySpec::Correct).then(|| count(&self.machine));
             let (kind, body) = self.model.build(spec, due, correction);
-            let stamp = Version((START + self.model.applied * 20 + clock).saturating_sub(100));
-            let entry = Entry { kind, clock: EntryClock { stamp, advance_micros: *advance }, body };
+            let revision = Version((START + self.model.applied * 20 + clock).saturating_sub(100));
+            let entry = Entry { kind, clock: EntryClock { revision, advance_micros: *advance }, body };
             let outcomes = self.model.entry(&entry);
             self.log.push((entry.clone(), outcomes));
             self.history.push(self.model.clone());
@@ -125,7 +125,7 @@ impl World {
         let model = &self.history[first + entries.len()];
         assert_eq!(applied.through.0, model.applied);
         assert_eq!(applied.log_time.0, model.log_time);
-        assert_eq!(applied.stamp.0, model.stamp);
+        assert_eq!(applied.revision.0, model.stamp);
         assert_eq!(applied.configuration.is_some(), before.configuration.version.0 != model.configuration);
         self.unflushed.push(model.applied);
     }
@@ -134,7 +134,7 @@ impl World {
         let state = self.machine.state();
         let model = &self.model;
         assert_eq!(
-            (state.applied.0, state.stamp.0, state.forgotten.0, state.log_time.0),
+            (state.applied.0, state.revision.0, state.evicted_revision.0, state.log_time.0),
             (model.applied, model.stamp, model.forgotten, model.log_time)
         );
         assert_eq!(state.configuration.version.0, model.configuration);
@@ -142,9 +142,9 @@ impl World {
         assert_eq!((&state.range, state.range_version.0), (&model.range, model.range_version));
         let transfer = state.pending.as_ref().map(|pending| (pending.operation(), pending.sealed().cloned()));
         assert_eq!(transfer, model.pending.as_ref().map(|transfer| (transfer.operation, transfer.sealed.clone())));
-        let outbox: Vec<OperationId> = state.outbox.iter().map(|obligation| obligation.operation()).collect();
+        let outbox: Vec<OperationId> = state.outbox.iter().map(|item| item.operation()).collect();
         assert_eq!((state.operations.0, outbox), (model.operations, model.outbox.clone()));
-        let counters = (state.counted, state.keys, state.bytes, self.machine.idempotency_records());
+        let counters = (state.has_exact_counts, state.keys, state.bytes, self.machine.idempotency_records());
         assert_eq!(counters, (model.counted, model.key_count, model.byte_count, model.record_count));
         assert!(!model.counted || model.key_count == model.keys.len() as u64);
         assert!(!model.counted || model.record_count == model.records.len() as u64);
@@ -196,7 +196,7 @@ impl World {
     /// Installs a snapshot in another store that holds an older state of the group, and continues with that store.
     fn snapshot(&mut self, max_bytes: usize, restart_every: usize) {
         let store = MapStore::new();
-        let old = Machine::create(store.clone(), name(), state(self.first.clone()), TabletId(1)).unwrap();
+        let old = StateMachine::create(store.clone(), name(), state(self.first.clone()), TabletId(1)).unwrap();
         let mut old = old.with_limits(limits());
         let half = self.log.len() / 2;
         for (index, (entry, _)) in self.log[..half].iter().enumerate() {
@@ -209,8 +209,8 @@ impl World {
         let old_fingerprint = old.full_fingerprint().unwrap();
         // Buffered chunks must be persisted between restarts, or the transfer would never finish.
         let holding = match restart_every {
-            ..5 => Holding { most: 0, least: usize::MAX },
-            _ => Holding { most: max_bytes, least: max_bytes },
+            ..5 => BufferLimits { max_bytes: 0, min_load_bytes: usize::MAX },
+            _ => BufferLimits { max_bytes, min_load_bytes: max_bytes },
         };
         for count in 1.. {
             let chunk = source.chunk(sink.cursor(), max_bytes).unwrap().unwrap();
@@ -218,12 +218,12 @@ impl World {
             assert_corruption_detected(&bytes, count);
             let chunk = Chunk::from_bytes(&bytes).unwrap();
             store.set_fault(Fault::Writes(StoreError::NoSpace));
-            assert!(matches!(sink.add_holding(&chunk, holding), Err(SnapshotError::Store(_))));
+            assert!(matches!(sink.add_buffered(&chunk, holding), Err(SnapshotError::Store(_))));
             store.set_fault(Fault::None);
-            if sink.add_holding(&chunk, holding).unwrap() {
+            if sink.add_buffered(&chunk, holding).unwrap() {
                 break;
             }
-            assert!(matches!(sink.add(&chunk), Err(SnapshotError::Order)));
+            assert!(matches!(sink.add(&chunk), Err(SnapshotError::OutOfOrder)));
             assert_eq!(old.full_fingerprint().unwrap(), old_fingerprint);
             if count % restart_every == 0 {
                 store.flush().unwrap();
@@ -244,7 +244,7 @@ impl World {
         assert_eq!(machine.state(), self.machine.state());
         assert_eq!(machine.full_fingerprint().unwrap(), self.machine.full_fingerprint().unwrap());
         assert!(SnapshotSink::resume(store.clone(), GROUP).unwrap().is_none());
-        assert_eq!(Machine::list(&store).unwrap(), [name()]);
+        assert_eq!(StateMachine::list(&store).unwrap(), [name()]);
         self.store = store;
         self.machine = machine;
         self.flush();
@@ -253,8 +253,8 @@ impl World {
 }
 
 /// Counts a state machine's data, and returns the correction for its counters.
-fn count(machine: &Machine<MapStore>) -> Correction {
-    let mut counting = machine.counting();
+fn count(machine: &StateMachine<MapStore>) -> Correction {
+    let mut counting = machine.start_recount();
     loop {
         if let Some(correction) = counting.advance(3, 1 << 20).unwrap() {
             return correction;
@@ -285,7 +285,7 @@ fn run(range: KeyRange, steps: Vec<Step>) {
         world.check();
     }
     // A replica that applies one entry at a time must reach the same state.
-    let other = Machine::create(MapStore::new(), name(), state(world.first.clone()), TabletId(99)).unwrap();
+    let other = StateMachine::create(MapStore::new(), name(), state(world.first.clone()), TabletId(99)).unwrap();
     let mut other = other.with_limits(limits());
     for (index, (entry, _)) in world.log.iter().enumerate() {
         other.apply(&[(Slot(index as u64 + 2), entry.clone())]).unwrap();

@@ -6,7 +6,7 @@ use scatter_core::codec::Decode;
 use scatter_core::command::{Command, Condition, Operation, Outcome, Write};
 use scatter_core::entry::{Entry, EntryKind};
 use scatter_core::group::{Configuration, Correction, Expiry, Link, Links};
-use scatter_core::ops::{Begin, Decide, OperationId, Prepare, Resolve, Split, Takeover};
+use scatter_core::ops::{Begin, Decide, OperationId, Prepare, RangeTransfer, Resolve, Split};
 use scatter_core::ring::{Key, KeyRange};
 use scatter_core::time::LogTime;
 use scatter_core::types::{ConfigurationVersion, FeatureLevel, RangeVersion, Slot, Version};
@@ -127,19 +127,19 @@ impl Model {
                     self.split(&split);
                 }
             }
-            EntryKind::Begin => {
+            EntryKind::TransferBegin => {
                 let begin = Begin::from_all(body).ok().filter(|begin| begin.range_version.0 == self.range_version);
                 if self.pending.is_none() && begin.is_some() {
                     let operation = OperationId { coordinator: GROUP, slot: Slot(self.applied) };
                     self.pending = Some(PendingTransfer { operation, sealed: None, gainer: None });
                 }
             }
-            EntryKind::Prepare => {
+            EntryKind::TransferPrepare => {
                 if let Ok(prepare) = Prepare::from_all(body) {
                     self.prepare(&prepare);
                 }
             }
-            EntryKind::Decide => {
+            EntryKind::TransferDecide => {
                 let decide = Decide::from_all(body).ok();
                 let ours = self
                     .pending
@@ -151,7 +151,7 @@ impl Model {
                     self.outbox.push(decide.operation);
                 }
             }
-            EntryKind::Resolve => {
+            EntryKind::TransferResolve => {
                 if let Ok(resolve) = Resolve::from_all(body) {
                     self.resolve(&resolve);
                 }
@@ -189,7 +189,7 @@ impl Model {
     }
 
     fn prepare(&mut self, prepare: &Prepare) {
-        let Takeover { moving, range_version, configuration_version, operations, .. } = &prepare.takeover;
+        let RangeTransfer { moving, range_version, configuration_version, operations, .. } = &prepare.transfer;
         let at = if moving.start == self.range.start { &moving.end } else { &moving.start };
         let inside = *at != self.range.start && self.range.contains(at);
         let now = (self.range_version, self.configuration, self.operations);
@@ -198,19 +198,19 @@ impl Model {
         }
         self.operations += 1;
         let (operation, sealed) = (prepare.operation, Some(moving.clone()));
-        self.pending = Some(PendingTransfer { operation, sealed, gainer: Some(prepare.gainer.clone()) });
+        self.pending = Some(PendingTransfer { operation, sealed, gainer: Some(prepare.target.clone()) });
     }
 
     fn resolve(&mut self, resolve: &Resolve) {
         self.operations += 1;
         let transfer =
             self.pending.take_if(|transfer| transfer.gainer.is_some() && transfer.operation == resolve.operation);
-        let Some(PendingTransfer { sealed: Some(moving), gainer: Some(gainer), .. }) = transfer else { return };
+        let Some(PendingTransfer { sealed: Some(moving), gainer: Some(target), .. }) = transfer else { return };
         if resolve.committed.is_none() {
             return;
         }
         let is_successor = moving.end == self.range.end;
-        let (mut range, mut wider) = (self.range.clone(), gainer.range.clone());
+        let (mut range, mut wider) = (self.range.clone(), target.range.clone());
         if is_successor {
             range.end = moving.start.clone();
             wider.start = moving.start;
@@ -219,8 +219,8 @@ impl Model {
             wider.end = moving.end;
         }
         self.record_count = self.record_count.wrapping_sub(half(self.record_count));
-        self.narrow(range, self.range_version.max(gainer.range_version.0) + 1);
-        let wider = Link { range: wider, range_version: RangeVersion(self.range_version), ..gainer };
+        self.narrow(range, self.range_version.max(target.range_version.0) + 1);
+        let wider = Link { range: wider, range_version: RangeVersion(self.range_version), ..target };
         let (before, after) = (wider.range.end == self.range.start, wider.range.start == self.range.end);
         let sides = [(false, before, &mut self.links.predecessor), (true, after, &mut self.links.successor)];
         for (successor, adjacent, side) in sides {
@@ -281,7 +281,7 @@ impl Model {
     pub(crate) fn entry(&mut self, entry: &Entry) -> Vec<Outcome> {
         self.applied += 1;
         self.log_time += entry.clock.advance_micros;
-        self.clock = entry.clock.stamp.0;
+        self.clock = entry.clock.revision.0;
         match entry.kind {
             EntryKind::Noop => {}
             EntryKind::Correct => {
@@ -307,10 +307,10 @@ impl Model {
             }
             EntryKind::Links
             | EntryKind::Split
-            | EntryKind::Begin
-            | EntryKind::Prepare
-            | EntryKind::Decide
-            | EntryKind::Resolve
+            | EntryKind::TransferBegin
+            | EntryKind::TransferPrepare
+            | EntryKind::TransferDecide
+            | EntryKind::TransferResolve
             | EntryKind::Settle
             | EntryKind::Recover => self.operate_group(entry),
             EntryKind::Expire => {
@@ -362,24 +362,24 @@ impl Model {
         if let Some(lane) = command.lane {
             let current = self.stamp.max(self.clock);
             let acceptable = Version(current.max(self.forgotten + 1));
-            match self.lanes.get(&(lane.session.0 as u8)) {
+            match self.lanes.get(&(lane.client_id.0 as u8)) {
                 Some((sequence, _, outcome)) if *sequence == lane.sequence => return outcome.clone(),
                 Some((sequence, ..)) if *sequence > lane.sequence => return Outcome::Unknown,
-                None if lane.stamp.0 <= self.forgotten => return Outcome::Forgotten { stamp: acceptable },
-                Some(_) if self.level >= FeatureLevel::CORRECTED.0 && lane.stamp.0 <= self.forgotten => {
+                None if lane.revision.0 <= self.forgotten => return Outcome::Forgotten { stamp: acceptable },
+                Some(_) if self.level >= FeatureLevel::APPLY_FIXES.0 && lane.revision.0 <= self.forgotten => {
                     return Outcome::Forgotten { stamp: acceptable };
                 }
                 _ => {}
             }
-            if lane.stamp.0 > current + limits().max_stamp_ahead_micros {
+            if lane.revision.0 > current + limits().max_revision_ahead_micros {
                 return Outcome::StampAhead { stamp: acceptable };
             }
-            self.stamp = self.stamp.max(lane.stamp.0);
+            self.stamp = self.stamp.max(lane.revision.0);
         }
         let version = self.version();
         let outcome = self.once(&command, version);
         if let Some(lane) = command.lane {
-            self.lanes.insert(lane.session.0 as u8, (lane.sequence, self.stamp, outcome.clone()));
+            self.lanes.insert(lane.client_id.0 as u8, (lane.sequence, self.stamp, outcome.clone()));
             if self.lanes.len() > limits().max_lanes {
                 let (session, stamp) =
                     self.lanes.iter().map(|(session, lane)| (*session, lane.1)).min_by_key(|lane| lane.1).unwrap();
@@ -398,7 +398,7 @@ impl Model {
             return if *digest == idempotency.digest { outcome.clone() } else { Outcome::IdempotencyMismatch };
         }
         let outcome = self.operate(&command.operation, version);
-        let deadline = LogTime(self.log_time + limits().idempotency_life_micros);
+        let deadline = LogTime(self.log_time + limits().idempotency_ttl_micros);
         self.records.insert(name, (version, deadline, idempotency.digest, outcome.clone()));
         self.record_count = self.record_count.wrapping_add(1);
         let sealed = self.pending.as_ref().is_some_and(|transfer| transfer.sealed.is_some());

@@ -93,7 +93,7 @@ impl<'a> AdminOps<'a> {
     /// Runs one admin operation. Returns true if it succeeded.
     fn run(&self, kind: &'static str, path: &str, group: &Group, body: &str) -> bool {
         let began = Instant::now();
-        let (outcome, detail) = match self.operator.send_order(&group.id, path, body) {
+        let (outcome, detail) = match self.operator.send_operation(&group.id, path, body) {
             Ok(reply) => (outcome(&reply), format!("{} {}", reply.status, reply.text())),
             Err(failed) => ("unheard", format!("{failed:?}")),
         };

@@ -2,7 +2,7 @@
 
 use crate::histories::{Histories, Turn};
 use crate::timeline::{Kind, Outcome, Timeline};
-use scatter_e2e::http::{Connection, Failed, Reply, Request};
+use scatter_e2e::http::{Connection, Reply, Request, RequestError};
 use scatter_sim::history::{
     Change, End, Guard, KeyIndex, Operation, Request as HistoryRequest, Response, ValueId, VersionNumber,
 };
@@ -216,8 +216,8 @@ impl<'a> Client<'a> {
         let result = self.send(method, key, condition.as_deref().as_slice(), &body);
         let end = match result {
             Ok(reply) => self.outcome(key, change, &reply),
-            Err(Failed::NotSent(_)) => End::NotApplied,
-            Err(Failed::Lost(_)) => End::Unknown,
+            Err(RequestError::NotSent(_)) => End::NotApplied,
+            Err(RequestError::Lost(_)) => End::Unknown,
         };
         let outcome = match end {
             End::Answered(..) => Outcome::Success,
@@ -261,12 +261,12 @@ impl<'a> Client<'a> {
         format!("/v1/kv/{}-{key}", self.shared.prefix)
     }
 
-    fn send(&mut self, method: &str, key: KeyIndex, headers: &[&str], body: &[u8]) -> Result<Reply, Failed> {
+    fn send(&mut self, method: &str, key: KeyIndex, headers: &[&str], body: &[u8]) -> Result<Reply, RequestError> {
         let timeout = format!("Request-Timeout: {}ms", self.timeout.as_millis());
         let headers: Vec<&str> = headers.iter().copied().chain([timeout.as_str()]).collect();
         let path = self.path(key);
         let request = Request::new(method, &path).with_headers(&headers).with_body(body);
-        self.connection.ask(Request { limit: self.timeout + GRACE, ..request })
+        self.connection.call(Request { timeout: self.timeout + GRACE, ..request })
     }
 }
 

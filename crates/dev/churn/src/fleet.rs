@@ -92,7 +92,7 @@ impl<'a> Fleet<'a> {
         let settings: Vec<(&str, &str)> = settings.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
         let mut cluster = Cluster::prepare(options.group_size, &settings);
         // Keep data and logs until the run is known to have passed.
-        cluster.keep_folder(true);
+        cluster.keep_dir(true);
         for _ in options.group_size..options.nodes {
             cluster.push_node(&settings);
         }
@@ -208,7 +208,7 @@ impl<'a> Fleet<'a> {
     /// Polls new nodes for their IDs and readiness.
     fn poll_new_nodes(&mut self) {
         for (node, state) in self.cluster.nodes.iter().zip(&mut self.states).filter(|(_, state)| !state.ready) {
-            let ask = |path| Request { limit: PROBE_TIMEOUT, ..Request::new("GET", path) }.ask(node.http).ok();
+            let ask = |path| Request { timeout: PROBE_TIMEOUT, ..Request::new("GET", path) }.call(node.http).ok();
             if state.id.is_none() {
                 let status = ask("/v1/status").map(|reply| reply.json()).unwrap_or_default();
                 if let Some(id) = status["node"]["id"].as_str() {
@@ -301,15 +301,15 @@ impl<'a> Fleet<'a> {
             && let Some(oldest) = self.dead.pop_front()
         {
             // A leftover log is harmless.
-            let _ = std::fs::remove_file(self.cluster.folder().join(format!("{}.log", oldest.name)));
+            let _ = std::fs::remove_file(self.cluster.dir().join(format!("{}.log", oldest.name)));
         }
     }
 }
 
 /// Returns the exit status and the end of the log, or `None` if the process is still running.
 fn exit_report(member: &mut Member) -> Option<String> {
-    let status = member.process().ended()?;
-    let log = member.said();
+    let status = member.process().exit_status()?;
+    let log = member.output();
     let last = String::from_utf8_lossy(&log.as_bytes()[log.len().saturating_sub(LOG_TAIL_BYTES)..]).into_owned();
     Some(format!("{} exited unexpectedly: {status}; its log ends with:\n{last}", member.name))
 }

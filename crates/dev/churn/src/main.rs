@@ -95,7 +95,7 @@ fn run(options: &Options) -> Result<bool, Error> {
     if let Some(problem) = options.problem() {
         return Err(Error::Options(problem));
     }
-    scatter_e2e::programs::take_from(programs(options)?);
+    scatter_e2e::programs::set_dir(programs(options)?);
     let at = |path: &Path| {
         let path = path.to_owned();
         move |error| Error::Io { path, error }
@@ -105,18 +105,14 @@ fn run(options: &Options) -> Result<bool, Error> {
     let events = Events::create(&path).map_err(at(&path))?;
     let mut random = Random::new(options.seed);
     let mut fleet = Fleet::start(options, &events, random.fork());
-    events.show(&format!(
-        "{} nodes are ready; their data and logs: {}",
-        options.nodes,
-        fleet.cluster.folder().display()
-    ));
+    events.show(&format!("{} nodes are ready; their data and logs: {}", options.nodes, fleet.cluster.dir().display()));
     if options.member_reads && options.group_size > 1 {
         events.show("waiting until followers serve reads");
         member_reads::wait_until_served(&fleet.cluster);
     }
     let results = churn(options, &events, &mut fleet, &mut random);
     let failures = results.failures();
-    fleet.cluster.keep_folder(options.keep || !failures.is_empty());
+    fleet.cluster.keep_dir(options.keep || !failures.is_empty());
 
     let write = |name: &str, text: String| {
         let path = options.out.join(name);
@@ -134,7 +130,7 @@ fn run(options: &Options) -> Result<bool, Error> {
         text.push_str(&format!("FAILED: {failure}\n"));
     }
     if !failures.is_empty() {
-        text.push_str(&format!("data and logs of the processes: {}\n", fleet.cluster.folder().display()));
+        text.push_str(&format!("data and logs of the processes: {}\n", fleet.cluster.dir().display()));
     }
     // Ignore a closed stdout, because the results are also in the output files.
     let _ = write!(io::stdout(), "{text}");

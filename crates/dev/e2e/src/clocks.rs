@@ -83,14 +83,14 @@ impl Shim {
         if built.is_ok_and(|status| status.success()) {
             return Some(Self { library });
         }
-        crate::not_run(test, "the clock shim needs a C compiler");
+        crate::skip(test, "the clock shim needs a C compiler");
         None
     }
 
     /// Shifts the member's wall clock. Takes effect at the next start.
     pub fn shift_wall(&self, member: &mut Member, seconds: i64) {
-        member.set_variable("LD_PRELOAD", &self.library.display().to_string());
-        member.set_variable("WALL_SHIFT", &seconds.to_string());
+        member.set_env("LD_PRELOAD", &self.library.display().to_string());
+        member.set_env("WALL_SHIFT", &seconds.to_string());
     }
 
     /// Sets all of the member's clocks forward by `ahead` and returns their handle. Takes effect at the next start.
@@ -98,10 +98,10 @@ impl Shim {
     /// # Panics
     /// If the control file cannot be created.
     #[must_use]
-    pub fn take_clocks(&self, member: &mut Member, ahead: Duration) -> Clocks {
+    pub fn control_clocks(&self, member: &mut Member, ahead: Duration) -> Clocks {
         let path = self.library.with_file_name(format!("{}.behind", member.name));
-        member.set_variable("LD_PRELOAD", &self.library.display().to_string());
-        member.set_variable("CLOCKS_BEHIND", &path.display().to_string());
+        member.set_env("LD_PRELOAD", &self.library.display().to_string());
+        member.set_env("CLOCKS_BEHIND", &path.display().to_string());
         let clocks = Clocks { control: File::create(path).expect("a file"), behind: -nanos(ahead), paused_at: None };
         clocks.write_control(false);
         clocks
@@ -130,14 +130,14 @@ impl Clocks {
     ///
     /// # Panics
     /// If the clocks are not paused.
-    pub fn go_on(&mut self, process: &Process) {
+    pub fn resume(&mut self, process: &Process) {
         self.behind += nanos(self.paused_at.take().expect("the clocks are paused").elapsed());
         self.write_control(true);
-        process.go_on();
+        process.resume();
     }
 
     /// Lets the process receive peer messages again.
-    pub fn hear(&self) {
+    pub fn unblock_peers(&self) {
         self.write_control(false);
     }
 

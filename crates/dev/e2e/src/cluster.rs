@@ -1,6 +1,6 @@
 //! A cluster of real processes that keeps its data in a temporary directory.
 
-use crate::http::{self, Failed, Reply, Request};
+use crate::http::{self, Reply, Request, RequestError};
 use crate::ports::{self, Port};
 use crate::process::Process;
 use crate::{programs, wait};
@@ -15,7 +15,7 @@ use tempfile::TempDir;
 const NODE_SETTINGS: [(&str, &str); 2] = [("storage.segment_bytes", "4194304"), ("storage.cache_bytes", "8388608")];
 
 /// Settings that disable all policies, so that only admin operations change the groups.
-pub const BY_HAND: [(&str, &str); 8] = [
+pub const NO_POLICIES: [(&str, &str); 8] = [
     ("policy.resilience", "false"),
     ("policy.zones", "false"),
     ("policy.split", "false"),
@@ -27,7 +27,7 @@ pub const BY_HAND: [(&str, &str); 8] = [
 ];
 
 /// Settings that enable only the resilience policy, which replaces failed replicas, grows groups and drains nodes.
-pub const REPAIRS: [(&str, &str); 9] = [
+pub const RESILIENCE_ONLY: [(&str, &str); 9] = [
     // Long enough for a test to restart a node, and short enough that groups are evaluated every two seconds.
     ("policy.replace_dead_after_ms", "8000"),
     ("policy.resilience", "true"),
@@ -64,7 +64,7 @@ pub struct Member {
 
 impl Member {
     fn new(program: &'static str, name: &str, dir: &Path) -> Self {
-        let ports = [ports::take(), ports::take()];
+        let ports = [ports::reserve(), ports::reserve()];
         let mut member = Self {
             name: name.to_owned(),
             http: ports[0].address,
@@ -78,7 +78,7 @@ impl Member {
             _ports: ports,
         };
         // Reset the credentials, because an earlier cluster in this process may have used the same address.
-        http::prove(member.http, http::Proof::default());
+        http::set_default_credentials(member.http, http::Credentials::default());
         member.set("http.listen", &member.http.to_string());
         member
     }
@@ -95,12 +95,12 @@ impl Member {
     }
 
     /// Replaces the executable. Takes effect at the next start.
-    pub fn run_as(&mut self, program: PathBuf) {
+    pub fn set_executable(&mut self, program: PathBuf) {
         self.program = program;
     }
 
     /// Sets an environment variable. Takes effect at the next start.
-    pub fn set_variable(&mut self, name: &str, value: &str) {
+    pub fn set_env(&mut self, name: &str, value: &str) {
         self.environment.retain(|(known, _)| known != name);
         self.environment.push((name.to_owned(), value.to_owned()));
     }
@@ -129,7 +129,7 @@ impl Member {
     ///
     /// # Panics
     /// If the server is already running.
-    pub fn start_with_errors(&mut self, stderr: Stdio) {
+    pub fn start_with_stderr(&mut self, stderr: Stdio) {
         assert!(self.process.is_none(), "{} is already running", self.name);
         self.process = Some(Process::start_with(&self.name, self.command(), &self.log, stderr));
     }
@@ -180,13 +180,13 @@ impl Member {
 
     /// Returns the server's output since its first start.
     #[must_use]
-    pub fn said(&self) -> String {
+    pub fn output(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
     /// Waits until the log contains `text`. Lines can appear late, because a background thread writes the log.
-    pub fn wait_said(&self, text: &str) {
-        wait::until_true(&format!("{} logs \"{text}\"", self.name), || self.said().contains(text));
+    pub fn wait_for_log(&self, text: &str) {
+        wait::until_true(&format!("{} logs \"{text}\"", self.name), || self.output().contains(text));
     }
 
     /// Waits until `/readyz` returns 200.
@@ -196,8 +196,8 @@ impl Member {
     pub fn wait_ready(&mut self) {
         let description = format!("{} is ready", self.name);
         wait::until_true(&description, || {
-            if let Some(status) = self.process().ended() {
-                panic!("{} exited unexpectedly: {status}\n{}", self.name, last_lines(&self.said()));
+            if let Some(status) = self.process().exit_status() {
+                panic!("{} exited unexpectedly: {status}\n{}", self.name, last_lines(&self.output()));
             }
             http::get(self.http, "/readyz").is_ok_and(|reply| reply.status == 200)
         });
@@ -213,8 +213,8 @@ impl Member {
     /// Returns the node's `/v1/status`, or `None` if the request fails.
     #[must_use]
     pub fn try_status(&self) -> Option<Value> {
-        let reply = Request { limit: std::time::Duration::from_secs(2), ..Request::new("GET", "/v1/status") };
-        reply.ask(self.http).ok().filter(|reply| reply.status == 200).map(|reply| reply.json())
+        let reply = Request { timeout: std::time::Duration::from_secs(2), ..Request::new("GET", "/v1/status") };
+        reply.call(self.http).ok().filter(|reply| reply.status == 200).map(|reply| reply.json())
     }
 
     /// Returns the node's ID.
@@ -311,12 +311,12 @@ impl Cluster {
 
     /// Returns the directory that holds all data and logs.
     #[must_use]
-    pub fn folder(&self) -> &Path {
+    pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
     /// Sets whether the directory is kept for inspection after the cluster is dropped.
-    pub fn keep_folder(&mut self, keep: bool) {
+    pub fn keep_dir(&mut self, keep: bool) {
         self.dir.disable_cleanup(keep);
     }
 
@@ -419,18 +419,18 @@ fn peers(nodes: &[Member]) -> String {
 }
 
 /// Writes a key, retrying until the write is acknowledged.
-pub fn put_patiently(to: SocketAddr, key: &str, value: &[u8]) -> Reply {
+pub fn put_with_retries(to: SocketAddr, key: &str, value: &[u8]) -> Reply {
     wait::until(&format!("a write of {key} through {to}"), || {
         http::put(to, key, value).ok().filter(|reply| matches!(reply.status, 200 | 201))
     })
 }
 
 /// Reads a key, retrying until the read succeeds. Returns `None` if the key does not exist.
-pub fn get_patiently(from: SocketAddr, key: &str) -> Option<Vec<u8>> {
+pub fn get_with_retries(from: SocketAddr, key: &str) -> Option<Vec<u8>> {
     wait::until(&format!("a read of {key} through {from}"), || match http::get(from, &format!("/v1/kv/{key}")) {
         Ok(reply) if reply.status == 200 => Some(Some(reply.body)),
         Ok(reply) if reply.status == 404 => Some(None),
-        Ok(_) | Err(Failed::NotSent(_) | Failed::Lost(_)) => None,
+        Ok(_) | Err(RequestError::NotSent(_) | RequestError::Lost(_)) => None,
     })
 }
 
@@ -453,7 +453,7 @@ impl Drop for Cluster {
         if std::thread::panicking() {
             let mut report = String::new();
             for member in self.nodes.iter().chain(&self.gateway).chain(&self.admin) {
-                let _ = writeln!(report, "--- {} at {}\n{}", member.name, member.http, last_lines(&member.said()));
+                let _ = writeln!(report, "--- {} at {}\n{}", member.name, member.http, last_lines(&member.output()));
             }
             eprintln!("{report}");
         }

@@ -8,17 +8,17 @@ use std::time::Duration;
 
 /// The TLS configuration and token of a request. The default is plain HTTP without a token.
 #[derive(Clone, Default, Debug)]
-pub struct Proof {
+pub struct Credentials {
     /// TLS configuration, or `None` for plain HTTP.
     pub tls: Option<Arc<rustls::ClientConfig>>,
     /// The complete `Authorization` header line.
     pub header: Option<String>,
 }
 
-static DEFAULT_CREDENTIALS: Mutex<BTreeMap<SocketAddr, Proof>> = Mutex::new(BTreeMap::new());
+static DEFAULT_CREDENTIALS: Mutex<BTreeMap<SocketAddr, Credentials>> = Mutex::new(BTreeMap::new());
 
 /// Sets the default credentials for requests to an address.
-pub fn prove(to: SocketAddr, proof: Proof) {
+pub fn set_default_credentials(to: SocketAddr, proof: Credentials) {
     DEFAULT_CREDENTIALS.lock().unwrap_or_else(PoisonError::into_inner).insert(to, proof);
 }
 
@@ -59,7 +59,7 @@ pub struct Reply {
 
 /// The reason why a request got no response.
 #[derive(Debug)]
-pub enum Failed {
+pub enum RequestError {
     /// The connection failed before anything was sent.
     NotSent(io::Error),
     /// The connection failed or timed out, and the server may have received the request.
@@ -118,7 +118,7 @@ impl Reply {
 
 /// A sent request whose response has not been read yet.
 #[derive(Debug)]
-pub struct Sent {
+pub struct PendingReply {
     stream: Stream,
     write_error: Option<io::Error>,
 }
@@ -135,16 +135,16 @@ pub struct Request<'a> {
     /// The body.
     pub body: &'a [u8],
     /// Timeout for each read from and write to the socket.
-    pub limit: Duration,
+    pub timeout: Duration,
     /// Credentials that override the default for the server's address.
-    pub proof: Option<&'a Proof>,
+    pub credentials: Option<&'a Credentials>,
 }
 
 impl<'a> Request<'a> {
     /// Creates a request without a body.
     #[must_use]
     pub fn new(method: &'a str, path: &'a str) -> Self {
-        Self { method, path, headers: &[], body: &[], limit: Duration::from_secs(30), proof: None }
+        Self { method, path, headers: &[], body: &[], timeout: Duration::from_secs(30), credentials: None }
     }
 
     /// Sets the body.
@@ -161,37 +161,38 @@ impl<'a> Request<'a> {
 
     /// Sets the credentials.
     #[must_use]
-    pub fn with_proof(self, proof: &'a Proof) -> Self {
-        Self { proof: Some(proof), ..self }
+    pub fn with_credentials(self, proof: &'a Credentials) -> Self {
+        Self { credentials: Some(proof), ..self }
     }
 
-    fn proof(&self, to: SocketAddr) -> Proof {
-        self.proof
+    fn credentials(&self, to: SocketAddr) -> Credentials {
+        self.credentials
             .cloned()
             .or_else(|| DEFAULT_CREDENTIALS.lock().unwrap_or_else(PoisonError::into_inner).get(&to).cloned())
             .unwrap_or_default()
     }
 
     /// Sends the request on a new connection without waiting for the response.
-    pub fn send(self, to: SocketAddr) -> Result<Sent, Failed> {
-        let mut stream = self.connect(to).map_err(Failed::NotSent)?;
+    pub fn send(self, to: SocketAddr) -> Result<PendingReply, RequestError> {
+        let mut stream = self.connect(to).map_err(RequestError::NotSent)?;
         let bytes = self.bytes(to, "close");
         // A write error is not fatal: the server may reject the request before it has read the whole body.
         let write_error = stream.write_all(&bytes).err();
-        Ok(Sent { stream, write_error })
+        Ok(PendingReply { stream, write_error })
     }
 
     fn connect(&self, to: SocketAddr) -> io::Result<Stream> {
         let socket = TcpStream::connect_timeout(&to, Duration::from_secs(5))?;
         socket.set_nodelay(true)?;
         self.set_timeouts(&socket)?;
-        let tls = self.proof(to).tls.map(|config| rustls::ClientConnection::new(config, to.ip().into()).map(Box::new));
+        let tls =
+            self.credentials(to).tls.map(|config| rustls::ClientConnection::new(config, to.ip().into()).map(Box::new));
         Ok(Stream { socket, tls: tls.transpose().map_err(io::Error::other)? })
     }
 
     fn set_timeouts(&self, stream: &TcpStream) -> io::Result<()> {
-        stream.set_read_timeout(Some(self.limit))?;
-        stream.set_write_timeout(Some(self.limit))
+        stream.set_read_timeout(Some(self.timeout))?;
+        stream.set_write_timeout(Some(self.timeout))
     }
 
     fn bytes(&self, to: SocketAddr, connection: &str) -> Vec<u8> {
@@ -201,7 +202,7 @@ impl<'a> Request<'a> {
             self.path,
             self.body.len()
         );
-        for header in self.headers.iter().copied().chain(self.proof(to).header.as_deref()) {
+        for header in self.headers.iter().copied().chain(self.credentials(to).header.as_deref()) {
             head.push_str(header);
             head.push_str("\r\n");
         }
@@ -212,12 +213,12 @@ impl<'a> Request<'a> {
     }
 
     /// Sends the request on a new connection and waits for the response.
-    pub fn ask(self, to: SocketAddr) -> Result<Reply, Failed> {
+    pub fn call(self, to: SocketAddr) -> Result<Reply, RequestError> {
         self.send(to)?.reply()
     }
 }
 
-impl Sent {
+impl PendingReply {
     /// Reads a streaming response until it contains `expected`, and returns the text read.
     ///
     /// # Panics
@@ -233,12 +234,12 @@ impl Sent {
     }
 
     /// Waits for the reply.
-    pub fn reply(mut self) -> Result<Reply, Failed> {
+    pub fn reply(mut self) -> Result<Reply, RequestError> {
         let mut bytes = Vec::new();
         let read = self.stream.read_to_end(&mut bytes);
         Reply::parse(&bytes).ok_or_else(|| {
             let error = read.err().or(self.write_error).unwrap_or_else(|| io::ErrorKind::UnexpectedEof.into());
-            Failed::Lost(error)
+            RequestError::Lost(error)
         })
     }
 }
@@ -258,21 +259,21 @@ impl Connection {
     }
 
     /// Sends a request and waits for the reply.
-    pub fn ask(&mut self, request: Request<'_>) -> Result<Reply, Failed> {
+    pub fn call(&mut self, request: Request<'_>) -> Result<Reply, RequestError> {
         let mut stream = match self.stream.take() {
             Some(stream) => {
-                request.set_timeouts(&stream.socket).map_err(Failed::NotSent)?;
+                request.set_timeouts(&stream.socket).map_err(RequestError::NotSent)?;
                 stream
             }
-            None => request.connect(self.to).map_err(Failed::NotSent)?,
+            None => request.connect(self.to).map_err(RequestError::NotSent)?,
         };
         // Bytes written before an error may have reached the server.
-        stream.write_all(&request.bytes(self.to, "keep-alive")).map_err(Failed::Lost)?;
+        stream.write_all(&request.bytes(self.to, "keep-alive")).map_err(RequestError::Lost)?;
         let (mut bytes, mut buffer) = (Vec::new(), [0; 4096]);
         loop {
-            let count = stream.read(&mut buffer).map_err(Failed::Lost)?;
+            let count = stream.read(&mut buffer).map_err(RequestError::Lost)?;
             if count == 0 {
-                return Err(Failed::Lost(io::ErrorKind::UnexpectedEof.into()));
+                return Err(RequestError::Lost(io::ErrorKind::UnexpectedEof.into()));
             }
             bytes.extend_from_slice(&buffer[..count]);
             if let Some(reply) = Reply::parse(&bytes) {
@@ -286,22 +287,22 @@ impl Connection {
 }
 
 /// Sends a GET request for `path`.
-pub fn get(from: SocketAddr, path: &str) -> Result<Reply, Failed> {
-    Request::new("GET", path).ask(from)
+pub fn get(from: SocketAddr, path: &str) -> Result<Reply, RequestError> {
+    Request::new("GET", path).call(from)
 }
 
 /// Writes a key.
-pub fn put(to: SocketAddr, key: &str, value: &[u8]) -> Result<Reply, Failed> {
-    Request::new("PUT", &format!("/v1/kv/{key}")).with_body(value).ask(to)
+pub fn put(to: SocketAddr, key: &str, value: &[u8]) -> Result<Reply, RequestError> {
+    Request::new("PUT", &format!("/v1/kv/{key}")).with_body(value).call(to)
 }
 
 /// Deletes a key.
 ///
 /// # Errors
 /// If no response arrives.
-pub fn delete(to: SocketAddr, key: &str) -> Result<Reply, Failed> {
+pub fn delete(to: SocketAddr, key: &str) -> Result<Reply, RequestError> {
     let path = format!("/v1/kv/{key}");
-    Request::new("DELETE", &path).ask(to)
+    Request::new("DELETE", &path).call(to)
 }
 
 /// Returns the integer value of a metric series. `name` includes the labels, if there are any.

@@ -20,7 +20,7 @@ pub mod workload;
 ///
 /// # Panics
 /// If `SCATTER_RUN_ALL` is set. CI sets it so that no test is skipped unnoticed.
-pub fn not_run(test: &str, reason: &str) {
+pub fn skip(test: &str, reason: &str) {
     eprintln!("{test}: not run, because {reason}");
     assert!(std::env::var_os("SCATTER_RUN_ALL").is_none(), "{test} must not be skipped: SCATTER_RUN_ALL is set");
 }

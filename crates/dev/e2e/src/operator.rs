@@ -1,6 +1,6 @@
 //! A client of the admin API: inspects the ring and runs admin operations.
 
-use crate::http::{self, Failed, Reply, Request};
+use crate::http::{self, Reply, Request, RequestError};
 use crate::wait;
 use serde_json::Value;
 use std::net::SocketAddr;
@@ -42,8 +42,8 @@ impl Operator {
 
     /// Returns `/v1/ring`, or `None` if the request fails or times out.
     #[must_use]
-    pub fn try_ring(&self, limit: Duration) -> Option<Value> {
-        let reply = Request { limit, ..Request::new("GET", "/v1/ring") }.ask(self.admin).ok()?;
+    pub fn try_ring(&self, timeout: Duration) -> Option<Value> {
+        let reply = Request { timeout, ..Request::new("GET", "/v1/ring") }.call(self.admin).ok()?;
         (reply.status == 200).then(|| reply.json())
     }
 
@@ -78,7 +78,7 @@ impl Operator {
             if ring != last {
                 last = ring;
             }
-            assert!(started.elapsed() < wait::LIMIT, "the ring did not settle: {last:#}");
+            assert!(started.elapsed() < wait::TIMEOUT, "the ring did not settle: {last:#}");
             std::thread::sleep(Duration::from_millis(50));
         }
     }
@@ -89,7 +89,7 @@ impl Operator {
         let mut groups = self.settled();
         let started = std::time::Instant::now();
         while groups.len() != count {
-            assert!(started.elapsed() < wait::LIMIT, "expected {count} groups: {groups:?}");
+            assert!(started.elapsed() < wait::TIMEOUT, "expected {count} groups: {groups:?}");
             groups = self.settled();
         }
         groups
@@ -97,7 +97,7 @@ impl Operator {
 
     /// Waits until there are `count` groups and each has a leader. Returns the group IDs.
     #[must_use]
-    pub fn led(&self, count: usize) -> Vec<String> {
+    pub fn wait_for_leaders(&self, count: usize) -> Vec<String> {
         wait::until(&format!("{count} groups have leaders"), || {
             let groups = self.groups();
             let led = groups.len() == count && groups.iter().all(|group| !group.leader.is_empty());
@@ -106,9 +106,10 @@ impl Operator {
     }
 
     /// Requests an admin operation on a group. Returns the response or the connection error.
-    pub fn send_order(&self, group: &str, operation: &str, body: &str) -> Result<Reply, Failed> {
+    pub fn send_operation(&self, group: &str, operation: &str, body: &str) -> Result<Reply, RequestError> {
         let path = format!("/v1/groups/{group}/{operation}");
-        Request { limit: OPERATION_TIMEOUT, ..Request::new("POST", &path).with_body(body.as_bytes()) }.ask(self.admin)
+        Request { timeout: OPERATION_TIMEOUT, ..Request::new("POST", &path).with_body(body.as_bytes()) }
+            .call(self.admin)
     }
 
     /// Requests an admin operation on a group once. Returns the response regardless of its status.
@@ -116,8 +117,8 @@ impl Operator {
     /// # Panics
     /// If no response arrives.
     #[must_use]
-    pub fn try_order(&self, group: &str, operation: &str, body: &str) -> Reply {
-        self.send_order(group, operation, body)
+    pub fn try_operation(&self, group: &str, operation: &str, body: &str) -> Reply {
+        self.send_operation(group, operation, body)
             .unwrap_or_else(|error| panic!("{operation} of {group} with {body}: {error:?}"))
     }
 
@@ -126,9 +127,9 @@ impl Operator {
     ///
     /// # Panics
     /// If the operation fails with another status, or a 503 is not marked as retryable and not applied.
-    pub fn order(&self, group: &str, operation: &str, body: &str) -> Value {
+    pub fn run_operation(&self, group: &str, operation: &str, body: &str) -> Value {
         wait::until(&format!("{operation} of {group}"), || {
-            let reply = self.try_order(group, operation, body);
+            let reply = self.try_operation(group, operation, body);
             if reply.status == 503 {
                 let problem = reply.json();
                 assert_eq!(problem["retryable"], true, "{operation} of {group} with {body}: {problem}");
@@ -162,9 +163,9 @@ impl Operator {
     /// # Panics
     /// If no response arrives.
     #[must_use]
-    pub fn order_node(&self, node: &str, operation: &str) -> Reply {
+    pub fn try_node_operation(&self, node: &str, operation: &str) -> Reply {
         let path = format!("/v1/nodes/{node}/{operation}");
-        let reply = Request { limit: OPERATION_TIMEOUT, ..Request::new("POST", &path) }.ask(self.admin);
+        let reply = Request { timeout: OPERATION_TIMEOUT, ..Request::new("POST", &path) }.call(self.admin);
         reply.unwrap_or_else(|error| panic!("{operation} of node {node}: {error:?}"))
     }
 

@@ -23,7 +23,7 @@ pub struct Port {
 /// # Panics
 /// If no port is free or a lock file cannot be created.
 #[must_use]
-pub fn take() -> Port {
+pub fn reserve() -> Port {
     let dir = std::env::temp_dir().join("scatter-e2e-ports");
     std::fs::create_dir_all(&dir).expect("a directory for lock files");
     let count = RANGE.end - RANGE.start;

@@ -49,13 +49,13 @@ impl Process {
     }
 
     /// Returns the exit status, or `None` if the process is still running.
-    pub fn ended(&mut self) -> Option<ExitStatus> {
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().expect("a child of this process")
     }
 
     /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) {
-        if self.ended().is_none() {
+        if self.exit_status().is_none() {
             self.signal(libc::SIGKILL);
             let status = self.child.wait().expect("a child of this process");
             assert_eq!(status.signal(), Some(libc::SIGKILL), "{} exited unexpectedly: {status}", self.name);
@@ -68,7 +68,7 @@ impl Process {
     }
 
     /// Resumes the process with SIGCONT.
-    pub fn go_on(&self) {
+    pub fn resume(&self) {
         self.signal(libc::SIGCONT);
     }
 
@@ -80,12 +80,12 @@ impl Process {
     /// Waits for the process to exit.
     pub fn wait(&mut self) -> ExitStatus {
         let description = format!("{} exits", self.name);
-        wait::until(&description, || self.ended())
+        wait::until(&description, || self.exit_status())
     }
 
     /// Returns the process's output so far.
     #[must_use]
-    pub fn said(&self) -> String {
+    pub fn output(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 

@@ -14,7 +14,7 @@ const PACKAGES: [&str; 4] = ["scatter-node", "scatter-gateway", "scatter-admin",
 static PROGRAM_DIR: OnceLock<PathBuf> = OnceLock::new();
 
 /// Overrides the directory of the executables. Returns false, without effect, if a directory was already chosen.
-pub fn take_from(dir: PathBuf) -> bool {
+pub fn set_dir(dir: PathBuf) -> bool {
     PROGRAM_DIR.set(dir).is_ok()
 }
 

@@ -1,7 +1,7 @@
 //! Certificates and tokens for a test cluster, like those that `scatterctl dev --secure` creates.
 
 use crate::cluster::{Cluster, Member};
-use crate::http::{self, Proof};
+use crate::http::{self, Credentials};
 use scatter_auth::{starter, token};
 use scatter_tls::issue::{self, Authority};
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use std::sync::Arc;
 pub const CLUSTER: &str = "scatter";
 
 /// Settings that require TLS and authentication.
-pub const ON: [(&str, &str); 3] = [("tls.peers", "require"), ("tls.http", "require"), ("auth.mode", "on")];
+pub const ENFORCED: [(&str, &str); 3] = [("tls.peers", "require"), ("tls.http", "require"), ("auth.mode", "on")];
 
 /// A directory with a cluster's certificates, keys, tokens and auth file.
 pub struct Security {
@@ -29,7 +29,7 @@ impl Security {
     pub fn create(dir: &Path) -> Self {
         let authority = Authority::create(dir, CLUSTER).expect("a root certificate");
         authority.sign_programs(CLUSTER, &issue::LOCAL_HOSTS.map(str::to_owned)).expect("certificates");
-        starter::create(dir, token::DAYS).expect("an auth file");
+        starter::create(dir, token::DEFAULT_LIFETIME_DAYS).expect("an auth file");
         Self { dir: dir.to_owned(), authority }
     }
 
@@ -57,7 +57,7 @@ impl Security {
     }
 
     /// Configures a server with these files and the given TLS and auth modes. Takes effect at the next start.
-    pub fn give(&self, member: &mut Member, modes: &[(&str, &str)]) {
+    pub fn configure(&self, member: &mut Member, modes: &[(&str, &str)]) {
         let stem = member.name.split('-').next().unwrap_or_default().to_owned();
         let (certificate, key) = (format!("{stem}.pem"), format!("{stem}.key"));
         for (setting, name) in [
@@ -78,15 +78,15 @@ impl Security {
     /// # Panics
     /// If a file is missing or invalid.
     #[must_use]
-    pub fn operator(&self) -> Proof {
+    pub fn operator(&self) -> Credentials {
         let tls =
             scatter_tls::client::config(Some(&self.path(issue::AUTHORITY)), None).expect("valid root certificates");
-        Proof { tls: Some(Arc::new(tls)), header: Some(self.read("operator.header").trim().to_owned()) }
+        Credentials { tls: Some(Arc::new(tls)), header: Some(self.read("operator.header").trim().to_owned()) }
     }
 
     /// Makes the operator's credentials the default for requests to all of the cluster's servers.
     pub fn call_as_operator(&self, cluster: &mut Cluster) {
-        cluster.members().for_each(|member| http::prove(member.http, self.operator()));
+        cluster.members().for_each(|member| http::set_default_credentials(member.http, self.operator()));
     }
 }
 
@@ -95,10 +95,10 @@ impl Cluster {
     #[must_use]
     pub fn prepare_secure(founders: usize) -> (Self, Security) {
         let mut cluster = Self::prepare(founders, &[]);
-        let security = Security::create(&cluster.folder().join("security"));
+        let security = Security::create(&cluster.dir().join("security"));
         cluster.prepare_gateway();
         cluster.prepare_admin();
-        cluster.members().for_each(|member| security.give(member, &ON));
+        cluster.members().for_each(|member| security.configure(member, &ENFORCED));
         security.call_as_operator(&mut cluster);
         (cluster, security)
     }
@@ -115,7 +115,7 @@ impl Cluster {
     }
 
     /// Sends SIGHUP to all running servers, which makes them reload their security files.
-    pub fn hang_up(&mut self) {
+    pub fn send_sighup(&mut self) {
         self.members().filter(|member| member.is_running()).for_each(|member| member.process().signal(libc::SIGHUP));
     }
 }

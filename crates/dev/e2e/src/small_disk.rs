@@ -12,7 +12,7 @@ const EXIT_UNSUPPORTED: i32 = 99;
 /// # Panics
 /// If the test fails in the child.
 #[must_use]
-pub fn run_again(test: &str, mebibytes: u32) -> Option<PathBuf> {
+pub fn enter(test: &str, mebibytes: u32) -> Option<PathBuf> {
     if let Some(disk) = std::env::var_os(DISK_VAR) {
         return Some(disk.into());
     }
@@ -30,14 +30,14 @@ pub fn run_again(test: &str, mebibytes: u32) -> Option<PathBuf> {
         Ok(status) if status.success() => {}
         // `unshare` exits with 1 if it lacks permission. A failed test exits with 101.
         Ok(status) if status.code() != Some(EXIT_UNSUPPORTED) && status.code() != Some(1) => panic!("{test}: {status}"),
-        Ok(_) | Err(_) => crate::not_run(test, "this host does not allow mount namespaces"),
+        Ok(_) | Err(_) => crate::skip(test, "this host does not allow mount namespaces"),
     }
     None
 }
 
 /// Returns incompressible pseudo-random bytes, seeded by `number`.
 #[must_use]
-pub fn noise(number: usize, bytes: usize) -> Vec<u8> {
+pub fn random_bytes(number: usize, bytes: usize) -> Vec<u8> {
     let mut state = number as u64 + 1;
     let mut next = || {
         state ^= state << 13;

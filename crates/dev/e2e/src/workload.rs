@@ -1,6 +1,6 @@
 //! Clients that read and write while a test injects faults, and a linearizability check of their history.
 
-use crate::http::{Failed, Reply, Request, Sent};
+use crate::http::{PendingReply, Reply, Request, RequestError};
 use crate::wait;
 use scatter_sim::history::{
     Change, End, Guard, KeyIndex, Operation, Request as HistoryRequest, Response, Time, ValueId,
@@ -37,7 +37,7 @@ pub struct Read {
     client: u32,
     key: KeyIndex,
     invoked: Time,
-    sent: Sent,
+    sent: PendingReply,
 }
 
 impl Default for Recorder {
@@ -68,7 +68,7 @@ impl Recorder {
         let value = self.next.fetch_add(1, Ordering::Relaxed) + 1;
         let (path, body) = (path(key), value.to_string());
         let invoked = self.now();
-        let result = Request::new("PUT", &path).with_headers(&[TIMEOUT_HEADER]).with_body(body.as_bytes()).ask(to);
+        let result = Request::new("PUT", &path).with_headers(&[TIMEOUT_HEADER]).with_body(body.as_bytes()).call(to);
         let at = self.now();
         let end = match &result {
             Ok(reply) if matches!(reply.status, 200 | 201) => {
@@ -80,8 +80,8 @@ impl Recorder {
                 assert!(reply.status >= 500, "a valid write returned {}: {}", reply.status, reply.text());
                 End::Unknown
             }
-            Err(Failed::NotSent(_)) => End::NotApplied,
-            Err(Failed::Lost(_)) => End::Unknown,
+            Err(RequestError::NotSent(_)) => End::NotApplied,
+            Err(RequestError::Lost(_)) => End::Unknown,
         };
         let acknowledged = matches!(end, End::Answered(..));
         let request = HistoryRequest::Single(key, Guard::Always, Change::Put { value, expires: false });
@@ -219,7 +219,7 @@ impl Workload {
     ///
     /// # Panics
     /// If a client has panicked.
-    pub fn turn_to(&mut self, addresses: &[SocketAddr]) {
+    pub fn switch_to(&mut self, addresses: &[SocketAddr]) {
         let clients = self.threads.len() as u32;
         self.halt();
         *self = Self::resume(Arc::clone(&self.recorder), clients, addresses);

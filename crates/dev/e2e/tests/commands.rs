@@ -1,6 +1,6 @@
 //! `scatterctl doctor`, `drain` and `dev` against real processes.
 
-use scatter_e2e::cluster::{Cluster, REPAIRS, get_patiently, put_patiently};
+use scatter_e2e::cluster::{Cluster, RESILIENCE_ONLY, get_with_retries, put_with_retries};
 use scatter_e2e::operator::Operator;
 use scatter_e2e::ports::{self, Port};
 use scatter_e2e::process::Process;
@@ -47,24 +47,24 @@ fn doctor_reports_dead_and_unready_nodes() {
 
 #[test]
 fn drained_and_stopped_node_is_unlisted() {
-    let mut cluster = Cluster::start_with(3, &REPAIRS);
+    let mut cluster = Cluster::start_with(3, &RESILIENCE_ONLY);
     let operator = Operator { admin: cluster.start_admin() };
-    let spare = cluster.push_node(&REPAIRS);
+    let spare = cluster.push_node(&RESILIENCE_ONLY);
     cluster.nodes[spare].start();
     operator.wait_node_state(&cluster.nodes[spare].id(), "alive");
     let id = cluster.nodes[2].id();
-    assert_eq!(operator.order_node(&id, "drain").status, 200);
+    assert_eq!(operator.try_node_operation(&id, "drain").status, 200);
     operator.wait_node_state(&id, "drained");
     cluster.nodes[2].terminate();
     operator.wait_node_state(&id, "");
-    assert_eq!(operator.order_node(&id, "remove").status, 200);
+    assert_eq!(operator.try_node_operation(&id, "remove").status, 200);
 }
 
 /// Returns a port offset at which all ports of a two-node cluster are free, and the reservations made in the search.
 fn free_offset() -> (u16, Vec<Port>) {
     let mut taken = Vec::new();
     loop {
-        taken.push(ports::take());
+        taken.push(ports::reserve());
         let offset = taken[taken.len() - 1].address.port() - 8080;
         let wanted = [7001, 7002, 7101, 7102, 8081].map(|port| (Ipv4Addr::LOCALHOST, port + offset));
         if wanted.into_iter().all(|address| TcpListener::bind(address).is_ok()) {
@@ -78,10 +78,10 @@ struct Dev(Process);
 
 impl Drop for Dev {
     fn drop(&mut self) {
-        if self.0.ended().is_none() {
+        if self.0.exit_status().is_none() {
             self.0.terminate();
-            let deadline = Instant::now() + wait::LIMIT;
-            while self.0.ended().is_none() && Instant::now() < deadline {
+            let deadline = Instant::now() + wait::TIMEOUT;
+            while self.0.exit_status().is_none() && Instant::now() < deadline {
                 std::thread::sleep(Duration::from_millis(20));
             }
         }
@@ -94,8 +94,8 @@ fn dev(dir: &Path, offset: u16, run: u32, extra_args: &[&str]) -> Dev {
     command.args(["dev", "--ports", &offset.to_string(), "--data"]).arg(dir.join("data")).args(extra_args);
     let mut dev = Dev(Process::start("scatterctl dev", command, &dir.join(format!("run-{run}.log"))));
     wait::until_true("the cluster is ready", || {
-        assert!(dev.0.ended().is_none(), "scatterctl dev exited: {}", dev.0.said());
-        dev.0.said().contains("\nScatter is ready")
+        assert!(dev.0.exit_status().is_none(), "scatterctl dev exited: {}", dev.0.output());
+        dev.0.output().contains("\nScatter is ready")
     });
     dev
 }
@@ -117,7 +117,7 @@ fn dev_cluster_restarts_with_its_data() {
     let (offset, _ports) = free_offset();
     let gateway = SocketAddr::from((Ipv4Addr::LOCALHOST, 8080 + offset));
     let Dev(running) = &mut dev(dir, offset, 1, &["--nodes", "1"]);
-    put_patiently(gateway, "greeting", b"hello");
+    put_with_retries(gateway, "greeting", b"hello");
     let data = dir.join("data");
     let again = Command::new(programs::path("scatterctl"))
         .arg("dev")
@@ -127,14 +127,14 @@ fn dev_cluster_restarts_with_its_data() {
         .expect("the program starts");
     assert_eq!(again.status.code(), Some(1), "a second cluster must not use the same directory: {again:?}");
     running.terminate();
-    assert!(running.wait().success(), "{}", running.said());
+    assert!(running.wait().success(), "{}", running.output());
     assert!(!data.join("node-1.pid").exists());
 
     // A second node joins the existing single-node cluster.
     let Dev(running) = &mut dev(dir, offset, 2, &["--nodes", "2"]);
-    assert_eq!(get_patiently(gateway, "greeting"), Some(b"hello".to_vec()));
+    assert_eq!(get_with_retries(gateway, "greeting"), Some(b"hello".to_vec()));
     kill(dir, "node-2");
-    wait::until_true("the restart command is printed", || running.said().contains("dev --only 2"));
+    wait::until_true("the restart command is printed", || running.output().contains("dev --only 2"));
     let mut command = Command::new(programs::path("scatterctl"));
     command.args(["dev", "--only", "2", "--ports", &offset.to_string(), "--data"]).arg(&data);
     let mut second = Process::start("node 2", command, &dir.join("node-2-again.log"));
@@ -142,23 +142,23 @@ fn dev_cluster_restarts_with_its_data() {
     wait::until_true("node 2 is ready again", || http::get(address, "/readyz").is_ok_and(|reply| reply.status == 200));
     // The manually started node stops together with the rest of the cluster.
     running.terminate();
-    assert!(running.wait().success() && second.wait().success(), "{}", running.said());
+    assert!(running.wait().success() && second.wait().success(), "{}", running.output());
 
     let Dev(running) = &mut dev(dir, offset, 3, &[]);
     for name in ["node-1", "node-2", "gateway", "admin"] {
         kill(dir, name);
     }
     assert_eq!(running.wait().code(), Some(1), "losing all servers must be a failure");
-    assert!(running.said().contains("nothing is left running"), "{}", running.said());
+    assert!(running.output().contains("nothing is left running"), "{}", running.output());
 }
 
 #[test]
 fn drain_until_restart_is_cleared_by_restart() {
-    let mut cluster = Cluster::start_with(3, &REPAIRS);
+    let mut cluster = Cluster::start_with(3, &RESILIENCE_ONLY);
     let admin = cluster.start_admin();
     let operator = Operator { admin };
     // The spare node receives the replicas of the drained node.
-    let spare = cluster.push_node(&REPAIRS);
+    let spare = cluster.push_node(&RESILIENCE_ONLY);
     cluster.nodes[spare].start();
     operator.wait_node_state(&cluster.nodes[spare].id(), "alive");
     let id = cluster.nodes[0].id();

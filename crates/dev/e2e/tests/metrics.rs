@@ -1,6 +1,6 @@
 //! Each server exports exactly the metrics that `docs/reference/metrics.md` lists for it.
 
-use scatter_e2e::cluster::{BY_HAND, Cluster, get_patiently, put_patiently, text};
+use scatter_e2e::cluster::{Cluster, NO_POLICIES, get_with_retries, put_with_retries, text};
 use scatter_e2e::operator::Operator;
 use scatter_e2e::{http, wait};
 use scatter_service::metrics::check_reference;
@@ -27,8 +27,8 @@ fn reference_lists_every_metric() {
     let gateway = cluster.start_gateway();
     let admin = cluster.start_admin();
     for number in 0..20 {
-        put_patiently(gateway, &format!("users/{number}"), b"value");
-        assert!(get_patiently(gateway, &format!("users/{number}")).is_some());
+        put_with_retries(gateway, &format!("users/{number}"), b"value");
+        assert!(get_with_retries(gateway, &format!("users/{number}")).is_some());
     }
     let document = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..").join(DOCUMENT);
     let document = std::fs::read_to_string(document).expect("the document");
@@ -50,8 +50,8 @@ fn metrics_reflect_activity() {
     let gateway = cluster.start_gateway();
     let admin = cluster.start_admin();
     for number in 0..20 {
-        put_patiently(gateway, &format!("users/{number}"), b"value");
-        assert!(get_patiently(gateway, &format!("users/{number}")).is_some());
+        put_with_retries(gateway, &format!("users/{number}"), b"value");
+        assert!(get_with_retries(gateway, &format!("users/{number}")).is_some());
     }
     let sum_over_nodes =
         |series: &str| -> f64 { cluster.nodes.iter().map(|node| value(&scrape(node.http), series)).sum() };
@@ -84,7 +84,7 @@ fn metrics_reflect_activity() {
         wait::until_true(&format!("{series} of both nodes is {sum}"), || sum_over_nodes(series) == sum);
     }
     wait::until_true("the group's request rate is reported", || {
-        put_patiently(gateway, "users/1", b"again");
+        put_with_retries(gateway, "users/1", b"again");
         let ring = http::get(admin, "/v1/ring").expect("a reply").json();
         ring["groups"][0]["ops_per_second"].as_u64().is_some_and(|rate| rate > 0)
     });
@@ -97,15 +97,15 @@ fn metrics_reflect_activity() {
 #[test]
 fn series_do_not_grow_with_groups() {
     const SPLITS: usize = 30;
-    let mut cluster = Cluster::start_with(3, &BY_HAND);
+    let mut cluster = Cluster::start_with(3, &NO_POLICIES);
     let operator = Operator { admin: cluster.start_admin() };
     let programs = [cluster.nodes[cluster.leader()].http, cluster.start_gateway(), operator.admin];
     let count = || {
-        (0..100).for_each(|key| drop(put_patiently(programs[1], &format!("key-{key}"), b"value")));
+        (0..100).for_each(|key| drop(put_with_retries(programs[1], &format!("key-{key}"), b"value")));
         programs.map(|program| scrape(program).lines().filter(|line| !line.starts_with('#')).count())
     };
     let split = |group: String, at: usize| {
-        text(&operator.order(&group, "split", &format!(r#"{{"at":"{:02x}"}}"#, at * 8))["child"])
+        text(&operator.run_operation(&group, "split", &format!(r#"{{"at":"{:02x}"}}"#, at * 8))["child"])
     };
     let second = split(operator.settled()[0].id.clone(), 1);
     let few = count();

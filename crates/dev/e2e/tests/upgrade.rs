@@ -1,7 +1,7 @@
 //! Rolling upgrade and rollback between the last release and this checkout. `SCATTER_RELEASED` names the directory of
 //! the released executables.
 
-use scatter_e2e::cluster::{BY_HAND, Cluster, Member, get_patiently, put_patiently};
+use scatter_e2e::cluster::{Cluster, Member, NO_POLICIES, get_with_retries, put_with_retries};
 use scatter_e2e::operator::Operator;
 use scatter_e2e::workload::Workload;
 use scatter_e2e::{http, programs, wait};
@@ -32,22 +32,22 @@ struct Upgrade {
 impl Upgrade {
     /// Starts three nodes of the last release and splits the ring into three groups.
     fn start() -> Self {
-        let mut cluster = Cluster::prepare(3, &BY_HAND);
-        cluster.nodes.iter_mut().for_each(|node| node.run_as(RELEASED("scatter-node")));
-        cluster.prepare_admin().run_as(RELEASED("scatter-admin"));
-        cluster.prepare_gateway().run_as(RELEASED("scatter-gateway"));
+        let mut cluster = Cluster::prepare(3, &NO_POLICIES);
+        cluster.nodes.iter_mut().for_each(|node| node.set_executable(RELEASED("scatter-node")));
+        cluster.prepare_admin().set_executable(RELEASED("scatter-admin"));
+        cluster.prepare_gateway().set_executable(RELEASED("scatter-gateway"));
         cluster.start_all();
         let released_gateway = cluster.gateway.take().expect("the server was started");
         let addresses = [cluster.addresses(), vec![released_gateway.http, cluster.start_gateway()]].concat();
         let operator = Operator { admin: cluster.admin.as_ref().expect("the server was started").http };
         for number in 0..FIXED_KEYS {
-            put_patiently(released_gateway.http, &format!("fixed-{number}"), b"value");
+            put_with_retries(released_gateway.http, &format!("fixed-{number}"), b"value");
         }
         // With five addresses, the workload would send each address only one of its five kinds of request.
         let workload = Workload::start(4, &[&addresses[..], &addresses[4..]].concat());
-        let first = operator.led(1).remove(0);
-        operator.order(&first, "split", r#"{"at":"a0"}"#);
-        operator.order(&first, "split", r#"{"at":"50"}"#);
+        let first = operator.wait_for_leaders(1).remove(0);
+        operator.run_operation(&first, "split", r#"{"at":"a0"}"#);
+        operator.run_operation(&first, "split", r#"{"at":"50"}"#);
         workload.wait_progress(PROGRESS);
         Self { workload, cluster, released_gateway, operator, addresses }
     }
@@ -59,13 +59,13 @@ impl Upgrade {
             let mut others = self.operator.settled_with(3);
             others.retain(|group| group.leader != id);
             for group in &others {
-                let _ = self.operator.try_order(&group.id, "transfer-leader", &format!(r#"{{"to":"{id}"}}"#));
+                let _ = self.operator.try_operation(&group.id, "transfer-leader", &format!(r#"{{"to":"{id}"}}"#));
             }
             others.is_empty()
         });
         for (index, &address) in self.addresses.iter().enumerate() {
-            put_patiently(address, "probe", b"value");
-            assert_eq!(get_patiently(address, "fixed-0").as_deref(), Some(&b"value"[..]));
+            put_with_retries(address, "probe", b"value");
+            assert_eq!(get_with_retries(address, "fixed-0").as_deref(), Some(&b"value"[..]));
             assert_eq!(self.count_fixed_keys(index), FIXED_KEYS);
         }
         self.workload.wait_progress(PROGRESS);
@@ -95,7 +95,7 @@ impl Upgrade {
     fn split_and_merge(&self) {
         let first = self.operator.settled_with(3).remove(0).id;
         for (operation, body, groups) in [("split", r#"{"at":"28"}"#, 4), ("merge", "", 3)] {
-            self.operator.order(&first, operation, body);
+            self.operator.run_operation(&first, operation, body);
             let _ = self.operator.settled_with(groups);
             self.workload.wait_progress(PROGRESS);
         }
@@ -103,17 +103,17 @@ impl Upgrade {
 
     /// Adds a node of `version` to a group, which sends it a snapshot, and removes it again. Returns its index.
     fn send_snapshot_to(&mut self, version: Version) -> usize {
-        let index = self.cluster.push_node(&BY_HAND);
+        let index = self.cluster.push_node(&NO_POLICIES);
         let node = &mut self.cluster.nodes[index];
-        node.run_as(version("scatter-node"));
+        node.set_executable(version("scatter-node"));
         node.start();
         let id = node.id();
         self.operator.wait_node_state(&id, "alive");
         let group = self.operator.settled_with(3).remove(2).id;
-        self.operator.order(&group, "members", &format!(r#"{{"add":["{id}"]}}"#));
-        self.operator.order(&group, "transfer-leader", &format!(r#"{{"to":"{id}"}}"#));
+        self.operator.run_operation(&group, "members", &format!(r#"{{"add":["{id}"]}}"#));
+        self.operator.run_operation(&group, "transfer-leader", &format!(r#"{{"to":"{id}"}}"#));
         self.workload.wait_progress(PROGRESS);
-        self.operator.order(&group, "members", &format!(r#"{{"remove":["{id}"]}}"#));
+        self.operator.run_operation(&group, "members", &format!(r#"{{"remove":["{id}"]}}"#));
         index
     }
 
@@ -122,12 +122,12 @@ impl Upgrade {
         let gateway = self.cluster.gateway.as_ref().expect("the server was started").http;
         for (writer, reader, gateway) in [(RELEASED, CURRENT, gateway), (CURRENT, RELEASED, self.released_gateway.http)]
         {
-            let file = self.cluster.folder().join(format!("export-{}", gateway.port())).display().to_string();
+            let file = self.cluster.dir().join(format!("export-{}", gateway.port())).display().to_string();
             scatterctl(writer, gateway, &["export", "fixed-", "--file", &file]);
             scatterctl(writer, gateway, &["delete", "--prefix", "fixed-", "--yes"]);
-            assert_eq!(get_patiently(gateway, "fixed-0"), None);
+            assert_eq!(get_with_retries(gateway, "fixed-0"), None);
             scatterctl(reader, gateway, &["import", &file]);
-            assert!((0..FIXED_KEYS).all(|number| get_patiently(gateway, &format!("fixed-{number}")).is_some()));
+            assert!((0..FIXED_KEYS).all(|number| get_with_retries(gateway, &format!("fixed-{number}")).is_some()));
         }
     }
 
@@ -148,7 +148,7 @@ fn scatterctl(version: Version, gateway: SocketAddr, arguments: &[&str]) {
 }
 
 fn start_node(node: &mut Member, version: Version, id: &str) {
-    node.run_as(version("scatter-node"));
+    node.set_executable(version("scatter-node"));
     node.start();
     node.wait_ready();
     assert_eq!(node.id(), id, "{} did not open its data", node.name);
@@ -176,7 +176,7 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     // The second voter is upgraded after a crash, so it replays a log that the last release wrote.
     upgrade.kill_and_start(1, CURRENT);
     let admin = upgrade.cluster.admin.as_mut().expect("the server was started");
-    admin.run_as(CURRENT("scatter-admin"));
+    admin.set_executable(CURRENT("scatter-admin"));
     admin.restart();
     admin.wait_ready();
     upgrade.kill_and_start(0, CURRENT);
@@ -198,7 +198,7 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
 #[test]
 fn an_unfinished_upgrade_with_tls_can_be_rolled_back() {
     let (mut cluster, _security) = Cluster::prepare_secure(3);
-    cluster.nodes.iter_mut().for_each(|node| node.run_as(RELEASED("scatter-node")));
+    cluster.nodes.iter_mut().for_each(|node| node.set_executable(RELEASED("scatter-node")));
     cluster.start_all();
     let addresses =
         [cluster.addresses(), vec![cluster.gateway.as_ref().expect("the server was started").http]].concat();

@@ -28,7 +28,7 @@ enum Command {
         scenario: Option<Scenario>,
     },
     /// Enable each planted bug in turn and report the invariant that it violates.
-    BugCase {
+    Planted {
         /// Enable only this bug, and print a shortest counterexample.
         #[arg(long)]
         mistake: Option<Mistake>,
@@ -44,8 +44,8 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let threads = arguments.threads.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let result = match arguments.command {
-        Some(Command::BugCase { mistake: Some(mistake) }) => show(mistake, threads),
-        Some(Command::BugCase { mistake: None }) => planted(threads),
+        Some(Command::Planted { mistake: Some(mistake) }) => show(mistake, threads),
+        Some(Command::Planted { mistake: None }) => planted(threads),
         Some(Command::Run { scenario: Some(scenario) }) => explore(&[scenario], threads),
         Some(Command::Run { scenario: None }) | None => explore(SCENARIOS, threads),
     };

@@ -7,7 +7,7 @@
 use crate::distribution::Distribution;
 use crate::world::{Shape, below, index, led, position, ring};
 use scatter_core::group::Descriptor;
-use scatter_core::ring::routing::{FarLinks, HINTS_ASIDE, RoutingTable, Search, around, best_hints, closeness};
+use scatter_core::ring::routing::{FarLinks, HINTS_PER_SIDE, RoutingTable, Search, around, best_hints, closeness};
 pub(crate) use scatter_core::ring::routing::{MAX_CLIENT_ROUTES as TABLE, MAX_HINTS as HINTS};
 use scatter_core::ring::{KeyRange, Position};
 use scatter_core::rng::Rng;
@@ -72,18 +72,18 @@ fn fill(groups: &[Arc<Descriptor>]) -> (Vec<FarLinks>, usize) {
     loop {
         let answers: Vec<_> = links
             .iter_mut()
-            .map(FarLinks::question)
+            .map(FarLinks::next_query)
             .collect::<Vec<_>>()
             .into_iter()
             .map(|question| {
                 let question = question?;
-                let asked = &links[index(question.ask.group.0)];
+                let asked = &links[index(question.target.group.0)];
                 Some((question.level, asked.level(question.level).cloned()))
             })
             .collect();
         for (i, answer) in answers.into_iter().enumerate() {
             if let Some((level, link)) = answer {
-                links[i].answered(groups[i].group, &groups[i].range, level, link);
+                links[i].on_reply(groups[i].group, &groups[i].range, level, link);
             }
         }
         let total: usize = links.iter().map(|links| links.links().count()).sum();
@@ -140,13 +140,13 @@ impl<'a> Cluster<'a> {
             .into_iter()
             .flat_map(|place| [Cow::Borrowed(self.at(*place)), link(place + self.order.len() - 1), link(place + 1)]);
         // This selection stands in for the node's routing table, which would not fit into memory for every node.
-        let mut routes: Vec<&Descriptor> = Vec::with_capacity(HINTS_ASIDE + 1);
+        let mut routes: Vec<&Descriptor> = Vec::with_capacity(HINTS_PER_SIDE + 1);
         for far in self.led[index(node.0)].iter().flat_map(|group| self.links[*group].links()) {
             let rank = closeness(goal, &far.range.start);
             let place = routes.partition_point(|route| closeness(goal, &route.range.start) > rank);
             if routes.get(place).is_none_or(|route| route.group != far.group) {
                 routes.insert(place, far);
-                routes.truncate(HINTS_ASIDE);
+                routes.truncate(HINTS_PER_SIDE);
             }
         }
         for hint in best_hints(goal, hosted, routes.into_iter().map(Cow::Borrowed)) {
@@ -161,7 +161,7 @@ impl<'a> Cluster<'a> {
         // group.
         for _ in 0..self.groups.len() {
             let mut search = Search::new(goal.clone());
-            while let Some(node) = search.ask(table.closest_before(goal).map(Arc::as_ref)) {
+            while let Some(node) = search.next_node(table.closest_before(goal).map(Arc::as_ref)) {
                 hops += 1;
                 if Some(node) == owner.leader {
                     table.learn(owner);

@@ -3,7 +3,7 @@
 use crate::allocator::measured;
 use crate::world::{Shape, hint, position, ring};
 use scatter_core::group::Descriptor;
-use scatter_core::policy::{Memory, Nodes, SAMPLES, Sampler};
+use scatter_core::policy::{Damping, Nodes, SAMPLES, Sampler};
 use scatter_core::ring::routing::{FarLinks, MAX_NODE_ROUTES, RoutingTable};
 use scatter_core::rng::Rng;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ pub(crate) fn run(shape: &Shape) -> Vec<Part> {
                 let mut links = FarLinks::default();
                 links.set_successor(&groups[at].range, own_copy(at + 1));
                 for level in 1..levels {
-                    links.answered(groups[at].group, &groups[at].range, level - 1, Some(own_copy(at + (1 << level))));
+                    links.on_reply(groups[at].group, &groups[at].range, level - 1, Some(own_copy(at + (1 << level))));
                 }
                 links
             })
@@ -52,7 +52,7 @@ pub(crate) fn run(shape: &Shape) -> Vec<Part> {
             .map(|_| {
                 let mut sampler = Sampler::default();
                 (0..SAMPLES).for_each(|_| sampler.record(&position(rng.next()), &mut rng.clone()));
-                (Memory::default(), sampler)
+                (Damping::default(), sampler)
             })
             .collect::<Vec<_>>()
     });

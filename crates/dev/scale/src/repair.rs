@@ -15,7 +15,7 @@ use crate::distribution::Distribution;
 use crate::world::{GROUP_BYTES, Shape, below, configuration, draw_members, hint, index, ring};
 use scatter_core::group::Descriptor;
 use scatter_core::policy::{
-    Action, Budget, Busy, GroupFacts, GroupLoad, Health, Memory, Neighbour, NodeHint, Nodes, Outcome, Reason,
+    Action, Budget, Busy, Damping, GroupFacts, GroupLoad, Health, Neighbour, NodeHint, Nodes, Outcome, Reason,
     RoundTrips, Settings, Situation, decide, incoming_limit,
 };
 use scatter_core::rng::Rng;
@@ -81,7 +81,7 @@ pub(crate) type OperationCounts = BTreeMap<&'static str, usize>;
 struct Group {
     descriptor: Descriptor,
     leader: usize,
-    memory: Memory,
+    memory: Damping,
     in_progress: Option<(Instant, Action)>,
 }
 
@@ -165,7 +165,7 @@ impl Cluster {
             .map(|descriptor| Group {
                 leader: descriptor.leader.map_or(0, |leader| index(leader.0)),
                 descriptor: Arc::unwrap_or_clone(descriptor),
-                memory: Memory::default(),
+                memory: Damping::default(),
                 in_progress: None,
             })
             .collect();
@@ -231,7 +231,7 @@ impl Cluster {
         let mut own = self.hints[node].clone();
         (own.replicas, own.incoming) = (self.replicas[node], self.incoming[node]);
         own.bytes = u64::from(own.replicas) * GROUP_BYTES;
-        (own.leaders, own.told) = (self.leaders[node], self.now);
+        (own.leaders, own.reported_at) = (self.leaders[node], self.now);
         own
     }
 
@@ -274,7 +274,7 @@ impl Cluster {
         self.leaders[group.leader] -= 1;
         self.leaders[leader] += 1;
         group.leader = leader;
-        group.memory = Memory::default();
+        group.memory = Damping::default();
     }
 
     fn elect(&mut self, group: usize) {
@@ -315,7 +315,7 @@ impl Cluster {
         };
         let first = decide(&situation, &mut memory, &mut self.rng).into_iter().next();
         self.groups[group].memory = memory;
-        let Some(proposal) = first.filter(|proposal| proposal.action.is_order()) else { return };
+        let Some(proposal) = first.filter(|proposal| proposal.action.is_actionable()) else { return };
         *operations.entry(proposal.reason.name()).or_default() += 1;
         self.budgets[leader].take(&self.settings, self.now);
         let needed = matches!(proposal.reason, Reason::MemberLost { .. } | Reason::BelowTarget { .. });
@@ -332,7 +332,7 @@ impl Cluster {
                 };
                 if add.iter().any(full) {
                     self.rejected += 1;
-                    self.groups[group].memory.ended(Outcome::Refused, &self.settings, self.now, &mut self.rng);
+                    self.groups[group].memory.ended(Outcome::Rejected, &self.settings, self.now, &mut self.rng);
                     return;
                 }
                 let mut longest = Duration::ZERO;

@@ -38,8 +38,8 @@ pub(crate) struct Flow {
 /// Returns the encoded size of a neighbour probe and its reply.
 fn probe_bytes(group: &Descriptor) -> f64 {
     let (level, load) = (0, Some(GroupLoad::default()));
-    let look = GroupMessage::Look { level, range_version: group.range_version, load };
-    let seen = GroupMessage::Seen { level, own: group.clone(), link: Some(group.clone()), load };
+    let look = GroupMessage::Probe { level, range_version: group.range_version, load };
+    let seen = GroupMessage::ProbeReply { level, own: group.clone(), link: Some(group.clone()), load };
     (look.to_bytes().len() + seen.to_bytes().len()) as f64
 }
 

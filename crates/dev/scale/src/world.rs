@@ -141,6 +141,6 @@ pub(crate) fn hint(shape: &Shape, node: usize, replicas: u32, leaders: u32) -> N
         leaders,
         draining: false,
         free_disk_bytes: 1 << 40,
-        told: Instant(0),
+        reported_at: Instant(0),
     }
 }

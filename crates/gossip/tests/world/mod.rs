@@ -183,7 +183,8 @@ impl World {
         }
         let copies = if self.rng.next() % 1000 < self.links.duplicated { 2 } else { 1 };
         for _ in 0..copies {
-            let at = Instant(self.now).after(self.rng.span(self.links.min_latency, self.links.max_latency)).0;
+            let at =
+                Instant(self.now).after(self.rng.duration_between(self.links.min_latency, self.links.max_latency)).0;
             self.push(at, SimEvent::Deliver { to, from, bytes: bytes.clone() });
         }
     }

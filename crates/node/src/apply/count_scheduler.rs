@@ -4,7 +4,7 @@
 //! entry would wait for a slice. Only the later slices of a count are deferred. They read an already pinned view, so
 //! later entries cannot change their result.
 
-use scatter_core::effects::MachineOrder;
+use scatter_core::effects::ApplierTask;
 use scatter_core::types::GroupId;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ const BUSY_PERIOD: Duration = Duration::from_millis(100);
 /// The queue of deferred count slices, with at most one slice per group.
 #[derive(Debug)]
 pub(super) struct CountScheduler {
-    waiting: VecDeque<MachineOrder>,
+    waiting: VecDeque<ApplierTask>,
     due: Instant,
     busy_until: Instant,
 }
@@ -30,19 +30,19 @@ impl CountScheduler {
     }
 
     /// Accepts an instruction and returns the instructions to execute now. The order within each group is preserved.
-    pub(super) fn schedule(&mut self, order: MachineOrder) -> impl Iterator<Item = MachineOrder> + use<> {
+    pub(super) fn schedule(&mut self, order: ApplierTask) -> impl Iterator<Item = ApplierTask> + use<> {
         // A new count replaces the previous one. If both replied, the leader would continue both and they would keep
         // cancelling each other.
         let earlier =
-            self.take_for_group(order.group()).filter(|_| !matches!(order, MachineOrder::Count { count: 0, .. }));
-        if matches!(order, MachineOrder::Count { count: 1.., .. }) {
+            self.take_for_group(order.group()).filter(|_| !matches!(order, ApplierTask::Count { count: 0, .. }));
+        if matches!(order, ApplierTask::Count { count: 1.., .. }) {
             self.waiting.push_back(order);
             return earlier.into_iter().chain(None);
         }
         earlier.into_iter().chain(Some(order))
     }
 
-    fn take_for_group(&mut self, group: GroupId) -> Option<MachineOrder> {
+    fn take_for_group(&mut self, group: GroupId) -> Option<ApplierTask> {
         self.waiting.remove(self.waiting.iter().position(|order| order.group() == group)?)
     }
 
@@ -52,7 +52,7 @@ impl CountScheduler {
     }
 
     /// Removes and returns the next slice if it is due.
-    pub(super) fn take_due(&mut self, now: Instant) -> Option<MachineOrder> {
+    pub(super) fn take_due(&mut self, now: Instant) -> Option<ApplierTask> {
         self.waiting.pop_front_if(|_| self.due <= now)
     }
 
@@ -74,8 +74,8 @@ mod tests {
     use super::*;
     use scatter_core::time::LogTime;
 
-    fn count(group: u64, count: u64) -> MachineOrder {
-        MachineOrder::Count { group: GroupId(group), count }
+    fn count(group: u64, count: u64) -> ApplierTask {
+        ApplierTask::Count { group: GroupId(group), count }
     }
 
     #[test]
@@ -100,7 +100,7 @@ mod tests {
         assert_eq!(pass(count(2, 0)), [count(2, 0)]);
         assert_eq!(pass(count(1, 0)), [count(1, 0)]);
         assert_eq!(pass(count(1, 8)), []);
-        let other = || MachineOrder::Expired { group: GroupId(1), due: LogTime(1) };
+        let other = || ApplierTask::Expired { group: GroupId(1), due: LogTime(1) };
         assert_eq!(pass(other()), [count(1, 8), other()]);
     }
 }

@@ -2,7 +2,7 @@
 
 use super::Worker;
 use crate::events::Event;
-use scatter_core::entry::Room;
+use scatter_core::entry::DiskSpace;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -20,22 +20,22 @@ impl Worker {
     pub(super) fn check_disk_space(&mut self) {
         self.next_space_check = Instant::now() + SPACE_CHECK_INTERVAL;
         let needed = self.store.needed_bytes();
-        let was_low = self.reported_space < Room::Enough;
+        let was_low = self.reported_space < DiskSpace::Enough;
         // Hysteresis: require 25 % more to leave the low state, so that each deleted file does not flip it.
         let wanted = if was_low { needed + needed / 4 } else { needed };
         let room = if self.failing {
-            Room::Reserve
+            DiskSpace::Reserve
         } else if self.store.free_bytes().is_some_and(|free| free < wanted) {
-            Room::Removals
+            DiskSpace::Removals
         } else {
-            Room::Enough
+            DiskSpace::Enough
         };
         if room != self.reported_space {
             self.reported_space = room;
             tracing::warn!(?room, needed, "the data store's disk space level changed");
             self.inbox.push(Event::StoreSpace(room));
         }
-        if room < Room::Enough {
+        if room < DiskSpace::Enough {
             self.store.unthrottle_trash();
             self.compact_removed();
         }

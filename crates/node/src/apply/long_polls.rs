@@ -3,7 +3,7 @@
 use super::{Worker, refused};
 use crate::events::{Waiter, store_error_reply};
 use scatter_core::types::GroupId;
-use scatter_core::wait::{Ask, Unwaited};
+use scatter_core::wait::{Ask, WaitError};
 use scatter_wire::{Refusal, ReplyBody};
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
@@ -34,7 +34,7 @@ impl Worker {
         match job {
             // `Deposed` is queued after the leader change is published, so it ends every poll admitted earlier.
             LongPollJob::Register(group, ask, poller) if self.leads(group) => {
-                self.waits.ask(&self.applier, group, ask, poller, now)
+                self.waits.poll(&self.applier, group, ask, poller, now)
             }
             LongPollJob::Register(group, _, poller) => {
                 let descriptors = self.serving.hints_of(group);
@@ -62,13 +62,13 @@ impl Worker {
         if !self.waits.is_empty() {
             self.waits.tick(crate::clock::instant());
         }
-        for (poller, woken) in self.waits.take_answers() {
+        for (poller, woken) in self.waits.take_replies() {
             poller.waiter.answer(match woken {
                 Ok(woken) => ReplyBody::Woken { woken },
                 // If the key has moved to another group, the client's retry is redirected there.
-                Err(Unwaited::Elsewhere) => refused(Refusal::Sealed),
-                Err(Unwaited::Full) => refused(Refusal::Overloaded),
-                Err(Unwaited::Failed(error)) => store_error_reply(&error),
+                Err(WaitError::NotServed) => refused(Refusal::Sealed),
+                Err(WaitError::Full) => refused(Refusal::Overloaded),
+                Err(WaitError::Failed(error)) => store_error_reply(&error),
             });
         }
         self.serving.counts.set_waiters(self.waits.len());

@@ -3,9 +3,9 @@
 use super::{JobResults, Worker};
 use crate::serving::{PendingOperation, ReplicaTable, ReplicaView};
 use scatter_core::Input;
-use scatter_core::applier::Done;
+use scatter_core::applier::ApplyOutput;
 use scatter_core::group::read_gate::ReadGate;
-use scatter_core::input::MachineReport;
+use scatter_core::input::ApplyReport;
 use scatter_core::ops::Pending;
 use scatter_core::types::{GroupId, RangeVersion};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ impl Worker {
     /// Updates the replica table, then replies to clients, and then collects the inputs for the driver.
     ///
     /// This order ensures that a read on another thread cannot contradict a result that was already reported.
-    pub(super) fn publish_results(&mut self, done: Done, results: &mut JobResults) {
+    pub(super) fn publish_results(&mut self, done: ApplyOutput, results: &mut JobResults) {
         let changed =
             done.inputs.iter().filter_map(machine_report).any(|(group, report)| self.is_view_outdated(group, report));
         self.track_operations(&done.inputs);
@@ -24,10 +24,10 @@ impl Worker {
             self.publish();
         }
         for group in &done.moved {
-            self.applier.published(*group);
+            self.applier.on_tablets_published(*group);
         }
         if !self.waits.is_empty() {
-            self.waits.on_done(&self.applier, &done, crate::clock::instant());
+            self.waits.on_applied(&self.applier, &done, crate::clock::instant());
             self.wake_long_polls();
         }
         for answered in done.outcomes {
@@ -37,16 +37,16 @@ impl Worker {
             self.refresh_stats(group);
         }
         // Plain apply progress need not wake the driver, but moved data must.
-        results.quiet &= done.moved.is_empty() && done.quiet;
+        results.quiet &= done.moved.is_empty() && done.is_progress_only;
         results.inputs.extend(done.inputs);
     }
 
     /// Publishes a new table of the local replicas for other threads.
     pub(super) fn publish(&mut self) {
-        let groups: Vec<GroupId> = self.applier.marks().into_iter().map(|(group, _)| group).collect();
+        let groups: Vec<GroupId> = self.applier.applied_slots().into_iter().map(|(group, _)| group).collect();
         let mut table = Vec::new();
         for group in groups {
-            let (Some(state), Some(tablets)) = (self.applier.state(group), self.applier.served(group)) else {
+            let (Some(state), Some(tablets)) = (self.applier.state(group), self.applier.readable_tablets(group)) else {
                 continue;
             };
             let stats = self.stats.entry(group).or_default().clone();
@@ -67,7 +67,7 @@ impl Worker {
                 pending: held,
                 recovered: state.recovered.clone(),
                 absorbed: state.absorbed.iter().map(|(group, _)| *group).collect(),
-                gate: self.gates.get(&group).cloned().unwrap_or_else(|| Arc::new(ReadGate::shut())),
+                gate: self.gates.get(&group).cloned().unwrap_or_else(|| Arc::new(ReadGate::closed())),
                 stats,
             }));
         }
@@ -78,7 +78,7 @@ impl Worker {
     }
 
     /// Returns true if the group's published view is out of date.
-    fn is_view_outdated(&self, group: GroupId, report: &MachineReport) -> bool {
+    fn is_view_outdated(&self, group: GroupId, report: &ApplyReport) -> bool {
         let Some(published) = self.serving.group(group) else { return true };
         let state = &report.state;
         published.configuration.version != report.state.configuration.version
@@ -89,9 +89,9 @@ impl Worker {
 
     fn refresh_stats(&self, group: GroupId) {
         let (Some(state), Some(stats)) = (self.applier.state(group), self.stats.get(&group)) else { return };
-        stats.keys.store(state.shown_keys(), Ordering::Relaxed);
-        stats.bytes.store(state.shown_bytes(), Ordering::Relaxed);
-        stats.revision.store(state.stamp.0, Ordering::Relaxed);
+        stats.keys.store(state.estimated_keys(), Ordering::Relaxed);
+        stats.bytes.store(state.estimated_bytes(), Ordering::Relaxed);
+        stats.revision.store(state.revision.0, Ordering::Relaxed);
         stats.set_log_time(state.log_time);
         stats.lanes.store(self.lanes(group), Ordering::Relaxed);
     }
@@ -107,8 +107,8 @@ impl Worker {
                 self.track_pending_operation(group, report.state.pending.as_ref(), report.state.range_version);
             }
             match input {
-                Input::Born { child, leader, .. } if *leader == child.node => self.serving.counts.on_split(),
-                Input::Merged { loser, .. } => drop(self.pending_operations.remove(&loser.group)),
+                Input::ChildCreated { child, leader, .. } if *leader == child.node => self.serving.counts.on_split(),
+                Input::Merged { source, .. } => drop(self.pending_operations.remove(&source.group)),
                 _ => {}
             }
         }
@@ -137,7 +137,7 @@ impl Worker {
 }
 
 /// Returns the state machine report in `input`, if any.
-fn machine_report(input: &Input) -> Option<(GroupId, &MachineReport)> {
+fn machine_report(input: &Input) -> Option<(GroupId, &ApplyReport)> {
     match input {
         Input::Applied { group, report } | Input::Installed { group, report } => Some((*group, report)),
         _ => None,

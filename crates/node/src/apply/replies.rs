@@ -2,7 +2,7 @@
 
 use super::{Worker, refused};
 use crate::events::Waiter;
-use scatter_core::applier::Answered;
+use scatter_core::applier::RequestOutcome;
 use scatter_core::command::Outcome;
 use scatter_core::group::Descriptor;
 use scatter_core::group::read_gate::ReadGate;
@@ -12,8 +12,8 @@ use scatter_wire::{ReadSource, Refusal, ReplyBody};
 use std::sync::Arc;
 
 impl Worker {
-    pub(super) fn answer(&mut self, answered: Answered) {
-        let Answered { request, group, outcome, .. } = answered;
+    pub(super) fn answer(&mut self, answered: RequestOutcome) {
+        let RequestOutcome { request, group, outcome, .. } = answered;
         let Some((_, waiter)) = self.waiters.remove(&request) else { return };
         let state = self.applier.state(group);
         let is_sealed = state.and_then(|state| state.pending.as_ref()?.sealed()).is_some();
@@ -25,7 +25,7 @@ impl Worker {
             (outcome, Some(state)) => {
                 let epoch =
                     scatter_wire::Epoch { configuration: state.configuration.version, range: state.range_version };
-                ReplyBody::Outcome { outcome, group, epoch, stamp: state.stamp }
+                ReplyBody::Outcome { outcome, group, epoch, stamp: state.revision }
             }
             // The group was merged away right after the command was applied. The new owner knows the outcome.
             (_, None) => refused(Refusal::Unknown),
@@ -43,7 +43,7 @@ impl Worker {
             return waiter.answer(refused(Refusal::Sealed));
         }
         let epoch = scatter_wire::Epoch { configuration: state.configuration.version, range: state.range_version };
-        let stamp = state.stamp;
+        let stamp = state.revision;
         match self.applier.read(group, key) {
             Ok(found) => {
                 let path = if self.leads(group) { ReadSource::Quorum } else { ReadSource::Member };

@@ -5,7 +5,7 @@ use crate::priority::lower_thread_priority;
 use crate::serving::ServingState;
 use crate::storage::rocks::RocksView;
 use scatter_core::Input;
-use scatter_core::applier::Reading;
+use scatter_core::applier::ChunkRead;
 use scatter_core::store::StoreError;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Weak};
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 /// A handle for submitting chunk reads. Dropping it stops the thread.
 pub(super) struct SnapshotReader {
-    readings: Sender<Reading<RocksView>>,
+    readings: Sender<ChunkRead<RocksView>>,
 }
 
 impl SnapshotReader {
@@ -32,7 +32,7 @@ impl SnapshotReader {
     }
 
     /// Queues a chunk read. The queue is bounded, because each receiver requests one chunk at a time.
-    pub(super) fn read(&self, reading: Reading<RocksView>) {
+    pub(super) fn read(&self, reading: ChunkRead<RocksView>) {
         // The send cannot fail while this handle exists.
         let _ = self.readings.send(reading);
     }
@@ -57,7 +57,7 @@ impl RateLimiter {
     }
 }
 
-fn run(work: &Receiver<Reading<RocksView>>, serving: &Weak<ServingState>, inbox: &Inbox, mut limit: RateLimiter) {
+fn run(work: &Receiver<ChunkRead<RocksView>>, serving: &Weak<ServingState>, inbox: &Inbox, mut limit: RateLimiter) {
     lower_thread_priority();
     for reading in work {
         std::thread::sleep(limit.delay(Instant::now()));
@@ -73,7 +73,7 @@ fn run(work: &Receiver<Reading<RocksView>>, serving: &Weak<ServingState>, inbox:
         });
         match read {
             Ok(()) => {}
-            Err(StoreError::Damaged(what)) => {
+            Err(StoreError::Corrupt(what)) => {
                 serving.store.mark_corrupt(&what);
                 inbox.push(Event::Fatal(format!("the data store is corrupt: {what}")));
             }

@@ -8,7 +8,7 @@ use scatter_core::codec::Encode;
 use scatter_core::command::{Command, Condition, Operation, Outcome};
 use scatter_core::entry::{Entry, EntryClock, EntryKind};
 use scatter_core::group::{Configuration, GroupState, Limits, Member, Role};
-use scatter_core::ops::{Begin, Decide, OperationId, Pending, Prepare, Split, Takeover};
+use scatter_core::ops::{Begin, Decide, OperationId, Pending, Prepare, RangeTransfer, Split};
 use scatter_core::ring::Position;
 use scatter_core::time::LogTime;
 use scatter_core::types::{ClusterId, ConfigurationVersion, Incarnation, NodeId, ReplicaName, Version};
@@ -30,7 +30,7 @@ fn name(group: GroupId) -> ReplicaName {
 }
 
 fn entry(kind: EntryKind, body: Bytes) -> Entry {
-    Entry { kind, clock: EntryClock { stamp: Version(0), advance_micros: 0 }, body }
+    Entry { kind, clock: EntryClock { revision: Version(0), advance_micros: 0 }, body }
 }
 
 /// Returns an entry with one write to a key in the range of `group`.
@@ -51,14 +51,15 @@ impl Fixture {
     fn failing(calls: &std::ops::Range<u64>) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let store = RocksStore::open(directory.path(), &RocksSettings::default()).unwrap();
-        let applier = Stage::open(store.clone(), Limits::default(), &Default::default(), 1, STORE_RETRY_DELAY).unwrap();
+        let applier =
+            Applier::open(store.clone(), Limits::default(), &Default::default(), 1, STORE_RETRY_DELAY).unwrap();
         store.faults().plan(calls);
         let serving = Arc::new(ServingState::new(store.clone(), NodeCounts::new().unwrap(), 3, Default::default()));
         let mut worker = Worker::new(applier, store, serving, Inbox::new(), 1 << 40).unwrap();
         let member = Member { node: NodeId(1), incarnation: Incarnation(1), role: Role::Voter, address: String::new() };
         let configuration = Configuration { version: ConfigurationVersion(1), members: vec![member] };
         let state = GroupState::genesis(ClusterId(1), TARGET, configuration, LogTime(1));
-        worker.execute(&MachineOrder::Create { replica: name(TARGET), state: Box::new(state) });
+        worker.execute(&ApplierTask::Create { replica: name(TARGET), state: Box::new(state) });
         let mut fixture = Self { worker, _directory: directory };
         fixture.split();
         fixture.begin();
@@ -74,8 +75,8 @@ impl Fixture {
 
     fn begin(&mut self) {
         let (own, loser) = (self.state(TARGET).clone(), self.state(SOURCE).clone());
-        let takeover = Takeover {
-            loser: SOURCE,
+        let transfer = RangeTransfer {
+            source: SOURCE,
             moving: loser.range.clone(),
             merge: true,
             range_version: loser.range_version,
@@ -85,30 +86,32 @@ impl Fixture {
         let begin = Begin {
             range_version: own.range_version,
             configuration_version: own.configuration.version,
-            takeover,
-            loser: loser.link(),
+            transfer,
+            source: loser.link(),
         };
-        self.apply(TARGET, entry(EntryKind::Begin, begin.to_bytes()));
+        self.apply(TARGET, entry(EntryKind::TransferBegin, begin.to_bytes()));
     }
 
     /// Returns the merge that the target group has begun.
-    fn pending(&self) -> (OperationId, Takeover) {
-        let Some(Pending::Gains { operation, takeover, .. }) = &self.state(TARGET).pending else { panic!("none") };
-        (*operation, takeover.clone())
+    fn pending(&self) -> (OperationId, RangeTransfer) {
+        let Some(Pending::Target { operation, transfer, .. }) = &self.state(TARGET).pending else { panic!("none") };
+        (*operation, transfer.clone())
     }
 
     /// Returns the entry that seals the source group.
     fn seal(&self) -> Entry {
-        let gainer = self.state(TARGET).link();
-        let (operation, takeover) = self.pending();
-        let prepare = Prepare { operation, takeover, gainer };
-        entry(EntryKind::Prepare, prepare.to_bytes())
+        let target = self.state(TARGET).link();
+        let (operation, transfer) = self.pending();
+        let prepare = Prepare { operation, transfer, target };
+        entry(EntryKind::TransferPrepare, prepare.to_bytes())
     }
 
     /// Returns the target group's entry that commits the merge. The source group must be sealed.
     fn commit(&self) -> Entry {
-        let Some(Pending::Loses { surrender, .. }) = self.state(SOURCE).pending.clone() else { panic!("not sealed") };
-        entry(EntryKind::Decide, Decide { operation: self.pending().0, commit: Some(surrender) }.to_bytes())
+        let Some(Pending::Source { sealed_range, .. }) = self.state(SOURCE).pending.clone() else {
+            panic!("not sealed")
+        };
+        entry(EntryKind::TransferDecide, Decide { operation: self.pending().0, commit: Some(sealed_range) }.to_bytes())
     }
 
     fn state(&self, group: GroupId) -> &GroupState {
@@ -145,7 +148,7 @@ fn answered(mut answer: Answer) -> ReplyBody {
 #[test]
 fn read_confirmed_by_previous_incarnation_is_rejected() {
     let mut fixture = Fixture::new();
-    let (earlier, current) = (Arc::new(ReadGate::shut()), Arc::new(ReadGate::shut()));
+    let (earlier, current) = (Arc::new(ReadGate::closed()), Arc::new(ReadGate::closed()));
     fixture.worker.gates.insert(TARGET, current.clone());
     let in_target = |key: &Key| key.position().0[0] < 0x80;
     let key = (0..).map(|number| Key::new(format!("k{number}")).unwrap()).find(in_target).unwrap();
@@ -201,7 +204,7 @@ fn write_behind_stalled_merge_is_answered_on_completion_or_destroy() {
             fixture.apply(SOURCE, sealed);
             assert!(matches!(answered(answer), ReplyBody::Outcome { outcome: Outcome::Written { .. }, .. }));
         } else {
-            fixture.worker.execute(&MachineOrder::Destroy { replica: name(TARGET) });
+            fixture.worker.execute(&ApplierTask::Destroy { replica: name(TARGET) });
             assert!(matches!(answered(answer), ReplyBody::Refused { refusal: Refusal::Unknown, .. }));
         }
         assert!(fixture.worker.waiters.is_empty());
@@ -242,11 +245,11 @@ fn run_merge(fails: &std::ops::Range<u64>) -> (Vec<ReplyBody>, Vec<(GroupId, u64
     let (gains, gainer, merged) = with_waiter(TARGET, fixture.state(TARGET).applied.next(), vec![fixture.commit()], 3);
     let (loses, loser, late) = with_waiter(SOURCE, behind, Vec::new(), 4);
     fixture.worker.apply_all(&[gains, loses], vec![gainer, loser], Instant::now());
-    let fingerprints = fixture.worker.applier.marks().into_iter().map(|(group, _)| group);
+    let fingerprints = fixture.worker.applier.applied_slots().into_iter().map(|(group, _)| group);
     let fingerprints =
         fingerprints.map(|group| (group, fixture.worker.applier.machine(group).unwrap().fingerprint())).collect();
     assert!(fixture.worker.waiters.is_empty());
-    fixture.worker.execute(&MachineOrder::Destroy { replica: name(TARGET) });
+    fixture.worker.execute(&ApplierTask::Destroy { replica: name(TARGET) });
     assert!(fixture.worker.serving.group(TARGET).is_none());
     let calls = fixture.worker.store.faults().calls();
     ([one, other, merged, late].map(answered).into(), fingerprints, calls)
@@ -325,7 +328,7 @@ fn stalled_state_machine_is_congested_until_destroyed() {
     done(Job::Apply(vec![Apply { group: TARGET, entries, waiting: Vec::new() }], Vec::new()));
     assert!(handle.is_congested(128 << 20, false), "stalled entries count as congestion");
     assert!(!handle.lags(128 << 20, true), "the source group must not be throttled");
-    done(Job::Instruction(MachineOrder::Destroy { replica: name(TARGET) }));
+    done(Job::Instruction(ApplierTask::Destroy { replica: name(TARGET) }));
     assert!(!handle.is_congested(128 << 20, true));
     drop(handle);
     thread.join().unwrap();
@@ -360,7 +363,7 @@ fn flusher_reports_unchanged_slots_again() {
     let flusher = start_flusher(worker.store.clone(), handle, inbox.clone(), Duration::ZERO).unwrap();
     for (_, job) in work.iter().take(2) {
         let Job::AppliedSlots(answer) = job else { panic!("unexpected job") };
-        answer.send(worker.applier.marks()).unwrap();
+        answer.send(worker.applier.applied_slots()).unwrap();
     }
     // The flusher exits when its request is dropped.
     drop(work.recv().unwrap());
@@ -372,13 +375,13 @@ fn flusher_reports_unchanged_slots_again() {
 #[test]
 fn disk_space_is_checked_under_steady_read_only_jobs() {
     let Fixture { mut worker, _directory } = Fixture::new();
-    (worker.reported_space, worker.next_space_check) = (Room::Removals, Instant::now());
+    (worker.reported_space, worker.next_space_check) = (DiskSpace::Removals, Instant::now());
     let (inbox, (jobs, work)) = (worker.inbox.clone(), std::sync::mpsc::channel());
     inbox.take(Vec::new());
     jobs.send((Instant::now(), Job::LongPoll(Box::new(LongPollJob::Deposed(TARGET))))).unwrap();
     drop(jobs);
     worker.run(&work);
-    assert!(inbox.take(Vec::new()).iter().any(|event| matches!(event, Event::StoreSpace(Room::Enough))));
+    assert!(inbox.take(Vec::new()).iter().any(|event| matches!(event, Event::StoreSpace(DiskSpace::Enough))));
 }
 
 #[test]
@@ -402,7 +405,7 @@ fn node_is_unready_while_apply_stalls_or_store_has_failed() {
         let Some(since) = first_failure.replace(Instant::now()) else { return Err(StoreError::NoSpace) };
         assert_eq!(handle.ready(before + progress::STALL_LIMIT / 2), Ok(()));
         assert!(handle.ready(since + progress::STALL_LIMIT).unwrap_err().contains("no entry has been applied"));
-        Ok(Done::default())
+        Ok(ApplyOutput::default())
     });
     let no_work = channel().1;
     worker.run(&no_work);

@@ -95,7 +95,7 @@ mod tests {
 
     fn apply(group: u64, slot: u64, kind: EntryKind, bytes: usize) -> Apply {
         let entry =
-            Entry { kind, clock: EntryClock { stamp: Version(0), advance_micros: 0 }, body: vec![0; bytes].into() };
+            Entry { kind, clock: EntryClock { revision: Version(0), advance_micros: 0 }, body: vec![0; bytes].into() };
         Apply { group: GroupId(group), entries: vec![(Slot(slot), entry)], waiting: Vec::new() }
     }
 

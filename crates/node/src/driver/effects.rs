@@ -14,7 +14,7 @@ impl Driver {
     pub(super) fn execute_effects(&mut self) {
         let now = crate::clock::now();
         self.node.flush(now, &mut self.effects);
-        if self.inbox.set_eager(self.node.waits_for_machines()) {
+        if self.inbox.set_eager(self.node.waits_for_apply()) {
             self.rearm.notify_one();
         }
         if self.effects.is_empty() {
@@ -32,7 +32,7 @@ impl Driver {
             if effects.give_up {
                 self.last_write = Some(write);
             }
-            let may_use_reserve = effects.presses || effects.writes.iter().any(Write::uses_reserve);
+            let may_use_reserve = effects.uses_reserve || effects.writes.iter().any(Write::uses_reserve);
             if !self.unsynced.is_empty() {
                 self.trace_write(write, &effects.writes);
             }
@@ -50,7 +50,7 @@ impl Driver {
         self.send(effects.messages);
         self.publish_leadership();
         self.dispatch_decided(effects.applies);
-        for order in effects.orders {
+        for order in effects.tasks {
             self.push_job(Job::Instruction(order));
         }
         for (request, reply) in effects.replies {
@@ -62,7 +62,7 @@ impl Driver {
         for address in effects.dials {
             self.dial(address);
         }
-        if effects.seeks {
+        if effects.discover_peers {
             self.dial_random_peer();
         }
     }

@@ -8,7 +8,7 @@ use crate::storage::fsync::{LogEvent, SubmitError};
 use crate::storage::log::Space;
 use scatter_core::Input;
 use scatter_core::durable::Write;
-use scatter_core::entry::Room;
+use scatter_core::entry::DiskSpace;
 use scatter_core::time::Instant;
 use scatter_core::types::WriteId;
 
@@ -52,9 +52,9 @@ impl Driver {
             }
             LogEvent::Space(space) => {
                 let room = match space {
-                    Space::Full => Room::Reserve,
-                    Space::Low => Room::Removals,
-                    Space::Enough => Room::Enough,
+                    Space::Full => DiskSpace::Reserve,
+                    Space::Low => DiskSpace::Removals,
+                    Space::Enough => DiskSpace::Enough,
                 };
                 if room != self.log_space {
                     tracing::warn!(?room, "the log's disk space level changed");
@@ -72,7 +72,7 @@ impl Driver {
         let since = self.backlog.front().map(|batch| batch.since);
         let waiting =
             backpressure::Backlogs { since, log_bytes: self.backlog_bytes, store_bytes: self.apply.unapplied_bytes() };
-        let is_hurried = self.phase > Phase::Running || self.disk_space() < Room::Enough;
+        let is_hurried = self.phase > Phase::Running || self.disk_space() < DiskSpace::Enough;
         let is_urgent = || is_hurried || self.backlog.iter().any(|batch| batch.may_use_reserve);
         self.backpressure.holds(waiting, is_urgent, crate::clock::instant())
     }
@@ -111,15 +111,15 @@ impl Driver {
 
     /// Reports the current disk space level to the core.
     pub(super) fn report_disk_space(&mut self) {
-        self.step(Input::Room { room: self.disk_space() });
+        self.step(Input::DiskSpace { disk_space: self.disk_space() });
         // A lagging store does not count here, because freeing disk space would not help it.
-        let short = self.log_space.min(self.store_space) < Room::Enough;
-        self.step(Input::Short { short });
+        let is_low = self.log_space.min(self.store_space) < DiskSpace::Enough;
+        self.step(Input::LowDiskSpace { is_low });
     }
 
     /// Returns the effective disk space level for client writes. A lagging store counts as low space.
-    pub(super) fn disk_space(&self) -> Room {
-        let lag = if self.store_lags { Room::Removals } else { Room::Enough };
+    pub(super) fn disk_space(&self) -> DiskSpace {
+        let lag = if self.store_lags { DiskSpace::Removals } else { DiskSpace::Enough };
         self.log_space.min(self.store_space).min(lag)
     }
 
@@ -130,7 +130,7 @@ impl Driver {
         if lags != self.store_lags {
             tracing::warn!(lags, backlog = self.backlog_bytes, "the disk backlog crossed its limit");
             self.store_lags = lags;
-            self.step(Input::Room { room: self.disk_space() });
+            self.step(Input::DiskSpace { disk_space: self.disk_space() });
         }
         let congested = self.apply.is_congested(2 * self.queue_bytes, self.congested);
         if congested != self.congested {

@@ -7,7 +7,7 @@ use crate::gossip::{GossipState, LocalStatus};
 use crate::policy_runner::{GroupCommand, LocalHost};
 use crate::serving::NodeView;
 use scatter_core::Input;
-use scatter_core::entry::Room;
+use scatter_core::entry::DiskSpace;
 use scatter_core::message::PeerMessage;
 use scatter_core::policy::{Health, POLL_INTERVAL};
 use scatter_core::time::Instant;
@@ -54,7 +54,7 @@ impl Driver {
 
     /// Publishes this node's current status through gossip.
     pub(super) fn publish_gossip(&mut self, view: &NodeView) {
-        let full = self.disk_space() < Room::Enough;
+        let full = self.disk_space() < DiskSpace::Enough;
         let is_failing = self.serving.store.is_disk_failing();
         match (std::mem::replace(&mut self.is_disk_failing, is_failing), is_failing) {
             (false, true) => {
@@ -95,7 +95,7 @@ impl Driver {
         self.node.note_cluster_level(gossip.common_level(now));
         let mut hints = gossip.node_hints(self.policy_runner.capacity());
         // A fenced node counts as dead for all groups, even if gossip reports it alive.
-        for hint in hints.iter_mut().filter(|hint| self.node.is_condemned(hint.node)) {
+        for hint in hints.iter_mut().filter(|hint| self.node.is_fenced(hint.node)) {
             hint.health = Health::Dead { since: Instant(0) };
         }
         let host = LocalHost { now, node: &self.node, serving: &self.serving, gossip };
@@ -110,7 +110,7 @@ impl Driver {
         for group in self.node.seeking_neighbours().collect::<Vec<_>>() {
             let links = self.serving.with_routes(|routes| self.node.hints(group, routes));
             if !links.is_empty() {
-                self.step(Input::Found { group, links });
+                self.step(Input::RoutingHints { group, links });
             }
         }
     }

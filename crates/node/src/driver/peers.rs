@@ -63,12 +63,12 @@ impl Driver {
                 }
             }
             Ok(message) => {
-                let announced = self.catching_up.listen(&message);
+                let announced = self.catching_up.decided_slot_in(&message);
                 self.step(Input::Message { from, message });
                 if let Some((group, decided)) = announced
                     && self.node.leadership(group).is_some_and(|(leader, _)| leader == Some(from))
                 {
-                    self.catching_up.hear(group, decided, crate::clock::instant());
+                    self.catching_up.record_decided(group, decided, crate::clock::instant());
                 }
             }
             Err(error) => tracing::warn!(%from, %error, "cannot decode a peer message"),
@@ -82,7 +82,7 @@ impl Driver {
 
     /// Returns true if `node` has been fenced by an unsafe recovery.
     pub fn is_fenced(&self, node: NodeId) -> bool {
-        self.node.is_condemned(node)
+        self.node.is_fenced(node)
     }
 
     pub(super) fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
@@ -148,7 +148,7 @@ impl Driver {
                 transport.set_address(identity.node, address.clone());
             }
             let (node, cluster) = (identity.node, identity.cluster);
-            inbox.push(Event::Input(Input::Answered { address, node, cluster }));
+            inbox.push(Event::Input(Input::Discovered { address, node, cluster }));
         });
     }
 }

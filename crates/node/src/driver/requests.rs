@@ -42,7 +42,7 @@ impl Driver {
                 }
                 let to = to.unwrap_or(own);
                 let request = self.register_request(PendingRequest::Admin(waiter, group));
-                self.step(Input::HandOver { request, group, to });
+                self.step(Input::TransferLeader { request, group, to });
             }
             Event::PlanTransfer { group, waiter } => {
                 let transferee = self.transferee(group).ok_or_else(|| NO_TRANSFEREE.to_owned());
@@ -54,7 +54,7 @@ impl Driver {
             Event::GroupOperation { group, order, range_version, source: loser, waiter } => {
                 tracing::info!(%group, ?order, "group operation requested");
                 let request = self.register_request(PendingRequest::Admin(waiter, group));
-                self.step(Input::Reshape { request, group, order, range_version, loser });
+                self.step(Input::Reshape { request, group, operation: order, range_version, source: loser });
             }
             Event::Recover { group, order, waiter } => {
                 tracing::warn!(%group, ?order, "unsafe recovery requested");
@@ -64,7 +64,7 @@ impl Driver {
             Event::Fence { nodes, waiter } => {
                 tracing::warn!(?nodes, "fencing of nodes requested");
                 let request = self.register_request(PendingRequest::Admin(waiter, GroupId(0)));
-                self.step(Input::Condemn { request, nodes });
+                self.step(Input::Fence { request, nodes });
             }
             Event::PolicyFinished { group, outcome, text } => {
                 tracing::info!(%group, %text, "policy");
@@ -130,13 +130,13 @@ impl Driver {
             (Reply::Refused(refused), PendingRequest::Read(readers, group)) => {
                 self.reject_reads(readers, |driver| driver.refusal(group, refused.clone()));
             }
-            (Reply::Lost | Reply::Done | Reply::Born { .. }, PendingRequest::Read(readers, _)) => {
+            (Reply::Lost | Reply::Done | Reply::GroupCreated { .. }, PendingRequest::Read(readers, _)) => {
                 self.reject_reads(readers, |_| ReplyBody::refused(Refusal::Unknown));
             }
             (Reply::Done, PendingRequest::Admin(waiter, _)) => {
                 waiter.answer(ReplyBody::Administered { json: r#"{"done":true}"#.to_owned() });
             }
-            (Reply::Born { child }, PendingRequest::Admin(waiter, _)) => {
+            (Reply::GroupCreated { child }, PendingRequest::Admin(waiter, _)) => {
                 let json = format!(r#"{{"done":true,"child":"{child}"}}"#);
                 waiter.answer(ReplyBody::Administered { json });
             }
@@ -148,7 +148,7 @@ impl Driver {
                 waiter.answer(body);
             }
             (
-                Reply::Done | Reply::Born { .. } | Reply::ReadNow { .. },
+                Reply::Done | Reply::GroupCreated { .. } | Reply::ReadNow { .. },
                 PendingRequest::Write(waiter, _) | PendingRequest::Admin(waiter, _),
             ) => waiter.answer(ReplyBody::refused(Refusal::Unknown)),
         }

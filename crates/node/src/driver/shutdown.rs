@@ -7,11 +7,11 @@
 
 use super::Driver;
 use scatter_core::Input;
-use scatter_core::entry::Room;
+use scatter_core::entry::DiskSpace;
 use scatter_core::policy::Busy;
 use scatter_core::time::Instant;
 use scatter_core::types::{Ballot, GroupId, NodeId, RequestId};
-use scatter_service::process::GRACE;
+use scatter_service::process::EXIT_GRACE_PERIOD;
 use std::time::Duration;
 
 /// How long a stopping node waits for its leadership transfers after it has begun to reject writes.
@@ -20,7 +20,7 @@ pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time left for the final writes of the log and the store.
 const FINAL_WRITES_TIME: Duration = Duration::from_secs(1);
 
-const _: () = assert!(TRANSFER_TIMEOUT.as_millis() + FINAL_WRITES_TIME.as_millis() < GRACE.as_millis());
+const _: () = assert!(TRANSFER_TIMEOUT.as_millis() + FINAL_WRITES_TIME.as_millis() < EXIT_GRACE_PERIOD.as_millis());
 
 /// The minimum interval between two leadership transfers of a group. Without it, nodes that stop together would pass
 /// leadership around continuously.
@@ -61,7 +61,7 @@ impl Driver {
     pub(super) fn transfer_if_unhealthy(&mut self) {
         let now = crate::clock::instant();
         let is_unhealthy =
-            self.disk_space() < Room::Enough || self.serving.store.failed_to_read(UNHEALTHY_TRANSFER_INTERVAL);
+            self.disk_space() < DiskSpace::Enough || self.serving.store.failed_to_read(UNHEALTHY_TRANSFER_INTERVAL);
         if is_unhealthy && self.phase == Phase::Running && self.next_unhealthy_transfer.is_none_or(|at| at <= now) {
             self.transfers.clear();
             self.transfer_leaderships();
@@ -94,7 +94,7 @@ impl Driver {
         let now = crate::clock::instant();
         // A group accepts no writes while the transferee catches up, so the retry interval starts after that.
         for (group, transfer) in &mut self.transfers {
-            if self.node.busy(*group) == Some(Busy::HandingOver) {
+            if self.node.busy(*group) == Some(Busy::TransferringLeadership) {
                 transfer.at = now;
             }
         }
@@ -110,7 +110,7 @@ impl Driver {
         for (group, to, ballot) in led {
             self.transfers.insert(group, LeadershipTransfer { ballot, at: now });
             self.next_request += 1;
-            self.step(Input::HandOver { request: RequestId(self.next_request), group, to });
+            self.step(Input::TransferLeader { request: RequestId(self.next_request), group, to });
         }
     }
 
@@ -133,7 +133,7 @@ impl Driver {
 
     /// Submits the final log writes before exit.
     pub(super) fn submit_final_writes(&mut self) {
-        self.node.settle(crate::clock::now(), &mut self.effects);
+        self.node.prepare_shutdown(crate::clock::now(), &mut self.effects);
         self.execute_effects();
         self.release_deferred();
         self.submit_backlog();

@@ -4,7 +4,7 @@ use super::{Driver, PendingRequest};
 use crate::gossip::GossipState;
 use crate::serving::{NodeView, Queues};
 use crate::transport::Transport;
-use scatter_core::entry::Room;
+use scatter_core::entry::DiskSpace;
 use scatter_core::node::ReplicaStatus;
 use scatter_core::readiness;
 use scatter_core::time::Instant;
@@ -76,11 +76,11 @@ impl Driver {
             proposals: self.pending.values().filter(|pending| matches!(pending, PendingRequest::Write(..))).count(),
             queues: self.queues(),
             round_trips: self.round_trips(),
-            disk_full: self.disk_space() < Room::Enough,
+            disk_full: self.disk_space() < DiskSpace::Enough,
             leader_changes: self.leader_changes,
             log_held: self.backpressure.total(),
             far_links: self.far_links(),
-            probes: self.node.looked(),
+            probes: self.node.probe_counts(),
             load: self.load(),
             gossip_counters: self.gossip.as_ref().map(GossipState::counters).unwrap_or_default(),
         };
@@ -96,8 +96,8 @@ impl Driver {
     /// Returns a description if the node has no cluster, cannot reach it, or has leaderless groups. Logs the problem if
     /// it persists.
     fn problem(&mut self, replicas: &[ReplicaStatus]) -> Option<String> {
-        let problem = self.node.birth_problem().map(str::to_owned);
-        let awaited = describe_awaited(&self.node.birth_awaits(), &self.node.seeds_awaited());
+        let problem = self.node.bootstrap_problem().map(str::to_owned);
+        let awaited = describe_awaited(&self.node.bootstrap_awaits(), &self.node.seeds_awaited());
         let left_out =
             self.node.is_left_out().then(|| describe_unlisted(&self.identity.peer_address, awaited.as_deref()));
         let problem = problem.or(left_out).or(awaited);

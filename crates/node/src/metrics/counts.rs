@@ -2,10 +2,10 @@
 
 use prometheus::core::Collector;
 use prometheus::{Gauge, Registry};
-use scatter_core::applier::Done;
-use scatter_core::effects::{Apply, MachineOrder, Refused, Reply};
+use scatter_core::applier::ApplyOutput;
+use scatter_core::effects::{ApplierTask, Apply, Refused, Reply};
 use scatter_core::input::Input;
-use scatter_core::message::Piece;
+use scatter_core::message::SnapshotPiece;
 use scatter_core::policy::Outcome as PolicyOutcome;
 use scatter_service::metrics::{Counters, Durations, Sizes};
 use scatter_wire::ReadSource;
@@ -224,36 +224,36 @@ impl NodeCounts {
             Reply::Refused(Refused::DiskFull) => ProposalFailure::DiskFull,
             Reply::Refused(Refused::Invalid(_) | Refused::GivenUp(_) | Refused::Later(_))
             | Reply::Done
-            | Reply::Born { .. }
+            | Reply::GroupCreated { .. }
             | Reply::ReadNow { .. } => ProposalFailure::Other,
         };
-        self.failed.raise(reason as usize);
+        self.failed.increment(reason as usize);
     }
 
     /// Counts a command that was rejected during shutdown.
     pub fn on_draining(&self) {
-        self.failed.raise(ProposalFailure::Draining as usize);
+        self.failed.increment(ProposalFailure::Draining as usize);
     }
 
     /// Counts a local replica's promise of a higher ballot.
     pub fn on_ballot(&self) {
-        self.ballots.raise(0);
+        self.ballots.increment(0);
     }
 
     /// Counts a read served by a local replica.
     pub fn on_read(&self, path: ServedRead) {
-        self.reads.raise(path as usize);
+        self.reads.increment(path as usize);
     }
 
     /// Counts a scan page and its rows.
     pub fn on_page(&self, path: ServedRead, rows: usize) {
-        self.pages.raise(path as usize);
+        self.pages.increment(path as usize);
         self.rows.add(0, rows as u64);
     }
 
     /// Counts a read or scan page that was dropped after its deadline.
     pub fn on_expired(&self) {
-        self.expired.raise(0);
+        self.expired.increment(0);
     }
 
     /// Publishes the duration of the longest recent event loop iteration.
@@ -275,19 +275,19 @@ impl NodeCounts {
     /// Counts a split of a group that this node leads.
     pub fn on_split(&self) {
         let [started, committed, _] = &self.operations;
-        started.raise(SPLIT);
-        committed.raise(SPLIT);
+        started.increment(SPLIT);
+        committed.increment(SPLIT);
     }
 
     /// Counts the start of a merge or repartition whose target group this node leads.
     pub fn on_operation_began(&self, merge: bool) {
-        self.operations[0].raise(usize::from(!merge));
+        self.operations[0].increment(usize::from(!merge));
     }
 
     /// Counts the commit or abort of a merge or repartition, and records its duration.
     pub fn on_operation_ended(&self, merge: bool, committed: bool, took: Duration) {
         let [_, committed_ones, aborted] = &self.operations;
-        if committed { committed_ones } else { aborted }.raise(usize::from(!merge));
+        if committed { committed_ones } else { aborted }.increment(usize::from(!merge));
         self.operation_seconds.observe(0, took);
     }
 
@@ -296,16 +296,16 @@ impl NodeCounts {
         if let Some(index) = ACTIONS.iter().position(|known| *known == action) {
             let ending = match outcome {
                 PolicyOutcome::Done => 0,
-                PolicyOutcome::Refused => 1,
+                PolicyOutcome::Rejected => 1,
                 PolicyOutcome::Failed => 2,
             };
-            self.policies.raise(index * OUTCOMES.len() + ending);
+            self.policies.increment(index * OUTCOMES.len() + ending);
         }
     }
 
     /// Counts a policy action that is due but blocked.
     pub fn on_policy_blocked(&self) {
-        self.policies.raise(ACTIONS.len() * OUTCOMES.len());
+        self.policies.increment(ACTIONS.len() * OUTCOMES.len());
     }
 
     /// Records that a job was queued for the apply thread.
@@ -334,7 +334,7 @@ impl NodeCounts {
     /// Counts an outgoing snapshot chunk.
     pub fn on_snapshot_read(&self, input: &Input) {
         let [sent, sent_bytes, _, _] = &self.snapshots;
-        if let Input::SnapshotRead { piece: Piece { cursor, chunk, .. }, .. } = input
+        if let Input::SnapshotRead { piece: SnapshotPiece { cursor, chunk, .. }, .. } = input
             && !chunk.is_empty()
         {
             sent.add(0, u64::from(cursor.is_none()));
@@ -343,8 +343,8 @@ impl NodeCounts {
     }
 
     /// Counts an incoming snapshot chunk, if `order` contains one.
-    pub fn on_instruction(&self, order: &MachineOrder, done: &Done) {
-        if let MachineOrder::StoreSnapshot { chunk, .. } = order {
+    pub fn on_instruction(&self, order: &ApplierTask, done: &ApplyOutput) {
+        if let ApplierTask::StoreSnapshot { chunk, .. } = order {
             let [_, _, _, received_bytes] = &self.snapshots;
             received_bytes.add(0, chunk.len() as u64);
             self.on_snapshot_stored(done);
@@ -352,7 +352,7 @@ impl NodeCounts {
     }
 
     /// Counts an installed snapshot, if the stored chunk was its last.
-    pub fn on_snapshot_stored(&self, done: &Done) {
+    pub fn on_snapshot_stored(&self, done: &ApplyOutput) {
         let [_, _, installed, _] = &self.snapshots;
         let whole = done.inputs.iter().any(|input| matches!(input, Input::Installed { .. }));
         installed.add(0, u64::from(whole));
@@ -387,12 +387,12 @@ mod tests {
         for (cursor, length) in [(None, 100), (Some(Bytes::from_static(b"a")), 50), (Some(Bytes::from_static(b"b")), 0)]
         {
             let chunk = Bytes::from(vec![0; length]);
-            let piece = Piece { snapshot: 7, slot: Slot(1), cursor, after: None, chunk };
+            let piece = SnapshotPiece { snapshot: 7, slot: Slot(1), cursor, after: None, chunk };
             counts.on_snapshot_read(&Input::SnapshotRead { group, to, piece });
         }
         let chunk = Bytes::from_static(b"piece");
-        let order = MachineOrder::StoreSnapshot { replica: to, snapshot: 7, from: to, chunk };
-        counts.on_instruction(&order, &Done::default());
+        let order = ApplierTask::StoreSnapshot { replica: to, snapshot: 7, from: to, chunk };
+        counts.on_instruction(&order, &ApplyOutput::default());
         let text = prometheus::TextEncoder::new().encode_to_string(&registry.gather()).unwrap();
         for line in [
             "scatter_proposals_decided_total 4\n",

@@ -14,7 +14,7 @@ use crate::storage::rocks::RocksStatistics;
 use prometheus::Registry;
 use scatter_core::node::ReplicaStatus;
 use scatter_gossip::Counters;
-use scatter_service::metrics::{Durations, Reading, Sampled, Sizes};
+use scatter_service::metrics::{Durations, SampledMetric, SamplingCollector, Sizes};
 use scatter_wire::NodeState;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -101,78 +101,84 @@ pub fn register(
     readings.extend(gossip());
     readings.extend(queues());
     readings.extend(store());
-    Sampled::register(registry, readings, move || Scrape::at(&serving, inbox.len()))
+    SamplingCollector::register(registry, readings, move || Scrape::at(&serving, inbox.len()))
 }
 
 /// Returns the metrics for leaders, leases and proposals.
-fn consensus() -> Vec<Reading<Scrape>> {
+fn consensus() -> Vec<SampledMetric<Scrape>> {
     vec![
-        Reading::gauge("scatter_has_leader", "1 if every local replica knows its leader.", |scrape: &Scrape| {
+        SampledMetric::gauge("scatter_has_leader", "1 if every local replica knows its leader.", |scrape: &Scrape| {
             f64::from(u8::from(scrape.with_leader == scrape.groups.iter().len()))
         }),
-        Reading::gauge("scatter_groups_with_leader", "Local replicas that know their leader.", |scrape: &Scrape| {
-            scrape.with_leader as f64
+        SampledMetric::gauge(
+            "scatter_groups_with_leader",
+            "Local replicas that know their leader.",
+            |scrape: &Scrape| scrape.with_leader as f64,
+        ),
+        SampledMetric::gauge("scatter_groups_led", "Groups led by this node.", |scrape: &Scrape| {
+            scrape.led().count() as f64
         }),
-        Reading::gauge("scatter_groups_led", "Groups led by this node.", |scrape: &Scrape| scrape.led().count() as f64),
-        Reading::counter(
+        SampledMetric::counter(
             "scatter_leader_changes_total",
             "Leader changes seen by local replicas.",
             |scrape: &Scrape| scrape.view.leader_changes as f64,
         ),
-        Reading::counter(
+        SampledMetric::counter(
             "scatter_log_held_seconds_total",
             "Time for which backpressure from the data store delayed log writes.",
             |scrape: &Scrape| scrape.view.log_held.as_secs_f64(),
         ),
-        Reading::gauge(
+        SampledMetric::gauge(
             "scatter_far_links",
             "Routing links that local leaders hold to groups further along the ring, including successors.",
             |scrape: &Scrape| scrape.view.far_links as f64,
         ),
-        Reading::counter(
+        SampledMetric::counter(
             "scatter_looks_total",
             "Probes sent by local leaders to other groups for their load and routing links.",
-            |scrape: &Scrape| scrape.view.probes.asked as f64,
+            |scrape: &Scrape| scrape.view.probes.sent as f64,
         ),
-        Reading::counter(
+        SampledMetric::counter(
             "scatter_looks_unanswered_total",
             "Probes to other groups that got no reply before the next probe was due.",
             |scrape: &Scrape| scrape.view.probes.unanswered as f64,
         ),
-        Reading::gauge(
+        SampledMetric::gauge(
             "scatter_ballot_round",
             "Highest ballot round promised by a local replica.",
             |scrape: &Scrape| max(scrape.replicas(|status| status.ballot.round)),
         ),
-        Reading::gauge(
+        SampledMetric::gauge(
             "scatter_lease_margin_seconds",
             "Shortest remaining lease time among local leaders; 0 if there is no lease.",
             |scrape: &Scrape| scrape.led().map(|status| status.lease).min().unwrap_or_default().as_secs_f64(),
         ),
-        Reading::gauge(
+        SampledMetric::gauge(
             "scatter_proposals_pending",
             "Commands proposed by this node that have no outcome yet.",
             |scrape: &Scrape| scrape.view.proposals as f64,
         ),
-        Reading::gauge("scatter_entries_pending", "Undecided entries proposed by this node.", |scrape: &Scrape| {
-            sum(scrape.replicas(|status| status.pending))
-        }),
-        Reading::gauge(
+        SampledMetric::gauge(
+            "scatter_entries_pending",
+            "Undecided entries proposed by this node.",
+            |scrape: &Scrape| sum(scrape.replicas(|status| status.pending)),
+        ),
+        SampledMetric::gauge(
             "scatter_requests_waiting",
             "Commands, reads and admin operations waiting for consensus.",
             |scrape: &Scrape| scrape.view.waiting as f64,
         ),
-        Reading::gauge(
+        SampledMetric::gauge(
             "scatter_key_waiters",
             "Long polls waiting for a key to change or for their turn to write it.",
             |scrape: &Scrape| scrape.waiters as f64,
         ),
-        Reading::gauge(
+        SampledMetric::gauge(
             "scatter_apply_lag_slots",
             "Slots decided but not yet applied, summed over local replicas.",
             |scrape: &Scrape| sum(scrape.replicas(|status| status.decided.0.saturating_sub(status.applied.0))),
         ),
-        Reading::gauge(
+        SampledMetric::gauge(
             "scatter_flush_lag_slots",
             "Slots applied but not yet flushed, summed over local replicas. The log must retain them.",
             |scrape: &Scrape| sum(scrape.replicas(|status| status.applied.0.saturating_sub(status.flushed.0))),
@@ -180,7 +186,7 @@ fn consensus() -> Vec<Reading<Scrape>> {
     ]
 }
 
-fn load() -> Vec<Reading<Scrape>> {
+fn load() -> Vec<SampledMetric<Scrape>> {
     let ratios = |scrape: &Scrape| {
         let NodeLoad { utilisation, operations_permille, .. } = scrape.view.load;
         let permilles = [
@@ -192,18 +198,18 @@ fn load() -> Vec<Reading<Scrape>> {
         permilles.map(|(resource, permille)| (resource.to_owned(), f64::from(permille) / 1000.0)).into()
     };
     vec![
-        Reading::gauges(
+        SampledMetric::gauges(
             "scatter_node_load_ratio",
             "The node's use of each resource, where 1 is its limit.",
             "resource",
             ratios,
         ),
-        Reading::gauge(
+        SampledMetric::gauge(
             "scatter_node_cpu_limit_cores",
             "The CPU against which the node measures its load.",
             |scrape: &Scrape| f64::from(scrape.view.load.utilisation.cpu_millicores) / 1000.0,
         ),
-        Reading::gauge(
+        SampledMetric::gauge(
             "scatter_node_saturated",
             "1 while the node has used at least 85 % of its CPU or its disk's time for several seconds.",
             |scrape: &Scrape| f64::from(u8::from(scrape.view.load.utilisation.saturated)),
@@ -212,35 +218,43 @@ fn load() -> Vec<Reading<Scrape>> {
 }
 
 /// Returns the metrics for replicas, peers and disk space.
-fn replicas() -> Vec<Reading<Scrape>> {
+fn replicas() -> Vec<SampledMetric<Scrape>> {
     vec![
-        Reading::gauge("scatter_replicas", "Replicas on this node.", |scrape: &Scrape| {
+        SampledMetric::gauge("scatter_replicas", "Replicas on this node.", |scrape: &Scrape| {
             scrape.groups.iter().len() as f64
         }),
-        Reading::gauge("scatter_keys", "Keys in local replicas.", |scrape: &Scrape| sum(scrape.stats(|of| &of.keys))),
-        Reading::gauge("scatter_data_bytes", "Bytes of keys and values in local replicas.", |scrape: &Scrape| {
+        SampledMetric::gauge("scatter_keys", "Keys in local replicas.", |scrape: &Scrape| {
+            sum(scrape.stats(|of| &of.keys))
+        }),
+        SampledMetric::gauge("scatter_data_bytes", "Bytes of keys and values in local replicas.", |scrape: &Scrape| {
             sum(scrape.stats(|of| &of.bytes))
         }),
-        Reading::gauge("scatter_largest_group_keys", "Highest key count of any local replica.", |scrape: &Scrape| {
-            max(scrape.stats(|of| &of.keys))
-        }),
-        Reading::gauge(
+        SampledMetric::gauge(
+            "scatter_largest_group_keys",
+            "Highest key count of any local replica.",
+            |scrape: &Scrape| max(scrape.stats(|of| &of.keys)),
+        ),
+        SampledMetric::gauge(
             "scatter_largest_group_bytes",
             "Bytes of keys and values in the largest local replica.",
             |scrape: &Scrape| max(scrape.stats(|of| &of.bytes)),
         ),
-        Reading::gauge("scatter_most_group_voters", "Highest voter count of any local group.", |scrape: &Scrape| {
-            max(scrape.voters())
-        }),
-        Reading::gauge("scatter_fewest_group_voters", "Lowest voter count of any local group.", |scrape: &Scrape| {
-            min(scrape.voters())
-        }),
-        Reading::gauge(
+        SampledMetric::gauge(
+            "scatter_most_group_voters",
+            "Highest voter count of any local group.",
+            |scrape: &Scrape| max(scrape.voters()),
+        ),
+        SampledMetric::gauge(
+            "scatter_fewest_group_voters",
+            "Lowest voter count of any local group.",
+            |scrape: &Scrape| min(scrape.voters()),
+        ),
+        SampledMetric::gauge(
             "scatter_lanes",
             "Client lanes (deduplication slots) stored by local replicas to make write retries safe.",
             |scrape: &Scrape| sum(scrape.stats(|of| &of.lanes)),
         ),
-        Reading::gauge(
+        SampledMetric::gauge(
             "scatter_group_operation_oldest_pending_seconds",
             "Age of the oldest pending group operation on this node; 0 if there is none.",
             |scrape: &Scrape| {
@@ -248,17 +262,17 @@ fn replicas() -> Vec<Reading<Scrape>> {
                 held.map(|held| held.since.elapsed()).max().unwrap_or_default().as_secs_f64()
             },
         ),
-        Reading::gauge(
+        SampledMetric::gauge(
             "scatter_ring_gaps",
             "Local range boundaries with no known adjacent group: a gap in the ring, or an outdated link.",
             |scrape: &Scrape| scrape.groups.iter().map(|replica| replica.gaps()).sum::<usize>() as f64,
         ),
-        Reading::gauge(
+        SampledMetric::gauge(
             "scatter_peers_known",
             "Peers with which this node has completed a handshake.",
             |scrape: &Scrape| scrape.view.known_peers as f64,
         ),
-        Reading::gauges(
+        SampledMetric::gauges(
             "scatter_peer_round_trip_seconds",
             "The kernel's smoothed round-trip time to each connected peer.",
             "peer",
@@ -267,13 +281,15 @@ fn replicas() -> Vec<Reading<Scrape>> {
                 trips.map(|(node, trip)| (node.to_string(), trip.as_secs_f64())).collect()
             },
         ),
-        Reading::gauge("scatter_disk_bytes", "Size of the data disk in bytes.", |scrape: &Scrape| scrape.disk.0 as f64),
-        Reading::gauge(
+        SampledMetric::gauge("scatter_disk_bytes", "Size of the data disk in bytes.", |scrape: &Scrape| {
+            scrape.disk.0 as f64
+        }),
+        SampledMetric::gauge(
             "scatter_disk_available_bytes",
             "Free bytes on the data disk that are available to the node.",
             |scrape: &Scrape| scrape.disk.1 as f64,
         ),
-        Reading::gauge(
+        SampledMetric::gauge(
             "scatter_disk_full",
             "1 while writes are rejected for lack of disk space.",
             |scrape: &Scrape| f64::from(u8::from(scrape.view.disk_full)),
@@ -281,12 +297,12 @@ fn replicas() -> Vec<Reading<Scrape>> {
     ]
 }
 
-fn gossip() -> Vec<Reading<Scrape>> {
+fn gossip() -> Vec<SampledMetric<Scrape>> {
     let counter = |name: &str, help, read: fn(&Counters) -> u64| {
-        Reading::counter(name, help, move |scrape: &Scrape| read(&scrape.view.gossip_counters) as f64)
+        SampledMetric::counter(name, help, move |scrape: &Scrape| read(&scrape.view.gossip_counters) as f64)
     };
     vec![
-        Reading::gauges(
+        SampledMetric::gauges(
             "scatter_gossip_members",
             "Nodes known through gossip, including this node, by state.",
             "state",
@@ -305,7 +321,7 @@ fn gossip() -> Vec<Reading<Scrape>> {
             "Node updates dropped because the gossip membership table was full.",
             |of| of.refused_nodes,
         ),
-        Reading::gauge(
+        SampledMetric::gauge(
             "scatter_gossip_oversized_groups",
             "Groups that are not gossiped because their descriptor does not fit in a datagram.",
             |scrape: &Scrape| scrape.view.gossip_counters.oversized as f64,
@@ -317,9 +333,9 @@ fn gossip() -> Vec<Reading<Scrape>> {
     ]
 }
 
-fn queues() -> Vec<Reading<Scrape>> {
+fn queues() -> Vec<SampledMetric<Scrape>> {
     vec![
-        Reading::gauges(
+        SampledMetric::gauges(
             "scatter_queue_length",
             "Queued items: driver events, log batches, apply jobs and frames for peers.",
             "queue",
@@ -334,7 +350,7 @@ fn queues() -> Vec<Reading<Scrape>> {
                 lengths.into_iter().map(|(queue, length)| (queue.to_owned(), length as f64)).collect()
             },
         ),
-        Reading::gauges(
+        SampledMetric::gauges(
             "scatter_queue_bytes",
             "Bytes queued for the log and for peers.",
             "queue",
@@ -348,21 +364,26 @@ fn queues() -> Vec<Reading<Scrape>> {
 }
 
 /// Returns the metrics for RocksDB and the store's caches.
-fn store() -> Vec<Reading<Scrape>> {
+fn store() -> Vec<SampledMetric<Scrape>> {
     let gauge = |name: &str, help, read: fn(&RocksStatistics) -> u64| {
-        Reading::gauge(name, help, move |scrape: &Scrape| read(&scrape.store) as f64)
+        SampledMetric::gauge(name, help, move |scrape: &Scrape| read(&scrape.store) as f64)
     };
     let counter = |name: &str, help, read: fn(&RocksStatistics) -> u64| {
-        Reading::counter(name, help, move |scrape: &Scrape| read(&scrape.store) as f64)
+        SampledMetric::counter(name, help, move |scrape: &Scrape| read(&scrape.store) as f64)
     };
     let seconds = |name: &str, help, read: fn(&RocksStatistics) -> u64| {
-        Reading::counter(name, help, move |scrape: &Scrape| read(&scrape.store) as f64 / 1e6)
+        SampledMetric::counter(name, help, move |scrape: &Scrape| read(&scrape.store) as f64 / 1e6)
     };
     vec![
-        Reading::gauges("scatter_rocksdb_level_files", "RocksDB SST files, by level.", "level", |scrape: &Scrape| {
-            let levels = scrape.store.files_per_level.iter().enumerate();
-            levels.map(|(level, files)| (level.to_string(), *files as f64)).collect()
-        }),
+        SampledMetric::gauges(
+            "scatter_rocksdb_level_files",
+            "RocksDB SST files, by level.",
+            "level",
+            |scrape: &Scrape| {
+                let levels = scrape.store.files_per_level.iter().enumerate();
+                levels.map(|(level, files)| (level.to_string(), *files as f64)).collect()
+            },
+        ),
         gauge("scatter_rocksdb_file_bytes", "Bytes in RocksDB's SST files.", |of| of.file_bytes),
         gauge(
             "scatter_rocksdb_drop_waiting_bytes",

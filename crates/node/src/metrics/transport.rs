@@ -2,7 +2,7 @@
 
 use crate::transport::{Counter, TransportMetrics};
 use prometheus::Registry;
-use scatter_service::metrics::{Reading, Sampled};
+use scatter_service::metrics::{SampledMetric, SamplingCollector};
 use std::sync::Arc;
 
 type Scrape = Arc<TransportMetrics>;
@@ -12,19 +12,19 @@ pub fn register(registry: &Registry, metrics: Scrape) -> prometheus::Result<()> 
     let mut readings = peers();
     readings.extend(accepted());
     readings.extend(clients());
-    Sampled::register(registry, readings, move || metrics.clone())
+    SamplingCollector::register(registry, readings, move || metrics.clone())
 }
 
-fn counter(name: &str, help: &'static str, pick: fn(&TransportMetrics) -> &Counter) -> Reading<Scrape> {
-    Reading::counter(name, help, move |metrics: &Scrape| pick(metrics).get() as f64)
+fn counter(name: &str, help: &'static str, pick: fn(&TransportMetrics) -> &Counter) -> SampledMetric<Scrape> {
+    SampledMetric::counter(name, help, move |metrics: &Scrape| pick(metrics).get() as f64)
 }
 
-fn gauge(name: &str, help: &'static str, pick: fn(&TransportMetrics) -> &Counter) -> Reading<Scrape> {
-    Reading::gauge(name, help, move |metrics: &Scrape| pick(metrics).get() as f64)
+fn gauge(name: &str, help: &'static str, pick: fn(&TransportMetrics) -> &Counter) -> SampledMetric<Scrape> {
+    SampledMetric::gauge(name, help, move |metrics: &Scrape| pick(metrics).get() as f64)
 }
 
 /// Returns the metrics for peer traffic and outgoing connections.
-fn peers() -> Vec<Reading<Scrape>> {
+fn peers() -> Vec<SampledMetric<Scrape>> {
     vec![
         counter("scatter_peer_sent_frames_total", "Frames written to peers.", |of| &of.frames_sent),
         counter("scatter_peer_sent_bytes_total", "Bytes written to peers.", |of| &of.bytes_sent),
@@ -66,7 +66,7 @@ fn peers() -> Vec<Reading<Scrape>> {
 }
 
 /// Returns the metrics for incoming connections.
-fn accepted() -> Vec<Reading<Scrape>> {
+fn accepted() -> Vec<SampledMetric<Scrape>> {
     vec![
         gauge(
             "scatter_connections_accepted_open",
@@ -94,7 +94,7 @@ fn accepted() -> Vec<Reading<Scrape>> {
 }
 
 /// Returns the metrics for clients on the peer port: gateways, other nodes' embedded clients and `scatterctl`.
-fn clients() -> Vec<Reading<Scrape>> {
+fn clients() -> Vec<SampledMetric<Scrape>> {
     vec![
         gauge("scatter_native_connections", "Open client connections on the peer port.", |of| &of.clients_connected),
         counter("scatter_native_requests_total", "Requests read from clients on the peer port.", |of| {

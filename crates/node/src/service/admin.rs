@@ -4,7 +4,7 @@ use super::NodeService;
 use crate::admin_plans::{self, plan_reply};
 use crate::events::{Event, Waiter, store_error_reply};
 use crate::serving::ReplicaView;
-use scatter_core::ops::admin::{Order, Side};
+use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::ops::claims::RecoveryOrder;
 use scatter_core::ring::Position;
 use scatter_core::types::{GroupId, RangeVersion};
@@ -127,7 +127,7 @@ impl NodeService {
                 let (group, range_version) = (replica.group, Some(replica.range_version));
                 self.inbox.push(Event::GroupOperation {
                     group,
-                    order: Order::Split { at },
+                    order: AdminOperation::Split { at },
                     range_version,
                     source: None,
                     waiter,
@@ -144,7 +144,7 @@ impl NodeService {
         match ready.and_then(|replica| admin_plans::plan_range_transfer(&replica, from, boundary.as_ref())) {
             Ok(plan) if dry_run => waiter.answer(ReplyBody::Administered { json: plan.to_string() }),
             Ok(_) => {
-                let order = Order::TakeOver { from, boundary };
+                let order = AdminOperation::Transfer { from, boundary };
                 self.inbox.push(Event::GroupOperation { group, order, range_version, source, waiter });
             }
             Err(refused) => waiter.answer(refused),

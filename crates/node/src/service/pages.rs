@@ -5,7 +5,7 @@ use crate::events::{Event, ReadAt, Reader, Waiter, store_error_reply};
 use crate::request_trace::Step;
 use crate::serving::{ReadError, ReplicaView, ServingState};
 use parking_lot::Mutex;
-use scatter_core::group::read_gate::Glance;
+use scatter_core::group::read_gate::ReadPermit;
 use scatter_core::group::read_page;
 use scatter_core::scan::{Page, PageLimits, Scan};
 use scatter_core::store::Store as _;
@@ -61,7 +61,7 @@ impl PageReaders {
 #[derive(Clone, Copy)]
 enum ReadBasis {
     /// The leader holds a valid lease.
-    Lease(Glance),
+    Lease(ReadPermit),
     /// A majority has confirmed the leader since the request arrived.
     Confirmed(ReadSource),
     /// The client accepts stale data up to this age, or of any age if `None`.
@@ -185,7 +185,7 @@ impl ServingState {
         let permit = match basis {
             ReadBasis::Lease(permit) => permit,
             ReadBasis::Confirmed(_) | ReadBasis::Stale(_) => {
-                replica.gate.glance_at_rest().ok_or(ReadError::NotPermitted)?
+                replica.gate.permit_without_lease().ok_or(ReadError::NotPermitted)?
             }
         };
         let fresh = replica.gate.fresh();

@@ -437,7 +437,7 @@ fn truncations<'a>(waiting: impl Iterator<Item = &'a Write>) -> BTreeMap<GroupId
             Write::Truncate { .. }
             | Write::Node { .. }
             | Write::Peer { .. }
-            | Write::Hard { .. }
+            | Write::HardState { .. }
             | Write::Accept { .. } => {}
         }
     }

@@ -46,7 +46,7 @@ use reclaim::ReclaimQueue;
 use rocksdb::{Cache, DB, DBRawIterator, Options, ReadOptions, SnapshotWithThreadMode, WriteBatch, WriteOptions};
 use row_cache::{RowCache, WriteSet};
 use scatter_core::group::StoreSpan;
-use scatter_core::store::{Batch, Loading, Read, Store, StoreError, Summary, Visit};
+use scatter_core::store::{Batch, BulkLoad, Read, Store, StoreError, Summary, Visit};
 use sizing::{Shape, Sizing};
 use std::path::Path;
 use std::sync::Arc;
@@ -181,7 +181,7 @@ impl RocksStore {
         Ok(store)
     }
 
-    /// Sets the callback that runs whenever a [`Store::load_beside`] finishes.
+    /// Sets the callback that runs whenever a [`Store::load_in_background`] finishes.
     pub fn on_ingested(&self, callback: impl Fn() + Send + 'static) {
         *self.inner.on_ingested.lock() = Some(Box::new(callback));
     }
@@ -365,7 +365,7 @@ impl Read for RocksStore {
         Ok(found.map(|value| Bytes::copy_from_slice(&value)))
     }
 
-    fn recall(&self, key: &[u8]) -> Option<Summary> {
+    fn cached_summary(&self, key: &[u8]) -> Option<Summary> {
         let summary = self.inner.index.lock().get(key);
         if summary.is_some() { &self.inner.index_hits } else { &self.inner.index_misses }
             .fetch_add(1, Ordering::Relaxed);
@@ -417,7 +417,7 @@ impl Store for RocksStore {
         loaded
     }
 
-    fn load_beside(&self, pairs: Arc<[(Vec<u8>, Bytes)]>) -> Loading {
+    fn load_in_background(&self, pairs: Arc<[(Vec<u8>, Bytes)]>) -> BulkLoad {
         let has_ended = Arc::new(AtomicBool::new(false));
         let end = IngestionGuard { store: self.clone(), has_ended: has_ended.clone() };
         let shared = pairs.clone();
@@ -426,11 +426,11 @@ impl Store for RocksStore {
             end.store.load(&shared)
         };
         match std::thread::Builder::new().name("load".to_owned()).spawn(loads) {
-            Ok(thread) => Loading::begun(has_ended, move || {
+            Ok(thread) => BulkLoad::background(has_ended, move || {
                 let panicked = |_| Err(StoreError::Failed("the SST ingestion thread panicked".to_owned()));
                 thread.join().unwrap_or_else(panicked)
             }),
-            Err(_) => Loading::due(self.clone(), pairs),
+            Err(_) => BulkLoad::lazy(self.clone(), pairs),
         }
     }
 
@@ -557,7 +557,7 @@ fn store_error(text: impl Into<String>) -> StoreError {
     if text.contains("No space left on device") || text.contains("Disk quota exceeded") {
         StoreError::NoSpace
     } else if text.starts_with("Corruption") || is_table_missing {
-        StoreError::Damaged(text)
+        StoreError::Corrupt(text)
     } else {
         StoreError::Failed(text)
     }

@@ -11,7 +11,7 @@ use futures::FutureExt as _;
 use scatter_auth::Caller;
 use scatter_tls::Stream;
 use scatter_wire::frame::decode_batch;
-use scatter_wire::{ClientRequest, FrameBuffer, Unsent};
+use scatter_wire::{ClientRequest, FrameBuffer, WriteBuffers};
 use std::collections::VecDeque;
 use std::io;
 use std::net::IpAddr;
@@ -74,7 +74,7 @@ struct ClientConnection<'a> {
     decoded: VecDeque<ClientRequest>,
     /// The time of the last socket read. Request timeouts are measured from it.
     received_at: Instant,
-    writing: Option<Unsent>,
+    writing: Option<WriteBuffers>,
     /// The time until which requests are held in `buffer` and in the socket; see [`super::intake`].
     held_until: Option<Instant>,
 }
@@ -167,7 +167,7 @@ impl ClientConnection<'_> {
                 _ => self.decoded.drain(..MAX_DISPATCH_BATCH).collect(),
             };
             self.inner.metrics.client_requests.add(requests.len());
-            self.caller = self.caller.renewed();
+            self.caller = self.caller.refreshed();
             self.inner.service.serve(self.client.admit(requests, self.received_at.into_std(), &self.caller));
             if turn.is_over() {
                 break;

@@ -1,10 +1,10 @@
 //! Accepts connections on the peer port, performs the handshake, and then serves the peer or client.
 
 use super::{Inner, Link, busy, check_target, clients, listen};
-use scatter_auth::Need;
+use scatter_auth::Permission;
 use scatter_core::types::NodeId;
 use scatter_tls::{Mode, Port, Program, Stream};
-use scatter_wire::handshake::{self, HandshakeError, Introduced};
+use scatter_wire::handshake::{self, HandshakeError, IncomingHandshake};
 use scatter_wire::{Channel, FrameBuffer, Hello, PeerHello, Refused, RefusedReason, socket};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
@@ -94,12 +94,14 @@ async fn accept_handshake(
     inner: &Inner,
     socket: TcpStream,
     from: SocketAddr,
-) -> Result<Option<(Stream, Introduced)>, HandshakeError> {
-    socket::prepare(&socket, inner.config.dead_after)?;
+) -> Result<Option<(Stream, IncomingHandshake)>, HandshakeError> {
+    socket::configure(&socket, inner.config.dead_after)?;
     let guard = &inner.config.guard;
     let mut stream = guard.tls().accept(Port::Peer, socket).await.inspect_err(|error| {
         if error.kind() == io::ErrorKind::InvalidData {
-            guard.auth().turned_away(Some(from.ip()), &format!("no TLS handshake on the peer port: {error}"));
+            guard
+                .auth()
+                .record_rejected_connection(Some(from.ip()), &format!("no TLS handshake on the peer port: {error}"));
         }
     })?;
     reject_http(&mut stream).await?;
@@ -120,7 +122,7 @@ async fn accept_handshake(
             if inner.log_limiter.borrow_mut().should_log(what, std::time::Instant::now()) {
                 tracing::info!(hello = ?introduced.hello, reason = ?refused.reason, %refused, "rejected a connection");
             }
-            handshake::refuse(&mut stream, refused).await?;
+            handshake::reject(&mut stream, refused).await?;
             Ok(None)
         }
     }
@@ -158,12 +160,12 @@ fn check_certificate(inner: &Inner, stream: &Stream, hello: &Hello, from: Socket
             return guard
                 .auth()
                 .peer(Some(peer), from)
-                .allow(Need::Name)
+                .authorize(Permission::Authenticated)
                 .map(drop)
                 .map_err(|refusal| refused(&refusal.text));
         }
     };
-    guard.auth().turned_away(from, why);
+    guard.auth().record_rejected_connection(from, why);
     Err(refused(why))
 }
 
@@ -178,7 +180,13 @@ fn check_client(inner: &Inner, ours: &str, theirs: &str) -> Result<(), Refused> 
     Ok(())
 }
 
-async fn established(inner: &Rc<Inner>, readers: &Readers, stream: Stream, introduced: Introduced, from: SocketAddr) {
+async fn established(
+    inner: &Rc<Inner>,
+    readers: &Readers,
+    stream: Stream,
+    introduced: IncomingHandshake,
+    from: SocketAddr,
+) {
     let mut buffer = introduced.buffer;
     buffer.set_limit(inner.config.frame_limit);
     let result = match introduced.hello {

@@ -73,7 +73,7 @@ pub struct TransportConfig {
     /// Resolves host names and opens outgoing connections.
     pub dialler: Dialler,
     /// Performs incoming TLS handshakes and authorizes clients.
-    pub guard: scatter_service::Guard,
+    pub guard: scatter_service::SecurityContext,
     /// The timeout for connecting to one address of a peer, including the handshake.
     pub connect_timeout: Duration,
     /// The time without a TCP acknowledgement after which the kernel closes a connection.
@@ -108,7 +108,7 @@ impl Default for TransportConfig {
             frame_limit: DEFAULT_FRAME_LIMIT,
             handshake_timeout: Duration::from_secs(3),
             dialler: Dialler::default(),
-            guard: scatter_service::Guard::default(),
+            guard: scatter_service::SecurityContext::default(),
             connect_timeout: Duration::from_secs(1),
             dead_after: Duration::from_secs(5),
             stall_timeout: Duration::from_secs(5),
@@ -377,7 +377,7 @@ impl Inner {
     ) -> Result<(Stream, Identity), ConnectError> {
         let io_error = |error| ConnectError::Io { address: address.to_owned(), error };
         let refuse = |error| ConnectError::Handshake { address: address.to_owned(), error };
-        socket::prepare(stream.socket(), self.config.dead_after).map_err(io_error)?;
+        socket::configure(stream.socket(), self.config.dead_after).map_err(io_error)?;
         if !self.gatekeeper.may_introduce_itself() {
             let refused = Refused::new(RefusedReason::Busy, HelloError::Unrecorded.to_string());
             return Err(refuse(HandshakeError::Refused(refused)));

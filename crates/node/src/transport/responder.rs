@@ -5,9 +5,9 @@
 
 use super::{PeerPortRequest, TransportConfig, TransportMetrics};
 use parking_lot::Mutex;
-use scatter_auth::{Allowed, Caller};
+use scatter_auth::{Authorized, Caller};
 use scatter_core::types::RequestId;
-use scatter_wire::{ClientBody, ClientReply, ClientRequest, FORBIDDEN, Refusal, Replies, ReplyBody, Unsent};
+use scatter_wire::{ClientBody, ClientReply, ClientRequest, FORBIDDEN, Refusal, ReplyBody, ReplyQueue, WriteBuffers};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, TryAcquireError};
@@ -31,7 +31,7 @@ const REQUEST_WEIGHT: usize = 64;
 #[derive(Debug)]
 pub struct IncomingRequest {
     /// The authorized request. Its ID is meaningful only to its client.
-    pub request: Allowed<PeerPortRequest>,
+    pub request: Authorized<PeerPortRequest>,
     /// The handle for sending the reply.
     pub responder: Responder,
 }
@@ -122,7 +122,7 @@ pub(super) struct Client {
 
 #[derive(Debug)]
 struct State {
-    replies: Replies,
+    replies: ReplyQueue,
     /// The number of replies in `replies`.
     count: usize,
     /// The bytes that the connection's task has taken but not yet written.
@@ -140,7 +140,7 @@ impl Client {
     pub(super) fn new(config: &TransportConfig, version: u16, metrics: Arc<TransportMetrics>) -> Self {
         Self {
             state: Mutex::new(State {
-                replies: Replies::new(config.frame_limit),
+                replies: ReplyQueue::new(config.frame_limit),
                 count: 0,
                 writing: 0,
                 reserved: Vec::new(),
@@ -207,7 +207,7 @@ impl Client {
     }
 
     /// Takes the next bytes to write; all earlier bytes must be written. After `None`, the next reply wakes the task.
-    pub(super) fn take(&self) -> Option<Unsent> {
+    pub(super) fn take(&self) -> Option<WriteBuffers> {
         let mut state = self.state.lock();
         self.metrics.client_replies.add(std::mem::take(&mut state.count));
         let unsent = state.replies.take();
@@ -253,7 +253,7 @@ impl Client {
                 continue;
             };
             responder.reserved = permit;
-            match caller.allow(PeerPortRequest(request)) {
+            match caller.authorize(PeerPortRequest(request)) {
                 Ok(request) => batch.push(IncomingRequest { request, responder }),
                 Err(refusal) => {
                     responder.send(ReplyBody::refused(Refusal::Malformed { text: format!("{FORBIDDEN}{refusal}") }))

@@ -5,7 +5,7 @@ use super::{ALICE, BOB, raw_peer_as};
 use scatter_core::types::NodeId;
 use scatter_node::transport::TransportConfig;
 use scatter_wire::handshake;
-use scatter_wire::{Channel, ConnectError, Dialler, LookUp, Resolver};
+use scatter_wire::{Channel, ConnectError, Dialler, DnsLookup, Resolver};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tokio::net::TcpListener;
 struct NoNames(AtomicBool);
 
 impl Resolver for NoNames {
-    fn look_up(&self, _: String) -> LookUp {
+    fn look_up(&self, _: String) -> DnsLookup {
         self.0.store(true, Ordering::Relaxed);
         Box::pin(std::future::pending())
     }
@@ -27,7 +27,7 @@ impl Resolver for NoNames {
 struct Fixed(std::net::SocketAddr);
 
 impl Resolver for Fixed {
-    fn look_up(&self, _: String) -> LookUp {
+    fn look_up(&self, _: String) -> DnsLookup {
         Box::pin(std::future::ready(Ok(vec![self.0])))
     }
 }

@@ -182,7 +182,7 @@ impl MockGatekeeper {
     fn check_boot(&self, theirs: &Identity) -> Result<(), Refused> {
         let mut boots = self.boots.borrow_mut();
         match boots.get(&theirs.node) {
-            Some((boot, _)) if theirs.boot < *boot => Err(Refused::new(RefusedReason::OldBoot, "an old boot")),
+            Some((boot, _)) if theirs.boot < *boot => Err(Refused::new(RefusedReason::RolledBackDisk, "an old boot")),
             Some((boot, nonce)) if theirs.boot == *boot && theirs.nonce != *nonce => {
                 Err(Refused::new(RefusedReason::ClonedDisk, "a cloned disk"))
             }

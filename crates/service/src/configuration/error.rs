@@ -92,16 +92,16 @@ fn description_suffix(description: &str) -> String {
 
 /// A validation error from [`crate::Settings::check`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Unacceptable {
+pub struct InvalidSetting {
     /// The key, as `section.key`.
     pub key: &'static str,
     /// The reason the value is invalid, or the allowed values.
     pub problem: String,
 }
 
-impl Unacceptable {
+impl InvalidSetting {
     /// Returns an error for `key` if `value` is outside `allowed`.
-    pub fn unless_within(key: &'static str, value: u64, allowed: std::ops::RangeInclusive<u64>) -> Result<(), Self> {
+    pub fn check_range(key: &'static str, value: u64, allowed: std::ops::RangeInclusive<u64>) -> Result<(), Self> {
         if allowed.contains(&value) {
             return Ok(());
         }

@@ -8,7 +8,7 @@ mod error;
 mod generate;
 mod layers;
 
-pub use error::{BadValue, ConfigurationError, Origin, Unacceptable};
+pub use error::{BadValue, ConfigurationError, InvalidSetting, Origin};
 use layers::{File, Override, PREFIX, Schema};
 
 use crate::check::Probe;
@@ -63,14 +63,14 @@ pub trait Settings: DeserializeOwned {
     fn drain(&self) -> Duration;
 
     /// Validates value ranges and dependencies between keys.
-    fn check(&self) -> Result<(), Unacceptable> {
+    fn check(&self) -> Result<(), InvalidSetting> {
         Ok(())
     }
 }
 
 /// The action that the command line requests.
 #[derive(Debug)]
-pub enum Loaded<T> {
+pub enum Invocation<T> {
     /// Run with these settings.
     Run(Box<T>),
     /// Check the health of the program that is running with these settings.
@@ -86,15 +86,15 @@ pub fn load<T: Settings>(
     program: &Program,
     arguments: impl IntoIterator<Item = OsString>,
     environment: impl IntoIterator<Item = (OsString, OsString)>,
-) -> Result<Loaded<T>, ConfigurationError> {
+) -> Result<Invocation<T>, ConfigurationError> {
     let schema = Schema::new(&[crate::COMMON_SAMPLE, T::SAMPLE])?;
     let matches = match command(program, &schema).try_get_matches_from(arguments) {
         Ok(matches) => matches,
         Err(error) if error.use_stderr() => return Err(ConfigurationError::Usage(error.to_string())),
-        Err(shown) => return Ok(Loaded::Print(shown.to_string())),
+        Err(shown) => return Ok(Invocation::Print(shown.to_string())),
     };
     if let Some(document) = matches.get_one(generate::FLAG) {
-        return Ok(Loaded::Print(generate::generate(*document, command(program, &schema), &schema)));
+        return Ok(Invocation::Print(generate::generate(*document, command(program, &schema), &schema)));
     }
     let file = matches.get_one::<PathBuf>("config").map(|path| File::read(path)).transpose()?;
     let mut overrides = from_environment(&schema, environment)?;
@@ -103,13 +103,13 @@ pub fn load<T: Settings>(
     let settings: T = merged.read()?;
     settings.check().map_err(|invalid| merged.invalid_value(invalid.key, &invalid.problem))?;
     if matches.get_flag("print-config") {
-        return Ok(Loaded::Print(merged.print()?));
+        return Ok(Invocation::Print(merged.print()?));
     }
     let settings = Box::new(settings);
     let probe = matches.get_one::<String>("check").and_then(|name| Probe::from_name(name));
     Ok(match probe {
-        Some(probe) => Loaded::Check(settings, probe),
-        None => Loaded::Run(settings),
+        Some(probe) => Invocation::Check(settings, probe),
+        None => Invocation::Run(settings),
     })
 }
 

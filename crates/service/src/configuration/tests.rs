@@ -48,12 +48,12 @@ seeds = ["127.0.0.1:7001"]
     }
 
     fn drain(&self) -> Duration {
-        self.http.ending()
+        self.http.shutdown_timeout()
     }
 
-    fn check(&self) -> Result<(), Unacceptable> {
+    fn check(&self) -> Result<(), InvalidSetting> {
         self.http.check()?;
-        Unacceptable::unless_within("group.lease_ms", self.group.lease_ms, 1..=60_000)
+        InvalidSetting::check_range("group.lease_ms", self.group.lease_ms, 1..=60_000)
     }
 }
 
@@ -64,7 +64,7 @@ const PROGRAM: Program = Program {
     flags: &[Flag { name: "listen", key: "http.listen", help: "Where to listen" }],
 };
 
-fn load_with(arguments: &[&str], environment: &[(&str, &str)]) -> Result<Loaded<Sample>, ConfigurationError> {
+fn load_with(arguments: &[&str], environment: &[(&str, &str)]) -> Result<Invocation<Sample>, ConfigurationError> {
     let arguments = std::iter::once("scatter-sample").chain(arguments.iter().copied()).map(OsString::from);
     let environment = environment.iter().map(|(name, value)| (OsString::from(name), OsString::from(value)));
     load(&PROGRAM, arguments, environment)
@@ -72,16 +72,16 @@ fn load_with(arguments: &[&str], environment: &[(&str, &str)]) -> Result<Loaded<
 
 fn run(arguments: &[&str], environment: &[(&str, &str)]) -> Sample {
     match load_with(arguments, environment).expect("good settings") {
-        Loaded::Run(settings) => *settings,
-        Loaded::Check(_, probe) => panic!("expected Run, got Check({probe:?})"),
-        Loaded::Print(text) => panic!("expected Run, got Print({text})"),
+        Invocation::Run(settings) => *settings,
+        Invocation::Check(_, probe) => panic!("expected Run, got Check({probe:?})"),
+        Invocation::Print(text) => panic!("expected Run, got Print({text})"),
     }
 }
 
 fn print(arguments: &[&str], environment: &[(&str, &str)]) -> String {
     match load_with(arguments, environment).expect("good settings") {
-        Loaded::Run(settings) | Loaded::Check(settings, _) => panic!("expected Print, got {settings:?}"),
-        Loaded::Print(text) => text,
+        Invocation::Run(settings) | Invocation::Check(settings, _) => panic!("expected Print, got {settings:?}"),
+        Invocation::Print(text) => text,
     }
 }
 

@@ -2,8 +2,8 @@
 
 use super::cors::Cors;
 use super::{Body, head};
-use crate::guard::Guard;
 use crate::problem::{Kind, Problem, WriteOutcome};
+use crate::security::SecurityContext;
 use http::header::{AUTHORIZATION, CONNECTION, HeaderMap, HeaderValue};
 use http::{Method, Request, Response};
 use scatter_auth::{Caller, ConnectionAuth, Credentials, RequestPermit};
@@ -30,7 +30,7 @@ pub(super) struct Admitted {
 }
 
 impl Admission {
-    pub(super) fn new(security: &Guard, stream: &Stream) -> Self {
+    pub(super) fn new(security: &SecurityContext, stream: &Stream) -> Self {
         let from = stream.socket().peer_addr().ok().map(|address| address.ip().to_canonical());
         let lacks_required_tls = !stream.is_tls() && security.tls().mode(Port::Http) == Mode::Require;
         Self { auth: security.auth().connection(stream.peer(), from), lacks_required_tls }
@@ -40,7 +40,7 @@ impl Admission {
     /// the reply for a rejected request or a CORS preflight.
     pub(super) fn admit<B>(
         &mut self,
-        security: &Guard,
+        security: &SecurityContext,
         hosts: &[String],
         cors: &Cors,
         request: &mut Request<B>,
@@ -60,7 +60,7 @@ impl Admission {
 
     fn check<B>(
         &mut self,
-        security: &Guard,
+        security: &SecurityContext,
         hosts: &[String],
         cors: &Cors,
         request: &Request<B>,

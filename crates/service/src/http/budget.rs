@@ -61,7 +61,7 @@ impl Budget {
 
     /// Acquires `amount` without queuing. If necessary, immediately revokes leases that are stalled or over their
     /// client's fair share.
-    pub fn take_now(&self, caller: &Caller, amount: usize) -> Result<Lease, Problem> {
+    pub fn acquire_now(&self, caller: &Caller, amount: usize) -> Result<Lease, Problem> {
         let lease = self.lease(caller);
         let is_granted = lease.ledger().acquire_now(lease.id, amount);
         if is_granted { Ok(lease) } else { Err(lease.overloaded()) }

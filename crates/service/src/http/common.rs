@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::header::{self, HeaderValue};
 use http::{Method, Request, Response};
 use prometheus::{Registry, TextEncoder};
-use scatter_auth::{Caller, Need};
+use scatter_auth::{Caller, Permission};
 use serde::Serialize;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use tower::ServiceExt as _;
 /// block.
 pub type Readiness = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
 
-type RouteFn = fn(&Site, &Caller) -> Response<Body>;
+type RouteFn = fn(&CommonHandler, &Caller) -> Response<Body>;
 
 /// The methods that the common routes allow.
 const READ_METHODS: &str = "GET, HEAD";
@@ -28,7 +28,7 @@ const READ_METHODS: &str = "GET, HEAD";
 const BUFFERED_BYTES: usize = 64 << 20;
 
 /// The handler for the common routes and the program's own [`Routes`].
-pub struct Site {
+pub struct CommonHandler {
     registry: Registry,
     readiness: Readiness,
     shutdown: Shutdown,
@@ -46,7 +46,7 @@ struct Version {
     version: &'static str,
 }
 
-impl Site {
+impl CommonHandler {
     /// Creates a handler with only the common routes. `openapi` is the OpenAPI document as JSON.
     #[must_use]
     pub fn new(
@@ -97,7 +97,7 @@ impl Site {
     {
         let method = request.method().clone();
         let mut response = match Self::common(request.uri().path()) {
-            Some((permission, answer)) => match (caller.allow(permission), request.method()) {
+            Some((permission, answer)) => match (caller.authorize(permission), request.method()) {
                 (Err(rejection), _) => Problem::from(rejection).response(),
                 (Ok(_), &Method::GET | &Method::HEAD) => answer(self, &caller),
                 (Ok(_), method) => Problem::method_not_allowed(method, READ_METHODS).response(),
@@ -124,21 +124,21 @@ impl Site {
     fn charge(&self, response: &mut Response<Body>, caller: &Caller) -> Result<(), Problem> {
         let bytes = usize::try_from(http_body::Body::size_hint(response.body()).lower()).unwrap_or(usize::MAX);
         if bytes > SMALL_REPLY_BYTES && response.extensions().get::<Arc<Lease>>().is_none() {
-            let lease = self.replies.take_now(caller, bytes)?;
+            let lease = self.replies.acquire_now(caller, bytes)?;
             lease.start_transfer();
             response.extensions_mut().insert(Arc::new(lease));
         }
         Ok(())
     }
 
-    fn common(path: &str) -> Option<(Need<'static>, RouteFn)> {
+    fn common(path: &str) -> Option<(Permission<'static>, RouteFn)> {
         match path {
-            "/livez" => Some((Need::Nothing, |_, _| text("ok\n"))),
-            "/readyz" => Some((Need::Nothing, |common, _| common.ready())),
-            "/metrics" => Some((Need::Metrics, |common, _| common.metrics())),
-            "/version" => Some((Need::Name, |common, _| json(common.version.clone()))),
-            "/openapi.json" => Some((Need::Name, |common, _| json(common.openapi.clone()))),
-            "/v1/auth" => Some((Need::Name, |_, caller| json(caller.describe().to_string().into()))),
+            "/livez" => Some((Permission::Public, |_, _| text("ok\n"))),
+            "/readyz" => Some((Permission::Public, |common, _| common.ready())),
+            "/metrics" => Some((Permission::Metrics, |common, _| common.metrics())),
+            "/version" => Some((Permission::Authenticated, |common, _| json(common.version.clone()))),
+            "/openapi.json" => Some((Permission::Authenticated, |common, _| json(common.openapi.clone()))),
+            "/v1/auth" => Some((Permission::Authenticated, |_, caller| json(caller.describe().to_string().into()))),
             _ => None,
         }
     }
@@ -161,7 +161,7 @@ impl Site {
     }
 }
 
-impl Handler for Site {
+impl Handler for CommonHandler {
     fn handle(&self, request: Request<RequestBody>, caller: Caller) -> impl Future<Output = Response<Body>> + Send {
         self.respond(request, caller)
     }

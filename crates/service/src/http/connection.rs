@@ -66,7 +66,10 @@ pub(super) async fn run<H: Handler>(
     let stream = match shared.security.tls().accept(Port::Http, socket).await {
         Ok(stream) => stream,
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-            return shared.security.auth().turned_away(from, &format!("no TLS handshake on the HTTP port: {error}"));
+            return shared
+                .security
+                .auth()
+                .record_rejected_connection(from, &format!("no TLS handshake on the HTTP port: {error}"));
         }
         Err(_) => return,
     };

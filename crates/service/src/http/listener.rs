@@ -2,7 +2,7 @@
 
 use super::overload::DEFAULT_RESERVED_FILES;
 use crate::Address;
-use crate::guard::Guard;
+use crate::security::SecurityContext;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
@@ -41,7 +41,7 @@ pub struct Listener {
     /// The address of the first socket.
     pub(super) local: SocketAddr,
     pub(super) reserved_files: u64,
-    pub(super) security: Guard,
+    pub(super) security: SecurityContext,
 }
 
 impl Listener {
@@ -54,14 +54,14 @@ impl Listener {
     /// Reserves `files` file descriptors (default 256) for uses other than HTTP connections. The connection limit is
     /// lowered to fit the remaining descriptors.
     #[must_use]
-    pub const fn with_other_files(mut self, files: u64) -> Self {
+    pub const fn with_reserved_files(mut self, files: u64) -> Self {
         self.reserved_files = files;
         self
     }
 
     /// Sets the TLS and authentication state. By default both are off.
     #[must_use]
-    pub fn with_guard(self, security: Guard) -> Self {
+    pub fn with_security(self, security: SecurityContext) -> Self {
         Self { security, ..self }
     }
 }
@@ -90,7 +90,7 @@ pub async fn bind(address: &Address, setting: &'static str) -> Result<Listener, 
     if failure.kind() != io::ErrorKind::AddrNotAvailable {
         tracing::warn!(%address, error = %failure, "cannot listen on some addresses of `{setting}`");
     }
-    Ok(Listener { listeners, local, reserved_files: DEFAULT_RESERVED_FILES, security: Guard::default() })
+    Ok(Listener { listeners, local, reserved_files: DEFAULT_RESERVED_FILES, security: SecurityContext::default() })
 }
 
 /// Accepts the next connection from any of the listeners.

@@ -27,7 +27,7 @@ mod value;
 
 pub use body::Body;
 pub use budget::{Budget, Lease, SMALL_REPLY_BYTES};
-pub use common::{Readiness, Site};
+pub use common::{CommonHandler, Readiness};
 pub use handler::Handler;
 pub use head::reject_content_encoding;
 pub use listener::{BindError, Listener, bind};

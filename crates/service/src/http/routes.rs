@@ -11,7 +11,7 @@ use axum::routing::MethodRouter;
 use axum::{Extension, Router};
 use bytes::Bytes;
 use http::Method;
-use scatter_auth::{Caller, Need};
+use scatter_auth::{Caller, Permission};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -40,7 +40,7 @@ impl<S: Clone + Send + Sync + 'static> Default for Routes<S> {
     fn default() -> Self {
         let unknown = async |Extension(context): Extension<RouteContext>, uri: http::Uri| match context
             .caller
-            .allow(Need::Name)
+            .authorize(Permission::Authenticated)
         {
             Ok(_) => Problem::unknown_path(uri.path()),
             Err(rejection) => rejection.into(),
@@ -52,8 +52,10 @@ impl<S: Clone + Send + Sync + 'static> Default for Routes<S> {
 impl<S: Clone + Send + Sync + 'static> Routes<S> {
     /// Adds a route that requires the given permission.
     #[must_use]
-    pub fn route(self, path: &str, permission: Need<'static>, methods: MethodRouter<S>) -> Self {
-        let wrong_method = async |Extension(caller): Extension<Caller>, method: Method| match caller.allow(Need::Name) {
+    pub fn route(self, path: &str, permission: Permission<'static>, methods: MethodRouter<S>) -> Self {
+        let wrong_method = async |Extension(caller): Extension<Caller>, method: Method| match caller
+            .authorize(Permission::Authenticated)
+        {
             Ok(_) => {
                 Problem::new(Kind::MethodNotAllowed, format!("this path does not allow {method}; see the Allow header"))
             }
@@ -85,13 +87,13 @@ impl Routes {
 }
 
 async fn authorize_and_audit(
-    State(permission): State<Need<'static>>,
+    State(permission): State<Permission<'static>>,
     Extension(context): Extension<RouteContext>,
     request: Request,
     next: Next,
 ) -> Response {
     let (RouteContext { caller, body_idle, bodies }, (mut head, mut body)) = (context, request.into_parts());
-    if let Err(rejection) = caller.allow(permission) {
+    if let Err(rejection) = caller.authorize(permission) {
         return Problem::from(rejection).into_response();
     }
     let limits = BodyLimits {
@@ -102,7 +104,7 @@ async fn authorize_and_audit(
     };
     let upload = async {
         // Unauthenticated clients must not be able to fill the memory.
-        if permission == Need::Nothing || !is_upload(&head.method) {
+        if permission == Permission::Public || !is_upload(&head.method) {
             return Ok((Bytes::new(), caller, None, None));
         }
         if !http_body::Body::is_end_stream(&body) {
@@ -110,7 +112,7 @@ async fn authorize_and_audit(
         }
         let (body, lease) = read_body(&mut body, limits, &bodies, &caller).await?;
         // The credential may have expired or been revoked during the upload.
-        let caller = caller.renewed();
+        let caller = caller.refreshed();
         caller.precheck(permission)?;
         let permit = caller.acquire_permit()?;
         Ok::<_, Problem>((body, caller, lease, permit))
@@ -120,7 +122,7 @@ async fn authorize_and_audit(
         Err(problem) => return problem.with_outcome(WriteOutcome::NotApplied).into_response(),
     };
     head.extensions.insert(caller.clone());
-    let (Need::Order(operation), &Method::POST) = (permission, &head.method) else {
+    let (Permission::AdminOperation(operation), &Method::POST) = (permission, &head.method) else {
         return next.run(Request::from_parts(head, body.into())).await;
     };
     // Audit the start and the end separately, because an admin operation continues if its client disconnects.

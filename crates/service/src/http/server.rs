@@ -85,7 +85,7 @@ async fn admit<H: Handler>(
     rejected: &mut RejectedConnections,
 ) {
     if shared.is_full() && !shared.evict_one() {
-        shared.metrics.ended.raise(CloseReason::Rejected as usize);
+        shared.metrics.ended.increment(CloseReason::Rejected as usize);
         return rejected.reject(stream).await;
     }
     // An evicted connection keeps its file descriptor until its task has exited.

@@ -1,7 +1,7 @@
 //! The `[http]` section.
 
 use super::{cors, head};
-use crate::{Address, Unacceptable};
+use crate::{Address, InvalidSetting};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -52,30 +52,30 @@ const MAX_MS: u64 = 86_400_000;
 impl HttpSettings {
     /// Returns how long clients may still be served after SIGTERM. Use this for [`crate::Settings::drain`].
     #[must_use]
-    pub const fn ending(&self) -> Duration {
+    pub const fn shutdown_timeout(&self) -> Duration {
         Duration::from_millis(self.linger_ms + self.drain_ms)
     }
 
     /// Validates the section. Call this from [`crate::Settings::check`].
-    pub fn check(&self) -> Result<(), Unacceptable> {
-        Unacceptable::unless_within("http.maximum_connections", self.maximum_connections as u64, 1..=1_000_000)?;
-        Unacceptable::unless_within("http.maximum_head_bytes", self.maximum_head_bytes as u64, 8192..=1 << 20)?;
-        Unacceptable::unless_within("http.linger_ms", self.linger_ms, 0..=MAX_MS)?;
-        Unacceptable::unless_within("http.drain_ms", self.drain_ms, 0..=MAX_MS)?;
+    pub fn check(&self) -> Result<(), InvalidSetting> {
+        InvalidSetting::check_range("http.maximum_connections", self.maximum_connections as u64, 1..=1_000_000)?;
+        InvalidSetting::check_range("http.maximum_head_bytes", self.maximum_head_bytes as u64, 8192..=1 << 20)?;
+        InvalidSetting::check_range("http.linger_ms", self.linger_ms, 0..=MAX_MS)?;
+        InvalidSetting::check_range("http.drain_ms", self.drain_ms, 0..=MAX_MS)?;
         for (key, value) in [
             ("http.header_read_ms", self.header_read_ms),
             ("http.body_idle_ms", self.body_idle_ms),
             ("http.keep_alive_idle_ms", self.keep_alive_idle_ms),
             ("http.write_idle_ms", self.write_idle_ms),
         ] {
-            Unacceptable::unless_within(key, value, 1..=MAX_MS)?;
+            InvalidSetting::check_range(key, value, 1..=MAX_MS)?;
         }
         if let Some(other) = self.hosts.iter().find(|host| !head::is_name(host)) {
             let problem = format!("`{other}` is not a name such as admin.example.com, without scheme and port");
-            return Err(Unacceptable { key: "http.hosts", problem });
+            return Err(InvalidSetting { key: "http.hosts", problem });
         }
         for origin in &self.cors_origins {
-            cors::check_origin(origin).map_err(|reason| Unacceptable {
+            cors::check_origin(origin).map_err(|reason| InvalidSetting {
                 key: "http.cors_origins",
                 problem: format!("{origin:?} is not an origin such as https://app.example.com: {reason}"),
             })?;

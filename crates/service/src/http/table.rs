@@ -4,7 +4,7 @@ use super::HttpSettings;
 use super::large_writes::LargeWrites;
 use super::metrics::{CloseReason, ServerMetrics};
 use super::state::{ConnectionState, Phase};
-use crate::guard::Guard;
+use crate::security::SecurityContext;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ const FULL_IDLE_DIVISOR: u64 = 10;
 /// The state shared by all connections of a server.
 pub(super) struct ServerState {
     pub(super) settings: HttpSettings,
-    pub(super) security: Guard,
+    pub(super) security: SecurityContext,
     /// [`HttpSettings::maximum_connections`], capped by the open file limit.
     pub(super) max_connections: usize,
     started: Instant,
@@ -73,7 +73,7 @@ impl Connections {
 impl ServerState {
     pub(super) fn new(
         settings: &HttpSettings,
-        security: Guard,
+        security: SecurityContext,
         max_connections: usize,
         metrics: ServerMetrics,
     ) -> Self {
@@ -137,7 +137,7 @@ impl ServerState {
 
     fn close(&self, connections: &mut Connections, id: u64, reason: CloseReason) {
         if connections.close(id) {
-            self.metrics.ended.raise(reason as usize);
+            self.metrics.ended.increment(reason as usize);
         }
     }
 

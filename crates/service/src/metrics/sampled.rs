@@ -6,7 +6,7 @@ use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricT
 
 /// A snapshot of a histogram that another component maintains.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub struct Spread {
+pub struct HistogramSnapshot {
     /// The upper bounds of the buckets, in ascending order.
     pub bounds: Vec<f64>,
     /// The non-cumulative count of each bucket, followed by the count of the `+Inf` bucket.
@@ -25,17 +25,17 @@ enum Kind<S> {
     Gauges(&'static str, Read<S, Vec<(String, f64)>>),
     /// One counter for each value of a label.
     Counters(&'static str, Read<S, Vec<(String, f64)>>),
-    Spread(Read<S, Spread>),
+    HistogramSnapshot(Read<S, HistogramSnapshot>),
 }
 
 /// The definition of a metric: its name, its help text, and a function that reads it from a snapshot `S`.
-pub struct Reading<S> {
+pub struct SampledMetric<S> {
     name: String,
     help: &'static str,
     kind: Kind<S>,
 }
 
-impl<S> Reading<S> {
+impl<S> SampledMetric<S> {
     fn new(name: impl Into<String>, help: &'static str, kind: Kind<S>) -> Self {
         Self { name: name.into(), help, kind }
     }
@@ -79,50 +79,50 @@ impl<S> Reading<S> {
     }
 
     /// Defines a histogram.
-    pub fn spread(
+    pub fn histogram(
         name: impl Into<String>,
         help: &'static str,
-        read: impl Fn(&S) -> Spread + Send + Sync + 'static,
+        read: impl Fn(&S) -> HistogramSnapshot + Send + Sync + 'static,
     ) -> Self {
-        Self::new(name, help, Kind::Spread(Box::new(read)))
+        Self::new(name, help, Kind::HistogramSnapshot(Box::new(read)))
     }
 
     fn label(&self) -> Option<&'static str> {
         match self.kind {
             Kind::Gauges(label, _) | Kind::Counters(label, _) => Some(label),
-            Kind::Gauge(_) | Kind::Counter(_) | Kind::Spread(_) => None,
+            Kind::Gauge(_) | Kind::Counter(_) | Kind::HistogramSnapshot(_) => None,
         }
     }
 }
 
 /// A collector that reads several metrics from one snapshot `S`.
-pub struct Sampled<S: 'static> {
+pub struct SamplingCollector<S: 'static> {
     snapshot: Box<dyn Fn() -> S + Send + Sync>,
-    readings: Vec<Reading<S>>,
+    readings: Vec<SampledMetric<S>>,
     descriptions: Vec<Desc>,
 }
 
-impl<S> Sampled<S> {
+impl<S> SamplingCollector<S> {
     /// Registers `readings`. Each scrape calls `snapshot` once and reads all the metrics from its result.
     pub fn register(
         registry: &prometheus::Registry,
-        readings: Vec<Reading<S>>,
+        readings: Vec<SampledMetric<S>>,
         snapshot: impl Fn() -> S + Send + Sync + 'static,
     ) -> prometheus::Result<()> {
-        let describe = |reading: &Reading<S>| describe(&reading.name, reading.help, reading.label().as_slice());
+        let describe = |reading: &SampledMetric<S>| describe(&reading.name, reading.help, reading.label().as_slice());
         let descriptions = readings.iter().map(describe).collect::<prometheus::Result<_>>()?;
         registry.register(Box::new(Self { snapshot: Box::new(snapshot), readings, descriptions }))
     }
 }
 
-impl<S> Collector for Sampled<S> {
+impl<S> Collector for SamplingCollector<S> {
     fn desc(&self) -> Vec<&Desc> {
         self.descriptions.iter().collect()
     }
 
     fn collect(&self) -> Vec<MetricFamily> {
         let snapshot = (self.snapshot)();
-        let of = |(reading, description): (&Reading<S>, &Desc)| {
+        let of = |(reading, description): (&SampledMetric<S>, &Desc)| {
             let (kind, metrics) = match &reading.kind {
                 Kind::Gauge(read) => (MetricType::GAUGE, vec![gauge(Vec::new(), read(&snapshot))]),
                 Kind::Counter(read) => (MetricType::COUNTER, vec![counter(read(&snapshot))]),
@@ -138,8 +138,8 @@ impl<S> Collector for Sampled<S> {
                     });
                     (MetricType::COUNTER, series.collect())
                 }
-                Kind::Spread(read) => {
-                    let Spread { bounds, counts, sum } = read(&snapshot);
+                Kind::HistogramSnapshot(read) => {
+                    let HistogramSnapshot { bounds, counts, sum } = read(&snapshot);
                     (MetricType::HISTOGRAM, vec![histogram(Vec::new(), &bounds, &counts, sum)])
                 }
             };
@@ -173,12 +173,12 @@ mod tests {
     #[test]
     fn scrape_takes_one_snapshot() {
         let readings = vec![
-            Reading::gauge("scatter_test", "Test.", |snapshot: &u64| *snapshot as f64),
-            Reading::counter("scatter_test_total", "Test.", |snapshot| *snapshot as f64 * 2.0),
-            Reading::gauges("scatter_test_levels", "Test.", "level", |snapshot| {
+            SampledMetric::gauge("scatter_test", "Test.", |snapshot: &u64| *snapshot as f64),
+            SampledMetric::counter("scatter_test_total", "Test.", |snapshot| *snapshot as f64 * 2.0),
+            SampledMetric::gauges("scatter_test_levels", "Test.", "level", |snapshot| {
                 vec![("0".to_owned(), *snapshot as f64)]
             }),
-            Reading::spread("scatter_test_hops", "Test.", |_| Spread {
+            SampledMetric::histogram("scatter_test_hops", "Test.", |_| HistogramSnapshot {
                 bounds: vec![1.0, 2.0],
                 counts: vec![3, 2, 1],
                 sum: 10.0,
@@ -187,7 +187,7 @@ mod tests {
         let registry = prometheus::Registry::new();
         let snapshots = std::sync::atomic::AtomicU64::new(0);
         let snapshot = move || snapshots.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        Sampled::register(&registry, readings, snapshot).expect("registered");
+        SamplingCollector::register(&registry, readings, snapshot).expect("registered");
         drop(registry.gather());
         let text = prometheus::TextEncoder::new().encode_to_string(&registry.gather()).expect("text");
         for line in [

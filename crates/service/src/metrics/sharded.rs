@@ -76,7 +76,7 @@ impl Counters {
     }
 
     /// Increments the counter of `series[index]`.
-    pub fn raise(&self, index: usize) {
+    pub fn increment(&self, index: usize) {
         self.add(index, 1);
     }
 
@@ -226,7 +226,7 @@ mod tests {
             for _ in 0..2 * SHARDS {
                 scope.spawn(|| {
                     for micros in [50, 51, 20_000_000] {
-                        counters.raise(1);
+                        counters.increment(1);
                         durations.observe(1, Duration::from_micros(micros));
                     }
                 });

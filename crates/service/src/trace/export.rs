@@ -26,11 +26,11 @@ const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A client span in progress. It is recorded when dropped, so the spans of a cancelled call still have their parent.
 #[derive(Debug)]
-pub struct Call(Span);
+pub struct ClientSpan(Span);
 
-impl Call {
+impl ClientSpan {
     pub(super) fn begin(parent: Context, name: &'static str) -> Self {
-        Self(Span { kind: Kind::Client, ..Span::part(parent, name, Instant::now(), Duration::ZERO) })
+        Self(Span { kind: Kind::Client, ..Span::child(parent, name, Instant::now(), Duration::ZERO) })
     }
 
     /// Returns the parent for the spans of the called program.
@@ -40,7 +40,7 @@ impl Call {
     }
 }
 
-impl Drop for Call {
+impl Drop for ClientSpan {
     fn drop(&mut self) {
         record(Span { duration: self.0.started.elapsed(), ..self.0.clone() });
     }

@@ -11,9 +11,9 @@ mod request;
 mod settings;
 mod span;
 
-pub use export::{Call, record};
+pub use export::{ClientSpan, record};
 pub use id::REQUEST_ID;
-pub use request::{Followed, Note};
+pub use request::{Annotation, RequestTrace};
 pub use settings::{Endpoint, SampleRatio, TraceSettings};
 pub use span::{Context, Kind, Span};
 
@@ -34,13 +34,13 @@ tokio::task_local! {
 #[derive(Debug)]
 pub(crate) struct RequestScope {
     id: HeaderValue,
-    trace: Option<Arc<Followed>>,
+    trace: Option<Arc<RequestTrace>>,
 }
 
 impl RequestScope {
     /// Reads the tracing headers. Generates an ID if the request has no valid one.
     pub(crate) fn new<B>(request: &Request<B>) -> Self {
-        let trace = Followed::start(request);
+        let trace = RequestTrace::start(request);
         let id = trace.as_ref().map_or_else(id::generate, |trace| trace.header().clone());
         Self { id, trace: trace.map(Arc::new) }
     }
@@ -72,6 +72,6 @@ pub(crate) fn with_id<T>(take: impl FnOnce(&str) -> T) -> Option<T> {
 
 /// Returns the trace of the current request, if the request is traced.
 #[must_use]
-pub fn followed() -> Option<Arc<Followed>> {
+pub fn current_trace() -> Option<Arc<RequestTrace>> {
     CURRENT.try_with(|current| current.trace.clone()).ok().flatten()
 }

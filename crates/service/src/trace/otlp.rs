@@ -124,7 +124,7 @@ fn to_proto(span: &Span, (now, wall): (Instant, SystemTime)) -> proto::Span {
         parent_span_id: span.parent.map(|parent| parent.to_be_bytes().into()).unwrap_or_default(),
         name: span.name.to_string(),
         kind: match span.kind {
-            Kind::Asked => SpanKind::Server,
+            Kind::Server => SpanKind::Server,
             Kind::Internal => SpanKind::Internal,
             Kind::Client => SpanKind::Client,
         }
@@ -161,9 +161,9 @@ mod tests {
     fn spans() -> [Span; 2] {
         let whole = Context { trace: 1, span: 2 };
         let started = Instant::now();
-        let mut first = Span::part(whole, "first", started, Duration::from_millis(3));
+        let mut first = Span::child(whole, "first", started, Duration::from_millis(3));
         (first.status, first.is_failure) = (Some(503), true);
-        [first, Span::part(whole, "second", started, Duration::ZERO)]
+        [first, Span::child(whole, "second", started, Duration::ZERO)]
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Decides whether a request is traced, and produces its `Server-Timing` header, log line and server span.
 
-use super::export::{self, Call};
+use super::export::{self, ClientSpan};
 use super::id::{self, TraceParent};
 use super::span::{Context, Kind, Span};
 use crate::http::Body;
@@ -33,9 +33,9 @@ const MAX_PATH_CHARACTERS: usize = 100;
 
 /// The trace state of one request.
 #[derive(Debug)]
-pub struct Followed {
+pub struct RequestTrace {
     id: HeaderValue,
-    asks_times: bool,
+    wants_timings: bool,
     /// The parent for downstream spans, or `None` if the request is not sampled.
     context: Option<Context>,
     /// `Some` if this program records the span in `context`. The inner value is the ID of that span's parent.
@@ -43,19 +43,19 @@ pub struct Followed {
     method: Method,
     path: Cow<'static, str>,
     started: Instant,
-    annotations: Mutex<Vec<(&'static str, Note)>>,
+    annotations: Mutex<Vec<(&'static str, Annotation)>>,
 }
 
 /// An annotation on a traced request.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Note {
+pub enum Annotation {
     /// The duration of a step.
-    Took(Duration),
+    Timing(Duration),
     /// An alphanumeric attribute value.
-    Is(String),
+    Attribute(String),
 }
 
-impl Followed {
+impl RequestTrace {
     /// Starts a trace if the request is sampled, has a request ID or `traceparent`, or asks for timings.
     pub(super) fn start<B>(request: &Request<B>) -> Option<Self> {
         let (headers, path) = (request.headers(), request.uri().path());
@@ -66,10 +66,10 @@ impl Followed {
             return None;
         }
         let (given, parent) = (id::from_headers(headers), TraceParent::from_headers(headers));
-        let asks_times = headers.get(&SCATTER_TRACE).is_some_and(|value| value.as_bytes() == TIMINGS_VALUE);
+        let wants_timings = headers.get(&SCATTER_TRACE).is_some_and(|value| value.as_bytes() == TIMINGS_VALUE);
         // The sampling decision in `traceparent` overrides the local one.
         let is_sampled = parent.map_or(is_sampled_locally, |parent| parent.is_sampled);
-        if given.is_none() && parent.is_none() && !asks_times && !is_sampled {
+        if given.is_none() && parent.is_none() && !wants_timings && !is_sampled {
             return None;
         }
         let trace = parent.map_or_else(rand::random, |parent| parent.trace);
@@ -77,7 +77,7 @@ impl Followed {
         let span = if exports { Some(rand::random()) } else { parent.map(|parent| parent.span) };
         Some(Self {
             id: given.cloned().unwrap_or_else(|| id::from_trace_id(trace)),
-            asks_times,
+            wants_timings,
             context: span.filter(|_| is_sampled).map(|span| Context { trace, span }),
             own_span_parent: exports.then(|| parent.map(|parent| parent.span)),
             method: request.method().clone(),
@@ -109,19 +109,19 @@ impl Followed {
 
     /// Begins a client span for a call to another program, if this program records spans for the request.
     #[must_use]
-    pub fn call(&self, name: &'static str) -> Option<Call> {
-        self.own_span_parent.and(self.context).map(|parent| Call::begin(parent, name))
+    pub fn call(&self, name: &'static str) -> Option<ClientSpan> {
+        self.own_span_parent.and(self.context).map(|parent| ClientSpan::begin(parent, name))
     }
 
     /// Returns true if the client requested a timing breakdown.
     #[must_use]
-    pub const fn asks_times(&self) -> bool {
-        self.asks_times
+    pub const fn wants_timings(&self) -> bool {
+        self.wants_timings
     }
 
     /// Sets the annotation `name`, replacing any earlier value. Annotations appear in `Server-Timing` if the client
     /// requested timings. Attribute values are also added to the span.
-    pub fn note(&self, name: &'static str, note: Note) {
+    pub fn annotate(&self, name: &'static str, note: Annotation) {
         let mut annotations = self.annotations.lock();
         annotations.retain(|(known, _)| *known != name);
         annotations.push((name, note));
@@ -140,12 +140,12 @@ impl Followed {
         let (duration, status) = (self.started.elapsed(), response.status());
         let annotations = std::mem::take(&mut *self.annotations.lock());
         let (method, path, micros) = (&self.method, &self.path, duration.as_micros() as u64);
-        if self.asks_times
+        if self.wants_timings
             && let Ok(timing) = HeaderValue::try_from(timing(duration, &annotations))
         {
             response.headers_mut().insert(SERVER_TIMING, timing);
         }
-        if self.asks_times && self.was_authorized(status, !annotations.is_empty()) {
+        if self.wants_timings && self.was_authorized(status, !annotations.is_empty()) {
             tracing::info!(
                 target: "request", request_id = %self.id(), %method, %path, status = status.as_u16(), micros,
                 "answered"
@@ -163,13 +163,13 @@ impl Followed {
             ("scatter.request_id", self.id().to_owned()),
         ];
         attributes.extend(annotations.into_iter().filter_map(|(name, note)| match note {
-            Note::Is(value) => Some((name, value)),
-            Note::Took(_) => None,
+            Annotation::Attribute(value) => Some((name, value)),
+            Annotation::Timing(_) => None,
         }));
         export::record(Span {
             context,
             parent,
-            kind: Kind::Asked,
+            kind: Kind::Server,
             name: format!("{method} {path}").into(),
             started: self.started,
             duration,
@@ -181,14 +181,14 @@ impl Followed {
 }
 
 /// Formats a `Server-Timing` value: the total duration, then the annotations. Durations are in milliseconds.
-fn timing(duration: Duration, annotations: &[(&'static str, Note)]) -> String {
+fn timing(duration: Duration, annotations: &[(&'static str, Annotation)]) -> String {
     let milliseconds = |duration: Duration| duration.as_micros() as f64 / 1000.0;
     let mut text = format!("total;dur={}", milliseconds(duration));
     for (name, note) in annotations {
         // Writing to a string cannot fail.
         let _ = match note {
-            Note::Took(duration) => write!(text, ", {name};dur={}", milliseconds(*duration)),
-            Note::Is(value) => write!(text, ", {name};desc=\"{value}\""),
+            Annotation::Timing(duration) => write!(text, ", {name};dur={}", milliseconds(*duration)),
+            Annotation::Attribute(value) => write!(text, ", {name};desc=\"{value}\""),
         };
     }
     text
@@ -198,10 +198,10 @@ fn timing(duration: Duration, annotations: &[(&'static str, Note)]) -> String {
 mod tests {
     use super::*;
 
-    fn start_trace(headers: &[(&str, &str)]) -> Option<Followed> {
+    fn start_trace(headers: &[(&str, &str)]) -> Option<RequestTrace> {
         let request =
             headers.iter().fold(Request::get("/v1/kv/secret"), |request, (name, value)| request.header(*name, *value));
-        Followed::start(&request.body(()).expect("a request"))
+        RequestTrace::start(&request.body(()).expect("a request"))
     }
 
     const PARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
@@ -211,10 +211,10 @@ mod tests {
         assert!(start_trace(&[]).is_none());
         assert!(start_trace(&[("x-request-id", "not good")]).is_none());
         let given = start_trace(&[("x-request-id", "r-1")]).expect("traced");
-        assert_eq!((given.id(), given.asks_times(), given.context()), ("r-1", false, None));
+        assert_eq!((given.id(), given.wants_timings(), given.context()), ("r-1", false, None));
         assert_eq!(given.path, "/v1/kv/{key}");
         let timed = start_trace(&[("scatter-trace", "times")]).expect("traced");
-        assert_eq!((timed.id().len(), timed.asks_times()), (32, true));
+        assert_eq!((timed.id().len(), timed.wants_timings()), (32, true));
     }
 
     #[test]
@@ -232,7 +232,8 @@ mod tests {
 
     #[test]
     fn server_timing_uses_milliseconds() {
-        let annotations = [("node", Note::Is("7".into())), ("queue", Note::Took(Duration::from_micros(1500)))];
+        let annotations =
+            [("node", Annotation::Attribute("7".into())), ("queue", Annotation::Timing(Duration::from_micros(1500)))];
         let text = timing(Duration::from_millis(2), &annotations);
         assert_eq!(text, "total;dur=2, node;desc=\"7\", queue;dur=1.5");
     }

@@ -16,7 +16,7 @@ pub struct Context {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     /// The handling of an incoming request.
-    Asked,
+    Server,
     /// An internal step.
     Internal,
     /// A call to another program.
@@ -49,7 +49,7 @@ pub struct Span {
 impl Span {
     /// Creates an internal child span with a new ID.
     #[must_use]
-    pub fn part(parent: Context, name: &'static str, started: Instant, duration: Duration) -> Self {
+    pub fn child(parent: Context, name: &'static str, started: Instant, duration: Duration) -> Self {
         let context = Context { trace: parent.trace, span: rand::random() };
         Self {
             context,

@@ -4,9 +4,9 @@ use crate::host::Work;
 use crate::invariants::{CheckResult, require};
 use crate::plan::{MICROSECOND, MILLISECOND};
 use crate::world::{Event, World};
-use scatter_core::applier::{Answered, AppliedEntry, Done};
+use scatter_core::applier::{AppliedEntry, ApplyOutput, RequestOutcome};
 use scatter_core::command::Outcome;
-use scatter_core::effects::{Apply, MachineOrder};
+use scatter_core::effects::{ApplierTask, Apply};
 use scatter_core::entry::EntryKind;
 use scatter_core::group::GroupState;
 use scatter_core::input::Input;
@@ -71,7 +71,7 @@ impl World {
             Work::Publish(groups, inputs) => {
                 let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
                 process.publish();
-                groups.iter().for_each(|group| process.applier.published(*group));
+                groups.iter().for_each(|group| process.applier.on_tablets_published(*group));
                 inputs.into_iter().try_for_each(|input| self.input(host, input))
             }
         }
@@ -98,24 +98,22 @@ impl World {
         }
     }
 
-    fn run_command(&mut self, host: usize, order: MachineOrder) -> CheckResult {
+    fn run_command(&mut self, host: usize, order: ApplierTask) -> CheckResult {
         let group = order.group();
-        if matches!(
-            order,
-            MachineOrder::StoreSnapshot { .. } | MachineOrder::Destroy { .. } | MachineOrder::Create { .. }
-        ) {
+        if matches!(order, ApplierTask::StoreSnapshot { .. } | ApplierTask::Destroy { .. } | ApplierTask::Create { .. })
+        {
             self.arm_store_errors(host);
         }
         let clock = self.hosts[host].clock.instant(self.now);
         let store = self.hosts[host].disk.store.clone();
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
-        let done = match store.in_applier(|| process.applier.order(&order, clock)) {
+        let done = match store.in_applier(|| process.applier.execute(&order, clock)) {
             Ok(done) => done,
             Err(error) => {
                 let given_up = match &order {
                     // A real node retries for a while before it abandons the chunk.
-                    MachineOrder::StoreSnapshot { replica, snapshot, .. } if self.random.below(4) == 0 => {
-                        store.in_applier(|| process.applier.give_up_piece(replica.group, *snapshot))
+                    ApplierTask::StoreSnapshot { replica, snapshot, .. } if self.random.below(4) == 0 => {
+                        store.in_applier(|| process.applier.abandon_snapshot(replica.group, *snapshot))
                     }
                     _ => None,
                 };
@@ -125,7 +123,7 @@ impl World {
                 }
             }
         };
-        if let MachineOrder::ReadSnapshot { snapshot, .. } = order
+        if let ApplierTask::ReadSnapshot { snapshot, .. } = order
             && process.applier.machine(group).is_some()
         {
             match self.nemesis.stopped {
@@ -133,7 +131,7 @@ impl World {
                 false => process.snapshot_requests.on_done_under_faults(&done),
             }
         }
-        if matches!(order, MachineOrder::Destroy { .. }) && process.applier.machine(group).is_none() {
+        if matches!(order, ApplierTask::Destroy { .. }) && process.applier.machine(group).is_none() {
             self.hosts[host].flushed.remove(&group);
         }
         self.on_work_done(host, done)
@@ -153,7 +151,7 @@ impl World {
     }
 
     /// Checks the applier's results, replies to clients, and reports the results to the event loop.
-    fn on_work_done(&mut self, host: usize, done: Done) -> CheckResult {
+    fn on_work_done(&mut self, host: usize, done: ApplyOutput) -> CheckResult {
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
         let mut states = Vec::new();
         for group in done.inputs.iter().filter_map(reported) {
@@ -162,9 +160,11 @@ impl World {
         }
         for (state, fingerprint) in &states {
             self.note([10, host as u64, *fingerprint], || {
-                let GroupState { group, applied, stamp, forgotten, log_time, keys, bytes, .. } = state;
-                let numbers =
-                    format!("revision {stamp}, evicted {forgotten}, time {}, {keys} keys, {bytes} bytes", log_time.0);
+                let GroupState { group, applied, revision, evicted_revision, log_time, keys, bytes, .. } = state;
+                let numbers = format!(
+                    "revision {revision}, evicted {evicted_revision}, time {}, {keys} keys, {bytes} bytes",
+                    log_time.0
+                );
                 format!("host {host} applied {group} through {applied}: {numbers}")
             });
             self.observer.check_machine(host, state, *fingerprint, self.now)?;
@@ -179,17 +179,17 @@ impl World {
         self.watch_machines(host, &done)?;
         self.notify_waiters(host, &done)?;
         let takes_over =
-            |applied: &AppliedEntry| applied.entry.kind == EntryKind::Decide && self.leads(host, applied.group);
-        if !self.late_writes.is_empty() && done.results.iter().any(takes_over) {
+            |applied: &AppliedEntry| applied.entry.kind == EntryKind::TransferDecide && self.leads(host, applied.group);
+        if !self.late_writes.is_empty() && done.entries.iter().any(takes_over) {
             self.deliver_late_writes(host);
         }
-        for applied in &done.results {
+        for applied in &done.entries {
             let AppliedEntry { group, slot, entry, outcomes } = applied;
             if self.observer.on_applied(*group, *slot, entry, outcomes)? {
                 self.applied_puts.extend(crate::workload::puts_of(entry, outcomes));
             }
         }
-        for Answered { request, group, slot, outcome } in done.outcomes {
+        for RequestOutcome { request, group, slot, outcome } in done.outcomes {
             self.on_write_applied(host, group, slot, request, outcome.unwrap_or(Outcome::Unknown))?;
         }
         if done.moved.is_empty() {
@@ -216,7 +216,7 @@ impl World {
 fn reported(input: &Input) -> Option<GroupId> {
     match input {
         Input::Applied { group, .. } | Input::Installed { group, .. } => Some(*group),
-        Input::Born { child, .. } => Some(child.group),
+        Input::ChildCreated { child, .. } => Some(child.group),
         _ => None,
     }
 }

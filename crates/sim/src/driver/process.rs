@@ -6,10 +6,10 @@ use crate::invariants::{CheckResult, require};
 use crate::plan::SECOND;
 use crate::policies::Policies;
 use crate::world::{Event, World};
-use scatter_core::applier::Stage;
-use scatter_core::entry::Room;
+use scatter_core::applier::Applier;
+use scatter_core::entry::DiskSpace;
 use scatter_core::node::{Boot, Node, RecoverError};
-use scatter_core::readiness::CatchingUp;
+use scatter_core::readiness::CatchUpTracker;
 use scatter_core::types::{GroupId, NodeId, Slot};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -33,14 +33,14 @@ impl World {
         let rules = self.plan.policies.is_some().then(|| self.random.next());
         let boot = Boot { fresh_id, nonce, seed, origin: self.origin(host) };
         let store = self.hosts[host].disk.store.clone();
-        let timeout = self.plan.config.snapshot_patience;
+        let timeout = self.plan.config.snapshot_timeout;
         let replicas = self.hosts[host].disk.log.replicas.keys().copied().collect();
-        let applier = match Stage::open(store, self.limits.clone(), &replicas, nonce >> 16, timeout) {
+        let applier = match Applier::open(store, self.limits.clone(), &replicas, nonce >> 16, timeout) {
             Ok(applier) => applier,
             Err(error) => return require(21, false, || format!("host {host}: {error}")),
         };
         let reports = applier.reports();
-        let flushed: BTreeMap<GroupId, Slot> = applier.marks().into_iter().collect();
+        let flushed: BTreeMap<GroupId, Slot> = applier.applied_slots().into_iter().collect();
         if let Some(record) = &self.hosts[host].disk.log.node {
             self.observer.on_start(host, record.node);
         }
@@ -73,7 +73,7 @@ impl World {
         let (id, boot) = (node.id(), node.record().boot);
         self.observer.on_start(host, id);
         target.process = Some(Process {
-            catching_up: CatchingUp::new(node.groups()),
+            catching_up: CatchUpTracker::new(node.groups()),
             node,
             applier,
             served: BTreeMap::new(),
@@ -86,7 +86,7 @@ impl World {
             work: VecDeque::new(),
             work_scheduled: false,
             work_stalled_until: stalled_on_start_until,
-            room: Room::Enough,
+            room: DiskSpace::Enough,
             timer: None,
             idle_ticks: 0,
             requests: BTreeMap::new(),
@@ -117,7 +117,7 @@ impl World {
         }
         let room = self.hosts[host].room;
         self.execute(host, effects)?;
-        if room < Room::Enough { self.report_disk_space(host, room) } else { Ok(()) }
+        if room < DiskSpace::Enough { self.report_disk_space(host, room) } else { Ok(()) }
     }
 
     /// Crashes a host's process. A random prefix of the writes in progress survives.

@@ -45,7 +45,7 @@ impl World {
             }
             PendingRequest::Outdated => {
                 self.note([12, host as u64, 1], || format!("host {host}: reply to outdated request: {reply:?}"));
-                require(50, !matches!(reply, Reply::Done | Reply::Born { .. }), || {
+                require(50, !matches!(reply, Reply::Done | Reply::GroupCreated { .. }), || {
                     format!("host {host} executed a request with an outdated range version: {reply:?}")
                 })
             }

@@ -5,7 +5,7 @@ use crate::invariants::{CheckResult, require};
 use crate::plan::{MILLISECOND, SECOND};
 use crate::world::{Event, World};
 use scatter_core::effects::LogRead;
-use scatter_core::entry::Room;
+use scatter_core::entry::DiskSpace;
 use scatter_core::input::Input;
 use scatter_core::types::{GroupId, Slot};
 
@@ -14,9 +14,9 @@ const FLUSH_RETRY_DELAY: Time = 50 * MILLISECOND;
 
 impl World {
     /// Reports a change in free disk space to a host's event loop.
-    pub(crate) fn report_disk_space(&mut self, host: usize, room: Room) -> CheckResult {
-        self.input(host, Input::Room { room })?;
-        self.input(host, Input::Short { short: room < Room::Enough })
+    pub(crate) fn report_disk_space(&mut self, host: usize, disk_space: DiskSpace) -> CheckResult {
+        self.input(host, Input::DiskSpace { disk_space })?;
+        self.input(host, Input::LowDiskSpace { is_low: disk_space < DiskSpace::Enough })
     }
 
     pub(super) fn sync_time(&mut self, host: usize) -> Time {
@@ -87,7 +87,7 @@ impl World {
             self.at(self.now + FLUSH_RETRY_DELAY, Event::FlushBegin(host, epoch));
             return Ok(());
         }
-        let slots = process.applier.marks();
+        let slots = process.applier.applied_slots();
         let took = self.random.spread(MILLISECOND, 300 * MILLISECOND);
         self.at(self.now + took, Event::FlushEnd(host, epoch, mark, slots));
         Ok(())

@@ -20,7 +20,7 @@ impl Plan {
     /// detecting merged groups.
     pub(crate) fn far_link_timeout(&self) -> Time {
         let levels = u64::from(self.max_groups.max(2).ilog2()) + 4;
-        2 * levels * levels * nanos(self.config.look_around)
+        2 * levels * levels * nanos(self.config.probe_interval)
     }
 }
 
@@ -78,8 +78,8 @@ fn reaches_owner(
         let (Some(state), Some(links)) = (states.get(&at), links.get(&at)) else { return false };
         match links.next_hop(&state.range, goal) {
             Hop::Here => return true,
-            Hop::Ask(link) => at = link.group,
-            Hop::NoWay => return false,
+            Hop::Forward(link) => at = link.group,
+            Hop::NoRoute => return false,
         }
     }
     false

@@ -5,8 +5,8 @@ use crate::host::Process;
 use crate::invariants::{CheckResult, holds, require, voters};
 use crate::world::World;
 use scatter_core::durable::Write;
-use scatter_core::effects::{Effects, MachineOrder};
-use scatter_core::entry::{EntryKind, Room};
+use scatter_core::effects::{ApplierTask, Effects};
+use scatter_core::entry::{DiskSpace, EntryKind};
 use scatter_core::message::{Envelope, Message};
 use scatter_core::planted::{self, Bug};
 use scatter_core::types::{GroupId, NodeId, Slot};
@@ -44,7 +44,8 @@ impl World {
 
     /// I24: a message may reveal a slot as decided only after the read gate makes local readers wait for that slot.
     pub(crate) fn check_floor(&self, host: usize, envelope: &Envelope) -> CheckResult {
-        let (Message::Accept { decided, .. } | Message::ReadVouch { slot: decided, .. }) = &envelope.message else {
+        let (Message::Accept { decided, .. } | Message::ReadIndexReply { slot: decided, .. }) = &envelope.message
+        else {
             return Ok(());
         };
         let process = self.hosts[host].process.as_ref();
@@ -56,7 +57,7 @@ impl World {
 
     /// I6: a leader steps down before it sends a transfer ticket, because the ticket releases the followers' leases.
     pub(crate) fn check_ticket(&self, host: usize, envelope: &Envelope) -> CheckResult {
-        let Message::HandOver { ticket } = &envelope.message else { return Ok(()) };
+        let Message::TransferLeader { ticket } = &envelope.message else { return Ok(()) };
         let status = self.hosts[host].process.as_ref().and_then(|it| status_of(&it.node, envelope.from.group));
         let leads = status.is_some_and(|status| status.role == "leader" && status.ballot == ticket.ballot);
         require(6, !leads, || {
@@ -89,7 +90,7 @@ impl World {
                 continue;
             }
             let structural = entries.iter().any(|entry| entry.kind.is_structural());
-            let is_closed = process.node.read_gate(*group).is_none_or(|gate| gate.is_withdrawn());
+            let is_closed = process.node.read_gate(*group).is_none_or(|gate| gate.is_revoked());
             require(25, !structural || is_closed, || {
                 format!("host {host} proposes a configuration of group {group} while its read gate is open")
             })?;
@@ -166,7 +167,7 @@ impl World {
     /// all later writes.
     pub(crate) fn check_disk_space(&self, host: usize, writes: &[Write], presses: bool) -> CheckResult {
         let room = self.hosts[host].room;
-        let may_use_reserve = presses || room == Room::Enough || writes.iter().any(Write::uses_reserve);
+        let may_use_reserve = presses || room == DiskSpace::Enough || writes.iter().any(Write::uses_reserve);
         let admits = |write: &Write| match write {
             Write::Accept { entries, .. } => entries.iter().all(|entry| room.admits(entry)),
             _ => true,
@@ -182,7 +183,7 @@ impl World {
     pub(crate) fn check_queued_writes(&self, host: usize, effects: &Effects) -> CheckResult {
         let disk = &self.hosts[host].disk;
         let waits = disk.syncing.iter().chain(&disk.waiting).flat_map(|(_, writes)| writes).next();
-        let follows = effects.presses || effects.writes.iter().any(Write::uses_reserve);
+        let follows = effects.uses_reserve || effects.writes.iter().any(Write::uses_reserve);
         require(44, waits.is_none() || follows, || {
             format!("host {host} is full, and no reserve write follows {waits:?}")
         })
@@ -201,10 +202,10 @@ impl World {
                 Write::Tombstone { replica, .. } => {
                     live.remove(&replica.group);
                 }
-                Write::Hard { group, .. } | Write::Accept { group, .. } | Write::Truncate { group, .. } => {
+                Write::HardState { group, .. } | Write::Accept { group, .. } | Write::Truncate { group, .. } => {
                     let mark = live.get_mut(group);
                     require(4, mark.is_some(), || format!("host {host} writes for an unknown replica: {write:?}"))?;
-                    if let (Some(mark), Write::Hard { state, .. }) = (mark, write) {
+                    if let (Some(mark), Write::HardState { state, .. }) = (mark, write) {
                         require(30, state.decided >= *mark, || {
                             format!("host {host} lowers decided slot {mark}: {write:?}")
                         })?;
@@ -311,7 +312,7 @@ impl World {
         for group in &self.observer.live_groups() {
             let leased = |host: usize, process: &Process| {
                 let clock = self.hosts[host].clock.instant(self.now);
-                process.node.read_gate(*group).is_some_and(|gate| !gate.glance().remaining(clock).is_zero())
+                process.node.read_gate(*group).is_some_and(|gate| !gate.permit().remaining(clock).is_zero())
             };
             if !leased(host, process) {
                 continue;
@@ -329,8 +330,8 @@ impl World {
 
     /// I64: a snapshot is stored only after its replica is durably recorded in the log. A group's initial members are
     /// exempt, because a restart creates them again.
-    pub(crate) fn check_created(&self, host: usize, order: &MachineOrder) -> CheckResult {
-        let MachineOrder::StoreSnapshot { replica, .. } = order else { return Ok(()) };
+    pub(crate) fn check_created(&self, host: usize, order: &ApplierTask) -> CheckResult {
+        let ApplierTask::StoreSnapshot { replica, .. } = order else { return Ok(()) };
         let is_known =
             self.hosts[host].disk.log.replicas.get(&replica.group).is_some_and(|log| log.replica == *replica);
         require(64, is_known || replica.incarnation.0 == 1, || {

@@ -16,14 +16,14 @@ impl Process {
     /// Steps the core and records the decided slots that leaders announce, as the real driver does.
     pub(crate) fn step(&mut self, now: Now, input: Input, effects: &mut Effects) {
         let heard = match &input {
-            Input::Message { from, message } => self.catching_up.listen(message).zip(Some(*from)),
+            Input::Message { from, message } => self.catching_up.decided_slot_in(message).zip(Some(*from)),
             _ => None,
         };
         self.node.step(now, input, effects);
         if let Some(((group, decided), from)) = heard
             && self.node.leadership(group).is_some_and(|(leader, _)| leader == Some(from))
         {
-            self.catching_up.hear(group, decided, now.instant);
+            self.catching_up.record_decided(group, decided, now.instant);
         }
     }
 }

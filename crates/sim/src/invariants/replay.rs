@@ -6,7 +6,7 @@
 use crate::host::Host;
 use crate::invariants::{CheckResult, require};
 use crate::world::World;
-use scatter_core::applier::Done;
+use scatter_core::applier::ApplyOutput;
 use scatter_core::input::Input;
 use scatter_core::types::{GroupId, NodeId, ReplicaName, Slot};
 use std::collections::BTreeMap;
@@ -54,7 +54,7 @@ impl Host {
 
 impl World {
     /// I71: a state machine that a current member installs from a snapshot is not marked as obsolete.
-    pub(crate) fn watch_machines(&mut self, host: usize, done: &Done) -> CheckResult {
+    pub(crate) fn watch_machines(&mut self, host: usize, done: &ApplyOutput) -> CheckResult {
         for input in &done.inputs {
             match input {
                 Input::Stalled { group, slot } => drop(self.hosts[host].replay.stalled.insert(*group, *slot)),
@@ -69,7 +69,8 @@ impl World {
 
     fn is_obsolete_member(&self, host: usize, group: GroupId) -> bool {
         let Some(applier) = self.hosts[host].process.as_ref().map(|process| &process.applier) else { return false };
-        let Some(name) = applier.machine(group).filter(|_| applier.is_spent(group)).map(|machine| machine.name())
+        let Some(name) =
+            applier.machine(group).filter(|_| applier.needs_no_imports(group)).map(|machine| machine.name())
         else {
             return false;
         };
@@ -91,7 +92,7 @@ impl World {
             target.disk.log.replicas.get(&group).is_some_and(|log| applied < log.hard.decided)
                 && !is_stalled(group, applied)
         };
-        if process.applier.marks().into_iter().any(moves) {
+        if process.applier.applied_slots().into_iter().any(moves) {
             return Ok(());
         }
         for (name, reached) in &target.replay.reached {

@@ -3,9 +3,9 @@
 use crate::history::Time;
 use crate::invariants::{CheckResult, require};
 use crate::plan::SECOND;
-use scatter_core::applier::Done;
+use scatter_core::applier::ApplyOutput;
 use scatter_core::input::Input;
-use scatter_core::message::Piece;
+use scatter_core::message::SnapshotPiece;
 use scatter_core::types::{GroupId, ReplicaName, Slot};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,7 +37,7 @@ pub struct SnapshotRequests {
 impl SnapshotRequests {
     /// I51: queued replicas are admitted in order, and an active transfer is not evicted. `requested` is the ID of the
     /// requested snapshot, or 0 for a new one.
-    pub(crate) fn on_done(&mut self, requested: u64, done: &Done, now: Time) -> CheckResult {
+    pub(crate) fn on_done(&mut self, requested: u64, done: &ApplyOutput, now: Time) -> CheckResult {
         self.reading.retain(|_, (.., requested)| now - *requested < TIMEOUT);
         for input in &done.inputs {
             let Input::SnapshotRead { to, piece, .. } = input else { continue };
@@ -57,7 +57,7 @@ impl SnapshotRequests {
     }
 
     /// Records which replicas are queued. Checks nothing, because faults may delay any replica.
-    pub(crate) fn on_done_under_faults(&mut self, done: &Done) {
+    pub(crate) fn on_done_under_faults(&mut self, done: &ApplyOutput) {
         for input in &done.inputs {
             match input {
                 Input::SnapshotRead { to, piece, .. } if piece.snapshot == 0 => drop(self.early.insert(*to)),
@@ -67,7 +67,7 @@ impl SnapshotRequests {
         }
     }
 
-    fn on_first(&mut self, to: ReplicaName, piece: &Piece, now: Time) -> CheckResult {
+    fn on_first(&mut self, to: ReplicaName, piece: &SnapshotPiece, now: Time) -> CheckResult {
         let known = self.waiting.remove(&to);
         let first = if self.early.remove(&to) { 0 } else { known.map_or(now, |waiting| waiting.first) };
         let known = known.filter(|waiting| now - waiting.requested < TIMEOUT);

@@ -6,7 +6,7 @@ use crate::invariants::CheckResult;
 use crate::network::Cut;
 use crate::plan::{MICROSECOND, MILLISECOND, SECOND};
 use crate::world::{Event, World};
-use scatter_core::entry::Room;
+use scatter_core::entry::DiskSpace;
 use scatter_core::group::Role;
 use scatter_core::types::{GroupId, NodeId};
 
@@ -113,8 +113,8 @@ impl World {
             Action::Start(host) => return self.start(host),
             Action::RestoreDiskSpeed(host) => self.hosts[host].disk_slowness = 1,
             Action::RestoreDiskSpace(host) => {
-                self.hosts[host].room = Room::Enough;
-                return self.report_disk_space(host, Room::Enough);
+                self.hosts[host].room = DiskSpace::Enough;
+                return self.report_disk_space(host, DiskSpace::Enough);
             }
             Action::RestoreWallClock(host) => self.hosts[host].clock.set_wall_offset(0),
             Action::InjectStepFault(victims, fault) if !self.nemesis.stopped => self.inject_step_fault(&victims, fault),
@@ -217,7 +217,7 @@ impl World {
             self.hosts[host].disk_hangs_until = 0;
             self.hosts[host].sync_fails = false;
             self.hosts[host].paused_until = self.hosts[host].paused_until.min(self.now);
-            self.hosts[host].room = Room::Enough;
+            self.hosts[host].room = DiskSpace::Enough;
             self.hosts[host].draining = false;
             let home = self.hosts[host].home.clone();
             if self.hosts[host].address != home {
@@ -225,7 +225,7 @@ impl World {
                 self.hosts[host].address.clone_from(&home);
             }
             self.addresses.insert(home, host);
-            self.report_disk_space(host, Room::Enough)?;
+            self.report_disk_space(host, DiskSpace::Enough)?;
         }
         for host in 0..self.hosts.len() {
             self.start(host)?;

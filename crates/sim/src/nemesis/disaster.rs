@@ -113,7 +113,7 @@ impl World {
         let log = &self.hosts[host].disk.log;
         let belongs = log.node.as_ref().is_some_and(|node| node.cluster.is_some());
         let lost = log.node.as_ref().is_some_and(|node| self.nemesis.lost.fenced.contains(&node.node));
-        let knows = |node| log.peers.get(node).is_some_and(|peer| peer.condemned);
+        let knows = |node| log.peers.get(node).is_some_and(|peer| peer.fenced);
         !belongs || lost || self.nemesis.lost.fenced.iter().all(knows)
     }
 
@@ -144,7 +144,7 @@ impl World {
             if !self.has_fenced_lost_nodes(host)
                 && let Some(request) = self.register_request(host, PendingRequest::Admin)
             {
-                self.input(host, Input::Condemn { request, nodes: fenced.clone() })?;
+                self.input(host, Input::Fence { request, nodes: fenced.clone() })?;
             }
         }
         for (group, survivors) in self.nemesis.lost.groups.clone() {
@@ -206,8 +206,8 @@ impl World {
     /// result of recovery.
     fn claims(&self) -> Vec<Claim> {
         let appliers = self.hosts.iter().filter_map(|host| Some(&host.process.as_ref()?.applier));
-        let states =
-            appliers.flat_map(|applier| applier.marks().into_iter().filter_map(|(group, _)| applier.state(group)));
+        let states = appliers
+            .flat_map(|applier| applier.applied_slots().into_iter().filter_map(|(group, _)| applier.state(group)));
         let links = |state: &GroupState| [state.link(), state.links.predecessor.clone(), state.links.successor.clone()];
         let lives = |link: &Link| {
             let voters = || link.members.iter().filter(|member| member.role == Role::Voter);

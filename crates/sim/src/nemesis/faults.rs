@@ -9,7 +9,7 @@ use crate::plan::{Fault, MILLISECOND, SECOND};
 use crate::random::Random;
 use crate::world::{Event, World};
 use scatter_core::config::ReadMode;
-use scatter_core::entry::Room;
+use scatter_core::entry::DiskSpace;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -202,7 +202,7 @@ impl World {
                 let count = if host % 3 == 2 { all / 2 + 1 } else { 1 };
                 for host in (host..host + count).map(|host| host % all) {
                     // Odd-numbered hosts keep enough space for deletes.
-                    let room = if host.is_multiple_of(2) { Room::Reserve } else { Room::Removals };
+                    let room = if host.is_multiple_of(2) { DiskSpace::Reserve } else { DiskSpace::Removals };
                     self.hosts[host].room = room;
                     self.at(end, Event::Action(Action::RestoreDiskSpace(host)));
                     self.report_disk_space(host, room)?;

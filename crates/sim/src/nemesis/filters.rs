@@ -29,7 +29,7 @@ impl World {
                 }
                 _ => false,
             },
-            PeerMessage::Cover { .. } => self.nemesis.drop_heartbeat_sets,
+            PeerMessage::HeartbeatSet { .. } => self.nemesis.drop_heartbeat_sets,
             _ => false,
         };
         let is_restricted = self.nemesis.read_index_only.is_some_and(|host| host == from || host == to);
@@ -48,10 +48,10 @@ impl World {
             }
             Message::Accept { entries, .. } => {
                 let carries = |kind| entries.iter().any(|entry| entry.kind == kind);
-                if self.nemesis.drop_after_resolve == Some(receiver) && carries(EntryKind::Resolve) {
+                if self.nemesis.drop_after_resolve == Some(receiver) && carries(EntryKind::TransferResolve) {
                     self.nemesis.drop_replication = self.nemesis.drop_after_resolve.take();
                 }
-                self.nemesis.drop_seals && carries(EntryKind::Prepare)
+                self.nemesis.drop_seals && carries(EntryKind::TransferPrepare)
             }
             Message::Accepted { .. } => self.drops_acks_from(from),
             Message::Decided { .. } => self.nemesis.drop_catch_up_to == Some(to),

@@ -137,6 +137,6 @@ impl World {
             None => PendingRequest::Admin,
         };
         let Some(request) = self.register_request(host, pending) else { return Ok(()) };
-        self.input(host, Input::HandOver { request, group, to })
+        self.input(host, Input::TransferLeader { request, group, to })
     }
 }

@@ -179,7 +179,7 @@ impl World {
     /// Lets the nemesis inspect an outgoing packet.
     pub(crate) fn watch_packet(&mut self, from: usize, to: usize, packet: &Packet) {
         match packet {
-            Packet::Peer { message: PeerMessage::Cover { .. }, .. } => {
+            Packet::Peer { message: PeerMessage::HeartbeatSet { .. }, .. } => {
                 self.nemesis.proposals.insert((from, to), packet.clone());
             }
             Packet::Peer { message: PeerMessage::Replica { envelope }, .. } => self.watch_change(from, envelope),

@@ -9,7 +9,7 @@ use crate::invariants::voters;
 use crate::network::Cut;
 use crate::plan::{MICROSECOND, MILLISECOND, SECOND};
 use crate::world::{Event, World};
-use scatter_core::applier::Done;
+use scatter_core::applier::ApplyOutput;
 use scatter_core::durable::Write;
 use scatter_core::entry::EntryKind;
 use scatter_core::input::Input;
@@ -38,10 +38,10 @@ pub enum Step {
 /// The entry kinds used by group operations, membership changes and recovery.
 const KINDS: [EntryKind; 8] = [
     EntryKind::Split,
-    EntryKind::Begin,
-    EntryKind::Prepare,
-    EntryKind::Decide,
-    EntryKind::Resolve,
+    EntryKind::TransferBegin,
+    EntryKind::TransferPrepare,
+    EntryKind::TransferDecide,
+    EntryKind::TransferResolve,
     EntryKind::Settle,
     EntryKind::Configuration,
     EntryKind::Recover,
@@ -194,8 +194,8 @@ impl World {
     fn other_group(&self, group: GroupId) -> Option<GroupId> {
         let state = self.observer.newest(group)?;
         Some(match state.pending.as_ref() {
-            Some(Pending::Gains { loser, .. }) => loser.group,
-            Some(Pending::Loses { gainer, .. }) => gainer.group,
+            Some(Pending::Target { source, .. }) => source.group,
+            Some(Pending::Source { target, .. }) => target.group,
             None => state.links.successor.group,
         })
     }
@@ -224,16 +224,16 @@ impl World {
     }
 
     /// Detects steps among the applier's results.
-    pub(crate) fn watch_applied(&mut self, host: usize, done: &Done) {
+    pub(crate) fn watch_applied(&mut self, host: usize, done: &ApplyOutput) {
         if self.nemesis.armed.is_none() {
             return;
         }
-        for applied in &done.results {
+        for applied in &done.entries {
             self.step_taken(host, applied.group, Step::Applied(applied.entry.kind));
         }
         for input in &done.inputs {
             match input {
-                Input::Born { child, .. } => self.step_taken(host, child.group, Step::ChildCreated),
+                Input::ChildCreated { child, .. } => self.step_taken(host, child.group, Step::ChildCreated),
                 Input::Stalled { group, .. } => self.step_taken(host, *group, Step::Stalled),
                 Input::Merged { into, .. } => self.step_taken(host, *into, Step::Imported),
                 _ => {}

@@ -11,7 +11,7 @@ use crate::host::Host;
 use crate::invariants::{CheckResult, voters};
 use crate::plan::{Fault, MICROSECOND, MILLISECOND, Profile, SECOND};
 use crate::world::{Event, World};
-use scatter_core::group::Machine;
+use scatter_core::group::StateMachine;
 use scatter_core::ops::Pending;
 use scatter_core::ops::admin::Side;
 use scatter_core::types::{GroupId, Incarnation, NodeId, RangeVersion};
@@ -113,15 +113,15 @@ impl World {
         let pending = |group| self.observer.newest(group).and_then(|state| state.pending.as_ref());
         let is_reached = match trigger.phase {
             Phase::Requested => true,
-            Phase::Begun => matches!(pending(group), Some(Pending::Gains { .. })),
-            Phase::Sealed => matches!(pending(other), Some(Pending::Loses { .. })),
+            Phase::Begun => matches!(pending(group), Some(Pending::Target { .. })),
+            Phase::Sealed => matches!(pending(other), Some(Pending::Source { .. })),
             Phase::RangeChanged => self.observer.newest(group).is_some_and(|state| state.range_version > version),
             Phase::Settled => self.observer.newest(group).is_some_and(|state| {
                 state.range_version > version && state.pending.is_none() && state.outbox.is_empty()
             }),
             Phase::LedApart => pending(group).is_some() && self.are_led_apart(group, other),
             Phase::SealedApart => {
-                let sealed = matches!(pending(other), Some(Pending::Loses { .. }));
+                let sealed = matches!(pending(other), Some(Pending::Source { .. }));
                 sealed && pending(group).is_some() && self.are_led_apart(group, other)
             }
             Phase::StoredUnlogged(host) => self.has_stored_unlogged(group, host),
@@ -337,7 +337,7 @@ impl World {
 
     fn has_stored_unlogged(&self, group: GroupId, host: usize) -> bool {
         let Host { disk, process, .. } = &self.hosts[host];
-        let stored = process.as_ref().and_then(|process| process.applier.machine(group)).map(Machine::name);
+        let stored = process.as_ref().and_then(|process| process.applier.machine(group)).map(StateMachine::name);
         let logged = disk.log.replicas.get(&group).map(|logged| logged.replica);
         stored.is_some_and(|name| name.incarnation > Incarnation(1)) && stored != logged
     }
@@ -355,7 +355,7 @@ impl World {
     }
 
     fn seal_timeout(&self) -> Time {
-        u64::try_from(self.plan.config.seal_patience.as_nanos()).unwrap_or(SECOND)
+        u64::try_from(self.plan.config.seal_timeout.as_nanos()).unwrap_or(SECOND)
     }
 
     /// Removes a follower from the parent, makes it the child's only voter, and then crashes it.

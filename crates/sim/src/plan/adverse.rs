@@ -45,11 +45,11 @@ impl Plan {
         let write =
             2 * (self.quality.min_delay + self.quality.delay_jitter + self.speed.min_fsync + self.speed.fsync_jitter);
         self.client_timeout = self.client_timeout.max(15 * write);
-        self.config.candidate_patience = usual.candidate_patience;
+        self.config.candidate_timeout = usual.candidate_timeout;
         self.config.disk_stall = usual.disk_stall.max(self.config.lease * 2);
-        self.config.change_patience = usual.change_patience;
-        self.config.change_limit = usual.change_patience * 2;
-        self.config.snapshot_patience = usual.snapshot_patience;
+        self.config.change_timeout = usual.change_timeout;
+        self.config.change_limit = usual.change_timeout * 2;
+        self.config.snapshot_timeout = usual.snapshot_timeout;
     }
 
     /// Removes the clients' think time. With a network delay of a few milliseconds, a few clients suffice to keep
@@ -62,7 +62,7 @@ impl Plan {
         self.quality.delay_jitter = self.quality.min_delay / 2;
         self.set_heartbeat(Config::default().heartbeat);
         // Keep neighbour probes rare, so that they do not wake the leaders.
-        self.config.look_around = Config::default().look_around;
+        self.config.probe_interval = Config::default().probe_interval;
     }
 
     /// Sets the heartbeat interval and the timeouts derived from it.
@@ -73,6 +73,6 @@ impl Plan {
         config.election_min = config.lease + config.lease / 20;
         config.election_max = config.lease + config.lease / 2;
         config.group_resend = heartbeat * 2;
-        config.membership_patience = config.lease * 3;
+        config.membership_timeout = config.lease * 3;
     }
 }

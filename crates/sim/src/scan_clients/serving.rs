@@ -8,11 +8,11 @@ use crate::invariants::{CheckResult, require};
 use crate::plan::{MICROSECOND, MILLISECOND, SECOND};
 use crate::transport::Packet;
 use crate::world::{Event, World};
-use scatter_core::applier::Done;
+use scatter_core::applier::ApplyOutput;
 use scatter_core::codec::Encode;
 use scatter_core::command::{Command, Condition, Operation};
 use scatter_core::effects::Reply;
-use scatter_core::group::read_gate::Glance;
+use scatter_core::group::read_gate::ReadPermit;
 use scatter_core::group::read_page;
 use scatter_core::input::Input;
 use scatter_core::ring::Key;
@@ -20,7 +20,7 @@ use scatter_core::scan::{PageLimits, Scan};
 use scatter_core::store::Store;
 use scatter_core::time::LogTime;
 use scatter_core::types::GroupId;
-use scatter_core::wait::{Ask, Until, Waits};
+use scatter_core::wait::{Ask, Until, WaitQueues};
 use std::collections::BTreeMap;
 
 /// The interval at which a host with waiters checks timeouts and leadership.
@@ -45,14 +45,14 @@ struct PageRead {
     group: GroupId,
     scan: Scan,
     limits: PageLimits,
-    allowed: Option<(ReplicaView, Glance)>,
+    allowed: Option<(ReplicaView, ReadPermit)>,
 }
 
 /// The scan pages and long polls in progress in one process.
 #[derive(Default, Debug)]
 pub struct ScanService {
     /// The wait queues.
-    pub waits: Waits<ReplyTo>,
+    pub waits: WaitQueues<ReplyTo>,
     /// The unanswered long polls, tracked independently in order to check `waits`.
     open: BTreeMap<ReplyTo, (GroupId, Key, Until)>,
     is_ticking: bool,
@@ -110,7 +110,7 @@ impl World {
         let Some(process) = &mut self.hosts[host].process else { return };
         let Some(paging) = process.scans.pages.get_mut(&number) else { return };
         let served = process.served.get(&paging.group).filter(|_| matches!(reply, Reply::ReadNow { .. }));
-        paging.allowed = served.and_then(|served| Some((served.clone(), served.gate.glance_at_rest()?)));
+        paging.allowed = served.and_then(|served| Some((served.clone(), served.gate.permit_without_lease()?)));
         self.read_page_later(host, number);
     }
 
@@ -148,7 +148,7 @@ impl World {
             WaitWork::Ask(_, _, reply_to) if !leads => self.reply_to_scan_client(host, reply_to, ScanReply::Refused),
             WaitWork::Ask(group, ask, reply_to) => {
                 process.scans.open.insert(reply_to, (group, ask.key.clone(), ask.until.clone()));
-                process.scans.waits.ask(&process.applier, group, ask, reply_to, clocks);
+                process.scans.waits.poll(&process.applier, group, ask, reply_to, clocks);
             }
         }
         self.wake_waiters(host)
@@ -163,12 +163,12 @@ impl World {
     ///
     /// # Errors
     /// I68: a poll keeps waiting although its key has changed.
-    pub(crate) fn notify_waiters(&mut self, host: usize, done: &Done) -> CheckResult {
+    pub(crate) fn notify_waiters(&mut self, host: usize, done: &ApplyOutput) -> CheckResult {
         let clock = self.hosts[host].clock.instant(self.now);
         let Some(process) = self.hosts[host].process.as_mut().filter(|it| !it.scans.waits.is_empty()) else {
             return Ok(());
         };
-        process.scans.waits.on_done(&process.applier, done, clock);
+        process.scans.waits.on_applied(&process.applier, done, clock);
         self.wake_waiters(host)?;
         let Some(process) = &self.hosts[host].process else { return Ok(()) };
         for (group, key, until) in process.scans.open.values().filter(|it| matches!(it.2, Until::Differs { .. })) {
@@ -207,7 +207,7 @@ impl World {
         let epoch = self.hosts[host].epoch;
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
         let scans = &mut process.scans;
-        let answers = scans.waits.take_answers();
+        let answers = scans.waits.take_replies();
         let were_open = answers.iter().all(|(reply_to, _)| scans.open.remove(reply_to).is_some());
         if !scans.waits.is_empty() && !std::mem::replace(&mut scans.is_ticking, true) {
             self.at(self.now + TICK, Event::Waiters(host, epoch));

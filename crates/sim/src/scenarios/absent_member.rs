@@ -42,7 +42,7 @@ impl World {
         }
         self.request_transfer_from(target, side, false)?;
         // Even if a vote times out, the seal must be released within this time.
-        let seal = u64::try_from(self.plan.config.seal_patience.as_nanos()).unwrap_or(SECOND);
+        let seal = u64::try_from(self.plan.config.seal_timeout.as_nanos()).unwrap_or(SECOND);
         self.run_until(self.now + 2 * seal + 5 * SECOND)?;
         require(42, !self.is_sealed(source), || {
             format!("group {source} stays sealed for a member of group {target} that was already down")

@@ -67,7 +67,7 @@ impl World {
         }
         self.cut_one_way(&unaware, &[leader, new_voter]);
         keys.iter().cycle().take(2 * keys.len()).try_for_each(|key| self.put(key, 2, None).map(drop))?;
-        self.idle_for(self.flush_bound() + nanos(self.hosts[leader].config.snapshot_patience))?;
+        self.idle_for(self.flush_bound() + nanos(self.hosts[leader].config.snapshot_timeout))?;
         self.nemesis.drop_snapshots_to = Some(starved);
         self.network.heal();
         self.cut_both_ways(&[leader, new_voter], former);

@@ -6,7 +6,7 @@ use crate::plan::SECOND;
 use crate::world::World;
 use bytes::Bytes;
 use scatter_core::command::{Condition, LaneUse, Operation};
-use scatter_core::ops::admin::{Order, Side};
+use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::ring::Key;
 use scatter_core::types::ClientId;
 
@@ -34,7 +34,7 @@ impl World {
         }
         // The first write arrives long after the client gave up on it.
         self.use_lane(&moves, session, 0, 1)?;
-        self.request_operation(target, Order::TakeOver { from: Side::Successor, boundary: None })?;
+        self.request_operation(target, AdminOperation::Transfer { from: Side::Successor, boundary: None })?;
         self.await_settled()?;
         self.put_in_lane(&stays, second)
     }
@@ -50,7 +50,10 @@ impl World {
         for lane in (1..).take(self.plan.config.entry_bytes / MIN_LANE_BYTES + 1) {
             self.use_lane(moves, session, lane, 1)?;
         }
-        self.request_operation(target, Order::TakeOver { from: Side::Successor, boundary: Some(stays.position()) })?;
+        self.request_operation(
+            target,
+            AdminOperation::Transfer { from: Side::Successor, boundary: Some(stays.position()) },
+        )?;
         self.await_settled()?;
         self.put_in_lane(moves, oldest)
     }
@@ -59,13 +62,13 @@ impl World {
     fn use_lane(
         &mut self,
         key: &Key,
-        session: ClientId,
+        client_id: ClientId,
         lane: u32,
         sequence: u64,
     ) -> Result<LaneUse, InvariantViolation> {
         let state = self.server_of(&key.position()).and_then(|group| self.observer.newest(group));
-        let stamp = state.map(|state| state.stamp.max(state.forgotten.next())).unwrap_or_default();
-        let lane = LaneUse { session, lane, sequence, stamp };
+        let revision = state.map(|state| state.revision.max(state.evicted_revision.next())).unwrap_or_default();
+        let lane = LaneUse { client_id, lane, sequence, revision };
         self.put_in_lane(key, lane)?;
         Ok(lane)
     }

@@ -11,7 +11,7 @@ use crate::workload::key_of;
 use crate::world::World;
 use scatter_core::durable::Write;
 use scatter_core::entry::{Entry, EntryKind};
-use scatter_core::ops::admin::{Order, Side};
+use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::time::nanos;
 use scatter_core::types::{Ballot, GroupId, Slot};
 use std::collections::BTreeSet;
@@ -47,7 +47,7 @@ impl World {
                 let micros = entry.clock.advance_micros;
                 let is_long = micros > MAX_DOUBLE_COUNT_MICROS && ballot.node == process.node.id();
                 // Skip adopted entries, which keep their original timestamp.
-                if is_long && entry.clock.stamp.0 == target.clock.now(self.now).wall.0 {
+                if is_long && entry.clock.revision.0 == target.clock.now(self.now).wall.0 {
                     let is_next = status_of(&process.node, *group).is_none_or(|status| slot <= status.decided.0 + 1);
                     require(63, is_next, || {
                         format!("host {host} advances log time {micros} µs at {slot} of {group}, after undecided slots")
@@ -144,10 +144,10 @@ impl World {
             return Ok(());
         }
         let boundary = self.random.permille(500).then(|| stays.position());
-        self.request_operation(target, Order::TakeOver { from: Side::Successor, boundary })?;
+        self.request_operation(target, AdminOperation::Transfer { from: Side::Successor, boundary })?;
         let seals = |world: &Self| {
             let logs = world.hosts.iter().filter_map(|host| host.disk.log.replicas.get(&source));
-            logs.flat_map(|log| log.entries.values()).any(|(_, entry)| entry.kind == EntryKind::Prepare)
+            logs.flat_map(|log| log.entries.values()).any(|(_, entry)| entry.kind == EntryKind::TransferPrepare)
         };
         let end = self.now + SECOND;
         while self.now < end && !seals(self) {
@@ -157,7 +157,7 @@ impl World {
         self.idle_for(OUTAGE)?;
         let has_decision = |host: &Host| {
             let last = host.disk.log.replicas.get(&target).and_then(|log| log.entries.values().next_back());
-            last.is_some_and(|(_, entry)| entry.kind == EntryKind::Decide)
+            last.is_some_and(|(_, entry)| entry.kind == EntryKind::TransferDecide)
         };
         let decided = Vec::from_iter(self.hosts.iter().map(has_decision));
         self.network.heal();

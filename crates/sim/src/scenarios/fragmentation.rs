@@ -3,7 +3,7 @@
 use crate::invariants::{CheckResult, require};
 use crate::world::World;
 use bytes::Bytes;
-use scatter_core::ops::admin::{Order, Side};
+use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::ring::Position;
 
 /// The number of times that a group is split and merged again.
@@ -22,9 +22,9 @@ impl World {
             let Some(range) = self.observer.newest(group).map(|state| state.range.clone()) else { return Ok(()) };
             let mut drawn = (0..100).map(|_| Position(Bytes::copy_from_slice(&self.random.next().to_be_bytes()[..4])));
             let Some(at) = drawn.find(|at| *at != range.start && range.contains(at)) else { return Ok(()) };
-            self.request_operation(group, Order::Split { at })?;
+            self.request_operation(group, AdminOperation::Split { at })?;
             self.await_settled()?;
-            self.request_operation(group, Order::TakeOver { from: Side::Successor, boundary: None })?;
+            self.request_operation(group, AdminOperation::Transfer { from: Side::Successor, boundary: None })?;
             self.await_settled()?;
         }
         let after = pieces(self);

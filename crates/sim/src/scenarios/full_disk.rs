@@ -9,9 +9,9 @@ use crate::run::{describe, progress};
 use crate::world::World;
 use scatter_core::codec::Decode as _;
 use scatter_core::durable::Write;
-use scatter_core::entry::{EntryKind, Room};
+use scatter_core::entry::{DiskSpace, EntryKind};
 use scatter_core::ops::Decide;
-use scatter_core::ops::admin::{Order, Side};
+use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::types::{FeatureLevel, GroupId};
 
 /// A value size that fits into the reserve once but not twice.
@@ -29,10 +29,10 @@ impl World {
     pub(crate) fn check_commits(&self, writes: &[Write]) -> CheckResult {
         for write in writes {
             let Write::Accept { group, entries, .. } = write else { continue };
-            let decisions = entries.iter().filter(|entry| entry.kind == EntryKind::Decide);
+            let decisions = entries.iter().filter(|entry| entry.kind == EntryKind::TransferDecide);
             for commit in decisions.filter_map(|entry| Decide::from_all(entry.body.clone()).ok()?.commit) {
                 let bytes = commit.lanes.len();
-                let fits = bytes <= self.plan.config.entry_bytes || commit.feature_level < FeatureLevel::CORRECTED;
+                let fits = bytes <= self.plan.config.entry_bytes || commit.feature_level < FeatureLevel::APPLY_FIXES;
                 require(73, fits, || format!("a commit of group {group} has {bytes} bytes of lanes"))?;
             }
         }
@@ -44,7 +44,7 @@ impl World {
         let Some((parent, keys)) = self.group_with_unused_keys::<2>()? else { return Ok(()) };
         let Some(child) = self.split_at(parent, &keys[1])? else { return Ok(()) };
         let Some(full) = self.followers_of(parent).pop() else { return Ok(()) };
-        self.set_disk_space(full, Room::Reserve)?;
+        self.set_disk_space(full, DiskSpace::Reserve)?;
         for key in &keys {
             self.put(key, FITS_ONCE, None)?;
         }
@@ -58,7 +58,7 @@ impl World {
                 format!("group {group} is stalled, although only host {full} is full\n{}", describe(self))
             })?;
         }
-        self.set_disk_space(full, Room::Enough)?;
+        self.set_disk_space(full, DiskSpace::Enough)?;
         progress(self)
     }
 
@@ -72,7 +72,7 @@ impl World {
         self.propose_put(&large, EXCEEDS_RESERVE, None)?;
         for (nth, host) in followers.iter().enumerate() {
             let removes = nth < followers.len().div_ceil(2) || self.random.permille(300);
-            self.set_disk_space(*host, if removes { Room::Removals } else { Room::Reserve })?;
+            self.set_disk_space(*host, if removes { DiskSpace::Removals } else { DiskSpace::Reserve })?;
         }
         self.idle_for(SECOND / 2)?;
         let (end, mut is_removed) = (self.now + REMOVED_WITHIN, false);
@@ -83,7 +83,7 @@ impl World {
         require(53, is_removed, || {
             format!("group {group} cannot delete, although a majority has enough space\n{}", describe(self))
         })?;
-        followers.into_iter().try_for_each(|host| self.set_disk_space(host, Room::Enough))?;
+        followers.into_iter().try_for_each(|host| self.set_disk_space(host, DiskSpace::Enough))?;
         progress(self)
     }
 
@@ -92,27 +92,30 @@ impl World {
         let (target, keys) = (trio.group, &trio.keys);
         let Some(source) = self.split_at(target, &keys[1])? else { return Ok(()) };
         let Some(full) = self.leader_of(target) else { return Ok(()) };
-        self.set_disk_space(full, Room::Reserve)?;
-        self.request_operation(target, Order::TakeOver { from: Side::Successor, boundary: Some(keys[2].position()) })?;
+        self.set_disk_space(full, DiskSpace::Reserve)?;
+        self.request_operation(
+            target,
+            AdminOperation::Transfer { from: Side::Successor, boundary: Some(keys[2].position()) },
+        )?;
         let has_moved = |world: &Self| world.server_of(&keys[1].position()) == Some(target);
         let has_begun = self.idle_until(STEP_TIMEOUT, |world| world.is_sealed(source) || has_moved(world))?;
         // The scheduled end of an earlier fault may have freed the disk.
-        let is_full = self.hosts[full].room == Room::Reserve;
+        let is_full = self.hosts[full].room == DiskSpace::Reserve;
         require(42, !(has_begun && is_full), || {
             format!("group {source} is sealed for group {target}, whose leader's disk is full")
         })?;
-        self.set_disk_space(full, Room::Enough)
+        self.set_disk_space(full, DiskSpace::Enough)
     }
 
     /// Transfers leadership away from a leader with a full disk, which rejects all writes. In a real node the I/O layer
     /// does this.
     fn relieve_full_leader(&mut self, group: GroupId) -> CheckResult {
-        let is_full = self.leader_of(group).is_some_and(|host| self.hosts[host].room == Room::Reserve);
+        let is_full = self.leader_of(group).is_some_and(|host| self.hosts[host].room == DiskSpace::Reserve);
         let transferee = self.followers_of(group).into_iter().max_by_key(|host| self.hosts[*host].room);
         transferee.filter(|_| is_full).map_or(Ok(()), |transferee| self.transfer_leader(group, transferee))
     }
 
-    pub(super) fn set_disk_space(&mut self, host: usize, room: Room) -> CheckResult {
+    pub(super) fn set_disk_space(&mut self, host: usize, room: DiskSpace) -> CheckResult {
         self.hosts[host].room = room;
         self.report_disk_space(host, room)
     }

@@ -10,10 +10,10 @@ use crate::network::Cut;
 use crate::plan::{MILLISECOND, SECOND};
 use crate::run::describe;
 use crate::world::World;
-use scatter_core::entry::Room;
+use scatter_core::entry::DiskSpace;
 use scatter_core::input::Input;
 use scatter_core::ops::MAX_CHILDREN;
-use scatter_core::ops::admin::{Order, Side};
+use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::ring::Position;
 use scatter_core::time::nanos;
 use scatter_core::types::GroupId;
@@ -67,7 +67,7 @@ impl World {
         let weak = *self.random.pick(&[leader, third, third]);
         if self.split_off(group, &keys[1])?.is_some() {
             if weak == third && self.random.permille(500) {
-                self.set_disk_space(weak, Room::Reserve)?;
+                self.set_disk_space(weak, DiskSpace::Reserve)?;
                 self.propose_put(&keys[0], EXCEEDS_RESERVE, None)?;
             } else {
                 self.hosts[weak].disk_hangs_until = self.now + HANG_DURATION;
@@ -76,7 +76,7 @@ impl World {
             self.replace_members(group, &[new_member], &[])?;
             let proceeds = self.delete(&keys[0], 2 * PROGRESS_TIMEOUT)?;
             require(59, proceeds, || format!("group {group} waits for host {hung} or {weak}\n{}", describe(self)))?;
-            self.set_disk_space(weak, Room::Enough)?;
+            self.set_disk_space(weak, DiskSpace::Enough)?;
         }
         self.crash(hung);
         self.crash(weak);
@@ -109,7 +109,7 @@ impl World {
         let Some(&new_member) = self.spare_hosts(&trio.hosts).first() else { return Ok(()) };
         self.hang_store(hung);
         if self.replace_members(group, &[], &[follower])? {
-            self.idle_for(3 * nanos(self.hosts[leader].config.change_patience))?;
+            self.idle_for(3 * nanos(self.hosts[leader].config.change_timeout))?;
             let is_replaced = self.replace_members(group, &[new_member], &[hung])?
                 || self.replace_members(group, &[new_member], &[hung])?;
             require(59, is_replaced, || format!("group {group} cannot replace host {hung}\n{}", describe(self)))?;
@@ -150,7 +150,7 @@ impl World {
             return Ok(());
         }
         self.hang_store(hung);
-        self.idle_for(3 * nanos(self.hosts[leader].config.change_patience))?;
+        self.idle_for(3 * nanos(self.hosts[leader].config.change_timeout))?;
         let mut pending = self.hosts[leader].process.iter().flat_map(|process| process.requests.values());
         let waits = pending.any(|pending| matches!(pending, PendingRequest::Members { .. }));
         self.crash(hung);
@@ -179,8 +179,8 @@ impl World {
         let Some(request) = self.register_request(leader, PendingRequest::Split { group, at: at.clone() }) else {
             return Ok(());
         };
-        let order = Order::Split { at: at.clone() };
-        self.input(leader, Input::Reshape { request, group, order, range_version: None, loser: None })?;
+        let operation = AdminOperation::Split { at: at.clone() };
+        self.input(leader, Input::Reshape { request, group, operation, range_version: None, source: None })?;
         self.await_step(|world| world.server_of(&at).is_some_and(|child| child != group))?;
         self.merge_in(target, Side::Predecessor, &keys[1])?;
         // Stall the event loop so that it sees both applied entries in one burst.
@@ -231,7 +231,7 @@ impl World {
         for last in (0..=MAX_CHILDREN as u8).rev() {
             followers.iter().for_each(|host| self.hang_store(*host));
             let at = Position([&trio.keys[0].position().0[..], &[last]].concat().into());
-            self.request_operation(group, Order::Split { at: at.clone() })?;
+            self.request_operation(group, AdminOperation::Split { at: at.clone() })?;
             let is_split = |world: &Self| world.observer.newest(group).is_some_and(|state| state.range.end == at);
             if !self.idle_until(SECOND, is_split)? {
                 break;

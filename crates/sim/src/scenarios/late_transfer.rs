@@ -7,7 +7,7 @@ use crate::invariants::{CheckResult, InvariantViolation, require};
 use crate::plan::{MILLISECOND, SECOND};
 use crate::run::describe;
 use crate::world::World;
-use scatter_core::ops::admin::{Order, Side};
+use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::ring::Key;
 use scatter_core::types::GroupId;
 
@@ -158,10 +158,13 @@ impl World {
         from: &Key,
     ) -> Result<bool, InvariantViolation> {
         self.nemesis.drop_group.insert((target, host));
-        self.request_operation(target, Order::TakeOver { from: Side::Predecessor, boundary: Some(from.position()) })?;
+        self.request_operation(
+            target,
+            AdminOperation::Transfer { from: Side::Predecessor, boundary: Some(from.position()) },
+        )?;
         let keeps = |world: &Self| {
             let machine = world.hosts[host].process.as_ref().and_then(|process| process.applier.machine(source));
-            machine.is_some_and(|machine| machine.parted_for().contains(&target))
+            machine.is_some_and(|machine| machine.retained_for().contains(&target))
         };
         Ok(self.await_step(|world| world.server_of(&from.position()) == Some(target))?
             && self.replace_members(target, &[new_member], &[host])?
@@ -176,7 +179,10 @@ impl World {
         from: &Key,
     ) -> Result<bool, InvariantViolation> {
         let boundary = from.position();
-        self.request_operation(target, Order::TakeOver { from: Side::Predecessor, boundary: Some(boundary.clone()) })?;
+        self.request_operation(
+            target,
+            AdminOperation::Transfer { from: Side::Predecessor, boundary: Some(boundary.clone()) },
+        )?;
         let has_moved = |world: &Self| world.server_of(&boundary) == Some(target) && world.has_no_pending(source);
         let has_moved = self.idle_until(PROGRESS_TIMEOUT, has_moved)?;
         self.idle_for(SECOND)?;
@@ -207,7 +213,7 @@ impl World {
             return Ok(false);
         }
         self.nemesis.drop_snapshots_to = Some(host);
-        self.request_operation(target, Order::TakeOver { from, boundary: None })?;
+        self.request_operation(target, AdminOperation::Transfer { from, boundary: None })?;
         if !self.await_step(|world| !world.observer.live_groups().contains(&source))? {
             return Ok(false);
         }

@@ -9,7 +9,7 @@ use crate::plan::{MILLISECOND, SECOND};
 use crate::run::{describe, progress};
 use crate::world::World;
 use scatter_core::ops::Pending;
-use scatter_core::ops::admin::{Order, Side};
+use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::ring::Position;
 use scatter_core::types::GroupId;
 
@@ -26,7 +26,7 @@ impl World {
         for left in (1..self.groups().len()).rev() {
             self.await_idle()?;
             let Some(&group) = self.groups().first() else { break };
-            self.request_operation(group, Order::TakeOver { from: Side::Successor, boundary: None })?;
+            self.request_operation(group, AdminOperation::Transfer { from: Side::Successor, boundary: None })?;
             self.await_step(|world| world.groups().len() <= left)?;
         }
         self.idle_for(self.flush_bound())?;
@@ -222,8 +222,8 @@ impl World {
         host: usize,
     ) -> Result<bool, InvariantViolation> {
         self.nemesis.drop_seals = true;
-        self.request_operation(target, Order::TakeOver { from, boundary })?;
-        self.idle_until(STEP_TIMEOUT, |world| matches!(world.pending_at(host, target), Some(Pending::Gains { .. })))
+        self.request_operation(target, AdminOperation::Transfer { from, boundary })?;
+        self.idle_until(STEP_TIMEOUT, |world| matches!(world.pending_at(host, target), Some(Pending::Target { .. })))
     }
 
     /// I20: a group survives a crash of its only member, which has flushed neither a merge nor the merged group's
@@ -234,7 +234,10 @@ impl World {
         let Some(source) = self.split_at(target, &keys[2])? else { return Ok(()) };
         self.idle_for(self.flush_bound())?;
         self.nemesis.unflushed = Some(host);
-        self.request_operation(target, Order::TakeOver { from: Side::Successor, boundary: Some(keys[3].position()) })?;
+        self.request_operation(
+            target,
+            AdminOperation::Transfer { from: Side::Successor, boundary: Some(keys[3].position()) },
+        )?;
         let end = self.now + 2 * SECOND;
         while self.now < end && self.pending_at(host, source).is_none() {
             self.run_until(self.now + MILLISECOND / 10)?;

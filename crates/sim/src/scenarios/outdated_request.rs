@@ -5,7 +5,7 @@ use crate::invariants::CheckResult;
 use crate::plan::SECOND;
 use crate::world::World;
 use scatter_core::input::Input;
-use scatter_core::ops::admin::Order;
+use scatter_core::ops::admin::AdminOperation;
 use scatter_core::types::{GroupId, RangeVersion};
 
 impl World {
@@ -25,12 +25,12 @@ impl World {
         if concerns_other && !self.neighbours_include(group, other) {
             return Ok(());
         }
-        let order = Order::TakeOver { from: side, boundary: None };
-        let (range_version, loser) = if concerns_other { (None, Some((other, seen))) } else { (Some(seen), None) };
+        let operation = AdminOperation::Transfer { from: side, boundary: None };
+        let (range_version, source) = if concerns_other { (None, Some((other, seen))) } else { (Some(seen), None) };
         let Some(host) = self.leader_of(group) else { return Ok(()) };
         let Some(request) = self.register_request(host, PendingRequest::Outdated) else { return Ok(()) };
-        self.note([25, host as u64, group.0], || format!("admin request to {group} at version {seen}: {order:?}"));
-        self.input(host, Input::Reshape { request, group, order, range_version, loser })?;
+        self.note([25, host as u64, group.0], || format!("admin request to {group} at version {seen}: {operation:?}"));
+        self.input(host, Input::Reshape { request, group, operation, range_version, source })?;
         self.run_until(self.now + 8 * SECOND)
     }
 

@@ -12,7 +12,7 @@ use scatter_core::durable::Write;
 use scatter_core::entry::EntryKind;
 use scatter_core::input::Input;
 use scatter_core::ops::Pending;
-use scatter_core::ops::admin::{Order, Side};
+use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::ring::Key;
 use scatter_core::types::{GroupId, NodeId};
 
@@ -76,7 +76,7 @@ impl World {
     /// Splits a group at `key`, waits for the ring to settle, and returns the child.
     pub(crate) fn split_at(&mut self, group: GroupId, key: &Key) -> Result<Option<GroupId>, InvariantViolation> {
         let at = key.position();
-        self.request_operation(group, Order::Split { at: at.clone() })?;
+        self.request_operation(group, AdminOperation::Split { at: at.clone() })?;
         let child = |world: &Self| world.server_of(&at).filter(|child| *child != group && world.is_settled());
         self.idle_until(STEP_TIMEOUT, |world| child(world).is_some())?;
         self.idle_for(SECOND / 2)?;
@@ -143,7 +143,7 @@ impl World {
     }
 
     pub(super) fn is_sealed(&self, group: GroupId) -> bool {
-        self.observer.newest(group).is_some_and(|state| matches!(state.pending, Some(Pending::Loses { .. })))
+        self.observer.newest(group).is_some_and(|state| matches!(state.pending, Some(Pending::Source { .. })))
     }
 
     /// Returns the host of a follower of `group` whose loss leaves every group a majority.

@@ -3,7 +3,7 @@
 use super::setup::STEP_TIMEOUT;
 use crate::invariants::{CheckResult, require};
 use crate::world::World;
-use scatter_core::ops::admin::{Order, Side};
+use scatter_core::ops::admin::{AdminOperation, Side};
 
 /// A value size larger than all client data. A child that holds such a value is underestimated.
 const LARGE: usize = 64 << 10;
@@ -27,7 +27,10 @@ impl World {
             return Ok(());
         }
         self.delete(&moves, STEP_TIMEOUT)?;
-        self.request_operation(target, Order::TakeOver { from: Side::Successor, boundary: Some(stays.position()) })?;
+        self.request_operation(
+            target,
+            AdminOperation::Transfer { from: Side::Successor, boundary: Some(stays.position()) },
+        )?;
         self.await_settled()?;
         let bytes = self.observer.newest(target).map_or(0, |state| state.bytes.cast_signed());
         require(55, bytes.unsigned_abs() <= MAX_BYTES, || format!("group {target} is estimated at {bytes} bytes"))

@@ -8,7 +8,7 @@ use crate::network::Cut;
 use crate::plan::SECOND;
 use crate::run::describe;
 use crate::world::World;
-use scatter_core::entry::Room;
+use scatter_core::entry::DiskSpace;
 use scatter_core::time::nanos;
 use std::time::Duration;
 
@@ -94,10 +94,10 @@ impl World {
         self.network.cut(new_member, leader, Cut::Drop);
         self.network.cut(leader, new_member, Cut::Drop);
         if self.is_powered_off(third) && self.random.permille(500) {
-            self.set_disk_space(follower, Room::Removals)?;
+            self.set_disk_space(follower, DiskSpace::Removals)?;
         }
         let proceeds = self.delete(&keys[0], 4 * PROGRESS_TIMEOUT)?;
-        self.set_disk_space(follower, Room::Enough)?;
+        self.set_disk_space(follower, DiskSpace::Enough)?;
         require(72, proceeds, || format!("group {group} waits for a link of host {leader}\n{}", describe(self)))?;
         self.crash(third);
         Ok(())
@@ -130,7 +130,7 @@ impl World {
     pub(super) fn leave_a_learner(&mut self, trio: &Trio, idle: usize) -> CheckResult {
         self.nemesis.drop_snapshots_to = Some(idle);
         self.change_members(trio.group, self.candidate(idle).into_iter().collect(), Vec::new())?;
-        self.idle_for(nanos(self.hosts[trio.hosts[0]].config.change_patience) + 2 * SECOND)
+        self.idle_for(nanos(self.hosts[trio.hosts[0]].config.change_timeout) + 2 * SECOND)
     }
 
     /// I72: a returning member follows a leader that knows fewer decided slots and needs the member for a majority.

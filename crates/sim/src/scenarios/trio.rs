@@ -8,7 +8,7 @@ use crate::plan::SECOND;
 use crate::run::progress;
 use crate::world::World;
 use scatter_core::group::GroupState;
-use scatter_core::ops::admin::{Order, Side};
+use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::ring::Key;
 use scatter_core::types::{GroupId, NodeId};
 
@@ -88,7 +88,7 @@ impl World {
     /// Splits a group at `key` and returns the child, without waiting for every member.
     pub(super) fn split_off(&mut self, group: GroupId, key: &Key) -> Result<Option<GroupId>, InvariantViolation> {
         let at = key.position();
-        self.request_operation(group, Order::Split { at: at.clone() })?;
+        self.request_operation(group, AdminOperation::Split { at: at.clone() })?;
         let child = |world: &Self| world.server_of(&at).filter(|child| *child != group);
         self.await_step(|world| child(world).is_some())?;
         Ok(child(self))
@@ -96,7 +96,7 @@ impl World {
 
     /// Merges the neighbour that owns `key` into `target`, without waiting for every member. Returns true on success.
     pub(super) fn merge_in(&mut self, target: GroupId, from: Side, key: &Key) -> Result<bool, InvariantViolation> {
-        self.request_operation(target, Order::TakeOver { from, boundary: None })?;
+        self.request_operation(target, AdminOperation::Transfer { from, boundary: None })?;
         self.await_step(|world| world.server_of(&key.position()) == Some(target))
     }
 

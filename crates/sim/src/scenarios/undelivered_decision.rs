@@ -9,7 +9,7 @@ use crate::invariants::{CheckResult, InvariantViolation, require, voters};
 use crate::plan::{MILLISECOND, SECOND};
 use crate::run::describe;
 use crate::world::World;
-use scatter_core::ops::admin::{Order, Side};
+use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::ring::Key;
 use scatter_core::time::nanos;
 use scatter_core::types::{GroupId, NodeId};
@@ -110,7 +110,10 @@ impl World {
         let Some(leader) = self.leader_of(target) else { return Ok(false) };
         let boundary = from.position();
         self.nemesis.drop_decision_acks = Some(target);
-        self.request_operation(target, Order::TakeOver { from: Side::Predecessor, boundary: Some(boundary.clone()) })?;
+        self.request_operation(
+            target,
+            AdminOperation::Transfer { from: Side::Predecessor, boundary: Some(boundary.clone()) },
+        )?;
         let end = self.now + STEP_TIMEOUT;
         while self.server_of(&boundary) != Some(target) && self.now < end {
             self.run_until(self.now + MILLISECOND / 10)?;
@@ -130,7 +133,7 @@ impl World {
     fn remove_dead_member(&mut self, target: GroupId, dead: NodeId) -> CheckResult {
         let Some(host) = self.directory.get(&dead).copied() else { return Ok(()) };
         self.power_off(host);
-        let timeout = nanos(self.plan.config.change_patience);
+        let timeout = nanos(self.plan.config.change_timeout);
         let end = self.now + 4 * timeout + 10 * SECOND;
         let stays =
             |world: &Self| world.observer.configuration(target).is_some_and(|known| voters(known).contains(&dead));

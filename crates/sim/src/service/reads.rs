@@ -37,7 +37,7 @@ impl World {
                 self.run_reader(host, reader)
             }
             Reply::Refused(refused) => self.reject_read(host, reader, refused),
-            Reply::Lost | Reply::Done | Reply::Born { .. } => {
+            Reply::Lost | Reply::Done | Reply::GroupCreated { .. } => {
                 self.reject_read(host, reader, Refused::GivenUp("unexpected reply to a read".to_owned()))
             }
         }
@@ -84,7 +84,7 @@ impl World {
         let next = match std::mem::replace(&mut reader.step, ReadStep::AwaitingLoop) {
             ReadStep::AwaitingLoop => return Ok(Progress::Stop),
             ReadStep::Confirmed => process.served.get(&group).and_then(|served| {
-                served.gate.glance_at_rest().map(|glance| ReadStep::CaughtUp(served.clone(), glance, None))
+                served.gate.permit_without_lease().map(|glance| ReadStep::CaughtUp(served.clone(), glance, None))
             }),
             ReadStep::New { stale } => match process.served.get(&group).cloned() {
                 Some(served) => Some(ReadStep::Found { served, stale }),
@@ -95,15 +95,17 @@ impl World {
             },
             ReadStep::Found { served, stale: true } => {
                 let fresh = served.gate.fresh();
-                served.gate.glance_at_rest().map(|glance| ReadStep::CaughtUp(served, glance, fresh))
+                served.gate.permit_without_lease().map(|glance| ReadStep::CaughtUp(served, glance, fresh))
             }
             ReadStep::Found { served, stale: false } => {
-                let glance = served.gate.glance();
+                let glance = served.gate.permit();
                 Some(ReadStep::GateRead(served, glance))
             }
-            ReadStep::GateRead(served, glance) => glance.holds(clock).then_some(ReadStep::LeaseChecked(served, glance)),
+            ReadStep::GateRead(served, glance) => {
+                glance.is_lease_valid(clock).then_some(ReadStep::LeaseChecked(served, glance))
+            }
             ReadStep::LeaseChecked(served, glance) => {
-                served.gate.settled().then_some(ReadStep::CaughtUp(served, glance, None))
+                served.gate.has_applied_floor().then_some(ReadStep::CaughtUp(served, glance, None))
             }
             ReadStep::CaughtUp(served, glance, fresh) => {
                 let current = process.served.get(&group).is_some_and(|current| current.tablets == served.tablets);
@@ -120,7 +122,7 @@ impl World {
                     )?;
                 }
                 // If the data has moved, the read gate must reject this reader in the next step.
-                let moved = process.applier.served(group).as_ref() != Some(&served.tablets);
+                let moved = process.applier.readable_tablets(group).as_ref() != Some(&served.tablets);
                 Some(ReadStep::Pinned(served, glance, store.view(), moved))
             }
             ReadStep::Pinned(served, glance, view, moved) => {
@@ -157,7 +159,7 @@ impl World {
     pub fn read_in_applier(&mut self, host: usize, number: u64) -> CheckResult {
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
         let Some(reader) = process.readers.get(&number) else { return Ok(()) };
-        let served = process.applier.served(reader.group);
+        let served = process.applier.readable_tablets(reader.group);
         if served.is_none_or(|served| served.find(&reader.key.position().0).is_none()) {
             return self.reject_read(host, number, Refused::NoReplica);
         }

@@ -78,10 +78,10 @@ impl Workload {
             Some((operation, idempotency)) => {
                 let command = Command {
                     lane: Some(LaneUse {
-                        session: current.client,
+                        client_id: current.client,
                         lane: lane.lane,
                         sequence: lane.sequence,
-                        stamp: current.stamp,
+                        revision: current.stamp,
                     }),
                     idempotency: idempotency.clone(),
                     operation: operation.clone(),

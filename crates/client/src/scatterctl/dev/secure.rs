@@ -21,7 +21,7 @@ pub(super) fn prepare(data: &ClusterDir) -> Result<(), Failure> {
         Authority::create(&dir, &cluster)?.sign_programs(&cluster, &issue::LOCAL_HOSTS.map(str::to_owned))?;
     }
     if !dir.join(starter::FILE).exists() {
-        starter::create(&dir, token::DAYS)?;
+        starter::create(&dir, token::DEFAULT_LIFETIME_DAYS)?;
     }
     Ok(())
 }

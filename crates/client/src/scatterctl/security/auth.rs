@@ -7,7 +7,7 @@ use crate::error::{Exit, Failure};
 use crate::output::{Output, cell, print_stderr};
 use crate::remote::Remote;
 use clap::{Subcommand, ValueEnum};
-use scatter_auth::{Need, Order, Policy, starter, token};
+use scatter_auth::{AdminOperation, Permission, Policy, starter, token};
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::io::IsTerminal as _;
@@ -22,13 +22,13 @@ pub(crate) enum AuthCommand {
         #[arg(long, value_name = "DIR", default_value = "security")]
         dir: PathBuf,
         /// Validity of the tokens in days
-        #[arg(long, default_value_t = token::DAYS, value_parser = clap::value_parser!(u64).range(1..=3650))]
+        #[arg(long, default_value_t = token::DEFAULT_LIFETIME_DAYS, value_parser = clap::value_parser!(u64).range(1..=3650))]
         days: u64,
     },
     /// Generates a token and prints it once, together with its entry for the auth file
     Token {
         /// Validity of the token in days
-        #[arg(long, default_value_t = token::DAYS, value_parser = clap::value_parser!(u64).range(1..=3650))]
+        #[arg(long, default_value_t = token::DEFAULT_LIFETIME_DAYS, value_parser = clap::value_parser!(u64).range(1..=3650))]
         days: u64,
     },
     /// Validates an auth file and lists its users
@@ -94,7 +94,7 @@ pub(crate) async fn auth(connections: &Connections, output: &Output, command: Au
 
 fn check(output: &Output, file: &Path) -> Result<(), Failure> {
     let policy = Policy::read(None, file)?;
-    let callers = policy.callers();
+    let callers = policy.users();
     if output.is_json() {
         let callers =
             callers.iter().map(|(name, roles, days)| json!({ "name": name, "roles": roles, "tokens_until": days }));
@@ -110,15 +110,17 @@ fn explain(output: &Output, file: &Path, caller: &str, action: Action, object: &
     let usage = |text: String| Failure::new(Exit::Usage, text);
     let scan;
     let need = match action {
-        Action::Read => Need::Read(object),
-        Action::Write => Need::Write(object),
+        Action::Read => Permission::Read(object),
+        Action::Write => Permission::Write(object),
         Action::Scan => {
             scan = scatter_client::Scan::prefix(object.to_vec()).map_err(|error| usage(error.to_string()))?;
-            Need::List(scan.bounds().into())
+            Permission::List(scan.bounds().into())
         }
-        Action::Status => Need::Status,
-        Action::Metrics => Need::Metrics,
-        Action::Order => Need::Order(Order::named(&String::from_utf8_lossy(object)).map_err(usage)?),
+        Action::Status => Permission::Status,
+        Action::Metrics => Permission::Metrics,
+        Action::Order => {
+            Permission::AdminOperation(AdminOperation::from_name(&String::from_utf8_lossy(object)).map_err(usage)?)
+        }
     };
     let missing = || Failure::new(Exit::NotFound, format!("{} has no [who.{caller}]", file.display()));
     let message = Policy::read(None, file)?.explain(caller, need).ok_or_else(missing)?;

@@ -5,16 +5,16 @@ use crate::codec::{Decode, DecodeError};
 use crate::codec_struct;
 use crate::group::lanes::{self, Lanes};
 use crate::group::layout::{self, Keyspace, corrupt, undecodable, unversioned, versioned};
-use crate::group::limits::Holding;
+use crate::group::limits::BufferLimits;
 use crate::group::records::{ApplyState, ReplicaMeta, put_records, read_records};
 use crate::group::release::release;
-use crate::group::state_machine::Machine;
+use crate::group::state_machine::StateMachine;
 use crate::group::tablet_ids::put_highest_tablet;
 use crate::group::{TabletMap, idempotency, kv};
 use crate::ops::OperationId;
 use crate::planted::{Bug, OrBug};
 use crate::ring::Position;
-use crate::store::{Batch, Loading, Store, StoreError};
+use crate::store::{Batch, BulkLoad, Store, StoreError};
 use crate::time::LogTime;
 use crate::types::{GroupId, ReplicaName, Slot, TabletId};
 use bytes::{Buf, Bytes};
@@ -33,10 +33,10 @@ pub enum SnapshotError {
     Chunk(#[from] DecodeError),
     /// The chunk belongs to a different snapshot and was not added.
     #[error("the chunk belongs to another snapshot")]
-    Other,
+    WrongSnapshot,
     /// The chunk is out of order and was not added.
     #[error("the chunk is out of order")]
-    Order,
+    OutOfOrder,
     /// Some chunks are still missing.
     #[error("the snapshot is not complete")]
     Incomplete,
@@ -82,7 +82,7 @@ struct PendingLoad {
 struct Run {
     pairs: Arc<[(Vec<u8>, Bytes)]>,
     /// The handle of the load, or `None` once it has been awaited.
-    loading: Option<Loading>,
+    loading: Option<BulkLoad>,
 }
 
 /// Splits values into ascending runs. In a range that wraps around the ring, the lowest positions come last.
@@ -171,18 +171,18 @@ impl<S: Store> SnapshotSink<S> {
     }
 
     /// Returns true if some values are still buffered or being loaded.
-    pub fn holds(&self) -> bool {
+    pub fn is_buffering(&self) -> bool {
         !self.buffered.is_empty() || self.loading.is_some()
     }
 
     /// Writes a chunk and the progress in one store batch. Returns true after the last chunk. An error leaves the sink
     /// unchanged.
     pub fn add(&mut self, chunk: &Chunk) -> Result<bool, SnapshotError> {
-        self.add_holding(chunk, Holding { most: 0, least: usize::MAX })
+        self.add_buffered(chunk, BufferLimits { max_bytes: 0, min_load_bytes: usize::MAX })
     }
 
     /// Like [`Self::add`], but may buffer the values and the progress for a later bulk load.
-    pub fn add_holding(&mut self, chunk: &Chunk, limits: Holding) -> Result<bool, SnapshotError> {
+    pub fn add_buffered(&mut self, chunk: &Chunk, limits: BufferLimits) -> Result<bool, SnapshotError> {
         let (buffered, buffered_bytes) = (self.buffered.len(), self.buffered_bytes);
         let added = self.try_add(chunk, limits);
         if added.is_err() {
@@ -192,17 +192,17 @@ impl<S: Store> SnapshotSink<S> {
         added
     }
 
-    fn try_add(&mut self, chunk: &Chunk, limits: Holding) -> Result<bool, SnapshotError> {
-        let header = self.progress.header.as_ref().or(chunk.header.as_ref()).ok_or(SnapshotError::Order)?;
+    fn try_add(&mut self, chunk: &Chunk, limits: BufferLimits) -> Result<bool, SnapshotError> {
+        let header = self.progress.header.as_ref().or(chunk.header.as_ref()).ok_or(SnapshotError::OutOfOrder)?;
         if chunk.id != header.id() || chunk.id.group != self.progress.name.group {
-            return Err(SnapshotError::Other);
+            return Err(SnapshotError::WrongSnapshot);
         }
         let first = self.progress.header.is_none();
         if self.progress.done || chunk.from != self.progress.cursor || first != chunk.header.is_some() {
-            return Err(SnapshotError::Order);
+            return Err(SnapshotError::OutOfOrder);
         }
         if chunk.after.is_empty() && !chunk.done {
-            return Err(SnapshotError::Order);
+            return Err(SnapshotError::OutOfOrder);
         }
         let mut next = self.progress.clone();
         let mut batch = S::Batch::default();
@@ -212,7 +212,7 @@ impl<S: Store> SnapshotSink<S> {
         next.cursor = Some(chunk.after.clone());
         next.done = chunk.done;
         let must_write = self.must_write(0, chunk.done, limits);
-        let is_worth_a_load = self.buffered_bytes >= limits.least && !self.buffered.is_empty();
+        let is_worth_a_load = self.buffered_bytes >= limits.min_load_bytes && !self.buffered.is_empty();
         // The last chunk is loaded synchronously, because no further chunk could overlap with its load.
         let loads_in_background = is_worth_a_load && !chunk.done;
         if must_write {
@@ -243,14 +243,14 @@ impl<S: Store> SnapshotSink<S> {
     }
 
     /// Returns true if the buffer must be written after adding `bytes` bytes. The last chunk always forces a write.
-    fn must_write(&self, bytes: usize, done: bool, limits: Holding) -> bool {
-        done || self.buffered_bytes + bytes >= limits.most
+    fn must_write(&self, bytes: usize, done: bool, limits: BufferLimits) -> bool {
+        done || self.buffered_bytes + bytes >= limits.max_bytes
     }
 
     /// Returns true if adding the chunk would block on the running bulk load.
-    pub fn must_wait(&self, chunk: &Chunk, limits: Holding) -> bool {
+    pub fn must_wait(&self, chunk: &Chunk, limits: BufferLimits) -> bool {
         let mut loading = self.loading.iter().flat_map(|pending| &pending.runs).filter_map(|run| run.loading.as_ref());
-        loading.any(Loading::is_running) && self.must_write(chunk.items.len(), chunk.done, limits)
+        loading.any(BulkLoad::is_running) && self.must_write(chunk.items.len(), chunk.done, limits)
     }
 
     /// Flushes the allocation of the tablet ID. Otherwise a crash could keep bulk-loaded data but lose the allocation,
@@ -267,7 +267,7 @@ impl<S: Store> SnapshotSink<S> {
     fn begin_load(&mut self, progress: Progress) {
         let runs = runs(&self.buffered).map(|run| {
             let pairs: Arc<[_]> = run.into();
-            let loading = self.store.load_beside(pairs.clone());
+            let loading = self.store.load_in_background(pairs.clone());
             Run { pairs, loading: Some(loading) }
         });
         self.loading = Some(PendingLoad { runs: runs.collect(), progress });
@@ -289,9 +289,9 @@ impl<S: Store> SnapshotSink<S> {
         Ok(())
     }
 
-    /// Installs the snapshot in place of the replica's state, in one batch. The previous [`Machine`] and its tablets
+    /// Installs the snapshot in place of the replica's state, in one batch. The previous [`StateMachine`] and its tablets
     /// must not be used afterwards.
-    pub fn finish(self) -> Result<Machine<S>, SnapshotError> {
+    pub fn finish(self) -> Result<StateMachine<S>, SnapshotError> {
         let Progress { name, tablet, header: Some(header), done, .. } = &self.progress else {
             return Err(SnapshotError::Incomplete);
         };
@@ -302,7 +302,7 @@ impl<S: Store> SnapshotSink<S> {
         let progress = &self.progress;
         let expected = (header.state.keys, header.state.bytes, header.idempotency_records);
         // Estimated counters are adopted unchecked, because all replicas must continue from the same values.
-        let fits = !header.state.counted
+        let fits = !header.state.has_exact_counts
             || header.omits_sealed
             || (progress.keys, progress.bytes, progress.idempotency_records) == expected;
         if (progress.lanes != header.lanes || !fits).or_bug(Bug::SnapshotNotAtomic, || false) {
@@ -342,7 +342,7 @@ impl<S: Store> SnapshotSink<S> {
             ReplicaMeta { name, tablets: TabletMap::single(state.range.clone(), tablet), retained, exported, state };
         put_records(&mut batch, &meta, &apply_state);
         self.store.write(batch)?;
-        let mut machine = Machine::from_records(self.store, meta, &apply_state, lanes);
+        let mut machine = StateMachine::from_records(self.store, meta, &apply_state, lanes);
         if machine.find_next_expiry().is_err() {
             // The snapshot is already installed, so this error must not fail the call. Zero is a safe lower bound.
             machine.set_next_expiry(Some(LogTime(0)));

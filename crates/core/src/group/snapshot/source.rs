@@ -5,7 +5,7 @@ use crate::codec::{DecodeError, Encode};
 use crate::group::TabletMap;
 use crate::group::lanes::{LaneKey, Lanes};
 use crate::group::layout::{self, Keyspace};
-use crate::group::state_machine::Machine;
+use crate::group::state_machine::StateMachine;
 use crate::planted::{self, Bug, OrBug};
 use crate::store::{Read, Store, StoreError, Visit};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -28,7 +28,7 @@ pub struct SnapshotSource<V: Read> {
     lanes: Option<Lanes>,
 }
 
-impl<S: Store> Machine<S> {
+impl<S: Store> StateMachine<S> {
     /// Pins the current state as a snapshot.
     pub fn snapshot(&self) -> SnapshotSource<S::View> {
         let apply_state = self.apply_state();
@@ -42,7 +42,7 @@ impl<S: Store> Machine<S> {
                 fingerprint: apply_state.fingerprint,
                 omits_sealed,
             },
-            tablets: if omits_sealed { self.served() } else { self.tablets().clone() },
+            tablets: if omits_sealed { self.readable_tablets() } else { self.tablets().clone() },
             lanes: None,
         }
     }

@@ -1,6 +1,6 @@
 //! A full consistency check of a state machine's data, for tests and simulation.
 
-use super::Machine;
+use super::StateMachine;
 use crate::codec::Encode;
 use crate::group::layout::{self, Keyspace, corrupt};
 use crate::group::{GroupState, expiry, idempotency, kv};
@@ -11,7 +11,7 @@ use crate::types::{TabletId, Version};
 use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
-impl<S: Store> Machine<S> {
+impl<S: Store> StateMachine<S> {
     /// Hashes all replicated state by a full scan of the store, for tests and simulation. Fails if an index or a
     /// counter does not match the data.
     pub fn full_fingerprint(&self) -> Result<u64, StoreError> {
@@ -54,7 +54,7 @@ impl<S: Store> Machine<S> {
                 })?;
             }
         }
-        audit.counted = self.state.counted && sealed.is_none();
+        audit.counted = self.state.has_exact_counts && sealed.is_none();
         audit.check(&self.state, self.idempotency_records, self.earliest_expiry())?;
         Ok(hash.digest())
     }

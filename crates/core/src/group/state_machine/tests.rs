@@ -22,7 +22,7 @@ fn range(start: u8, end: u8) -> KeyRange {
 }
 
 /// Creates a replica of `group` that owns `range`. Each piece is a range, a tablet ID and a clock offset.
-fn replica(store: &MapStore, group: u64, range: KeyRange, pieces: Vec<(KeyRange, u64, i64)>) -> Machine<MapStore> {
+fn replica(store: &MapStore, group: u64, range: KeyRange, pieces: Vec<(KeyRange, u64, i64)>) -> StateMachine<MapStore> {
     let piece = |(range, tablet, offset_micros)| Piece { range, tablet: TabletId(tablet), offset_micros };
     let tablets = TabletMap(pieces.into_iter().map(piece).collect());
     let member = Member { node: NodeId(1), incarnation: Incarnation(1), role: Role::Voter, address: String::new() };
@@ -34,8 +34,8 @@ fn replica(store: &MapStore, group: u64, range: KeyRange, pieces: Vec<(KeyRange,
     let meta = ReplicaMeta { name: name(group), tablets, retained: Vec::new(), exported: None, state };
     put_records(&mut batch, &meta, &apply_state);
     store.write(batch).unwrap();
-    let limits = Limits { max_idempotency_records: 20, idempotency_life_micros: 5000, ..Limits::default() };
-    Machine::open(store.clone(), GroupId(group)).unwrap().unwrap().with_limits(limits)
+    let limits = Limits { max_idempotency_records: 20, idempotency_ttl_micros: 5000, ..Limits::default() };
+    StateMachine::open(store.clone(), GroupId(group)).unwrap().unwrap().with_limits(limits)
 }
 
 fn key(index: u32) -> Key {
@@ -43,7 +43,7 @@ fn key(index: u32) -> Key {
 }
 
 /// Writes `count` keys, each with a TTL and an idempotency key. Returns the number of keys that the group owns.
-fn fill(machine: &mut Machine<MapStore>, count: u32) -> u64 {
+fn fill(machine: &mut StateMachine<MapStore>, count: u32) -> u64 {
     let mut owned = 0;
     for index in 0..count {
         let operation = Operation::Put {
@@ -61,14 +61,14 @@ fn fill(machine: &mut Machine<MapStore>, count: u32) -> u64 {
     owned
 }
 
-fn expire_all(machine: &mut Machine<MapStore>) -> Vec<Expiry> {
+fn expire_all(machine: &mut StateMachine<MapStore>) -> Vec<Expiry> {
     let mut all = Vec::new();
     loop {
         let due = machine.expired_at(LogTime(u64::MAX), 7).unwrap();
         if due.is_empty() {
             return all;
         }
-        let clock = EntryClock { stamp: Version(0), advance_micros: 10_000 };
+        let clock = EntryClock { revision: Version(0), advance_micros: 10_000 };
         let entry = Entry { kind: EntryKind::Expire, clock, body: due.to_bytes() };
         machine.apply(&[(machine.state().applied.next(), entry)]).unwrap();
         all.extend(due);
@@ -109,7 +109,8 @@ fn two_replicas_share_a_tablet_without_seeing_each_other() {
     let (in_low, in_high) = (fill(&mut low, 40), fill(&mut high, 40));
     assert!(in_low > 0 && in_high > 0 && in_low + in_high == 40);
     for index in 0..40 {
-        let found = |machine: &Machine<MapStore>| kv::read(&store, machine.tablets(), &key(index)).unwrap().is_some();
+        let found =
+            |machine: &StateMachine<MapStore>| kv::read(&store, machine.tablets(), &key(index)).unwrap().is_some();
         assert_ne!(found(&low), found(&high));
     }
     low.full_fingerprint().unwrap();
@@ -147,7 +148,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 impl Step {
     /// Returns the log entry for this step, which is the same for every replica.
-    fn entry(&self, machine: &mut Machine<MapStore>) -> Entry {
+    fn entry(&self, machine: &mut StateMachine<MapStore>) -> Entry {
         let condition = Condition::Always;
         let (operation, idempotency) = match self {
             Self::Put { key: index, ttl_ms, idempotency } => {
@@ -158,7 +159,7 @@ impl Step {
             Self::Expire { advance_micros } => {
                 let mut due = machine.expired_at(machine.state().log_time, 1_000).unwrap();
                 due.sort_by_key(|expiry| format!("{expiry:?}"));
-                let clock = EntryClock { stamp: Version(0), advance_micros: *advance_micros };
+                let clock = EntryClock { revision: Version(0), advance_micros: *advance_micros };
                 return Entry { kind: EntryKind::Expire, clock, body: due.to_bytes() };
             }
             Self::Reopen => return Entry::noop(EntryClock::default()),
@@ -166,7 +167,7 @@ impl Step {
         let idempotency =
             idempotency.map(|key| Idempotency { key: Bytes::copy_from_slice(&[key]), method: b'P', digest: 1 });
         let body = vec![Command { lane: None, idempotency, operation }.to_bytes()].to_bytes();
-        let clock = EntryClock { stamp: Version(0), advance_micros: 100 };
+        let clock = EntryClock { revision: Version(0), advance_micros: 100 };
         Entry { kind: EntryKind::Commands, clock, body }
     }
 }
@@ -190,7 +191,7 @@ proptest! {
             prop_assert_eq!(&step.entry(&mut pieced), &entry);
             if matches!(step, Step::Reopen) {
                 let limits = plain.limits.clone();
-                pieced = Machine::open(pieced.store.clone(), GroupId(1)).unwrap().unwrap().with_limits(limits);
+                pieced = StateMachine::open(pieced.store.clone(), GroupId(1)).unwrap().unwrap().with_limits(limits);
             }
             let slot = plain.state.applied.next();
             let expected = plain.apply(&[(slot, entry.clone())]).unwrap();
@@ -198,7 +199,7 @@ proptest! {
             prop_assert_eq!(applied.outcomes, expected.outcomes);
             prop_assert_eq!(pieced.fingerprint(), plain.fingerprint());
             for index in 0..12 {
-                let found = |machine: &Machine<MapStore>|
+                let found = |machine: &StateMachine<MapStore>|
                     kv::read(&machine.store, &machine.tablets, &key(index)).unwrap();
                 prop_assert_eq!(found(&pieced), found(&plain));
             }
@@ -212,7 +213,7 @@ proptest! {
 }
 
 /// Returns all encoded chunks of a snapshot.
-fn chunk_bytes(machine: &Machine<MapStore>) -> Vec<Bytes> {
+fn chunk_bytes(machine: &StateMachine<MapStore>) -> Vec<Bytes> {
     let mut source = machine.snapshot();
     let mut chunks: Vec<crate::group::Chunk> = Vec::new();
     while chunks.last().is_none_or(|chunk| !chunk.done) {
@@ -229,7 +230,7 @@ fn replacing_tablets_resets_caches() {
     let mut full = replica(&store, 1, whole(), vec![(whole(), 3, 0)]);
     let mut empty = replica(&store, 2, whole(), vec![(whole(), 4, 0)]);
     fill(&mut full, 30);
-    let read = |machine: &Machine<MapStore>| kv::read(&store, machine.tablets(), &key(7)).unwrap();
+    let read = |machine: &StateMachine<MapStore>| kv::read(&store, machine.tablets(), &key(7)).unwrap();
     assert_eq!((read(&empty), empty.next_expiry()), (None, None));
     empty.set_tablets(full.tablets().clone().shifted(50));
     empty.find_next_expiry().unwrap();
@@ -239,9 +240,9 @@ fn replacing_tablets_resets_caches() {
 }
 
 /// Turns a replica's counters into estimates with the given errors.
-fn skew_counters(machine: &mut Machine<MapStore>, keys: i64, bytes: i64, records: i64) {
+fn skew_counters(machine: &mut StateMachine<MapStore>, keys: i64, bytes: i64, records: i64) {
     let state = &mut machine.state;
-    state.counted = false;
+    state.has_exact_counts = false;
     state.keys = state.keys.wrapping_add_signed(keys);
     state.bytes = state.bytes.wrapping_add_signed(bytes);
     machine.idempotency_records = machine.idempotency_records.wrapping_add_signed(records);
@@ -250,7 +251,7 @@ fn skew_counters(machine: &mut Machine<MapStore>, keys: i64, bytes: i64, records
     machine.store.write(batch).unwrap();
 }
 
-fn correct(machine: &mut Machine<MapStore>, correction: &Correction) {
+fn correct(machine: &mut StateMachine<MapStore>, correction: &Correction) {
     let entry = Entry { kind: EntryKind::Correct, clock: EntryClock::default(), body: correction.to_bytes() };
     machine.apply(&[(machine.state().applied.next(), entry)]).unwrap();
 }
@@ -267,13 +268,13 @@ proptest! {
         let pieces = vec![(range(0x80, 0x20), 4, 70), (range(0x20, 0x80), 2, 0)];
         let mut machine = replica(&MapStore::new(), 1, whole(), pieces);
         machine.limits.max_idempotency_records = 4;
-        let step_on = |machine: &mut Machine<MapStore>, step: &Step| {
+        let step_on = |machine: &mut StateMachine<MapStore>, step: &Step| {
             let entry = step.entry(machine);
             machine.apply(&[(machine.state.applied.next(), entry)]).unwrap();
         };
         before.iter().for_each(|step| step_on(&mut machine, step));
         skew_counters(&mut machine, off.0, off.1, off.2);
-        let mut counting = machine.counting();
+        let mut counting = machine.start_recount();
         let mut during = during.iter();
         let correction = loop {
             if let Some(step) = during.next() {
@@ -294,10 +295,10 @@ proptest! {
         let mut copy = sink.finish().unwrap();
         for machine in [&mut machine, &mut copy] {
             correct(machine, &correction);
-            prop_assert!(machine.state.counted);
+            prop_assert!(machine.state.has_exact_counts);
             // The audit now checks the counters, and the correction survives reopening.
             machine.full_fingerprint().unwrap();
-            let again = Machine::open(machine.store.clone(), GroupId(1)).unwrap().unwrap();
+            let again = StateMachine::open(machine.store.clone(), GroupId(1)).unwrap().unwrap();
             prop_assert_eq!(again.state(), machine.state());
         }
         prop_assert_eq!(copy.full_fingerprint().unwrap(), machine.full_fingerprint().unwrap());
@@ -310,13 +311,13 @@ fn correction_applies_once_and_only_to_its_range() {
     let mut machine = replica(&MapStore::new(), 1, whole(), vec![(whole(), 3, 0)]);
     fill(&mut machine, 10);
     skew_counters(&mut machine, -11, 3, 100);
-    assert_eq!((machine.state().keys, machine.state().shown_keys()), (u64::MAX, 0));
-    let mut counting = machine.counting();
+    assert_eq!((machine.state().keys, machine.state().estimated_keys()), (u64::MAX, 0));
+    let mut counting = machine.start_recount();
     assert_eq!(counting.advance(100, 1 << 20), Ok(None));
     let correction = counting.advance(100, 1 << 20).unwrap().unwrap();
     let other = Correction { range_version: correction.range_version.next(), ..correction };
     correct(&mut machine, &other);
-    assert!(!machine.state().counted);
+    assert!(!machine.state().has_exact_counts);
     correct(&mut machine, &correction);
     correct(&mut machine, &correction);
     assert_eq!((machine.state().keys, machine.idempotency_records()), (10, 10));
@@ -331,7 +332,7 @@ fn eviction_tolerates_overestimated_count() {
     skew_counters(&mut machine, 0, 0, 1_000);
     fill(&mut machine, 12);
     machine.full_fingerprint().unwrap();
-    let mut counting = machine.counting();
+    let mut counting = machine.start_recount();
     assert_eq!(counting.advance(100, 1 << 20), Ok(None));
     let correction = counting.advance(100, 1 << 20).unwrap().unwrap();
     correct(&mut machine, &correction);
@@ -354,7 +355,7 @@ fn stored(store: &MapStore, tablet: u64, space: Keyspace) -> u64 {
 }
 
 /// Writes `count` keys with a TTL of `ttl_ms`, in entries of 100 keys that are 10 µs apart.
-fn fill_expiring(machine: &mut Machine<MapStore>, count: u32, ttl_ms: u64) {
+fn fill_expiring(machine: &mut StateMachine<MapStore>, count: u32, ttl_ms: u64) {
     for first in (0..count).step_by(100) {
         let command = |index| {
             let value = Bytes::from_static(b"value");
@@ -363,14 +364,14 @@ fn fill_expiring(machine: &mut Machine<MapStore>, count: u32, ttl_ms: u64) {
             Command { lane: None, idempotency: None, operation }.to_bytes()
         };
         let body = (first..first + 100).map(command).collect::<Vec<_>>().to_bytes();
-        let clock = EntryClock { stamp: Version(0), advance_micros: 10 };
+        let clock = EntryClock { revision: Version(0), advance_micros: 10 };
         let entry = Entry { kind: EntryKind::Commands, clock, body };
         machine.apply(&[(machine.state().applied.next(), entry)]).unwrap();
     }
 }
 
 /// Creates two replicas that share a tablet. The first has a few keys; the second has many keys that expire earlier.
-fn shared_deadline_index() -> (MapStore, Machine<MapStore>, Machine<MapStore>, LogTime) {
+fn shared_deadline_index() -> (MapStore, StateMachine<MapStore>, StateMachine<MapStore>, LogTime) {
     let store = MapStore::new();
     let mut high = replica(&store, 2, range(0x80, 0x00), vec![(range(0x80, 0x00), 3, 0)]);
     fill_expiring(&mut high, 20_000, 1);

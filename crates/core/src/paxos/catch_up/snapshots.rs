@@ -1,11 +1,11 @@
 //! Snapshot transfer: serves chunks to lagging members, fetches chunks, and installs the resulting state machine.
 
 use crate::durable::Write;
-use crate::effects::MachineOrder;
-use crate::entry::{EntryKind, Room};
+use crate::effects::ApplierTask;
+use crate::entry::{DiskSpace, EntryKind};
 use crate::group::{Chunk, GroupState};
-use crate::input::MachineReport;
-use crate::message::{Message, Piece};
+use crate::input::ApplyReport;
+use crate::message::{Message, SnapshotPiece};
 use crate::planted::{Bug, OrBug};
 use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::time::Instant;
@@ -21,7 +21,7 @@ pub(crate) struct Fetch {
     /// The start of the requested chunk; `None` for the first chunk.
     cursor: Option<Bytes>,
     /// True once the last chunk has arrived.
-    whole: bool,
+    is_complete: bool,
     /// True while the applier stores a chunk.
     storing: bool,
     /// The next chunk, if it arrived while the previous one was being stored.
@@ -34,7 +34,7 @@ pub(crate) struct Fetch {
 impl Replica {
     /// Starts a snapshot transfer, because `from` has truncated entries that this replica lacks.
     pub(crate) fn on_truncated(&mut self, from: ReplicaName, through: Slot, cx: &mut Context<'_>) {
-        let barred = self.needs_no_news();
+        let barred = self.ignores_catch_up();
         // A transfer switches to a new sender only after the current sender has timed out.
         let answers = |fetch: &Fetch| fetch.from == from || fetch.attempts == 0;
         if through <= self.state.decided || self.state.fetch.as_ref().is_some_and(answers) || barred {
@@ -49,8 +49,8 @@ impl Replica {
         if cx.now.instant < until || self.state.fetch.is_some() {
             return;
         }
-        self.state.stalled = Some((slot, cx.now.instant.after(cx.config.snapshot_patience / 4)));
-        self.state.name_the_spent(cx);
+        self.state.stalled = Some((slot, cx.now.instant.after(cx.config.snapshot_timeout / 4)));
+        self.state.report_obsolete_replicas(cx);
         let leader = self.followed_leader();
         let others = self.state.others();
         let any = others.len().checked_sub(1).map(|most| others[(cx.rng.next() % (most as u64 + 1)) as usize]);
@@ -72,7 +72,7 @@ impl Replica {
         {
             if (FeatureLevel::FIRST..level).contains(&peer.level) {
                 // An older release would install the snapshot and then fail to start, so abandon the membership change.
-                leading.on_no_room(from.node);
+                leading.on_replica_rejected(from.node);
                 return;
             }
             peer.progress.on_pull(snapshot, cursor.as_ref(), cx.now.instant);
@@ -82,11 +82,11 @@ impl Replica {
             // pin, because the reply to an earlier request may still arrive.
             let slot =
                 self.state.pins.get(&from).map_or(self.state.applied, |(earlier, _)| self.state.applied.min(*earlier));
-            self.state.pins.insert(from, (slot, cx.now.instant.after(cx.config.snapshot_patience)));
+            self.state.pins.insert(from, (slot, cx.now.instant.after(cx.config.snapshot_timeout)));
         } else if let Some((_, until)) = self.state.pins.get_mut(&from) {
-            *until = cx.now.instant.after(cx.config.snapshot_patience);
+            *until = cx.now.instant.after(cx.config.snapshot_timeout);
         }
-        cx.effects.orders.push(MachineOrder::ReadSnapshot {
+        cx.effects.tasks.push(ApplierTask::ReadSnapshot {
             group: self.state.name.group,
             to: from,
             snapshot,
@@ -96,10 +96,10 @@ impl Replica {
     }
 
     /// Sends a snapshot chunk that the applier has read.
-    pub(crate) fn on_snapshot_read(&mut self, to: ReplicaName, piece: Piece, cx: &mut Context<'_>) {
+    pub(crate) fn on_snapshot_read(&mut self, to: ReplicaName, piece: SnapshotPiece, cx: &mut Context<'_>) {
         if piece.snapshot != 0 {
             // Restore the pin, which the reply to another request may have removed.
-            self.state.pins.insert(to, (piece.slot, cx.now.instant.after(cx.config.snapshot_patience)));
+            self.state.pins.insert(to, (piece.slot, cx.now.instant.after(cx.config.snapshot_timeout)));
         } else {
             // No snapshot is available now, so the log need not be retained.
             self.state.pins.remove(&to);
@@ -119,17 +119,17 @@ impl Replica {
         self.state.send(to, Message::SnapshotChunk { piece, children }, cx);
     }
 
-    fn merges_or_retires(&self) -> bool {
+    fn is_merged_or_retired(&self) -> bool {
         matches!(self.role, Role::Merged(_) | Role::Retired(_))
     }
 
     /// Installs the state machine that a split has created. Only the parent's log makes it durable so far.
-    pub(crate) fn on_born(&mut self, report: MachineReport, cx: &mut Context<'_>) {
+    pub(crate) fn on_child_created(&mut self, report: ApplyReport, cx: &mut Context<'_>) {
         self.install(report, false, cx);
     }
 
     /// Installs a durable state machine, from a snapshot or from bootstrap.
-    pub(crate) fn on_installed(&mut self, report: MachineReport, cx: &mut Context<'_>) {
+    pub(crate) fn on_installed(&mut self, report: ApplyReport, cx: &mut Context<'_>) {
         let from = self.state.fetch.as_ref().map(|fetch| fetch.from);
         self.install(report, true, cx);
         let leader = self.followed_leader();
@@ -139,7 +139,7 @@ impl Replica {
         }
     }
 
-    fn install(&mut self, report: MachineReport, durable: bool, cx: &mut Context<'_>) {
+    fn install(&mut self, report: ApplyReport, durable: bool, cx: &mut Context<'_>) {
         self.state.fetch = None;
         self.state.awaits = None;
         // Compare with the applied slot: a stalled replica needs the snapshot even if its log has caught up.
@@ -147,7 +147,7 @@ impl Replica {
             return;
         }
         self.state.stalled = None;
-        self.state.entered_at = cx.now.instant;
+        self.state.last_entry_at = cx.now.instant;
         let waited = self.state.report.is_none();
         let version = self.state.configuration.as_ref().map(|known| known.version).unwrap_or_default();
         let overtaken = (report.applied > self.state.decided).or_bug(Bug::OvertakenLeads, || false);
@@ -157,11 +157,11 @@ impl Replica {
             self.step_down(None, cx);
         }
         // Reads in flight must not mix old and new data.
-        self.state.word.withdraw();
-        self.state.word.set_applied(report.applied);
+        self.state.read_gate.revoke();
+        self.state.read_gate.set_applied(report.applied);
         let through = report.applied;
         self.state.decided = self.state.decided.max(through);
-        self.state.handed = self.state.handed.max(through);
+        self.state.applying = self.state.applying.max(through);
         self.state.applied = through;
         if durable {
             self.state.flushed = through;
@@ -183,7 +183,7 @@ impl Replica {
         self.state.unsynced.push_back((cx.write, stream));
         if waited {
             // A child that is recreated after a restart already has later entries in its log.
-            let decided = self.state.hard.decided;
+            let decided = self.state.hard_state.decided;
             self.advance_decided(decided, cx);
             self.state.resume_stream(cx);
         }
@@ -208,7 +208,7 @@ impl ReplicaState {
             from,
             snapshot: 0,
             cursor: None,
-            whole: false,
+            is_complete: false,
             storing: false,
             ready: None,
             deadline: cx.now.instant,
@@ -220,14 +220,14 @@ impl ReplicaState {
     /// Records that the state machine cannot apply `slot`.
     pub(crate) fn on_stalled(&mut self, slot: Slot, cx: &mut Context<'_>) {
         if self.stalled.is_none() && slot > self.applied {
-            self.stalled = Some((slot, cx.now.instant.after(cx.config.snapshot_patience / 2)));
+            self.stalled = Some((slot, cx.now.instant.after(cx.config.snapshot_timeout / 2)));
         }
     }
 
     fn pull(&mut self, cx: &mut Context<'_>) {
-        let patience = cx.config.snapshot_patience / 4;
+        let timeout = cx.config.snapshot_timeout / 4;
         let Some(fetch) = &mut self.fetch else { return };
-        fetch.deadline = cx.now.instant.after(patience);
+        fetch.deadline = cx.now.instant.after(timeout);
         let (from, snapshot, cursor) = (fetch.from, fetch.snapshot, fetch.cursor.clone());
         self.send(from, Message::SnapshotPull { snapshot, cursor }, cx);
     }
@@ -240,7 +240,7 @@ impl ReplicaState {
             return;
         }
         if fetch.storing {
-            fetch.deadline = cx.now.instant.after(cx.config.snapshot_patience);
+            fetch.deadline = cx.now.instant.after(cx.config.snapshot_timeout);
             return;
         }
         fetch.attempts += 1;
@@ -267,22 +267,23 @@ impl ReplicaState {
         // member votes as soon as it has a state, so it must hold the children too. A replica that lost its state
         // machine in a crash is responsible for all splits that its log records as decided.
         let counts = (self.name.incarnation == Incarnation(1)).or_bug(Bug::BlankSkipsChild, || false);
-        let had = |at: Slot| self.report.is_some() || self.log.truncated() < at && (counts || at <= self.hard.decided);
+        let had =
+            |at: Slot| self.report.is_some() || self.log.truncated() < at && (counts || at <= self.hard_state.decided);
         let ahead = |at: Slot| self.applied < at && at <= slot && had(at);
         let missing = |child: GroupId| {
             // Waiting for a child that in turn waits for this group would deadlock.
-            let has = cx.beside.get(&child).is_some_and(|beside| {
-                let waits_for_us = beside.state.awaits == Some(self.name.group);
-                beside.state.report.is_some()
-                    || beside.merges_or_retires()
+            let has = cx.local_replicas.get(&child).is_some_and(|local| {
+                let waits_for_us = local.state.awaits == Some(self.name.group);
+                local.state.report.is_some()
+                    || local.is_merged_or_retired()
                     || waits_for_us
-                    || beside.state.was_never_counted_on()
+                    || local.state.ended_without_data()
             });
             // The child may also have been merged into another local group.
             let absorbed = cx
-                .beside
+                .local_replicas
                 .values()
-                .filter_map(|beside| beside.state.report.as_ref())
+                .filter_map(|local| local.state.report.as_ref())
                 .any(|report| report.state.absorbed.iter().any(|(absorbed, _)| *absorbed == child));
             !has && !absorbed && cx.tombstones.get(child).is_none()
         };
@@ -295,7 +296,7 @@ impl ReplicaState {
         for group in &awaited {
             let named = |node| ReplicaName { group: *group, node, incarnation: Incarnation(1) };
             let asked = known[(cx.rng.next() % known.len() as u64) as usize];
-            cx.wanted.push((named(self.name.node), named(asked)));
+            cx.invitations.push((named(self.name.node), named(asked)));
         }
         if !awaited.is_empty() {
             self.fetch = None;
@@ -305,33 +306,33 @@ impl ReplicaState {
 
     /// Returns true if this replica was removed or merged before it held any entry. The majority that decided so had
     /// all of the group's data without this replica.
-    fn was_never_counted_on(&self) -> bool {
-        let never_held = self.log.last().is_none() && self.log.truncated().max(self.hard.decided) <= Slot(1);
+    fn ended_without_data(&self) -> bool {
+        let never_held = self.log.last().is_none() && self.log.truncated().max(self.hard_state.decided) <= Slot(1);
         let is_removed = self.removal.is_some().or_bug(Bug::LostChildAwaited, || false);
-        (self.told_merged || is_removed) && self.report.is_none() && never_held
+        (self.reported_merged || is_removed) && self.report.is_none() && never_held
     }
 
     /// Reports the obsolete local replicas to the applier. This replica may be waiting for one of them to import its
     /// data, which will never happen.
-    fn name_the_spent(&self, cx: &mut Context<'_>) {
+    fn report_obsolete_replicas(&self, cx: &mut Context<'_>) {
         // A replaying replica must still repeat its imports, because peers rely on them.
         if !self.awaits_replay(cx) {
-            let spent = cx.beside.values().filter(|gainer| gainer.state.is_spent());
-            cx.effects.orders.extend(spent.map(|gainer| MachineOrder::Spent { replica: gainer.state.name }));
+            let spent = cx.local_replicas.values().filter(|target| target.state.is_obsolete());
+            cx.effects.tasks.extend(spent.map(|target| ApplierTask::Obsolete { replica: target.state.name }));
         }
     }
 
     /// Returns true if no peer relies on this replica to import more data. A majority has imported it before a member
     /// is dismissed, and every voter before a group is merged. A recovery waits for neither, so a replica that holds a
     /// `Recover` entry is still needed.
-    fn is_spent(&self) -> bool {
+    fn is_obsolete(&self) -> bool {
         let last = self.log.last().and_then(|slot| self.log.get(slot));
         let survives = last.is_some_and(|(_, entry)| entry.kind == EntryKind::Recover);
         let is_dismissed = self.dismissed.or_bug(Bug::DismissedGainerAwaited, || false);
-        is_dismissed || self.told_merged && (!survives).or_bug(Bug::MergedGainerAwaited, || false)
+        is_dismissed || self.reported_merged && (!survives).or_bug(Bug::MergedGainerAwaited, || false)
     }
 
-    pub(crate) fn on_snapshot_chunk(&mut self, from: ReplicaName, piece: Piece, cx: &mut Context<'_>) {
+    pub(crate) fn on_snapshot_chunk(&mut self, from: ReplicaName, piece: SnapshotPiece, cx: &mut Context<'_>) {
         // A stalled state machine needs a snapshot even though its log is complete.
         let held = self.stalled.map_or(self.decided, |(slot, _)| Slot(slot.0.saturating_sub(1)));
         if (!self.on_disk).or_bug(Bug::SnapshotBeforeCreated, || false) {
@@ -341,7 +342,7 @@ impl ReplicaState {
         }
         let Some(fetch) = &mut self.fetch else { return };
         let another = fetch.snapshot != 0 && piece.snapshot != 0 && piece.snapshot != fetch.snapshot;
-        if fetch.from != from || another || fetch.whole || piece.cursor != fetch.cursor {
+        if fetch.from != from || another || fetch.is_complete || piece.cursor != fetch.cursor {
             return;
         }
         if piece.snapshot == 0 || piece.slot <= held {
@@ -358,7 +359,7 @@ impl ReplicaState {
             return;
         }
         fetch.snapshot = piece.snapshot;
-        fetch.whole = piece.after.is_none();
+        fetch.is_complete = piece.after.is_none();
         fetch.cursor = piece.after;
         fetch.ready = Some(piece.chunk);
         fetch.attempts = 0;
@@ -372,9 +373,9 @@ impl ReplicaState {
         let Some(chunk) = fetch.ready.take() else { return };
         let (snapshot, from) = (fetch.snapshot, fetch.from);
         fetch.storing = true;
-        cx.effects.orders.push(MachineOrder::StoreSnapshot { replica, snapshot, from, chunk });
-        if fetch.whole {
-            fetch.deadline = cx.now.instant.after(cx.config.snapshot_patience);
+        cx.effects.tasks.push(ApplierTask::StoreSnapshot { replica, snapshot, from, chunk });
+        if fetch.is_complete {
+            fetch.deadline = cx.now.instant.after(cx.config.snapshot_timeout);
         } else {
             self.pull(cx);
         }
@@ -390,7 +391,7 @@ impl ReplicaState {
     ) {
         self.awaits = awaits;
         if awaits.is_some() {
-            self.name_the_spent(cx);
+            self.report_obsolete_replicas(cx);
         }
         let Some(fetch) = &mut self.fetch else { return };
         if fetch.snapshot != snapshot {
@@ -398,9 +399,9 @@ impl ReplicaState {
         }
         if cursor.is_none() {
             self.fetch = None;
-            if cx.room < Room::Enough {
+            if cx.disk_space < DiskSpace::Enough {
                 // An immediate retry would only fill the disk again.
-                self.fetch_at = cx.now.instant.after(cx.config.snapshot_patience);
+                self.fetch_at = cx.now.instant.after(cx.config.snapshot_timeout);
             }
             return;
         }

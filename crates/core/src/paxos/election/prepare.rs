@@ -1,6 +1,6 @@
 //! Phase 1 at the candidate: fsyncs its own promise, collects the promises of a quorum, and adopts their entries.
 
-use super::{Candidate, Stage};
+use super::{CampaignStage, Candidate};
 use crate::codec::Decode;
 use crate::entry::{Entry, EntryClock, EntryKind};
 use crate::group::Configuration;
@@ -42,17 +42,18 @@ impl Promises {
 
 impl Replica {
     /// Promises the candidate's own ballot. `Prepare` is sent after the fsync, so no ballot is ever used twice.
-    pub(super) fn bind(&mut self, ballot: Ballot, ticket: Option<Ticket>, cx: &mut Context<'_>) {
+    pub(super) fn promise_own_ballot(&mut self, ballot: Ballot, ticket: Option<Ticket>, cx: &mut Context<'_>) {
         if self.state.promise_refusal(ballot, ticket, cx).is_some() {
             self.step_down(None, cx);
             return;
         }
         self.state.promise(ballot, cx);
-        let patience = self.state.candidate_patience(cx);
-        let patience = cx.rng.span(patience, patience * 2);
-        let deadline = cx.now.instant.after(patience);
-        let (stage, behind) = (Stage::Binding, BTreeSet::new());
-        self.role = Role::Candidate(Candidate { ballot, stage, ticket, deadline, patience, behind, spared: 0 });
+        let timeout = self.state.candidate_timeout(cx);
+        let timeout = cx.rng.duration_between(timeout, timeout * 2);
+        let deadline = cx.now.instant.after(timeout);
+        let (stage, behind) = (CampaignStage::Persisting, BTreeSet::new());
+        self.role =
+            Role::Candidate(Candidate { ballot, stage, ticket, deadline, timeout, behind, rounds_without_laggards: 0 });
         self.state.unsynced.push_back((cx.write, Unsynced::Candidacy(ballot)));
         if planted::on(Bug::PrepareBeforeSync) {
             self.on_candidacy_durable(ballot, cx);
@@ -63,8 +64,8 @@ impl Replica {
     /// replica cannot lead this round again.
     pub(crate) fn lead_first_ballot(&mut self, cx: &mut Context<'_>) {
         let ballot = Ballot { round: 1, node: self.state.name.node, incarnation: self.state.name.incarnation };
-        if self.state.promise_refusal(ballot, None, cx).is_none() && self.state.votes() {
-            self.bind(ballot, None, cx);
+        if self.state.promise_refusal(ballot, None, cx).is_none() && self.state.is_voter() {
+            self.promise_own_ballot(ballot, None, cx);
         }
     }
 
@@ -75,18 +76,21 @@ impl Replica {
         let own = self.state.accepted_above(self.state.decided);
         let (decided, name) = (self.state.decided, self.state.name);
         let Role::Candidate(candidate) = &mut self.role else { return };
-        if candidate.ballot != ballot || !matches!(candidate.stage, Stage::Binding) || self.state.promised != ballot {
+        if candidate.ballot != ballot
+            || !matches!(candidate.stage, CampaignStage::Persisting)
+            || self.state.promised != ballot
+        {
             return;
         }
         let mut promises = Promises { decided: (decided, None), ..Promises::default() };
         promises.add(name.node, decided, own);
         if ballot.round == 1 {
             // A child's first ballot skips phase 1, because no lower ballot exists.
-            return self.lead(ballot, BTreeMap::new(), cx);
+            return self.become_leader(ballot, BTreeMap::new(), cx);
         }
-        candidate.stage = Stage::Preparing(promises);
+        candidate.stage = CampaignStage::Preparing(promises);
         // Restart the timeout, because the voters need an fsync too.
-        candidate.deadline = cx.now.instant.after(candidate.patience);
+        candidate.deadline = cx.now.instant.after(candidate.timeout);
         let ticket = candidate.ticket;
         for other in self.state.others() {
             if self.state.member_votes(other.node) {
@@ -111,7 +115,7 @@ impl Replica {
         if stale || !member || truncated > decided {
             return;
         }
-        let Stage::Preparing(promises) = &mut candidate.stage else { return };
+        let CampaignStage::Preparing(promises) = &mut candidate.stage else { return };
         promises.add(from.node, decided, accepted);
         if decided > promises.decided.0 {
             promises.decided = (decided, Some(from));
@@ -123,7 +127,7 @@ impl Replica {
     pub(crate) fn consider_promises(&mut self, cx: &mut Context<'_>) {
         let Some(configuration) = self.state.configuration.clone() else { return };
         let Role::Candidate(candidate) = &self.role else { return };
-        let Stage::Preparing(promises) = &candidate.stage else { return };
+        let CampaignStage::Preparing(promises) = &candidate.stage else { return };
         let enough = self
             .state
             .quorum(&configuration)
@@ -136,20 +140,20 @@ impl Replica {
         // candidate must catch up first only if those voters are too few.
         let no_further = |node| promises.from.get(&node).is_some_and(|decided| *decided <= self.state.decided);
         let others = self.state.quorum(&configuration).is_met(no_further);
-        let (known, who) = promises.decided;
+        let (known, ahead) = promises.decided;
         if known > self.state.decided && (!others).or_bug(Bug::CandidateSkipsCatchUp, || false) {
-            if let Some(who) = who {
+            if let Some(ahead) = ahead {
                 let first = self.state.decided.next();
-                self.state.send(who, Message::CatchUp { first }, cx);
+                self.state.send(ahead, Message::CatchUp { first }, cx);
             }
             return;
         }
         let (ballot, accepted) = (candidate.ballot, promises.accepted.clone());
-        self.lead(ballot, accepted, cx);
+        self.become_leader(ballot, accepted, cx);
     }
 
     /// Becomes leader after phase 1: proposes the adopted entries again, followed by a barrier.
-    fn lead(&mut self, ballot: Ballot, accepted: BTreeMap<Slot, (Ballot, Entry)>, cx: &mut Context<'_>) {
+    fn become_leader(&mut self, ballot: Ballot, accepted: BTreeMap<Slot, (Ballot, Entry)>, cx: &mut Context<'_>) {
         let first = self.state.decided.next();
         let mut entries = Vec::new();
         let mut adopted = None;
@@ -167,26 +171,26 @@ impl Replica {
                 }
             }
         }
-        let entered_at = self.state.entered_with(&entries, cx);
+        let entered_at = self.state.log_time_accounted_until(&entries, cx);
         let entered_at =
             entered_at.or_bug(Bug::OutageNotCounted, || if entries.is_empty() { entered_at } else { cx.now.instant });
         if !entries.is_empty() {
             // Adopted entries may exceed the reserve limit; otherwise the group might never get a leader.
-            let adopted = entries.iter().filter(|entry| !cx.room.admits(entry)).map(Entry::weight);
-            *cx.taken += adopted.sum::<usize>();
+            let adopted = entries.iter().filter(|entry| !cx.disk_space.admits(entry)).map(Entry::weight);
+            *cx.reserve_used += adopted.sum::<usize>();
             self.state.append(ballot, first, entries, cx);
             // Keep the time that no entry accounts for yet, so that the next entry adds it to log time.
-            self.state.entered_at = entered_at;
+            self.state.last_entry_at = entered_at;
         }
-        self.state.fruitless = 0;
-        self.state.conclude_hand_over(Some(self.state.name.node), cx);
+        self.state.failed_elections = 0;
+        self.state.conclude_leader_transfer(Some(self.state.name.node), cx);
         if self.state.stalled.is_none() {
             // The promises have supplied the missing entries, so the snapshot is unnecessary.
             self.state.fetch = None;
         }
         let leader = Leader::new(ballot, self.state.followers(), first, adopted, entered_at, cx);
         self.role = Role::Leader(Box::new(leader));
-        self.if_leading(|leading| leading.take_office(cx));
+        self.if_leading(|leading| leading.propose_barrier(cx));
         self.try_decide(cx);
     }
 }
@@ -212,7 +216,7 @@ impl ReplicaState {
     ///
     /// Time without a leader counts towards log time. It runs from the last entry that this replica received, less the
     /// time that the new entries already account for.
-    pub(crate) fn entered_with(&self, entries: &[Entry], cx: &Context<'_>) -> Instant {
+    pub(crate) fn log_time_accounted_until(&self, entries: &[Entry], cx: &Context<'_>) -> Instant {
         let own = self.log.above(self.decided).map(|(_, _, entry)| entry);
         let had = own.zip(entries).take_while(|(own, entry)| own == entry).count();
         let next = Slot(self.decided.0 + had as u64 + 1);
@@ -226,6 +230,6 @@ impl ReplicaState {
             return cx.now.instant;
         }
         let told = lacked.iter().fold(0_u64, |sum, entry| sum.saturating_add(entry.clock.advance_micros));
-        self.entered_at.after(Duration::from_micros(told)).min(cx.now.instant)
+        self.last_entry_at.after(Duration::from_micros(told)).min(cx.now.instant)
     }
 }

@@ -41,8 +41,8 @@ impl Leader {
             Activity::Barrier => state.applied < self.barrier,
             Activity::StructuralEntry => self.structural.is_some(),
             Activity::MembershipChange => self.change.is_some(),
-            Activity::LeaderTransfer => self.hand_over.is_some(),
-            Activity::AdminOperation => self.operations.order.is_some(),
+            Activity::LeaderTransfer => self.leader_transfer.is_some(),
+            Activity::AdminOperation => self.operations.admin_task.is_some(),
             Activity::Recovery => state.recovery.is_some(),
         })
     }
@@ -51,13 +51,13 @@ impl Leader {
     pub(crate) fn busy(&self, state: &ReplicaState) -> Option<Busy> {
         use Activity::{AdminOperation, Barrier, LeaderTransfer, MembershipChange, Recovery, StructuralEntry};
         if state.report.as_ref().is_none_or(|report| report.state.pending.is_some()) {
-            Some(Busy::Locked)
+            Some(Busy::PendingOperation)
         } else if self.is_busy_with(state, &[AdminOperation]) {
             Some(Busy::Aligning)
         } else if self.is_busy_with(state, &[MembershipChange, StructuralEntry, Barrier, Recovery]) {
             Some(Busy::ChangingMembers)
         } else {
-            self.is_busy_with(state, &[LeaderTransfer]).then_some(Busy::HandingOver)
+            self.is_busy_with(state, &[LeaderTransfer]).then_some(Busy::TransferringLeadership)
         }
     }
 }

@@ -1,8 +1,8 @@
 //! The leader's part of log time, the group's replicated clock, and of TTL expiry.
 
 use super::{COMMAND_OVERHEAD, Leader};
-use crate::effects::MachineOrder;
-use crate::entry::{EntryClock, EntryKind, Room};
+use crate::effects::ApplierTask;
+use crate::entry::{DiskSpace, EntryClock, EntryKind};
 use crate::group::GroupState;
 use crate::paxos::leader::Leading;
 use crate::planted::{Bug, OrBug};
@@ -13,7 +13,7 @@ use bytes::Bytes;
 use std::time::Duration;
 
 /// The upper limit for wall clock readings: the end of the year 9999, in microseconds.
-const LATEST_STAMP: u64 = 253_402_300_799_000_000;
+const MAX_WALL_MICROS: u64 = 253_402_300_799_000_000;
 
 /// Log time is slewed toward the wall clock by at most one part in this many.
 const SLEW: u64 = 20;
@@ -23,16 +23,16 @@ const SLEW_WITH_DEADLINES: u64 = 2_000;
 
 /// The most log time that an entry adds while earlier entries are undecided. Such an entry can end up after another
 /// leader's entry that covers the same interval, which then counts twice.
-const MOST_ADVANCE_BEHIND: Duration = Duration::from_secs(2);
+const MAX_PIPELINED_ADVANCE: Duration = Duration::from_secs(2);
 
 /// The time that a key outlives its deadline. A range transfer can move a deadline earlier by this much.
-const EXPIRY_GRACE_MICROS: u64 = crate::ops::transitions::TAKEOVER_MICROS.unsigned_abs();
+const EXPIRY_GRACE_MICROS: u64 = crate::ops::transitions::TRANSFER_MICROS.unsigned_abs();
 
 /// The interval at which an idle group logs a no-op to advance log time, which otherwise loses time at restarts.
-const IDLE_CLOCK_ENTRY_EVERY: Duration = Duration::from_secs(3600);
+const IDLE_CLOCK_ENTRY_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The interval of those no-op entries in a group whose keys have a TTL.
-const CLOCK_ENTRY_EVERY: Duration = Duration::from_secs(60);
+const CLOCK_ENTRY_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Leader {
     /// Returns the microseconds that the next entry adds to log time, and the resulting log time if known.
@@ -41,32 +41,32 @@ impl Leader {
         let elapsed = crate::time::nanos(cx.now.instant.since(clocked_at)) / 1_000;
         let Some(base) = self.log_time_base else { return (elapsed, None) };
         let plain = base.saturating_add(self.advanced_micros).saturating_add(elapsed);
-        let wall = cx.now.wall.0.min(LATEST_STAMP);
+        let wall = cx.now.wall.0.min(MAX_WALL_MICROS);
         let slew = elapsed / if self.expires { SLEW_WITH_DEADLINES } else { SLEW };
         let advance = if wall > plain { elapsed + slew.min(wall - plain) } else { elapsed - slew.min(plain - wall) };
         let advance = advance.or_bug(Bug::LogTimeJumps, || elapsed + wall.saturating_sub(plain));
         (advance, Some(LogTime(base.saturating_add(self.advanced_micros).saturating_add(advance))))
     }
 
-    /// Returns true if the next entry would add more than [`MOST_ADVANCE_BEHIND`].
-    pub(super) fn owes_much_time(&self, cx: &Context<'_>) -> bool {
+    /// Returns true if the next entry would add more than [`MAX_PIPELINED_ADVANCE`].
+    pub(super) fn has_large_advance(&self, cx: &Context<'_>) -> bool {
         self.clocked_at
-            .is_some_and(|at| cx.now.instant.since(at) > MOST_ADVANCE_BEHIND)
+            .is_some_and(|at| cx.now.instant.since(at) > MAX_PIPELINED_ADVANCE)
             .or_bug(Bug::TimeToldBehind, || false)
     }
 
     pub(super) fn clock(&mut self, slot: Slot, behind_undecided: bool, cx: &Context<'_>) -> EntryClock {
         let mut advance_micros = 0;
-        if behind_undecided && self.owes_much_time(cx) {
+        if behind_undecided && self.has_large_advance(cx) {
             // The barrier cannot wait until adopted entries are decided, so a later no-op adds the elapsed time.
-            self.propose_own(EntryKind::Noop, Bytes::new());
+            self.queue_internal(EntryKind::Noop, Bytes::new());
         } else {
             (advance_micros, _) = self.advance(cx);
             self.clocked_at = Some(cx.now.instant);
         }
         self.advanced_micros = self.advanced_micros.saturating_add(advance_micros);
         self.advances.push_back((slot, self.advanced_micros));
-        EntryClock { stamp: Version(cx.now.wall.0.min(LATEST_STAMP)), advance_micros }
+        EntryClock { revision: Version(cx.now.wall.0.min(MAX_WALL_MICROS)), advance_micros }
     }
 }
 
@@ -77,22 +77,25 @@ impl Leading<'_> {
     }
 
     /// Proposes a periodic no-op to record elapsed time, which otherwise exists only in the members' memory.
-    pub(super) fn keep_time(&mut self, cx: &Context<'_>) {
+    pub(super) fn propose_clock_entry(&mut self, cx: &Context<'_>) {
         let expires = self.state.report.as_ref().is_some_and(|report| report.next_expiry.is_some());
-        let every = if expires { CLOCK_ENTRY_EVERY } else { IDLE_CLOCK_ENTRY_EVERY };
+        let every = if expires { CLOCK_ENTRY_INTERVAL } else { IDLE_CLOCK_ENTRY_INTERVAL };
         let late = self.leader.clocked_at.is_some_and(|at| cx.now.instant.since(at) >= every);
         // Many idle groups would use up the reserve of a full log.
-        let has_room = || self.leader.peers.values().map(|peer| peer.room).fold(cx.room, Room::min) > Room::Reserve;
-        if late && (expires || has_room()) && self.leader.queue.is_empty() && self.leader.own.is_empty() {
-            self.leader.propose_own(EntryKind::Noop, Bytes::new());
+        let fits = || {
+            self.leader.peers.values().map(|peer| peer.disk_space).fold(cx.disk_space, DiskSpace::min)
+                > DiskSpace::Reserve
+        };
+        if late && (expires || fits()) && self.leader.queue.is_empty() && self.leader.internal_queue.is_empty() {
+            self.leader.queue_internal(EntryKind::Noop, Bytes::new());
         }
     }
 
     /// Asks the state machine for expired keys, unless an expiry is already in progress.
-    pub(super) fn order_expired(&mut self, cx: &mut Context<'_>) {
-        let under_way = self.under_way(EntryKind::Expire);
-        let under_way =
-            under_way.or_bug(Bug::ExpiryAwaitsRest, || under_way || self.state.applied < self.state.cursor.through);
+    pub(super) fn request_expired(&mut self, cx: &mut Context<'_>) {
+        let in_flight = self.is_in_flight(EntryKind::Expire);
+        let in_flight =
+            in_flight.or_bug(Bug::ExpiryAwaitsRest, || in_flight || self.state.applied < self.state.cursor.through);
         let sealed = |state: &GroupState| state.pending.as_ref().is_some_and(|pending| pending.sealed().is_some());
         let report = self.state.report.as_ref();
         let report = report.or_bug(Bug::SealStopsExpiry, || report.filter(|report| !sealed(&report.state)));
@@ -101,11 +104,11 @@ impl Leading<'_> {
         if let (Some(next), (_, Some(now))) = (next_expiry, self.leader.advance(cx))
             && let due = LogTime(now.0.saturating_sub(EXPIRY_GRACE_MICROS))
             && next <= due
-            && !under_way
+            && !in_flight
             && !self.leader.expiry_asked
         {
             self.leader.expiry_asked = true;
-            cx.effects.orders.push(MachineOrder::Expired { group, due });
+            cx.effects.tasks.push(ApplierTask::Expired { group, due });
         }
     }
 
@@ -118,7 +121,7 @@ impl Leading<'_> {
         }
         // An encoded empty list consists of its length alone.
         if body.len() > COMMAND_OVERHEAD {
-            self.leader.propose_own(EntryKind::Expire, body);
+            self.leader.queue_internal(EntryKind::Expire, body);
         }
     }
 }

@@ -1,9 +1,9 @@
 //! The leader's replication state for each other member (etcd's `Progress`).
 
-use super::read_index::PendingAsk;
+use super::read_index::PendingReadIndex;
 use crate::config::ReadMode;
 use crate::durable::{BOOT_BITS, FIRST_BOOT_BITS};
-use crate::entry::{Entry, Room};
+use crate::entry::{DiskSpace, Entry};
 use crate::paxos::progress::Progress;
 use crate::planted::{Bug, OrBug};
 use crate::replica::Context;
@@ -22,27 +22,27 @@ pub(crate) struct Peer {
     pub(crate) through: Slot,
     pub(crate) applied: Slot,
     /// The newest send time that the member has echoed.
-    pub(crate) stamp: Instant,
+    pub(crate) echoed: Instant,
     pub(crate) granted_until: Instant,
     /// The time until which node heartbeats replace the group's own heartbeat ([`crate::heartbeats`]).
-    pub(crate) spared_until: Instant,
-    pub(crate) answered_at: Instant,
+    pub(crate) coalesced_until: Instant,
+    pub(crate) replied_at: Instant,
     /// The time at which the member last acknowledged a new entry of this ballot.
     pub(in crate::paxos) wrote_at: Option<Instant>,
     /// The time at which the member last reported applying a new entry of this ballot.
     pub(in crate::paxos) applied_at: Option<Instant>,
     pub(crate) level: FeatureLevel,
     /// The free disk space that the member last reported.
-    pub(crate) room: Room,
+    pub(crate) disk_space: DiskSpace,
     /// The member's boot counter, taken from its freshness request numbers.
-    pub(super) process: u64,
+    pub(super) boot: u64,
     /// The number of the member's current freshness request.
-    pub(crate) ask: u64,
-    pub(crate) asked_at: Instant,
-    pub(crate) vouched: u64,
+    pub(crate) freshness_request: u64,
+    pub(crate) freshness_requested_at: Instant,
+    pub(crate) freshness_reply: u64,
     /// The member's waiting ReadIndex requests, oldest first.
-    pub(super) read_asks: VecDeque<PendingAsk>,
-    pub(super) last_read_ask: u64,
+    pub(super) read_requests: VecDeque<PendingReadIndex>,
+    pub(super) last_read_request: u64,
     /// The last slot and the size of each unacknowledged message.
     in_flight: VecDeque<(Slot, usize)>,
     pub(super) in_flight_bytes: usize,
@@ -51,15 +51,15 @@ pub(crate) struct Peer {
     /// True while old entries are being read from disk for the member.
     pub(super) reading: bool,
     /// The number of consecutive disk reads that returned no entries.
-    pub(super) unread: u32,
+    pub(super) failed_reads: u32,
     /// The earliest time to resend entries that did not fit on the member's disk.
-    pub(in crate::paxos) again_at: Instant,
+    pub(in crate::paxos) retry_at: Instant,
     /// The first unacknowledged slot that the member was instructed to write into its disk reserve.
-    pub(super) pressed: Slot,
+    pub(super) reserve_from: Slot,
     /// The last slot that did not fit into the member's reserve, and the time of its first rejection.
     pub(super) refused: (Slot, Instant),
     /// The round-trip time of the member's newest reply.
-    pub(crate) trip: Duration,
+    pub(crate) round_trip: Duration,
     pub(in crate::paxos) progress: Progress,
 }
 
@@ -70,35 +70,35 @@ impl Peer {
             next,
             through: Slot(0),
             applied: Slot(0),
-            stamp: Instant(0),
+            echoed: Instant(0),
             granted_until: Instant(0),
-            spared_until: Instant(0),
-            answered_at: now,
+            coalesced_until: Instant(0),
+            replied_at: now,
             wrote_at: None,
             applied_at: None,
             level: FeatureLevel(0),
-            room: Room::Enough,
-            process: 0,
-            ask: 0,
-            asked_at: Instant(0),
-            vouched: 0,
-            read_asks: VecDeque::new(),
-            last_read_ask: 0,
+            disk_space: DiskSpace::Enough,
+            boot: 0,
+            freshness_request: 0,
+            freshness_requested_at: Instant(0),
+            freshness_reply: 0,
+            read_requests: VecDeque::new(),
+            last_read_request: 0,
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
             rewound: Instant(0),
             reading: false,
-            unread: 0,
-            again_at: Instant(0),
-            pressed: Slot(0),
+            failed_reads: 0,
+            retry_at: Instant(0),
+            reserve_from: Slot(0),
             refused: (Slot(0), now),
-            trip: Duration::ZERO,
+            round_trip: Duration::ZERO,
             progress: Progress::new(now),
         }
     }
 
     /// Returns true if the member has replied to this leader at least once.
-    pub(crate) fn has_answered(&self) -> bool {
+    pub(crate) fn has_replied(&self) -> bool {
         self.level > FeatureLevel(0)
     }
 
@@ -108,27 +108,27 @@ impl Peer {
     }
 
     /// Returns true if `number` comes from the same process as the member's last progress report.
-    pub(crate) fn gave(&self, number: u64) -> bool {
-        (self.process == self.boot_of(number)).or_bug(Bug::FreshBeforeReplay, || true)
+    pub(crate) fn is_same_boot(&self, number: u64) -> bool {
+        (self.boot == self.boot_of(number)).or_bug(Bug::FreshBeforeReplay, || true)
     }
 
     /// Returns true if the member has replied within the minimum election timeout.
-    pub(in crate::paxos) fn has_answered_lately(&self, cx: &Context<'_>) -> bool {
-        cx.now.instant.since(self.answered_at) <= cx.config.election_min
+    pub(in crate::paxos) fn has_replied_recently(&self, cx: &Context<'_>) -> bool {
+        cx.now.instant.since(self.replied_at) <= cx.config.election_min
     }
 
     /// Records a freshness request. Without leases, a waiting request is kept; otherwise newer requests could keep
     /// replacing it before a round confirms the leader.
-    pub(super) fn asked(&mut self, ask: u64, last_stamp: Instant, cx: &Context<'_>) {
-        let waits = self.ask != self.vouched && cx.config.read_mode == ReadMode::Quorum;
-        if self.ask != ask && !waits {
-            (self.ask, self.asked_at) = (ask, last_stamp);
+    pub(super) fn on_freshness_request(&mut self, ask: u64, last_stamp: Instant, cx: &Context<'_>) {
+        let waits = self.freshness_request != self.freshness_reply && cx.config.read_mode == ReadMode::Quorum;
+        if self.freshness_request != ask && !waits {
+            (self.freshness_request, self.freshness_requested_at) = (ask, last_stamp);
         }
     }
 
     /// Returns true if the member has disk space for the entry, or may write it into the reserve.
-    pub(super) fn takes(&self, slot: Slot, entry: &Entry, press: Slot) -> bool {
-        slot <= press || self.room.admits(entry)
+    pub(super) fn has_space_for(&self, slot: Slot, entry: &Entry, use_reserve_through: Slot) -> bool {
+        slot <= use_reserve_through || self.disk_space.admits(entry)
     }
 
     /// Returns the time since which the member has rejected an entry for its reserve, if it still lacks that entry.
@@ -155,9 +155,9 @@ impl Peer {
         }
     }
 
-    pub(super) fn rewind(&mut self, to: Slot, stamp: Instant) {
+    pub(super) fn rewind(&mut self, to: Slot, sent_at: Instant) {
         self.next = to.max(self.through.next());
-        self.rewound = stamp;
+        self.rewound = sent_at;
         self.in_flight.clear();
         self.in_flight_bytes = 0;
     }

@@ -2,40 +2,40 @@
 
 use super::{Activity, COMMAND_OVERHEAD, Leader, Leading};
 use crate::effects::{Refused, Reply};
-use crate::entry::{Entry, EntryKind, MAX_ENTRY_BYTES, Room};
+use crate::entry::{DiskSpace, Entry, EntryKind, MAX_ENTRY_BYTES};
 use crate::paxos::counting::Count;
-use crate::paxos::membership::{Change, Structural};
+use crate::paxos::membership::{MembershipChange, Structural};
 use crate::planted::{self, Bug, OrBug};
 use crate::replica::Context;
 use crate::types::{RequestId, Slot};
 use bytes::{BufMut, Bytes, BytesMut};
 
 /// The leader waits for a larger batch only if the last entry had at least this many commands.
-const LINGER_FROM: usize = 8;
+const MIN_LINGER_BATCH: usize = 8;
 
 /// With this many other replicas on the node, small entries are cheap, because groups share messages and fsyncs.
-const SHARED_FROM: usize = 7;
+const MIN_SHARING_REPLICAS: usize = 7;
 
 /// Bytes of an entry that are reserved for overhead.
 const ENTRY_MARGIN: usize = 64 << 10;
 
 /// The limit on undecided bytes, except for a single entry. A promise must carry these entries, and those of an earlier
 /// leader, in one frame.
-const MOST_UNDECIDED_BYTES: usize = MAX_ENTRY_BYTES - ENTRY_MARGIN;
+const MAX_UNDECIDED_BYTES: usize = MAX_ENTRY_BYTES - ENTRY_MARGIN;
 
 impl Leading<'_> {
     /// Queues a client's command, or rejects it if the disks or the queue are full.
     pub(crate) fn on_propose(&mut self, request: RequestId, command: Bytes, cx: &mut Context<'_>) {
-        if self.leader.room < Room::Enough {
-            self.look_for_room(cx);
+        if self.leader.disk_space < DiskSpace::Enough {
+            self.update_disk_space(cx);
         }
         if self.state.recovery.is_some() {
             return cx.reply(request, Reply::Refused(Refused::NotLeader { leader: None }));
         }
         let bytes = self.leader.queue_bytes + command.len();
-        let refused = if !self.leader.room.min(cx.room).admits_command(&command) {
+        let refused = if !self.leader.disk_space.min(cx.disk_space).admits_command(&command) {
             // Only a reply can show that followers have free space again.
-            self.leader.rounds.wanted |= self.leader.room < cx.room;
+            self.leader.rounds.wanted |= self.leader.disk_space < cx.disk_space;
             Some(Refused::DiskFull)
         } else if self.leader.queue.len() >= cx.config.queue_commands || bytes > cx.config.queue_bytes {
             Some(Refused::Overloaded)
@@ -58,30 +58,30 @@ impl Leading<'_> {
         loop {
             let in_flight = self.state.cursor.through.0 - self.state.decided.0;
             self.leader.lingers_until = None;
-            let changes = self.leader.change.as_ref().is_some_and(Change::waits_for_decisions);
+            let changes = self.leader.change.as_ref().is_some_and(MembershipChange::waits_for_decisions);
             let closed =
                 (self.is_busy_with(&[Activity::StructuralEntry]) || changes).or_bug(Bug::WindowOfTwo, || false);
-            let window = if self.leader.owes_much_time(cx) { 1 } else { cx.config.pipeline_entries };
+            let window = if self.leader.has_large_advance(cx) { 1 } else { cx.config.pipeline_entries };
             if closed || self.is_busy_with(&[Activity::LeaderTransfer]) || in_flight >= window {
                 return;
             }
             // A promise carries all undecided entries in one message, which must fit into a frame.
             let undecided = self.state.log.bytes_above(self.state.decided);
-            let next = match self.leader.own.front() {
-                Some((EntryKind::Expire | EntryKind::Decide, body)) => body.len(),
+            let next = match self.leader.internal_queue.front() {
+                Some((EntryKind::Expire | EntryKind::TransferDecide, body)) => body.len(),
                 Some(_) => 0,
                 None => self.leader.next_batch_bytes(cx.config.entry_bytes),
             };
-            if in_flight > 0 && undecided + next > MOST_UNDECIDED_BYTES && next > 0 {
+            if in_flight > 0 && undecided + next > MAX_UNDECIDED_BYTES && next > 0 {
                 return;
             }
-            if let Some((kind, body)) = self.leader.own.pop_front() {
-                self.propose_one(kind, body, cx);
+            if let Some((kind, body)) = self.leader.internal_queue.pop_front() {
+                self.propose_internal(kind, body, cx);
                 continue;
             }
             // While entries are in flight, wait for a batch as large as the last one, because each entry costs messages
             // and an fsync. Small batches need not wait on a node with many groups, which share those costs.
-            let alone = cx.beside.len() < SHARED_FROM || self.leader.last_batch >= LINGER_FROM;
+            let alone = cx.local_replicas.len() < MIN_SHARING_REPLICAS || self.leader.last_batch >= MIN_LINGER_BATCH;
             let small = alone
                 && self.leader.queue.len() < self.leader.last_batch
                 && self.leader.queue_bytes < cx.config.entry_bytes;
@@ -89,7 +89,7 @@ impl Leading<'_> {
                 return;
             }
             if small
-                && self.leader.last_batch >= LINGER_FROM
+                && self.leader.last_batch >= MIN_LINGER_BATCH
                 && cx.now.instant < self.leader.batched_at.after(cx.config.linger)
             {
                 self.leader.lingers_until = Some(self.leader.batched_at.after(cx.config.linger));
@@ -103,13 +103,13 @@ impl Leading<'_> {
     }
 
     /// Proposes an internal entry. The read gate closes first if the entry changes the key range.
-    fn propose_one(&mut self, kind: EntryKind, body: Bytes, cx: &mut Context<'_>) {
+    fn propose_internal(&mut self, kind: EntryKind, body: Bytes, cx: &mut Context<'_>) {
         let withdraws = kind
             .is_structural()
             .or_bug(Bug::WordShownWhileMoving, || false)
-            .or_bug(Bug::WordShownWhileSealing, || kind.is_structural() && kind != EntryKind::Prepare);
+            .or_bug(Bug::WordShownWhileSealing, || kind.is_structural() && kind != EntryKind::TransferPrepare);
         if withdraws {
-            self.state.word.withdraw();
+            self.state.read_gate.revoke();
         }
         let slot = self.propose(kind, body, Vec::new(), cx);
         if withdraws {
@@ -156,7 +156,7 @@ impl Leading<'_> {
         {
             // Only a change of members can invalidate the minimum. A recovery may even need the higher level.
             self.leader.level_proposed = true;
-            self.leader.propose_own(EntryKind::FeatureLevel, crate::codec::Encode::to_bytes(&least));
+            self.leader.queue_internal(EntryKind::FeatureLevel, crate::codec::Encode::to_bytes(&least));
         }
     }
 }

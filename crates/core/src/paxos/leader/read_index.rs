@@ -8,7 +8,7 @@ use super::{Leader, Peer};
 use crate::group::Configuration;
 use crate::message::Message;
 use crate::paxos::leader::Leading;
-use crate::paxos::member_reads::MAX_OPEN_ASKS;
+use crate::paxos::member_reads::MAX_OPEN_READ_REQUESTS;
 use crate::paxos::quorum::{Miscount, Quorum};
 use crate::planted::{self, Bug, OrBug};
 use crate::replica::Context;
@@ -17,7 +17,7 @@ use crate::types::{Ballot, NodeId, ReplicaName, Slot};
 
 /// A ReadIndex request that waits at the leader.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct PendingAsk {
+pub(super) struct PendingReadIndex {
     number: u64,
     /// Other voters confirm the request by echoing a send time later than this one.
     after: Instant,
@@ -29,17 +29,17 @@ pub(super) struct PendingAsk {
 
 impl Leader {
     /// Returns true if any member has a waiting ReadIndex request.
-    pub(super) fn has_asks(&self) -> bool {
-        self.peers.values().any(|peer| !peer.read_asks.is_empty())
+    pub(super) fn has_read_requests(&self) -> bool {
+        self.peers.values().any(|peer| !peer.read_requests.is_empty())
     }
 
     /// Returns true if the leader, the sender and the voters that have confirmed the request form a majority.
-    fn confirms(&self, configuration: &Configuration, asker: &Peer, ask: &PendingAsk) -> bool {
-        let echoed = |node: NodeId| self.peers.get(&node).is_some_and(|peer| peer.stamp > ask.after);
-        let counts = |node: NodeId| node == self.ballot.node || node == asker.name.node || echoed(node);
+    fn confirms(&self, configuration: &Configuration, sender: &Peer, ask: &PendingReadIndex) -> bool {
+        let echoed = |node: NodeId| self.peers.get(&node).is_some_and(|peer| peer.echoed > ask.after);
+        let counts = |node: NodeId| node == self.ballot.node || node == sender.name.node || echoed(node);
         let quorum = Quorum::majority(configuration);
         let quorum = quorum.or_bug(Bug::LearnerAskCounts, || {
-            if configuration.is_voter(asker.name) { quorum } else { quorum.miscounted(Miscount::OneShort) }
+            if configuration.is_voter(sender.name) { quorum } else { quorum.miscounted(Miscount::OneShort) }
         });
         quorum.is_met(counts).or_bug(Bug::VouchWithoutMajority, || true)
     }
@@ -47,31 +47,32 @@ impl Leader {
 
 impl Leading<'_> {
     /// Queues a member's ReadIndex request, which stands for `reads` client reads.
-    pub(crate) fn on_read_ask(&mut self, from: ReplicaName, ballot: Ballot, number: u64, reads: u32) {
+    pub(crate) fn on_read_index(&mut self, from: ReplicaName, ballot: Ballot, number: u64, reads: u32) {
         if self.leader.ballot != ballot {
             return;
         }
         let Some(peer) = self.leader.peers.get_mut(&from.node).filter(|peer| peer.name == from) else { return };
         if planted::on(Bug::AskConfirmsOtherReads) {
-            self.leader.last_stamp = Instant(self.leader.last_stamp.0 + 1);
-            peer.stamp = self.leader.last_stamp;
+            self.leader.last_sent_at = Instant(self.leader.last_sent_at.0 + 1);
+            peer.echoed = self.leader.last_sent_at;
         }
         // A duplicate or reordered request needs no reply: the reply to a later request serves its reads.
-        if (number <= peer.last_read_ask).or_bug(Bug::AskNumbersRepeat, || false) {
+        if (number <= peer.last_read_request).or_bug(Bug::AskNumbersRepeat, || false) {
             return;
         }
-        peer.last_read_ask = number;
-        if peer.read_asks.len() >= MAX_OPEN_ASKS {
-            peer.read_asks.pop_front();
+        peer.last_read_request = number;
+        if peer.read_requests.len() >= MAX_OPEN_READ_REQUESTS {
+            peer.read_requests.pop_front();
         }
-        let ask = PendingAsk { number, after: self.leader.last_stamp, decided: self.state.decided, has_round: false };
-        peer.read_asks.push_back(ask);
+        let ask =
+            PendingReadIndex { number, after: self.leader.last_sent_at, decided: self.state.decided, has_round: false };
+        peer.read_requests.push_back(ask);
         self.state.reported_reads = self.state.reported_reads.saturating_add(u64::from(reads));
     }
 
     /// Answers each member's newest confirmed request, and starts a round for the remaining requests.
-    pub(super) fn release_asks(&mut self, cx: &mut Context<'_>) {
-        if !self.leader.has_asks() {
+    pub(super) fn answer_read_requests(&mut self, cx: &mut Context<'_>) {
+        if !self.leader.has_read_requests() {
             return;
         }
         // Wait for the barrier: until it is decided, other leaders may have decided slots that this one lacks.
@@ -82,25 +83,28 @@ impl Leading<'_> {
             return;
         }
         let leased = cx.now.instant < self.lease_deadline(cx);
-        while let Some((asker, ask)) = self.take_confirmed_ask(leased) {
-            let vouch =
-                Message::ReadVouch { ballot: self.state.promised, ask: ask.number, slot: ask.decided.max(barrier) };
-            self.state.send(asker, vouch, cx);
+        while let Some((sender, ask)) = self.take_confirmed_request(leased) {
+            let reply = Message::ReadIndexReply {
+                ballot: self.state.promised,
+                number: ask.number,
+                slot: ask.decided.max(barrier),
+            };
+            self.state.send(sender, reply, cx);
         }
-        for ask in self.leader.peers.values_mut().filter_map(|peer| peer.read_asks.back_mut()) {
+        for ask in self.leader.peers.values_mut().filter_map(|peer| peer.read_requests.back_mut()) {
             self.leader.rounds.wanted_by_reads |= !std::mem::replace(&mut ask.has_round, true);
         }
     }
 
     /// Removes and returns some member's newest confirmed request. That member's older requests are dropped.
-    fn take_confirmed_ask(&mut self, leased: bool) -> Option<(ReplicaName, PendingAsk)> {
+    fn take_confirmed_request(&mut self, leased: bool) -> Option<(ReplicaName, PendingReadIndex)> {
         let configuration = self.state.configuration.as_ref()?;
         let (node, index) = self.leader.peers.iter().find_map(|(node, peer)| {
             let index =
-                peer.read_asks.iter().rposition(|ask| leased || self.leader.confirms(configuration, peer, ask))?;
+                peer.read_requests.iter().rposition(|ask| leased || self.leader.confirms(configuration, peer, ask))?;
             Some((*node, index))
         })?;
         let peer = self.leader.peers.get_mut(&node)?;
-        Some((peer.name, peer.read_asks.drain(..=index).next_back()?))
+        Some((peer.name, peer.read_requests.drain(..=index).next_back()?))
     }
 }

@@ -36,7 +36,7 @@ impl Leading<'_> {
         let index = decided.max(self.leader.barrier).or_bug(Bug::NoBarrier, || decided);
         let read = PendingRead {
             request,
-            after: self.leader.last_stamp,
+            after: self.leader.last_sent_at,
             index,
             confirmed: false.or_bug(Bug::ReadWithoutRound, || true),
         };
@@ -46,12 +46,12 @@ impl Leading<'_> {
 
     /// Releases the reads that are confirmed and whose index is applied, and answers members' ReadIndex requests.
     pub(crate) fn release_reads(&mut self, cx: &mut Context<'_>) {
-        self.release_asks(cx);
+        self.answer_read_requests(cx);
         if self.leader.reads.is_empty() {
             return;
         }
         let leased = cx.now.instant < self.lease_deadline(cx);
-        let round = self.confirmed_stamp();
+        let round = self.confirmed_at();
         let (applied, group) = (self.state.applied, self.state.name.group);
         let barrier = self.leader.barrier;
         let mut kept = VecDeque::new();
@@ -68,7 +68,7 @@ impl Leading<'_> {
             }
         }
         self.leader.rounds.wanted_by_reads |=
-            kept.iter().any(|read| !read.confirmed && read.after == self.leader.last_stamp);
+            kept.iter().any(|read| !read.confirmed && read.after == self.leader.last_sent_at);
         self.leader.reads = kept;
     }
 }

@@ -1,7 +1,7 @@
 //! Log replication: streams entries to each member with flow control, and handles the acknowledgements.
 
 use crate::config::ReadMode;
-use crate::entry::{Entry, Room};
+use crate::entry::{DiskSpace, Entry};
 use crate::message::Message;
 use crate::paxos::leader::Leading;
 use crate::planted::{Bug, OrBug};
@@ -11,22 +11,22 @@ use crate::types::{Ballot, FeatureLevel, NodeId, ReplicaName, Slot};
 use std::time::Duration;
 
 /// The delay before the leader resends entries that did not fit on a member's disk.
-const TRY_AGAIN: Duration = Duration::from_secs(1);
+const FULL_DISK_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The number of failed log reads after which a lagging member must fetch a snapshot.
-const MOST_UNREAD: u32 = 5;
+const MAX_FAILED_READS: u32 = 5;
 
 /// The fields of [`Message::Accepted`] (phase 2b).
 pub(crate) struct Accepted {
     pub(crate) ballot: Ballot,
-    pub(crate) stamp: Instant,
+    pub(crate) sent_at: Instant,
     pub(crate) lease_nanos: u64,
     pub(crate) through: Slot,
-    pub(crate) want: Option<Slot>,
+    pub(crate) resend_from: Option<Slot>,
     pub(crate) applied: Slot,
     pub(crate) level: FeatureLevel,
-    pub(crate) ask: u64,
-    pub(crate) room: Room,
+    pub(crate) freshness_request: u64,
+    pub(crate) disk_space: DiskSpace,
 }
 
 impl Replica {
@@ -44,9 +44,9 @@ impl Replica {
 impl Leading<'_> {
     /// Sends a member its missing entries, or a heartbeat if one is due. Coalesced heartbeats replace a periodic
     /// heartbeat, but not the heartbeat of a ReadIndex round.
-    pub(super) fn stream_to(&mut self, node: NodeId, beat: bool, round: bool, cx: &mut Context<'_>) {
+    pub(super) fn stream_to(&mut self, node: NodeId, heartbeat: bool, round: bool, cx: &mut Context<'_>) {
         let (last, truncated) = (self.state.cursor.through, self.state.log.truncated());
-        let press = self.press_for(node, cx);
+        let use_reserve_through = self.reserve_slot_for(node, cx);
         let mut sent = false;
         loop {
             let Some(peer) = self.leader.peers.get_mut(&node) else { return };
@@ -57,8 +57,8 @@ impl Leading<'_> {
             let mut entries = self.state.log.run(first, last, cx.config.message_bytes);
             if entries.is_empty() {
                 // Without the delay, entries that do not fit on the member's disk would be read in a loop.
-                let reads = !peer.reading && (peer.room == Room::Enough || cx.now.instant >= peer.again_at);
-                if first <= truncated && beat {
+                let reads = !peer.reading && (peer.disk_space == DiskSpace::Enough || cx.now.instant >= peer.retry_at);
+                if first <= truncated && heartbeat {
                     self.state.send(name, Message::Truncated { through: truncated }, cx);
                 } else if first > truncated && reads {
                     peer.reading = true;
@@ -66,7 +66,7 @@ impl Leading<'_> {
                 }
                 break;
             }
-            let takes = |(slot, entry): &(u64, &Entry)| peer.takes(Slot(*slot), entry, press);
+            let takes = |(slot, entry): &(u64, &Entry)| peer.has_space_for(Slot(*slot), entry, use_reserve_through);
             entries.truncate((first.0..).zip(&entries).take_while(takes).count());
             if entries.is_empty() {
                 break;
@@ -78,9 +78,9 @@ impl Leading<'_> {
         }
         // Reads get a separate heartbeat, because the reply to entries waits for an fsync.
         let read_for = round && self.leader.has_readers();
-        if beat && !sent || read_for {
+        if heartbeat && !sent || read_for {
             let Some(peer) = self.leader.peers.get(&node) else { return };
-            if !round && self.state.decided == last && peer.is_spared(self.state.decided, cx.now.instant) {
+            if !round && self.state.decided == last && peer.is_heartbeat_redundant(self.state.decided, cx.now.instant) {
                 return;
             }
             let (name, first) = (peer.name, peer.next);
@@ -89,45 +89,61 @@ impl Leading<'_> {
     }
 
     pub(crate) fn send_accept(&mut self, to: ReplicaName, first: Slot, entries: Vec<Entry>, cx: &mut Context<'_>) {
-        let press = self.press_for(to.node, cx);
-        self.send_pressing(to, first, entries, press, cx);
+        let use_reserve_through = self.reserve_slot_for(to.node, cx);
+        self.send_accept_with_reserve(to, first, entries, use_reserve_through, cx);
     }
 
     /// Sends an `Accept` with an explicit slot up to which a full member must use its disk reserve.
-    fn send_pressing(&mut self, to: ReplicaName, first: Slot, entries: Vec<Entry>, press: Slot, cx: &mut Context<'_>) {
+    fn send_accept_with_reserve(
+        &mut self,
+        to: ReplicaName,
+        first: Slot,
+        entries: Vec<Entry>,
+        use_reserve_through: Slot,
+        cx: &mut Context<'_>,
+    ) {
         let decided = self.state.decided;
-        let vouches = self.vouch_for(to.node, cx);
-        if press >= first
+        let freshness_reply = self.take_freshness_reply(to.node, cx);
+        if use_reserve_through >= first
             && !entries.is_empty()
             && let Some(peer) = self.leader.peers.get_mut(&to.node)
-            && (peer.pressed <= peer.through || first < peer.pressed)
+            && (peer.reserve_from <= peer.through || first < peer.reserve_from)
         {
-            peer.pressed = first;
+            peer.reserve_from = first;
         }
         let leased = cx.config.read_mode == ReadMode::Lease && self.leader.leases;
         let lease_nanos = if leased { crate::time::nanos(cx.config.lease) } else { 0 };
-        let (ballot, stamp) = (self.leader.ballot, self.leader.next_stamp(cx.now.instant));
-        let accept = Message::Accept { ballot, stamp, lease_nanos, first, entries, decided, vouches, press };
+        let (ballot, sent_at) = (self.leader.ballot, self.leader.next_send_time(cx.now.instant));
+        let accept = Message::Accept {
+            ballot,
+            sent_at,
+            lease_nanos,
+            first,
+            entries,
+            decided,
+            freshness_reply,
+            use_reserve_through,
+        };
         self.state.send(to, accept, cx);
     }
 
     /// Continues a lagging member's stream with entries that were read from the log on disk.
     fn stream_read_entries(&mut self, to: ReplicaName, first: Slot, mut entries: Vec<Entry>, cx: &mut Context<'_>) {
-        let press = self.press_with(to.node, first, &entries, cx);
+        let use_reserve_through = self.reserve_slot_with(to.node, first, &entries, cx);
         let Some(peer) = self.leader.peers.get_mut(&to.node).filter(|peer| peer.name == to) else { return };
         peer.reading = false;
         // If the leader cannot read its own log, the member must fetch a snapshot.
         let readable = first > self.state.decided_on_disk || !entries.is_empty();
-        peer.unread = if readable { 0 } else { peer.unread + 1 };
-        if peer.unread >= MOST_UNREAD {
-            peer.unread = 0;
+        peer.failed_reads = if readable { 0 } else { peer.failed_reads + 1 };
+        if peer.failed_reads >= MAX_FAILED_READS {
+            peer.failed_reads = 0;
             self.state.send(to, Message::Truncated { through: first }, cx);
             return;
         }
-        let takes = |(slot, entry): &(u64, &Entry)| peer.takes(Slot(*slot), entry, press);
+        let takes = |(slot, entry): &(u64, &Entry)| peer.has_space_for(Slot(*slot), entry, use_reserve_through);
         let count = (first.0..).zip(&entries).take_while(takes).count();
         if count == 0 {
-            peer.again_at = cx.now.instant.after(TRY_AGAIN);
+            peer.retry_at = cx.now.instant.after(FULL_DISK_RETRY_DELAY);
         }
         entries.truncate(count);
         if entries.is_empty() || peer.next != first {
@@ -135,50 +151,50 @@ impl Leading<'_> {
         }
         let weight = entries.iter().map(Entry::weight).sum();
         peer.sent(Slot(first.0 + entries.len() as u64 - 1), weight);
-        self.send_pressing(to, first, entries, press, cx);
+        self.send_accept_with_reserve(to, first, entries, use_reserve_through, cx);
     }
 
     /// Records an acknowledgement. Returns false if it belongs to another ballot or to an unknown member.
     pub(crate) fn on_accepted(&mut self, from: ReplicaName, accepted: Accepted, cx: &Context<'_>) -> bool {
         let decided = self.state.decided;
-        if self.leader.ballot != accepted.ballot || accepted.stamp > self.leader.last_stamp {
+        if self.leader.ballot != accepted.ballot || accepted.sent_at > self.leader.last_sent_at {
             return false;
         }
         let Some(peer) = self.leader.peers.get_mut(&from.node).filter(|peer| peer.name == from) else { return false };
         // After a long silence, the reported progress may be old, and does not prove that the disk still works.
-        let was_heard = cx.now.instant.since(peer.answered_at) <= cx.lately();
+        let was_responsive = cx.now.instant.since(peer.replied_at) <= cx.health_window();
         peer.level = accepted.level;
-        peer.room = accepted.room;
-        let process = peer.boot_of(accepted.ask);
+        peer.disk_space = accepted.disk_space;
+        let process = peer.boot_of(accepted.freshness_request);
         // A restarted member may have to apply entries again.
-        let since = if peer.process == process { peer.applied } else { Slot(0) };
-        let has_applied = was_heard && accepted.applied > since && accepted.applied >= self.leader.barrier;
+        let since = if peer.boot == process { peer.applied } else { Slot(0) };
+        let has_applied = was_responsive && accepted.applied > since && accepted.applied >= self.leader.barrier;
         if has_applied.or_bug(Bug::IdleStoreCounts, || has_applied || accepted.applied >= decided.min(accepted.through))
         {
             peer.applied_at = Some(cx.now.instant);
         }
-        (peer.process, peer.applied) = (process, since.max(accepted.applied));
-        self.leader.granted(from.node, accepted.stamp, accepted.lease_nanos, cx);
-        let last_stamp = self.leader.last_stamp;
+        (peer.boot, peer.applied) = (process, since.max(accepted.applied));
+        self.leader.record_reply(from.node, accepted.sent_at, accepted.lease_nanos, cx);
+        let last_stamp = self.leader.last_sent_at;
         let Some(peer) = self.leader.peers.get_mut(&from.node) else { return false };
-        peer.asked(accepted.ask, last_stamp, cx);
-        if was_heard && accepted.through > peer.through && accepted.through >= self.leader.barrier {
+        peer.on_freshness_request(accepted.freshness_request, last_stamp, cx);
+        if was_responsive && accepted.through > peer.through && accepted.through >= self.leader.barrier {
             peer.wrote_at = Some(cx.now.instant);
         }
         peer.acknowledged(accepted.through);
         peer.progress.on_gap(decided.0.saturating_sub(peer.through.0), cx.now.instant);
-        if let Some(want) = accepted.want
-            && accepted.stamp > peer.rewound
+        if let Some(want) = accepted.resend_from
+            && accepted.sent_at > peer.rewound
         {
-            if want == peer.pressed {
+            if want == peer.reserve_from {
                 // The member's reserve is used up, possibly by other groups.
-                peer.pressed = Slot(0);
-                peer.again_at = cx.now.instant.after(TRY_AGAIN);
+                peer.reserve_from = Slot(0);
+                peer.retry_at = cx.now.instant.after(FULL_DISK_RETRY_DELAY);
                 if peer.refused.0 != want {
                     peer.refused = (want, cx.now.instant);
                 }
             }
-            peer.rewind(want, self.leader.last_stamp);
+            peer.rewind(want, self.leader.last_sent_at);
         }
         true
     }

@@ -19,10 +19,10 @@ impl Replica {
 
 impl Leading<'_> {
     /// Returns true if a majority has applied `slot` in a way that survives crashes.
-    pub(crate) fn most_have_applied(&self, configuration: &Configuration, slot: Slot, cx: &Context<'_>) -> bool {
+    pub(crate) fn majority_has_applied(&self, configuration: &Configuration, slot: Slot, cx: &Context<'_>) -> bool {
         Quorum::majority(configuration).is_met(|node: NodeId| match self.leader.peers.get(&node) {
             Some(peer) => peer.applied >= slot,
-            None => node == self.state.name.node && self.state.assembled_through(cx) >= slot,
+            None => node == self.state.name.node && self.state.durably_applied(cx) >= slot,
         })
     }
 
@@ -35,7 +35,7 @@ impl Leading<'_> {
             Some(structural) if structural.members.or_bug(Bug::OldMajorityDecidesConfiguration, || false) => {
                 let before = Slot(structural.slot.0 - 1);
                 let next = self.state.proposed_configuration(structural.slot);
-                let held = |next| self.assembled_tally(quorum.joint(Some(next)), cx) >= structural.slot;
+                let held = |next| self.tally_with_data(quorum.joint(Some(next)), cx) >= structural.slot;
                 // The leader knows the last range change only after it has applied all earlier entries.
                 let knows = (self.state.applied >= before).or_bug(Bug::UnassembledCounts, || true);
                 let both = knows && next.as_ref().is_some_and(held);
@@ -54,7 +54,7 @@ impl Leading<'_> {
         let assembles = next.is_some().or_bug(Bug::UnassembledKeepsLeader, || false);
         let Some(configuration) = &self.state.configuration else { return true };
         let quorum = self.state.quorum(configuration).joint(next.as_ref());
-        slot <= if assembles { self.assembled_tally(quorum, cx) } else { self.tally(quorum) }
+        slot <= if assembles { self.tally_with_data(quorum, cx) } else { self.tally(quorum) }
     }
 
     /// Returns the slot up to which `quorum` has fsynced the log.
@@ -63,8 +63,8 @@ impl Leading<'_> {
     }
 
     /// Like [`Self::tally`], but counts only members that hold the whole key range, so that a removal loses no data.
-    fn assembled_tally(&self, quorum: Quorum<'_>, cx: &Context<'_>) -> Slot {
-        self.tally_of(quorum, self.state.to_assemble(), self.state.assembled_through(cx))
+    fn tally_with_data(&self, quorum: Quorum<'_>, cx: &Context<'_>) -> Slot {
+        self.tally_of(quorum, self.state.last_range_change(), self.state.durably_applied(cx))
     }
 
     /// Returns the slot up to which `quorum` has fsynced the log, counting only members that have applied `needed`.
@@ -87,8 +87,8 @@ impl Leading<'_> {
 
 impl ReplicaState {
     /// Returns the slot of the last split or range transfer. A member that has applied it holds the whole key range.
-    pub(in crate::paxos) fn to_assemble(&self) -> Slot {
-        let reshaped = self.report.as_ref().map(|report| report.state.reshaped).unwrap_or_default();
+    pub(in crate::paxos) fn last_range_change(&self) -> Slot {
+        let reshaped = self.report.as_ref().map(|report| report.state.range_changed_at).unwrap_or_default();
         reshaped.or_bug(Bug::UnassembledCounts, || Slot(0))
     }
 }

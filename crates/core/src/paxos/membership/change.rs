@@ -1,13 +1,13 @@
 //! The steps of a membership change, from the request to the reply.
 
-use super::{Change, ChangeStage, with_voters};
+use super::{ChangeStage, MembershipChange, with_voters};
 use crate::effects::{Refused, Reply};
 use crate::entry::EntryKind;
 use crate::group::{Configuration, Member, Role as MemberRole};
-use crate::ops::Obligation;
+use crate::ops::OutboxItem;
 use crate::ops::recovery::slot_here;
 use crate::paxos::leader::{Activity, Leading};
-use crate::paxos::leader_transfer::HandingOver;
+use crate::paxos::leader_transfer::LeaderTransfer;
 use crate::paxos::progress::Progress;
 use crate::planted::{Bug, OrBug};
 use crate::replica::Context;
@@ -78,7 +78,7 @@ impl Leading<'_> {
         if let Some(why) = self.state.configuration.as_ref().and_then(|own| other_version(own.version, version?)) {
             return cx.reply(request, Reply::Refused(Refused::Invalid(why)));
         }
-        self.give_way("a membership change takes precedence", cx);
+        self.cancel_preparation("a membership change takes precedence", cx);
         let Some(configuration) = &self.state.configuration else {
             return cx.reply(request, Reply::Refused(Refused::NotLeader { leader: None }));
         };
@@ -88,10 +88,10 @@ impl Leading<'_> {
             Activity::MembershipChange,
             Activity::AdminOperation,
             Activity::Recovery,
-        ]) || self.is_locked();
+        ]) || self.has_pending_operation();
         match invalid_change(configuration, &add, &remove, busy) {
             Some(why) => cx.reply(request, Reply::Refused(Refused::Invalid(why))),
-            None => self.leader.change = Some(Change::new(Some(request), add, remove, cx)),
+            None => self.leader.change = Some(MembershipChange::new(Some(request), add, remove, cx)),
         }
     }
 
@@ -105,11 +105,11 @@ impl Leading<'_> {
             configuration.members.iter().map(|member| member.node).filter(|node| !wanted(*node)).collect();
         if !(add.is_empty() && remove.is_empty()) {
             if invalid_change(&configuration, &add, &remove, false).is_none() {
-                self.leader.change = Some(Change::new(None, add, remove, cx));
+                self.leader.change = Some(MembershipChange::new(None, add, remove, cx));
             }
         } else if leader != self.state.name.node && votes(leader) {
             let deadline = cx.now.instant.after(cx.config.election_max * 4);
-            self.leader.hand_over = Some(HandingOver { request: None, to: leader, deadline });
+            self.leader.leader_transfer = Some(LeaderTransfer { request: None, to: leader, deadline });
         }
     }
 
@@ -123,7 +123,7 @@ impl Leading<'_> {
     }
 
     /// Takes one step. Returns the reply if the change has ended.
-    fn step_change(&mut self, change: &mut Change, cx: &mut Context<'_>) -> Option<Reply> {
+    fn step_change(&mut self, change: &mut MembershipChange, cx: &mut Context<'_>) -> Option<Reply> {
         let configuration = &self.state.configuration.clone()?;
         if self.is_busy_with(Activity::PAUSING) {
             let is_stuck = self.is_busy_with(&[Activity::Barrier]) && change.stage == ChangeStage::Inviting;
@@ -131,31 +131,31 @@ impl Leading<'_> {
                        a majority may be out of disk space, or the leader's store is slow";
             return (is_stuck && cx.now.instant >= change.deadline).then(|| given_up(why.to_owned()));
         }
-        if let ChangeStage::Telling(slot) = change.stage {
+        if let ChangeStage::Announcing(slot) = change.stage {
             return self.await_announcement(change, slot, configuration, cx);
         }
-        let near = change.near(self.state.decided, cx);
+        let near = change.caught_up_slot(self.state.decided, cx);
         if change.stage == ChangeStage::Learning {
-            change.wait_for(near, &self.leader.peers, cx);
+            change.extend_deadline(near, &self.leader.peers, cx);
         }
         if let Some(why) = self.timeout_reason(change, configuration, cx) {
             return Some(given_up(format!("{why}; the new members stay learners")));
         }
-        if self.is_locked() || self.removes_witness(change, cx) {
+        if self.has_pending_operation() || self.removes_witness(change, cx) {
             // Writes must continue, because only a further entry can remove the obstacle.
-            change.stand_back();
+            change.resume_writes();
             return None;
         }
         let undecided = self.is_unsettled(configuration, cx);
-        if !self.can_decide_a_set(configuration, cx) {
-            change.stand_back();
+        if !self.can_decide_configuration(configuration, cx) {
+            change.resume_writes();
             change.needed = self.full_laggards(configuration);
             if self.is_connected(cx) && !undecided {
                 self.probe_disks(change, cx);
             }
             return None;
         }
-        if let Some(node) = change.no_room {
+        if let Some(node) = change.rejected_by {
             return (!change.must_wait(undecided)).then(|| self.roll_back_change(change, node, configuration, cx));
         }
         match change.stage {
@@ -168,37 +168,42 @@ impl Leading<'_> {
             ChangeStage::Learning if self.stays_reachable(change, configuration, cx) => {
                 self.switch_when_ready(change, near, configuration, cx)
             }
-            ChangeStage::Learning => change.stand_back(),
+            ChangeStage::Learning => change.resume_writes(),
             // `after_structural` continues once the entry is decided.
-            ChangeStage::Switching | ChangeStage::Telling(_) => {}
+            ChangeStage::Switching | ChangeStage::Announcing(_) => {}
         }
         None
     }
 
     /// Returns true if a quorum has replied recently. Otherwise a member's silence may be this leader's own fault.
     fn is_connected(&self, cx: &Context<'_>) -> bool {
-        self.leader.hears_majority(self.state, cx.config.election_min, cx)
+        self.leader.has_active_quorum(self.state, cx.config.election_min, cx)
     }
 
     /// Returns the reply once a majority has applied the final configuration at `slot`, or the wait has timed out.
     fn await_announcement(
         &self,
-        change: &Change,
+        change: &MembershipChange,
         slot: Slot,
         configuration: &Configuration,
         cx: &Context<'_>,
     ) -> Option<Reply> {
-        if self.most_have_applied(configuration, slot, cx) {
+        if self.majority_has_applied(configuration, slot, cx) {
             return Some(Reply::Done);
         }
         // A member's store may hang. The change must still end, so that the next one can replace that member.
-        let is_overdue = cx.now.instant >= change.deadline.after(cx.config.change_patience);
+        let is_overdue = cx.now.instant >= change.deadline.after(cx.config.change_timeout);
         is_overdue.or_bug(Bug::TellsForEver, || false).then_some(Reply::Lost)
     }
 
     /// Returns the reason to abandon the change, if its deadline has passed or a new learner does not reply.
-    fn timeout_reason(&self, change: &Change, configuration: &Configuration, cx: &Context<'_>) -> Option<String> {
-        if let Some(node) = change.silent(&self.leader.peers, cx).filter(|_| self.is_connected(cx)) {
+    fn timeout_reason(
+        &self,
+        change: &MembershipChange,
+        configuration: &Configuration,
+        cx: &Context<'_>,
+    ) -> Option<String> {
+        if let Some(node) = change.silent_learner(&self.leader.peers, cx).filter(|_| self.is_connected(cx)) {
             return Some(format!("node {node} does not reply"));
         }
         if cx.now.instant < change.deadline {
@@ -206,9 +211,9 @@ impl Leading<'_> {
         }
         let why = if self.removes_witness(change, cx) {
             "a range transfer from a neighbour still waits for members that do not reply: remove those first"
-        } else if self.is_connected(cx) && !self.can_decide_a_set(configuration, cx) {
+        } else if self.is_connected(cx) && !self.can_decide_configuration(configuration, cx) {
             "too few healthy members have applied the group's last split or range transfer"
-        } else if change.waits {
+        } else if change.pauses_writes {
             "earlier entries could not be decided"
         } else {
             "the new members did not catch up, or no majority of the new configuration replies"
@@ -219,11 +224,11 @@ impl Leading<'_> {
     /// Returns true if the change removes a live member that has applied a range transfer whose source group does not
     /// know the outcome yet. If this group lost its majority now, a recovery would need such a member to report the
     /// commit.
-    fn removes_witness(&self, change: &Change, cx: &Context<'_>) -> bool {
-        let Some(at) = self.untold().or_bug(Bug::LeavesUntold, || None) else { return false };
+    fn removes_witness(&self, change: &MembershipChange, cx: &Context<'_>) -> bool {
+        let Some(at) = self.undelivered_commit().or_bug(Bug::LeavesUntold, || None) else { return false };
         change.remove.iter().any(|node| match self.leader.peers.get(node) {
             Some(peer) => {
-                let is_alive = cx.now.instant.since(peer.answered_at) <= cx.config.change_patience;
+                let is_alive = cx.now.instant.since(peer.replied_at) <= cx.config.change_timeout;
                 peer.applied >= at && is_alive.or_bug(Bug::DeadHoldMembers, || true)
             }
             None => *node == self.state.name.node && self.state.applied >= at,
@@ -231,35 +236,35 @@ impl Leading<'_> {
     }
 
     /// Returns the slot of the last committed repartition that its source group has not acknowledged.
-    fn untold(&self) -> Option<Slot> {
-        let owed = self.state.report.as_ref()?.state.outbox.iter().filter_map(|owed| match owed {
-            Obligation::Tell { operation, committed, .. } => {
+    fn undelivered_commit(&self) -> Option<Slot> {
+        let undelivered = self.state.report.as_ref()?.state.outbox.iter().filter_map(|undelivered| match undelivered {
+            OutboxItem::Deliver { operation, committed, .. } => {
                 committed.map(|at| slot_here(self.state.name.group, operation, at))
             }
-            Obligation::Bury { .. } => None,
+            OutboxItem::Tombstone { .. } => None,
         });
-        owed.max()
+        undelivered.max()
     }
 
     /// Returns true if both ring neighbours know a member of the final configuration. Also returns true after half the
     /// timeout, because a dead neighbour must not block the change.
-    fn stays_reachable(&self, change: &Change, configuration: &Configuration, cx: &Context<'_>) -> bool {
-        let is_late = change.deadline.since(cx.now.instant) < cx.config.change_patience / 2;
+    fn stays_reachable(&self, change: &MembershipChange, configuration: &Configuration, cx: &Context<'_>) -> bool {
+        let is_late = change.deadline.since(cx.now.instant) < cx.config.change_timeout / 2;
         is_late.or_bug(Bug::RemovalWaitsForEver, || false)
             || self.is_reachable_with(&with_voters(configuration, &change.add, &change.remove))
     }
 
     /// Proposes a no-op entry at intervals. In an idle group, its acknowledgements show whose disks still work.
-    pub(super) fn probe_disks(&mut self, change: &mut Change, cx: &Context<'_>) {
-        let is_due = change.probed.is_none_or(|at| cx.now.instant.since(at) > cx.lately() / 2);
-        if is_due && !self.leader.has_own(EntryKind::Noop) {
+    pub(super) fn probe_disks(&mut self, change: &mut MembershipChange, cx: &Context<'_>) {
+        let is_due = change.probed.is_none_or(|at| cx.now.instant.since(at) > cx.health_window() / 2);
+        if is_due && !self.leader.has_queued(EntryKind::Noop) {
             change.probed = Some(cx.now.instant);
-            self.leader.propose_own(EntryKind::Noop, Bytes::new());
+            self.leader.queue_internal(EntryKind::Noop, Bytes::new());
         }
     }
 
     /// Proposes the configuration that adds the new members as learners.
-    fn add_learners(&mut self, change: &mut Change, configuration: &Configuration, cx: &mut Context<'_>) {
+    fn add_learners(&mut self, change: &mut MembershipChange, configuration: &Configuration, cx: &mut Context<'_>) {
         change.stage = ChangeStage::Learning;
         // A learner left over from an earlier change may have fallen further behind, so its progress is reset.
         for (node, _) in &change.add {
@@ -273,10 +278,10 @@ impl Leading<'_> {
     }
 
     /// Records that a new learner's node has rejected the replica.
-    pub(crate) fn on_no_room(&mut self, node: NodeId) {
+    pub(crate) fn on_replica_rejected(&mut self, node: NodeId) {
         let change = self.leader.change.as_mut().filter(|change| change.stage == ChangeStage::Learning);
-        if let Some(change) = change.filter(|change| change.add.iter().any(|(newcomer, _)| *newcomer == node)) {
-            change.no_room = Some(node);
+        if let Some(change) = change.filter(|change| change.add.iter().any(|(learner, _)| *learner == node)) {
+            change.rejected_by = Some(node);
         }
     }
 
@@ -284,7 +289,7 @@ impl Leading<'_> {
     /// would create an unwanted replica as soon as it has capacity.
     fn roll_back_change(
         &mut self,
-        change: &Change,
+        change: &MembershipChange,
         node: NodeId,
         configuration: &Configuration,
         cx: &mut Context<'_>,

@@ -4,9 +4,9 @@
 //! some voter has not applied it, successful writes prove nothing, and the other voters must show that their disks
 //! work.
 
-use crate::entry::Room;
+use crate::entry::DiskSpace;
 use crate::group::Configuration;
-use crate::paxos::disk_space::may_take;
+use crate::paxos::disk_space::backlog_fits_reserve;
 use crate::paxos::leader::{Leading, Peer};
 use crate::paxos::quorum::Quorum;
 use crate::planted::{Bug, OrBug};
@@ -14,34 +14,37 @@ use crate::replica::Context;
 use crate::types::NodeId;
 
 impl Leading<'_> {
-    fn is_assembled(&self, node: NodeId, cx: &Context<'_>) -> bool {
+    fn has_whole_range(&self, node: NodeId, cx: &Context<'_>) -> bool {
         match self.leader.peers.get(&node) {
-            Some(peer) => peer.applied >= self.state.to_assemble(),
-            None => node == self.state.name.node && self.state.assembled_through(cx) >= self.state.to_assemble(),
+            Some(peer) => peer.applied >= self.state.last_range_change(),
+            None => node == self.state.name.node && self.state.durably_applied(cx) >= self.state.last_range_change(),
         }
     }
 
-    fn are_all_assembled(&self, configuration: &Configuration, cx: &Context<'_>) -> bool {
-        configuration.voters().all(|voter| self.is_assembled(voter.node, cx))
+    fn all_have_whole_range(&self, configuration: &Configuration, cx: &Context<'_>) -> bool {
+        configuration.voters().all(|voter| self.has_whole_range(voter.node, cx))
     }
 
     /// Returns true if a majority of the current voters replies, holds the whole key range, and can write.
-    pub(super) fn can_decide_a_set(&self, configuration: &Configuration, cx: &Context<'_>) -> bool {
-        let all = self.are_all_assembled(configuration, cx).or_bug(Bug::PresentSetUnasked, || true);
+    pub(super) fn can_decide_configuration(&self, configuration: &Configuration, cx: &Context<'_>) -> bool {
+        let all = self.all_have_whole_range(configuration, cx).or_bug(Bug::PresentSetUnasked, || true);
         let writes = |peer: &Peer| {
             cx.is_recent(peer.wrote_at)
-                && (peer.room == Room::Enough || may_take(peer, &self.state.log, self.state.decided))
+                && (peer.disk_space == DiskSpace::Enough
+                    || backlog_fits_reserve(peer, &self.state.log, self.state.decided))
         };
         let counts = |node| {
-            let works = |peer: &Peer| peer.has_answered_lately(cx) && (all || writes(peer));
-            self.is_assembled(node, cx) && self.leader.peers.get(&node).is_none_or(works)
+            let works = |peer: &Peer| peer.has_replied_recently(cx) && (all || writes(peer));
+            self.has_whole_range(node, cx) && self.leader.peers.get(&node).is_none_or(works)
         };
         Quorum::majority(configuration).is_met(counts).or_bug(Bug::UnassembledSetDecides, || true)
     }
 
     /// Returns the voters with full disks that could catch up by using their reserve.
     pub(super) fn full_laggards(&self, configuration: &Configuration) -> Vec<NodeId> {
-        let lags = |peer: &Peer| peer.room < Room::Enough && may_take(peer, &self.state.log, self.state.decided);
+        let lags = |peer: &Peer| {
+            peer.disk_space < DiskSpace::Enough && backlog_fits_reserve(peer, &self.state.log, self.state.decided)
+        };
         let voters = configuration.voters().map(|voter| voter.node);
         voters.filter(|node| self.leader.peers.get(node).is_some_and(lags)).collect()
     }
@@ -50,6 +53,6 @@ impl Leading<'_> {
     /// and still outstanding.
     pub(super) fn is_unsettled(&self, configuration: &Configuration, cx: &Context<'_>) -> bool {
         let lags = (self.state.cursor.durable < Some(self.state.decided)).or_bug(Bug::PresentSetUnasked, || false);
-        self.state.decided < self.state.cursor.through || lags && !self.are_all_assembled(configuration, cx)
+        self.state.decided < self.state.cursor.through || lags && !self.all_have_whole_range(configuration, cx)
     }
 }

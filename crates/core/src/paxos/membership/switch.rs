@@ -3,10 +3,10 @@
 //! A proposed configuration cannot be withdrawn, and it blocks all writes until it is decided. The leader therefore
 //! checks first that the members reply, have caught up, and can still write to disk.
 
-use super::{Change, ChangeStage, with_voters};
-use crate::entry::Room;
+use super::{ChangeStage, MembershipChange, with_voters};
+use crate::entry::DiskSpace;
 use crate::group::Configuration;
-use crate::paxos::disk_space::may_take;
+use crate::paxos::disk_space::backlog_fits_reserve;
 use crate::paxos::leader::{Leading, Peer};
 use crate::paxos::quorum::Quorum;
 use crate::planted::{Bug, OrBug};
@@ -19,7 +19,7 @@ impl Leading<'_> {
     /// Proposes the final configuration if its members are ready. A member that holds the slot `near` has caught up.
     pub(super) fn switch_when_ready(
         &mut self,
-        change: &mut Change,
+        change: &mut MembershipChange,
         near: Slot,
         configuration: &Configuration,
         cx: &mut Context<'_>,
@@ -28,19 +28,19 @@ impl Leading<'_> {
         // A member that replied a moment ago may have died since, so only replies to a new round count.
         let asked = *change.asked.get_or_insert_with(|| {
             self.leader.rounds.wanted = true;
-            self.leader.last_stamp
+            self.leader.last_sent_at
         });
         let (state, peers) = (&*self.state, &self.leader.peers);
         let members = Readiness { state, peers, next: &next, added: &change.add, asked, near, cx };
         if !members.are_reachable(configuration) {
-            return change.stand_back();
+            return change.resume_writes();
         }
         let needs_full = members.need_full_disks(change.probed.is_some());
         change.needed = members.full_voters().filter(|_| needs_full.or_bug(Bug::ReserveEstimated, || false)).collect();
         if !members.will_hold_log(self.leader.applied_at, needs_full) {
-            change.waits = false;
+            change.pauses_writes = false;
             self.probe_disks(change, cx);
-        } else if !change.waits && cx.now.instant.since(asked) > cx.config.election_min {
+        } else if !change.pauses_writes && cx.now.instant.since(asked) > cx.config.election_min {
             change.asked = None;
         } else {
             let is_early = self.is_unsettled(configuration, cx) || !members.hold_log();
@@ -89,7 +89,7 @@ impl Readiness<'_> {
         let uses_reserve = |peer: &Peer| {
             needs_full
                 && self.writes(peer).or_bug(Bug::ReserveEstimated, || true)
-                && may_take(peer, &self.state.log, self.state.decided)
+                && backlog_fits_reserve(peer, &self.state.log, self.state.decided)
         };
         let leader_applies = self.applies(leader_applied_at).or_bug(Bug::HungLeaderCounts, || true);
         self.enough(leader_applies, |peer| {
@@ -116,7 +116,7 @@ impl Readiness<'_> {
             |peer: &Peer| self.replies(peer) && peer.through >= self.near && peer.level >= level && fits(peer);
         let counts = |node: NodeId| {
             if node == self.state.name.node {
-                leader_fits && self.has_data(self.state.assembled_through(self.cx))
+                leader_fits && self.has_data(self.state.durably_applied(self.cx))
             } else {
                 self.peers.get(&node).is_some_and(is_ready)
             }
@@ -125,12 +125,12 @@ impl Readiness<'_> {
     }
 
     fn replies(&self, peer: &Peer) -> bool {
-        peer.stamp > self.asked && peer.has_answered_lately(self.cx)
+        peer.echoed > self.asked && peer.has_replied_recently(self.cx)
     }
 
     /// Returns true if a member at the slot `applied` has applied the group's last split or range transfer.
     fn has_data(&self, applied: Slot) -> bool {
-        (applied >= self.state.to_assemble()).or_bug(Bug::SetNeedsUnassembled, || true)
+        (applied >= self.state.last_range_change()).or_bug(Bug::SetNeedsUnassembled, || true)
     }
 
     /// Returns true if the member has recently written and applied an entry. A member whose log or store hangs still
@@ -153,5 +153,5 @@ impl Readiness<'_> {
 }
 
 fn is_full(peer: &Peer) -> bool {
-    peer.room < Room::Enough
+    peer.disk_space < DiskSpace::Enough
 }

@@ -1,7 +1,7 @@
 //! The replacement of member 3 across restarts, leader changes and lost disks. Node 4 is a spare.
 
 use super::fixture::Fixture;
-use crate::policy::{Absences, Health, Memory};
+use crate::policy::{Absences, Damping, Health};
 use crate::time::Instant;
 use crate::types::NodeId;
 use std::time::Duration;
@@ -40,8 +40,8 @@ impl Cluster {
                 members.map(|member| (member, self.has_leader)),
                 &self.fixture.nodes,
             );
-            self.fixture.memory = Memory::default();
-            self.fixture.decide_at(self.now, 1).iter().any(|proposal| proposal.action.is_order())
+            self.fixture.memory = Damping::default();
+            self.fixture.decide_at(self.now, 1).iter().any(|proposal| proposal.action.is_actionable())
         })
     }
 

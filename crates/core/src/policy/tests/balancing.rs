@@ -240,7 +240,7 @@ impl Cluster {
                 replicas: hosted.len() as u32,
                 incoming: self.groups.iter().filter(adds).count() as u32,
                 leaders: hosted.iter().filter(|(group, _)| group.leader == id).count() as u32,
-                told: self.now,
+                reported_at: self.now,
                 ..hint(id.0)
             });
             node.hints.truncate(HINT_AGE);
@@ -261,8 +261,11 @@ impl Cluster {
         for decision in runner.poll(self.now, &view, hints, &RoundTrips::default()) {
             let Some(command) = decision.command else { continue };
             let copies = matches!(command, Command::ChangeMembers { .. } | Command::Merge);
-            let takes =
-                if copies { self.rng.span(Duration::from_secs(1), Duration::from_secs(4)) } else { Duration::ZERO };
+            let takes = if copies {
+                self.rng.duration_between(Duration::from_secs(1), Duration::from_secs(4))
+            } else {
+                Duration::ZERO
+            };
             let group = self.groups.iter_mut().find(|group| group.id == decision.group).unwrap();
             assert!(group.running.replace((self.now.after(takes), command)).is_none());
             self.moves.push(self.now);

@@ -464,7 +464,7 @@ fn leader_spreading_respects_latency() {
 
 #[test]
 fn a_busy_group_proposes_nothing() {
-    for busy in [Busy::Locked, Busy::Aligning, Busy::ChangingMembers, Busy::HandingOver] {
+    for busy in [Busy::PendingOperation, Busy::Aligning, Busy::ChangingMembers, Busy::TransferringLeadership] {
         let mut fixture = Fixture::new(4);
         fixture.node(2).draining = true;
         fixture.load.bytes = 1 << 40;
@@ -475,7 +475,12 @@ fn a_busy_group_proposes_nothing() {
 
 #[test]
 fn dead_member_is_replaced_during_alignment() {
-    for (busy, wanted) in [(Busy::Locked, 0), (Busy::Aligning, 1), (Busy::ChangingMembers, 0), (Busy::HandingOver, 0)] {
+    for (busy, wanted) in [
+        (Busy::PendingOperation, 0),
+        (Busy::Aligning, 1),
+        (Busy::ChangingMembers, 0),
+        (Busy::TransferringLeadership, 0),
+    ] {
         let mut fixture = Fixture::new(4);
         fixture.kill(3);
         fixture.busy = Some(busy);

@@ -2,7 +2,7 @@
 
 use crate::group::{Configuration, Descriptor, Member, Role};
 use crate::policy::{
-    Absences, Action, Budget, Busy, GroupFacts, GroupLoad, Health, Memory, Neighbour, NodeHint, Nodes, Proposal,
+    Absences, Action, Budget, Busy, Damping, GroupFacts, GroupLoad, Health, Neighbour, NodeHint, Nodes, Proposal,
     RoundTrips, Settings, Situation, Switches, decide,
 };
 use crate::ring::{KeyRange, Position};
@@ -38,7 +38,7 @@ pub(super) fn hint(node: u64) -> NodeHint {
         leaders: 3,
         draining: false,
         free_disk_bytes: 1 << 40,
-        told: Instant(0),
+        reported_at: Instant(0),
     }
 }
 
@@ -63,7 +63,7 @@ pub(super) struct Fixture {
     pub(super) busy: Option<Busy>,
     pub(super) successor: (u64, Vec<Member>, GroupLoad),
     pub(super) round_trips: RoundTrips,
-    pub(super) memory: Memory,
+    pub(super) memory: Damping,
     pub(super) budget: Budget,
     pub(super) absences: Absences,
 }
@@ -82,7 +82,7 @@ impl Fixture {
             busy: None,
             successor: (2, members, load),
             round_trips: RoundTrips::default(),
-            memory: Memory::default(),
+            memory: Damping::default(),
             budget: Budget::default(),
             absences: Absences::default(),
         }
@@ -121,7 +121,7 @@ impl Fixture {
             successor: neighbour,
             round_trips: &self.round_trips,
         };
-        let nodes = Nodes::new(self.nodes.iter().map(|hint| NodeHint { told: now, ..hint.clone() }).collect());
+        let nodes = Nodes::new(self.nodes.iter().map(|hint| NodeHint { reported_at: now, ..hint.clone() }).collect());
         let nodes = nodes.with_lost(self.absences.lost(&self.settings, &self.nodes));
         let situation = Situation {
             group: &group,
@@ -136,7 +136,7 @@ impl Fixture {
 
     /// Returns the proposals after all damping periods have passed.
     pub(super) fn settled(&mut self, seed: u64) -> Vec<Proposal> {
-        self.memory = Memory::default();
+        self.memory = Damping::default();
         let early = Instant(LATER.0 - 50_000 * 1_000_000_000);
         self.decide_at(early, seed);
         self.decide_at(LATER, seed)

@@ -3,7 +3,7 @@
 
 use super::fixture::{descriptor, hint, member};
 use crate::policy::{
-    Action, Budget, Busy, GroupFacts, GroupLoad, Health, Memory, Neighbour, NodeHint, Nodes, Outcome, Proposal,
+    Action, Budget, Busy, Damping, GroupFacts, GroupLoad, Health, Neighbour, NodeHint, Nodes, Outcome, Proposal,
     RoundTrips, Settings, Side, Situation, decide,
 };
 use crate::rng::Rng;
@@ -39,7 +39,7 @@ pub(super) struct Group {
     pub(super) members: BTreeSet<NodeId>,
     pub(super) leader: NodeId,
     pub(super) load: GroupLoad,
-    memory: Memory,
+    memory: Damping,
     running: Option<(Instant, Action)>,
     /// The time until which the group takes part in a neighbour's operation.
     pending_until: Instant,
@@ -87,7 +87,7 @@ impl Model {
             leader: *members.first().unwrap(),
             members,
             load,
-            memory: Memory::default(),
+            memory: Damping::default(),
             running: None,
             pending_until: Instant(0),
         };
@@ -139,7 +139,7 @@ impl Model {
                 incoming,
                 leaders: self.leaders(*id),
                 draining: node.draining,
-                told: self.now,
+                reported_at: self.now,
                 ..hint(id.0)
             }
         };
@@ -158,7 +158,7 @@ impl Model {
                 let leader = *group.members.iter().find(|node| self.is_alive(**node)).unwrap();
                 let group = &mut self.ring[index];
                 group.leader = leader;
-                group.memory = Memory::default();
+                group.memory = Damping::default();
             }
         }
         let nodes = Nodes::new(self.hints());
@@ -191,7 +191,7 @@ impl Model {
 
     fn busy(&self, group: &Group) -> Option<Busy> {
         if self.now < group.pending_until {
-            return Some(Busy::Locked);
+            return Some(Busy::PendingOperation);
         }
         group.running.as_ref().map(|_| Busy::ChangingMembers)
     }
@@ -222,7 +222,7 @@ impl Model {
         for proposal in &proposals {
             self.check(index, facts.busy, nodes, proposal);
         }
-        let first = proposals.into_iter().next().filter(|proposal| proposal.action.is_order());
+        let first = proposals.into_iter().next().filter(|proposal| proposal.action.is_actionable());
         let (now, settings) = (self.now, self.settings.clone());
         let group = &mut self.ring[index];
         group.memory = memory;
@@ -339,7 +339,7 @@ impl Model {
             Action::Split { .. } => {
                 let group = &mut self.ring[index];
                 group.load = halved(group.load);
-                let twin = Group { id: self.next_group, memory: Memory::default(), ..group.clone() };
+                let twin = Group { id: self.next_group, memory: Damping::default(), ..group.clone() };
                 self.next_group += 1;
                 self.ring.insert(index + 1, twin);
             }
@@ -372,7 +372,7 @@ impl Model {
 
     fn lead(&mut self, index: usize, leader: NodeId) {
         self.ring[index].leader = leader;
-        self.ring[index].memory = Memory::default();
+        self.ring[index].memory = Damping::default();
     }
 
     /// Ticks until no operation has run for `quiet`. Returns false if that does not happen within `timeout`.

@@ -20,7 +20,7 @@ pub(super) fn rank(descriptor: &Descriptor) -> Rank {
 
 /// Merges `received` into `known`, a descriptor of the same group. Returns `None` if `received` has nothing newer.
 #[must_use]
-pub fn merged(known: &Descriptor, received: &Descriptor) -> Option<Descriptor> {
+pub fn merge_descriptors(known: &Descriptor, received: &Descriptor) -> Option<Descriptor> {
     let has_newer_members = received.configuration.version > known.configuration.version;
     let has_newer_range = received.range_version > known.range_version;
     // A removed leader that has not learned of its removal may still report itself as the leader.
@@ -58,7 +58,7 @@ pub fn merged(known: &Descriptor, received: &Descriptor) -> Option<Descriptor> {
 
 /// Returns the active claims in ring order. Claims are considered by descending range version, and a claim becomes
 /// active unless it overlaps an active claim.
-pub fn standing<T: Borrow<Descriptor>>(claims: impl IntoIterator<Item = T>) -> Vec<T> {
+pub fn active_claims<T: Borrow<Descriptor>>(claims: impl IntoIterator<Item = T>) -> Vec<T> {
     let mut claims: Vec<T> = claims.into_iter().collect();
     claims.sort_by_key(|claim| std::cmp::Reverse(rank(claim.borrow())));
     let mut active: BTreeMap<Position, T> = BTreeMap::new();

@@ -8,7 +8,7 @@
 //! A distant split or merge is noticed at the level's next refresh. Until then the link is a few groups off. This is
 //! harmless, because a link is used only if its group starts before the position being looked up.
 
-use super::{closeness, merged, steps_from};
+use super::{closeness, distance_from, merge_descriptors};
 use crate::group::Descriptor;
 use crate::planted::{Bug, OrBug};
 use crate::ring::{KeyRange, Position};
@@ -20,9 +20,9 @@ pub const MAX_LEVELS: usize = 40;
 
 /// A request for one of another group's far links.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Question {
+pub struct LinkQuery {
     /// The group to query.
-    pub ask: Arc<Descriptor>,
+    pub target: Arc<Descriptor>,
     /// The requested level. The reply becomes the requester's link at `level + 1`.
     pub level: usize,
 }
@@ -33,15 +33,15 @@ pub enum Hop<'a> {
     /// This group owns the position.
     Here,
     /// The given group owns the position or starts closer before it.
-    Ask(&'a Arc<Descriptor>),
+    Forward(&'a Arc<Descriptor>),
     /// No group is known between this group and the position, not even a successor.
-    NoWay,
+    NoRoute,
 }
 
 /// Returns `received`, merged with `known` if both describe the same group.
 fn newest(known: Option<&Arc<Descriptor>>, received: Arc<Descriptor>) -> Arc<Descriptor> {
     match known.filter(|known| known.group == received.group) {
-        Some(known) => merged(known, &received).map_or_else(|| Arc::clone(known), Arc::new),
+        Some(known) => merge_descriptors(known, &received).map_or_else(|| Arc::clone(known), Arc::new),
         None => received,
     }
 }
@@ -68,10 +68,10 @@ impl FarLinks {
     }
 
     /// Updates the link at `level` from the descriptor that the linked group reported about itself.
-    pub fn heard(&mut self, level: usize, own: &Descriptor) {
+    pub fn update(&mut self, level: usize, own: &Descriptor) {
         if let Some(Some(known)) = self.levels.get_mut(level)
             && known.group == own.group
-            && let Some(updated) = merged(known, own)
+            && let Some(updated) = merge_descriptors(known, own)
         {
             *known = Arc::new(updated);
         }
@@ -94,7 +94,7 @@ impl FarLinks {
     }
 
     /// Returns the next query to send. Each call advances to the next level.
-    pub fn question(&mut self) -> Option<Question> {
+    pub fn next_query(&mut self) -> Option<LinkQuery> {
         for _ in 0..self.levels.len() {
             if self.cursor >= self.levels.len().min(MAX_LEVELS - 1) {
                 self.cursor = 0;
@@ -102,7 +102,7 @@ impl FarLinks {
             let level = self.cursor;
             self.cursor += 1;
             if let Some(ask) = self.level(level) {
-                return Some(Question { ask: Arc::clone(ask), level });
+                return Some(LinkQuery { target: Arc::clone(ask), level });
             }
         }
         None
@@ -112,9 +112,9 @@ impl FarLinks {
     ///
     /// A link that is not between the queried group and this group has wrapped around the ring, so there are no higher
     /// levels. The same holds for a link to this group itself, even if the link has an outdated range.
-    pub fn answered(&mut self, group: GroupId, own: &KeyRange, level: usize, link: Option<Arc<Descriptor>>) {
+    pub fn on_reply(&mut self, group: GroupId, own: &KeyRange, level: usize, link: Option<Arc<Descriptor>>) {
         let (Some(from), Some(link)) = (self.level(level), link) else { return };
-        let steps = |position| steps_from(&own.start, position);
+        let steps = |position| distance_from(&own.start, position);
         let other = link.group != group && link.range.start != own.start;
         let ahead = other && steps(&link.range.start) > steps(&from.range.start);
         let next = level + 1;
@@ -145,9 +145,9 @@ impl FarLinks {
         }
         let between = |link: &&Arc<Descriptor>| {
             let start = &link.range.start;
-            start != &own.start && steps_from(&own.start, start) <= steps_from(&own.start, position)
+            start != &own.start && distance_from(&own.start, start) <= distance_from(&own.start, position)
         };
         let best = self.links().filter(between).max_by_key(|link| closeness(position, &link.range.start));
-        best.map_or(Hop::NoWay, Hop::Ask)
+        best.map_or(Hop::NoRoute, Hop::Forward)
     }
 }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 pub const MAX_HINTS: usize = 8;
 
 /// The number of hosted groups on each side of a position, and of routes before it, that a lookup reply considers.
-pub const HINTS_ASIDE: usize = 2;
+pub const HINTS_PER_SIDE: usize = 2;
 
 /// Returns a node's lookup reply for `position`: at most [`MAX_HINTS`] descriptors, the likeliest owner first.
 ///
@@ -22,7 +22,7 @@ pub fn best_hints<T: Borrow<Descriptor>>(
     hosted: impl IntoIterator<Item = T>,
     routes: impl IntoIterator<Item = T>,
 ) -> Vec<T> {
-    let mut hints = newest_per_group(hosted.into_iter().chain(routes.into_iter().take(HINTS_ASIDE)));
+    let mut hints = newest_per_group(hosted.into_iter().chain(routes.into_iter().take(HINTS_PER_SIDE)));
     hints.sort_by(|a, b| hint_rank(position, b.borrow()).cmp(&hint_rank(position, a.borrow())));
     hints.truncate(MAX_HINTS);
     hints
@@ -35,12 +35,12 @@ pub fn hint_rank<'a>(position: &Position, hint: &'a Descriptor) -> (Option<Range
     (hint.range.contains(position).then_some(hint.range_version), closeness(position, &hint.range.start))
 }
 
-/// Returns the [`HINTS_ASIDE`] nearest items on each side of `position`, from a list sorted by `start`.
+/// Returns the [`HINTS_PER_SIDE`] nearest items on each side of `position`, from a list sorted by `start`.
 pub fn around<'a, T>(by_start: &'a [T], position: &Position, start: impl Fn(&T) -> Position) -> Vec<&'a T> {
     let count = by_start.len();
     let after = by_start.partition_point(|item| start(item) <= *position);
-    let first = after + count - HINTS_ASIDE.min(count);
-    (first..first + (2 * HINTS_ASIDE).min(count)).map(|index| &by_start[index % count]).collect()
+    let first = after + count - HINTS_PER_SIDE.min(count);
+    (first..first + (2 * HINTS_PER_SIDE).min(count)).map(|index| &by_start[index % count]).collect()
 }
 
 /// Returns the newest descriptor of each group, by group ID. At equal versions, a descriptor with a leader wins.

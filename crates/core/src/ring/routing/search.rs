@@ -45,7 +45,7 @@ impl Search {
     /// Picks the next node and counts it as asked. Returns `None` when no candidate is left or [`MAX_HOPS`] is reached.
     ///
     /// `routes` are the caller's active routes, beginning with the route that starts closest before the position.
-    pub fn ask<'a>(&mut self, routes: impl IntoIterator<Item = &'a Descriptor>) -> Option<NodeId> {
+    pub fn next_node<'a>(&mut self, routes: impl IntoIterator<Item = &'a Descriptor>) -> Option<NodeId> {
         if self.hops() >= MAX_HOPS {
             return None;
         }

@@ -1,6 +1,6 @@
 //! The routing table: the descriptor cache of a node or gateway.
 
-use super::claims::{Rank, merged, rank};
+use super::claims::{Rank, merge_descriptors, rank};
 use crate::group::Descriptor;
 use crate::ring::{KeyRange, Position};
 use crate::types::{Ballot, GroupId, NodeId};
@@ -74,7 +74,7 @@ impl RoutingTable {
     }
 
     /// Returns the active routes that end at the start of `range` or start at its end.
-    pub fn beside(&self, range: &KeyRange) -> impl Iterator<Item = &Arc<Descriptor>> {
+    pub fn adjacent(&self, range: &KeyRange) -> impl Iterator<Item = &Arc<Descriptor>> {
         let before = self.closest_before(&range.start).take(2).find(|route| route.range.end == range.start);
         let after = self.owner(&range.end).filter(|route| route.range.start == range.end);
         before.into_iter().chain(after)
@@ -100,7 +100,7 @@ impl RoutingTable {
     pub fn learn(&mut self, received: &Descriptor) -> bool {
         let updated = match self.group(received.group) {
             None => Some(received.clone()),
-            Some(known) => merged(known, received),
+            Some(known) => merge_descriptors(known, received),
         };
         let Some(updated) = updated else { return false };
         let group = updated.group;
@@ -128,7 +128,7 @@ impl RoutingTable {
 
     /// Records a node's own report that it leads `group`, if no leader is cached. The cached ballot is ignored, because
     /// a higher promised ballot may never have won an election.
-    pub fn leader_says(&mut self, group: GroupId, node: NodeId) {
+    pub fn set_leader_if_unknown(&mut self, group: GroupId, node: NodeId) {
         if let Some(known) = self.group(group).filter(|known| known.leader.is_none()) {
             let updated = Descriptor { leader: Some(node), ..Descriptor::clone(known) };
             self.put(updated);
@@ -137,7 +137,7 @@ impl RoutingTable {
 
     /// Clears the cached leader of `group` if it is `node` and its ballot is at most `ballot`. Called when the node
     /// reports that it no longer leads or hosts the group.
-    pub fn distrust_leader(&mut self, group: GroupId, node: NodeId, ballot: Ballot) {
+    pub fn clear_leader(&mut self, group: GroupId, node: NodeId, ballot: Ballot) {
         let trusted = |known: &&Arc<Descriptor>| known.leader == Some(node) && known.ballot <= ballot;
         if let Some(known) = self.group(group).filter(trusted) {
             let updated = Descriptor { leader: None, ..Descriptor::clone(known) };

@@ -47,10 +47,10 @@ fn fill(groups: &[Arc<Descriptor>]) -> (Vec<FarLinks>, usize) {
         let before: usize = links.iter().map(|links| links.links().count()).sum();
         let answers = links.clone();
         for (i, group) in groups.iter().enumerate() {
-            if let Some(question) = links[i].question() {
-                let asked = usize::try_from(question.ask.group.0).unwrap();
+            if let Some(question) = links[i].next_query() {
+                let asked = usize::try_from(question.target.group.0).unwrap();
                 let answer = answers[asked].level(question.level).cloned();
-                links[i].answered(group.group, &group.range, question.level, answer);
+                links[i].on_reply(group.group, &group.range, question.level, answer);
             }
         }
         rounds += 1;
@@ -70,8 +70,8 @@ fn forward(groups: &[Arc<Descriptor>], links: &[FarLinks], from: usize, position
     loop {
         match links[at].next_hop(&groups[at].range, position) {
             Hop::Here => return hops,
-            Hop::Ask(next) => at = usize::try_from(next.group.0).unwrap(),
-            Hop::NoWay => panic!("a group without a successor"),
+            Hop::Forward(next) => at = usize::try_from(next.group.0).unwrap(),
+            Hop::NoRoute => panic!("a group without a successor"),
         }
         hops += 1;
         assert!(hops <= groups.len(), "routing loop");
@@ -111,9 +111,9 @@ fn dropped_link_is_relearned_and_successor_is_kept() {
     links.forget(GroupId(1));
     assert_eq!((links.level(2), links.links().count()), (None, 4));
     for _ in 0..5 {
-        let question = links.question().unwrap();
-        let asked = usize::try_from(question.ask.group.0).unwrap();
-        links.answered(groups[0].group, &groups[0].range, question.level, filled[asked].level(question.level).cloned());
+        let question = links.next_query().unwrap();
+        let asked = usize::try_from(question.target.group.0).unwrap();
+        links.on_reply(groups[0].group, &groups[0].range, question.level, filled[asked].level(question.level).cloned());
     }
     assert_eq!(links.level(2).map(|link| link.group), Some(GroupId(4)));
 }
@@ -122,7 +122,7 @@ fn dropped_link_is_relearned_and_successor_is_kept() {
 fn table_finds_only_adjacent_routes() {
     let groups = ring(&[0, 10_000, 20_000, 30_000], 1);
     let beside = |table: &RoutingTable, index: usize| {
-        let found = table.beside(&groups[index].range).map(|route| route.group.0);
+        let found = table.adjacent(&groups[index].range).map(|route| route.group.0);
         found.collect::<Vec<_>>()
     };
     let mut table = RoutingTable::new(10);
@@ -141,7 +141,7 @@ fn stale_link_to_own_group_is_ignored() {
     let (mut links, _) = fill(&groups);
     // The first group has given up the start of its range, but the group opposite still has the old descriptor.
     let own = descriptor(0, 5_000, 10_000, 2);
-    links[0].answered(own.group, &own.range, 1, Some(Arc::clone(&groups[0])));
+    links[0].on_reply(own.group, &own.range, 1, Some(Arc::clone(&groups[0])));
     assert_eq!(links[0].links().map(|link| link.group.0).collect::<Vec<_>>(), [1, 2]);
 }
 
@@ -191,11 +191,11 @@ fn cached_leader_is_updated_by_ballot() {
     let mut table = RoutingTable::new(10);
     let received = descriptor(1, 0, 0, 1);
     table.learn(&received);
-    table.distrust_leader(GroupId(1), NodeId(1), Ballot::ZERO);
+    table.clear_leader(GroupId(1), NodeId(1), Ballot::ZERO);
     assert_eq!(table.owner(&position(5)).and_then(|route| route.leader), Some(NodeId(1)));
-    table.distrust_leader(GroupId(1), NodeId(1), received.ballot);
+    table.clear_leader(GroupId(1), NodeId(1), received.ballot);
     assert_eq!(table.owner(&position(5)).and_then(|route| route.leader), None);
-    table.leader_says(GroupId(1), NodeId(9));
+    table.set_leader_if_unknown(GroupId(1), NodeId(9));
     assert_eq!(table.owner(&position(5)).and_then(|route| route.leader), Some(NodeId(9)));
     assert!(table.learn(&received), "the ballot's owner is preferred as the leader");
 }
@@ -225,7 +225,7 @@ proptest! {
                 }
                 Update::Forget(group) => table.forget(GroupId(group)),
             }
-            let expected = standing(table.groups().cloned());
+            let expected = active_claims(table.groups().cloned());
             prop_assert_eq!(table.routes().cloned().collect::<Vec<_>>(), expected);
         }
     }
@@ -242,7 +242,7 @@ proptest! {
                 Update::Forget(group) => table.forget(GroupId(group)),
             }
             prop_assert!(table.len() <= limit);
-            prop_assert_eq!(table.routes().cloned().collect::<Vec<_>>(), standing(table.groups().cloned()));
+            prop_assert_eq!(table.routes().cloned().collect::<Vec<_>>(), active_claims(table.groups().cloned()));
         }
     }
 
@@ -311,7 +311,7 @@ fn table<'a>(known: impl IntoIterator<Item = &'a Arc<Descriptor>>) -> RoutingTab
 
 fn ask(search: &mut Search, routes: &RoutingTable) -> Option<NodeId> {
     let closest = routes.closest_before(&search.position().clone()).cloned().collect::<Vec<_>>();
-    search.ask(closest.iter().map(Arc::as_ref))
+    search.next_node(closest.iter().map(Arc::as_ref))
 }
 
 /// Returns the nodes that a search for `goal` asks if none of them answers.

@@ -1,7 +1,7 @@
 use super::*;
 use crate::codec::Encode;
 use crate::command::{Condition, Idempotency, Operation};
-use crate::effects::{Apply, MachineOrder};
+use crate::effects::{ApplierTask, Apply};
 use crate::entry::{Entry, EntryClock};
 use crate::group::{Configuration, GroupState, Limits};
 use crate::store::map::MapStore;
@@ -12,8 +12,8 @@ const GROUP: GroupId = GroupId(1);
 
 /// One group and the waiters for one of its keys. Each waiter's ID also serves as its reply handle.
 struct Fixture {
-    applier: Stage<MapStore>,
-    waits: Waits<u64>,
+    applier: Applier<MapStore>,
+    waits: WaitQueues<u64>,
     now: Now,
 }
 
@@ -29,23 +29,23 @@ impl Fixture {
     /// Creates a group in which the key exists.
     fn new() -> Self {
         let mut applier =
-            Stage::open(MapStore::new(), Limits::default(), &BTreeSet::new(), 1, WRITER_GRACE).expect("an applier");
+            Applier::open(MapStore::new(), Limits::default(), &BTreeSet::new(), 1, WRITER_GRACE).expect("an applier");
         let configuration = Configuration { version: ConfigurationVersion(1), members: Vec::new() };
         let state = GroupState::genesis(ClusterId(1), GROUP, configuration, LogTime(1));
         let replica = ReplicaName { group: GROUP, node: NodeId(1), incarnation: Incarnation(1) };
-        applier.order(&MachineOrder::Create { replica, state: state.into() }, Instant(0)).expect("a state machine");
-        let mut fixture = Self { applier, waits: Waits::default(), now: Now::default() };
+        applier.execute(&ApplierTask::Create { replica, state: state.into() }, Instant(0)).expect("a state machine");
+        let mut fixture = Self { applier, waits: WaitQueues::default(), now: Now::default() };
         fixture.put(None);
         fixture
     }
 
     fn apply(&mut self, operation: Operation, idempotency: Option<Idempotency>) {
         let body = vec![Command { lane: None, idempotency, operation }.to_bytes()].to_bytes();
-        let clock = EntryClock { stamp: Version(0), advance_micros: 0 };
+        let clock = EntryClock { revision: Version(0), advance_micros: 0 };
         let slot = self.applier.state(GROUP).expect("a state").applied.next();
         let entries = vec![(slot, Entry { kind: EntryKind::Commands, clock, body })];
         let done = self.applier.apply(&Apply { group: GROUP, entries, waiting: Vec::new() }).expect("applied");
-        self.waits.on_done(&self.applier, &done, self.now.instant);
+        self.waits.on_applied(&self.applier, &done, self.now.instant);
     }
 
     fn put(&mut self, idempotency: Option<Idempotency>) {
@@ -59,7 +59,7 @@ impl Fixture {
 
     fn ask(&mut self, waiter: u64, until: Until, ticket: Option<u64>) {
         let ask = Ask { waiter, key: key(), until, ticket: ticket.map(Version), patience_ms: u32::MAX };
-        self.waits.ask(&self.applier, GROUP, ask, waiter, self.now);
+        self.waits.poll(&self.applier, GROUP, ask, waiter, self.now);
     }
 
     /// Returns the condition that the key differs from its current version.
@@ -74,7 +74,7 @@ impl Fixture {
 
     /// Returns the waiters that got a reply, each with whether it may proceed.
     fn replies(&mut self) -> Vec<(u64, bool)> {
-        self.waits.take_answers().into_iter().map(|(waiter, woken)| (waiter, woken.expect("woken").may_hold)).collect()
+        self.waits.take_replies().into_iter().map(|(waiter, woken)| (waiter, woken.expect("woken").may_hold)).collect()
     }
 
     fn assert_empty(&self) {
@@ -123,7 +123,7 @@ fn writer_keeps_position_between_polls() {
     fixture.ask(1, absent(None), None);
     fixture.advance(WRITER_GRACE);
     fixture.ask(2, absent(None), None);
-    fixture.advance(LONGEST_ASK - WRITER_GRACE);
+    fixture.advance(MAX_POLL_TIMEOUT - WRITER_GRACE);
     fixture.delete();
     assert_eq!(fixture.replies(), [(1, false)]);
     fixture.ask(1, absent(None), None);
@@ -154,8 +154,8 @@ fn deposed_leader_releases_all_waiters() {
 fn waiters_over_limit_are_rejected() {
     let mut fixture = Fixture::new();
     (0..=MAX_WAITERS as u64).for_each(|waiter| fixture.ask(waiter, fixture.changed(), None));
-    assert_eq!(fixture.waits.take_answers(), [(MAX_WAITERS as u64, Err(Unwaited::Full))]);
-    fixture.advance(LONGEST_ASK);
+    assert_eq!(fixture.waits.take_replies(), [(MAX_WAITERS as u64, Err(WaitError::Full))]);
+    fixture.advance(MAX_POLL_TIMEOUT);
     assert_eq!(fixture.replies().len(), MAX_WAITERS);
     fixture.assert_empty();
 }

@@ -1,8 +1,8 @@
 //! DNS names, listen addresses and advertised addresses.
 
-use scatter_e2e::cluster::{Cluster, Member, get_patiently, put_patiently, text};
+use scatter_e2e::cluster::{Cluster, Member, get_with_retries, put_with_retries, text};
 use scatter_e2e::operator::Operator;
-use scatter_e2e::{http, not_run, programs, wait};
+use scatter_e2e::{http, programs, skip, wait};
 use std::net::{Ipv4Addr, UdpSocket};
 use std::process::Command;
 
@@ -43,7 +43,7 @@ fn enter_network_namespace(test: &str) -> bool {
         Ok(status) if status.success() => {}
         // `unshare` exits with 1 if it lacks permission. A failed test exits with 101.
         Ok(status) if status.code() != Some(EXIT_UNSUPPORTED) && status.code() != Some(1) => panic!("{test}: {status}"),
-        Ok(_) | Err(_) => not_run(test, "this host does not allow network namespaces"),
+        Ok(_) | Err(_) => skip(test, "this host does not allow network namespaces"),
     }
     false
 }
@@ -126,14 +126,14 @@ fn names_resolve_when_first_name_server_is_down() {
     by_name.set("cluster.seeds", &list);
     by_name.start();
     by_name.wait_ready();
-    put_patiently(gateway, "a", b"1");
+    put_with_retries(gateway, "a", b"1");
     // Restarting the leader forces all other servers to reconnect to it.
     let leader = cluster.leader();
     cluster.nodes[leader].restart();
     cluster.wait_ready();
-    put_patiently(gateway, "a", b"2");
+    put_with_retries(gateway, "a", b"2");
     for node in &cluster.nodes {
-        assert_eq!(get_patiently(node.http, "a").as_deref(), Some(&b"2"[..]));
+        assert_eq!(get_with_retries(node.http, "a").as_deref(), Some(&b"2"[..]));
     }
 }
 
@@ -164,7 +164,7 @@ fn wildcard_listeners_detect_their_address() {
     isolated.set("cluster.seeds", "[::1]:7000");
     isolated.start();
     assert!(!isolated.wait().success());
-    assert!(isolated.said().contains("set `peer.advertise`"), "{}", isolated.said());
+    assert!(isolated.output().contains("set `peer.advertise`"), "{}", isolated.output());
 }
 
 #[test]
@@ -184,7 +184,7 @@ fn servers_find_cluster_through_multi_address_seed() {
         member.wait_ready();
     }
     let gateway = cluster.gateway.as_ref().expect("a gateway").http;
-    put_patiently(gateway, "a", b"1");
+    put_with_retries(gateway, "a", b"1");
 }
 
 #[test]
@@ -225,7 +225,7 @@ fn initial_member_with_shared_name_is_rejected() {
         node.set("peer.listen", &listen);
         node.start();
         assert!(!node.wait().success(), "the node must not bootstrap its own cluster");
-        let output = node.said();
+        let output = node.output();
         assert!(
             output.contains("`cluster.founders`") && output.contains(&shared) && output.contains("192.0.2.1"),
             "{output}"
@@ -243,7 +243,7 @@ fn node_warns_about_unreachable_address() {
     // This is a documentation address, and no packet leaves the network namespace.
     node.set("cluster.founders", &format!("{},192.0.2.1:7000", node.peer));
     node.start();
-    node.wait_said("others cannot reach this node");
+    node.wait_for_log("others cannot reach this node");
 }
 
 #[test]
@@ -266,7 +266,7 @@ fn peers_and_clients_reach_a_node_whose_dns_record_is_stale() {
     wait::until_true("the second node is a voter", || operator.voters().iter().any(|voters| voters.contains(&id)));
     node.restart();
     node.wait_ready();
-    operator.order(&operator.settled()[0].id, "transfer-leader", &format!(r#"{{"to":"{id}"}}"#));
-    put_patiently(gateway, "a", b"1");
+    operator.run_operation(&operator.settled()[0].id, "transfer-leader", &format!(r#"{{"to":"{id}"}}"#));
+    put_with_retries(gateway, "a", b"1");
     assert!(http::get(operator.admin, "/v1/nodes").expect("a reply").text().contains(&name));
 }

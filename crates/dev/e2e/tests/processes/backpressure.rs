@@ -1,8 +1,8 @@
 //! Backpressure from a follower whose data store is slower than its log.
 
-use scatter_e2e::cluster::{BY_HAND, Cluster, Member, get_patiently, put_patiently};
+use scatter_e2e::cluster::{Cluster, Member, NO_POLICIES, get_with_retries, put_with_retries};
 use scatter_e2e::http;
-use scatter_e2e::small_disk::noise;
+use scatter_e2e::small_disk::random_bytes;
 use std::os::unix::fs::FileTypeExt;
 use std::path::PathBuf;
 use std::process::Command;
@@ -30,7 +30,7 @@ fn held_seconds(node: &Member) -> f64 {
 
 #[test]
 fn slow_follower_store_delays_writes_without_loss() {
-    let mut cluster = Cluster::start_with(3, &[&BY_HAND[..], &LOW_MEMORY].concat());
+    let mut cluster = Cluster::start_with(3, &[&NO_POLICIES[..], &LOW_MEMORY].concat());
     let leader = cluster.leader();
     let (slow, other) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.nodes[other].kill();
@@ -39,7 +39,7 @@ fn slow_follower_store_delays_writes_without_loss() {
     // The total delay reaches this value only if several writes in a row are delayed.
     while held_seconds(&cluster.nodes[slow]) < 0.6 {
         assert!(written < MAX_WRITES, "the follower applies no backpressure");
-        put_patiently(cluster.nodes[leader].http, &format!("key-{written}"), &noise(written, VALUE_BYTES));
+        put_with_retries(cluster.nodes[leader].http, &format!("key-{written}"), &random_bytes(written, VALUE_BYTES));
         written += 1;
     }
 
@@ -50,7 +50,7 @@ fn slow_follower_store_delays_writes_without_loss() {
     cluster.nodes[slow].start();
     cluster.nodes[other].start();
     for number in 0..written {
-        let found = get_patiently(cluster.nodes[other].http, &format!("key-{number}"));
-        assert_eq!(found, Some(noise(number, VALUE_BYTES)), "key {number}");
+        let found = get_with_retries(cluster.nodes[other].http, &format!("key-{number}"));
+        assert_eq!(found, Some(random_bytes(number, VALUE_BYTES)), "key {number}");
     }
 }

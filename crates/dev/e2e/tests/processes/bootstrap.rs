@@ -1,6 +1,6 @@
 //! Cluster bootstrap creates at most one cluster, even if `cluster.founders` is misconfigured.
 
-use scatter_e2e::cluster::{Cluster, Member, get_patiently, put_patiently, text};
+use scatter_e2e::cluster::{Cluster, Member, get_with_retries, put_with_retries, text};
 use scatter_e2e::http::{self, Request};
 use scatter_e2e::wait;
 
@@ -28,7 +28,7 @@ fn conflicting_member_lists_block_bootstrap() {
         cluster.nodes.iter().any(|node| problem(node).contains("founders"))
     });
     for node in &mut cluster.nodes {
-        assert_eq!(cluster_id(node), None, "{}", node.said());
+        assert_eq!(cluster_id(node), None, "{}", node.output());
         let ready = http::get(node.http, "/readyz").expect("a reply");
         assert_eq!(ready.status, 503, "{}", ready.text());
         // A node's commitment to a list is permanent, so its data must be wiped. No cluster exists yet, so nothing is
@@ -40,8 +40,8 @@ fn conflicting_member_lists_block_bootstrap() {
     cluster.start_nodes();
     cluster.wait_ready();
     expect_one_cluster(&cluster);
-    put_patiently(cluster.nodes[0].http, "a", b"1");
-    assert_eq!(get_patiently(cluster.nodes[2].http, "a").as_deref(), Some(&b"1"[..]));
+    put_with_retries(cluster.nodes[0].http, "a", b"1");
+    assert_eq!(get_with_retries(cluster.nodes[2].http, "a").as_deref(), Some(&b"1"[..]));
 }
 
 fn expect_one_cluster(cluster: &Cluster) {
@@ -65,7 +65,7 @@ fn joining_node_reports_unreachable_seeds() {
         ready.is_ok_and(|ready| ready == (503, true)) && problem(node).contains(&seed)
     });
     wait::until_true("the node logs a warning", || {
-        let output = node.said();
+        let output = node.output();
         output.lines().any(|line| line.contains("WARN") && line.contains("its seeds") && line.contains(&seed))
     });
     cluster.nodes[0].start();
@@ -86,7 +86,7 @@ fn node_omitted_by_other_initial_members_joins() {
     for node in &mut cluster.nodes[..2] {
         node.wait_ready();
     }
-    put_patiently(cluster.nodes[0].http, "a", b"1");
+    put_with_retries(cluster.nodes[0].http, "a", b"1");
     // The third node discovers the cluster and joins. It cannot join if it drew the smallest ID and has already
     // committed to its own list.
     let third = &mut cluster.nodes[2];
@@ -102,7 +102,7 @@ fn node_omitted_by_other_initial_members_joins() {
     third.wait_ready();
     assert_eq!(third.role(), "", "the node must join without a replica");
     expect_one_cluster(&cluster);
-    assert_eq!(get_patiently(cluster.nodes[2].http, "a").as_deref(), Some(&b"1"[..]));
+    assert_eq!(get_with_retries(cluster.nodes[2].http, "a").as_deref(), Some(&b"1"[..]));
 }
 
 #[test]
@@ -114,19 +114,19 @@ fn bootstrap_needs_all_initial_members() {
     let ready = http::get(node.http, "/readyz").expect("a reply");
     assert_eq!(ready.status, 503, "{}", ready.text());
     let put = Request::new("PUT", "/v1/kv/a").with_headers(&["Request-Timeout: 1s"]).with_body(b"x");
-    let reply = put.ask(node.http).expect("a reply");
+    let reply = put.call(node.http).expect("a reply");
     assert!(matches!(reply.status, 503 | 504), "{}: {}", reply.status, reply.text());
     assert!(reply.is_not_applied(), "{}", reply.text());
     cluster.nodes[1].start();
     cluster.nodes[2].start();
     cluster.wait_ready();
-    put_patiently(cluster.nodes[0].http, "a", b"1");
+    put_with_retries(cluster.nodes[0].http, "a", b"1");
 }
 
 #[test]
 fn wiped_sole_member_does_not_bootstrap_again() {
     let mut cluster = Cluster::start(1);
-    put_patiently(cluster.nodes[0].http, "a", b"1");
+    put_with_retries(cluster.nodes[0].http, "a", b"1");
     let second = cluster.push_node(&[]);
     cluster.nodes[second].start();
     cluster.nodes[second].wait_ready();
@@ -145,7 +145,7 @@ fn wiped_sole_member_does_not_bootstrap_again() {
     assert_ne!(founder.id(), before);
     assert_eq!(cluster_id(founder), ring, "the node bootstrapped a second cluster");
     assert_eq!(founder.role(), "", "the wiped node must not create an empty replica");
-    let reply = Request::new("GET", "/v1/kv/a").with_headers(&["Request-Timeout: 1s"]).ask(founder.http);
+    let reply = Request::new("GET", "/v1/kv/a").with_headers(&["Request-Timeout: 1s"]).call(founder.http);
     let reply = reply.expect("a reply");
     assert!(matches!(reply.status, 503 | 504), "{}: {}", reply.status, reply.text());
 }
@@ -153,7 +153,7 @@ fn wiped_sole_member_does_not_bootstrap_again() {
 #[test]
 fn node_with_other_cluster_name_is_rejected() {
     let mut cluster = Cluster::start(1);
-    put_patiently(cluster.nodes[0].http, "a", b"1");
+    put_with_retries(cluster.nodes[0].http, "a", b"1");
     let mut others = Cluster::prepare(1, &[]);
     let seeds = format!("{},{}", cluster.peers(), others.peers());
     let foreign_node = &mut others.nodes[0];
@@ -162,9 +162,9 @@ fn node_with_other_cluster_name_is_rejected() {
     foreign_node.set("cluster.seeds", &seeds);
     foreign_node.start();
     wait::until_true("either node logs the rejection", || {
-        cluster.nodes[0].said().contains("another") || foreign_node.said().contains("rejected")
+        cluster.nodes[0].output().contains("another") || foreign_node.output().contains("rejected")
     });
-    assert_eq!(cluster_id(foreign_node), None, "{}", foreign_node.said());
+    assert_eq!(cluster_id(foreign_node), None, "{}", foreign_node.output());
     let nodes = cluster.start_admin();
     let nodes = http::get(nodes, "/v1/nodes").expect("a reply").json();
     let ids: Vec<String> = nodes["nodes"].as_array().expect("nodes").iter().map(|node| text(&node["id"])).collect();
@@ -174,10 +174,10 @@ fn node_with_other_cluster_name_is_rejected() {
 #[test]
 fn node_with_other_cluster_id_is_rejected() {
     let mut cluster = Cluster::start(1);
-    put_patiently(cluster.nodes[0].http, "a", b"ours");
+    put_with_retries(cluster.nodes[0].http, "a", b"ours");
     let mut others = Cluster::start(1);
     let foreign_node = &mut others.nodes[0];
-    put_patiently(foreign_node.http, "a", b"theirs");
+    put_with_retries(foreign_node.http, "a", b"theirs");
     let rings = [cluster_id(&cluster.nodes[0]), cluster_id(foreign_node)];
     assert_ne!(rings[0], rings[1]);
     foreign_node.kill();
@@ -185,11 +185,11 @@ fn node_with_other_cluster_id_is_rejected() {
     foreign_node.start();
     foreign_node.wait_ready();
     wait::until_true("either node logs the rejection", || {
-        [&cluster.nodes[0], foreign_node].iter().any(|node| node.said().contains("the cluster here is "))
+        [&cluster.nodes[0], foreign_node].iter().any(|node| node.output().contains("the cluster here is "))
     });
     assert_eq!([cluster_id(&cluster.nodes[0]), cluster_id(foreign_node)], rings);
-    assert_eq!(get_patiently(cluster.nodes[0].http, "a").as_deref(), Some(&b"ours"[..]));
-    assert_eq!(get_patiently(foreign_node.http, "a").as_deref(), Some(&b"theirs"[..]));
+    assert_eq!(get_with_retries(cluster.nodes[0].http, "a").as_deref(), Some(&b"ours"[..]));
+    assert_eq!(get_with_retries(foreign_node.http, "a").as_deref(), Some(&b"theirs"[..]));
     let admin = cluster.start_admin();
     let nodes = http::get(admin, "/v1/nodes").expect("a reply").json();
     let ids: Vec<String> = nodes["nodes"].as_array().expect("nodes").iter().map(|node| text(&node["id"])).collect();
@@ -209,7 +209,7 @@ fn node_reports_that_it_is_not_an_initial_member() {
         let has_message = |text: &str| text.contains("`cluster.founders` does not list this node");
         ready.is_ok_and(|ready| ready.status == 503 && has_message(&ready.text())) && has_message(&problem(node))
     });
-    node.wait_said("`cluster.founders` does not list this node");
+    node.wait_for_log("`cluster.founders` does not list this node");
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Readiness of a restarted node that has missed many writes.
 
-use scatter_e2e::cluster::{BY_HAND, Cluster, Member, put_patiently};
+use scatter_e2e::cluster::{Cluster, Member, NO_POLICIES, put_with_retries};
 use scatter_e2e::http;
-use scatter_e2e::small_disk::noise;
+use scatter_e2e::small_disk::random_bytes;
 use scatter_e2e::wait;
 
 const WRITES: usize = 48;
@@ -18,12 +18,12 @@ fn slot(node: &Member, field: &str) -> u64 {
 
 #[test]
 fn restarted_node_is_unready_until_caught_up() {
-    let mut cluster = Cluster::start_with(3, &[&BY_HAND[..], &SLOW_CATCH_UP].concat());
+    let mut cluster = Cluster::start_with(3, &[&NO_POLICIES[..], &SLOW_CATCH_UP].concat());
     let leader = cluster.leader();
     let late = (leader + 1) % 3;
     cluster.nodes[late].kill();
     for number in 0..WRITES {
-        put_patiently(cluster.nodes[leader].http, &format!("key-{number}"), &noise(number, VALUE_BYTES));
+        put_with_retries(cluster.nodes[leader].http, &format!("key-{number}"), &random_bytes(number, VALUE_BYTES));
     }
     let missed = slot(&cluster.nodes[leader], "decided");
     cluster.nodes[late].start();
@@ -41,9 +41,9 @@ fn restarted_node_is_unready_until_caught_up() {
     // Once the node has caught up, falling behind again does not make it unready.
     cluster.nodes[late].process().pause();
     for number in 0..WRITES {
-        put_patiently(cluster.nodes[leader].http, &format!("key-{number}"), &noise(number + 1, VALUE_BYTES));
+        put_with_retries(cluster.nodes[leader].http, &format!("key-{number}"), &random_bytes(number + 1, VALUE_BYTES));
     }
-    cluster.nodes[late].process().go_on();
+    cluster.nodes[late].process().resume();
     let node = &cluster.nodes[late];
     let missed = slot(&cluster.nodes[leader], "decided");
     while slot(node, "applied") < missed {

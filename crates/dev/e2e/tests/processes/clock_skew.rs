@@ -1,7 +1,7 @@
 //! Nodes whose wall clocks are wrong by hours.
 
 use scatter_e2e::clocks::Shim;
-use scatter_e2e::cluster::{BY_HAND, Cluster, get_patiently};
+use scatter_e2e::cluster::{Cluster, NO_POLICIES, get_with_retries};
 use scatter_e2e::http::{self, Request};
 use scatter_e2e::operator::Operator;
 use scatter_e2e::wait;
@@ -14,14 +14,14 @@ fn put_with_ttl(to: std::net::SocketAddr, key: &str, ttl: &str) {
     wait::until_true("a write with a time to live", || {
         let path = format!("/v1/kv/{key}?ttl={ttl}");
         let request = Request::new("PUT", &path).with_body(b"x");
-        request.ask(to).is_ok_and(|reply| matches!(reply.status, 200 | 201))
+        request.call(to).is_ok_and(|reply| matches!(reply.status, 200 | 201))
     });
 }
 
 #[test]
 fn clock_skew_preserves_linearizability_and_ttls() {
-    let mut cluster = Cluster::prepare(3, &BY_HAND);
-    let Some(shim) = Shim::build(cluster.folder(), "clock skew") else { return };
+    let mut cluster = Cluster::prepare(3, &NO_POLICIES);
+    let Some(shim) = Shim::build(cluster.dir(), "clock skew") else { return };
     for (node, hours) in cluster.nodes.iter_mut().zip([5, 0, -7]) {
         shim.shift_wall(node, hours * 3600);
     }
@@ -46,18 +46,18 @@ fn clock_skew_preserves_linearizability_and_ttls() {
     for (round, index) in [0, 2, 0, 1].into_iter().enumerate() {
         let id = cluster.nodes[index].id();
         wait::until_true("the node is the leader", || {
-            let _ = operator.try_order(&group, "transfer-leader", &format!(r#"{{"to":"{id}"}}"#));
+            let _ = operator.try_operation(&group, "transfer-leader", &format!(r#"{{"to":"{id}"}}"#));
             operator.groups().iter().any(|known| known.id == group && known.leader == id)
         });
         workload.wait_progress(PROGRESS);
         let operation = if round % 2 == 0 { ("split", r#"{"at":"80"}"#) } else { ("merge", "") };
-        operator.order(&group, operation.0, operation.1);
+        operator.run_operation(&group, operation.0, operation.1);
         let _ = operator.settled_with(2 - round % 2);
         // The key with a TTL of one hour survives, and a key with a TTL of one second expires.
-        assert!(get_patiently(addresses[index], "long").is_some(), "the key expired early under leader {index}");
+        assert!(get_with_retries(addresses[index], "long").is_some(), "the key expired early under leader {index}");
         let short = format!("short/{round}");
         put_with_ttl(addresses[index], &short, "1s");
-        wait::until_true("the short-lived key expires", || get_patiently(addresses[index], &short).is_none());
+        wait::until_true("the short-lived key expires", || get_with_retries(addresses[index], &short).is_none());
     }
     cluster.nodes[0].kill();
     workload.wait_progress(PROGRESS);
@@ -65,6 +65,6 @@ fn clock_skew_preserves_linearizability_and_ttls() {
     cluster.nodes[0].start();
     cluster.nodes[0].wait_ready();
     workload.wait_progress(PROGRESS);
-    assert!(get_patiently(addresses[0], "long").is_some());
+    assert!(get_with_retries(addresses[0], "long").is_some());
     workload.finish(&addresses);
 }

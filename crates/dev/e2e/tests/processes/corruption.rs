@@ -1,6 +1,6 @@
 //! Corruption or loss of data that was already fsynced.
 
-use scatter_e2e::cluster::{Cluster, Member, get_patiently, put_patiently};
+use scatter_e2e::cluster::{Cluster, Member, get_with_retries, put_with_retries};
 use scatter_e2e::{http, small_disk, wait};
 use std::fs::{File, OpenOptions};
 use std::net::SocketAddr;
@@ -29,19 +29,19 @@ fn start_with_data(settings: &[(&str, &str)]) -> (Cluster, usize) {
 
 /// Returns an incompressible value.
 fn value(number: usize) -> Vec<u8> {
-    small_disk::noise(number, VALUE_BYTES)
+    small_disk::random_bytes(number, VALUE_BYTES)
 }
 
 /// Writes all keys, and waits until the node's store has several levels and more tables than RocksDB checks.
 fn fill(node: &Member) {
     for number in 0..KEYS {
-        put_patiently(node.http, &format!("key/{number}"), &value(number));
+        put_with_retries(node.http, &format!("key/{number}"), &value(number));
     }
     let mut fillers = 0;
     wait::until_true("a store with many tables in several levels", || {
         // A follower may apply several values in one batch, so the number of writes needed varies.
         fillers += 1;
-        put_patiently(node.http, &format!("filler/{fillers}"), &value(KEYS + fillers));
+        put_with_retries(node.http, &format!("filler/{fillers}"), &value(KEYS + fillers));
         let metrics = http::get(node.http, "/metrics").map(|reply| reply.text()).unwrap_or_default();
         let levels = metrics.lines().filter(|line| line.starts_with("scatter_rocksdb_level_files{"));
         let tables: Vec<u64> = levels.filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect();
@@ -63,7 +63,11 @@ fn old_tables(node: &Member) -> Vec<(PathBuf, u64)> {
 
 fn expect_all(from: SocketAddr) {
     for number in 0..KEYS {
-        assert_eq!(get_patiently(from, &format!("key/{number}")), Some(value(number)), "key {number} through {from}");
+        assert_eq!(
+            get_with_retries(from, &format!("key/{number}")),
+            Some(value(number)),
+            "key {number} through {from}"
+        );
     }
 }
 
@@ -98,15 +102,15 @@ fn expect_reset(cluster: &mut Cluster, victim: usize, before: &str) {
     cluster.nodes[victim].start();
     cluster.nodes[victim].wait_ready();
     let node = &cluster.nodes[victim];
-    assert_ne!(node.id(), before, "{}", node.said());
+    assert_ne!(node.id(), before, "{}", node.output());
     assert_eq!(node.role(), "", "the node must have no replica");
-    node.wait_said("starting as an empty node with a new ID");
+    node.wait_for_log("starting as an empty node with a new ID");
     let aside = node.data.join("set-aside-1");
     assert!(aside.join("log").is_dir() && aside.join("store").is_dir(), "the old data must be set aside");
     assert_eq!(cluster.group().1, voters);
     for address in cluster.addresses() {
         expect_all(address);
-        put_patiently(address, "after", b"damage");
+        put_with_retries(address, "after", b"damage");
     }
     // The new ID survives a restart.
     let id = cluster.nodes[victim].id();
@@ -176,7 +180,7 @@ fn start_and_roll_back_store(settings: &[(&str, &str)]) -> (Cluster, usize, Stri
     let (id, old) = (node.id(), StoreCopy::capture(node));
     // The captured store contains no slot later than this one.
     let applied = slot(node, "applied");
-    (0..KEYS).for_each(|number| drop(put_patiently(node.http, &format!("later/{number}"), b"1")));
+    (0..KEYS).for_each(|number| drop(put_with_retries(node.http, &format!("later/{number}"), b"1")));
     wait::until_true("the data is flushed", || slot(node, "flushed") >= applied + KEYS as u64);
     // Shut down cleanly, so that the node's log is complete.
     cluster.nodes[victim].terminate();
@@ -235,13 +239,13 @@ fn corrupt_sst_value_resets_node() {
     }
     node.start();
     // A write reads the value that it replaces, so the node detects the corruption.
-    put_patiently(other, &format!("key/{OLD_KEY}"), &value(OLD_KEY));
-    wait::until_true("the store is open again", || node.said().matches("started node=").count() == 2);
+    put_with_retries(other, &format!("key/{OLD_KEY}"), &value(OLD_KEY));
+    wait::until_true("the store is open again", || node.output().matches("started node=").count() == 2);
     if node.data.join("set-aside-1").exists() {
         // The node already read the corrupt block at startup. Whether it does depends on the order of compactions.
         node.kill();
     } else {
-        assert_eq!(node.wait().code(), Some(1), "{}", node.said());
+        assert_eq!(node.wait().code(), Some(1), "{}", node.output());
     }
     expect_reset(&mut cluster, victim, &before);
 }
@@ -253,13 +257,13 @@ fn torn_manifest_is_recovered_from_log() {
     cluster.nodes[victim].wait_ready();
     let node = &cluster.nodes[victim];
     assert_eq!(node.id(), id, "the node must keep its ID, because no data was lost");
-    assert!(!node.data.join("set-aside-1").exists(), "{}", node.said());
+    assert!(!node.data.join("set-aside-1").exists(), "{}", node.output());
     // With another node down, a majority needs the restarted node.
     cluster.nodes[(victim + 1) % 3].kill();
     for index in [victim, (victim + 2) % 3] {
         expect_all(cluster.nodes[index].http);
-        assert_eq!(get_patiently(cluster.nodes[index].http, "later/0"), Some(b"1".to_vec()));
-        put_patiently(cluster.nodes[index].http, "after", b"damage");
+        assert_eq!(get_with_retries(cluster.nodes[index].http, "later/0"), Some(b"1".to_vec()));
+        put_with_retries(cluster.nodes[index].http, "after", b"damage");
     }
 }
 
@@ -267,13 +271,13 @@ fn torn_manifest_is_recovered_from_log() {
 fn torn_manifest_with_truncated_log_resets_node() {
     let (mut cluster, victim, id) = start_and_roll_back_store(&[("consensus.log_retain_slots", "1")]);
     expect_reset(&mut cluster, victim, &id);
-    cluster.nodes[victim].wait_said("is older than its log");
+    cluster.nodes[victim].wait_for_log("is older than its log");
 }
 
 #[test]
 fn repeated_corruption_keeps_one_set_aside_copy() {
     let mut cluster = Cluster::start(1);
-    put_patiently(cluster.nodes[0].http, "a", b"1");
+    put_with_retries(cluster.nodes[0].http, "a", b"1");
     let second = cluster.push_node(&[]);
     let node = &mut cluster.nodes[second];
     node.start();
@@ -296,10 +300,12 @@ fn repeated_corruption_keeps_one_set_aside_copy() {
             round.to_string().as_bytes()
         );
     }
-    wait::until_true("both deletions are logged", || node.said().matches("deleted older set-aside data").count() == 2);
+    wait::until_true("both deletions are logged", || {
+        node.output().matches("deleted older set-aside data").count() == 2
+    });
     node.restart();
     node.wait_ready();
-    node.wait_said("data of a previous node uses disk space");
+    node.wait_for_log("data of a previous node uses disk space");
 }
 
 /// Checks that after `change` the node exits with `message` and keeps its data. After `undo`, the node must start with
@@ -312,8 +318,8 @@ fn expect_rejected_and_kept(message: &str, change: impl FnOnce(&Path), undo: imp
     node.terminate();
     change(&store);
     node.start();
-    assert_eq!(node.wait().code(), Some(1), "{}", node.said());
-    assert!(node.said().contains(message), "{}", node.said());
+    assert_eq!(node.wait().code(), Some(1), "{}", node.output());
+    assert!(node.output().contains(message), "{}", node.output());
     assert!(!node.data.join("set-aside-1").exists());
     undo(&store);
     node.start();

@@ -1,6 +1,6 @@
 //! Recovery from temporary file descriptor exhaustion.
 
-use scatter_e2e::cluster::{Cluster, get_patiently, put_patiently};
+use scatter_e2e::cluster::{Cluster, get_with_retries, put_with_retries};
 use scatter_e2e::process::Process;
 use scatter_e2e::{http, small_disk, wait};
 use std::net::TcpStream;
@@ -33,18 +33,18 @@ fn node_recovers_from_descriptor_exhaustion() {
     let cluster = Cluster::prepare(1, &small);
     let mut process = start_with_few_files(&cluster);
     let at = cluster.nodes[0].http;
-    put_patiently(at, "first", b"1");
+    put_with_retries(at, "first", b"1");
     let idle: Vec<TcpStream> = (0..2 * MAX_OPEN_FILES).map(|_| TcpStream::connect(at).expect("connected")).collect();
     // These writes may fail while the idle connections are open. The test only checks recovery afterwards.
     for number in 0..40 {
-        let (path, value) = (format!("/v1/kv/crowded/{number}"), small_disk::noise(number, VALUE_BYTES));
+        let (path, value) = (format!("/v1/kv/crowded/{number}"), small_disk::random_bytes(number, VALUE_BYTES));
         let put = http::Request::new("PUT", &path).with_body(&value);
-        let _ = http::Request { limit: std::time::Duration::from_millis(200), ..put }.ask(at);
+        let _ = http::Request { timeout: std::time::Duration::from_millis(200), ..put }.call(at);
     }
     drop(idle);
     for number in 0..40 {
-        put_patiently(at, &format!("after/{number}"), &small_disk::noise(number, VALUE_BYTES));
+        put_with_retries(at, &format!("after/{number}"), &small_disk::random_bytes(number, VALUE_BYTES));
     }
-    assert_eq!(get_patiently(at, "first").as_deref(), Some(&b"1"[..]));
-    assert!(process.ended().is_none(), "{}", process.said());
+    assert_eq!(get_with_retries(at, "first").as_deref(), Some(&b"1"[..]));
+    assert!(process.exit_status().is_none(), "{}", process.output());
 }

@@ -1,7 +1,7 @@
 //! A node whose disk fills up.
 
-use scatter_e2e::cluster::{Cluster, get_patiently, put_patiently};
-use scatter_e2e::http::{self, Proof, Request};
+use scatter_e2e::cluster::{Cluster, get_with_retries, put_with_retries};
+use scatter_e2e::http::{self, Credentials, Request};
 use scatter_e2e::small_disk;
 use scatter_e2e::wait;
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ const DISK_MEBIBYTES: u32 = 64;
 const VALUE_BYTES: usize = 32 << 10;
 
 fn value(number: usize) -> Vec<u8> {
-    small_disk::noise(number, VALUE_BYTES)
+    small_disk::random_bytes(number, VALUE_BYTES)
 }
 
 /// Writes until a write is rejected for lack of space. Returns the numbers of the acknowledged writes.
@@ -42,7 +42,7 @@ fn fill(to: SocketAddr, from: usize) -> Vec<usize> {
 
 fn expect_all(from: SocketAddr, numbers: &[usize]) {
     for number in numbers {
-        assert_eq!(get_patiently(from, &format!("fill/{number}")), Some(value(*number)), "write {number}");
+        assert_eq!(get_with_retries(from, &format!("fill/{number}")), Some(value(*number)), "write {number}");
     }
 }
 
@@ -65,8 +65,7 @@ fn fill_last_block(log: &Path) {
 
 #[test]
 fn full_disk_rejects_writes_serves_reads_and_recovers() {
-    let Some(disk) =
-        small_disk::run_again("full_disk::full_disk_rejects_writes_serves_reads_and_recovers", DISK_MEBIBYTES)
+    let Some(disk) = small_disk::enter("full_disk::full_disk_rejects_writes_serves_reads_and_recovers", DISK_MEBIBYTES)
     else {
         return;
     };
@@ -88,33 +87,35 @@ fn full_disk_rejects_writes_serves_reads_and_recovers() {
     let status = node.status();
     expect_all(http, &acknowledged);
     assert_eq!(http::put(http, "refused", b"").expect("a reply").status, 503);
-    assert_eq!(get_patiently(http, "refused"), None);
+    assert_eq!(get_with_retries(http, "refused"), None);
     wait::until_true("the node reports a full disk", || node.status()["disk_full"] == true);
     assert_eq!(status["node"]["id"].as_str(), Some(id.as_str()));
 
     // A restart on a full disk may fail, but the node must keep its ID and data.
     node.kill();
     node.start();
-    wait::until_true("the node serves or exits", || node.process().ended().is_some() || node.try_status().is_some());
-    assert!(!node.data.join("set-aside-1").exists() && !disk.join("data/set-aside-1").exists(), "{}", node.said());
+    wait::until_true("the node serves or exits", || {
+        node.process().exit_status().is_some() || node.try_status().is_some()
+    });
+    assert!(!node.data.join("set-aside-1").exists() && !disk.join("data/set-aside-1").exists(), "{}", node.output());
 
     std::fs::remove_file(&ballast).expect("the ballast file is removed");
     std::fs::remove_file(disk.join("ballast-2")).expect("the ballast file is removed");
-    if node.process().ended().is_some() {
+    if node.process().exit_status().is_some() {
         node.wait();
         node.start();
     }
     node.wait_ready();
     assert_eq!(node.id(), id);
     expect_all(http, &acknowledged);
-    put_patiently(http, "refused", b"no more");
+    put_with_retries(http, "refused", b"no more");
     wait::until_true("the node reports free space", || node.status()["disk_full"] == false);
     assert!(!fill(http, 10_000 / 2).is_empty(), "the freed space must be usable");
 }
 
 #[test]
 fn node_survives_logging_to_full_disk() {
-    let Some(disk) = small_disk::run_again("full_disk::node_survives_logging_to_full_disk", DISK_MEBIBYTES) else {
+    let Some(disk) = small_disk::enter("full_disk::node_survives_logging_to_full_disk", DISK_MEBIBYTES) else {
         return;
     };
     let small = [("storage.segment_bytes", "1048576"), ("storage.memtable_bytes", "1048576")];
@@ -126,7 +127,7 @@ fn node_survives_logging_to_full_disk() {
     node.log_to(log.clone());
     node.start();
     node.wait_ready();
-    put_patiently(node.http, "kept", b"here");
+    put_with_retries(node.http, "kept", b"here");
     fill_remaining_space(&disk);
     fill_last_block(&log);
     // The node tries to log warnings about the full disk, but cannot write them.
@@ -136,17 +137,17 @@ fn node_survives_logging_to_full_disk() {
         http::put(node.http, &format!("fill/{number}"), &value(number)).expect("a reply");
         node.status()["disk_full"] == true
     });
-    assert_eq!(get_patiently(node.http, "kept").as_deref(), Some(&b"here"[..]));
+    assert_eq!(get_with_retries(node.http, "kept").as_deref(), Some(&b"here"[..]));
     std::fs::remove_file(disk.join("ballast-2")).expect("the ballast file is removed");
     wait::until_true("the node has capacity again", || node.status()["disk_full"] == false);
-    put_patiently(node.http, "room", b"is there");
-    node.wait_said("could not be written and are lost");
+    put_with_retries(node.http, "room", b"is there");
+    node.wait_for_log("could not be written and are lost");
     assert_eq!(node.terminate().code(), Some(0));
 }
 
 #[test]
 fn deleting_keys_frees_space() {
-    let Some(disk) = small_disk::run_again("full_disk::deleting_keys_frees_space", DISK_MEBIBYTES) else { return };
+    let Some(disk) = small_disk::enter("full_disk::deleting_keys_frees_space", DISK_MEBIBYTES) else { return };
     let small = [
         ("storage.segment_bytes", "1048576"),
         ("storage.memtable_bytes", "1048576"),
@@ -175,16 +176,15 @@ fn deleting_keys_frees_space() {
     }
     // The node reclaims the space automatically.
     wait::until_true("the node has capacity again", || node.status()["disk_full"] == false);
-    put_patiently(http, "room", b"is there");
+    put_with_retries(http, "room", b"is there");
     expect_all(http, kept);
-    assert_eq!(get_patiently(http, "fill/0"), None);
+    assert_eq!(get_with_retries(http, "fill/0"), None);
     assert!(!fill(http, 20_000).is_empty(), "the freed space must be usable");
 }
 
 #[test]
 fn full_member_catches_up_when_space_is_freed() {
-    let Some(disk) = small_disk::run_again("full_disk::full_member_catches_up_when_space_is_freed", DISK_MEBIBYTES)
-    else {
+    let Some(disk) = small_disk::enter("full_disk::full_member_catches_up_when_space_is_freed", DISK_MEBIBYTES) else {
         return;
     };
     let ballast = disk.join("ballast");
@@ -207,14 +207,14 @@ fn full_member_catches_up_when_space_is_freed() {
     wait::until_true("the small disk is full", || {
         for _ in 0..20 {
             let number = written.len();
-            put_patiently(cluster.nodes[0].http, &format!("fill/{number}"), &value(number));
+            put_with_retries(cluster.nodes[0].http, &format!("fill/{number}"), &value(number));
             written.push(number);
         }
         cluster.nodes[small].status()["disk_full"] == true
     });
     expect_all(to, &written);
     assert_ne!(cluster.leader_without(&[small]), small);
-    put_patiently(to, "through", b"the full one");
+    put_with_retries(to, "through", b"the full one");
     std::fs::remove_file(&ballast).expect("the ballast file is removed");
     wait::until_true("the node reports free space", || cluster.nodes[small].status()["disk_full"] == false);
     let leader = cluster.leader();
@@ -224,12 +224,12 @@ fn full_member_catches_up_when_space_is_freed() {
     });
     cluster.nodes[(small + 1) % 3].kill();
     expect_all(cluster.nodes[(small + 2) % 3].http, &written);
-    put_patiently(to, "through", b"a majority with it");
+    put_with_retries(to, "through", b"a majority with it");
 }
 
 #[test]
 fn authentication_works_on_full_disk() {
-    let Some(disk) = small_disk::run_again("full_disk::authentication_works_on_full_disk", DISK_MEBIBYTES) else {
+    let Some(disk) = small_disk::enter("full_disk::authentication_works_on_full_disk", DISK_MEBIBYTES) else {
         return;
     };
     let (mut cluster, security) = Cluster::prepare_secure(1);
@@ -239,13 +239,13 @@ fn authentication_works_on_full_disk() {
     node.set("storage.memtable_bytes", "1048576");
     cluster.start_all();
     let (node, gateway) = (cluster.nodes[0].http, cluster.gateway.as_ref().expect("a gateway").http);
-    put_patiently(node, "kept", b"1");
+    put_with_retries(node, "kept", b"1");
     fill_remaining_space(&disk);
     fill(node, 0);
-    let anonymous = Proof { header: None, ..security.operator() };
+    let anonymous = Credentials { header: None, ..security.operator() };
     for (to, method) in [node, gateway].into_iter().flat_map(|to| ["GET", "PUT", "DELETE"].map(|method| (to, method))) {
-        let reply = Request::new(method, "/v1/kv/kept").with_proof(&anonymous).ask(to).expect("a reply");
+        let reply = Request::new(method, "/v1/kv/kept").with_credentials(&anonymous).call(to).expect("a reply");
         assert_eq!(reply.status, 401, "{method} at {to}");
     }
-    assert_eq!(get_patiently(node, "kept").as_deref(), Some(&b"1"[..]));
+    assert_eq!(get_with_retries(node, "kept").as_deref(), Some(&b"1"[..]));
 }

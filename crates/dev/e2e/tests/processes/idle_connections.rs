@@ -40,7 +40,7 @@ fn idle_connections_do_not_block_requests() {
     workload.finish(&addresses);
     // The idle connections are still usable.
     for stream in idle.iter_mut().step_by(1000) {
-        stream.set_read_timeout(Some(wait::LIMIT)).expect("the timeout is set");
+        stream.set_read_timeout(Some(wait::TIMEOUT)).expect("the timeout is set");
         stream.write_all(b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n").expect("sent");
         let mut start = [0; 12];
         stream.read_exact(&mut start).expect("a reply");

@@ -2,7 +2,7 @@
 
 use scatter_core::ring::Key;
 use scatter_core::scan::{PageLimits, Scan};
-use scatter_e2e::cluster::{Cluster, put_patiently, text};
+use scatter_e2e::cluster::{Cluster, put_with_retries, text};
 use scatter_e2e::http::{self, Request};
 use scatter_e2e::wait;
 use scatter_wire::{ClientBody, Connection, ConnectionOptions, Consistency, Refusal, ReplyBody};
@@ -14,7 +14,7 @@ const MIB: usize = 1 << 20;
 fn node_with_blobs() -> Cluster {
     let cluster = Cluster::start(1);
     for number in 0..10 {
-        put_patiently(cluster.addresses()[0], &format!("blob/{number}"), &vec![number; MIB]);
+        put_with_retries(cluster.addresses()[0], &format!("blob/{number}"), &vec![number; MIB]);
     }
     cluster
 }
@@ -71,7 +71,7 @@ fn long_polls_at_a_gateway_share_one_large_value() {
     let polls: Vec<_> = (0..POLLS).map(|_| poll().expect("sent")).collect();
     wait::until_true("all polls wait", || http::metric(node, "scatter_key_waiters") == Some(POLLS));
     let value = vec![7; MIB];
-    put_patiently(node, "config", &value);
+    put_with_retries(node, "config", &value);
     for poll in polls {
         let reply = poll.reply().expect("a reply");
         assert!(reply.status == 200 && reply.body == value, "status {}", reply.status);

@@ -1,6 +1,6 @@
 //! `http.linger_ms`: a server keeps serving after SIGTERM, because clients learn of the shutdown late.
 
-use scatter_e2e::cluster::{Cluster, Member, get_patiently, put_patiently};
+use scatter_e2e::cluster::{Cluster, Member, get_with_retries, put_with_retries};
 use scatter_e2e::http::{self, Connection, Request};
 use scatter_e2e::wait;
 
@@ -10,7 +10,7 @@ const LONG_LINGER: [(&str, &str); 1] = [("http.linger_ms", "600000")];
 /// Sends SIGTERM and checks that the server becomes unready but still serves requests.
 fn expect_serving_after_sigterm(member: &mut Member, key: &str) {
     let mut keep_alive = Connection::new(member.http);
-    let read = keep_alive.ask(Request::new("GET", "/v1/kv/before")).expect("a reply");
+    let read = keep_alive.call(Request::new("GET", "/v1/kv/before")).expect("a reply");
     assert_eq!((read.status, read.header("connection")), (200, None), "{}", read.text());
     member.process().terminate();
     wait::until_true("the server becomes unready", || {
@@ -23,11 +23,11 @@ fn expect_serving_after_sigterm(member: &mut Member, key: &str) {
         (&mut Connection::new(member.http), "GET", 200),
         (&mut Connection::new(member.http), "DELETE", 204),
     ] {
-        let reply = connection.ask(Request::new(method, &path)).expect("a reply");
+        let reply = connection.call(Request::new(method, &path)).expect("a reply");
         assert_eq!((reply.status, reply.header("connection")), (status, Some("close")), "{method}: {}", reply.text());
     }
     assert_eq!(http::get(member.http, "/livez").expect("a reply").status, 200);
-    assert!(member.process().ended().is_none(), "{}", member.said());
+    assert!(member.process().exit_status().is_none(), "{}", member.output());
     // A second SIGTERM forces an immediate exit.
     member.process().terminate();
     assert_eq!(member.wait().code(), Some(1));
@@ -36,7 +36,7 @@ fn expect_serving_after_sigterm(member: &mut Member, key: &str) {
 #[test]
 fn servers_keep_serving_during_linger_period() {
     let mut cluster = Cluster::start_with(3, &LONG_LINGER);
-    put_patiently(cluster.nodes[0].http, "before", b"1");
+    put_with_retries(cluster.nodes[0].http, "before", b"1");
     let gateway = cluster.prepare_gateway();
     gateway.set("http.linger_ms", "600000");
     gateway.start();
@@ -46,12 +46,12 @@ fn servers_keep_serving_during_linger_period() {
     let leader = cluster.leader();
     expect_serving_after_sigterm(&mut cluster.nodes[leader], "by-node");
     let other = cluster.leader_without(&[leader]);
-    assert_eq!(get_patiently(cluster.nodes[other].http, "before").as_deref(), Some(&b"1"[..]));
+    assert_eq!(get_with_retries(cluster.nodes[other].http, "before").as_deref(), Some(&b"1"[..]));
 
     // Without a second signal, the server exits cleanly when the linger period ends.
     let node = &mut cluster.nodes[leader];
     node.set("http.linger_ms", "100");
     node.start();
     node.wait_ready();
-    assert_eq!(node.terminate().code(), Some(0), "{}", node.said());
+    assert_eq!(node.terminate().code(), Some(0), "{}", node.output());
 }

@@ -1,6 +1,6 @@
 //! Servers keep running when their log output cannot be written.
 
-use scatter_e2e::cluster::{Cluster, Member, get_patiently, put_patiently};
+use scatter_e2e::cluster::{Cluster, Member, get_with_retries, put_with_retries};
 use scatter_e2e::{http, wait};
 use std::fs::File;
 use std::io::{PipeReader, PipeWriter, Write};
@@ -23,7 +23,7 @@ fn start(nodes: usize, mut stderr: impl FnMut() -> Stdio) -> Cluster {
     let mut cluster = Cluster::prepare(nodes, &[]);
     cluster.prepare_gateway();
     cluster.prepare_admin();
-    cluster.members().for_each(|member| member.start_with_errors(stderr()));
+    cluster.members().for_each(|member| member.start_with_stderr(stderr()));
     cluster.members().for_each(Member::wait_ready);
     cluster
 }
@@ -39,10 +39,10 @@ fn force_election(cluster: &mut Cluster) {
     let old = cluster.leader();
     cluster.nodes[old].process().pause();
     assert_ne!(cluster.leader_without(&[old]), old);
-    cluster.nodes[old].process().go_on();
+    cluster.nodes[old].process().resume();
     let address = cluster.addresses()[old];
-    put_patiently(address, "after", b"an election");
-    assert_eq!(get_patiently(address, "after").as_deref(), Some(&b"an election"[..]));
+    put_with_retries(address, "after", b"an election");
+    assert_eq!(get_with_retries(address, "after").as_deref(), Some(&b"an election"[..]));
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn full_log_pipe_does_not_block_servers() {
     // A node with an invalid setting exits even though it cannot print the error.
     let member = &mut cluster.nodes[0];
     member.set("consensus.lease_ms", "soon");
-    member.start_with_errors(writer.into());
+    member.start_with_stderr(writer.into());
     assert_eq!(member.wait().code(), Some(2));
     drop(reader);
 }

@@ -3,7 +3,7 @@
 //! A new cluster serves member reads only after its feature level has settled, which takes 30 s. The scenarios
 //! therefore share one cluster.
 
-use scatter_e2e::cluster::{BY_HAND, Cluster, get_patiently, put_patiently};
+use scatter_e2e::cluster::{Cluster, NO_POLICIES, get_with_retries, put_with_retries};
 use scatter_e2e::operator::Operator;
 use scatter_e2e::workload::Workload;
 use scatter_e2e::{http, wait};
@@ -22,18 +22,18 @@ fn count(at: SocketAddr, series: &str) -> u64 {
 fn followers_serve_linearizable_reads() {
     // Long election timeouts prevent leader changes on a busy host.
     let steady = [("consensus.election_min_ms", "3000"), ("consensus.election_max_ms", "4000")];
-    let mut cluster = Cluster::prepare(3, &[&BY_HAND[..], &steady].concat());
+    let mut cluster = Cluster::prepare(3, &[&NO_POLICIES[..], &steady].concat());
     for (index, node) in cluster.nodes.iter_mut().enumerate() {
         node.set("node.zone", &format!("zone-{index}"));
     }
     cluster.start_nodes();
     cluster.wait_ready();
-    put_patiently(cluster.nodes[0].http, "a", b"1");
+    put_with_retries(cluster.nodes[0].http, "a", b"1");
     let leader = cluster.leader();
     let followers = [1, 2].map(|step| (leader + step) % 3);
     for follower in followers.map(|index| cluster.nodes[index].http) {
         wait::until_true("the follower serves a read itself", || {
-            assert_eq!(get_patiently(follower, "a").as_deref(), Some(&b"1"[..]));
+            assert_eq!(get_with_retries(follower, "a").as_deref(), Some(&b"1"[..]));
             count(follower, MEMBER_READS) > 0
         });
     }
@@ -49,7 +49,7 @@ fn followers_serve_linearizable_reads() {
     no_request_fails_while_a_member_is_stopped(&mut cluster, &workload, followers[0]);
 
     let addresses = [cluster.addresses(), vec![gateway]].concat();
-    workload.turn_to(&addresses);
+    workload.switch_to(&addresses);
     followers_keep_serving_through_a_split_and_a_transfer(&mut cluster, &workload);
     workload.finish(&addresses);
 }
@@ -70,7 +70,7 @@ fn a_gateway_reads_only_in_its_zone(cluster: &mut Cluster, near: usize) {
     gateway.wait_ready();
     let gateway = gateway.http;
     wait::until_true("the gateway knows the zones", || {
-        get_patiently(gateway, "a");
+        get_with_retries(gateway, "a");
         count(gateway, "scatter_client_member_reads_total") > 0
     });
     let served =
@@ -78,8 +78,8 @@ fn a_gateway_reads_only_in_its_zone(cluster: &mut Cluster, near: usize) {
     let before = served();
     for number in 0..PROGRESS {
         let value = number.to_string().into_bytes();
-        put_patiently(gateway, "a", &value);
-        assert_eq!(get_patiently(gateway, "a"), Some(value));
+        put_with_retries(gateway, "a", &value);
+        assert_eq!(get_with_retries(gateway, "a"), Some(value));
     }
     let after = served();
     assert_eq!(after.iter().sum::<u64>(), before.iter().sum::<u64>() + PROGRESS);
@@ -100,7 +100,7 @@ fn no_request_fails_while_a_member_is_stopped(cluster: &mut Cluster, workload: &
     cluster.nodes[near].process().pause();
     workload.wait_progress(PROGRESS);
     wait::until_true("a read falls back", || count(gateway, "scatter_client_member_fallbacks_total") > fallbacks);
-    cluster.nodes[near].process().go_on();
+    cluster.nodes[near].process().resume();
     member_serves();
     assert_eq!(workload.recorder.failed(), 0);
 }
@@ -109,7 +109,7 @@ fn followers_keep_serving_through_a_split_and_a_transfer(cluster: &mut Cluster, 
     let operator = Operator { admin: cluster.start_admin() };
     let (group, _) = cluster.group();
     for (operation, body) in [("split", r#"{"at":"80"}"#), ("transfer-leader", "")] {
-        operator.order(&group, operation, body);
+        operator.run_operation(&group, operation, body);
         let served = || cluster.addresses().into_iter().map(|at| count(at, MEMBER_READS)).sum::<u64>();
         let before = served();
         workload.wait_progress(PROGRESS);

@@ -15,8 +15,8 @@ fn cache_defaults_to_quarter_of_memory() {
     let node = &mut cluster.nodes[0];
     node.start();
     node.wait_ready();
-    node.wait_said("started");
-    let output = node.said();
+    node.wait_for_log("started");
+    let output = node.output();
     let (cache, memory) = (
         logged_number(&output, "cache_bytes"),
         logged_number(&output, "memory_bytes").expect("memory_bytes is logged"),
@@ -32,11 +32,11 @@ fn cache_defaults_to_quarter_of_memory() {
     node.set("consensus.log_memory_bytes", &(memory + 1).to_string());
     node.start();
     wait::until_true("the node logs a warning", || {
-        let output = node.said();
+        let output = node.output();
         let mut lines =
             output.lines().filter(|line| line.contains("WARN") && line.contains("exceed the available memory"));
         lines.any(|line| line.contains("consensus.log_memory_bytes") && line.contains("storage.cache_bytes 5000000"))
     });
     node.wait_ready();
-    assert_eq!(logged_number(&node.said(), "cache_bytes"), Some(5_000_000));
+    assert_eq!(logged_number(&node.output(), "cache_bytes"), Some(5_000_000));
 }

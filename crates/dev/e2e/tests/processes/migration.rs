@@ -1,6 +1,6 @@
 //! Replica migration: draining, removing and replacing nodes, and nodes that return after their groups have moved.
 
-use scatter_e2e::cluster::{BY_HAND, Cluster, REPAIRS, get_patiently, put_patiently, text};
+use scatter_e2e::cluster::{Cluster, NO_POLICIES, RESILIENCE_ONLY, get_with_retries, put_with_retries, text};
 use scatter_e2e::http;
 use scatter_e2e::operator::Operator;
 use scatter_e2e::small_disk;
@@ -19,7 +19,7 @@ fn start(nodes: usize, settings: &[(&str, &str)]) -> (Cluster, Operator) {
 /// Splits the only group in two. Returns the parent's id.
 fn split(operator: Operator) -> String {
     let groups = operator.settled_with(1);
-    operator.order(&groups[0].id, "split", r#"{"at":"80"}"#);
+    operator.run_operation(&groups[0].id, "split", r#"{"at":"80"}"#);
     let _ = operator.settled_with(2);
     groups[0].id.clone()
 }
@@ -45,7 +45,7 @@ fn has_no_replicas(cluster: &Cluster, index: usize) -> bool {
 
 #[test]
 fn drain_moves_all_replicas_off_node() {
-    let (mut cluster, operator) = start(3, &REPAIRS);
+    let (mut cluster, operator) = start(3, &RESILIENCE_ONLY);
     split(operator);
     let workload = Workload::start(3, &cluster.addresses()[1..]);
     let id = cluster.nodes[0].id();
@@ -53,22 +53,22 @@ fn drain_moves_all_replicas_off_node() {
     // The drain is rejected, because no other node can take the replicas.
     let before = operator.voters();
     for operation in ["drain?dry_run=true", "drain"] {
-        expect_conflict(&operator.order_node(&id, operation));
+        expect_conflict(&operator.try_node_operation(&id, operation));
         assert_eq!(cluster.nodes[0].status()["draining"], false);
     }
-    assert_eq!(operator.order_node("77", "drain").status, 404);
+    assert_eq!(operator.try_node_operation("77", "drain").status, 404);
 
-    let (_, new_node) = join(&mut cluster, operator, &REPAIRS);
-    let plan = operator.order_node(&id, "drain?dry_run=true");
+    let (_, new_node) = join(&mut cluster, operator, &RESILIENCE_ONLY);
+    let plan = operator.try_node_operation(&id, "drain?dry_run=true");
     assert_eq!((plan.status, plan.json()["groups"].as_array().map(Vec::len)), (200, Some(2)), "{}", plan.text());
     assert_eq!(cluster.nodes[0].status()["draining"], false, "a dry run does nothing");
     assert_eq!(operator.voters(), before);
 
     // The drain must complete even if the node is killed and restarted.
-    let reply = operator.order_node(&id, "drain");
+    let reply = operator.try_node_operation(&id, "drain");
     assert_eq!(reply.status, 200, "{}", reply.text());
     // The next request already sees the first drain, and too few nodes remain for a second.
-    expect_conflict(&operator.order_node(&cluster.nodes[1].id(), "drain"));
+    expect_conflict(&operator.try_node_operation(&cluster.nodes[1].id(), "drain"));
     cluster.nodes[0].restart();
     cluster.nodes[0].wait_ready();
     assert_eq!(cluster.nodes[0].status()["draining"], true, "the drain must survive a restart");
@@ -82,7 +82,7 @@ fn drain_moves_all_replicas_off_node() {
     workload.wait_progress(PROGRESS);
     cluster.nodes[0].start();
     operator.wait_node_state(&id, "drained");
-    let reply = operator.order_node(&id, "undrain");
+    let reply = operator.try_node_operation(&id, "undrain");
     assert_eq!(reply.status, 200, "{}", reply.text());
     operator.wait_node_state(&id, "alive");
     workload.wait_progress(PROGRESS);
@@ -98,39 +98,39 @@ fn drain_moves_all_replicas_off_node() {
 
 #[test]
 fn removing_dead_node_replaces_its_replicas() {
-    let (mut cluster, operator) = start(3, &BY_HAND);
+    let (mut cluster, operator) = start(3, &NO_POLICIES);
     split(operator);
     let workload = Workload::start(3, &cluster.addresses()[1..]);
-    let (_, new_node) = join(&mut cluster, operator, &BY_HAND);
+    let (_, new_node) = join(&mut cluster, operator, &NO_POLICIES);
     let dead = cluster.nodes[0].id();
     let before = operator.voters();
     for operation in ["remove?dry_run=true", "remove"] {
-        expect_conflict(&operator.order_node(&dead, operation));
+        expect_conflict(&operator.try_node_operation(&dead, operation));
     }
     assert_eq!(operator.voters(), before, "a live node with replicas must not be removed");
-    assert_eq!(operator.order_node("77", "remove").status, 404);
+    assert_eq!(operator.try_node_operation("77", "remove").status, 404);
 
     cluster.nodes[0].kill();
     operator.wait_node_state(&dead, "dead");
     workload.wait_progress(PROGRESS);
     // A dead node cannot be drained, undrained or made leader.
-    expect_conflict(&operator.order_node(&dead, "drain"));
-    expect_conflict(&operator.order_node(&dead, "undrain"));
+    expect_conflict(&operator.try_node_operation(&dead, "drain"));
+    expect_conflict(&operator.try_node_operation(&dead, "undrain"));
     let group = operator.groups()[0].id.clone();
-    expect_conflict(&operator.try_order(&group, "transfer-leader", &format!(r#"{{"to":"{dead}"}}"#)));
+    expect_conflict(&operator.try_operation(&group, "transfer-leader", &format!(r#"{{"to":"{dead}"}}"#)));
 
-    let plan = operator.order_node(&dead, "remove?dry_run=true");
+    let plan = operator.try_node_operation(&dead, "remove?dry_run=true");
     assert_eq!(plan.status, 200, "{}", plan.text());
     let changes = plan.json()["changes"].as_array().cloned().unwrap_or_default();
     assert!(changes.len() == 2 && changes.iter().all(|change| change["replaced_by"] == new_node.as_str()));
     assert_eq!(operator.voters(), before, "a dry run does nothing");
-    let reply = operator.order_node(&dead, "remove");
+    let reply = operator.try_node_operation(&dead, "remove");
     assert_eq!(reply.status, 200, "{}", reply.text());
     let _ = operator.settled_with(2);
     for voters in operator.voters() {
         assert!(voters.len() == 3 && voters.contains(&new_node) && !voters.contains(&dead), "{voters:?}");
     }
-    expect_conflict(&operator.try_order(&group, "members", &format!(r#"{{"add":["{dead}"]}}"#)));
+    expect_conflict(&operator.try_operation(&group, "members", &format!(r#"{{"add":["{dead}"]}}"#)));
     // The new node votes, so the groups tolerate the loss of another original node.
     cluster.nodes[1].kill();
     workload.wait_progress(PROGRESS);
@@ -145,14 +145,14 @@ fn removing_dead_node_replaces_its_replicas() {
 
 #[test]
 fn groups_replace_successive_dead_nodes() {
-    let settings: Vec<(&str, &str)> = REPAIRS
+    let settings: Vec<(&str, &str)> = RESILIENCE_ONLY
         .iter()
         .map(|(key, value)| (*key, if *key == "policy.replace_dead_after_ms" { "3000" } else { *value }))
         .collect();
     let (mut cluster, operator) = start(3, &settings);
     split(operator);
     let gateway = cluster.start_gateway();
-    put_patiently(gateway, "from", b"the beginning");
+    put_with_retries(gateway, "from", b"the beginning");
     let workload = Workload::start(3, &[gateway]);
     // Kill the three initial members in turn, then the first replacement.
     for victim in 0..4 {
@@ -168,17 +168,17 @@ fn groups_replace_successive_dead_nodes() {
         workload.wait_progress(PROGRESS);
     }
     let _ = operator.settled_with(2);
-    assert_eq!(get_patiently(gateway, "from").as_deref(), Some(&b"the beginning"[..]));
+    assert_eq!(get_with_retries(gateway, "from").as_deref(), Some(&b"the beginning"[..]));
     workload.finish(&[gateway]);
 }
 
 #[test]
 fn returning_node_drops_obsolete_replicas() {
-    let (mut cluster, operator) = start(3, &BY_HAND);
-    let (_, new_node) = join(&mut cluster, operator, &BY_HAND);
+    let (mut cluster, operator) = start(3, &NO_POLICIES);
+    let (_, new_node) = join(&mut cluster, operator, &NO_POLICIES);
     let addresses = cluster.addresses();
     for number in 0..60 {
-        put_patiently(addresses[0], &format!("old/{number}"), number.to_string().as_bytes());
+        put_with_retries(addresses[0], &format!("old/{number}"), number.to_string().as_bytes());
     }
     let lower = split(operator);
     let away = cluster.nodes[0].id();
@@ -190,28 +190,28 @@ fn returning_node_drops_obsolete_replicas() {
     let groups = operator.groups();
     let upper = groups.iter().find(|group| group.id != lower).expect("the child").id.clone();
     wait::until_true("the lower group is split", || {
-        operator.try_order(&lower, "split", r#"{"at":"40"}"#).status == 200 || operator.groups().len() == 3
+        operator.try_operation(&lower, "split", r#"{"at":"40"}"#).status == 200 || operator.groups().len() == 3
     });
     let move_away = format!(r#"{{"add":["{new_node}"],"remove":["{away}"]}}"#);
     for group in operator.groups() {
         wait::until_true("the group moves away", || {
-            let reply = operator.try_order(&group.id, "members", &move_away);
+            let reply = operator.try_operation(&group.id, "members", &move_away);
             assert!(matches!(reply.status, 200 | 409 | 503), "{}", reply.text());
             operator.voters().iter().filter(|voters| voters.contains(&new_node)).count() > 0 && reply.status == 200
         });
     }
     let middle = operator.groups().iter().find(|group| group.start == "40").expect("the middle group").id.clone();
-    operator.order(&middle, "merge", "");
+    operator.run_operation(&middle, "merge", "");
     workload.wait_progress(PROGRESS);
     assert!(operator.groups().iter().all(|group| group.id != upper), "the upper group must have been merged");
     assert!(operator.voters().iter().all(|voters| voters.len() == 3 && !voters.contains(&away)));
 
     // The returning node deletes its obsolete replicas, and serves no stale data in the meantime.
-    put_patiently(addresses[1], "old/7", b"new");
+    put_with_retries(addresses[1], "old/7", b"new");
     cluster.nodes[0].start();
     cluster.nodes[0].wait_ready();
     assert_eq!(cluster.nodes[0].id(), away, "the node must keep its ID");
-    assert_eq!(get_patiently(addresses[0], "old/7").as_deref(), Some(&b"new"[..]));
+    assert_eq!(get_with_retries(addresses[0], "old/7").as_deref(), Some(&b"new"[..]));
     wait::until_true("the node has no replicas", || has_no_replicas(&cluster, 0));
     let _ = operator.settled_with(2);
     workload.wait_progress(PROGRESS);
@@ -219,12 +219,12 @@ fn returning_node_drops_obsolete_replicas() {
     // The node can rejoin the groups, and then counts towards their majorities.
     let one = cluster.nodes[1].id();
     for group in operator.settled_with(2) {
-        operator.order(&group.id, "members", &format!(r#"{{"add":["{away}"],"remove":["{one}"]}}"#));
+        operator.run_operation(&group.id, "members", &format!(r#"{{"add":["{away}"],"remove":["{one}"]}}"#));
     }
     assert!(operator.voters().iter().all(|voters| voters.contains(&away)));
     cluster.nodes[2].kill();
     for number in (0..60).filter(|number| *number != 7) {
-        let found = get_patiently(addresses[0], &format!("old/{number}"));
+        let found = get_with_retries(addresses[0], &format!("old/{number}"));
         assert_eq!(found, Some(number.to_string().into_bytes()), "old/{number}");
     }
     cluster.nodes[2].start();
@@ -233,24 +233,24 @@ fn returning_node_drops_obsolete_replicas() {
 }
 
 fn value(number: usize) -> Vec<u8> {
-    small_disk::noise(number, 64 << 10)
+    small_disk::random_bytes(number, 64 << 10)
 }
 
 #[test]
 fn migration_to_full_disk_fails_safely() {
     let name = "migration::migration_to_full_disk_fails_safely";
-    let Some(disk) = small_disk::run_again(name, 208) else { return };
+    let Some(disk) = small_disk::enter(name, 208) else { return };
     let ballast = disk.join("ballast");
     std::fs::write(&ballast, vec![1; 168 << 20]).expect("the disk is still empty");
-    let mut cluster = Cluster::start_with(3, &BY_HAND);
+    let mut cluster = Cluster::start_with(3, &NO_POLICIES);
     let admin = cluster.start_admin_with(&[("admin.order_ms", "15000")]);
     let operator = Operator { admin };
     let addresses = cluster.addresses();
     // Write more data than the new node has space for.
     for number in 0..500 {
-        put_patiently(addresses[number % 3], &format!("fill/{number}"), &value(number));
+        put_with_retries(addresses[number % 3], &format!("fill/{number}"), &value(number));
     }
-    let index = cluster.push_node(&BY_HAND);
+    let index = cluster.push_node(&NO_POLICIES);
     let small = &mut cluster.nodes[index];
     small.set("storage.segment_bytes", "1048576");
     small.set("storage.memtable_bytes", "1048576");
@@ -263,12 +263,12 @@ fn migration_to_full_disk_fails_safely() {
     let before = operator.voters();
     let gone = cluster.nodes[0].id();
     let change = format!(r#"{{"add":["{id}"],"remove":["{gone}"]}}"#);
-    let reply = operator.try_order(&group, "members", &change);
+    let reply = operator.try_operation(&group, "members", &change);
     assert!(matches!(reply.status, 409 | 503 | 504), "the migration must fail: {} {}", reply.status, reply.text());
     // The node abandons the snapshot to leave space for other groups. The transfer is retried later.
-    cluster.nodes[index].wait_said("abandoned an incoming snapshot");
-    assert!(cluster.nodes[index].process().ended().is_none(), "the node is running");
-    let again = operator.try_order(&group, "members", &change);
+    cluster.nodes[index].wait_for_log("abandoned an incoming snapshot");
+    assert!(cluster.nodes[index].process().exit_status().is_none(), "the node is running");
+    let again = operator.try_operation(&group, "members", &change);
     assert!(matches!(again.status, 409 | 503 | 504), "the migration must fail: {} {}", again.status, again.text());
     let problem = reply.json();
     assert!(text(&problem["type"]).starts_with("urn:scatter:problem:"), "{problem}");
@@ -276,28 +276,28 @@ fn migration_to_full_disk_fails_safely() {
     let operations = http::get(admin, "/v1/operations").expect("a reply").json();
     assert!(operations["operations"][0]["reason"].is_string(), "{operations:#}");
     // The group has lost no data and keeps serving.
-    put_patiently(addresses[1], "while", b"it is full");
+    put_with_retries(addresses[1], "while", b"it is full");
     for number in (0..500).step_by(50) {
-        assert_eq!(get_patiently(addresses[2], &format!("fill/{number}")), Some(value(number)));
+        assert_eq!(get_with_retries(addresses[2], &format!("fill/{number}")), Some(value(number)));
     }
 
     // With free space, the migration succeeds. Restart the node first if it has exited.
     std::fs::remove_file(&ballast).expect("the ballast file is removed");
-    if cluster.nodes[index].process().ended().is_some() {
+    if cluster.nodes[index].process().exit_status().is_some() {
         cluster.nodes[index].wait();
         cluster.nodes[index].start();
     }
     assert_eq!(cluster.nodes[index].id(), id, "the node must keep its ID");
     wait::until_true("the new node replaces the old voter", || {
-        let reply = operator.try_order(&group, "members", &change);
+        let reply = operator.try_operation(&group, "members", &change);
         assert!(matches!(reply.status, 200 | 409 | 503 | 504), "{}", reply.text());
         operator.voters().iter().all(|voters| voters.contains(&id) && !voters.contains(&gone))
     });
     // With another voter down, a majority needs the new node. All data must still be readable.
     cluster.nodes[1].kill();
     for number in 0..500 {
-        let found = get_patiently(addresses[2], &format!("fill/{number}"));
+        let found = get_with_retries(addresses[2], &format!("fill/{number}"));
         assert_eq!(found, Some(value(number)), "fill/{number}");
     }
-    put_patiently(addresses[2], "while", b"it counts");
+    put_with_retries(addresses[2], "while", b"it counts");
 }

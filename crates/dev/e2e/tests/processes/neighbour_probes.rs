@@ -1,6 +1,6 @@
 //! Neighbour probes: far links on a ring that exceeds the gossip table, and merges based on a neighbour's load.
 
-use scatter_e2e::cluster::{BY_HAND, Cluster, get_patiently, put_patiently, text};
+use scatter_e2e::cluster::{Cluster, NO_POLICIES, get_with_retries, put_with_retries, text};
 use scatter_e2e::http;
 use scatter_e2e::operator::Operator;
 use scatter_e2e::wait;
@@ -13,15 +13,15 @@ const LEVELS: u32 = 5;
 #[test]
 fn far_links_route_beyond_gossip_table() {
     let far = [("gossip.max_groups", "4"), ("consensus.look_around_ms", "100")];
-    let mut cluster = Cluster::start_with(3, &[&BY_HAND[..], &far].concat());
+    let mut cluster = Cluster::start_with(3, &[&NO_POLICIES[..], &far].concat());
     let gateway = cluster.start_gateway();
     let operator = Operator { admin: cluster.start_admin() };
     let mut last = operator.settled()[0].id.clone();
     for index in 1..GROUPS {
         let body = format!(r#"{{"at":"{:02x}"}}"#, index * 256 / GROUPS);
-        last = text(&operator.order(&last, "split", &body)["child"]);
+        last = text(&operator.run_operation(&last, "split", &body)["child"]);
         if index % 3 == 0 {
-            operator.order(&last, "transfer-leader", "");
+            operator.run_operation(&last, "transfer-leader", "");
         }
     }
     assert_eq!(operator.settled_with(GROUPS as usize).len(), GROUPS as usize);
@@ -34,14 +34,14 @@ fn far_links_route_beyond_gossip_table() {
 
     for number in 0..100 {
         let (key, value) = (format!("key-{number}"), format!("value-{number}"));
-        put_patiently(gateway, &key, value.as_bytes());
-        assert_eq!(get_patiently(gateway, &key).as_deref(), Some(value.as_bytes()));
+        put_with_retries(gateway, &key, value.as_bytes());
+        assert_eq!(get_with_retries(gateway, &key).as_deref(), Some(value.as_bytes()));
     }
 }
 
 #[test]
 fn cold_neighbours_with_different_leaders_merge() {
-    let disabled = BY_HAND.iter().filter(|(key, _)| *key != "policy.merge");
+    let disabled = NO_POLICIES.iter().filter(|(key, _)| *key != "policy.merge");
     let merging = [
         ("policy.merge", "true"),
         ("policy.damping_ms", "1000"),
@@ -53,8 +53,8 @@ fn cold_neighbours_with_different_leaders_merge() {
     let mut cluster = Cluster::start_with(3, &settings);
     let operator = Operator { admin: cluster.start_admin() };
     let parent = operator.settled()[0].id.clone();
-    let child = text(&operator.order(&parent, "split", r#"{"at":"80"}"#)["child"]);
-    operator.order(&child, "transfer-leader", "");
+    let child = text(&operator.run_operation(&parent, "split", r#"{"at":"80"}"#)["child"]);
+    operator.run_operation(&child, "transfer-leader", "");
     let groups = operator.groups();
     let leader = |id: &str| groups.iter().find(|group| group.id == id).map(|group| group.leader.clone());
     assert_ne!(leader(&parent), leader(&child));

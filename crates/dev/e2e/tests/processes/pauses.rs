@@ -37,11 +37,11 @@ fn pause_leaders(cluster: &mut Cluster, mut clocks: Option<Vec<Clocks>>) {
         let waiting: Vec<_> = elsewhere.flatten().collect();
         assert_eq!(waiting.len(), Recorder::shared_keys().count(), "a paused process still gets connections");
         let process = cluster.nodes[paused].process();
-        clocks.as_mut().map_or_else(|| process.go_on(), |clocks| clocks[paused].go_on(process));
+        clocks.as_mut().map_or_else(|| process.resume(), |clocks| clocks[paused].resume(process));
         if let Some(clocks) = &clocks {
             // When this probe returns, the node has answered all earlier requests that it can serve without its peers.
             wait::until_true("the node is running", || http::get(addresses[paused], "/livez").is_ok());
-            clocks[paused].hear();
+            clocks[paused].unblock_peers();
         }
         for key in Recorder::shared_keys() {
             workload.recorder.get(READER + 1, addresses[paused], key);
@@ -64,10 +64,10 @@ fn paused_lease_holder_serves_no_stale_reads() {
 #[test]
 fn leader_with_frozen_clocks_serves_no_stale_reads() {
     let mut cluster = Cluster::prepare(3, &[]);
-    let Some(shim) = Shim::build(cluster.folder(), "frozen clocks") else { return };
+    let Some(shim) = Shim::build(cluster.dir(), "frozen clocks") else { return };
     // Each node gets a different offset. This is safe because nodes never compare clocks.
     let hours = [1, 2, 3].map(|hours| Duration::from_secs(hours * 3600));
-    let clocks = cluster.nodes.iter_mut().zip(hours).map(|(node, ahead)| shim.take_clocks(node, ahead)).collect();
+    let clocks = cluster.nodes.iter_mut().zip(hours).map(|(node, ahead)| shim.control_clocks(node, ahead)).collect();
     cluster.start_nodes();
     cluster.wait_ready();
     let addresses = cluster.addresses();
@@ -95,7 +95,7 @@ fn paused_follower_catches_up() {
     };
     let missed = applied(&cluster, cluster.leader_without(&[paused]));
     assert!(missed.is_some());
-    cluster.nodes[paused].process().go_on();
+    cluster.nodes[paused].process().resume();
     wait::until_true("the follower catches up", || applied(&cluster, paused) >= missed);
     // With another node down, a majority needs the resumed follower.
     let other = (paused + 1) % 3;
@@ -106,5 +106,5 @@ fn paused_follower_catches_up() {
     cluster.nodes[other].start();
     cluster.nodes[other].wait_ready();
     workload.finish(&addresses);
-    assert_eq!(cluster.nodes[paused].said().matches("panicked").count(), 0);
+    assert_eq!(cluster.nodes[paused].output().matches("panicked").count(), 0);
 }

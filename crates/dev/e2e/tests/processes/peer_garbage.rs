@@ -83,8 +83,8 @@ fn garbage_on_peer_port_does_not_disrupt_cluster() {
     workload.finish(&addresses);
     drop(stalled);
     for (node, before) in cluster.nodes.iter_mut().zip(statuses) {
-        assert!(node.process().ended().is_none(), "{} exited", node.name);
+        assert!(node.process().exit_status().is_none(), "{} exited", node.name);
         assert_eq!(node.status()["node"], before["node"], "the node must not have restarted");
-        assert!(!node.said().contains("panicked"), "{}", node.said());
+        assert!(!node.output().contains("panicked"), "{}", node.output());
     }
 }

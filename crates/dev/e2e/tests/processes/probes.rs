@@ -1,6 +1,6 @@
 //! Liveness and readiness probes, as container runtimes use them.
 
-use scatter_e2e::cluster::{Cluster, Member, get_patiently, put_patiently};
+use scatter_e2e::cluster::{Cluster, Member, get_with_retries, put_with_retries};
 use scatter_e2e::{http, wait};
 use std::fs::File;
 use std::io::{Read, Write};
@@ -123,9 +123,9 @@ fn feed(pipe: &Path, bytes: &[u8]) {
 #[test]
 fn starting_node_is_live_and_reports_its_phase() {
     let mut cluster = Cluster::start(1);
-    let dir = cluster.folder().to_owned();
+    let dir = cluster.dir().to_owned();
     let node = &mut cluster.nodes[0];
-    put_patiently(node.http, "a", b"1");
+    put_with_retries(node.http, "a", b"1");
     assert!(node.terminate().success());
     // Replace CURRENT with a FIFO, so that opening the store blocks until the test writes to it. RocksDB then creates a
     // new CURRENT file.
@@ -143,5 +143,5 @@ fn starting_node_is_live_and_reports_its_phase() {
         feed(&pipe, &bytes);
         check(node, "ready").0
     });
-    assert_eq!(get_patiently(node.http, "a").as_deref(), Some(&b"1"[..]));
+    assert_eq!(get_with_retries(node.http, "a").as_deref(), Some(&b"1"[..]));
 }

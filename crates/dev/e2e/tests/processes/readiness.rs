@@ -1,25 +1,25 @@
 //! Readiness of a node when some or all of its groups have lost their majority.
 
-use scatter_e2e::cluster::{BY_HAND, Cluster, text};
+use scatter_e2e::cluster::{Cluster, NO_POLICIES, text};
 use scatter_e2e::http;
 use scatter_e2e::operator::Operator;
 use scatter_e2e::wait;
 
 #[test]
 fn node_stays_ready_while_one_group_is_available() {
-    let mut cluster = Cluster::start_with(3, &BY_HAND);
-    let new_nodes = [cluster.push_node(&BY_HAND), cluster.push_node(&BY_HAND)];
+    let mut cluster = Cluster::start_with(3, &NO_POLICIES);
+    let new_nodes = [cluster.push_node(&NO_POLICIES), cluster.push_node(&NO_POLICIES)];
     for new_node in new_nodes {
         cluster.nodes[new_node].start();
         cluster.nodes[new_node].wait_ready();
     }
     let operator = Operator { admin: cluster.start_admin() };
     let parent = operator.settled()[0].id.clone();
-    let child = text(&operator.order(&parent, "split", r#"{"at":"80"}"#)["child"]);
+    let child = text(&operator.run_operation(&parent, "split", r#"{"at":"80"}"#)["child"]);
     // Move two of the child's replicas to the new nodes. Only node 2 then hosts both groups.
     for (old, new) in new_nodes.into_iter().enumerate() {
         let ids = [new, old].map(|index| cluster.nodes[index].id());
-        operator.order(&child, "members", &format!(r#"{{"add":["{}"],"remove":["{}"]}}"#, ids[0], ids[1]));
+        operator.run_operation(&child, "members", &format!(r#"{{"add":["{}"],"remove":["{}"]}}"#, ids[0], ids[1]));
         drop(operator.settled_with(2));
     }
     for new_node in new_nodes {

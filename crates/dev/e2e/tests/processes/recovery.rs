@@ -1,6 +1,6 @@
 //! Unsafe recovery of groups that have permanently lost their majority.
 
-use scatter_e2e::cluster::{Cluster, REPAIRS, get_patiently, put_patiently, text};
+use scatter_e2e::cluster::{Cluster, RESILIENCE_ONLY, get_with_retries, put_with_retries, text};
 use scatter_e2e::http::{self, Reply, Request};
 use scatter_e2e::operator::Operator;
 use scatter_e2e::wait;
@@ -11,8 +11,8 @@ const KEYS: usize = 40;
 
 fn recover(operator: Operator, query: &str, body: &str) -> Reply {
     let path = format!("/v1/recover{query}");
-    let request = Request { limit: wait::LIMIT, ..Request::new("POST", &path).with_body(body.as_bytes()) };
-    request.ask(operator.admin).expect("a reply")
+    let request = Request { timeout: wait::TIMEOUT, ..Request::new("POST", &path).with_body(body.as_bytes()) };
+    request.call(operator.admin).expect("a reply")
 }
 
 fn names(value: &Value) -> Vec<String> {
@@ -28,13 +28,13 @@ fn value(key: usize) -> Vec<u8> {
 
 /// Starts three nodes with two groups, writes keys, and waits until all nodes have applied the writes.
 fn start() -> (Cluster, Operator, Vec<String>) {
-    let mut cluster = Cluster::start_with(3, &REPAIRS);
+    let mut cluster = Cluster::start_with(3, &RESILIENCE_ONLY);
     let operator = Operator { admin: cluster.start_admin() };
     let first = operator.settled_with(1)[0].id.clone();
-    operator.order(&first, "split", r#"{"at":"80"}"#);
+    operator.run_operation(&first, "split", r#"{"at":"80"}"#);
     let groups = operator.settled_with(2).into_iter().map(|group| group.id).collect();
     for key in 0..KEYS {
-        put_patiently(cluster.addresses()[0], &format!("kept/{key}"), &value(key));
+        put_with_retries(cluster.addresses()[0], &format!("kept/{key}"), &value(key));
     }
     let applied = |status: &Value| {
         let replicas = status["replicas"].as_array().cloned().unwrap_or_default();
@@ -96,14 +96,14 @@ fn group_recovers_from_single_survivor() {
         assert_ne!(child, *group);
         children.push(child);
     }
-    let mut now: Vec<String> = operator.led(2);
+    let mut now: Vec<String> = operator.wait_for_leaders(2);
     now.sort();
     children.sort();
     assert_eq!(now, children);
     for key in 0..KEYS {
-        assert_eq!(get_patiently(cluster.addresses()[2], &format!("kept/{key}")), Some(value(key)));
+        assert_eq!(get_with_retries(cluster.addresses()[2], &format!("kept/{key}")), Some(value(key)));
     }
-    put_patiently(cluster.addresses()[2], "kept/new", b"1");
+    put_with_retries(cluster.addresses()[2], "kept/new", b"1");
 
     // The recovery is recorded in the new groups and in the admin server's list of operations.
     let status = cluster.nodes[2].status();
@@ -127,11 +127,11 @@ fn group_recovers_from_single_survivor() {
     cluster.nodes[0].wait_ready();
     assert_ne!(cluster.nodes[0].id(), ids[0]);
     // With the restarted node and one more, the groups automatically grow back to three voters.
-    let index = cluster.push_node(&REPAIRS);
+    let index = cluster.push_node(&RESILIENCE_ONLY);
     cluster.nodes[index].start();
     wait::until_true("the groups have three voters", || operator.voters().iter().all(|voters| voters.len() == 3));
     for key in 0..KEYS {
-        assert_eq!(get_patiently(cluster.addresses()[index], &format!("kept/{key}")), Some(value(key)));
+        assert_eq!(get_with_retries(cluster.addresses()[index], &format!("kept/{key}")), Some(value(key)));
     }
 }
 
@@ -141,7 +141,7 @@ fn stale_survivor_does_not_reclaim_moved_range() {
     let operator = Operator { admin: cluster.start_admin() };
     let first = operator.settled_with(1)[0].id.clone();
     for key in 0..KEYS {
-        put_patiently(cluster.addresses()[0], &format!("key-{key}"), b"before");
+        put_with_retries(cluster.addresses()[0], &format!("key-{key}"), b"before");
     }
     let ids: Vec<String> = cluster.nodes.iter().map(|node| node.id()).collect();
     let leader = cluster.leader();
@@ -158,10 +158,10 @@ fn stale_survivor_does_not_reclaim_moved_range() {
         operator.wait_node_state(&id, "alive");
         added.push(id);
     }
-    operator.order(&first, "split", r#"{"at":"80"}"#);
-    let moved = operator.led(2).into_iter().find(|group| *group != first).expect("a new group");
+    operator.run_operation(&first, "split", r#"{"at":"80"}"#);
+    let moved = operator.wait_for_leaders(2).into_iter().find(|group| *group != first).expect("a new group");
     let change = json!({ "add": added, "remove": [ids[outdated], ids[lost[1]]] });
-    operator.order(&moved, "members", &change.to_string());
+    operator.run_operation(&moved, "members", &change.to_string());
     let is_above = |key: usize| {
         let lookup = http::get(operator.admin, &format!("/v1/lookup?key=key-{key}")).expect("a reply").json();
         text(&lookup["group"]) == moved
@@ -169,7 +169,7 @@ fn stale_survivor_does_not_reclaim_moved_range() {
     let above: BTreeSet<usize> = (0..KEYS).filter(|key| is_above(*key)).collect();
     assert!(!above.is_empty() && above.len() < KEYS, "{above:?}");
     for key in &above {
-        put_patiently(cluster.addresses()[3], &format!("key-{key}"), b"after");
+        put_with_retries(cluster.addresses()[3], &format!("key-{key}"), b"after");
     }
 
     // The other two original nodes then fail permanently. The first group's only survivor missed the split, so it still
@@ -193,7 +193,7 @@ fn stale_survivor_does_not_reclaim_moved_range() {
         (!early).then_some(reply)
     });
     let child = text(&reply.json()["child"]);
-    let mut now = operator.led(2);
+    let mut now = operator.wait_for_leaders(2);
     now.sort();
     let mut expected = [child, moved.clone()];
     expected.sort();
@@ -202,7 +202,7 @@ fn stale_survivor_does_not_reclaim_moved_range() {
     for key in 0..KEYS {
         let expected = if above.contains(&key) { b"after".to_vec() } else { b"before".to_vec() };
         for address in [cluster.nodes[outdated].http, cluster.nodes[3].http] {
-            assert_eq!(get_patiently(address, &format!("key-{key}")).as_ref(), Some(&expected), "{key}");
+            assert_eq!(get_with_retries(address, &format!("key-{key}")).as_ref(), Some(&expected), "{key}");
         }
     }
 }

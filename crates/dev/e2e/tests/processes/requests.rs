@@ -1,6 +1,6 @@
 //! Invalid, oversized, conditional and stalled HTTP requests, at nodes and at a gateway.
 
-use scatter_e2e::cluster::{Cluster, get_patiently, put_patiently};
+use scatter_e2e::cluster::{Cluster, get_with_retries, put_with_retries};
 use scatter_e2e::http::{self, Reply, Request};
 use scatter_e2e::wait;
 use scatter_e2e::workload::Workload;
@@ -31,7 +31,7 @@ fn all_addresses(cluster: &mut Cluster) -> Vec<SocketAddr> {
 fn invalid_requests_are_rejected_without_effect() {
     let mut cluster = Cluster::start(3);
     let addresses = all_addresses(&mut cluster);
-    put_patiently(addresses[0], "bad", b"as it was");
+    put_with_retries(addresses[0], "bad", b"as it was");
     let (longest, long) = (format!("/v1/kv/{}", "x".repeat(4096)), format!("/v1/kv/{}", "x".repeat(4097)));
     let large = vec![7; MAX_VALUE_BYTES + 1];
     let reads = [
@@ -63,13 +63,13 @@ fn invalid_requests_are_rejected_without_effect() {
         for (path, header, part) in writes {
             let headers = [header];
             let headers = if header.is_empty() { &[][..] } else { &headers };
-            let reply = Request::new("PUT", path).with_headers(headers).with_body(b"x").ask(*address);
+            let reply = Request::new("PUT", path).with_headers(headers).with_body(b"x").call(*address);
             let reply = reply.expect("a reply");
             expect_problem(&reply, 400, "malformed", part, &format!("{path} {header}"));
             assert!(reply.is_not_applied(), "{path} {header}: {}", reply.text());
         }
         for method in ["POST", "PATCH", "TRACE", "FROBNICATE"] {
-            let reply = Request::new(method, "/v1/kv/bad").with_body(b"x").ask(*address).expect("a reply");
+            let reply = Request::new(method, "/v1/kv/bad").with_body(b"x").call(*address).expect("a reply");
             expect_problem(&reply, 405, "method-not-allowed", "", method);
             assert_eq!(reply.header("allow"), Some("GET, HEAD, PUT, DELETE"));
         }
@@ -82,19 +82,19 @@ fn invalid_requests_are_rejected_without_effect() {
             ("Expect: a-miracle", 417, "expectation-failed", "100-continue"),
         ] {
             let headers = [header];
-            let reply = Request::new("PUT", "/v1/kv/bad").with_headers(&headers).with_body(b"x").ask(*address);
+            let reply = Request::new("PUT", "/v1/kv/bad").with_headers(&headers).with_body(b"x").call(*address);
             let reply = reply.expect("a reply");
             expect_problem(&reply, status, kind, part, header);
             assert!(reply.is_not_applied(), "{header}: {}", reply.text());
         }
         // A key and a value of exactly the maximum size are accepted.
-        let reply = Request::new("PUT", &longest).with_body(&large[1..]).ask(*address).expect("a reply");
+        let reply = Request::new("PUT", &longest).with_body(&large[1..]).call(*address).expect("a reply");
         assert!(matches!(reply.status, 200 | 201), "{}", reply.text());
         assert_eq!(
-            get_patiently(*address, &longest["/v1/kv/".len()..]).map(|value| value.len()),
+            get_with_retries(*address, &longest["/v1/kv/".len()..]).map(|value| value.len()),
             Some(MAX_VALUE_BYTES)
         );
-        assert_eq!(get_patiently(*address, "bad").as_deref(), Some(&b"as it was"[..]));
+        assert_eq!(get_with_retries(*address, "bad").as_deref(), Some(&b"as it was"[..]));
     }
 }
 
@@ -102,17 +102,17 @@ fn invalid_requests_are_rejected_without_effect() {
 fn if_match_accepts_list_of_versions() {
     let mut cluster = Cluster::start(3);
     for address in all_addresses(&mut cluster) {
-        let version = put_patiently(address, "several", b"first").version().expect("a version");
+        let version = put_with_retries(address, "several", b"first").version().expect("a version");
         let send = |method, tags: &str| {
             let headers = [format!("If-Match: {tags}")];
             let headers = [headers[0].as_str()];
             let request = Request::new(method, "/v1/kv/several").with_headers(&headers).with_body(b"next");
-            request.ask(address).expect("a reply").status
+            request.call(address).expect("a reply").status
         };
         let (old, later) = (version - 1, version + 1);
         assert_eq!(send("PUT", &format!("\"{old}\", W/\"{version}\", \"{later}\"")), 412);
         assert_eq!(send("PUT", &format!("\"{old}\", \"{version}\", \"{later}\"")), 200);
-        assert_eq!(get_patiently(address, "several").as_deref(), Some(&b"next"[..]));
+        assert_eq!(get_with_retries(address, "several").as_deref(), Some(&b"next"[..]));
         assert_eq!(send("DELETE", &format!("\"{version}\", \"{old}\"")), 412);
         assert_eq!(send("DELETE", "*"), 204);
         assert_eq!(send("DELETE", "*"), 412);
@@ -124,8 +124,8 @@ fn if_match_accepts_list_of_versions() {
 fn send_endless_body(to: SocketAddr, path: &str) -> (Reply, usize) {
     let mut stream = TcpStream::connect(to).expect("connected");
     stream
-        .set_read_timeout(Some(wait::LIMIT))
-        .and(stream.set_write_timeout(Some(wait::LIMIT)))
+        .set_read_timeout(Some(wait::TIMEOUT))
+        .and(stream.set_write_timeout(Some(wait::TIMEOUT)))
         .expect("the timeouts are set");
     write!(stream, "PUT {path} HTTP/1.1\r\nHost: {to}\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n")
         .expect("sent");
@@ -162,7 +162,7 @@ fn endless_body_is_rejected_early() {
         expect_problem(&reply, 413, "too-large", "api.maximum_value_bytes", "an endless value");
         assert!(reply.is_not_applied());
         assert!(sent < MAX_ACCEPTED_BYTES, "the server accepted {sent} bytes");
-        assert_eq!(get_patiently(address, "endless"), None);
+        assert_eq!(get_with_retries(address, "endless"), None);
     }
 }
 
@@ -174,7 +174,7 @@ fn stalled_bodies_time_out_without_blocking_requests() {
     let stalled: Vec<TcpStream> = (0..200)
         .map(|number| {
             let mut stream = TcpStream::connect(addresses[number % 3]).expect("connected");
-            stream.set_read_timeout(Some(wait::LIMIT)).expect("the timeout is set");
+            stream.set_read_timeout(Some(wait::TIMEOUT)).expect("the timeout is set");
             stream.write_all(b"PUT /v1/kv/stalled HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\n\r\nhel").expect("sent");
             stream
         })
@@ -186,5 +186,5 @@ fn stalled_bodies_time_out_without_blocking_requests() {
         assert!(reply.is_not_applied());
     }
     workload.finish(&addresses);
-    assert_eq!(get_patiently(addresses[0], "stalled"), None);
+    assert_eq!(get_with_retries(addresses[0], "stalled"), None);
 }

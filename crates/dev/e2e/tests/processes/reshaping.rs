@@ -1,6 +1,6 @@
 //! Splits, merges and repartitions (boundary moves) under client load.
 
-use scatter_e2e::cluster::{BY_HAND, Cluster, text};
+use scatter_e2e::cluster::{Cluster, NO_POLICIES, text};
 use scatter_e2e::http;
 use scatter_e2e::operator::{Group, Operator};
 use scatter_e2e::wait;
@@ -13,7 +13,7 @@ const PROGRESS: u64 = 40;
 
 /// Starts nodes, a gateway and an admin server. The returned addresses are those of the nodes, then the gateway's.
 fn start(nodes: usize) -> (Cluster, Vec<SocketAddr>, Operator) {
-    let mut cluster = Cluster::start_with(nodes, &BY_HAND);
+    let mut cluster = Cluster::start_with(nodes, &NO_POLICIES);
     let mut addresses = cluster.addresses();
     addresses.push(cluster.start_gateway());
     let admin = cluster.start_admin();
@@ -31,7 +31,7 @@ fn no_request_fails_during_reshaping() {
     let gateway = addresses[3];
     let new_nodes: Vec<String> = (0..2)
         .map(|_| {
-            let index = cluster.push_node(&BY_HAND);
+            let index = cluster.push_node(&NO_POLICIES);
             cluster.nodes[index].start();
             let id = cluster.nodes[index].id();
             operator.wait_node_state(&id, "alive");
@@ -41,7 +41,7 @@ fn no_request_fails_during_reshaping() {
     let workload = Workload::start(5, &[gateway, addresses[0], gateway, addresses[1]]);
     workload.wait_progress(PROGRESS);
     let parent = only(&operator.settled()).clone();
-    let done = operator.order(&parent.id, "split", "");
+    let done = operator.run_operation(&parent.id, "split", "");
     let child = text(&done["child"]);
     workload.wait_progress(PROGRESS);
     let groups = operator.settled_with(2);
@@ -51,9 +51,9 @@ fn no_request_fails_during_reshaping() {
     // Split the upper group at an explicit position and transfer its leadership. The later operations must then
     // colocate the leaders again.
     let upper = groups.iter().find(|group| group.id == child).expect("the group exists");
-    operator.order(&child, "split", r#"{"at":"f0"}"#);
+    operator.run_operation(&child, "split", r#"{"at":"f0"}"#);
     workload.wait_progress(PROGRESS);
-    operator.order(&child, "transfer-leader", "");
+    operator.run_operation(&child, "transfer-leader", "");
     let groups = operator.settled_with(3);
     assert!(groups.iter().any(|group| group.start == "f0"));
 
@@ -63,7 +63,7 @@ fn no_request_fails_during_reshaping() {
         (&parent.id, r#"{"boundary":"a0"}"#, "a0"),
         (&child, r#"{"boundary":"70","side":"predecessor"}"#, "70"),
     ] {
-        operator.order(group, "repartition", body);
+        operator.run_operation(group, "repartition", body);
         workload.wait_progress(PROGRESS);
         let groups = operator.settled_with(3);
         assert!(groups.iter().any(|group| group.id == child && group.start == boundary), "{body}: {groups:?}");
@@ -73,7 +73,7 @@ fn no_request_fails_during_reshaping() {
     // Move one replica of each group to a different new node. The merges must then align the memberships first.
     for (group, new_node) in [&parent.id, &child].into_iter().zip(&new_nodes) {
         let leader = operator.groups().into_iter().find(|known| known.id == *group).expect("the group exists").leader;
-        operator.order(group, "members", &format!(r#"{{"add":["{new_node}"],"remove":["{leader}"]}}"#));
+        operator.run_operation(group, "members", &format!(r#"{{"add":["{new_node}"],"remove":["{leader}"]}}"#));
         workload.wait_progress(PROGRESS);
         let voters = operator.voters();
         assert!(voters.iter().any(|voters| voters.contains(new_node) && !voters.contains(&leader)), "{voters:?}");
@@ -81,7 +81,7 @@ fn no_request_fails_during_reshaping() {
 
     // Merge back into a single group.
     for count in [2, 1] {
-        operator.order(&parent.id, "merge", "");
+        operator.run_operation(&parent.id, "merge", "");
         workload.wait_progress(PROGRESS);
         let groups = operator.settled_with(count);
         assert!(groups.iter().any(|group| group.id == parent.id), "{groups:?}");
@@ -104,14 +104,14 @@ fn leader_crash_during_merge_leaves_ring_intact() {
     // take milliseconds.
     for delay in [0, 15, 102, 105, 110, 130] {
         if operator.settled().len() == 1 {
-            operator.order(&parent, "split", r#"{"at":"80"}"#);
+            operator.run_operation(&parent, "split", r#"{"at":"80"}"#);
         }
         let groups = operator.settled_with(2);
         workload.wait_progress(PROGRESS);
         let leader = groups.iter().find(|group| group.id == parent).expect("the group exists").leader.clone();
         let victim = cluster.nodes.iter().position(|node| node.id() == leader).expect("the leader is a known node");
         let group = parent.clone();
-        let merge = std::thread::spawn(move || operator.try_order(&group, "merge", ""));
+        let merge = std::thread::spawn(move || operator.try_operation(&group, "merge", ""));
         std::thread::sleep(Duration::from_millis(delay));
         cluster.nodes[victim].kill();
         let reply = merge.join().expect("a reply");
@@ -136,15 +136,15 @@ fn restarted_node_catches_up_on_merges_and_splits() {
     let workload = Workload::start(3, &addresses[3..]);
     workload.wait_progress(PROGRESS);
     let parent = only(&operator.settled()).clone();
-    operator.order(&parent.id, "split", r#"{"at":"80"}"#);
+    operator.run_operation(&parent.id, "split", r#"{"at":"80"}"#);
     let upper = operator.settled_with(2).into_iter().find(|group| group.id != parent.id).expect("the child");
     let away = cluster.nodes.iter().position(|node| node.id() != parent.leader && node.id() != upper.leader);
     let away = away.expect("two leaders at most");
     cluster.nodes[away].kill();
     // While the node is down, its two groups merge, and the result splits twice.
-    operator.order(&parent.id, "merge", "");
-    operator.order(&parent.id, "split", r#"{"at":"40"}"#);
-    operator.order(&parent.id, "split", r#"{"at":"20"}"#);
+    operator.run_operation(&parent.id, "merge", "");
+    operator.run_operation(&parent.id, "split", r#"{"at":"40"}"#);
+    operator.run_operation(&parent.id, "split", r#"{"at":"20"}"#);
     workload.wait_progress(PROGRESS);
     cluster.nodes[away].start();
     cluster.nodes[away].wait_ready();
@@ -174,7 +174,7 @@ fn restarted_node_catches_up_on_merges_and_splits() {
 #[test]
 fn groups_on_different_nodes_route_requests_and_merge() {
     let (mut cluster, mut addresses, operator) = start(3);
-    let new_node = cluster.push_node(&BY_HAND);
+    let new_node = cluster.push_node(&NO_POLICIES);
     cluster.nodes[new_node].start();
     let id = cluster.nodes[new_node].id();
     wait::until_true("the new node is listed", || {
@@ -183,19 +183,19 @@ fn groups_on_different_nodes_route_requests_and_merge() {
     });
     let gateway = addresses.pop().expect("the gateway's address");
     let parent = only(&operator.settled()).id.clone();
-    operator.order(&parent, "split", r#"{"at":"80"}"#);
+    operator.run_operation(&parent, "split", r#"{"at":"80"}"#);
     let upper = operator.settled_with(2).into_iter().find(|group| group.id != parent).expect("the child");
     let gone = cluster.nodes[0].id();
     addresses.push(cluster.nodes[new_node].http);
     let workload = Workload::start(4, &[addresses[0], addresses[3], gateway]);
     workload.wait_progress(PROGRESS);
-    operator.order(&upper.id, "members", &format!(r#"{{"add":["{id}"],"remove":["{gone}"]}}"#));
+    operator.run_operation(&upper.id, "members", &format!(r#"{{"add":["{id}"],"remove":["{gone}"]}}"#));
     // The first node now hosts only the lower group, and the new node only the upper group.
     workload.wait_progress(PROGRESS);
     assert_eq!(workload.recorder.failed(), 0, "no request fails while a replica moves");
-    operator.order(&parent, "repartition", r#"{"boundary":"a0"}"#);
+    operator.run_operation(&parent, "repartition", r#"{"boundary":"a0"}"#);
     workload.wait_progress(PROGRESS);
-    operator.order(&parent, "merge", "");
+    operator.run_operation(&parent, "merge", "");
     workload.wait_progress(PROGRESS);
     assert_eq!(only(&operator.settled_with(1)).id, parent);
     assert_eq!(workload.recorder.failed(), 0, "no request fails");
@@ -205,7 +205,7 @@ fn groups_on_different_nodes_route_requests_and_merge() {
 #[test]
 fn invalid_operations_are_rejected_without_effect() {
     let (cluster, addresses, operator) = start(3);
-    scatter_e2e::cluster::put_patiently(addresses[3], "a", b"1");
+    scatter_e2e::cluster::put_with_retries(addresses[3], "a", b"1");
     let group = only(&operator.settled()).clone();
     let members = format!(r#"{{"add":["{}"]}}"#, cluster.nodes[0].id());
     for (group, operation, body, expected) in [
@@ -227,12 +227,12 @@ fn invalid_operations_are_rejected_without_effect() {
         (&group.id, "members", r#"{"add":["99"]}"#, 404),
         (&group.id, "members", r#"{"remove":["99"]}"#, 409),
     ] {
-        let reply = operator.try_order(group, operation, body);
+        let reply = operator.try_operation(group, operation, body);
         assert_eq!(reply.status, expected, "{operation} {body}: {}", reply.text());
     }
     assert_eq!(only(&operator.settled()), &group, "nothing has changed");
 
-    operator.order(&group.id, "split", r#"{"at":"80"}"#);
+    operator.run_operation(&group.id, "split", r#"{"at":"80"}"#);
     let groups = operator.settled_with(2);
     let upper = groups.iter().find(|other| other.id != group.id).expect("the child");
     for (group, operation, body) in [
@@ -243,15 +243,15 @@ fn invalid_operations_are_rejected_without_effect() {
         (&group.id, "repartition", r#"{"boundary":""}"#),
         (&upper.id, "repartition", r#"{"boundary":"80"}"#),
     ] {
-        let reply = operator.try_order(group, operation, body);
+        let reply = operator.try_operation(group, operation, body);
         assert_eq!(reply.status, 409, "{operation} {body}: {}", reply.text());
     }
     assert_eq!(operator.settled_with(2), groups, "nothing has changed");
 
-    operator.order(&group.id, "merge", "");
+    operator.run_operation(&group.id, "merge", "");
     let _ = operator.settled_with(1);
     for operation in ["split", "merge"] {
-        assert_eq!(operator.try_order(&upper.id, operation, "").status, 404, "the group is gone");
+        assert_eq!(operator.try_operation(&upper.id, operation, "").status, 404, "the group is gone");
     }
 }
 
@@ -259,16 +259,16 @@ fn invalid_operations_are_rejected_without_effect() {
 fn back_to_back_operations_succeed() {
     let (_cluster, _, operator) = start(3);
     let parent = only(&operator.settled()).id.clone();
-    let done = operator.order(&parent, "split", r#"{"at":"80"}"#);
+    let done = operator.run_operation(&parent, "split", r#"{"at":"80"}"#);
     let child = text(&done["child"]);
     // Each operation starts as soon as the previous one returns, and involves the group that has just lost a range.
     let _ = operator.settled_with(2);
     for _ in 0..5 {
-        operator.order(&parent, "repartition", r#"{"boundary":"60"}"#);
-        operator.order(&parent, "repartition", r#"{"boundary":"a0"}"#);
-        operator.order(&child, "repartition", r#"{"boundary":"80","side":"predecessor"}"#);
-        operator.order(&parent, "split", r#"{"at":"40"}"#);
-        operator.order(&parent, "merge", "");
+        operator.run_operation(&parent, "repartition", r#"{"boundary":"60"}"#);
+        operator.run_operation(&parent, "repartition", r#"{"boundary":"a0"}"#);
+        operator.run_operation(&child, "repartition", r#"{"boundary":"80","side":"predecessor"}"#);
+        operator.run_operation(&parent, "split", r#"{"at":"40"}"#);
+        operator.run_operation(&parent, "merge", "");
     }
     assert_eq!(operator.settled_with(2).len(), 2);
 }
@@ -277,13 +277,13 @@ fn back_to_back_operations_succeed() {
 fn only_one_of_two_conflicting_operations_succeeds() {
     let (_cluster, addresses, operator) = start(3);
     for number in 0..20 {
-        scatter_e2e::cluster::put_patiently(addresses[3], &format!("key-{number}"), b"1");
+        scatter_e2e::cluster::put_with_retries(addresses[3], &format!("key-{number}"), b"1");
     }
     let seen = only(&operator.settled()).clone();
     let group = seen.id;
     let run_concurrently = |requests: [(String, &'static str, String); 2]| -> Vec<u16> {
         let threads = requests.map(|(group, operation, body)| {
-            std::thread::spawn(move || operator.try_order(&group, operation, &body).status)
+            std::thread::spawn(move || operator.try_operation(&group, operation, &body).status)
         });
         threads.into_iter().map(|thread| thread.join().expect("a reply")).collect()
     };
@@ -302,7 +302,7 @@ fn only_one_of_two_conflicting_operations_succeeds() {
     assert!(matches!(statuses[..], [200, 404 | 409]), "{statuses:?}");
     let _ = operator.settled_with(1);
     for number in 0..20 {
-        let found = scatter_e2e::cluster::get_patiently(addresses[3], &format!("key-{number}"));
+        let found = scatter_e2e::cluster::get_with_retries(addresses[3], &format!("key-{number}"));
         assert_eq!(found.as_deref(), Some(&b"1"[..]));
     }
 }

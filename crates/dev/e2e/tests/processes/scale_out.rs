@@ -1,6 +1,6 @@
 //! Nodes measure their load, and busy nodes move load to new ones without an operator.
 
-use scatter_e2e::cluster::{Cluster, get_patiently, put_patiently};
+use scatter_e2e::cluster::{Cluster, get_with_retries, put_with_retries};
 use scatter_e2e::operator::Operator;
 use scatter_e2e::workload::Workload;
 use scatter_e2e::{http, wait};
@@ -12,7 +12,7 @@ fn a_node_measures_its_load_against_its_cpu_limit() {
     let (leader, address) = (&cluster.nodes[cluster.leader()], cluster.addresses()[cluster.leader()]);
     let status = wait::until("the leader reports saturation and the hot key", || {
         for _ in 0..20 {
-            put_patiently(address, "hot", b"value");
+            put_with_retries(address, "hot", b"value");
         }
         Some(leader.status()).filter(|it| it["load"]["saturated"] == true && !it["replicas"][0]["hot_spot"].is_null())
     });
@@ -20,7 +20,7 @@ fn a_node_measures_its_load_against_its_cpu_limit() {
     assert_eq!(status["replicas"][0]["hot_spot"]["kind"], "key", "{status:#}");
     assert_eq!(http::metric(address, "scatter_node_saturated"), Some(1));
     wait::until_true("the group has a share of the load on every node", || {
-        put_patiently(address, "hot", b"value");
+        put_with_retries(address, "hot", b"value");
         cluster.nodes.iter().all(|node| node.status()["replicas"][0]["load_permille"].as_u64() > Some(0))
     });
 }
@@ -41,14 +41,14 @@ fn a_busy_cluster_spreads_to_new_nodes_and_keeps_every_write() {
     let mut written = 0;
     wait::until_true("the ring has split, and a new node votes", || {
         for _ in 0..20 {
-            put_patiently(gateway, &format!("p{written}/k"), written.to_string().as_bytes());
+            put_with_retries(gateway, &format!("p{written}/k"), written.to_string().as_bytes());
             written += 1;
         }
         let voters = operator.voters();
         voters.len() > 1 && voters.iter().flatten().any(|voter| added.contains(voter))
     });
     for key in 0..written {
-        assert_eq!(get_patiently(gateway, &format!("p{key}/k")), Some(key.to_string().into_bytes()));
+        assert_eq!(get_with_retries(gateway, &format!("p{key}/k")), Some(key.to_string().into_bytes()));
     }
     workload.finish(&[gateway]);
 }

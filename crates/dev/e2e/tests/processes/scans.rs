@@ -1,7 +1,7 @@
 //! Scans during splits and merges, without a majority, and with stalled clients. Also covers the `scatterctl` commands
 //! that use scans.
 
-use scatter_e2e::cluster::{BY_HAND, Cluster, get_patiently, put_patiently};
+use scatter_e2e::cluster::{Cluster, NO_POLICIES, get_with_retries, put_with_retries};
 use scatter_e2e::http::{self, Connection, Request};
 use scatter_e2e::operator::Operator;
 use scatter_e2e::{programs, wait};
@@ -13,15 +13,15 @@ use std::process::{Command, Output};
 /// Writes `count` keys in one partition and returns them in order.
 fn fill(to: SocketAddr, partition: &str, count: usize, value: &[u8]) -> Vec<String> {
     let keys: Vec<String> = (0..count).map(|nth| format!("{partition}/{nth:04}")).collect();
-    put_patiently(to, &keys[0], value);
+    put_with_retries(to, &keys[0], value);
     std::thread::scope(|scope| {
         for share in keys.chunks(count.div_ceil(16)) {
             scope.spawn(move || {
                 let mut connection = Connection::new(to);
                 for key in share {
-                    let reply = connection.ask(Request::new("PUT", &format!("/v1/kv/{key}")).with_body(value));
+                    let reply = connection.call(Request::new("PUT", &format!("/v1/kv/{key}")).with_body(value));
                     if !reply.is_ok_and(|reply| reply.status < 300) {
-                        put_patiently(to, key, value);
+                        put_with_retries(to, key, value);
                     }
                 }
             });
@@ -73,13 +73,13 @@ fn wait_until_held(node: SocketAddr, keys: &[String]) {
 fn split_at(operator: Operator, key: &str) {
     let count = operator.settled().len();
     let owner = http::get(operator.admin, &format!("/v1/lookup?key={key}")).expect("a reply").json();
-    operator.order(owner["group"].as_str().expect("an owner"), "split", &json!({ "key": key }).to_string());
+    operator.run_operation(owner["group"].as_str().expect("an owner"), "split", &json!({ "key": key }).to_string());
     let _ = operator.settled_with(count + 1);
 }
 
 #[test]
 fn scan_returns_each_key_once_across_reshaping_and_failover() {
-    let mut cluster = Cluster::start_with(3, &BY_HAND);
+    let mut cluster = Cluster::start_with(3, &NO_POLICIES);
     let (gateway, operator) = (cluster.start_gateway(), Operator { admin: cluster.start_admin() });
     let users = fill(gateway, "users", 100, b"Ada");
     let others = [fill(gateway, "a", 10, b""), fill(gateway, "users2", 10, b"")].concat();
@@ -87,7 +87,7 @@ fn scan_returns_each_key_once_across_reshaping_and_failover() {
     assert_eq!(list(gateway, "prefix=users/&limit=7", "", split), users);
     let merge = |page| {
         if let Some(last) = operator.settled().last().filter(|_| page < 2) {
-            operator.order(&last.id, "merge", "{}");
+            operator.run_operation(&last.id, "merge", "{}");
         }
     };
     let mut backwards = list(gateway, "prefix=users/&limit=10&reverse", "", merge);
@@ -116,7 +116,7 @@ fn scan_returns_each_key_once_across_reshaping_and_failover() {
 fn rows_have_metadata_and_pages_have_byte_limit() {
     let mut cluster = Cluster::start(1);
     let gateway = cluster.start_gateway();
-    let version = put_patiently(gateway, "p/%ff?ttl=1h", b"\x00\xfe").version();
+    let version = put_with_retries(gateway, "p/%ff?ttl=1h", b"\x00\xfe").version();
     let row = page(gateway, "prefix=p/", "")["keys"][0].take();
     assert_eq!((&row["key_base64"], &row["value_base64"], &row["bytes"]), (&json!("cC//"), &json!("AP4="), &json!(2)));
     assert_eq!(row["version"].as_u64(), version);
@@ -128,7 +128,7 @@ fn rows_have_metadata_and_pages_have_byte_limit() {
 
 #[test]
 fn stale_scans_use_local_replica() {
-    let cluster = Cluster::start_with(3, &BY_HAND);
+    let cluster = Cluster::start_with(3, &NO_POLICIES);
     let follower = cluster.nodes[(cluster.leader() + 1) % 3].http;
     let keys = fill(follower, "users", 5, b"Ada");
     wait_until_held(follower, &keys);
@@ -152,7 +152,7 @@ fn scan_without_majority_returns_resume_cursor() {
     wait_until_held(survivor, &keys);
     cluster.nodes[1..].iter_mut().for_each(|node| node.kill());
     let path = format!("/v1/kv?prefix=users/&cursor={cursor}");
-    let rejected = Request::new("GET", &path).with_headers(&["Request-Timeout: 500ms"]).ask(gateway).expect("a reply");
+    let rejected = Request::new("GET", &path).with_headers(&["Request-Timeout: 500ms"]).call(gateway).expect("a reply");
     assert_eq!((rejected.status, &rejected.json()["cursor"]), (503, &first["cursor"]), "{}", rejected.text());
     assert_eq!(held(), keys[8..]);
     cluster.nodes[1].start();
@@ -207,12 +207,11 @@ fn expect_exit(run: Output, code: i32) -> String {
 fn scatterctl_lists_exports_deletes_and_imports_any_keys() {
     let mut cluster = Cluster::start(1);
     let gateway = cluster.start_gateway();
-    let run = |line: &str, code| {
-        expect_exit(scatterctl(gateway, cluster.folder(), &line.split(' ').collect::<Vec<_>>()), code)
-    };
+    let run =
+        |line: &str, code| expect_exit(scatterctl(gateway, cluster.dir(), &line.split(' ').collect::<Vec<_>>()), code);
     let users = fill(gateway, "users", 130, b"line\none");
     let odd = ["?key=..", "..%2F%ff%00", "a+b%20c", "users?ttl=1h"];
-    odd.iter().for_each(|key| drop(put_patiently(gateway, key, b"\xff\x1b")));
+    odd.iter().for_each(|key| drop(put_with_retries(gateway, key, b"\xff\x1b")));
     let table = run("scan users/", 0);
     assert!(table.starts_with("KEY ") && table.lines().count() == 101 && table.contains(r"line\none"), "{table}");
     assert_eq!(run("scan users/ --all --keys-only", 0).lines().collect::<Vec<_>>(), users);
@@ -227,24 +226,24 @@ fn scatterctl_lists_exports_deletes_and_imports_any_keys() {
     assert!(run("delete --prefix users", 2).contains("131 keys"), "--yes is required without a terminal");
     assert_eq!(run("delete --prefix users --yes", 0), "deleted 131 keys\n");
     assert_eq!(run("delete --prefix . --yes", 0), "deleted 2 keys\n");
-    put_patiently(gateway, "users/0007", b"newer");
+    put_with_retries(gateway, "users/0007", b"newer");
     assert_eq!(run("import all.jsonl --create", 0), "imported 132 keys; 2 already existed and were skipped\n");
-    assert_eq!(get_patiently(gateway, "users/0007"), Some(b"newer".to_vec()));
+    assert_eq!(get_with_retries(gateway, "users/0007"), Some(b"newer".to_vec()));
     for key in ["?key=..", "..%2F%ff%00", "a+b%20c", "users"] {
-        assert_eq!(get_patiently(gateway, key), Some(b"\xff\x1b".to_vec()), "{key}");
+        assert_eq!(get_with_retries(gateway, key), Some(b"\xff\x1b".to_vec()), "{key}");
     }
     assert_eq!(run("export users", 0).matches(r#""ttl_ms":null"#).count(), 130, "the import must restore the one TTL");
 
-    let write = |text: &str| std::fs::write(cluster.folder().join("typed.jsonl"), text).expect("written");
+    let write = |text: &str| std::fs::write(cluster.dir().join("typed.jsonl"), text).expect("written");
     write("{\"key\":\"t/1\",\"value\":\"x\"}\n{\"key\":\"t/2\"}\n");
     assert!(run("import typed.jsonl", 1).contains("line 2: `value` or `value_base64` is missing; nothing was written"));
     write("{\"key\":\"t/1\",\"value\":\"x\",\"version\":1.7e15}\n{\"key\":\"t/2\",\"value\":\"x\",\"ttl\":\"1s\"}");
     assert!(run("import typed.jsonl", 1).contains("line 2: unknown field `ttl`"));
-    assert_eq!(get_patiently(gateway, "t/1"), None);
+    assert_eq!(get_with_retries(gateway, "t/1"), None);
     let again: String = (0..50).map(|nth| format!("{{\"key\": \"t/1\", \"value\": \"{nth}\"}}\r\n\r\n")).collect();
     write(&format!("\u{feff}{}", again.trim_end()));
     assert_eq!(run("import typed.jsonl", 0), "imported 50 keys\n");
-    assert_eq!(get_patiently(gateway, "t/1"), Some(b"49".to_vec()), "the last line for a key must win");
+    assert_eq!(get_with_retries(gateway, "t/1"), Some(b"49".to_vec()), "the last line for a key must win");
 }
 
 #[test]
@@ -254,19 +253,19 @@ fn interrupted_import_and_export_resume() {
     gateway.set("api.maximum_value_bytes", "2000");
     gateway.start();
     gateway.wait_ready();
-    let (gateway, node, dir) = (gateway.http, cluster.nodes[0].http, cluster.folder());
+    let (gateway, node, dir) = (gateway.http, cluster.nodes[0].http, cluster.dir());
     let run = |to, line: &str, code| expect_exit(scatterctl(to, dir, &line.split(' ').collect::<Vec<_>>()), code);
     let line =
         |nth| json!({ "key": format!("k/{nth:04}"), "value": "x".repeat(if nth == 2_100 { 3_000 } else { 1_000 }) });
     std::fs::write(dir.join("in"), (0..2_200).map(|nth| format!("{}\n", line(nth))).collect::<String>())
         .expect("written");
-    put_patiently(gateway, "k/0000", b"");
+    put_with_retries(gateway, "k/0000", b"");
     let failed = run(gateway, "import in", 1);
     assert!(failed.contains("line 2101, key k/2100") && failed.contains("keys; continue with --resume"), "{failed}");
-    put_patiently(gateway, "k/0000", b"since");
+    put_with_retries(gateway, "k/0000", b"since");
     assert!(run(node, "import in --resume --create", 1).contains("belongs to a different"));
     assert_eq!(run(node, "import in --resume", 0), "imported 2200 keys\n");
-    assert_eq!(get_patiently(gateway, "k/0000"), Some(b"since".to_vec()), "--resume must skip imported keys");
+    assert_eq!(get_with_retries(gateway, "k/0000"), Some(b"since".to_vec()), "--resume must skip imported keys");
 
     // Limit the file size to about one and a half scan pages, so that the export fails partway.
     let limited = format!("trap '' XFSZ; ulimit -f 1800; exec \"$0\" export --file out --gateway http://{node}");

@@ -9,7 +9,7 @@ mod peer_port;
 mod rotation;
 
 use scatter_e2e::cluster::{Cluster, Member};
-use scatter_e2e::http::{self, Proof, Reply, Request};
+use scatter_e2e::http::{self, Credentials, Reply, Request};
 use scatter_e2e::secure::Security;
 use scatter_e2e::wait;
 use std::net::SocketAddr;
@@ -23,24 +23,24 @@ fn admin(cluster: &mut Cluster) -> &mut Member {
 }
 
 /// Adds a user with a dedicated role to the auth file. Returns the user's credentials.
-fn add_user(security: &Security, name: &str, permissions: &str, limits: &str) -> Proof {
+fn add_user(security: &Security, name: &str, permissions: &str, limits: &str) -> Credentials {
     let (token, line) = scatter_auth::token::generate(1);
     let entry =
         format!("[role.{name}]\n{permissions}\n[who.{name}]\nroles = [\"{name}\"]\ntokens = [\"{line}\"]\n{limits}\n");
     security.write("auth.toml", &(security.read("auth.toml") + &entry));
-    Proof { header: Some(format!("Authorization: Bearer {token}")), ..security.operator() }
+    Credentials { header: Some(format!("Authorization: Bearer {token}")), ..security.operator() }
 }
 
-fn send(credentials: &Proof, to: SocketAddr, method: &str, path: &str) -> Reply {
-    Request::new(method, path).with_proof(credentials).ask(to).expect("a reply")
+fn send(credentials: &Credentials, to: SocketAddr, method: &str, path: &str) -> Reply {
+    Request::new(method, path).with_credentials(credentials).call(to).expect("a reply")
 }
 
 /// Runs `change`, sends SIGHUP, and waits until every server has reloaded its security files.
 fn reload(cluster: &mut Cluster, change: impl FnOnce()) {
-    let reload_count = |member: &mut Member| member.said().matches("\"files_taken\"").count();
+    let reload_count = |member: &mut Member| member.output().matches("\"files_taken\"").count();
     let before: Vec<usize> = cluster.members().map(reload_count).collect();
     change();
-    cluster.hang_up();
+    cluster.send_sighup();
     wait::until_true("the files are reloaded", || {
         cluster.members().zip(&before).all(|(member, before)| reload_count(member) > *before)
     });

@@ -1,6 +1,6 @@
 //! Normal operation: reads, writes, clean restarts and stale reads.
 
-use scatter_e2e::cluster::{Cluster, get_patiently, put_patiently};
+use scatter_e2e::cluster::{Cluster, get_with_retries, put_with_retries};
 use scatter_e2e::http::{self, Request};
 use scatter_e2e::wait;
 
@@ -17,10 +17,10 @@ fn all_servers_serve_data_across_restarts() {
     let expect_data_at = |addresses: &[std::net::SocketAddr]| {
         for address in addresses {
             for number in 0..4 {
-                let found = get_patiently(*address, &format!("from/{number}"));
+                let found = get_with_retries(*address, &format!("from/{number}"));
                 assert_eq!(found.as_deref(), Some(&[number, 0, 255][..]), "through {address}");
             }
-            assert_eq!(get_patiently(*address, "nowhere"), None);
+            assert_eq!(get_with_retries(*address, "nowhere"), None);
         }
     };
     expect_data_at(&addresses);
@@ -46,9 +46,9 @@ fn all_servers_serve_data_across_restarts() {
     for (node, before) in cluster.nodes.iter().zip(boots) {
         assert_eq!(boot(&node.status()), before + 2, "each start must increment the boot counter");
     }
-    let deleted = Request::new("DELETE", "/v1/kv/from/0").ask(addresses[3]).expect("a reply");
+    let deleted = Request::new("DELETE", "/v1/kv/from/0").call(addresses[3]).expect("a reply");
     assert_eq!(deleted.status, 204);
-    assert_eq!(get_patiently(addresses[0], "from/0"), None);
+    assert_eq!(get_with_retries(addresses[0], "from/0"), None);
 }
 
 fn boot(status: &serde_json::Value) -> u64 {
@@ -58,7 +58,7 @@ fn boot(status: &serde_json::Value) -> u64 {
 #[test]
 fn terminated_leader_transfers_leadership() {
     let mut cluster = Cluster::start(3);
-    put_patiently(cluster.addresses()[0], "a", b"1");
+    put_with_retries(cluster.addresses()[0], "a", b"1");
     // With these long election timeouts, the followers campaign only on a leadership transfer.
     let leader = cluster.leader();
     for index in (0..3).filter(|index| *index != leader) {
@@ -79,22 +79,22 @@ fn terminated_leader_transfers_leadership() {
     assert_eq!(cluster.nodes[leader].terminate().code(), Some(0));
     let next = cluster.leader();
     assert_ne!(next, leader);
-    put_patiently(cluster.nodes[next].http, "a", b"2");
+    put_with_retries(cluster.nodes[next].http, "a", b"2");
     for index in (0..3).filter(|index| *index != leader) {
-        assert_eq!(get_patiently(cluster.nodes[index].http, "a").as_deref(), Some(&b"2"[..]));
+        assert_eq!(get_with_retries(cluster.nodes[index].http, "a").as_deref(), Some(&b"2"[..]));
     }
 }
 
 #[test]
 fn follower_serves_stale_reads_and_reports_staleness() {
     let mut cluster = Cluster::start(3);
-    put_patiently(cluster.addresses()[0], "a", b"1");
+    put_with_retries(cluster.addresses()[0], "a", b"1");
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
     let address = cluster.nodes[follower].http;
     let read = |query: &str| {
         let path = format!("/v1/kv/a?{query}");
-        Request::new("GET", &path).with_headers(&["Request-Timeout: 1s"]).ask(address).expect("a reply")
+        Request::new("GET", &path).with_headers(&["Request-Timeout: 1s"]).call(address).expect("a reply")
     };
     wait::until_true("the follower serves the read locally", || {
         let own = || http::metric(address, "scatter_replica_reads_total{path=\"stale\"}");

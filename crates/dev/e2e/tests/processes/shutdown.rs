@@ -1,6 +1,6 @@
 //! Graceful shutdown of a node that has slow clients.
 
-use scatter_e2e::cluster::{Cluster, Member, get_patiently, put_patiently};
+use scatter_e2e::cluster::{Cluster, Member, get_with_retries, put_with_retries};
 use scatter_e2e::http::{self, Reply};
 use scatter_e2e::wait;
 use std::io::{Read, Write};
@@ -25,7 +25,7 @@ fn connections(node: &Member) -> u64 {
 #[test]
 fn leader_transfers_leadership_before_waiting_for_slow_clients() {
     let mut cluster = Cluster::start_with(3, &LONG_TIMEOUTS);
-    put_patiently(cluster.nodes[0].http, "a", b"1");
+    put_with_retries(cluster.nodes[0].http, "a", b"1");
     let old = cluster.leader();
     let partial_head = send_partial(&cluster.nodes[old], "GET /v1/kv/a HTTP/1.1\r\nHo");
     let mut partial_body = send_partial(
@@ -37,19 +37,19 @@ fn leader_transfers_leadership_before_waiting_for_slow_clients() {
     cluster.nodes[old].process().terminate();
 
     let new = cluster.leader_without(&[old]);
-    put_patiently(cluster.nodes[new].http, "a", b"2");
-    assert!(cluster.nodes[old].process().ended().is_none(), "the node must wait for its clients");
+    put_with_retries(cluster.nodes[new].http, "a", b"2");
+    assert!(cluster.nodes[old].process().exit_status().is_none(), "the node must wait for its clients");
     // The stopping node forwards its remaining requests to the new leader.
     partial_body.write_all(b"y").expect("written");
     let mut reply = Vec::new();
     partial_body.read_to_end(&mut reply).expect("a reply");
     let reply = Reply::parse(&reply).expect("a complete reply");
     assert_eq!(reply.status, 201, "{}", reply.text());
-    assert_eq!(get_patiently(cluster.nodes[new].http, "b").as_deref(), Some(&b"xy"[..]));
+    assert_eq!(get_with_retries(cluster.nodes[new].http, "b").as_deref(), Some(&b"xy"[..]));
 
     drop(partial_head);
     assert!(cluster.nodes[old].wait().success());
-    let output = cluster.nodes[old].said();
+    let output = cluster.nodes[old].output();
     assert!(!output.contains("drain timed out"), "{output}");
     assert_eq!(cluster.leader_without(&[old]), new, "the leader must not change again");
 }

@@ -1,6 +1,6 @@
 //! Error messages and exit codes of servers that cannot start.
 
-use scatter_e2e::cluster::{Cluster, Member, get_patiently, put_patiently};
+use scatter_e2e::cluster::{Cluster, Member, get_with_retries, put_with_retries};
 use scatter_e2e::{programs, wait};
 use std::net::TcpListener;
 use std::process::{Command, Output, Stdio};
@@ -90,10 +90,10 @@ fn configuration_errors_name_key_value_and_allowed_range() {
 }
 
 fn expect_serving(member: &mut Member, id: &str) {
-    assert!(member.process().ended().is_none(), "{} exited", member.name);
+    assert!(member.process().exit_status().is_none(), "{} exited", member.name);
     assert_eq!(member.id(), id);
-    put_patiently(member.http, "still", b"here");
-    assert_eq!(get_patiently(member.http, "still").as_deref(), Some(&b"here"[..]));
+    put_with_retries(member.http, "still", b"here");
+    assert_eq!(get_with_retries(member.http, "still").as_deref(), Some(&b"here"[..]));
 }
 
 #[test]

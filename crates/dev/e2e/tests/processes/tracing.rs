@@ -4,7 +4,7 @@ use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::common::v1::any_value::Value as Text;
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 use prost::Message as _;
-use scatter_e2e::cluster::{Cluster, Member, get_patiently, put_patiently};
+use scatter_e2e::cluster::{Cluster, Member, get_with_retries, put_with_retries};
 use scatter_e2e::http::{self, Request};
 use scatter_e2e::{programs, wait};
 use serde_json::Value;
@@ -111,10 +111,10 @@ fn gateway_and_node_spans_form_one_trace() {
     gateway.start();
     gateway.wait_ready();
     let gateway = gateway.http;
-    put_patiently(gateway, "a", b"untraced");
+    put_with_retries(gateway, "a", b"untraced");
     let headers = ["traceparent: 00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"];
     let put =
-        Request::new("PUT", "/v1/kv/a").with_body(b"traced").with_headers(&headers).ask(gateway).expect("a reply");
+        Request::new("PUT", "/v1/kv/a").with_body(b"traced").with_headers(&headers).call(gateway).expect("a reply");
     assert_eq!((put.status, put.header("x-request-id")), (200, Some("4bf92f3577b34da6a3ce929d0e0e4736")));
     let wanted = ["PUT /v1/kv/{key}", "call node", "write", "queue", "apply"];
     wait::until_true("all spans have arrived", || {
@@ -145,14 +145,14 @@ fn expect_dropped_spans(to: SocketAddr) {
     let address = gateway.http;
     wait::until_true("the dropped spans are counted", || {
         // Requests keep succeeding while the export fails.
-        put_patiently(address, "a", b"value");
-        assert!(get_patiently(address, "a").is_some());
+        put_with_retries(address, "a", b"value");
+        assert!(get_with_retries(address, "a").is_some());
         http::metric(address, DROPPED).is_some_and(|dropped| dropped > 0)
     });
     assert_eq!(http::metric(address, SENT), Some(0));
     let gateway = cluster.gateway.as_mut().expect("the server was started");
     assert_eq!(gateway.terminate().code(), Some(0), "the exporter must not block shutdown");
-    assert_eq!(gateway.said().matches("span export failed").count(), 1, "{}", gateway.said());
+    assert_eq!(gateway.output().matches("span export failed").count(), 1, "{}", gateway.output());
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn unresponsive_collector_does_not_block_requests() {
 #[test]
 fn absent_collector_does_not_block_requests() {
     // Reserve a port without listening on it, so that connections are refused.
-    let port = scatter_e2e::ports::take();
+    let port = scatter_e2e::ports::reserve();
     expect_dropped_spans(port.address);
 }
 
@@ -174,9 +174,9 @@ fn request_id_appears_in_replies_and_logs() {
     cluster.start_nodes();
     cluster.wait_ready();
     let gateway = cluster.start_gateway();
-    put_patiently(gateway, "a", b"value");
+    put_with_retries(gateway, "a", b"value");
     let get_with_id = |to, path: &str, id: &str| {
-        Request::new("GET", path).with_headers(&[&format!("X-Request-Id: {id}")]).ask(to).expect("a reply")
+        Request::new("GET", path).with_headers(&[&format!("X-Request-Id: {id}")]).call(to).expect("a reply")
     };
     for address in [gateway, cluster.nodes[0].http] {
         let missing = get_with_id(address, "/v1/kv/none", "mine-1");
@@ -191,7 +191,7 @@ fn request_id_appears_in_replies_and_logs() {
     }
     assert_eq!(get_with_id(gateway, "/v1/kv/a", "mine-2").status, 200);
     let logged = |node: &Member| {
-        let log = node.said();
+        let log = node.output();
         let mut lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
         lines.any(|line| line["request_id"] == "mine-2" && line["answer"] == "value")
     };
@@ -213,7 +213,7 @@ fn scatterctl_trace_reports_step_times() {
     let json = |line: &[&str], to| -> Value { serde_json::from_slice(&run(line, to).stdout).expect("a document") };
     for to in [gateway, cluster.nodes[0].http] {
         // Warm up: a server's first write may need an extra attempt to learn the group's revision.
-        put_patiently(to, "a", b"value");
+        put_with_retries(to, "a", b"value");
         let put = json(&["put", "a", "b", "--trace", "-o", "json"], to);
         let trace = &put["trace"];
         assert_eq!((&trace["node"], &trace["attempts"]), (&Value::from(&*leader), &Value::from(1)), "{put}");

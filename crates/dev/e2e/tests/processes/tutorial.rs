@@ -93,7 +93,7 @@ fn default_ports() -> impl Iterator<Item = u16> {
 fn free_offset() -> (u16, Vec<Port>) {
     let mut locks = Vec::new();
     loop {
-        let (gateway, admin) = (ports::take(), ports::take());
+        let (gateway, admin) = (ports::reserve(), ports::reserve());
         let offset = gateway.address.port() - GATEWAY_PORT;
         let is_adjacent = admin.address.port() == ADMIN_PORT + offset;
         locks.extend([gateway, admin]);
@@ -187,7 +187,7 @@ impl Drop for DevCluster {
 
 fn check_page(page: &str) {
     if Command::new("curl").arg("--version").output().is_err() {
-        return scatter_e2e::not_run("the tutorial", "curl is not installed");
+        return scatter_e2e::skip("the tutorial", "curl is not installed");
     }
     let cluster = DevCluster::start();
     let mut bindings = Bindings::new();

@@ -1,6 +1,6 @@
 //! A node on an unusable volume logs one error line and exits without changing its data.
 
-use scatter_e2e::cluster::{Cluster, Member, get_patiently, put_patiently};
+use scatter_e2e::cluster::{Cluster, Member, get_with_retries, put_with_retries};
 use scatter_e2e::small_disk;
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
@@ -43,20 +43,19 @@ fn expect_startup_failure(mut command: Command, data: &Path, words: &[&str]) {
 fn prepare(node: &mut Member) {
     node.start();
     node.wait_ready();
-    put_patiently(node.http, "kept", b"here");
+    put_with_retries(node.http, "kept", b"here");
     assert!(node.terminate().success());
 }
 
 fn expect_data_intact(node: &mut Member) {
     node.start();
     node.wait_ready();
-    assert_eq!(get_patiently(node.http, "kept").as_deref(), Some(&b"here"[..]));
+    assert_eq!(get_with_retries(node.http, "kept").as_deref(), Some(&b"here"[..]));
 }
 
 #[test]
 fn read_only_volume_is_reported_and_unchanged() {
-    let Some(disk) = small_disk::run_again("volumes::read_only_volume_is_reported_and_unchanged", DISK_MEBIBYTES)
-    else {
+    let Some(disk) = small_disk::enter("volumes::read_only_volume_is_reported_and_unchanged", DISK_MEBIBYTES) else {
         return;
     };
     let mut cluster = Cluster::prepare(1, &SMALL);
@@ -76,7 +75,7 @@ fn read_only_volume_is_reported_and_unchanged() {
 
 #[test]
 fn full_volume_is_reported() {
-    let Some(disk) = small_disk::run_again("volumes::full_volume_is_reported", DISK_MEBIBYTES) else { return };
+    let Some(disk) = small_disk::enter("volumes::full_volume_is_reported", DISK_MEBIBYTES) else { return };
     let data = disk.join("data");
     std::fs::create_dir(&data).expect("a directory");
     let ballast = disk.join("ballast");
@@ -102,7 +101,7 @@ fn volume_of_other_user_is_reported_and_unchanged() {
     let node = &mut cluster.nodes[0];
     prepare(node);
     let open = std::fs::Permissions::from_mode(0o755);
-    std::fs::set_permissions(cluster.folder(), open.clone()).expect("the mode is set");
+    std::fs::set_permissions(cluster.dir(), open.clone()).expect("the mode is set");
     let node = &mut cluster.nodes[0];
     let (log, own) = (node.data.join("log"), node.command());
     // Copy the executable, because the other user may not have access to the build directory.

@@ -1,6 +1,6 @@
 //! A node whose disk was wiped gets a new ID. A policy or an admin operation then makes it replace the old member.
 
-use scatter_e2e::cluster::{BY_HAND, Cluster, get_patiently, put_patiently, text};
+use scatter_e2e::cluster::{Cluster, NO_POLICIES, get_with_retries, put_with_retries, text};
 use scatter_e2e::http::{self, Request};
 use scatter_e2e::operator::Operator;
 use scatter_e2e::{programs, wait};
@@ -22,31 +22,31 @@ fn wipe(cluster: &mut Cluster, index: usize) -> (String, String) {
 
 #[test]
 fn wiped_node_does_not_vote_until_added() {
-    let mut cluster = Cluster::start_with(3, &BY_HAND);
+    let mut cluster = Cluster::start_with(3, &NO_POLICIES);
     let addresses = cluster.addresses();
     let admin = cluster.start_admin();
     for number in 0..20 {
-        put_patiently(addresses[number % 3], &format!("old/{number}"), number.to_string().as_bytes());
+        put_with_retries(addresses[number % 3], &format!("old/{number}"), number.to_string().as_bytes());
     }
     let (group, before) = cluster.group();
 
     let (old, new) = wipe(&mut cluster, 2);
     assert!(before.contains(&old));
-    put_patiently(addresses[2], "while", b"wiped");
+    put_with_retries(addresses[2], "while", b"wiped");
     assert_eq!(cluster.group().1, before, "the membership must not change");
     expect_no_majority(&mut cluster, 1, 2);
     replace_through_the_api(&cluster, &group, &old, &new);
     expect_three_voters(&cluster, &old, &new);
     // With node 1 down, a majority needs the new node's vote.
     cluster.nodes[1].kill();
-    put_patiently(addresses[2], "while", b"two of three");
+    put_with_retries(addresses[2], "while", b"two of three");
     cluster.nodes[1].start();
     cluster.nodes[1].wait_ready();
 
     let (old, new) = wipe(&mut cluster, 1);
     wait_until_listed(&cluster, &new);
-    put_patiently(addresses[2], "while", b"two of three");
-    assert_eq!(Operator { admin }.led(1), [group.as_str()]);
+    put_with_retries(addresses[2], "while", b"two of three");
+    assert_eq!(Operator { admin }.wait_for_leaders(1), [group.as_str()]);
     let args = ["members", &group, "--add", &new, "--remove", &old, "--yes"];
     let run =
         Command::new(programs::path("scatterctl")).args(args).args(["--admin", &format!("http://{admin}")]).output();
@@ -56,26 +56,26 @@ fn wiped_node_does_not_vote_until_added() {
     cluster.nodes[0].kill();
     for address in [addresses[1], addresses[2]] {
         for number in 0..20 {
-            let found = get_patiently(address, &format!("old/{number}"));
+            let found = get_with_retries(address, &format!("old/{number}"));
             assert_eq!(found, Some(number.to_string().into_bytes()), "through {address}");
         }
-        assert_eq!(get_patiently(address, "while").as_deref(), Some(&b"two of three"[..]));
+        assert_eq!(get_with_retries(address, "while").as_deref(), Some(&b"two of three"[..]));
     }
 }
 
 #[test]
 fn wiped_node_replaces_old_member_without_delay() {
     let mut cluster = Cluster::start(3);
-    put_patiently(cluster.nodes[0].http, "a", b"1");
+    put_with_retries(cluster.nodes[0].http, "a", b"1");
     let (old, new) = wipe(&mut cluster, 2);
     expect_three_voters(&cluster, &old, &new);
-    assert_eq!(get_patiently(cluster.nodes[2].http, "a").as_deref(), Some(&b"1"[..]));
+    assert_eq!(get_with_retries(cluster.nodes[2].http, "a").as_deref(), Some(&b"1"[..]));
 }
 
 #[test]
 fn absence_timer_survives_cluster_restart() {
     // If the absence timer restarted from zero, the test would time out.
-    let limit = wait::LIMIT + std::time::Duration::from_secs(5);
+    let limit = wait::TIMEOUT + std::time::Duration::from_secs(5);
     let mut cluster = Cluster::start_with(3, &[("policy.replace_dead_after_ms", &limit.as_millis().to_string())]);
     let dead = cluster.nodes[2].id();
     let _ports = cluster.remove_node(2);
@@ -85,7 +85,7 @@ fn absence_timer_survives_cluster_restart() {
     });
     for (node, file) in cluster.nodes.iter_mut().zip(files) {
         node.kill();
-        std::fs::write(file, format!("{dead} {}\n", wait::LIMIT.as_secs())).expect("the count is advanced");
+        std::fs::write(file, format!("{dead} {}\n", wait::TIMEOUT.as_secs())).expect("the count is advanced");
     }
     let spare = cluster.push_node(&[]);
     cluster.start_nodes();
@@ -97,7 +97,7 @@ fn expect_no_majority(cluster: &mut Cluster, down: usize, wiped: usize) {
     cluster.nodes[down].kill();
     for index in (0..3).filter(|index| *index != down) {
         let put = Request::new("PUT", "/v1/kv/minority").with_headers(&["Request-Timeout: 1500ms"]).with_body(b"x");
-        let reply = put.ask(cluster.nodes[index].http).expect("a reply");
+        let reply = put.call(cluster.nodes[index].http).expect("a reply");
         assert!(matches!(reply.status, 503 | 504), "{}: {}", reply.status, reply.text());
         assert_eq!(reply.header("content-type"), Some("application/problem+json"));
     }
@@ -122,9 +122,9 @@ fn replace_through_the_api(cluster: &Cluster, group: &str, old: &str, new: &str)
     wait_until_listed(cluster, new);
     let operator = Operator { admin };
     let body = json!({ "add": [new], "remove": [old] }).to_string();
-    let plan = operator.order(group, "members?dry_run=true", &body);
+    let plan = operator.run_operation(group, "members?dry_run=true", &body);
     assert_eq!(plan["members"].as_array().map(Vec::len), Some(3));
-    operator.order(group, "members", &body);
+    operator.run_operation(group, "members", &body);
 }
 
 fn expect_three_voters(cluster: &Cluster, old: &str, new: &str) {

@@ -71,7 +71,7 @@ fn never_idle() -> LogThreadSettings {
 }
 
 fn batch(number: u64) -> Vec<Write> {
-    vec![Write::Peer { record: PeerRecord { node: NodeId(number), boot: 0, nonce: 0, condemned: false } }]
+    vec![Write::Peer { record: PeerRecord { node: NodeId(number), boot: 0, nonce: 0, fenced: false } }]
 }
 
 fn batch_number(writes: &[Write]) -> u64 {

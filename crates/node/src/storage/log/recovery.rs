@@ -330,7 +330,7 @@ fn collect(state: &State) -> Recovered {
     let replica = |replica: &Replica| RecoveredReplica {
         inviter: replica.inviter,
         replica: replica.name,
-        hard: replica.hard,
+        hard_state: replica.hard,
         truncated: replica.truncated,
         entries: Vec::new(),
     };

@@ -229,7 +229,7 @@ impl State {
                         changed.push((replica.group, None));
                     }
                 }
-                Write::Hard { group, .. } | Write::Accept { group, .. } | Write::Truncate { group, .. } => {
+                Write::HardState { group, .. } | Write::Accept { group, .. } | Write::Truncate { group, .. } => {
                     if live(&changed, group).is_none() {
                         return Err(LogError::NoReplica { group: *group });
                     }
@@ -258,7 +258,7 @@ impl State {
                 };
                 self.replicas.insert(replica.group, created_at);
             }
-            Write::Hard { group, state } => {
+            Write::HardState { group, state } => {
                 if let Some(replica) = self.replicas.get_mut(group) {
                     replica.hard = *state;
                 }

@@ -154,7 +154,7 @@ impl Background {
 
     /// Records an error if it indicates corruption. Corruption is persisted in the marker file and is fatal.
     pub(super) fn record_if_corrupt(&self, error: &StoreError) {
-        if let StoreError::Damaged(what) = error {
+        if let StoreError::Corrupt(what) = error {
             corruption::mark(&self.path, what);
             self.update(|status| {
                 status.fatal_error.get_or_insert_with(|| error.clone());

@@ -30,7 +30,7 @@ pub(super) fn check(path: &Path) -> Result<(), StoreError> {
     match std::fs::read(&note) {
         Ok(what) => {
             let what = String::from_utf8_lossy(&what);
-            Err(StoreError::Damaged(format!("{} records earlier corruption: {what}", note.display())))
+            Err(StoreError::Corrupt(format!("{} records earlier corruption: {what}", note.display())))
         }
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         Err(error) => Err(StoreError::Failed(format!("cannot read {}: {error}", note.display()))),

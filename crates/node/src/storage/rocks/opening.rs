@@ -132,7 +132,7 @@ fn check_current_file(path: &Path) -> Result<(), StoreError> {
         let name = entry.map_err(failed)?.file_name();
         let name = name.to_string_lossy();
         if name.ends_with(".sst") {
-            return Err(StoreError::Damaged(format!("{} holds {name} but no CURRENT", path.display())));
+            return Err(StoreError::Corrupt(format!("{} holds {name} but no CURRENT", path.display())));
         }
     }
     Ok(())
@@ -145,7 +145,7 @@ fn open_error(path: &Path, text: String) -> StoreError {
         StoreError::Failed(text) if text.contains("lock") && text.contains("LOCK") => {
             StoreError::Failed(format!("{} is in use by another process: {text}", path.display()))
         }
-        StoreError::Failed(text) if is_missing => StoreError::Damaged(format!("{}: {text}", path.display())),
+        StoreError::Failed(text) if is_missing => StoreError::Corrupt(format!("{}: {text}", path.display())),
         other => other,
     }
 }

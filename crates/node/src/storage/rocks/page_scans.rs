@@ -2,7 +2,7 @@
 
 use super::{RocksView, range};
 use parking_lot::Mutex;
-use scatter_core::store::{Browse, StoreError, Visit};
+use scatter_core::store::{RangeScan, StoreError, Visit};
 use std::collections::VecDeque;
 
 /// The number of recent pages whose key ranges are remembered.
@@ -30,8 +30,8 @@ impl RecentPages {
     }
 }
 
-impl Browse for RocksView {
-    fn browse(
+impl RangeScan for RocksView {
+    fn scan_range(
         &self,
         start: &[u8],
         end: &[u8],

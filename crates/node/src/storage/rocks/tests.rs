@@ -537,7 +537,7 @@ fn cached_reads_are_monotonic_during_writes() {
 fn written_key_is_indexed_until_deleted() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
-    let recalled = |key: &str| store.recall(key.as_bytes()).map(|summary| (summary.head, summary.length));
+    let recalled = |key: &str| store.cached_summary(key.as_bytes()).map(|summary| (summary.head, summary.length));
     put(&store, &[("a", "the first value"), ("b", "another value"), ("c", "yet another"), ("d", "the last of them")]);
     put(&store, &[("a", "a later value of it"), ("b", "short")]);
     store.faults().plan(&(0..1));

@@ -9,7 +9,7 @@ fn client(number: u8) -> Caller {
 }
 
 fn take_all(budget: &Budget, caller: &Caller) -> Vec<Lease> {
-    std::iter::from_fn(|| budget.take_now(caller, 1).ok()).collect()
+    std::iter::from_fn(|| budget.acquire_now(caller, 1).ok()).collect()
 }
 
 fn deadline() -> Instant {
@@ -31,7 +31,7 @@ fn clients_converge_on_equal_shares() {
 #[tokio::test(start_paused = true)]
 async fn queue_serves_the_smallest_client_and_then_the_smallest_request() {
     let budget = Budget::new(3, "full");
-    let (_kept, freed) = (budget.take_now(&client(1), 1).unwrap(), budget.take_now(&client(1), 2).unwrap());
+    let (_kept, freed) = (budget.acquire_now(&client(1), 1).unwrap(), budget.acquire_now(&client(1), 2).unwrap());
     let [large, small, other] = [1, 1, 2].map(|number| budget.lease(&client(number)));
     let (mut first, mut second) = (pin!(large.reserve(2, deadline())), pin!(small.reserve(1, deadline())));
     let mut third = pin!(other.reserve(2, deadline()));
@@ -65,6 +65,6 @@ async fn preemption_waits_and_spares_committed_and_shared_leases() {
     let other = budget.lease(&client(2));
     other.reserve(1, deadline()).await.unwrap();
     assert!(started.elapsed() >= GRACE && leases[3].join(&client(3)));
-    budget.take_now(&client(2), 1).unwrap();
+    budget.acquire_now(&client(2), 1).unwrap();
     assert_eq!(leases.iter().map(Lease::is_revoked).collect::<Vec<_>>(), [false, false, true, false, true, false]);
 }

@@ -34,7 +34,7 @@ impl Observer {
                 Write::Node { .. }
                 | Write::Peer { .. }
                 | Write::Create { .. }
-                | Write::Hard { .. }
+                | Write::HardState { .. }
                 | Write::Truncate { .. } => {}
             }
         }
@@ -242,11 +242,11 @@ impl Observer {
             | Message::Truncated { .. }
             | Message::SnapshotPull { .. }
             | Message::SnapshotChunk { .. }
-            | Message::HandOver { .. }
+            | Message::TransferLeader { .. }
             | Message::AskMembership { .. }
             | Message::Membership { .. }
-            | Message::ReadAsk { .. }
-            | Message::ReadVouch { .. }
+            | Message::ReadIndex { .. }
+            | Message::ReadIndexReply { .. }
             | Message::Merged { .. } => None,
         };
         let Some(ballot) = needs else { return Ok(()) };

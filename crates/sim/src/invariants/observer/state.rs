@@ -8,7 +8,7 @@ use scatter_core::codec::Decode;
 use scatter_core::command::{Command, Outcome};
 use scatter_core::entry::{Entry, EntryKind};
 use scatter_core::group::GroupState;
-use scatter_core::ops::{Obligation, Pending};
+use scatter_core::ops::{OutboxItem, Pending};
 use scatter_core::ring::{KeyRange, Position};
 use scatter_core::types::{GroupId, Slot, Version};
 
@@ -26,7 +26,7 @@ impl Observer {
         if record.configurations.is_empty() {
             record.configurations.push((state.applied, state.configuration.clone()));
             record.checked = state.applied;
-            record.stamp = state.stamp;
+            record.stamp = state.revision;
         }
         if let Some(node) = self.nodes.get(&host).copied() {
             let applied_by = self.group(group).applied_by.entry(node).or_default();
@@ -89,10 +89,13 @@ impl Observer {
 
     /// I54: a group evicts the records of its own range transfers oldest first.
     fn check_evicted_transfers(state: &GroupState) -> CheckResult {
-        let mut remembered = state.gained.iter().map(|gain| gain.operation);
-        let wrong = remembered.find(|it| it.coordinator == state.group && it.slot <= state.forgotten_gains);
+        let mut remembered = state.transfers_in.iter().map(|gain| gain.operation);
+        let wrong = remembered.find(|it| it.coordinator == state.group && it.slot <= state.transfers_pruned_through);
         require(54, wrong.is_none(), || {
-            format!("group {} has evicted transfers through {} but keeps {wrong:?}", state.group, state.forgotten_gains)
+            format!(
+                "group {} has evicted transfers through {} but keeps {wrong:?}",
+                state.group, state.transfers_pruned_through
+            )
         })
     }
 
@@ -115,8 +118,8 @@ impl Observer {
         for (slot, mut applied_by) in proven.collect::<Vec<_>>() {
             applied_by.sort_unstable_by(|a, b| b.cmp(a));
             let majority = applied_by.get(applied_by.len() / 2).copied().unwrap_or_default();
-            require(45, state.reshaped >= slot || majority >= state.reshaped, || {
-                let (group, reshaped) = (state.group, state.reshaped);
+            require(45, state.range_changed_at >= slot || majority >= state.range_changed_at, || {
+                let (group, reshaped) = (state.group, state.range_changed_at);
                 format!("group {group} changed members at {slot}, applied {applied_by:?}, range change at {reshaped}")
             })?;
         }
@@ -150,9 +153,9 @@ impl Observer {
             record.range_history.push((now, state.range.clone(), sealed));
         }
         record.state = Some(state.clone());
-        for obligation in &state.outbox {
-            if let Obligation::Bury { loser, .. } = obligation {
-                self.group(*loser).ended = true;
+        for item in &state.outbox {
+            if let OutboxItem::Tombstone { source, .. } = item {
+                self.group(*source).ended = true;
             }
         }
     }
@@ -227,7 +230,7 @@ impl Observer {
             let Ok(command) = Command::from_all(command) else { continue };
             if let (Some(lane), true) = (&command.lane, is_recorded(outcome)) {
                 let known =
-                    self.lanes.entry((lane.session, lane.lane, lane.sequence)).or_insert_with(|| outcome.clone());
+                    self.lanes.entry((lane.client_id, lane.lane, lane.sequence)).or_insert_with(|| outcome.clone());
                 require(10, known == outcome, || {
                     format!("slot {slot} of group {group}: {command:?} was {known:?} before, now {outcome:?}")
                 })?;

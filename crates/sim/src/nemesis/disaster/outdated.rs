@@ -10,8 +10,8 @@ use crate::plan::SECOND;
 use crate::world::{Event, World};
 use scatter_core::group::{GroupState, Role};
 use scatter_core::input::Input;
-use scatter_core::ops::MAX_GAINED;
-use scatter_core::ops::admin::{Order, Side};
+use scatter_core::ops::MAX_TRANSFERS_IN;
+use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::ops::claims::RecoveryOrder;
 use scatter_core::ring::{Key, Position};
 use scatter_core::types::{GroupId, NodeId};
@@ -90,9 +90,9 @@ impl World {
             let boundary = middle.position();
             let recovered = self.server_of(&boundary).filter(|group| *group != target);
             let (key, order) = if self.random.permille(500) {
-                (first, Order::Split { at: boundary.clone() })
+                (first, AdminOperation::Split { at: boundary.clone() })
             } else {
-                (before, Order::TakeOver { from: Side::Successor, boundary: None })
+                (before, AdminOperation::Transfer { from: Side::Successor, boundary: None })
             };
             self.idle_for(2 * SECOND)?;
             if let Some(group) = self.server_of(&key.position()) {
@@ -117,7 +117,7 @@ impl World {
         if self.is_settled() && self.destroy_majority(roles, vec![roles.leader, roles.other], false)? {
             self.await_recovery(roles.group)?;
             self.await_idle()?;
-            (0..MAX_GAINED).try_for_each(|_| self.split_and_merge(&key))?;
+            (0..MAX_TRANSFERS_IN).try_for_each(|_| self.split_and_merge(&key))?;
         }
         crate::run::progress(self)
     }
@@ -125,7 +125,7 @@ impl World {
     fn split_and_merge(&mut self, key: &Key) -> CheckResult {
         let Some(group) = self.server_of(&key.position()) else { return Ok(()) };
         if self.split_at(group, key)?.is_some() {
-            self.request_operation(group, Order::TakeOver { from: Side::Successor, boundary: None })?;
+            self.request_operation(group, AdminOperation::Transfer { from: Side::Successor, boundary: None })?;
         }
         self.await_settled()
     }
@@ -158,7 +158,10 @@ impl World {
         let Some(survivor) = self.host_of(roles.survivor) else { return Ok(false) };
         self.nemesis.drop_group_until = Some((roles.group, survivor, Time::MAX));
         self.nemesis.drop_votes = Some((source, roles.group, Time::MAX));
-        self.request_operation(roles.group, Order::TakeOver { from: Side::Successor, boundary: Some(boundary) })?;
+        self.request_operation(
+            roles.group,
+            AdminOperation::Transfer { from: Side::Successor, boundary: Some(boundary) },
+        )?;
         let is_held = |state: Option<&GroupState>| state.is_some_and(|state| state.pending.is_some());
         let is_sealed = |world: &Self| {
             is_held(world.hosts[survivor].process.as_ref().and_then(|process| process.applier.state(source)))

@@ -3,7 +3,7 @@
 use super::*;
 use crate::command::LaneUse;
 use crate::group::{Link, layout, merged_replicas, release};
-use crate::ops::{Begin, Decide, OperationId, Pending, Prepare, Resolve, Split, Surrender, Takeover};
+use crate::ops::{Begin, Decide, OperationId, Pending, Prepare, RangeTransfer, Resolve, SealedRange, Split};
 use crate::store::map::Fault;
 use crate::types::{ClientId, NodeId};
 use std::collections::BTreeMap;
@@ -16,24 +16,24 @@ fn at(byte: u8) -> Position {
     Position(Bytes::copy_from_slice(&[byte]))
 }
 
-fn apply(machine: &mut Machine<MapStore>, kind: EntryKind, advance_micros: u64, body: Bytes) -> Vec<Outcome> {
+fn apply(machine: &mut StateMachine<MapStore>, kind: EntryKind, advance_micros: u64, body: Bytes) -> Vec<Outcome> {
     apply_colocated(machine, kind, advance_micros, body, &mut Colocated::none()).unwrap()
 }
 
 fn apply_colocated(
-    machine: &mut Machine<MapStore>,
+    machine: &mut StateMachine<MapStore>,
     kind: EntryKind,
     advance_micros: u64,
     body: Bytes,
     colocated: &mut Colocated<'_, MapStore>,
 ) -> Result<Vec<Outcome>, StoreError> {
-    let entry = Entry { kind, clock: EntryClock { stamp: Version(0), advance_micros }, body };
+    let entry = Entry { kind, clock: EntryClock { revision: Version(0), advance_micros }, body };
     let slot = machine.state().applied.next();
     Ok(machine.apply_colocated(slot, &entry, colocated)?.outcomes.remove(0).1)
 }
 
 /// Builds a put with its own lane, an idempotency key and a TTL.
-fn command(index: u32, sequence: u64, value: &str, stamp: Version) -> Command {
+fn command(index: u32, sequence: u64, value: &str, revision: Version) -> Command {
     let operation = Operation::Put {
         key: key(index),
         value: Bytes::copy_from_slice(value.as_bytes()),
@@ -42,20 +42,20 @@ fn command(index: u32, sequence: u64, value: &str, stamp: Version) -> Command {
     };
     let idempotency =
         Idempotency { key: Bytes::copy_from_slice(value.as_bytes()), method: b'P', digest: sequence.into() };
-    let lane = LaneUse { session: ClientId(index.into()), lane: 7, sequence, stamp };
+    let lane = LaneUse { client_id: ClientId(index.into()), lane: 7, sequence, revision };
     Command { lane: Some(lane), idempotency: Some(idempotency), operation }
 }
 
-fn run(machine: &mut Machine<MapStore>, command: &Command) -> Outcome {
+fn run(machine: &mut StateMachine<MapStore>, command: &Command) -> Outcome {
     apply(machine, EntryKind::Commands, 100, vec![command.to_bytes()].to_bytes()).remove(0)
 }
 
 /// Writes all test keys that the group owns, and returns their outcomes.
-fn write_all(machine: &mut Machine<MapStore>, sequence: u64, value: &str) -> BTreeMap<u32, Outcome> {
+fn write_all(machine: &mut StateMachine<MapStore>, sequence: u64, value: &str) -> BTreeMap<u32, Outcome> {
     machine.limits.max_idempotency_records = 1_000;
     let mut outcomes = BTreeMap::new();
     for index in 0..KEYS {
-        let stamp = machine.state().stamp;
+        let stamp = machine.state().revision;
         let outcome = run(machine, &command(index, sequence, value, stamp));
         if outcome != Outcome::NotOwner {
             assert!(matches!(outcome, Outcome::Written { .. }));
@@ -68,7 +68,7 @@ fn write_all(machine: &mut Machine<MapStore>, sequence: u64, value: &str) -> BTr
 /// The version, modification time (in log time) and value of each key.
 type Contents = BTreeMap<u32, (Version, LogTime, Bytes)>;
 
-fn read_all(machine: &Machine<MapStore>) -> Contents {
+fn read_all(machine: &StateMachine<MapStore>) -> Contents {
     let found = |index| kv::read(&machine.store, &machine.tablets, &key(index)).unwrap().map(|found| (index, found));
     let found = (0..KEYS).filter_map(found);
     found.map(|(index, found)| (index, (found.version, found.modified, found.value))).collect()
@@ -76,13 +76,13 @@ fn read_all(machine: &Machine<MapStore>) -> Contents {
 
 /// Retries each write, and asserts that both the lane and the idempotency record return the original outcome.
 fn assert_retries_deduplicated(
-    machine: &mut Machine<MapStore>,
+    machine: &mut StateMachine<MapStore>,
     sequence: u64,
     value: &str,
     outcomes: &BTreeMap<u32, Outcome>,
 ) {
     for (index, outcome) in outcomes {
-        let stamp = machine.state().stamp;
+        let stamp = machine.state().revision;
         let mut again = command(*index, sequence, value, stamp);
         assert_eq!(run(machine, &again), *outcome, "key {index} by its lane");
         again.lane = None;
@@ -91,8 +91,8 @@ fn assert_retries_deduplicated(
 }
 
 /// Asserts that the state machine is consistent and matches the store.
-fn audit(machine: &Machine<MapStore>) {
-    let again = Machine::open(machine.store.clone(), machine.name.group).unwrap().unwrap();
+fn audit(machine: &StateMachine<MapStore>) {
+    let again = StateMachine::open(machine.store.clone(), machine.name.group).unwrap().unwrap();
     assert_eq!(
         (again.state(), again.tablets(), again.retained()),
         (machine.state(), machine.tablets(), machine.retained())
@@ -126,8 +126,8 @@ fn assert_no_garbage(store: &MapStore) {
 }
 
 /// Recounts the state machine, applies the correction and verifies the counters.
-fn count(machine: &mut Machine<MapStore>) {
-    let mut counting = machine.counting();
+fn count(machine: &mut StateMachine<MapStore>) {
+    let mut counting = machine.start_recount();
     let correction = loop {
         if let Some(correction) = counting.advance(100, 1 << 20).unwrap() {
             break correction;
@@ -138,7 +138,7 @@ fn count(machine: &mut Machine<MapStore>) {
 }
 
 /// Copies a state machine into a new store through a snapshot.
-fn copy_by_snapshot(machine: &Machine<MapStore>) -> Machine<MapStore> {
+fn copy_by_snapshot(machine: &StateMachine<MapStore>) -> StateMachine<MapStore> {
     let mut sink = SnapshotSink::begin(MapStore::new(), machine.name, TabletId(77)).unwrap();
     let mut source = machine.snapshot();
     while !sink.is_done() {
@@ -147,14 +147,14 @@ fn copy_by_snapshot(machine: &Machine<MapStore>) -> Machine<MapStore> {
     sink.finish().unwrap().with_limits(machine.limits.clone())
 }
 
-fn split_body(machine: &Machine<MapStore>, boundary: u8) -> Bytes {
+fn split_body(machine: &StateMachine<MapStore>, boundary: u8) -> Bytes {
     let range_version = machine.state().range_version;
     Split { at: at(boundary), child: GroupId(SOURCE), leader: NodeId(1), range_version, keeps_version: false }
         .to_bytes()
 }
 
 /// Splits a state machine and returns the child.
-fn split(parent: &mut Machine<MapStore>, boundary: u8) -> Machine<MapStore> {
+fn split(parent: &mut StateMachine<MapStore>, boundary: u8) -> StateMachine<MapStore> {
     let body = split_body(parent, boundary);
     let mut colocated = Colocated { may_create_child: true, ..Colocated::none() };
     apply_colocated(parent, EntryKind::Split, 0, body, &mut colocated).unwrap();
@@ -164,8 +164,8 @@ fn split(parent: &mut Machine<MapStore>, boundary: u8) -> Machine<MapStore> {
 /// The two halves of a split in one store, with clocks that have since diverged, and the outcomes of their writes.
 struct Pair {
     store: MapStore,
-    low: Machine<MapStore>,
-    high: Machine<MapStore>,
+    low: StateMachine<MapStore>,
+    high: StateMachine<MapStore>,
     outcomes: BTreeMap<u32, Outcome>,
 }
 
@@ -184,13 +184,13 @@ fn pair() -> Pair {
 
 /// Begins the transfer of `moving` at the target and prepares it at the source, which must vote yes.
 fn prepare_transfer(
-    target: &mut Machine<MapStore>,
-    source: &mut Machine<MapStore>,
+    target: &mut StateMachine<MapStore>,
+    source: &mut StateMachine<MapStore>,
     moving: KeyRange,
-) -> (OperationId, Surrender) {
+) -> (OperationId, SealedRange) {
     let (own, other): (&GroupState, &GroupState) = (target.state(), source.state());
-    let takeover = Takeover {
-        loser: other.group,
+    let transfer = RangeTransfer {
+        source: other.group,
         merge: moving == other.range,
         moving,
         range_version: other.range_version,
@@ -198,31 +198,32 @@ fn prepare_transfer(
         operations: other.operations,
     };
     let (range_version, configuration_version) = (own.range_version, own.configuration.version);
-    let begin = Begin { range_version, configuration_version, takeover: takeover.clone(), loser: other.link() };
-    apply(target, EntryKind::Begin, 0, begin.to_bytes());
+    let begin = Begin { range_version, configuration_version, transfer: transfer.clone(), source: other.link() };
+    apply(target, EntryKind::TransferBegin, 0, begin.to_bytes());
     let operation = target.state().pending.as_ref().unwrap().operation();
     let link: Link = target.state().link();
-    apply(source, EntryKind::Prepare, 0, Prepare { operation, takeover, gainer: link }.to_bytes());
-    let Some(Pending::Loses { surrender, .. }) = &source.state().pending else { panic!("the source voted no") };
-    (operation, surrender.clone())
+    apply(source, EntryKind::TransferPrepare, 0, Prepare { operation, transfer, target: link }.to_bytes());
+    let Some(Pending::Source { sealed_range, .. }) = &source.state().pending else { panic!("the source voted no") };
+    (operation, sealed_range.clone())
 }
 
 /// Commits the transfer at the target. Returns true if this removed the source.
 fn commit(
-    target: &mut Machine<MapStore>,
-    source: &mut Machine<MapStore>,
-    (operation, surrender): (OperationId, Surrender),
+    target: &mut StateMachine<MapStore>,
+    source: &mut StateMachine<MapStore>,
+    (operation, sealed_range): (OperationId, SealedRange),
 ) -> bool {
-    let body = Decide { operation, commit: Some(surrender) }.to_bytes();
+    let body = Decide { operation, commit: Some(sealed_range) }.to_bytes();
     let mut colocated = Colocated { source: Some(source), ..Colocated::none() };
-    apply_colocated(target, EntryKind::Decide, 0, body, &mut colocated).unwrap();
+    apply_colocated(target, EntryKind::TransferDecide, 0, body, &mut colocated).unwrap();
     colocated.source_removed
 }
 
 /// Applies at the source the outcome "committed at slot `committed`". `target` is the local target's applied slot.
-fn resolve(source: &mut Machine<MapStore>, operation: OperationId, committed: Slot, target: Option<Slot>) {
+fn resolve(source: &mut StateMachine<MapStore>, operation: OperationId, committed: Slot, target: Option<Slot>) {
     let body = Resolve { operation, committed: Some(committed) }.to_bytes();
-    apply_colocated(source, EntryKind::Resolve, 0, body, &mut Colocated { target, ..Colocated::none() }).unwrap();
+    apply_colocated(source, EntryKind::TransferResolve, 0, body, &mut Colocated { target, ..Colocated::none() })
+        .unwrap();
 }
 
 /// Shifts all modification times by `offset_micros`.
@@ -231,12 +232,12 @@ fn shifted(read: &Contents, offset_micros: i64) -> Contents {
     read.iter().map(|(index, (version, time, value))| (*index, (*version, moved(*time), value.clone()))).collect()
 }
 
-fn clock(machine: &Machine<MapStore>) -> i64 {
+fn clock(machine: &StateMachine<MapStore>) -> i64 {
     machine.state().log_time.0 as i64
 }
 
 /// Returns every item that will expire, with its deadline in log time.
-fn deadlines(machine: &Machine<MapStore>) -> Vec<(String, LogTime)> {
+fn deadlines(machine: &StateMachine<MapStore>) -> Vec<(String, LogTime)> {
     let mut all = Vec::new();
     let mut clone = copy_by_snapshot(machine);
     loop {
@@ -285,7 +286,7 @@ fn split_shares_tablets_without_copying() {
         assert_retries_deduplicated(machine, 1, "first", &own);
         // A key in the other half is rejected, even though the lane still has its outcome.
         let foreign = (0..KEYS).find(|index| !own.contains_key(index)).unwrap();
-        let stamp = machine.state().stamp;
+        let stamp = machine.state().revision;
         assert_eq!(run(machine, &command(foreign, 1, "first", stamp)), Outcome::NotOwner);
         count(machine);
         assert_eq!(machine.state().keys, own.len() as u64);
@@ -377,7 +378,7 @@ fn merge(low_is_target: bool) {
     assert!(target.state().range.is_whole());
     audit(&target);
     // Only the merge marker of the source remains.
-    assert!(Machine::open(store.clone(), source_name.group).unwrap().is_none());
+    assert!(StateMachine::open(store.clone(), source_name.group).unwrap().is_none());
     let merger = Merger { into: target.name.group, at: committed };
     assert_eq!(merged_replicas(&store).unwrap(), [(source_name, merger)]);
     assert_eq!(target.state().outbox[0].operation(), operation);
@@ -405,7 +406,7 @@ fn merge_reverses_split() {
 fn merge_preserves_remaining_ttls() {
     let Pair { mut low, mut high, .. } = pair();
     // The remaining TTL of each item, by its group's clock.
-    let left = |machine: &Machine<MapStore>| {
+    let left = |machine: &StateMachine<MapStore>| {
         let now = machine.state().log_time.0;
         deadlines(machine).into_iter().map(|(name, at)| (name, at.0.wrapping_sub(now))).collect::<Vec<_>>()
     };
@@ -430,8 +431,8 @@ fn repartition(low_is_target: bool, lags: bool, imports: bool) {
     let (operation, offset) = (prepared.0, clock(&target) - prepared.1.log_time.0 as i64);
     // The source neither serves nor writes the sealed range.
     let sealed = (0..KEYS).find(moves).unwrap();
-    assert!(source.served().find(&key(sealed).position().0).is_none());
-    let stamp = source.state().stamp;
+    assert!(source.readable_tablets().find(&key(sealed).position().0).is_none());
+    let stamp = source.state().revision;
     assert_eq!(run(&mut source, &command(sealed, 9, "late", stamp)), Outcome::NotOwner);
     let committed = target.state().applied.next();
     if !lags {
@@ -449,7 +450,8 @@ fn repartition(low_is_target: bool, lags: bool, imports: bool) {
     if lags && imports {
         assert!(target.state().range != range(0, 0));
         assert!(source.can_export(operation, prepared.1.seal));
-        source = Machine::open(store.clone(), source.name.group).unwrap().unwrap().with_limits(source.limits.clone());
+        source =
+            StateMachine::open(store.clone(), source.name.group).unwrap().unwrap().with_limits(source.limits.clone());
         assert!(!commit(&mut target, &mut source, prepared));
         assert!(source.retained().is_empty());
     } else if lags {
@@ -516,24 +518,24 @@ fn two_retained_ranges_are_imported_in_order() {
         let prepared = prepare_transfer(&mut ahead, &mut source_ahead, KeyRange { start, end: at(boundary) });
         // On this node the source is up to date, but the target has not begun the transfer.
         let link = ahead.state().link();
-        let Some(Pending::Loses { takeover, .. }) = source_ahead.state().pending.clone() else { panic!() };
-        let prepare = Prepare { operation: prepared.0, takeover: takeover.clone(), gainer: link };
-        apply(&mut source, EntryKind::Prepare, 0, prepare.to_bytes());
+        let Some(Pending::Source { transfer, .. }) = source_ahead.state().pending.clone() else { panic!() };
+        let prepare = Prepare { operation: prepared.0, transfer: transfer.clone(), target: link };
+        apply(&mut source, EntryKind::TransferPrepare, 0, prepare.to_bytes());
         commit(&mut ahead, &mut source_ahead, prepared.clone());
         let committed = ahead.state().applied;
         resolve(&mut source_ahead, prepared.0, committed, Some(committed));
         resolve(&mut source, prepared.0, committed, Some(target.state().applied));
-        decides.push((from, takeover, prepared));
+        decides.push((from, transfer, prepared));
     }
     assert_eq!(source.retained().len(), 2);
     assert_eq!(source.state(), source_ahead.state());
-    for (_, takeover, prepared) in decides {
+    for (_, transfer, prepared) in decides {
         let (range_version, configuration_version) =
             (target.state().range_version, target.state().configuration.version);
         let source_link =
-            Link { range: KeyRange { start: takeover.moving.start.clone(), end: at(0) }, ..source.state().link() };
-        let begin = Begin { range_version, configuration_version, takeover, loser: source_link };
-        apply(&mut target, EntryKind::Begin, 0, begin.to_bytes());
+            Link { range: KeyRange { start: transfer.moving.start.clone(), end: at(0) }, ..source.state().link() };
+        let begin = Begin { range_version, configuration_version, transfer, source: source_link };
+        apply(&mut target, EntryKind::TransferBegin, 0, begin.to_bytes());
         commit(&mut target, &mut source, prepared);
     }
     assert!(source.retained().is_empty());
@@ -572,7 +574,7 @@ fn importing_older_range_keeps_export_marker() {
     assert!(source.retained().is_empty());
 
     // The second target may change the sealed range, so the source must not offer it again, even after a restart.
-    let again = Machine::open(store, GroupId(SOURCE)).unwrap().unwrap();
+    let again = StateMachine::open(store, GroupId(SOURCE)).unwrap().unwrap();
     for source in [&source, &again] {
         assert_eq!(source.snapshot().header().omitted_operation(), Some(operation));
         assert!(!source.can_export(operation, Slot(0)));
@@ -591,22 +593,22 @@ fn merge_evicts_oldest_lanes_of_both_groups() {
     // Collect the latest state of each lane, and order the lanes by revision.
     let mut all = BTreeMap::new();
     for lane in low.lanes.iter().chain(high.lanes.iter()) {
-        let known = all.entry(lane.key).or_insert((lane.sequence, lane.stamp));
-        *known = (*known).max((lane.sequence, lane.stamp));
+        let known = all.entry(lane.key).or_insert((lane.sequence, lane.revision));
+        *known = (*known).max((lane.sequence, lane.revision));
     }
     let mut used: Vec<_> = all.iter().map(|(key, (_, stamp))| (*stamp, *key)).collect();
     used.sort();
     commit(&mut low, &mut high, prepared);
     let kept = used.split_off(used.len() - 10);
-    let mut left: Vec<_> = low.lanes.iter().map(|lane| (lane.stamp, lane.key)).collect();
+    let mut left: Vec<_> = low.lanes.iter().map(|lane| (lane.revision, lane.key)).collect();
     left.sort();
     assert_eq!(left, kept);
-    assert_eq!(Some(low.state().forgotten), used.last().map(|(stamp, _)| *stamp));
+    assert_eq!(Some(low.state().evicted_revision), used.last().map(|(stamp, _)| *stamp));
     audit(&low);
-    let again = Machine::open(low.store.clone(), GroupId(TARGET)).unwrap().unwrap();
-    let lanes = |machine: &Machine<MapStore>| machine.lanes.encode_all();
+    let again = StateMachine::open(low.store.clone(), GroupId(TARGET)).unwrap().unwrap();
+    let lanes = |machine: &StateMachine<MapStore>| machine.lanes.encode_all();
     assert_eq!(lanes(&again), lanes(&low));
-    assert_eq!(again.state().forgotten, low.state().forgotten);
+    assert_eq!(again.state().evicted_revision, low.state().evicted_revision);
 }
 
 /// The sealed range is transferred as it was at the seal, whatever the source applies before it learns the outcome.
@@ -621,16 +623,16 @@ fn no_idempotency_eviction_during_seal() {
     let before = held(Keyspace::Idempotency);
     let own = (0..KEYS).find(|index| range(0xc0, 0).contains(&key(*index).position())).unwrap();
     for sequence in 10..20 {
-        let stamp = source.state().stamp;
+        let stamp = source.state().revision;
         let outcome = run(&mut source, &command(own, sequence, &format!("value {sequence}"), stamp));
         assert!(matches!(outcome, Outcome::Written { .. }));
     }
     assert_eq!(held(Keyspace::Idempotency), before + 10);
     assert_eq!(source.idempotency_records(), records + 10);
     // After an abort, new records evict the oldest records again, including those that were sealed.
-    apply(&mut source, EntryKind::Resolve, 0, Resolve { operation: prepared.0, committed: None }.to_bytes());
+    apply(&mut source, EntryKind::TransferResolve, 0, Resolve { operation: prepared.0, committed: None }.to_bytes());
     for sequence in 20..25 {
-        let stamp = source.state().stamp;
+        let stamp = source.state().revision;
         run(&mut source, &command(own, sequence, &format!("value {sequence}"), stamp));
     }
     assert_eq!(source.idempotency_records(), 3);
@@ -639,14 +641,14 @@ fn no_idempotency_eviction_during_seal() {
 
 /// Applies an entry under each kind of store fault and asserts that nothing changes. Then applies it without a fault.
 fn apply_after_faults(
-    machine: &mut Machine<MapStore>,
-    source: Option<&mut Machine<MapStore>>,
+    machine: &mut StateMachine<MapStore>,
+    source: Option<&mut StateMachine<MapStore>>,
     (kind, body): (EntryKind, Bytes),
     colocated: impl Fn() -> (bool, Option<Slot>),
-) -> Option<Machine<MapStore>> {
+) -> Option<StateMachine<MapStore>> {
     let store = machine.store.clone();
     let mut source = source;
-    let observe = |machine: &Machine<MapStore>| {
+    let observe = |machine: &StateMachine<MapStore>| {
         let parts = (machine.state().clone(), machine.tablets().clone(), machine.retained().to_vec());
         (
             parts,
@@ -695,10 +697,10 @@ fn store_error_leaves_state_unchanged() {
     apply(&mut high, EntryKind::Noop, 7_000, Bytes::new());
 
     for (moving, lags) in [(range(0x80, 0xa0), false), (range(0xa0, 0xc0), true)] {
-        let (operation, surrender) = prepare_transfer(&mut low, &mut high, moving);
-        let decide = (EntryKind::Decide, Decide { operation, commit: Some(surrender) }.to_bytes());
+        let (operation, sealed_range) = prepare_transfer(&mut low, &mut high, moving);
+        let decide = (EntryKind::TransferDecide, Decide { operation, commit: Some(sealed_range) }.to_bytes());
         let committed = low.state().applied.next();
-        let resolve = (EntryKind::Resolve, Resolve { operation, committed: Some(committed) }.to_bytes());
+        let resolve = (EntryKind::TransferResolve, Resolve { operation, committed: Some(committed) }.to_bytes());
         if lags {
             let applied = low.state().applied;
             apply_after_faults(&mut high, None, resolve, || (false, Some(applied)));
@@ -714,15 +716,15 @@ fn store_error_leaves_state_unchanged() {
         audit(&high);
     }
     let moving = high.state().range.clone();
-    let (operation, surrender) = prepare_transfer(&mut low, &mut high, moving);
-    let decide = (EntryKind::Decide, Decide { operation, commit: Some(surrender) }.to_bytes());
+    let (operation, sealed_range) = prepare_transfer(&mut low, &mut high, moving);
+    let decide = (EntryKind::TransferDecide, Decide { operation, commit: Some(sealed_range) }.to_bytes());
     apply_after_faults(&mut low, Some(&mut high), decide, || (false, None));
     assert_eq!(read_all(&low).len(), KEYS as usize);
     audit(&low);
 }
 
 /// Like [`audit`], but does not compare the group state, which the test has changed only in memory.
-fn audit_data(machine: &Machine<MapStore>) {
+fn audit_data(machine: &StateMachine<MapStore>) {
     machine.full_fingerprint().unwrap();
     assert_no_garbage(&machine.store);
 }
@@ -748,9 +750,9 @@ fn merged_source_is_removed_without_import() {
     let Pair { store, low, high, .. } = pair();
     let kept = low.full_fingerprint().unwrap();
     let merger = Merger { into: GroupId(TARGET), at: Slot(90) };
-    high.end(merger).unwrap();
+    high.destroy_merged(merger).unwrap();
     assert_eq!(merged_replicas(&store).unwrap(), [(name(SOURCE), merger)]);
-    assert_eq!(Machine::<MapStore>::list(&store).unwrap(), [name(TARGET)]);
+    assert_eq!(StateMachine::<MapStore>::list(&store).unwrap(), [name(TARGET)]);
     assert_eq!(low.full_fingerprint().unwrap(), kept);
     audit(&low);
 }

@@ -1,14 +1,14 @@
 //! Authentication, authorization and quotas on the HTTP ports of the node, gateway and admin server.
 
 use super::{add_user, admin, gateway, reload, send};
-use scatter_e2e::cluster::{Cluster, get_patiently, put_patiently};
-use scatter_e2e::http::{self, Connection, Proof, Request};
+use scatter_e2e::cluster::{Cluster, get_with_retries, put_with_retries};
+use scatter_e2e::http::{self, Connection, Credentials, Request};
 use scatter_e2e::secure::Security;
 use scatter_e2e::wait;
 use serde_json::Value;
 
-fn anonymous(security: &Security) -> Proof {
-    Proof { header: None, ..security.operator() }
+fn anonymous(security: &Security) -> Credentials {
+    Credentials { header: None, ..security.operator() }
 }
 
 #[test]
@@ -17,7 +17,7 @@ fn every_documented_route_enforces_its_access_rule() {
     let (anonymous, unprivileged) = (anonymous(&security), add_user(&security, "idle", "", ""));
     cluster.start_all();
     let (group, _) = cluster.group();
-    put_patiently(cluster.nodes[0].http, "there", b"1");
+    put_with_retries(cluster.nodes[0].http, "there", b"1");
     for program in cluster.members().map(|member| member.http) {
         let document = http::get(program, "/openapi.json").expect("a document").json();
         for (path, item) in document["paths"].as_object().expect("paths") {
@@ -70,13 +70,13 @@ fn secrets_do_not_leak() {
         ("eyJhbGciOiJFUzI1NiJ9.eyJpc3MiOiJjYW5hcnkifQ.Y2FuYXJ5LXNpZ25hdHVyZQ", "canary-value", "canary-key");
     let mut visible = String::new();
     for to in [cluster.nodes[0].http, gateway(&mut cluster).http, admin(&mut cluster).http] {
-        let with = |header: String| Proof { header: Some(header), ..shop.clone() };
-        let put = |path: &str, credentials: &Proof, headers: &[&str]| {
+        let with = |header: String| Credentials { header: Some(header), ..shop.clone() };
+        let put = |path: &str, credentials: &Credentials, headers: &[&str]| {
             Request::new("PUT", path)
-                .with_proof(credentials)
+                .with_credentials(credentials)
                 .with_headers(headers)
                 .with_body(value.as_bytes())
-                .ask(to)
+                .call(to)
                 .expect("a reply")
         };
         for (path, credentials, headers, status) in [
@@ -88,7 +88,7 @@ fn secrets_do_not_leak() {
             ("/v1/kv/orders/1", &shop, &[header.as_str()], 401),
             (&format!("/v1/kv/orders/1?token={token}"), &shop, &[], 400),
             (&format!("/v1/kv/orders/1?a=b&access_token={token}"), &shop, &[], 400),
-            ("/v1/kv/orders/1", &Proof { tls: None, ..shop.clone() }, &[], 400),
+            ("/v1/kv/orders/1", &Credentials { tls: None, ..shop.clone() }, &[], 400),
         ] {
             let reply = put(path, credentials, headers);
             assert!(reply.status == status && reply.is_not_applied(), "{path}: {reply:?}");
@@ -104,11 +104,11 @@ fn secrets_do_not_leak() {
         "{}",
         rejected.text()
     );
-    assert_eq!(get_patiently(cluster.nodes[1].http, "orders/1").as_deref(), Some(value.as_bytes()));
+    assert_eq!(get_with_retries(cluster.nodes[1].http, "orders/1").as_deref(), Some(value.as_bytes()));
     let (group, _) = cluster.group();
     let split = Request::new("POST", &format!("/v1/groups/{group}/split"))
         .with_body(br#"{"at":"80"}"#)
-        .ask(admin(&mut cluster).http);
+        .call(admin(&mut cluster).http);
     assert_eq!(split.expect("a reply").status, 200);
 
     let read = |name: &str| std::fs::read_to_string(audit(name)).expect("an audit log");
@@ -123,7 +123,7 @@ fn secrets_do_not_leak() {
     assert_eq!(of("exposed")["caller"], "shop (exposed)");
     let mut audited = String::new();
     for member in cluster.members() {
-        visible += &(member.said() + &member.process().command_line_and_environment());
+        visible += &(member.output() + &member.process().command_line_and_environment());
         for path in ["/metrics", "/v1/status", "/v1/ring", "/v1/operations", "/v1/auth"] {
             visible += &http::get(member.http, path).expect("a reply").text();
         }
@@ -142,7 +142,7 @@ fn large_pages_arrive_intact_over_tls() {
     let data = gateway(&mut cluster).http;
     let values: Vec<String> = ('a'..='h').map(|letter| letter.to_string().repeat(100_000)).collect();
     for (index, value) in values.iter().enumerate() {
-        put_patiently(data, &format!("large/{index}"), value.as_bytes());
+        put_with_retries(data, &format!("large/{index}"), value.as_bytes());
     }
     let requests: Vec<_> =
         (0..8).map(|_| Request::new("GET", "/v1/kv?prefix=large/").send(data).expect("sent")).collect();
@@ -160,15 +160,18 @@ fn removing_token_ends_its_streams() {
     let watcher = add_user(&security, "watcher", "read = [\"a\"]\nwrite = [\"a\"]\nstatus = true", "");
     cluster.start_all();
     let (data, admin) = (gateway(&mut cluster).http, admin(&mut cluster).http);
-    put_patiently(data, "a", b"1");
+    put_with_retries(data, "a", b"1");
     let mut kept = Connection::new(data);
-    let mut read = || kept.ask(Request::new("GET", "/v1/kv/a").with_proof(&watcher)).expect("a reply").status;
+    let mut read = || kept.call(Request::new("GET", "/v1/kv/a").with_credentials(&watcher)).expect("a reply").status;
     assert_eq!(read(), 200);
     let wait = |method| {
-        Request::new(method, "/v1/kv/a?wait=5m").with_headers(&["If-None-Match: *"]).with_proof(&watcher).send(data)
+        Request::new(method, "/v1/kv/a?wait=5m")
+            .with_headers(&["If-None-Match: *"])
+            .with_credentials(&watcher)
+            .send(data)
     };
     let waits = ["GET", "PUT"].map(|method| wait(method).expect("sent"));
-    let mut events = Request::new("GET", "/v1/events").with_proof(&watcher).send(admin).expect("sent");
+    let mut events = Request::new("GET", "/v1/events").with_credentials(&watcher).send(admin).expect("sent");
     events.read_until("retry:");
     reload(&mut cluster, || security.write("auth.toml", &without));
     assert_eq!((waits.map(|wait| wait.reply().expect("a reply").status), read()), ([401; 2], 401));
@@ -186,7 +189,7 @@ fn quota_rejects_only_offending_user() {
         let mut open = Vec::new();
         let rejected = wait::until("a rejection", || {
             let mut connection = Connection::new(data);
-            let reply = connection.ask(Request::new("GET", "/v1/kv/a").with_proof(user)).expect("a reply");
+            let reply = connection.call(Request::new("GET", "/v1/kv/a").with_credentials(user)).expect("a reply");
             open.push(connection);
             (reply.status != 404).then_some(reply)
         });
@@ -207,7 +210,7 @@ fn requests_succeed_when_audit_disk_is_full() {
     cluster.start_all();
     let data = gateway(&mut cluster).http;
     assert_eq!(send(&anonymous(&security), data, "GET", "/v1/kv/a").status, 401);
-    put_patiently(data, "a", b"1");
+    put_with_retries(data, "a", b"1");
     // Two audit events are lost: the loading of the security files and the rejected request.
     wait::until_true("the lost audit events are counted", || http::metric(data, "scatter_audit_lost_total") == Some(2));
 }

@@ -11,9 +11,9 @@ fn shell(cluster: &mut Cluster, lines: &str) -> (Option<i32>, String) {
     let mut command = Command::new("sh");
     command
         .args(["-ec", &format!("exec 2>&1\n{lines}")])
-        .current_dir(cluster.folder())
+        .current_dir(cluster.dir())
         .env_clear()
-        .env("HOME", cluster.folder());
+        .env("HOME", cluster.dir());
     command.env("PATH", format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default()));
     command.env("SCATTER_GATEWAY", format!("https://{}", gateway(cluster).http));
     command.env("SCATTER_ADMIN", format!("https://{}", admin(cluster).http));
@@ -76,7 +76,7 @@ fn scatterctl_logs_in_and_explains_rejections() {
 #[test]
 fn documented_openssl_commands_create_node_certificate() {
     if Command::new("openssl").arg("version").output().is_err() {
-        return scatter_e2e::not_run("the documented openssl commands", "openssl is not installed");
+        return scatter_e2e::skip("the documented openssl commands", "openssl is not installed");
     }
     let manual = include_str!("../../../../../../docs/how-to/secure.md");
     let lines =
@@ -84,7 +84,7 @@ fn documented_openssl_commands_create_node_certificate() {
     let (mut cluster, _security) = Cluster::prepare_secure(1);
     let (exit_code, printed) = shell(&mut cluster, &format!("cd security\n{}", lines.expect("the commands")));
     assert_eq!(exit_code, Some(0), "{printed}");
-    scatter_e2e::http::prove(cluster.nodes[0].http, scatter_e2e::http::Proof::default());
+    scatter_e2e::http::set_default_credentials(cluster.nodes[0].http, scatter_e2e::http::Credentials::default());
     cluster.nodes[0].start();
     cluster.nodes[0].wait_ready();
 }

@@ -5,7 +5,7 @@ use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use scatter_e2e::cluster::Cluster;
-use scatter_e2e::http::{self, Proof};
+use scatter_e2e::http::{self, Credentials};
 use scatter_e2e::secure::{CLUSTER, Security};
 use scatter_e2e::wait;
 use scatter_tls::{Mode, Port, Tls, TlsSettings, issue};
@@ -44,7 +44,7 @@ async fn serve(listener: TcpListener, tls: Tls, token: String, keys: Value) -> s
 #[test]
 fn service_account_is_verified_with_api_server_keys() {
     let (mut cluster, security) = Cluster::prepare_secure(1);
-    let account = Security::create(&cluster.folder().join("account"));
+    let account = Security::create(&cluster.dir().join("account"));
     let key = Ed25519KeyPair::generate().expect("a key");
     // As on Amazon EKS, the API server does not publish the key of the pod's own token.
     let own = token(&key, "unpublished", "scatter", "api");
@@ -64,8 +64,8 @@ fn service_account_is_verified_with_api_server_keys() {
     let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a port");
     let port = listener.local_addr().expect("an address").port();
     for member in cluster.members() {
-        member.set_variable("KUBERNETES_SERVICE_HOST", "127.0.0.1");
-        member.set_variable("KUBERNETES_SERVICE_PORT", &port.to_string());
+        member.set_env("KUBERNETES_SERVICE_HOST", "127.0.0.1");
+        member.set_env("KUBERNETES_SERVICE_PORT", &port.to_string());
     }
     let [certificate, secret] = ["admin.pem", "admin.key"].map(|name| account.path(name));
     let settings = TlsSettings { http: Mode::Require, certificate, key: secret, ..TlsSettings::default() };
@@ -79,19 +79,19 @@ fn service_account_is_verified_with_api_server_keys() {
     let data = gateway(&mut cluster).http;
     let get = |name, audience| {
         let header = Some(format!("Authorization: Bearer {}", token(&key, "1", name, audience)));
-        send(&Proof { header, ..security.operator() }, data, "GET", "/v1/kv/bills/1")
+        send(&Credentials { header, ..security.operator() }, data, "GET", "/v1/kv/bills/1")
     };
     let ready = wait::until("the gateway listens", || http::get(data, "/readyz").ok());
     assert!(ready.status == 503 && ready.text().contains("[issuer.cluster]"), "{}", ready.text());
     let early = get("billing", "scatter");
     assert_eq!((early.status, early.header("retry-after"), &early.json()["retryable"]), (503, Some("1"), &json!(true)));
-    gateway(&mut cluster).wait_said("is not signed by a trusted root");
+    gateway(&mut cluster).wait_for_log("is not signed by a trusted root");
 
     account.write("ca.crt", &account.read(issue::AUTHORITY));
     gateway(&mut cluster).wait_ready();
     wait::until_true("the key is read", || get("billing", "scatter").status == 404);
     assert_eq!([get("other", "scatter").status, get("billing", "api").status], [403, 401]);
-    gateway(&mut cluster).wait_said("https://cluster.example/keys");
+    gateway(&mut cluster).wait_for_log("https://cluster.example/keys");
     let admin = admin(&mut cluster).http;
     wait::until_true("the ring reports the problem", || {
         problems(admin, "files_not_taken").concat().contains("Amazon EKS")

@@ -2,14 +2,14 @@
 
 use super::{admin, gateway};
 use scatter_e2e::cluster::Cluster;
-use scatter_e2e::http::{Proof, Request};
+use scatter_e2e::http::{Credentials, Request};
 use serde_json::{Value, json};
 
 #[test]
 fn anonymous_requests_are_not_logged_and_audit_lines_stay_json() {
     let (mut cluster, security) = Cluster::prepare_secure(1);
     cluster.start_all();
-    let (operator, anonymous) = (security.operator(), Proof { header: None, ..security.operator() });
+    let (operator, anonymous) = (security.operator(), Credentials { header: None, ..security.operator() });
     let data = gateway(&mut cluster).http;
     for (credentials, path, id) in [
         (&anonymous, "/v1/kv/a", "refused"),
@@ -18,17 +18,20 @@ fn anonymous_requests_are_not_logged_and_audit_lines_stay_json() {
         (&operator, "/v1/kv/a", "allowed"),
     ] {
         let headers = ["Scatter-Trace: times", &format!("X-Request-Id: {id}")];
-        Request::new("GET", path).with_proof(credentials).with_headers(&headers).ask(data).expect("a reply");
+        Request::new("GET", path).with_credentials(credentials).with_headers(&headers).call(data).expect("a reply");
     }
-    gateway(&mut cluster).wait_said("request_id=allowed");
-    let log = gateway(&mut cluster).said();
+    gateway(&mut cluster).wait_for_log("request_id=allowed");
+    let log = gateway(&mut cluster).output();
     assert_eq!(log.matches("request: answered").count(), 1, "{log}");
 
     let body = json!({ "at": "\u{7f}\u{9b}\u{202e}" });
     let admin = admin(&mut cluster);
-    Request::new("POST", "/v1/groups/1/split").with_body(body.to_string().as_bytes()).ask(admin.http).expect("a reply");
-    admin.wait_said("order_ended");
-    let log = log + &admin.said();
+    Request::new("POST", "/v1/groups/1/split")
+        .with_body(body.to_string().as_bytes())
+        .call(admin.http)
+        .expect("a reply");
+    admin.wait_for_log("order_ended");
+    let log = log + &admin.output();
     let lines = log.lines().filter_map(|line| line.split_once(" audit: "));
     let events: Vec<Value> = lines.map(|(_, event)| serde_json::from_str(event).expect(event)).collect();
     assert!(events.iter().any(|event| event["body"] == body) && !log.contains('\u{202e}'), "{log}");

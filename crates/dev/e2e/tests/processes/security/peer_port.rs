@@ -6,8 +6,8 @@ use scatter_core::ring::Key;
 use scatter_core::scan::{PageLimits, Scan};
 use scatter_core::types::{GroupId, NodeId};
 use scatter_core::wait::{Ask, Until};
-use scatter_e2e::cluster::{Cluster, get_patiently, put_patiently};
-use scatter_e2e::http::{self, Proof, Request};
+use scatter_e2e::cluster::{Cluster, get_with_retries, put_with_retries};
+use scatter_e2e::http::{self, Credentials, Request};
 use scatter_e2e::secure::{CLUSTER, Security};
 use scatter_e2e::wait;
 use scatter_tls::{Mode, Tls, TlsSettings, issue};
@@ -103,9 +103,9 @@ fn node_authorizes_requests_by_certificate() {
     // The rejections must not reveal whether the key exists.
     let rejections = || ["edge", "admin"].map(|stem| send(stem, requests_for_key("private/1")));
     let without = rejections();
-    put_patiently(node, "private/1", b"secret");
+    put_with_retries(node, "private/1", b"secret");
     assert!(without == rejections() && without.iter().flatten().all(is_forbidden), "{without:?}");
-    assert_eq!(get_patiently(node, "private/1").as_deref(), Some(&b"secret"[..]));
+    assert_eq!(get_with_retries(node, "private/1").as_deref(), Some(&b"secret"[..]));
     assert!(
         !["edge", "gateway"]
             .iter()
@@ -163,7 +163,7 @@ fn certificate_grants_permissions_until_revoked() {
     admin(&mut cluster).set("tls.http_clients", &security.path(issue::AUTHORITY).display().to_string());
     cluster.start_all();
     let (data, admin) = (gateway(&mut cluster).http, admin(&mut cluster).http);
-    put_patiently(data, "public/1", b"1");
+    put_with_retries(data, "public/1", b"1");
     for reply in [http::put(data, "private/1", b"1"), http::get(admin, "/v1/keys?prefix=public/")] {
         let reply = reply.expect("a reply");
         assert!(
@@ -174,17 +174,17 @@ fn certificate_grants_permissions_until_revoked() {
     }
     let identity = [security.path("person.pem"), security.path("person.key")];
     let tls = scatter_tls::client::config(Some(&security.path(issue::AUTHORITY)), Some((&identity[0], &identity[1])));
-    let person = Proof { tls: Some(tls.expect("valid TLS files").into()), header: None };
-    let mut events = Request::new("GET", "/v1/events").with_proof(&person).send(admin).expect("sent");
+    let person = Credentials { tls: Some(tls.expect("valid TLS files").into()), header: None };
+    let mut events = Request::new("GET", "/v1/events").with_credentials(&person).send(admin).expect("sent");
     events.read_until("retry:");
     reload(&mut cluster, || {
         for name in ["gateway.pem", "person.pem"] {
             security.authority.revoke(&security.path(name)).expect("revoked");
         }
     });
-    assert!(events.reply().is_err() && Request::new("GET", "/v1/ring").with_proof(&person).ask(admin).is_err());
+    assert!(events.reply().is_err() && Request::new("GET", "/v1/ring").with_credentials(&person).call(admin).is_err());
     let cut_off =
-        Request::new("GET", "/v1/kv/public/1").with_headers(&["Request-Timeout: 500ms"]).ask(data).expect("a reply");
+        Request::new("GET", "/v1/kv/public/1").with_headers(&["Request-Timeout: 500ms"]).call(data).expect("a reply");
     assert!(cut_off.status >= 500, "{}", cut_off.text());
     wait::until_true("/readyz reports the revocation", || {
         http::get(data, "/readyz").is_ok_and(|ready| ready.text().contains("revoked"))

@@ -58,7 +58,7 @@ fn ballot(round: u64) -> Ballot {
 /// Returns an entry whose body encodes its slot and round, so that tests detect mixed-up entries.
 fn entry(slot: u64, round: u64, length: usize) -> Entry {
     let body: Vec<u8> = format!("{slot}/{round} ").into_bytes().into_iter().cycle().take(length).collect();
-    let clock = EntryClock { stamp: Version(slot), advance_micros: round };
+    let clock = EntryClock { revision: Version(slot), advance_micros: round };
     Entry { kind: EntryKind::Commands, clock, body: Bytes::from(body) }
 }
 
@@ -69,7 +69,7 @@ fn accept(group: u64, round: u64, first: u64, count: u64, length: usize) -> Writ
 
 fn hard(group: u64, round: u64, decided: u64) -> Write {
     let state = HardState { promised: ballot(round), decided: Slot(decided), led_round: 0 };
-    Write::Hard { group: GroupId(group), state }
+    Write::HardState { group: GroupId(group), state }
 }
 
 fn truncate(group: u64, through: u64) -> Write {
@@ -97,7 +97,7 @@ fn node(boot: u64) -> Write {
 }
 
 fn peer(id: u64, boot: u64) -> Write {
-    Write::Peer { record: PeerRecord { node: NodeId(id), boot, nonce: boot * 7, condemned: boot.is_multiple_of(2) } }
+    Write::Peer { record: PeerRecord { node: NodeId(id), boot, nonce: boot * 7, fenced: boot.is_multiple_of(2) } }
 }
 
 /// Appends `writes` to the log and the model, and fsyncs the log.

@@ -41,7 +41,7 @@ impl Model {
                 let fresh = Replica { name: replica, inviter, hard, truncated: after, entries };
                 self.replicas.insert(replica.group, fresh);
             }
-            Write::Hard { group, state } => self.replica(group).hard = state,
+            Write::HardState { group, state } => self.replica(group).hard = state,
             Write::Accept { group, ballot, first, entries } => {
                 let replica = self.replica(group);
                 for (slot, entry) in (first.0..).map(Slot).zip(entries) {
@@ -76,7 +76,7 @@ impl Model {
         let replica = |replica: &Replica| RecoveredReplica {
             replica: replica.name,
             inviter: replica.inviter,
-            hard: replica.hard,
+            hard_state: replica.hard,
             truncated: replica.truncated,
             entries: replica.entries.iter().map(|(slot, (ballot, entry))| (*slot, *ballot, entry.clone())).collect(),
         };

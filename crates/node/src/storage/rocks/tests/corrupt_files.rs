@@ -71,7 +71,7 @@ fn manifest(store: &Path) -> PathBuf {
 #[track_caller]
 fn assert_refused(store: &Path, reason: &str) {
     let opened = RocksStore::open(store, &small()).map(drop);
-    assert!(matches!(&opened, Err(StoreError::Damaged(text)) if text.contains(reason)), "{reason}: {opened:?}");
+    assert!(matches!(&opened, Err(StoreError::Corrupt(text)) if text.contains(reason)), "{reason}: {opened:?}");
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn runtime_corruption_is_fatal_and_persisted() {
             files(copy.path(), ".sst").iter().for_each(|table| damage(table));
             assert_eq!(store.fatal_error(), None);
             let result = access(&store, sample.keys);
-            assert!(matches!(result, Err(StoreError::Damaged(_))), "{result:?}");
+            assert!(matches!(result, Err(StoreError::Corrupt(_))), "{result:?}");
             assert_eq!(store.fatal_error(), result.err(), "the process must exit");
             drop(store);
             assert_refused(copy.path(), "DAMAGED");

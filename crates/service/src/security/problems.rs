@@ -1,6 +1,6 @@
 //! Detects security problems. They appear in the log, `/v1/ring`, the admin page and `scatterctl doctor`.
 
-use super::Guard;
+use super::SecurityContext;
 use scatter_tls::{Mode, Port};
 use serde::{Deserialize, Serialize};
 use std::time::SystemTime;
@@ -24,7 +24,7 @@ pub struct SecurityProblem {
     pub text: String,
 }
 
-impl Guard {
+impl SecurityContext {
     /// Returns the current security problems.
     #[must_use]
     pub fn problems(&self) -> Vec<SecurityProblem> {
@@ -95,9 +95,10 @@ mod tests {
 
     #[test]
     fn unprotected_port_warning_lists_missing_settings() {
-        assert_eq!(Guard::default().problems(), []);
+        assert_eq!(SecurityContext::default().problems(), []);
         let public_addresses = ["0.0.0.0:8080", "10.0.0.1:7000"].map(|address| address.parse().ok());
-        let [problem] = &Guard(Arc::new(Inner { public_addresses, ..Inner::default() })).problems()[..] else {
+        let [problem] = &SecurityContext(Arc::new(Inner { public_addresses, ..Inner::default() })).problems()[..]
+        else {
             panic!("expected one problem")
         };
         assert_eq!(problem.kind, UNPROTECTED);

@@ -6,7 +6,7 @@ mod problems;
 pub use problems::{SECURITY_PROBLEM_KINDS, SecurityProblem};
 
 use crate::http::Readiness;
-use crate::{Address, Unacceptable};
+use crate::{Address, InvalidSetting};
 use parking_lot::Mutex;
 use scatter_auth::{Auth, AuthSettings};
 use scatter_tls::{FileError, Tls, TlsSettings};
@@ -23,9 +23,9 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 const ISSUER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const AUDIT_SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The settings that [`Guard::start`] needs.
+/// The settings that [`SecurityContext::start`] needs.
 #[derive(Clone, Copy, Debug)]
-pub struct Guarded<'a> {
+pub struct SecuritySettings<'a> {
     /// The section `[tls]`.
     pub tls: &'a TlsSettings,
     /// The section `[auth]`.
@@ -38,19 +38,19 @@ pub struct Guarded<'a> {
     pub peer: Option<&'a Address>,
 }
 
-impl Guarded<'_> {
+impl SecuritySettings<'_> {
     /// Validates the settings without reading any file. Call this from [`crate::Settings::check`].
-    pub fn check(self) -> Result<(), Unacceptable> {
+    pub fn check(self) -> Result<(), InvalidSetting> {
         self.tls
             .check(self.cluster)
             .and_then(|()| self.auth.check())
-            .map_err(|(key, problem)| Unacceptable { key, problem })
+            .map_err(|(key, problem)| InvalidSetting { key, problem })
     }
 }
 
 /// A shared handle to a program's TLS and authentication state. By default both are off.
 #[derive(Clone, Default, Debug)]
-pub struct Guard(Arc<Inner>);
+pub struct SecurityContext(Arc<Inner>);
 
 #[derive(Default, Debug)]
 struct Inner {
@@ -62,11 +62,11 @@ struct Inner {
     reload_errors: Mutex<[Option<FileError>; 2]>,
 }
 
-impl Guard {
+impl SecurityContext {
     /// Loads the TLS and auth files, logs security problems, and starts reloading periodically and on SIGHUP.
     ///
     /// A [`FileError`] makes the program exit with code 2, like an invalid setting.
-    pub async fn start(settings: Guarded<'_>) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
+    pub async fn start(settings: SecuritySettings<'_>) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
         let tls = Tls::load(settings.tls, settings.cluster, settings.peer.is_some())?;
         let is_public = |address: &&Address| !address.is_loopback();
         let public_addresses = [Some(settings.http), settings.peer].map(|address| address.filter(is_public).cloned());
@@ -128,7 +128,7 @@ impl Guard {
         Arc::new(move || tls.unusable().map_or_else(|| inner(), |error| Err(format!("the certificate {error}"))))
     }
 
-    /// Like [`Guard::readiness`], and also waits for the issuers' first keys. Nodes and the admin program do not wait:
+    /// Like [`SecurityContext::readiness`], and also waits for the issuers' first keys. Nodes and the admin program do not wait:
     /// replication and repairs must not depend on an issuer.
     #[must_use]
     pub fn gateway_readiness(&self, inner: Readiness) -> Readiness {
