@@ -91,8 +91,9 @@ impl<S: Store> Applier<S> {
         let next_tablet = highest_tablet(&store)?.next();
         let merged = merged_replicas(&store)?;
         // A state machine that was merged away is never created again, so no data is retained for it.
-        let is_merged =
-            |group: &GroupId| merged.iter().any(|(name, _)| name.group == *group).or_bug(Bug::MergedIsUnborn, || false);
+        let is_merged = |group: &GroupId| {
+            merged.iter().any(|(name, _)| name.group == *group).or_bug(Bug::MergedAwaitsCreation, || false)
+        };
         let awaits_creation = |group: &GroupId| !machines.contains_key(group) && !is_merged(group);
         let awaiting_creation = replicas.iter().copied().filter(awaits_creation).collect();
         let mut applier = Self {
@@ -202,7 +203,7 @@ impl<S: Store> Applier<S> {
         match result {
             Ok(()) => Ok(output),
             Err(error) => {
-                self.unfinished = output.or_bug(Bug::DoneLostWithError, ApplyOutput::default);
+                self.unfinished = output.or_bug(Bug::ResultsLostOnError, ApplyOutput::default);
                 Err(error)
             }
         }

@@ -208,7 +208,7 @@ impl Node {
         effects.dials.extend(others);
         if created {
             // The founders and seeds may all be gone or unrelated to the local groups, so try other nodes too.
-            effects.discover_peers = true.or_bug(Bug::SeedsAskedAlone, || false);
+            effects.discover_peers = true.or_bug(Bug::DiscoveryOnlySeeds, || false);
             return;
         }
         if self.bootstrap.is_bound_on_disk.or_bug(Bug::BoundBeforeSync, || self.record.binding.is_some()) {
@@ -282,7 +282,7 @@ impl Node {
             // A removed learner never campaigns, so it would never learn of its removal.
             Role::Follower(_) => replica.state.configuration.is_none() || !replica.state.is_voter(),
             // The members of the adopted configuration may have been replaced since.
-            Role::Leader(leader) => leader.awaits_adopted_configuration().or_bug(Bug::AdoptedAsksNobody, || false),
+            Role::Leader(leader) => leader.awaits_adopted_configuration().or_bug(Bug::AdopterSkipsQuery, || false),
             Role::Merged(_) => replica.state.configuration.is_none(),
         };
         let asks = |group: &GroupId| self.replicas.get(group).is_some_and(|replica| seeks(replica));
@@ -345,10 +345,10 @@ impl Node {
         if !named(self.record.node) || !named(from) {
             return;
         }
-        if self.record.binding.is_none().or_bug(Bug::FounderRebinds, || true) && self.record.cluster.is_none() {
+        if self.record.binding.is_none().or_bug(Bug::BootstrapRebinds, || true) && self.record.cluster.is_none() {
             let theirs = addresses(&binding);
             let ours: BTreeSet<&String> = self.bootstrap.origin.founders.iter().collect();
-            if (theirs != ours).or_bug(Bug::FounderRebinds, || false) {
+            if (theirs != ours).or_bug(Bug::BootstrapRebinds, || false) {
                 self.bootstrap.problem = Some(format!("node {from} was given another list of founders: {theirs:?}"));
                 return;
             }
@@ -392,7 +392,7 @@ impl Node {
         let said: Vec<Instant> =
             binding.founders.iter().filter_map(|(node, _)| self.bootstrap.bound.get(node).copied()).collect();
         let living = said.iter().filter(|at| now.since(**at) < REPLY_LIFETIME).count();
-        let all = founders.or_bug(Bug::BornBeforeAllBound, || majority_of(founders));
+        let all = founders.or_bug(Bug::BootstrapBeforeAllBound, || majority_of(founders));
         if self.record.cluster.is_none() && said.len() >= all && living >= majority_of(founders) {
             self.create_cluster(effects);
         }

@@ -48,7 +48,7 @@ const SUPPRESSED_HEARTBEATS: u32 = 3;
 /// Returns the time for which an acknowledgement suppresses a group's own heartbeat. If node heartbeats stop, the
 /// group's own must resume before the election timeout.
 fn suppression_time(config: &Config) -> Duration {
-    let most = (config.election_min / 2).or_bug(Bug::CoverSparesTooLong, || Duration::MAX);
+    let most = (config.election_min / 2).or_bug(Bug::HeartbeatsSuppressedTooLong, || Duration::MAX);
     (config.heartbeat * SUPPRESSED_HEARTBEATS).min(most)
 }
 
@@ -182,7 +182,7 @@ impl Node {
         let without = without.into_iter().map(|member| member.group).collect();
         let generation = self.heartbeats.number(&self.record);
         let asked = self.heartbeats.next_freshness_request(&self.record, now.instant);
-        let generation = generation.or_bug(Bug::CoverNamedByProposal, || proposal);
+        let generation = generation.or_bug(Bug::HeartbeatSetIdReused, || proposal);
         self.heartbeats.incoming.insert(from, IncomingSet { proposal, generation, groups, asked, checked_at: None });
         say(effects, from, PeerMessage::HeartbeatSetAck { proposal, generation, without });
     }
@@ -262,7 +262,7 @@ impl Node {
         }
         if is_read_round(ack.sent_at) {
             self.on_read_round_ack(now, from, ack.sent_at, effects);
-            if !planted::on(Bug::ReadBeatConfirmsAll) {
+            if !planted::on(Bug::ReadRoundConfirmsAll) {
                 return;
             }
         }

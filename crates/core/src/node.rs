@@ -469,7 +469,7 @@ impl Node {
             return false;
         }
         let has_backpressure =
-            self.congested && (replica.state.stalled.is_some().or_bug(Bug::CongestionBrakesAll, || true));
+            self.congested && (replica.state.stalled.is_some().or_bug(Bug::CongestionThrottlesAll, || true));
         let mut cx = self.context(now, effects);
         if has_backpressure {
             cx.disk_space = cx.disk_space.min(DiskSpace::Removals);

@@ -44,7 +44,7 @@ macro_rules! bugs {
             /// by default.
             #[must_use]
             pub const fn is_between_groups(self) -> bool {
-                self as usize >= Self::UnalignedTakeover as usize
+                self as usize >= Self::UnalignedTransfer as usize
             }
         }
     };
@@ -68,13 +68,13 @@ bugs! {
     /// A quorum read does not wait for its ReadIndex round.
     ReadWithoutRound => "read-without-round",
     /// A follower acknowledges a lease when only a shorter lease duration has been fsynced.
-    LongerLeaseToldEarly => "longer-lease-told-early",
+    LongerLeaseAckedEarly => "longer-lease-acked-early",
     /// A restarted replica makes promises before the leases that it granted have expired.
     NoRestartWait => "no-restart-wait",
     /// A restarted replica waits for the configured lease duration instead of the longest that it has granted.
-    RestartWaitOfTodaysTerm => "restart-wait-of-todays-term",
+    RestartWaitFromConfig => "restart-wait-from-config",
     /// A leader does not shorten its lease by the maximum clock drift.
-    LeaseNotCut => "lease-not-cut-by-drift",
+    LeaseIgnoresDrift => "lease-ignores-drift",
     /// A follower promises another ballot while a lease that it granted is still valid.
     GrantIgnored => "grant-ignored",
     /// A leader counts its lease from the reply's arrival instead of the request's send time.
@@ -94,9 +94,9 @@ bugs! {
     /// The log is truncated up to the applied slot instead of the flushed slot.
     TruncatedTooFar => "truncated-too-far",
     /// Catch-up reads the log beyond the persisted decided slot, where the disk may hold superseded entries.
-    LogReadPastMark => "log-read-past-the-mark",
+    LogReadPastDecided => "log-read-past-decided",
     /// A restarted replica trusts the log entries between its persisted decided slot and its applied slot.
-    UnsureLogKept => "unsure-log-kept",
+    StaleLogKept => "stale-log-kept",
     /// A snapshot is installed before all its chunks have arrived.
     SnapshotNotAtomic => "snapshot-not-atomic",
     /// A follower applies the leader's decided slot to entries that it accepted in another ballot.
@@ -117,20 +117,20 @@ bugs! {
     /// A majority of the old voters decides a configuration without a joint quorum.
     OldMajorityDecidesConfiguration => "old-majority-decides-configuration",
     /// A leader proposes entries after an undecided configuration.
-    WindowOfTwo => "window-of-two",
+    ProposesPastConfiguration => "proposes-past-configuration",
     /// A removed replica deletes its data without waiting for the new voters' confirmation.
-    RemovedForgetsAtOnce => "removed-forgets-at-once",
+    RemovedDeletesAtOnce => "removed-deletes-at-once",
     /// Messages reveal a decided slot before the read gate makes reads wait for that slot.
     FloorNotRaised => "floor-not-raised",
     /// The read gate stays open while a configuration entry is undecided.
-    WordNotWithdrawn => "word-not-withdrawn",
+    GateNotClosed => "gate-not-closed",
     /// A reader does not recheck the read gate's generation after reading.
     GenerationNotChecked => "generation-not-checked",
     /// A reader does not recheck the tablet map after passing the read gate.
     TabletsNotChecked => "tablets-not-checked",
     /// A leader keeps renewing its lease after a leadership transfer, and voters let its ticket release the newer
     /// grants.
-    HandOverRenewed => "hand-over-renewed",
+    LeaseRenewedAfterTransfer => "lease-renewed-after-transfer",
     /// Evicting a lane does not raise the group's `forgotten` revision, so a retry may be applied twice.
     LaneEvictedSilently => "lane-evicted-silently",
     /// Two writes in one entry get the same version.
@@ -140,19 +140,19 @@ bugs! {
     /// A replica handles messages that address another incarnation.
     IncarnationIgnored => "incarnation-ignored",
     /// The handshake accepts a peer whose disk was rolled back.
-    RollbackNotRefused => "rollback-not-refused",
+    RollbackAccepted => "rollback-accepted",
     /// The handshake accepts a rolled-back peer once restarts have raised its boot counter above the known value.
-    LineageNotChecked => "lineage-not-checked",
+    BootHistoryIgnored => "boot-history-ignored",
     /// An initial member replaces its bootstrap binding with a later one.
-    FounderRebinds => "founder-rebinds",
+    BootstrapRebinds => "bootstrap-rebinds",
     /// An initial member announces its bootstrap binding before the fsync.
     BoundBeforeSync => "bound-before-sync",
     /// The first group is created when only a majority of the initial members is bound.
-    BornBeforeAllBound => "born-before-all-bound",
+    BootstrapBeforeAllBound => "bootstrap-before-all-bound",
     /// A client reports a write as not applied although an earlier attempt has an unknown outcome.
     NotAppliedAfterTimeout => "not-applied-after-timeout",
     /// A node accepts a handshake that is addressed to another node.
-    TargetNotChecked => "target-not-checked",
+    RecipientNotChecked => "recipient-not-checked",
     /// Requests for different keys share one namespace of idempotency keys.
     IdempotencyNotScoped => "idempotency-not-scoped",
     /// A lane applies a command with an old sequence number as if it were new.
@@ -162,73 +162,73 @@ bugs! {
     /// A new leader adds time that an earlier leader lost in a restart, which shortens the TTLs of keys written since.
     DroppedTimeCounted => "dropped-time-counted",
     /// A key with a TTL is treated as having none when it is looked up through its record's summary.
-    RecalledWithoutDeadline => "recalled-without-deadline",
+    SummaryDropsDeadline => "summary-drops-deadline",
     /// A candidate becomes leader without fetching the decided entries that it lacks.
     CandidateSkipsCatchUp => "candidate-skips-catch-up",
     /// An acceptor makes a promise to a candidate with an outdated configuration.
     StaleConfigurationPromised => "stale-configuration-promised",
     /// Entries that are accepted despite a full disk may not use the log's reserve.
-    FullDiskUnpressed => "full-disk-unpressed",
+    ReserveNotUsed => "reserve-not-used",
     /// Log writes that are outstanding when the disk fills up wait for free space instead of using the reserve.
-    FullDiskHeldUp => "full-disk-held-up",
+    FullDiskBlocksLog => "full-disk-blocks-log",
     /// A leader confirms a follower's freshness without a lease or a quorum confirmation.
-    VouchedWithoutLease => "vouched-without-lease",
+    FreshWithoutLease => "fresh-without-lease",
     /// A follower measures staleness from the arrival of the freshness reply instead of from its request.
     FreshFromArrival => "fresh-from-arrival",
     /// A follower acknowledges a lease while another local replica's write of that lease duration still awaits its
     /// fsync.
-    LeaseToldUnsynced => "lease-told-unsynced",
+    LeaseAckedBeforeSync => "lease-acked-before-sync",
     /// A heartbeat set uses its proposal number as its id, so a duplicate proposal creates a different set with the
     /// same id.
-    CoverNamedByProposal => "cover-named-by-proposal",
+    HeartbeatSetIdReused => "heartbeat-set-id-reused",
     /// A leader that has adopted a configuration requests leases, although voters may have granted one to a newer
     /// leader.
-    LeaseOfAdopted => "lease-of-adopted",
+    LeaseAfterAdoption => "lease-after-adoption",
     /// A follower acknowledges a lease that exceeds its limit.
-    LeaseToldUngranted => "lease-told-ungranted",
+    OverlongLeaseAcked => "overlong-lease-acked",
     /// A restarted replica reports its data as fresh before it has replayed its log.
     FreshBeforeReplay => "fresh-before-replay",
     /// A member notifies a removed replica before it has persisted the removal as decided.
-    RemovalToldUnsynced => "removal-told-unsynced",
+    RemovalSentBeforeSync => "removal-sent-before-sync",
     /// A membership change succeeds before a majority of the new voters has persisted the decision.
-    ChangeDoneUntold => "change-done-untold",
+    ChangeDoneEarly => "change-done-early",
     /// Voters support a candidate that is far behind, which blocks other candidates while it catches up.
     LaggardElected => "laggard-elected",
     /// A candidate's timeout does not grow after failed elections.
-    PatienceFixed => "patience-fixed",
+    NoElectionBackoff => "no-election-backoff",
     /// A leader that cannot decide an adopted configuration neither sends membership queries nor steps down.
-    AdoptedAsksNobody => "adopted-asks-nobody",
+    AdopterSkipsQuery => "adopter-skips-query",
     /// Keys expire only while no entry is in flight, so continuous writes prevent expiry.
-    ExpiryAwaitsRest => "expiry-awaits-rest",
+    ExpiryOnlyWhenIdle => "expiry-only-when-idle",
     /// Every ReadIndex round postpones the leader's heartbeat timer and its periodic work.
-    RoundsPutOffClock => "rounds-put-off-clock",
+    ReadsDelayTimer => "reads-delay-timer",
     /// A replica installs a snapshot whose feature level it does not support.
-    TooNewTakenIn => "too-new-taken-in",
+    UnsupportedLevelInstalled => "unsupported-level-installed",
     /// The applier drops the results that it produced before a store error.
-    DoneLostWithError => "done-lost-with-error",
+    ResultsLostOnError => "results-lost-on-error",
     /// An unreferenced tablet id is reused, although its dropped data may still be in the store.
     TabletNumberReused => "tablet-number-reused",
     /// A new snapshot request evicts a snapshot that is still being fetched.
-    SnapshotLosesPlace => "snapshot-loses-place",
+    ActiveSnapshotEvicted => "active-snapshot-evicted",
     /// A new snapshot request is served before requests that have waited longer.
-    SnapshotsOvertaken => "snapshots-overtaken",
+    SnapshotQueueIgnored => "snapshot-queue-ignored",
     /// A sender truncates the entries that follow a snapshot while that snapshot is still being fetched.
-    LogCutBehindSnapshot => "log-cut-behind-snapshot",
+    SnapshotPinIgnored => "snapshot-pin-ignored",
     /// A node that is low on disk space retains no flushed entries, even for members that lag only slightly.
-    ShortKeepsNothing => "short-keeps-nothing",
+    LowSpaceRetainsNothing => "low-space-retains-nothing",
     /// Log time omits a period without a leader if the new leader adopts undecided entries.
     OutageNotCounted => "outage-not-counted",
     /// A leader proposes a configuration while earlier entries are undecided.
-    SetBehindUndecided => "set-behind-undecided",
+    ConfigurationAfterUndecided => "configuration-after-undecided",
     /// A leadership transfer succeeds before the successor is elected.
-    HandOverToldEarly => "hand-over-told-early",
+    LeaderTransferDoneEarly => "leader-transfer-done-early",
     /// A leader proposes a configuration on the assumption that members with full disks can catch up. Other groups may
     /// have used up their reserves.
     ReserveEstimated => "reserve-estimated",
     /// A member whose disk is too full to be sent a blocking entry does not count as rejecting that entry.
     FullestNotCounted => "fullest-not-counted",
     /// An acknowledged node heartbeat can suppress a group's own heartbeats beyond the election timeout.
-    CoverSparesTooLong => "cover-spares-too-long",
+    HeartbeatsSuppressedTooLong => "heartbeats-suppressed-too-long",
     /// A leader does not step down when a snapshot shows that another leader has decided more.
     OvertakenLeads => "overtaken-leads",
     /// A member whose disk hangs counts as healthy for a new configuration, because it still replies.
@@ -236,73 +236,73 @@ bugs! {
     /// A leader counts itself as healthy for a new configuration although its disk hangs.
     HungLeaderCounts => "hung-leader-counts",
     /// A large advance of log time is proposed after undecided entries, so a leader change can count it twice.
-    TimeToldBehind => "time-told-behind",
+    TimeAdvancePipelined => "time-advance-pipelined",
     /// A reverse scan requests its next page from the owner of the cursor instead of the owner of the preceding
     /// position.
-    ReverseAsksCursorsOwner => "reverse-asks-cursors-owner",
+    ReverseScanMisrouted => "reverse-scan-misrouted",
     /// A scan that reaches one part of a key range that wraps around the ring returns both parts.
-    ArcListedWhole => "arc-listed-whole",
+    WrappedRangeListedWhole => "wrapped-range-listed-whole",
     /// A scan page continues in its tablet beyond the group's key range.
     PagePassesGroupEnd => "page-passes-group-end",
     /// A long poll misses a change that happens just after the leader has checked the key.
-    NotedAfterLook => "noted-after-look",
+    WaiterRegisteredLate => "waiter-registered-late",
     /// A waiting write is applied after its client has disconnected.
     ParkedWriteApplied => "parked-write-applied",
     /// A long poll that times out reports the key as unchanged without a final linearizable read.
-    UnchangedUnread => "unchanged-unread",
+    PollSkipsFinalRead => "poll-skips-final-read",
     /// The expiry of a key does not wake its long polls.
-    ExpiryWakesNobody => "expiry-wakes-nobody",
+    ExpirySkipsWaiters => "expiry-skips-waiters",
     /// A renewed long poll loses its position in the wait queue.
     TicketForgotten => "ticket-forgotten",
     /// A deposed leader does not release its long polls.
     DeposedKeepsWaiters => "deposed-keeps-waiters",
     /// A member read joins a ReadIndex request that was sent before the read arrived.
-    ReadJoinsSentAsk => "read-joins-sent-ask",
+    ReadJoinsSentRequest => "read-joins-sent-request",
     /// A ReadIndex request confirms the leader for reads that arrived after the request was sent.
-    AskConfirmsOtherReads => "ask-confirms-other-reads",
+    ReadIndexConfirmsOthers => "read-index-confirms-others",
     /// ReadIndex request numbers start at one after a restart, so a member accepts replies meant for its previous
     /// process.
-    AskNumbersRepeat => "ask-numbers-repeat",
+    ReadIndexNumbersRepeat => "read-index-numbers-repeat",
     /// A new leader answers ReadIndex requests before its barrier is decided.
-    VouchBeforeBarrier => "vouch-before-barrier",
+    ReadIndexBeforeBarrier => "read-index-before-barrier",
     /// A leader answers a ReadIndex request without a confirmation from a majority.
-    VouchWithoutMajority => "vouch-without-majority",
+    ReadIndexWithoutMajority => "read-index-without-majority",
     /// A learner sends ReadIndex requests, and counts towards their majority.
-    LearnerAskCounts => "learner-ask-counts",
+    LearnerReadIndexCounts => "learner-read-index-counts",
     /// A member keeps sending ReadIndex requests to the old leader after it has promised a higher ballot.
-    AskAfterPromise => "ask-after-promise",
+    ReadIndexAfterPromise => "read-index-after-promise",
     /// A leader that has adopted a configuration answers ReadIndex requests with a majority of only the old voters.
-    VouchUnderAdopted => "vouch-under-adopted",
+    ReadIndexAfterAdoption => "read-index-after-adoption",
     /// A member treats entries of another ballot as decided up to the read index.
-    VouchDecidesOtherBallot => "vouch-decides-other-ballot",
+    ReadIndexDecidesOtherBallot => "read-index-decides-other-ballot",
     /// A member serves a read before it has applied the read index.
     MemberReadUnapplied => "member-read-unapplied",
     /// A member sends ReadIndex requests although the group's feature level does not support them.
-    AskBelowLevel => "ask-below-level",
+    ReadIndexBelowLevel => "read-index-below-level",
     /// A member reads a moved key from its new group, using the read index of the old group.
-    VouchServesOtherGroup => "vouch-serves-other-group",
+    ReadIndexServesOtherGroup => "read-index-serves-other-group",
     /// A replica that can no longer serve member reads drops the waiting reads without a reply.
     MemberReadsDropped => "member-reads-dropped",
     /// The reply to a batched ReadIndex round confirms every group in the heartbeat set.
-    ReadBeatConfirmsAll => "read-beat-confirms-all",
+    ReadRoundConfirmsAll => "read-round-confirms-all",
     /// A node acknowledges a batched ReadIndex round without rechecking its groups after a new promise.
-    ReadBeatIgnoresPromise => "read-beat-ignores-promise",
+    ReadRoundIgnoresPromise => "read-round-ignores-promise",
     /// A range transfer runs between groups with different voters or leaders.
-    UnalignedTakeover => "unaligned-takeover",
+    UnalignedTransfer => "unaligned-transfer",
     /// A source accepts a transfer's `Prepare` although its key range has changed.
     VersionNotChecked => "version-not-checked",
     /// A `Prepare` that arrives after its transfer was aborted still seals the source.
-    LatePrepareLocks => "late-prepare-locks",
+    LatePrepareSeals => "late-prepare-seals",
     /// A group begins or votes for an operation while another operation is pending.
     TwoPendingOperations => "two-pending-operations",
     /// A group changes its members while an operation is pending.
-    ConfigurationWhileLocked => "configuration-while-locked",
+    ConfigurationWhilePending => "configuration-while-pending",
     /// A target sends an abort without deciding it, so the transfer may still commit.
-    AbortToldBeforeDecided => "abort-told-before-decided",
+    AbortSentBeforeDecided => "abort-sent-before-decided",
     /// A target does not raise its revision to the source's, so the versions of moved keys can decrease.
-    StampNotGained => "stamp-not-gained",
+    RevisionNotImported => "revision-not-imported",
     /// A node never sends `Gone` to the remaining replicas of a merged group.
-    GoneUntold => "gone-untold",
+    GoneNotSent => "gone-not-sent",
     /// A new leader ignores the outbox items of operations that earlier leaders began.
     OutboxNotInherited => "outbox-not-inherited",
     /// A new leader delivers an earlier leader's commit as an abort.
@@ -310,37 +310,37 @@ bugs! {
     /// A target answers an outcome query with an abort although the transfer has committed.
     AbortAfterCommit => "abort-after-commit",
     /// A merged group is tombstoned before all members have imported its data.
-    BuriedAtOnce => "buried-at-once",
+    TombstonedAtOnce => "tombstoned-at-once",
     /// A leader with possibly stale state reports an unknown operation as aborted.
     NoRecordIsAbort => "no-record-is-abort",
     /// A member's vote for a configuration counts before the member has applied the last split or range transfer.
-    UnassembledCounts => "unassembled-counts",
+    VoteWithoutDataCounts => "vote-without-data-counts",
     /// A leader does not close the read gate when it proposes a split or a seal.
-    WordShownWhileMoving => "word-shown-while-moving",
+    GateOpenWhileMoving => "gate-open-while-moving",
     /// A leader does not close the read gate when it proposes a seal. Splits are unaffected.
-    WordShownWhileSealing => "word-shown-while-sealing",
+    GateOpenWhileSealing => "gate-open-while-sealing",
     /// Messages for a merged group are not forwarded to its merge target.
-    HeirUnknown => "heir-unknown",
+    MergeTargetUnknown => "merge-target-unknown",
     /// A member's removal waits without a timeout until the neighbours know a remaining member.
-    RemovalWaitsForEver => "removal-waits-for-ever",
+    RemovalNeverTimesOut => "removal-never-times-out",
     /// A parent's replica is deleted before the store has flushed its child.
-    ParentForgottenUnflushed => "parent-forgotten-unflushed",
+    ParentDeletedUnflushed => "parent-deleted-unflushed",
     /// A child's first leader reuses ballot 1 after a restart.
     FirstBallotLedAgain => "first-ballot-led-again",
     /// A restarted replica fetches a snapshot during replay, which discards data that other local replicas still need.
     FetchesBeforeReplay => "fetches-before-replay",
     /// A child that waits for the replay of its split persists a lower decided slot than before.
-    DecidedMarkFalls => "decided-mark-falls",
+    DecidedSlotDecreases => "decided-slot-decreases",
     /// A removed replica deletes its log after a restart without replaying the decided entries.
-    ForgottenUnreplayed => "forgotten-unreplayed",
+    DeletedBeforeReplay => "deleted-before-replay",
     /// Entries are applied without the fixes of [`crate::types::FeatureLevel::CORRECTED`].
-    AppliedAsBefore => "applied-as-before",
+    LevelFixesIgnored => "level-fixes-ignored",
     /// A repartition's commit entry carries all of the source's lanes, and so may exceed the disk reserve.
     CommitWithAllLanes => "commit-with-all-lanes",
     /// No key of a group expires while a part of its range is sealed.
     SealStopsExpiry => "seal-stops-expiry",
     /// A repartition starts although a member of the target is unreachable or lags, so the source stays sealed.
-    MovesWhileSilent => "moves-while-silent",
+    RepartitionIgnoresLaggard => "repartition-ignores-laggard",
     /// A group keeps applying writes to a sealed range.
     SealIgnored => "seal-ignored",
     /// A group keeps serving reads from a sealed range.
@@ -348,131 +348,131 @@ bugs! {
     /// A split does not copy the parent's lanes to the child.
     LanesNotSplit => "lanes-not-split",
     /// A target imports the source's keys without its lanes.
-    LanesNotGained => "lanes-not-gained",
+    LanesNotImported => "lanes-not-imported",
     /// A target imports from the local source replica before that replica has applied the seal.
-    AssembledBeforeSeal => "assembled-before-seal",
+    ImportBeforeSeal => "import-before-seal",
     /// A split overwrites a child replica that already exists on the node.
     ChildOverwritten => "child-overwritten",
     /// A member reports an import and releases its source replica while a crash could still undo the import. It also
     /// delays persisting the decided slots. These safeguards overlap, so the bug disables them together.
-    AssembledInMemory => "assembled-in-memory",
+    ImportNotDurable => "import-not-durable",
     /// A source's snapshot includes the target's later writes to the transferred range.
-    TakenInSnapshot => "taken-in-snapshot",
+    TargetWritesInSnapshot => "target-writes-in-snapshot",
     /// A source's state machine ends, without a flush, while a local target still has to import a range from it.
-    EndedOwing => "ended-owing",
+    SourceEndsBeforeImport => "source-ends-before-import",
     /// A snapshot is stored before the creation of its replica is fsynced in the log.
     SnapshotBeforeCreated => "snapshot-before-created",
     /// A group acknowledges a link update before it has applied the update.
-    LinkAcknowledgedUnread => "link-acknowledged-unread",
+    LinkAckedUnapplied => "link-acked-unapplied",
     /// A recovery treats a transfer with an unknown outcome as aborted.
     RecoveryPresumesAbort => "recovery-presumes-abort",
     /// A recovery uses only the local replica as its quorum instead of all survivors.
-    RecoveryAsksNobody => "recovery-asks-nobody",
+    RecoveryIgnoresSurvivors => "recovery-ignores-survivors",
     /// A node accepts messages from a fenced peer.
-    CondemnedHeard => "condemned-heard",
+    FencingIgnored => "fencing-ignored",
     /// A replica that has lost contact with its group queries only the seeds.
-    SeedsAskedAlone => "seeds-asked-alone",
+    DiscoveryOnlySeeds => "discovery-only-seeds",
     /// A child that waits for the replay of its split accepts its removal from a single member's report.
-    UnbornRetires => "unborn-retires",
+    ChildRetiresBeforeReplay => "child-retires-before-replay",
     /// A recovery proceeds although some lost voters are not fenced.
-    RecoversUncondemned => "recovers-uncondemned",
+    RecoveryWithoutFencing => "recovery-without-fencing",
     /// A paused group operation keeps its timer, which then fires in a busy loop.
-    DeadlineAtStandstill => "deadline-at-standstill",
+    PausedTimerSpins => "paused-timer-spins",
     /// An existing far link is not updated when the ring changes.
     FarLinkKept => "far-link-kept",
     /// A target removes members that have applied a commit before the source knows the outcome.
-    LeavesUntold => "leaves-untold",
+    WitnessRemovedEarly => "witness-removed-early",
     /// A target postpones the removal of a dead member until the source knows the transfer's outcome.
-    DeadHoldMembers => "dead-hold-members",
+    DeadWitnessKept => "dead-witness-kept",
     /// An admin operation ignores the range version that its request expects.
-    RangeSeenIgnored => "range-seen-ignored",
+    ExpectedRangeIgnored => "expected-range-ignored",
     /// A range transfer ignores the neighbour's range version that its request expects.
-    NeighbourSeenIgnored => "neighbour-seen-ignored",
+    ExpectedNeighbourIgnored => "expected-neighbour-ignored",
     /// A write on a known lane skips the eviction check, although a transfer may have restored an old state of that
     /// lane.
     KnownLaneTrusted => "known-lane-trusted",
     /// A repartition halves a negative size estimate as an unsigned number.
-    HalvedAsHuge => "halved-as-huge",
+    HalvedAsUnsigned => "halved-as-unsigned",
     /// The log time offset between two groups is not rounded, so adjacent pieces of a tablet never coalesce.
     OffsetsExact => "offsets-exact",
     /// A recovered group tracks its evicted transfer records with slots from the lost group's log.
-    ForgetsInOldSlots => "forgets-in-old-slots",
+    EvictionUsesOldSlots => "eviction-uses-old-slots",
     /// A recovered group splits before its neighbours have acknowledged its link.
-    RecoveredSplitsUnknown => "recovered-splits-unknown",
+    RecoveredSplitsEarly => "recovered-splits-early",
     /// A recovered group is merged before its neighbours have acknowledged its link.
-    RecoveredEndsUnknown => "recovered-ends-unknown",
+    RecoveredMergesEarly => "recovered-merges-early",
     /// The TTLs of transferred keys ignore the time that has passed since the seal.
-    ClockOfSeal => "clock-of-seal",
+    SealPausesTtl => "seal-pauses-ttl",
     /// A recovery claims key ranges that other groups own under a newer range version.
     ClaimsIgnored => "claims-ignored",
     /// A recovery treats members that the group has already removed as lost voters.
-    SparedForgotten => "spared-forgotten",
+    RemovedCountsAsLost => "removed-counts-as-lost",
     /// A recovery does not fetch decided entries that only a non-survivor, such as a learner, has.
-    AheadIgnored => "ahead-ignored",
+    RecoverySkipsCatchUp => "recovery-skips-catch-up",
     /// The dry run of a recovery starts the recovery.
-    AskedIsOrdered => "asked-is-ordered",
+    DryRunRecovers => "dry-run-recovers",
     /// A leader proposes a configuration whose majority needs a member that has not applied the last range change.
-    SetNeedsUnassembled => "set-needs-unassembled",
+    NewQuorumLacksData => "new-quorum-lacks-data",
     /// A group splits before a majority has applied its last range transfer.
-    SplitBeforeAssembled => "split-before-assembled",
+    SplitBeforeImport => "split-before-import",
     /// The backlog of one stalled state machine throttles all replicas of its node.
-    CongestionBrakesAll => "congestion-brakes-all",
+    CongestionThrottlesAll => "congestion-throttles-all",
     /// A parent's snapshot waits for a child group that has removed this node.
     LostChildAwaited => "lost-child-awaited",
     /// A node without a replica of a merged group does not report the merge until all members have applied it.
-    MergedChildUntold => "merged-child-untold",
+    MergedNotSent => "merged-not-sent",
     /// Two obsolete replicas are never deleted if each has a pending transfer from the other.
-    LeftoversKeepEachOther => "leftovers-keep-each-other",
+    ObsoleteReplicasDeadlock => "obsolete-replicas-deadlock",
     /// A source replica is deleted once its target has been merged, although that merge is not flushed.
-    MergedGainerNeedsNothing => "merged-gainer-needs-nothing",
+    SourceDeletedUnflushed => "source-deleted-unflushed",
     /// An initial member without state installs a snapshot from after a split, without fetching the child.
-    BlankSkipsChild => "blank-skips-child",
+    EmptyReplicaSkipsChild => "empty-replica-skips-child",
     /// A member reports a split as applied before it has persisted the split as decided.
-    SplitToldUnsynced => "split-told-unsynced",
+    SplitReportedBeforeSync => "split-reported-before-sync",
     /// A group evicts the record of its oldest child before a majority has applied that split.
     ChildForgottenEarly => "child-forgotten-early",
     /// A source's snapshot waits for a local target replica whose removal is confirmed.
-    DismissedGainerAwaited => "dismissed-gainer-awaited",
+    RemovedTargetAwaited => "removed-target-awaited",
     /// A source's snapshot waits for a local target replica whose group has been merged.
-    MergedGainerAwaited => "merged-gainer-awaited",
+    MergedTargetAwaited => "merged-target-awaited",
     /// A source's snapshot waits for a tombstoned target whose state machine is kept only for a third group.
-    BuriedGainerAwaited => "buried-gainer-awaited",
+    TombstonedTargetAwaited => "tombstoned-target-awaited",
     /// A new incarnation of a target replica inherits the obsolete mark of the previous incarnation.
-    SpentInherited => "spent-inherited",
+    ObsoleteMarkInherited => "obsolete-mark-inherited",
     /// A source cannot be merged while it keeps a range for an obsolete target replica.
-    SpentGainerOwed => "spent-gainer-owed",
+    ObsoleteTargetBlocksMerge => "obsolete-target-blocks-merge",
     /// After a restart, a merged target replica is mistaken for a child that the replay will create.
-    MergedIsUnborn => "merged-is-unborn",
+    MergedAwaitsCreation => "merged-awaits-creation",
     /// A merge is reported without a flush, although its replay could stall on a range kept for another target.
-    EndingUnflushed => "ending-unflushed",
+    MergeUnflushed => "merge-unflushed",
     /// A target sends an outcome only to the source's known members and their redirects, without using routing hints.
-    LoserNotSought => "loser-not-sought",
+    SourceNotSearched => "source-not-searched",
     /// A group votes to be merged before a majority has applied its last split.
     MergedBeforeChild => "merged-before-child",
     /// A stalled target applies a merge without a flush, although its replica may have been tombstoned meanwhile.
     LateMergeUnflushed => "late-merge-unflushed",
     /// A split is reported as successful only if its child is still the successor.
-    SplitJudgedByLink => "split-judged-by-link",
+    SplitCheckedByLink => "split-checked-by-link",
     /// A leader whose state machine hangs does not step down.
-    HungMachineLeads => "hung-machine-leads",
+    HungStoreLeads => "hung-store-leads",
     /// A leader that cannot decide entries does not step down while a majority replies.
-    FruitlessLeads => "fruitless-leads",
+    StuckLeaderStays => "stuck-leader-stays",
     /// A leader that cannot decide entries keeps waiting for a lagging member that makes no progress.
     IdleLaggardAwaited => "idle-laggard-awaited",
     /// A node at its replica limit rejects the child of a split that it has missed.
-    FullNodeRefusesChild => "full-node-refuses-child",
+    ReplicaLimitRejectsChild => "replica-limit-rejects-child",
     /// Members follow a new leader that has missed a configuration which they know.
     OutdatedLeaderFollowed => "outdated-leader-followed",
     /// A leader proposes a configuration although no majority of the current voters has applied the last range change.
-    UnassembledSetDecides => "unassembled-set-decides",
+    OldQuorumLacksData => "old-quorum-lacks-data",
     /// A leader treats votes for a configuration as progress even if the voters have not applied the last range change.
-    UnassembledKeepsLeader => "unassembled-keeps-leader",
+    UncountedVotesKeepLeader => "uncounted-votes-keep-leader",
     /// A restarted member ignores a leader with a lower decided slot, as if that leader had missed a configuration.
     LaggingLeaderIgnored => "lagging-leader-ignored",
     /// A leader that cannot reach the voters of its proposed configuration does not step down while disks are full.
-    FullKeepsSetUndecided => "full-keeps-set-undecided",
+    FullDisksKeepLeader => "full-disks-keep-leader",
     /// A decided membership change waits without a timeout until a majority has applied it.
-    TellsForEver => "tells-for-ever",
+    ChangeNeverTimesOut => "change-never-times-out",
     /// A member whose store hangs counts as healthy for a new configuration.
     HungStoreCounts => "hung-store-counts",
     /// A member's store counts as healthy merely because it has no entries to apply.
@@ -481,26 +481,26 @@ bugs! {
     /// down.
     WaitingKeepsLeader => "waiting-keeps-leader",
     /// A preempted leader campaigns again at once, although it has decided nothing since its last preemption.
-    BarrenStandsAgain => "barren-stands-again",
+    PreemptedNeverYields => "preempted-never-yields",
     /// A leader whose state machine hangs steps down only if it can reach a suitable successor.
-    HungLeaderNeedsHeir => "hung-leader-needs-heir",
+    HungLeaderNeedsSuccessor => "hung-leader-needs-successor",
     /// A leader campaigns again after every rejection with a higher ballot, without a rate limit.
-    EachRefusalDeposes => "each-refusal-deposes",
+    EachRejectionDeposes => "each-rejection-deposes",
     /// A candidate that cannot catch up campaigns again at once.
-    LaggardStandsOn => "laggard-stands-on",
+    LaggardNeverYields => "laggard-never-yields",
     /// A replica does not catch up from a peer whose membership query shows a newer configuration.
-    SuccessorUntold => "successor-untold",
+    NewerConfigurationIgnored => "newer-configuration-ignored",
     /// A membership change that removed the leader waits without a timeout until a majority has applied it.
-    RetiredAwaitsForEver => "retired-awaits-for-ever",
+    RetiredNeverTimesOut => "retired-never-times-out",
     /// A leader proposes a configuration without checking that the needed current voters can write.
-    PresentSetUnasked => "present-set-unasked",
+    OldQuorumUnchecked => "old-quorum-unchecked",
     /// A leader starts a repartition although its own disk is full.
-    FullLeaderShifts => "full-leader-shifts",
+    FullLeaderRepartitions => "full-leader-repartitions",
     /// A source acknowledges an outcome only when it has no unapplied decided entries, which may never happen under
     /// load.
-    BusyLoserSilent => "busy-loser-silent",
+    BusySourceNeverAcks => "busy-source-never-acks",
     /// Lanes that a commit entry omits do not raise the `forgotten` revision.
-    LeftOutUnforgotten => "left-out-unforgotten",
+    OmittedLanesUntracked => "omitted-lanes-untracked",
 }
 
 /// Plants a bug in a value or a condition.

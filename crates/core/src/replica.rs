@@ -252,7 +252,7 @@ impl Replica {
         (self.state.applied, self.state.apply_progress_at) = (report.applied, cx.now.instant);
         self.state.report = Some(report);
         self.state.stalled = self.state.stalled.filter(|(slot, _)| *slot > self.state.applied);
-        let marked = self.state.decided_on_disk.or_bug(Bug::LogReadPastMark, || self.state.decided);
+        let marked = self.state.decided_on_disk.or_bug(Bug::LogReadPastDecided, || self.state.decided);
         self.state.log.trim(self.state.applied.min(marked), cx.log_memory());
         if planted::on(Bug::TruncatedTooFar) {
             self.state.flushed = self.state.applied;

@@ -140,7 +140,7 @@ impl Scan {
             return self.from.clone();
         }
         last_position_before(self.to.as_ref())
-            .or_bug(Bug::ReverseAsksCursorsOwner, || self.to.clone().unwrap_or_else(|| last_position_before(None)))
+            .or_bug(Bug::ReverseScanMisrouted, || self.to.clone().unwrap_or_else(|| last_position_before(None)))
     }
 
     /// Encodes a cursor for `rest`, the remainder of this scan after a page. A cursor consists of a version byte, a

@@ -15,121 +15,121 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 fn profile_for(bug: Bug) -> Option<Profile> {
     match bug {
         Bug::RecoveryPresumesAbort
-        | Bug::RecoveryAsksNobody
-        | Bug::CondemnedHeard
-        | Bug::RecoversUncondemned
+        | Bug::RecoveryIgnoresSurvivors
+        | Bug::FencingIgnored
+        | Bug::RecoveryWithoutFencing
         | Bug::ClaimsIgnored
-        | Bug::SparedForgotten
-        | Bug::AheadIgnored
-        | Bug::ForgetsInOldSlots
-        | Bug::RecoveredSplitsUnknown
-        | Bug::RecoveredEndsUnknown
-        | Bug::AskedIsOrdered => Some(Profile::Disaster),
+        | Bug::RemovedCountsAsLost
+        | Bug::RecoverySkipsCatchUp
+        | Bug::EvictionUsesOldSlots
+        | Bug::RecoveredSplitsEarly
+        | Bug::RecoveredMergesEarly
+        | Bug::DryRunRecovers => Some(Profile::Disaster),
         // These bugs need a configuration that follows an overwritten slot, or whose decision few members know.
         Bug::AdoptsStaleConfiguration
-        | Bug::LeaseOfAdopted
-        | Bug::RemovalToldUnsynced
-        | Bug::ChangeDoneUntold
-        | Bug::AdoptedAsksNobody
-        | Bug::SetBehindUndecided
-        | Bug::UnbornRetires => Some(Profile::Membership),
+        | Bug::LeaseAfterAdoption
+        | Bug::RemovalSentBeforeSync
+        | Bug::ChangeDoneEarly
+        | Bug::AdopterSkipsQuery
+        | Bug::ConfigurationAfterUndecided
+        | Bug::ChildRetiresBeforeReplay => Some(Profile::Membership),
         // The scenarios for these bugs need spare hosts.
         Bug::LostChildAwaited
-        | Bug::MergedChildUntold
-        | Bug::BlankSkipsChild
-        | Bug::DismissedGainerAwaited
-        | Bug::MergedGainerAwaited
-        | Bug::BuriedGainerAwaited
-        | Bug::SpentInherited
-        | Bug::SpentGainerOwed
-        | Bug::MergedIsUnborn
-        | Bug::EndingUnflushed
-        | Bug::FullNodeRefusesChild
+        | Bug::MergedNotSent
+        | Bug::EmptyReplicaSkipsChild
+        | Bug::RemovedTargetAwaited
+        | Bug::MergedTargetAwaited
+        | Bug::TombstonedTargetAwaited
+        | Bug::ObsoleteMarkInherited
+        | Bug::ObsoleteTargetBlocksMerge
+        | Bug::MergedAwaitsCreation
+        | Bug::MergeUnflushed
+        | Bug::ReplicaLimitRejectsChild
         | Bug::LateMergeUnflushed
-        | Bug::LoserNotSought
-        | Bug::LeftoversKeepEachOther
-        | Bug::MergedGainerNeedsNothing => Some(Profile::Membership),
-        Bug::SeedsAskedAlone
-        | Bug::VouchServesOtherGroup
-        | Bug::VouchBeforeBarrier
-        | Bug::VouchWithoutMajority
-        | Bug::AskAfterPromise
-        | Bug::LearnerAskCounts
-        | Bug::VouchUnderAdopted
-        | Bug::ReadBeatConfirmsAll
-        | Bug::ReadBeatIgnoresPromise
+        | Bug::SourceNotSearched
+        | Bug::ObsoleteReplicasDeadlock
+        | Bug::SourceDeletedUnflushed => Some(Profile::Membership),
+        Bug::DiscoveryOnlySeeds
+        | Bug::ReadIndexServesOtherGroup
+        | Bug::ReadIndexBeforeBarrier
+        | Bug::ReadIndexWithoutMajority
+        | Bug::ReadIndexAfterPromise
+        | Bug::LearnerReadIndexCounts
+        | Bug::ReadIndexAfterAdoption
+        | Bug::ReadRoundConfirmsAll
+        | Bug::ReadRoundIgnoresPromise
         | Bug::OvertakenLeads => Some(Profile::Ring),
-        Bug::FullDiskHeldUp
-        | Bug::ShortKeepsNothing
+        Bug::FullDiskBlocksLog
+        | Bug::LowSpaceRetainsNothing
         | Bug::ReserveEstimated
         | Bug::FullestNotCounted
-        | Bug::FullLeaderShifts
-        | Bug::HalvedAsHuge => Some(Profile::Disks),
-        Bug::ReverseAsksCursorsOwner
-        | Bug::ArcListedWhole
+        | Bug::FullLeaderRepartitions
+        | Bug::HalvedAsUnsigned => Some(Profile::Disks),
+        Bug::ReverseScanMisrouted
+        | Bug::WrappedRangeListedWhole
         | Bug::PagePassesGroupEnd
-        | Bug::NotedAfterLook
+        | Bug::WaiterRegisteredLate
         | Bug::ParkedWriteApplied
-        | Bug::UnchangedUnread
-        | Bug::ExpiryWakesNobody
+        | Bug::PollSkipsFinalRead
+        | Bug::ExpirySkipsWaiters
         | Bug::TicketForgotten
         | Bug::DeposedKeepsWaiters => Some(Profile::Listing),
-        Bug::PatienceFixed => Some(Profile::Slow),
-        Bug::ExpiryAwaitsRest
-        | Bug::RoundsPutOffClock
+        Bug::NoElectionBackoff => Some(Profile::Slow),
+        Bug::ExpiryOnlyWhenIdle
+        | Bug::ReadsDelayTimer
         | Bug::SealStopsExpiry
-        | Bug::MovesWhileSilent
-        | Bug::LeavesUntold
-        | Bug::DeadHoldMembers
+        | Bug::RepartitionIgnoresLaggard
+        | Bug::WitnessRemovedEarly
+        | Bug::DeadWitnessKept
         | Bug::OffsetsExact
-        | Bug::AppliedAsBefore => Some(Profile::Busy),
-        Bug::TooNewTakenIn | Bug::AskBelowLevel => Some(Profile::Releases),
+        | Bug::LevelFixesIgnored => Some(Profile::Busy),
+        Bug::UnsupportedLevelInstalled | Bug::ReadIndexBelowLevel => Some(Profile::Releases),
         // These bugs need a leader with a longer lease than its followers grant, or with a slower clock.
-        Bug::LeaseToldUngranted | Bug::LeaseNotCut => Some(Profile::Clocks),
+        Bug::OverlongLeaseAcked | Bug::LeaseIgnoresDrift => Some(Profile::Clocks),
         Bug::FreshBeforeReplay => Some(Profile::Crashes),
-        Bug::LaggardElected | Bug::SnapshotLosesPlace | Bug::SnapshotsOvertaken | Bug::LogCutBehindSnapshot => {
+        Bug::LaggardElected | Bug::ActiveSnapshotEvicted | Bug::SnapshotQueueIgnored | Bug::SnapshotPinIgnored => {
             Some(Profile::Snapshots)
         }
         Bug::OutageNotCounted
-        | Bug::TimeToldBehind
+        | Bug::TimeAdvancePipelined
         | Bug::DroppedTimeCounted
-        | Bug::ClockOfSeal
+        | Bug::SealPausesTtl
         | Bug::KnownLaneTrusted
-        | Bug::LeftOutUnforgotten
-        | Bug::CoverSparesTooLong => Some(Profile::Partitions),
-        Bug::HandOverToldEarly
+        | Bug::OmittedLanesUntracked
+        | Bug::HeartbeatsSuppressedTooLong => Some(Profile::Partitions),
+        Bug::LeaderTransferDoneEarly
         | Bug::HungMemberCounts
         | Bug::HungLeaderCounts
-        | Bug::SetNeedsUnassembled
-        | Bug::SplitBeforeAssembled
+        | Bug::NewQuorumLacksData
+        | Bug::SplitBeforeImport
         | Bug::ChildForgottenEarly
-        | Bug::FullKeepsSetUndecided
-        | Bug::TellsForEver
+        | Bug::FullDisksKeepLeader
+        | Bug::ChangeNeverTimesOut
         | Bug::HungStoreCounts
         | Bug::IdleStoreCounts
         | Bug::WaitingKeepsLeader
-        | Bug::HungLeaderNeedsHeir
-        | Bug::EachRefusalDeposes
-        | Bug::BarrenStandsAgain
-        | Bug::LaggardStandsOn
-        | Bug::SuccessorUntold
-        | Bug::RetiredAwaitsForEver
+        | Bug::HungLeaderNeedsSuccessor
+        | Bug::EachRejectionDeposes
+        | Bug::PreemptedNeverYields
+        | Bug::LaggardNeverYields
+        | Bug::NewerConfigurationIgnored
+        | Bug::RetiredNeverTimesOut
         | Bug::LaggingLeaderIgnored
-        | Bug::UnassembledKeepsLeader
+        | Bug::UncountedVotesKeepLeader
         | Bug::OutdatedLeaderFollowed
-        | Bug::UnassembledSetDecides
-        | Bug::PresentSetUnasked
-        | Bug::BusyLoserSilent
+        | Bug::OldQuorumLacksData
+        | Bug::OldQuorumUnchecked
+        | Bug::BusySourceNeverAcks
         | Bug::IdleLaggardAwaited
-        | Bug::FruitlessLeads
-        | Bug::SplitJudgedByLink
-        | Bug::HungMachineLeads
+        | Bug::StuckLeaderStays
+        | Bug::SplitCheckedByLink
+        | Bug::HungStoreLeads
         | Bug::MergedBeforeChild
-        | Bug::CongestionBrakesAll => Some(Profile::HandOver),
+        | Bug::CongestionThrottlesAll => Some(Profile::HandOver),
         // Only work that involves several state machines can fail halfway.
-        Bug::DoneLostWithError => Some(Profile::Ring),
+        Bug::ResultsLostOnError => Some(Profile::Ring),
         // This bug needs repeated crashes while the log and the store are at different slots.
-        Bug::UnsureLogKept => Some(Profile::Snapshots),
+        Bug::StaleLogKept => Some(Profile::Snapshots),
         _ => bug.is_between_groups().then_some(Profile::Ring),
     }
 }
@@ -137,21 +137,21 @@ fn profile_for(bug: Bug) -> Option<Profile> {
 /// Returns the plan with which `seed` searches for `bug`.
 fn plan(bug: Bug, seed: u64) -> Plan {
     let reads = match bug {
-        Bug::ReadJoinsSentAsk
-        | Bug::AskConfirmsOtherReads
-        | Bug::AskNumbersRepeat
-        | Bug::VouchBeforeBarrier
-        | Bug::VouchWithoutMajority
-        | Bug::LearnerAskCounts
-        | Bug::AskAfterPromise
-        | Bug::VouchUnderAdopted
-        | Bug::VouchDecidesOtherBallot
+        Bug::ReadJoinsSentRequest
+        | Bug::ReadIndexConfirmsOthers
+        | Bug::ReadIndexNumbersRepeat
+        | Bug::ReadIndexBeforeBarrier
+        | Bug::ReadIndexWithoutMajority
+        | Bug::LearnerReadIndexCounts
+        | Bug::ReadIndexAfterPromise
+        | Bug::ReadIndexAfterAdoption
+        | Bug::ReadIndexDecidesOtherBallot
         | Bug::MemberReadUnapplied
-        | Bug::AskBelowLevel
-        | Bug::VouchServesOtherGroup
+        | Bug::ReadIndexBelowLevel
+        | Bug::ReadIndexServesOtherGroup
         | Bug::MemberReadsDropped
-        | Bug::ReadBeatConfirmsAll
-        | Bug::ReadBeatIgnoresPromise => Reads::AtVoters,
+        | Bug::ReadRoundConfirmsAll
+        | Bug::ReadRoundIgnoresPromise => Reads::AtVoters,
         _ => Reads::AtLeader,
     };
     Plan::draw_with(seed, profile_for(bug), reads)

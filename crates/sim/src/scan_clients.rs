@@ -231,8 +231,8 @@ impl World {
             (Task::Poll { key, mut waiting, seen, until }, ScanReply::Woken(woken)) => {
                 let may_hold = waiting.on_wakeup(woken);
                 // A poll that times out must read the key again before it reports the key as unchanged.
-                let skips_read =
-                    false.or_bug(Bug::UnchangedUnread, || !may_hold && waiting.remaining(Instant(self.now)).is_zero());
+                let skips_read = false
+                    .or_bug(Bug::PollSkipsFinalRead, || !may_hold && waiting.remaining(Instant(self.now)).is_zero());
                 if skips_read {
                     let now = self.workload.next_timestamp(self.now);
                     self.workload.record_read(key, seen.clone().flatten().as_ref(), now, now);

@@ -39,8 +39,11 @@ impl<S: Store> Applier<S> {
     /// differently and stall: it does not know which targets needed no import, and it mistakes blank replicas for
     /// children that are still to be created. The entry's effects must therefore be durable before they are reported.
     pub(super) fn flush_before_removal(&mut self) {
-        self.removals.must_flush |=
-            self.removals.may_retain.or_bug(Bug::EndedOwing, || false).or_bug(Bug::EndingUnflushed, || false);
+        self.removals.must_flush |= self
+            .removals
+            .may_retain
+            .or_bug(Bug::SourceEndsBeforeImport, || false)
+            .or_bug(Bug::MergeUnflushed, || false);
     }
 
     /// Requests a flush for a merge whose target was stalled. The target may have been tombstoned in the meantime. The
@@ -166,9 +169,9 @@ impl<S: Store> Applier<S> {
     #[must_use]
     pub fn needs_no_imports(&self, group: GroupId) -> bool {
         match self.machines.get(&group).map(StateMachine::name) {
-            Some(name) if self.removals.deferred.contains(&name) => true.or_bug(Bug::BuriedGainerAwaited, || false),
+            Some(name) if self.removals.deferred.contains(&name) => true.or_bug(Bug::TombstonedTargetAwaited, || false),
             Some(name) => (self.imports_waived.get(&group) == Some(&name.incarnation))
-                .or_bug(Bug::SpentInherited, || self.imports_waived.contains_key(&group)),
+                .or_bug(Bug::ObsoleteMarkInherited, || self.imports_waived.contains_key(&group)),
             None => self.imports_waived.contains_key(&group),
         }
     }
@@ -176,10 +179,10 @@ impl<S: Store> Applier<S> {
     /// Returns true if `machine` retains a range that a local target group has not imported yet. After a crash the logs
     /// replay independently, so the target's commit may come after later entries of the source or of another target.
     pub(super) fn has_unimported_range(&self, machine: &StateMachine<S>) -> bool {
-        let is_needed = |target| !self.needs_no_imports(target).or_bug(Bug::SpentGainerOwed, || false);
+        let is_needed = |target| !self.needs_no_imports(target).or_bug(Bug::ObsoleteTargetBlocksMerge, || false);
         machine
             .has_unimported_range(|target| self.target_applied(target).filter(|_| is_needed(target)))
-            .or_bug(Bug::EndedOwing, || false)
+            .or_bug(Bug::SourceEndsBeforeImport, || false)
     }
 
     /// Returns the applied slot of a local target group, or slot 0 if its state machine is still to be recreated.

@@ -75,11 +75,11 @@ impl<V: Read> Sources<V> {
     pub(super) fn admits(&mut self, to: ReplicaName, now: Instant) -> bool {
         let idle_for = self.idle_timeout / EVICTION_DIVISOR;
         let is_idle = |at: Instant| now.since(at) > idle_for;
-        let is_evictable = |at: Instant| is_idle(at).or_bug(Bug::SnapshotLosesPlace, || true);
+        let is_evictable = |at: Instant| is_idle(at).or_bug(Bug::ActiveSnapshotEvicted, || true);
         self.waiting.retain(|(_, requested_at)| !is_idle(*requested_at));
         let queue_index = self.waiting.iter().position(|(waiting, _)| *waiting == to).unwrap_or(self.waiting.len());
         let idle = self.pinned.values().filter(|source| is_evictable(source.last_used)).count();
-        let before = queue_index.or_bug(Bug::SnapshotsOvertaken, || 0);
+        let before = queue_index.or_bug(Bug::SnapshotQueueIgnored, || 0);
         if before + self.pinned.len() < MAX_PINNED + idle {
             self.waiting.remove(queue_index);
             return true;

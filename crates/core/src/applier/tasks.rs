@@ -86,7 +86,7 @@ impl<S: Store> Applier<S> {
         self.sinks.delete_abandoned(&self.store)?;
         delete_merge_marker(&self.store, replica.group)?;
         self.awaiting_creation.remove(&replica.group);
-        if !planted::on(Bug::SpentInherited) {
+        if !planted::on(Bug::ObsoleteMarkInherited) {
             self.imports_waived.remove(&replica.group);
         }
         self.destroy(replica)?;

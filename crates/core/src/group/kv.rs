@@ -86,7 +86,7 @@ impl KeyMeta {
     /// Builds the metadata from a record's summary. Returns `None` if the record has a deadline, which a summary lacks.
     fn from_summary(key: &Key, summary: Summary) -> Option<Self> {
         let [format, version @ ..] = summary.head;
-        if (format != FORMAT).or_bug(Bug::RecalledWithoutDeadline, || false) {
+        if (format != FORMAT).or_bug(Bug::SummaryDropsDeadline, || false) {
             return None;
         }
         let bytes = entry_bytes(key, summary.length.checked_sub(HEADER_BYTES)?);

@@ -44,7 +44,7 @@ pub fn read_page(
             rest = Some(left.cut_at(at));
             break;
         }
-        if planted::on(Bug::ArcListedWhole) {
+        if planted::on(Bug::WrappedRangeListedWhole) {
             for (from, to) in &others {
                 builder.fill(view, piece.location(), from, to.as_ref())?;
             }

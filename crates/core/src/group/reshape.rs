@@ -91,7 +91,7 @@ impl<S: Store> StateMachine<S> {
         let is_pending = self.state().pending.as_ref().is_some_and(|pending| pending.operation() == operation);
         let is_sealed = is_pending && self.pending_exported().is_none() && self.state().applied >= seal;
         let is_retained = self.retained().iter().any(|retained| retained.operation == operation);
-        (is_sealed || is_retained).or_bug(Bug::AssembledBeforeSeal, || true)
+        (is_sealed || is_retained).or_bug(Bug::ImportBeforeSeal, || true)
     }
 
     /// Returns the name of this node's replica in a newly created group.
@@ -184,7 +184,7 @@ impl<S: Store> StateMachine<S> {
         };
         let tablets = self.tablets().clone().join(pieces.shifted(offset_micros));
         let lanes = if transfer.merge { source.lanes_ref().encode_all() } else { sealed_range.lanes.clone() };
-        if !planted::on(Bug::LanesNotGained) {
+        if !planted::on(Bug::LanesNotImported) {
             let limits = self.limits();
             let keep_max_revision = self.state().has_apply_fixes();
             let forgotten = self.lanes_mut().merge(lanes, keep_max_revision, &limits);

@@ -52,7 +52,7 @@ pub(super) fn periodic_send_time(now: Instant) -> Instant {
 impl Heartbeats {
     /// Records that a local replica has promised a ballot. The next heartbeat of each set must check all groups again.
     pub(crate) fn on_promise(&mut self) {
-        if !planted::on(Bug::ReadBeatIgnoresPromise) {
+        if !planted::on(Bug::ReadRoundIgnoresPromise) {
             self.incoming.values_mut().for_each(|held| held.checked_at = None);
         }
     }

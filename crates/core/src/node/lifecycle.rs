@@ -63,7 +63,7 @@ impl Node {
             self.merged.insert(source.group);
             // The local target replica may have been tombstoned during the import.
             self.settle_merged(now, None, effects);
-            if planted::on(Bug::BuriedAtOnce) {
+            if planted::on(Bug::TombstonedAtOnce) {
                 self.with_replica(now, source.group, effects, |replica, cx| replica.on_settled(merger, cx));
             }
         } else {
@@ -81,7 +81,7 @@ impl Node {
             let report = gained.and_then(|gained| gained.state.report.as_ref());
             let undelivered = report.is_some_and(|report| report.state.has_pending_tombstone(*group, merger.at));
             let durable =
-                gained.is_none_or(|gained| (gained.state.flushed >= merger.at).or_bug(Bug::AssembledInMemory, || true));
+                gained.is_none_or(|gained| (gained.state.flushed >= merger.at).or_bug(Bug::ImportNotDurable, || true));
             if (target == Some(merger.into) || gained.is_none()) && durable && !undelivered {
                 settled.push((*group, *merger));
             }
@@ -133,7 +133,7 @@ impl Node {
     #[must_use]
     pub fn merge_target_of(&self, group: GroupId) -> GroupId {
         let mut merge_target = group;
-        if planted::on(Bug::HeirUnknown) {
+        if planted::on(Bug::MergeTargetUnknown) {
             return merge_target;
         }
         for _ in 0..MAX_MERGERS {
@@ -197,7 +197,7 @@ impl Node {
     pub(super) fn has_capacity_for(&self, name: ReplicaName) -> bool {
         let is_child = name.incarnation == Incarnation(1);
         let fits = !self.is_full() && (is_child || self.incoming() < self.config.max_incoming);
-        fits || is_child.or_bug(Bug::FullNodeRefusesChild, || false)
+        fits || is_child.or_bug(Bug::ReplicaLimitRejectsChild, || false)
     }
 
     fn is_full(&self) -> bool {
@@ -250,7 +250,7 @@ impl Node {
         let merger = self.tombstones.get(to.group).and_then(|gone| gone.merged);
         // All nodes with a tombstone may have left, so later members of the target reply too.
         let merger = merger.or_else(|| self.absorber_of(to.group).filter(|merger| self.has_settled(to.group, *merger)));
-        let merger = merger.or_bug(Bug::GoneUntold, || None);
+        let merger = merger.or_bug(Bug::GoneNotSent, || None);
         if let Some(Merger { into, at }) = merger {
             let message = PeerMessage::Gone { to, into, at };
             effects.messages.push(Outgoing { to: to.node, address: None, bulk: false, message });
@@ -261,7 +261,7 @@ impl Node {
     /// imported the data, because the requester's node may need it in order to import.
     pub(super) fn send_merged(&self, to: ReplicaName, gone: ReplicaName, effects: &mut Effects) {
         let merger = self.tombstones.get(gone.group).and_then(|tombstone| tombstone.merged);
-        if merger.or_else(|| self.absorber_of(gone.group)).is_some().or_bug(Bug::MergedChildUntold, || false) {
+        if merger.or_else(|| self.absorber_of(gone.group)).is_some().or_bug(Bug::MergedNotSent, || false) {
             let message = Message::Merged { decided: Slot(0) };
             let message = PeerMessage::Replica { envelope: Envelope { from: gone, to, message } };
             effects.messages.push(Outgoing { to: to.node, address: None, bulk: false, message });

@@ -49,7 +49,7 @@ impl Node {
     /// a full disk would otherwise block all groups until space is freed.
     pub(super) fn unblock_outstanding(&mut self, effects: &mut Effects) {
         let bytes: usize = self.outstanding.iter().map(|batch| batch.bytes).sum();
-        if bytes > 0 && crate::paxos::disk_space::fits_reserve(bytes).or_bug(Bug::FullDiskHeldUp, || false) {
+        if bytes > 0 && crate::paxos::disk_space::fits_reserve(bytes).or_bug(Bug::FullDiskBlocksLog, || false) {
             self.reserve_used += bytes;
             self.write_record(effects);
         }

@@ -32,7 +32,7 @@ impl Node {
         if !self.booted {
             return Err(HelloError::Unrecorded);
         }
-        if hello.to.is_some_and(|to| to != self.record.node).or_bug(Bug::TargetNotChecked, || false) {
+        if hello.to.is_some_and(|to| to != self.record.node).or_bug(Bug::RecipientNotChecked, || false) {
             return Err(HelloError::OtherNode);
         }
         if let (Some(ours), Some(theirs)) = (self.record.cluster, hello.cluster)
@@ -58,7 +58,7 @@ impl Node {
     /// next handshake.
     #[must_use]
     pub fn is_fenced(&self, node: NodeId) -> bool {
-        self.peers.get(&node).is_some_and(|peer| peer.fenced).or_bug(Bug::CondemnedHeard, || false)
+        self.peers.get(&node).is_some_and(|peer| peer.fenced).or_bug(Bug::FencingIgnored, || false)
     }
 
     /// Returns all fenced nodes.
@@ -93,8 +93,8 @@ impl Node {
     pub(super) fn is_rolled_back(&self, hello: &Hello, known: &PeerRecord) -> bool {
         let is_rolled_back = hello.remembers(known) == Some(false);
         is_rolled_back
-            .or_bug(Bug::RollbackNotRefused, || false)
-            .or_bug(Bug::LineageNotChecked, || is_rolled_back && hello.boot <= known.boot)
+            .or_bug(Bug::RollbackAccepted, || false)
+            .or_bug(Bug::BootHistoryIgnored, || is_rolled_back && hello.boot <= known.boot)
     }
 
     pub(super) fn abandon_id(&mut self, effects: &mut Effects) {

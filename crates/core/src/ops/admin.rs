@@ -124,7 +124,7 @@ impl Leading<'_> {
         (seen, source): (Option<RangeVersion>, Option<(GroupId, RangeVersion)>),
         cx: &mut Context<'_>,
     ) {
-        let seen = seen.or_bug(Bug::RangeSeenIgnored, || None);
+        let seen = seen.or_bug(Bug::ExpectedRangeIgnored, || None);
         let refused = match &self.state.report {
             Some(_) if self.is_busy_with(&[Activity::Barrier]) => {
                 Some(Refused::Later("the leader has just been elected".to_owned()))
@@ -191,7 +191,7 @@ impl Leading<'_> {
             }
         };
         let awaited = self.awaited_by_neighbour(state).filter(|_| matches!(order, AdminOperation::Split { .. }));
-        let awaited = awaited.or_bug(Bug::RecoveredSplitsUnknown, || None);
+        let awaited = awaited.or_bug(Bug::RecoveredSplitsEarly, || None);
         why.map(|why| Refused::Invalid(why.to_owned())).or_else(|| awaited.map(|why| Refused::GivenUp(why.to_owned())))
     }
 
@@ -202,7 +202,7 @@ impl Leading<'_> {
     /// wait for an evicted child, so a majority must hold it first.
     fn split_too_early(&self, state: &GroupState, order: &AdminOperation, cx: &Context<'_>) -> Option<Refused> {
         let AdminOperation::Split { .. } = order else { return None };
-        let gained = state.transfers_in.last().or_bug(Bug::SplitBeforeAssembled, || None).map(|gain| gain.at);
+        let gained = state.transfers_in.last().or_bug(Bug::SplitBeforeImport, || None).map(|gain| gain.at);
         let forgets = (state.children.len() >= super::MAX_CHILDREN).or_bug(Bug::ChildForgottenEarly, || false);
         let forgotten = state.children.first().filter(|_| forgets).map(|(_, at)| *at);
         let at = gained.max(forgotten)?;
@@ -238,7 +238,7 @@ impl Leading<'_> {
                 }
                 // Check the list of children, because the child may no longer be a neighbour by now.
                 let created = state.children.iter().any(|(created, _)| *created == child);
-                let created = created.or_bug(Bug::SplitJudgedByLink, || state.links.successor.group == child);
+                let created = created.or_bug(Bug::SplitCheckedByLink, || state.links.successor.group == child);
                 let why = || Reply::Refused(Refused::Invalid("the group has changed meanwhile".to_owned()));
                 self.end_admin_task(if created { Reply::GroupCreated { child } } else { why() }, cx);
             }
@@ -335,7 +335,7 @@ impl Leading<'_> {
         if inspected.busy {
             return self.back_off("the neighbour is busy with another operation", cx);
         }
-        let seen = order.neighbour_version.or_bug(Bug::NeighbourSeenIgnored, || None);
+        let seen = order.neighbour_version.or_bug(Bug::ExpectedNeighbourIgnored, || None);
         if seen.is_some_and(|seen| seen != inspected.link.range_version) {
             let why = "the neighbour's range has changed since the request was made".to_owned();
             return self.end_admin_task(Reply::Refused(Refused::Invalid(why)), cx);
@@ -352,17 +352,17 @@ impl Leading<'_> {
         let falls_behind = |peer: &Peer| {
             let silent = !peer.has_replied() || cx.now.instant.since(peer.replied_at) > timeout;
             let lags = peer.disk_space < DiskSpace::Enough || peer.applied < reshaped || peer.through < truncated;
-            (silent || lags).or_bug(Bug::MovesWhileSilent, || false)
+            (silent || lags).or_bug(Bug::RepartitionIgnoresLaggard, || false)
         };
         let lags = self.state.durably_applied(cx) < reshaped
-            || (cx.disk_space < DiskSpace::Enough).or_bug(Bug::FullLeaderShifts, || false)
+            || (cx.disk_space < DiskSpace::Enough).or_bug(Bug::FullLeaderRepartitions, || false)
             || self.leader.peers.values().any(falls_behind);
         if boundary.is_some() && lags {
             return self.back_off("a member of this group does not answer, lags behind or has a full disk", cx);
         }
         let aligned = super::transitions::same_voters(&state.configuration.members, &inspected.link.members);
         let together = inspected.leader == self.state.name.node;
-        if (!aligned || !together).or_bug(Bug::UnalignedTakeover, || false) {
+        if (!aligned || !together).or_bug(Bug::UnalignedTransfer, || false) {
             // The next inspection shows whether the neighbour has aligned itself.
             let members = state.configuration.members.iter().map(|member| (member.node, member.address.clone()));
             let align = GroupMessage::Align { members: members.collect(), leader: self.state.name.node };

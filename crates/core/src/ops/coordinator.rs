@@ -69,7 +69,7 @@ impl Operations {
     /// the outcome and then moved to other nodes.
     pub(crate) fn silent_sources<'a>(&self, state: &'a ReplicaState) -> impl Iterator<Item = &'a Link> {
         let seeks = self.deliveries >= DELIVERIES_BEFORE_SEARCH;
-        let report = state.report.as_ref().filter(|_| seeks.or_bug(Bug::LoserNotSought, || false));
+        let report = state.report.as_ref().filter(|_| seeks.or_bug(Bug::SourceNotSearched, || false));
         report.into_iter().flat_map(|report| &report.state.outbox).filter_map(|item| match item {
             OutboxItem::Deliver { source, .. } => Some(source),
             OutboxItem::Tombstone { .. } => None,
@@ -114,7 +114,7 @@ impl Leading<'_> {
     /// Returns true if the group has a pending operation, or is about to have one.
     pub(crate) fn has_pending_operation(&self) -> bool {
         let pending = self.state.report.as_ref().is_some_and(|report| report.state.pending.is_some());
-        (pending || self.is_operation_in_flight()).or_bug(Bug::ConfigurationWhileLocked, || false)
+        (pending || self.is_operation_in_flight()).or_bug(Bug::ConfigurationWhilePending, || false)
     }
 
     /// Advances group operations after a state change, a message or a timeout.
@@ -187,7 +187,7 @@ impl Leading<'_> {
             }
             Some(Vote::Yes { .. }) | None => {
                 if waited > cx.config.seal_timeout {
-                    if planted::on(Bug::AbortToldBeforeDecided) {
+                    if planted::on(Bug::AbortSentBeforeDecided) {
                         self.send_to_group(source, &GroupMessage::Resolve { operation, committed: None }, cx);
                         return;
                     }
@@ -270,7 +270,7 @@ impl Leading<'_> {
                 OutboxItem::Deliver { .. } => {}
                 OutboxItem::Tombstone { operation, at, .. } => {
                     let has_imported =
-                        all_applied(self.leader, members.as_ref(), applied, *at).or_bug(Bug::BuriedAtOnce, || true);
+                        all_applied(self.leader, members.as_ref(), applied, *at).or_bug(Bug::TombstonedAtOnce, || true);
                     if has_imported && !self.is_in_flight(EntryKind::Settle) {
                         self.settle_operation(*operation);
                     }
@@ -359,7 +359,7 @@ impl Leading<'_> {
         }
         let (after, decided) = *asked.entry(operation).or_insert((self.leader.last_sent_at, decided));
         let is_confirmed = is_leased || round > after;
-        if is_confirmed && applied >= decided.or_bug(Bug::BusyLoserSilent, || self.state.decided) {
+        if is_confirmed && applied >= decided.or_bug(Bug::BusySourceNeverAcks, || self.state.decided) {
             asked.remove(&operation);
             return true;
         }
@@ -385,7 +385,7 @@ pub(super) fn fit_for_entry(
     let level = target.feature_level.max(sealed_range.feature_level);
     if (level >= FeatureLevel::APPLY_FIXES).or_bug(Bug::CommitWithAllLanes, || false) {
         let (lanes, forgotten) = newest_lanes(&sealed_range.lanes, entry_bytes.min(MAX_COMMIT_LANE_BYTES)).ok()?;
-        let forgotten = forgotten.or_bug(Bug::LeftOutUnforgotten, || None);
+        let forgotten = forgotten.or_bug(Bug::OmittedLanesUntracked, || None);
         (sealed_range.lanes, sealed_range.evicted_revision) =
             (lanes, sealed_range.evicted_revision.max(forgotten.unwrap_or_default()));
     }

@@ -148,7 +148,7 @@ impl Leading<'_> {
         let adjacent = link.range.start == state.range.end || link.range.end == state.range.start;
         // A link that is not new is either already stored or superseded.
         let old = sides.iter().any(|known| known.group == link.group && !is_newer(&link, known));
-        let known = (!ends && !news && (adjacent || old)).or_bug(Bug::LinkAcknowledgedUnread, || true);
+        let known = (!ends && !news && (adjacent || old)).or_bug(Bug::LinkAckedUnapplied, || true);
         if news && !ends {
             self.propose_link(link.clone());
         }

@@ -111,7 +111,7 @@ impl Leading<'_> {
         }
         // This group's own admin operation is no obstacle until it has proposed an entry.
         let busy = self.is_busy_with(Activity::EXCLUSIVE) || self.is_operation_in_flight();
-        let ends = prepare.transfer.merge.or_bug(Bug::RecoveredEndsUnknown, || false);
+        let ends = prepare.transfer.merge.or_bug(Bug::RecoveredMergesEarly, || false);
         let refusal = if busy {
             Some("the group is busy with another change")
         } else if let Some(why) = self.awaited_by_neighbour(&state).filter(|_| ends) {
@@ -138,7 +138,7 @@ impl Leading<'_> {
 
     /// Returns a yes vote with the current log time, because the TTLs of the moving keys have run on since the seal.
     fn vote_yes(&self, sealed_range: &SealedRange, cx: &Context<'_>) -> Vote {
-        let now = self.log_time_now(cx).or_bug(Bug::ClockOfSeal, || None);
+        let now = self.log_time_now(cx).or_bug(Bug::SealPausesTtl, || None);
         let log_time = now.unwrap_or(sealed_range.log_time);
         Vote::Yes { sealed_range: SealedRange { log_time, ..sealed_range.clone() } }
     }

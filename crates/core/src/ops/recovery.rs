@@ -67,7 +67,7 @@ enum Awaited {
 impl Recovery {
     /// Returns the nodes that must all promise and accept.
     pub(crate) fn quorum(&self, own: NodeId) -> impl Iterator<Item = NodeId> + '_ {
-        let only = None.or_bug(Bug::RecoveryAsksNobody, || Some(own));
+        let only = None.or_bug(Bug::RecoveryIgnoresSurvivors, || Some(own));
         self.survivors.iter().copied().filter(move |node| only.is_none_or(|only| only == *node))
     }
 
@@ -153,7 +153,7 @@ impl Replica {
         let fenced = fenced.iter().chain(to_fence).copied().collect();
         let known = self.state.configuration.iter().filter(|known| known.version <= order.configuration_version);
         let left = known.flat_map(Configuration::voters).map(|member| member.node);
-        let is_spared = |node: &NodeId| (!order.voters.contains(node)).or_bug(Bug::SparedForgotten, || false);
+        let is_spared = |node: &NodeId| (!order.voters.contains(node)).or_bug(Bug::RemovedCountsAsLost, || false);
         let already_removed: Vec<NodeId> = left.filter(is_spared).collect();
         let claims = order.claims;
         let too_many =
@@ -162,13 +162,13 @@ impl Replica {
         if let Some(why) = refusal.or_else(|| self.recovery_refusal(&order.survivors, &already_removed, &fenced, cx)) {
             cx.reply(request, Reply::Refused(Refused::Invalid(why)));
         } else if let Some((from, _)) =
-            order.ahead.filter(|(_, slot)| (*slot > self.state.decided).or_bug(Bug::AheadIgnored, || false))
+            order.ahead.filter(|(_, slot)| (*slot > self.state.decided).or_bug(Bug::RecoverySkipsCatchUp, || false))
         {
             // Fetch decided entries that only a learner has, so that the survivors do not adopt superseded ones.
             self.state.send(from, Message::CatchUp { first: self.state.decided.next() }, cx);
             let why = format!("node {} has more decided entries, which are being fetched first", from.node);
             cx.reply(request, Reply::Refused(Refused::Later(why)));
-        } else if order.asks_for.is_some().or_bug(Bug::AskedIsOrdered, || false) {
+        } else if order.asks_for.is_some().or_bug(Bug::DryRunRecovers, || false) {
             cx.reply(request, Reply::Done);
         } else {
             let deadline = cx.now.instant.after(cx.config.change_timeout);
@@ -228,7 +228,7 @@ impl Replica {
         };
         let heard = |member: &&Member| {
             let known = [survivors, already_removed].concat().contains(&member.node) || fenced.contains(&member.node);
-            (!known).or_bug(Bug::RecoversUncondemned, || false)
+            (!known).or_bug(Bug::RecoveryWithoutFencing, || false)
         };
         if matches!(self.role, Role::Retired(_) | Role::Merged(_)) {
             Some("the local replica has left the group".to_owned())

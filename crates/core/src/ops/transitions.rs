@@ -286,7 +286,7 @@ impl GroupState {
             Some("the other group is not a neighbour")
         } else if transfer.merge != whole || !transfer.merge && remainder(&source.range, &transfer.moving).is_none() {
             Some("the boundary is outside the neighbour's range")
-        } else if (!same).or_bug(Bug::UnalignedTakeover, || false) {
+        } else if (!same).or_bug(Bug::UnalignedTransfer, || false) {
             Some("the members differ")
         } else {
             None
@@ -316,7 +316,7 @@ impl GroupState {
         let moved = transfer.range_version != self.range_version || !fits;
         let changed = moved.or_bug(Bug::VersionNotChecked, || false)
             || transfer.configuration_version != self.configuration.version
-            || (transfer.operations != self.operations).or_bug(Bug::LatePrepareLocks, || false);
+            || (transfer.operations != self.operations).or_bug(Bug::LatePrepareSeals, || false);
         let busy = self.pending.is_some().or_bug(Bug::TwoPendingOperations, || false);
         if transfer.source != self.group {
             Some("the source id is wrong")
@@ -326,7 +326,7 @@ impl GroupState {
             Some("the group has changed")
         } else if transfer.merge && !self.outbox.is_empty() {
             Some("the group has not settled an older transfer")
-        } else if (!same_voters(&self.configuration.members, &target.members)).or_bug(Bug::UnalignedTakeover, || false)
+        } else if (!same_voters(&self.configuration.members, &target.members)).or_bug(Bug::UnalignedTransfer, || false)
         {
             Some("the members differ")
         } else {
@@ -349,7 +349,7 @@ impl GroupState {
         let transfer = prepare.transfer.clone();
         let part = |counter: u64| match transfer.merge {
             true => counter,
-            false if self.has_apply_fixes().or_bug(Bug::HalvedAsHuge, || false) => half(counter),
+            false if self.has_apply_fixes().or_bug(Bug::HalvedAsUnsigned, || false) => half(counter),
             false => counter / 2,
         };
         let after_target = transfer.moving.start == prepare.target.range.end;
@@ -399,7 +399,7 @@ impl GroupState {
         self.keys = self.keys.wrapping_add(sealed_range.keys);
         self.bytes = self.bytes.wrapping_add(sealed_range.bytes);
         self.has_exact_counts = false;
-        if !planted::on(Bug::StampNotGained) {
+        if !planted::on(Bug::RevisionNotImported) {
             self.revision = self.revision.max(sealed_range.revision);
         }
         self.evicted_revision = self.evicted_revision.max(sealed_range.evicted_revision);
@@ -410,7 +410,7 @@ impl GroupState {
         let corrected = self.has_apply_fixes();
         for gain in self.transfers_in.drain(..too_many) {
             // Operations from before a recovery have slots in the lost group's log.
-            if gain.operation.coordinator == self.group || (!corrected).or_bug(Bug::ForgetsInOldSlots, || true) {
+            if gain.operation.coordinator == self.group || (!corrected).or_bug(Bug::EvictionUsesOldSlots, || true) {
                 self.transfers_pruned_through = self.transfers_pruned_through.max(gain.operation.slot);
             }
         }
@@ -506,7 +506,7 @@ impl GroupState {
     /// Returns true if entries are applied with the fixes of [`FeatureLevel::APPLY_FIXES`].
     #[must_use]
     pub fn has_apply_fixes(&self) -> bool {
-        (self.feature_level >= FeatureLevel::APPLY_FIXES).or_bug(Bug::AppliedAsBefore, || false)
+        (self.feature_level >= FeatureLevel::APPLY_FIXES).or_bug(Bug::LevelFixesIgnored, || false)
     }
 
     /// Applies a `Settle` entry. Returns true if the operation was in the outbox.

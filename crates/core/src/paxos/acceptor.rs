@@ -178,7 +178,7 @@ impl Replica {
         self.state.ask_for_state(from, cx);
         // A lease above this node's limit is neither granted nor acknowledged.
         let longest = crate::time::nanos(cx.config.lease_limit);
-        let granted = (accept.lease_nanos <= longest).or_bug(Bug::LeaseToldUngranted, || true);
+        let granted = (accept.lease_nanos <= longest).or_bug(Bug::OverlongLeaseAcked, || true);
         let lease_nanos = if granted { accept.lease_nanos } else { 0 };
         let lease_unsynced = self.state.grant_lease(accept.ballot, accept.sent_at, lease_nanos, cx);
         let wrote = self.state.accept_entries(&accept, cx);
@@ -224,7 +224,7 @@ impl Replica {
                 let waits = self.state.unsynced.iter().any(|(_, later)| matches!(later, Unsynced::Lease));
                 if let Some(ack) = &mut self.state.pending_ack {
                     ack.lease_unsynced &=
-                        waits && (ack.lease_nanos > cx.lease_on_disk).or_bug(Bug::LongerLeaseToldEarly, || false);
+                        waits && (ack.lease_nanos > cx.lease_on_disk).or_bug(Bug::LongerLeaseAckedEarly, || false);
                 }
             }
         }
@@ -270,7 +270,7 @@ impl ReplicaState {
         }
         let released = ticket.is_some_and(|ticket| {
             ticket.ballot == self.grant.ballot
-                && ((self.grant.sent_at <= ticket.sent_at).or_bug(Bug::HandOverRenewed, || true))
+                && ((self.grant.sent_at <= ticket.sent_at).or_bug(Bug::LeaseRenewedAfterTransfer, || true))
         });
         let granted = (now < self.grant.until).or_bug(Bug::GrantIgnored, || false);
         (granted && !released).then_some(Refusal::Lease)
@@ -298,7 +298,7 @@ impl ReplicaState {
         let changed_at = self.configuration_entry.or_bug(Bug::LaggingLeaderIgnored, || self.configuration_slot);
         (is_removed || decided < changed_at)
             .or_bug(Bug::OutdatedLeaderFollowed, || false)
-            .or_bug(Bug::LeaseOfAdopted, || false)
+            .or_bug(Bug::LeaseAfterAdoption, || false)
     }
 
     /// Grants a lease that starts now on the local clock. Returns true if the grant must wait for an fsync.
@@ -361,7 +361,7 @@ impl ReplicaState {
             slot = slot.next();
         }
         // An entry that gets here despite a full disk blocks the group, so it may use the disk reserve.
-        let fits = entries.iter().all(|entry| cx.disk_space.admits(entry)).or_bug(Bug::FullDiskUnpressed, || true);
+        let fits = entries.iter().all(|entry| cx.disk_space.admits(entry)).or_bug(Bug::ReserveNotUsed, || true);
         cx.effects.uses_reserve |= !fits;
         cx.write(Write::Accept { group: self.name.group, ballot, first, entries });
         self.unsynced.push_back((cx.write, Unsynced::Stream(ballot, self.cursor.through)));

@@ -134,7 +134,7 @@ impl Replica {
         let is_behind = |stage: &CampaignStage| matches!(stage, CampaignStage::Preparing(promises) if promises.decided.0 > self.state.decided);
         let is_behind = matches!(&self.role, Role::Candidate(candidate) if is_behind(&candidate.stage));
         let yields = is_behind && self.state.recovery.is_none();
-        if !yields.or_bug(Bug::LaggardStandsOn, || false).or_bug(Bug::LaggardElected, || false) {
+        if !yields.or_bug(Bug::LaggardNeverYields, || false).or_bug(Bug::LaggardElected, || false) {
             return self.campaign(cx);
         }
         let pause = cx.config.election_max + self.state.candidate_timeout(cx) * 2;
@@ -199,7 +199,7 @@ impl Replica {
                 cx.local_replicas.get(&merger.into).is_some_and(|target| target.state.is_excluded())
             }
             // The adopted configuration may have been decided long ago, by members that have all left since.
-            Role::Leader(leader) => leader.awaits_adopted_configuration().or_bug(Bug::AdoptedAsksNobody, || false),
+            Role::Leader(leader) => leader.awaits_adopted_configuration().or_bug(Bug::AdopterSkipsQuery, || false),
             Role::Retired(_) => false,
         };
         if !waits {
@@ -426,7 +426,7 @@ impl Leading<'_> {
             && self
                 .leader
                 .has_active_quorum(self.state, cx.config.election_min, cx)
-                .or_bug(Bug::EachRefusalDeposes, || false)
+                .or_bug(Bug::EachRejectionDeposes, || false)
         {
             return None;
         }
@@ -439,8 +439,8 @@ impl Leading<'_> {
                 .state
                 .recovery
                 .is_none()
-                .or_bug(Bug::BarrenStandsAgain, || false)
-                .or_bug(Bug::EachRefusalDeposes, || false);
+                .or_bug(Bug::PreemptedNeverYields, || false)
+                .or_bug(Bug::EachRejectionDeposes, || false);
         Some(if yields { StepDown::Yield } else { StepDown::Campaign(self.leader.ticket()) })
     }
 }
@@ -449,7 +449,7 @@ impl ReplicaState {
     /// Returns the time that a candidate waits for replies. It doubles with each failed election, to allow for slow
     /// disks and networks.
     fn candidate_timeout(&self, cx: &Context<'_>) -> Duration {
-        let doubled = self.failed_elections.saturating_sub(1).or_bug(Bug::PatienceFixed, || 0);
+        let doubled = self.failed_elections.saturating_sub(1).or_bug(Bug::NoElectionBackoff, || 0);
         cx.config.candidate_timeout * (1 << doubled.min(MAX_BACKOFF_DOUBLINGS))
     }
 

@@ -107,7 +107,7 @@ impl Leading<'_> {
         let settled = !self.is_busy_with(&[Activity::Barrier, Activity::StructuralEntry]);
         let leads = || {
             cx.now.instant < self.lease_deadline(cx)
-                || (self.confirmed_at() > asked_at).or_bug(Bug::VouchedWithoutLease, || true)
+                || (self.confirmed_at() > asked_at).or_bug(Bug::FreshWithoutLease, || true)
         };
         settled && leads()
     }

@@ -142,7 +142,7 @@ impl Leader {
             ballot,
             peers: others.into_iter().map(|name| (name.node, Peer::new(name, next, now))).collect(),
             barrier: Slot(u64::MAX),
-            leases: adopted.is_none().or_bug(Bug::LeaseOfAdopted, || true),
+            leases: adopted.is_none().or_bug(Bug::LeaseAfterAdoption, || true),
             structural: adopted.map(|slot| Structural { slot, adopted: true, members: true }),
             queue: VecDeque::new(),
             queue_bytes: 0,
@@ -178,7 +178,7 @@ impl Leader {
 
     pub(crate) fn deadline(&self, state: &ReplicaState) -> Instant {
         // Ignore the timer of a paused group operation: it would fire in a busy loop.
-        let goes_on = (!self.is_busy_with(state, Activity::PAUSING)).or_bug(Bug::DeadlineAtStandstill, || true);
+        let goes_on = (!self.is_busy_with(state, Activity::PAUSING)).or_bug(Bug::PausedTimerSpins, || true);
         let operations = self.operations.deadline().filter(|_| goes_on);
         let others = [self.lingers_until, self.rounds.widens_at, operations];
         others.into_iter().flatten().fold(self.heartbeat_at, Instant::min)
@@ -230,7 +230,7 @@ impl Leader {
         }
         if lease_nanos > 0 {
             let term = Duration::from_nanos(lease_nanos);
-            let term = cx.config.usable_lease(term).or_bug(Bug::LeaseNotCut, || term);
+            let term = cx.config.usable_lease(term).or_bug(Bug::LeaseIgnoresDrift, || term);
             let since = sent_at.or_bug(Bug::LeaseFromAnswer, || cx.now.instant);
             peer.granted_until = peer.granted_until.max(since.after(term));
         }

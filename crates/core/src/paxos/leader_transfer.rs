@@ -110,7 +110,7 @@ impl Leading<'_> {
         let has_successor =
             || self.leader.peers.values().any(|peer| configuration.is_voter(peer.name) && can_serve(peer));
         // Only the replica that started a recovery can finish it.
-        if !hangs || self.state.recovery.is_some().or_bug(Bug::HungMachineLeads, || true) {
+        if !hangs || self.state.recovery.is_some().or_bug(Bug::HungStoreLeads, || true) {
             return None;
         }
         if has_successor() {
@@ -121,7 +121,7 @@ impl Leading<'_> {
         let is_unreachable =
             |peer: &Peer| configuration.is_voter(peer.name) && cx.now.instant.since(peer.replied_at) > timeout;
         let yields = self.state.stalled.is_none()
-            && self.leader.peers.values().any(is_unreachable).or_bug(Bug::HungLeaderNeedsHeir, || false);
+            && self.leader.peers.values().any(is_unreachable).or_bug(Bug::HungLeaderNeedsSuccessor, || false);
         yields.then_some(StepDown::Yield)
     }
 
@@ -141,14 +141,14 @@ impl Leading<'_> {
         };
         // `disk_space.rs` handles full disks. They do not explain a stuck configuration, which may use the reserve.
         let lacks_room =
-            self.leader.disk_space < DiskSpace::Enough && (next.is_none().or_bug(Bug::FullKeepsSetUndecided, || true));
+            self.leader.disk_space < DiskSpace::Enough && (next.is_none().or_bug(Bug::FullDisksKeepLeader, || true));
         if !waits || lacks_room || self.leader.peers.values().any(catches_up) {
             self.leader.unaccepted = None;
             return false;
         }
         let since = self.leader.unaccepted.filter(|(slot, _)| *slot == first).map_or(now, |(_, since)| since);
         self.leader.unaccepted = Some((first, since));
-        (now.since(since) >= timeout).or_bug(Bug::FruitlessLeads, || false).or_bug(Bug::AdoptedAsksNobody, || false)
+        (now.since(since) >= timeout).or_bug(Bug::StuckLeaderStays, || false).or_bug(Bug::AdopterSkipsQuery, || false)
     }
 
     /// Completes a leadership transfer once the target has the whole log. Returns how to step down in that case.
@@ -175,14 +175,14 @@ impl Leading<'_> {
         let ticket = self.leader.ticket();
         self.leader.leader_transfer = None;
         self.state.send(name, Message::TransferLeader { ticket }, cx);
-        if planted::on(Bug::HandOverToldEarly) {
+        if planted::on(Bug::LeaderTransferDoneEarly) {
             cx.reply_to(transfer.request, Reply::Done);
             return Some(StepDown::Follow(name));
         }
         // The request succeeds only when the target has become leader.
         self.state.outgoing_transfer =
             Some(LeaderTransfer { deadline: cx.now.instant.after(cx.config.election_max * 4), ..transfer });
-        Some(StepDown::Follow(name)).or_bug(Bug::HandOverRenewed, || None)
+        Some(StepDown::Follow(name)).or_bug(Bug::LeaseRenewedAfterTransfer, || None)
     }
 }
 

@@ -25,11 +25,11 @@ impl Leading<'_> {
             // No lease during unsafe recovery: the survivors are not a majority.
             return Instant(0);
         }
-        let structural = self.is_busy_with(&[Activity::StructuralEntry]).or_bug(Bug::WordNotWithdrawn, || false);
+        let structural = self.is_busy_with(&[Activity::StructuralEntry]).or_bug(Bug::GateNotClosed, || false);
         if cx.config.read_mode == ReadMode::Quorum || structural {
             return Instant(0);
         }
-        let term = cx.config.usable_lease(cx.config.lease).or_bug(Bug::LeaseNotCut, || cx.config.lease);
+        let term = cx.config.usable_lease(cx.config.lease).or_bug(Bug::LeaseIgnoresDrift, || cx.config.lease);
         let granted_until = |member: &Member| {
             if member.node == self.state.name.node {
                 let own =
@@ -72,7 +72,7 @@ impl Leading<'_> {
 
     /// Publishes the lease and the decided slot in the read gate, for reads on other threads.
     pub(crate) fn publish_lease(&self, cx: &Context<'_>) {
-        let structural = self.is_busy_with(&[Activity::StructuralEntry]).or_bug(Bug::WordNotWithdrawn, || false);
+        let structural = self.is_busy_with(&[Activity::StructuralEntry]).or_bug(Bug::GateNotClosed, || false);
         let barred = self.is_busy_with(&[Activity::Barrier]).or_bug(Bug::NoBarrier, || false);
         if structural || barred || self.is_busy_with(&[Activity::LeaderTransfer]) {
             return;

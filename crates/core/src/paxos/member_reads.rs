@@ -84,7 +84,7 @@ impl MemberReads {
 
     /// Returns the number of the last request. Numbers increase across restarts.
     fn last_number(&self, cx: &Context<'_>) -> u64 {
-        let base = cx.record.numbers_after().or_bug(Bug::AskNumbersRepeat, || 0);
+        let base = cx.record.numbers_after().or_bug(Bug::ReadIndexNumbersRepeat, || 0);
         base + self.requests_sent
     }
 
@@ -115,7 +115,7 @@ impl Replica {
         }
         let next = waiting.last_number(cx) + 1;
         let number =
-            next.or_bug(Bug::ReadJoinsSentAsk, || waiting.awaiting_index.back().map_or(next, |read| read.number));
+            next.or_bug(Bug::ReadJoinsSentRequest, || waiting.awaiting_index.back().map_or(next, |read| read.number));
         let expires_at = cx.now.instant.after(cx.config.election_min);
         waiting.awaiting_index.push_back(WaitingRead { request, number, expires_at });
         waiting.unreported = waiting.unreported.saturating_add(reads);
@@ -125,8 +125,8 @@ impl Replica {
     fn leader_to_ask(&self) -> Option<(ReplicaName, Ballot)> {
         let Role::Follower(follower) = &self.role else { return None };
         let level = self.state.report.as_ref()?.feature_level;
-        let is_enabled = (level >= FeatureLevel::MEMBER_READS).or_bug(Bug::AskBelowLevel, || true);
-        let votes = self.state.is_voter().or_bug(Bug::LearnerAskCounts, || true);
+        let is_enabled = (level >= FeatureLevel::MEMBER_READS).or_bug(Bug::ReadIndexBelowLevel, || true);
+        let votes = self.state.is_voter().or_bug(Bug::LearnerReadIndexCounts, || true);
         if !is_enabled || !votes || self.state.fetch.is_some() || self.state.recovery.is_some() {
             return None;
         }
@@ -134,7 +134,7 @@ impl Replica {
         // After a leadership transfer, the successor is known before its ballot is.
         let leader = follower.leader.filter(|leader| leader.node == self.state.promised.node);
         let current = leader.map(|leader| (leader, self.state.promised));
-        current.or_bug(Bug::AskAfterPromise, || self.state.member_reads.asked.or(current))
+        current.or_bug(Bug::ReadIndexAfterPromise, || self.state.member_reads.asked.or(current))
     }
 
     /// Handles a ReadIndex reply: `slot` is decided, and covers every write acknowledged before the request was sent.
@@ -150,7 +150,7 @@ impl Replica {
         // Only entries that this leader sent are known to be the decided ones.
         if matches!(self.role, Role::Follower(_)) && ballot == self.state.cursor.ballot {
             self.state.leader_decided = self.state.leader_decided.max(slot);
-            let held = self.state.cursor.through.or_bug(Bug::VouchDecidesOtherBallot, || slot);
+            let held = self.state.cursor.through.or_bug(Bug::ReadIndexDecidesOtherBallot, || slot);
             self.advance_decided(slot.min(held), cx);
         }
     }

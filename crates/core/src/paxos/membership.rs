@@ -116,8 +116,9 @@ impl MembershipChange {
     /// adopt it, although its members are gone. During the pause, full members use their reserve
     /// ([`super::disk_space`]).
     fn must_wait(&mut self, undecided: bool) -> bool {
-        self.pauses_writes =
-            undecided.or_bug(Bug::SetBehindUndecided, || false).or_bug(Bug::AdoptsStaleConfiguration, || false);
+        self.pauses_writes = undecided
+            .or_bug(Bug::ConfigurationAfterUndecided, || false)
+            .or_bug(Bug::AdoptsStaleConfiguration, || false);
         self.pauses_writes
     }
 }
@@ -143,7 +144,7 @@ impl MembershipChange {
 
             // The outcome is unknown: the learners stay, and the next leader may decide the configuration.
             ChangeStage::Learning | ChangeStage::Switching => Reply::Lost,
-            ChangeStage::Announcing(_) => Reply::Lost.or_bug(Bug::ChangeDoneUntold, || Reply::Done),
+            ChangeStage::Announcing(_) => Reply::Lost.or_bug(Bug::ChangeDoneEarly, || Reply::Done),
         }
     }
 
@@ -200,7 +201,7 @@ impl Replica {
         if removed || !leading.state.is_voter() {
             // A removed leader replies to the operator later, once the remaining members know the configuration.
             let telling = |change: &mut MembershipChange| {
-                removed && (matches!(change.stage, ChangeStage::Announcing(_))).or_bug(Bug::ChangeDoneUntold, || false)
+                removed && (matches!(change.stage, ChangeStage::Announcing(_))).or_bug(Bug::ChangeDoneEarly, || false)
             };
             let change = leading.leader.change.take_if(telling);
             leading.nominate_successor(|_| true, cx);
@@ -222,7 +223,7 @@ impl Replica {
 impl Leading<'_> {
     /// Proposes a configuration, after closing the read gate.
     fn propose_configuration(&mut self, configuration: &Configuration, cx: &mut Context<'_>) {
-        if !planted::on(Bug::WordNotWithdrawn) {
+        if !planted::on(Bug::GateNotClosed) {
             self.state.read_gate.revoke();
         }
         let slot = self.propose(EntryKind::Configuration, configuration.to_bytes(), Vec::new(), cx);

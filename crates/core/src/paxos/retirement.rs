@@ -56,7 +56,7 @@ impl Replica {
             ask_at: now,
             request: None,
         });
-        if planted::on(Bug::RemovedForgetsAtOnce) {
+        if planted::on(Bug::RemovedDeletesAtOnce) {
             self.write_tombstone(None, cx);
         }
     }
@@ -67,7 +67,7 @@ impl Replica {
             return;
         }
         let is_overdue = cx.now.instant.since(retired.since) >= cx.config.change_timeout * 2;
-        if is_overdue.or_bug(Bug::RetiredAwaitsForEver, || false) {
+        if is_overdue.or_bug(Bug::RetiredNeverTimesOut, || false) {
             // The configuration is decided, but hung stores may prevent a confirmation.
             cx.reply_to(retired.request.take(), Reply::Lost);
         }
@@ -108,7 +108,7 @@ impl Replica {
         let since = self.state.outdated.filter(|(then, _)| *then == known).map_or(now, |(_, since)| since);
         self.state.outdated = Some((known, since));
         if now.since(since) > cx.config.election_max
-            && (!self.ignores_catch_up()).or_bug(Bug::SuccessorUntold, || false)
+            && (!self.ignores_catch_up()).or_bug(Bug::NewerConfigurationIgnored, || false)
         {
             self.state.send(from, Message::CatchUp { first: self.state.decided.next() }, cx);
         }
@@ -120,7 +120,7 @@ impl Replica {
         let Some(report) = &self.state.report else { return false };
         let known = if retired { self.state.configuration.as_ref() } else { Some(&report.state.configuration) };
         // The recipient may delete its data, so the configuration must be persisted as decided.
-        let is_durable = self.state.is_configuration_durable().or_bug(Bug::RemovalToldUnsynced, || true);
+        let is_durable = self.state.is_configuration_durable().or_bug(Bug::RemovalSentBeforeSync, || true);
         if let Some(known) = known.filter(|known| retired || is_durable && !known.has(from)) {
             let configuration = known.clone();
             self.state.send(from, Message::Membership { configuration }, cx);
@@ -148,7 +148,8 @@ impl Replica {
             // An initial member is a voter even before it has replayed its group's creation, so peers may need its
             // vote.
             let is_initial = self.state.name.incarnation == Incarnation(1);
-            let knows = self.state.configuration.is_some() || is_initial.or_bug(Bug::UnbornRetires, || false);
+            let knows =
+                self.state.configuration.is_some() || is_initial.or_bug(Bug::ChildRetiresBeforeReplay, || false);
             let counts = knows && !matches!(self.role, Role::Retired(_) | Role::Merged(_));
             if adopted {
                 // The adopted configuration is already decided, and the reporter may be the only reachable source.

@@ -76,7 +76,7 @@ impl Leading<'_> {
         let awaited = few.as_ref().filter(|few| !few.is_empty());
         let widens_at = awaited.map(|_| now.after(widen_timeout(cx.config)));
         self.leader.rounds = Rounds { before: self.leader.last_sent_at, began: now, widens_at, ..Rounds::default() };
-        if planted::on(Bug::RoundsPutOffClock) {
+        if planted::on(Bug::ReadsDelayTimer) {
             self.leader.heartbeat_at = now.after(cx.config.heartbeat);
         }
         Some(few.unwrap_or_else(|| self.leader.peers.keys().copied().collect()))

@@ -13,12 +13,12 @@ impl ReplicaState {
     /// returns true during replay, when the dependencies are unknown.
     pub(crate) fn is_needed_here(&self, cx: &Context<'_>) -> bool {
         let reshaped = self.report.as_ref().map(|report| report.state.range_changed_at).unwrap_or_default();
-        let has_unflushed_child = (self.flushed < reshaped).or_bug(Bug::ParentForgottenUnflushed, || false);
+        let has_unflushed_child = (self.flushed < reshaped).or_bug(Bug::ParentDeletedUnflushed, || false);
         let imports =
-            |target: &Replica| target.may_import_from(self.name.group, cx).or_bug(Bug::AssembledInMemory, || false);
+            |target: &Replica| target.may_import_from(self.name.group, cx).or_bug(Bug::ImportNotDurable, || false);
         // Entries that are being applied may also create a child or give up a range.
         let works = self.report.is_some() && self.stalled.is_none() && self.applied < self.applying;
-        let works = works.or_bug(Bug::ForgottenUnreplayed, || false);
+        let works = works.or_bug(Bug::DeletedBeforeReplay, || false);
         has_unflushed_child
             || works
             || self.awaits_replay(cx)
@@ -32,7 +32,7 @@ impl ReplicaState {
     pub(crate) fn durably_applied(&self, cx: &Context<'_>) -> Slot {
         let Some(report) = &self.report else { return Slot(0) };
         let gained = &report.state.transfers_in;
-        if planted::on(Bug::AssembledInMemory) {
+        if planted::on(Bug::ImportNotDurable) {
             return self.applied;
         }
         let forgotten = gained.len() >= MAX_TRANSFERS_IN && gained[0].at > self.flushed;
@@ -46,11 +46,11 @@ impl ReplicaState {
                         .is_some_and(|source| !source.state.tombstoned && source.state.decided_on_disk >= gain.seal)
         };
         // A configuration counts only once it is persisted as decided: its old voters may be gone after a crash.
-        let known = self.is_configuration_durable().or_bug(Bug::ChangeDoneUntold, || true);
+        let known = self.is_configuration_durable().or_bug(Bug::ChangeDoneEarly, || true);
         let applied = if known { self.applied } else { self.applied.min(Slot(self.configuration_slot.0 - 1)) };
         // A split counts only once it survives a crash, because later repartitions rely on it.
         let durable = self.decided_on_disk.max(self.flushed).max(Slot(1));
-        let is_unsure = (report.state.range_changed_at > durable).or_bug(Bug::SplitToldUnsynced, || false);
+        let is_unsure = (report.state.range_changed_at > durable).or_bug(Bug::SplitReportedBeforeSync, || false);
         let applied = if is_unsure { applied.min(durable) } else { applied };
         match gained.iter().find(|gain| !safe(gain)) {
             _ if forgotten => applied.min(self.flushed),
@@ -63,7 +63,7 @@ impl ReplicaState {
     /// machine does not count: it waits for another replica, whose own replay counts instead.
     fn is_replaying(&self) -> bool {
         let moves = self.report.is_some() && self.stalled.is_none();
-        moves && (self.applied < self.replays_through).or_bug(Bug::ForgottenUnreplayed, || false)
+        moves && (self.applied < self.replays_through).or_bug(Bug::DeletedBeforeReplay, || false)
     }
 
     /// Returns true while any state machine on this node replays entries decided before the restart.
@@ -75,7 +75,7 @@ impl ReplicaState {
 impl Replica {
     /// Returns true if this replica may still import data from the given source group, possibly again after a crash.
     fn may_import_from(&self, source: GroupId, cx: &Context<'_>) -> bool {
-        if let Some(merger) = self.merged_into().or_bug(Bug::MergedGainerNeedsNothing, || None) {
+        if let Some(merger) = self.merged_into().or_bug(Bug::SourceDeletedUnflushed, || None) {
             // A merged replica no longer reports its sources. It may need rebuilding until its merge target is flushed.
             return cx.local_replicas.get(&merger.into).is_some_and(|merge_target| {
                 merge_target.state.report.is_some() && merge_target.state.flushed < merger.at
@@ -89,7 +89,7 @@ impl Replica {
         let takes = matches!(&state.pending, Some(Pending::Target { source: link, .. }) if link.group == source);
         // Two obsolete replicas, each with a pending transfer from the other, must not keep each other alive.
         let is_over = self.state.dismissed
-            && (self.state.applied >= self.state.decided).or_bug(Bug::LeftoversKeepEachOther, || false);
+            && (self.state.applied >= self.state.decided).or_bug(Bug::ObsoleteReplicasDeadlock, || false);
         forgot || took || takes && !is_over
     }
 }

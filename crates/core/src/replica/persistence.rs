@@ -29,7 +29,7 @@ impl ReplicaState {
     /// Persists a new promise at once. A new decided slot is usually piggybacked on other writes.
     pub(super) fn flush_hard_state(&mut self, cx: &mut Context<'_>) {
         // The persisted slot never decreases, even while a child waits for its parent to replay the split.
-        let known = self.hard_state.decided.or_bug(Bug::DecidedMarkFalls, || Slot(0));
+        let known = self.hard_state.decided.or_bug(Bug::DecidedSlotDecreases, || Slot(0));
         let decided = self.decided.max(known);
         let state = HardState { promised: self.promised, decided, led_round: self.hard_state.led_round };
         let promised = state.promised != self.hard_state.promised;
@@ -43,7 +43,7 @@ impl ReplicaState {
         let seal = self.report.as_ref().and_then(|report| report.state.pending.as_ref()).and_then(Pending::seal);
         let reshaped = self.report.as_ref().map(|report| report.state.range_changed_at);
         let moved = |slot: Slot| {
-            self.hard_state.decided < slot && (slot <= state.decided).or_bug(Bug::AssembledInMemory, || false)
+            self.hard_state.decided < slot && (slot <= state.decided).or_bug(Bug::ImportNotDurable, || false)
         };
         let sealed = seal.into_iter().chain(reshaped).any(moved);
         // After a restart, only entries up to the persisted slot are known to be the decided ones.
@@ -86,7 +86,7 @@ impl ReplicaState {
             let record = cx.record.clone();
             cx.write(Write::Node { record });
         }
-        (nanos > cx.lease_on_disk).or_bug(Bug::LeaseToldUnsynced, || longer)
+        (nanos > cx.lease_on_disk).or_bug(Bug::LeaseAckedBeforeSync, || longer)
     }
 
     /// Records that the state machine is durable up to `slot`, and truncates the log.
@@ -100,9 +100,9 @@ impl ReplicaState {
         // When disk space is low, members that lag far behind must use a snapshot instead.
         let most = if cx.low_disk_space { LOW_SPACE_RETAIN_BYTES } else { usize::MAX };
         let kept = few.max(self.log.beyond(cx.config.log_retain_bytes.min(most)));
-        let kept = kept.or_bug(Bug::ShortKeepsNothing, || if cx.low_disk_space { self.flushed } else { kept });
+        let kept = kept.or_bug(Bug::LowSpaceRetainsNothing, || if cx.low_disk_space { self.flushed } else { kept });
         let mut through = self.flushed.min(kept);
-        self.pins.retain(|_, (_, until)| (cx.now.instant < *until).or_bug(Bug::LogCutBehindSnapshot, || false));
+        self.pins.retain(|_, (_, until)| (cx.now.instant < *until).or_bug(Bug::SnapshotPinIgnored, || false));
         through = self.pins.values().map(|(slot, _)| *slot).fold(through, Slot::min);
         if through > self.log.truncated() {
             self.log.truncate(through);
@@ -113,7 +113,7 @@ impl ReplicaState {
     /// Requests old entries from the disk for a lagging member. The read ends at the persisted decided slot, because
     /// later slots on disk may still hold superseded entries.
     pub(crate) fn read_log(&self, to: ReplicaName, first: Slot, cx: &mut Context<'_>) {
-        let last = self.decided.min(self.decided_on_disk).or_bug(Bug::LogReadPastMark, || self.decided);
+        let last = self.decided.min(self.decided_on_disk).or_bug(Bug::LogReadPastDecided, || self.decided);
         let (group, bytes) = (self.name.group, cx.config.message_bytes);
         cx.effects.log_reads.push(LogRead { group, to, first, last, bytes });
     }

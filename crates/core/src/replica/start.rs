@@ -86,7 +86,7 @@ impl Replica {
             replica.state.log.set(slot, ballot, entry);
         }
         let term = std::time::Duration::from_nanos(cx.record.longest_lease_nanos)
-            .or_bug(Bug::RestartWaitOfTodaysTerm, || cx.config.lease);
+            .or_bug(Bug::RestartWaitFromConfig, || cx.config.lease);
         if !planted::on(Bug::NoRestartWait) {
             replica.state.no_promise_before = cx.now.instant.after(term);
         }
@@ -124,7 +124,7 @@ impl ReplicaState {
     fn close_gap(&mut self, cx: &mut Context<'_>) {
         // Only the tail of the log can be missing, so checking the last applied slot is enough.
         let held = self.applied <= self.log.truncated() || self.log.get(self.applied).is_some();
-        let unsure = (self.decided_on_disk < self.applied).or_bug(Bug::UnsureLogKept, || false);
+        let unsure = (self.decided_on_disk < self.applied).or_bug(Bug::StaleLogKept, || false);
         if !held || unsure {
             let through = self.applied;
             self.log.truncate(through);

@@ -210,7 +210,7 @@ impl<W> WaitQueues<W> {
         let Some(queue) = self.queues.get_mut(&group).and_then(|queues| queues.get_mut(key)) else { return };
         let is_unchanged = std::mem::replace(&mut queue.current, current) == current;
         if is_unchanged
-            .or_bug(Bug::NotedAfterLook, || is_unchanged || now.since(queue.last_enqueued) < WRITER_GRACE / 25)
+            .or_bug(Bug::WaiterRegisteredLate, || is_unchanged || now.since(queue.last_enqueued) < WRITER_GRACE / 25)
         {
             return;
         }
@@ -303,7 +303,7 @@ fn changed_keys(applied: &AppliedEntry) -> Vec<Key> {
         EntryKind::Expire => {
             let due = Vec::<Expiry>::from_all(body).unwrap_or_default().into_iter();
             let keys = due.filter_map(|due| if let Expiry::Key { key, .. } = due { Some(key) } else { None });
-            keys.collect::<Vec<_>>().or_bug(Bug::ExpiryWakesNobody, Vec::new)
+            keys.collect::<Vec<_>>().or_bug(Bug::ExpirySkipsWaiters, Vec::new)
         }
         _ => Vec::new(),
     }

@@ -76,7 +76,7 @@ impl World {
         let store = &target.disk.store;
         let Some(process) = &mut target.process else { return Ok(Progress::Stop) };
         let Some(reader) = process.readers.get(&number) else { return Ok(Progress::Stop) };
-        let group = reader.group.or_bug(Bug::VouchServesOtherGroup, || {
+        let group = reader.group.or_bug(Bug::ReadIndexServesOtherGroup, || {
             process.find(&reader.key).filter(|_| matches!(reader.step, ReadStep::Confirmed)).unwrap_or(reader.group)
         });
         let Some(reader) = process.readers.get_mut(&number) else { return Ok(Progress::Stop) };

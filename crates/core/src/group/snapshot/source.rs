@@ -32,7 +32,7 @@ impl<S: Store> StateMachine<S> {
     /// Pins the current state as a snapshot.
     pub fn snapshot(&self) -> SnapshotSource<S::View> {
         let apply_state = self.apply_state();
-        let omits_sealed = self.pending_exported().is_some().or_bug(Bug::TakenInSnapshot, || false);
+        let omits_sealed = self.pending_exported().is_some().or_bug(Bug::TargetWritesInSnapshot, || false);
         SnapshotSource {
             view: self.store().view(),
             header: SnapshotHeader {

@@ -266,7 +266,7 @@ impl ReplicaState {
         // A new learner holds no data of a child, and votes only after a majority has applied the split. An initial
         // member votes as soon as it has a state, so it must hold the children too. A replica that lost its state
         // machine in a crash is responsible for all splits that its log records as decided.
-        let counts = (self.name.incarnation == Incarnation(1)).or_bug(Bug::BlankSkipsChild, || false);
+        let counts = (self.name.incarnation == Incarnation(1)).or_bug(Bug::EmptyReplicaSkipsChild, || false);
         let had =
             |at: Slot| self.report.is_some() || self.log.truncated() < at && (counts || at <= self.hard_state.decided);
         let ahead = |at: Slot| self.applied < at && at <= slot && had(at);
@@ -328,8 +328,8 @@ impl ReplicaState {
     fn is_obsolete(&self) -> bool {
         let last = self.log.last().and_then(|slot| self.log.get(slot));
         let survives = last.is_some_and(|(_, entry)| entry.kind == EntryKind::Recover);
-        let is_dismissed = self.dismissed.or_bug(Bug::DismissedGainerAwaited, || false);
-        is_dismissed || self.reported_merged && (!survives).or_bug(Bug::MergedGainerAwaited, || false)
+        let is_dismissed = self.dismissed.or_bug(Bug::RemovedTargetAwaited, || false);
+        is_dismissed || self.reported_merged && (!survives).or_bug(Bug::MergedTargetAwaited, || false)
     }
 
     pub(crate) fn on_snapshot_chunk(&mut self, from: ReplicaName, piece: SnapshotPiece, cx: &mut Context<'_>) {
@@ -352,7 +352,7 @@ impl ReplicaState {
         }
         let begins = self.report.is_none() && fetch.cursor.is_none();
         let level = if begins { Chunk::feature_level(&piece.chunk) } else { None };
-        if level.is_some_and(|level| level > cx.config.feature_level).or_bug(Bug::TooNewTakenIn, || false) {
+        if level.is_some_and(|level| level > cx.config.feature_level).or_bug(Bug::UnsupportedLevelInstalled, || false) {
             // The group does not rely on this replica yet. The next reply makes the leader remove it.
             self.too_new = true;
             self.fetch = None;

@@ -52,7 +52,7 @@ impl Leader {
     pub(super) fn has_large_advance(&self, cx: &Context<'_>) -> bool {
         self.clocked_at
             .is_some_and(|at| cx.now.instant.since(at) > MAX_PIPELINED_ADVANCE)
-            .or_bug(Bug::TimeToldBehind, || false)
+            .or_bug(Bug::TimeAdvancePipelined, || false)
     }
 
     pub(super) fn clock(&mut self, slot: Slot, behind_undecided: bool, cx: &Context<'_>) -> EntryClock {
@@ -95,7 +95,7 @@ impl Leading<'_> {
     pub(super) fn request_expired(&mut self, cx: &mut Context<'_>) {
         let in_flight = self.is_in_flight(EntryKind::Expire);
         let in_flight =
-            in_flight.or_bug(Bug::ExpiryAwaitsRest, || in_flight || self.state.applied < self.state.cursor.through);
+            in_flight.or_bug(Bug::ExpiryOnlyWhenIdle, || in_flight || self.state.applied < self.state.cursor.through);
         let sealed = |state: &GroupState| state.pending.as_ref().is_some_and(|pending| pending.sealed().is_some());
         let report = self.state.report.as_ref();
         let report = report.or_bug(Bug::SealStopsExpiry, || report.filter(|report| !sealed(&report.state)));

@@ -59,8 +59,8 @@ impl Leading<'_> {
             let in_flight = self.state.cursor.through.0 - self.state.decided.0;
             self.leader.lingers_until = None;
             let changes = self.leader.change.as_ref().is_some_and(MembershipChange::waits_for_decisions);
-            let closed =
-                (self.is_busy_with(&[Activity::StructuralEntry]) || changes).or_bug(Bug::WindowOfTwo, || false);
+            let closed = (self.is_busy_with(&[Activity::StructuralEntry]) || changes)
+                .or_bug(Bug::ProposesPastConfiguration, || false);
             let window = if self.leader.has_large_advance(cx) { 1 } else { cx.config.pipeline_entries };
             if closed || self.is_busy_with(&[Activity::LeaderTransfer]) || in_flight >= window {
                 return;
@@ -106,8 +106,8 @@ impl Leading<'_> {
     fn propose_internal(&mut self, kind: EntryKind, body: Bytes, cx: &mut Context<'_>) {
         let withdraws = kind
             .is_structural()
-            .or_bug(Bug::WordShownWhileMoving, || false)
-            .or_bug(Bug::WordShownWhileSealing, || kind.is_structural() && kind != EntryKind::TransferPrepare);
+            .or_bug(Bug::GateOpenWhileMoving, || false)
+            .or_bug(Bug::GateOpenWhileSealing, || kind.is_structural() && kind != EntryKind::TransferPrepare);
         if withdraws {
             self.state.read_gate.revoke();
         }

@@ -38,10 +38,10 @@ impl Leader {
         let echoed = |node: NodeId| self.peers.get(&node).is_some_and(|peer| peer.echoed > ask.after);
         let counts = |node: NodeId| node == self.ballot.node || node == sender.name.node || echoed(node);
         let quorum = Quorum::majority(configuration);
-        let quorum = quorum.or_bug(Bug::LearnerAskCounts, || {
+        let quorum = quorum.or_bug(Bug::LearnerReadIndexCounts, || {
             if configuration.is_voter(sender.name) { quorum } else { quorum.miscounted(Miscount::OneShort) }
         });
-        quorum.is_met(counts).or_bug(Bug::VouchWithoutMajority, || true)
+        quorum.is_met(counts).or_bug(Bug::ReadIndexWithoutMajority, || true)
     }
 }
 
@@ -52,12 +52,12 @@ impl Leading<'_> {
             return;
         }
         let Some(peer) = self.leader.peers.get_mut(&from.node).filter(|peer| peer.name == from) else { return };
-        if planted::on(Bug::AskConfirmsOtherReads) {
+        if planted::on(Bug::ReadIndexConfirmsOthers) {
             self.leader.last_sent_at = Instant(self.leader.last_sent_at.0 + 1);
             peer.echoed = self.leader.last_sent_at;
         }
         // A duplicate or reordered request needs no reply: the reply to a later request serves its reads.
-        if (number <= peer.last_read_request).or_bug(Bug::AskNumbersRepeat, || false) {
+        if (number <= peer.last_read_request).or_bug(Bug::ReadIndexNumbersRepeat, || false) {
             return;
         }
         peer.last_read_request = number;
@@ -77,7 +77,7 @@ impl Leading<'_> {
         }
         // Wait for the barrier: until it is decided, other leaders may have decided slots that this one lacks.
         let is_adopted = self.leader.awaits_adopted_configuration();
-        let bug = if is_adopted { Bug::VouchUnderAdopted } else { Bug::VouchBeforeBarrier };
+        let bug = if is_adopted { Bug::ReadIndexAfterAdoption } else { Bug::ReadIndexBeforeBarrier };
         let barrier = self.leader.barrier.or_bug(bug, || Slot(0));
         if self.state.decided < barrier || self.state.recovery.is_some() {
             return;

@@ -37,7 +37,7 @@ impl Leading<'_> {
                 let next = self.state.proposed_configuration(structural.slot);
                 let held = |next| self.tally_with_data(quorum.joint(Some(next)), cx) >= structural.slot;
                 // The leader knows the last range change only after it has applied all earlier entries.
-                let knows = (self.state.applied >= before).or_bug(Bug::UnassembledCounts, || true);
+                let knows = (self.state.applied >= before).or_bug(Bug::VoteWithoutDataCounts, || true);
                 let both = knows && next.as_ref().is_some_and(held);
                 if both { structural.slot } else { tally.min(before) }
             }
@@ -51,7 +51,7 @@ impl Leading<'_> {
     /// hold the group's whole key range.
     pub(in crate::paxos) fn is_accepted(&self, slot: Slot, cx: &Context<'_>) -> bool {
         let next = self.state.proposed_configuration(slot);
-        let assembles = next.is_some().or_bug(Bug::UnassembledKeepsLeader, || false);
+        let assembles = next.is_some().or_bug(Bug::UncountedVotesKeepLeader, || false);
         let Some(configuration) = &self.state.configuration else { return true };
         let quorum = self.state.quorum(configuration).joint(next.as_ref());
         slot <= if assembles { self.tally_with_data(quorum, cx) } else { self.tally(quorum) }
@@ -89,6 +89,6 @@ impl ReplicaState {
     /// Returns the slot of the last split or range transfer. A member that has applied it holds the whole key range.
     pub(in crate::paxos) fn last_range_change(&self) -> Slot {
         let reshaped = self.report.as_ref().map(|report| report.state.range_changed_at).unwrap_or_default();
-        reshaped.or_bug(Bug::UnassembledCounts, || Slot(0))
+        reshaped.or_bug(Bug::VoteWithoutDataCounts, || Slot(0))
     }
 }

@@ -193,7 +193,7 @@ impl Leading<'_> {
         }
         // A member's store may hang. The change must still end, so that the next one can replace that member.
         let is_overdue = cx.now.instant >= change.deadline.after(cx.config.change_timeout);
-        is_overdue.or_bug(Bug::TellsForEver, || false).then_some(Reply::Lost)
+        is_overdue.or_bug(Bug::ChangeNeverTimesOut, || false).then_some(Reply::Lost)
     }
 
     /// Returns the reason to abandon the change, if its deadline has passed or a new learner does not reply.
@@ -225,11 +225,11 @@ impl Leading<'_> {
     /// know the outcome yet. If this group lost its majority now, a recovery would need such a member to report the
     /// commit.
     fn removes_witness(&self, change: &MembershipChange, cx: &Context<'_>) -> bool {
-        let Some(at) = self.undelivered_commit().or_bug(Bug::LeavesUntold, || None) else { return false };
+        let Some(at) = self.undelivered_commit().or_bug(Bug::WitnessRemovedEarly, || None) else { return false };
         change.remove.iter().any(|node| match self.leader.peers.get(node) {
             Some(peer) => {
                 let is_alive = cx.now.instant.since(peer.replied_at) <= cx.config.change_timeout;
-                peer.applied >= at && is_alive.or_bug(Bug::DeadHoldMembers, || true)
+                peer.applied >= at && is_alive.or_bug(Bug::DeadWitnessKept, || true)
             }
             None => *node == self.state.name.node && self.state.applied >= at,
         })
@@ -250,7 +250,7 @@ impl Leading<'_> {
     /// timeout, because a dead neighbour must not block the change.
     fn stays_reachable(&self, change: &MembershipChange, configuration: &Configuration, cx: &Context<'_>) -> bool {
         let is_late = change.deadline.since(cx.now.instant) < cx.config.change_timeout / 2;
-        is_late.or_bug(Bug::RemovalWaitsForEver, || false)
+        is_late.or_bug(Bug::RemovalNeverTimesOut, || false)
             || self.is_reachable_with(&with_voters(configuration, &change.add, &change.remove))
     }
 

@@ -27,7 +27,7 @@ impl Leading<'_> {
 
     /// Returns true if a majority of the current voters replies, holds the whole key range, and can write.
     pub(super) fn can_decide_configuration(&self, configuration: &Configuration, cx: &Context<'_>) -> bool {
-        let all = self.all_have_whole_range(configuration, cx).or_bug(Bug::PresentSetUnasked, || true);
+        let all = self.all_have_whole_range(configuration, cx).or_bug(Bug::OldQuorumUnchecked, || true);
         let writes = |peer: &Peer| {
             cx.is_recent(peer.wrote_at)
                 && (peer.disk_space == DiskSpace::Enough
@@ -37,7 +37,7 @@ impl Leading<'_> {
             let works = |peer: &Peer| peer.has_replied_recently(cx) && (all || writes(peer));
             self.has_whole_range(node, cx) && self.leader.peers.get(&node).is_none_or(works)
         };
-        Quorum::majority(configuration).is_met(counts).or_bug(Bug::UnassembledSetDecides, || true)
+        Quorum::majority(configuration).is_met(counts).or_bug(Bug::OldQuorumLacksData, || true)
     }
 
     /// Returns the voters with full disks that could catch up by using their reserve.
@@ -52,7 +52,7 @@ impl Leading<'_> {
     /// Returns true if a configuration must wait: earlier entries are undecided, or the leader's own fsync is needed
     /// and still outstanding.
     pub(super) fn is_unsettled(&self, configuration: &Configuration, cx: &Context<'_>) -> bool {
-        let lags = (self.state.cursor.durable < Some(self.state.decided)).or_bug(Bug::PresentSetUnasked, || false);
+        let lags = (self.state.cursor.durable < Some(self.state.decided)).or_bug(Bug::OldQuorumUnchecked, || false);
         self.state.decided < self.state.cursor.through || lags && !self.all_have_whole_range(configuration, cx)
     }
 }

@@ -130,7 +130,7 @@ impl Readiness<'_> {
 
     /// Returns true if a member at the slot `applied` has applied the group's last split or range transfer.
     fn has_data(&self, applied: Slot) -> bool {
-        (applied >= self.state.last_range_change()).or_bug(Bug::SetNeedsUnassembled, || true)
+        (applied >= self.state.last_range_change()).or_bug(Bug::NewQuorumLacksData, || true)
     }
 
     /// Returns true if the member has recently written and applied an entry. A member whose log or store hangs still
