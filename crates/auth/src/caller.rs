@@ -74,7 +74,8 @@ impl Caller {
         Ok(Authorized(request))
     }
 
-    /// Checks a permission ahead of [`Caller::authorize`], to avoid reading the body of a request that will be rejected.
+    /// Checks a permission ahead of [`Caller::authorize`], to avoid reading the body of a request that will be
+    /// rejected.
     pub fn precheck(&self, permission: Permission<'_>) -> Result<(), Rejection> {
         if self.0.is_enforced { self.authorize(permission).map(drop) } else { Ok(()) }
     }

@@ -6,7 +6,7 @@
 pub fn escape_controls(text: &str, keep: &[char]) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
-        if (character.is_control() || changes_layout(character)) && !keep.contains(&character) {
+        if is_control(character) && !keep.contains(&character) {
             escaped.push_str(&format!("\\u{:04x}", u32::from(character)));
         } else {
             escaped.push(character);
@@ -15,6 +15,9 @@ pub fn escape_controls(text: &str, keep: &[char]) -> String {
     escaped
 }
 
-const fn changes_layout(character: char) -> bool {
-    matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+/// Returns true for control characters, line separators and the marks that reorder bidirectional text.
+#[must_use]
+pub fn is_control(character: char) -> bool {
+    character.is_control()
+        || matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }

@@ -161,7 +161,7 @@ fn check_claims(claims: &Map<String, Value>, audience: &str, now: u64) -> Result
         return Err(untimely("is not valid yet"));
     }
     if expires_at.saturating_sub(seconds("iat").unwrap_or(latest).min(latest)) > MAX_LIFETIME_SECONDS {
-        return Err(invalid_jwt("is valid for more than 25 hours; request one with a shorter lifetime"));
+        return Err(invalid_jwt("is valid for more than a day (25 hours); request one with a shorter lifetime"));
     }
     Ok((subject.to_owned(), expires_at))
 }

@@ -7,8 +7,8 @@
 //!                          issuer keys     the request needs
 //! ```
 //!
-//! [`ConnectionAuth::caller`] resolves credentials to a [`Caller`]. [`Caller::allow`] checks a request and wraps it in
-//! [`Authorized`], the only form that backends accept.
+//! [`ConnectionAuth::caller`] resolves credentials to a [`Caller`]. [`Caller::authorize`] checks a request and wraps it
+//! in [`Authorized`], the only form that backends accept.
 //!
 //! All checks are local: a request never waits for another service. With [`Mode::Off`], requests follow the same code
 //! path and every client has all permissions.
@@ -36,7 +36,7 @@ mod user;
 pub use audit::Audit;
 pub use auth::{Auth, ConnectionAuth, Credentials};
 pub use caller::{Authorized, Caller};
-pub use escape::escape_controls;
+pub use escape::{escape_controls, is_control};
 pub use limits::{BandwidthMeter, RequestPermit};
 pub use permission::{AdminOperation, Keys, Permission, RequiresPermissions};
 pub use policy::Policy;

@@ -176,7 +176,8 @@ impl<S: Store> Applier<S> {
         self.machines.iter().map(|(group, machine)| (*group, machine.state().applied)).collect()
     }
 
-    /// Reopens the read gate of a group in [`ApplyOutput::moved`], after the I/O layer has published its new tablet map.
+    /// Reopens the read gate of a group in [`ApplyOutput::moved`], after the I/O layer has published its new tablet
+    /// map.
     pub fn on_tablets_published(&self, group: GroupId) {
         if let Some(gate) = self.read_gates.get(&group) {
             if let Some(machine) = self.machines.get(&group) {

@@ -155,7 +155,7 @@ pub enum Write {
 
 impl Write {
     /// Returns true if this kind of record may always use the disk reserve. Client commands and hard states need
-    /// explicit permission ([`crate::effects::Effects::presses`]).
+    /// explicit permission ([`crate::effects::Effects::uses_reserve`]).
     #[must_use]
     pub fn uses_reserve(&self) -> bool {
         match self {

@@ -23,7 +23,7 @@
 //!
 //! 1. `paxos/leader/proposals.rs` batches commands into an entry, and `paxos/leader/streaming.rs` replicates it.
 //! 2. `append` in `paxos/acceptor.rs` emits the log record at each member.
-//! 3. The node crate's `storage/sync.rs` has the batch fsynced, and reports [`Input::Synced`].
+//! 3. The node crate's `storage/fsync.rs` fsyncs the batch, and reports [`Input::Synced`].
 //! 4. `on_durable` in `paxos/acceptor.rs` releases the acknowledgement.
 //! 5. `try_decide` in `paxos/leader/tally.rs` decides the slot once a quorum (`paxos/quorum.rs`) has acknowledged it.
 //! 6. `group/apply.rs` applies the commands, and the client gets its reply.

@@ -30,7 +30,7 @@ codec_struct!(Ticket { ballot, sent_at });
 /// The reason why a ballot was not promised or accepted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Refusal {
-    /// A higher ballot was promised.
+    /// A higher ballot was promised, or the candidate is too far behind.
     Promised,
     /// Another ballot may still hold a lease, or its leader is still active.
     Lease,
@@ -119,7 +119,7 @@ pub enum Message {
         /// The voter's accepted entries above `decided`, in slot order.
         accepted: Vec<AcceptedEntry>,
     },
-    /// Rejects a `Prepare` or an `Accept`.
+    /// Rejects a `Prepare`, an `Accept`, or a `PreVote` with an outdated configuration.
     Refuse {
         /// The rejected ballot.
         ballot: Ballot,

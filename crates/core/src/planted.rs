@@ -333,7 +333,7 @@ bugs! {
     DecidedSlotDecreases => "decided-slot-decreases",
     /// A removed replica deletes its log after a restart without replaying the decided entries.
     DeletedBeforeReplay => "deleted-before-replay",
-    /// Entries are applied without the fixes of [`crate::types::FeatureLevel::CORRECTED`].
+    /// Entries are applied without the fixes of [`crate::types::FeatureLevel::APPLY_FIXES`].
     LevelFixesIgnored => "level-fixes-ignored",
     /// A repartition's commit entry carries all of the source's lanes, and so may exceed the disk reserve.
     CommitWithAllLanes => "commit-with-all-lanes",

@@ -114,7 +114,7 @@ impl FeatureLevel {
     ///
     /// - A write on a known lane can get `Outcome::Forgotten`, like a write on an unknown lane.
     /// - Negative counter estimates are halved as signed numbers.
-    /// - `GroupState::forgotten_gains` covers only the group's own operations.
+    /// - `GroupState::transfers_pruned_through` covers only the group's own operations.
     /// - Two groups' clocks that differ only slightly are treated as equal.
     pub const APPLY_FIXES: Self = Self(2);
     /// Adds member reads: every voter serves linearizable reads after a ReadIndex request to the leader.

@@ -11,8 +11,8 @@
 //!   | Leave -----------------------------------> | the next writer may proceed
 //! ```
 //!
-//! A [`Wakeup`] is only a hint. The result of a long poll always comes from an ordinary linearizable read or write, even
-//! after a timeout. The client sends that request itself, so nothing is written for a client that has gone away.
+//! A [`Wakeup`] is only a hint. The result of a long poll always comes from an ordinary linearizable read or write,
+//! even after a timeout. The client sends that request itself, so nothing is written for a client that has gone away.
 
 mod queues;
 

@@ -2,7 +2,7 @@
 //! the HTTP server. [`SecurityContext`] holds the TLS and authentication state.
 //!
 //! A program's `main` calls [`process::run`] with a [`Program`] and a [`Settings`] type, and then serves an
-//! [`http::Handler`]. [`http::Site`] handles the common routes (`/livez`, `/readyz`, `/metrics`, `/version`,
+//! [`http::Handler`]. [`http::CommonHandler`] handles the common routes (`/livez`, `/readyz`, `/metrics`, `/version`,
 //! `/openapi.json`, `/v1/auth`) and optional [`http::Routes`]. The data API wraps it with a faster handler for keys.
 
 pub mod address;

@@ -29,8 +29,8 @@ pub struct Process {
 
 /// Signals that are ignored because their default action would terminate or stop the process.
 ///
-/// - SIGHUP, SIGUSR1 and SIGUSR2 come from closed terminals, log rotation and service reloads. [`crate::Guard`] later
-///   installs a SIGHUP handler if it has files to reload.
+/// - SIGHUP, SIGUSR1 and SIGUSR2 come from closed terminals, log rotation and service reloads.
+///   [`crate::SecurityContext`] later installs a SIGHUP handler if it has files to reload.
 /// - SIGTTOU stops a background process that writes to the terminal.
 /// - SIGXFSZ reports the file size limit. With the signal ignored, the write returns an error.
 ///

@@ -1,12 +1,7 @@
 //! Escapes characters that a terminal would act on. Keys, values, file names and replies can all contain them.
 
+pub(crate) use scatter_auth::is_control;
 use std::borrow::Cow;
-
-/// Returns true for control characters, line separators and the marks that reorder bidirectional text.
-pub(crate) fn is_control(character: char) -> bool {
-    character.is_control()
-        || matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
 
 /// Escapes all control characters, so that the text stays on one line.
 pub(crate) fn inline(text: &str) -> String {

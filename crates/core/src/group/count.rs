@@ -15,7 +15,8 @@
 //! found at one slot holds at all later slots. A range change invalidates the difference, so the entry carries the
 //! range version.
 //!
-//! An estimate that was too low can become negative. Counters therefore wrap, and [`non_negative`] maps negative values to 0.
+//! An estimate that was too low can become negative. Counters therefore wrap, and [`non_negative`] maps negative values
+//! to 0.
 
 use super::TabletMap;
 use super::apply::ApplyContext;

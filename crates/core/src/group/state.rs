@@ -221,7 +221,7 @@ pub struct GroupState {
     pub absorbed: Vec<(GroupId, Slot)>,
     /// The last [`crate::ops::MAX_CHILDREN`] groups split off this group, each with the slot of the split.
     pub children: Vec<(GroupId, Slot)>,
-    /// The last [`crate::ops::MAX_GAINED`] range transfers into this group, oldest first.
+    /// The last [`crate::ops::MAX_TRANSFERS_IN`] range transfers into this group, oldest first.
     pub transfers_in: Vec<Import>,
     /// For operations begun up to this slot, `transfers_in` no longer shows whether they were committed.
     pub transfers_pruned_through: Slot,

@@ -1,8 +1,8 @@
 //! A replica's state machine: the group state, the data in its tablets, and the lanes.
 //!
 //! The state machine applies decided entries deterministically, so replicas at the same slot have the same state.
-//! [`StateMachine::fingerprint`] checks this cheaply, and [`StateMachine::full_fingerprint`] by a full scan. The in-memory state
-//! always matches the store, because the data, the applied slot and the lanes are written in one batch.
+//! [`StateMachine::fingerprint`] checks this cheaply, and [`StateMachine::full_fingerprint`] by a full scan. The
+//! in-memory state always matches the store, because the data, the applied slot and the lanes are written in one batch.
 
 mod audit;
 

@@ -127,7 +127,7 @@ impl Node {
     }
 
     /// Returns the groups led here whose neighbour or source group has repeatedly failed to reply. All its known
-    /// members may have left. The caller should pass the result of [`Node::hints`] back as [`Input::Found`].
+    /// members may have left. The caller should pass the result of [`Node::hints`] back as [`Input::RoutingHints`].
     pub fn seeking_neighbours(&self) -> impl Iterator<Item = GroupId> + '_ {
         let seeks = |replica: &Replica| {
             replica.as_leader().is_some_and(|leader| {

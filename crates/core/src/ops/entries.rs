@@ -356,7 +356,7 @@ pub enum OutboxItem {
     Deliver {
         /// The operation's id.
         operation: OperationId,
-        /// The source's link. Its members cannot change before it learns the outcome.
+        /// The source's link at the start of the transfer.
         source: Link,
         /// The slot of the commit; `None` for an abort.
         committed: Option<Slot>,

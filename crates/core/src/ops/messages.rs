@@ -1,6 +1,6 @@
 //! The messages between groups.
 //!
-//! A message goes to all known members of the other group, or to the node that last replied. Only the leader handles
+//! A request goes to all known members of the other group, and a reply to the requester. Only the leader handles
 //! it. Messages may be lost, duplicated and delayed, so each is self-contained and is checked against the applied
 //! state.
 

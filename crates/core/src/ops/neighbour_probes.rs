@@ -6,9 +6,10 @@
 //!   | <--- ProbeReply(i, self, link at i, load) - |  the link becomes the sender's link at level i + 1
 //! ```
 //!
-//! In every [`crate::Config::probe_neighbours`] interval, a leader probes its successor. If far links are enabled, it also
-//! probes one further level, round-robin ([`FarLinks`]). A probe goes to the last known leader, and is retried once to
-//! all members. After that the link is dropped, unless it is the successor, which is part of the replicated state.
+//! In every [`crate::Config::probe_neighbours`] interval, a leader probes its successor. If far links are enabled, it
+//! also probes one further level, round-robin ([`FarLinks`]). A probe goes to the last known leader, and is retried
+//! once to all members. After that the link is dropped, unless it is the successor, which is part of the replicated
+//! state.
 //!
 //! The results are hints, and exist only in the leader's memory. A stale link costs an extra hop, and a stale load at
 //! worst an unnecessary operation.

@@ -23,7 +23,7 @@ pub(crate) const TRANSFER_MICROS: i64 = 250_000;
 
 /// Rounds the offset that is added to imported TTL deadlines.
 ///
-/// A small offset is mostly the time since the seal. Tablet pieces with different offsets can never be joined, so it
+/// A small offset is mostly the time since the vote. Tablet pieces with different offsets can never be joined, so it
 /// becomes zero or one full step. The expiry grace period keeps keys from expiring early.
 fn round_offset(offset_micros: i64) -> i64 {
     match offset_micros {

@@ -148,6 +148,7 @@ impl Leading<'_> {
     /// The members that lack the entry can elect a leader that drops it, so this replica abstains for a while. If
     /// another holder of the entry votes, the new leader adopts it regardless of disk space. Each election then adds a
     /// holder, until the holders are a majority.
+    #[must_use]
     pub(super) fn nominate_if_disks_full(&mut self, cx: &mut Context<'_>) -> bool {
         let Some(configuration) = &self.state.configuration else { return false };
         // Only the replica that started a recovery can finish it.

@@ -1,6 +1,7 @@
 //! A node's wait queues for long polls, one per key.
 //!
-//! The queues run on the thread of the [`Applier`], so no entry is applied between checking a key and enqueuing a waiter.
+//! The queues run on the thread of the [`Applier`], so no entry is applied between checking a key and enqueuing a
+//! waiter.
 
 use super::{Ask, MAX_POLL_TIMEOUT, Until, Wakeup};
 use crate::applier::{AppliedEntry, Applier, ApplyOutput};

@@ -30,7 +30,7 @@ pub(crate) enum OperationSpec {
 pub(crate) struct CommandSpec {
     /// The client id, and the sequence number relative to the lane's last one.
     pub(crate) lane: Option<(u8, i64)>,
-    /// An offset from the group's revision (true) or from its `forgotten` revision (false).
+    /// An offset from the group's revision (true) or from its `evicted_revision` revision (false).
     pub(crate) stamp: (bool, i64),
     pub(crate) idempotency: Option<(u8, u8)>,
     pub(crate) operation: OperationSpec,

@@ -20,7 +20,7 @@ pub trait Gatekeeper {
     /// Validates the reply to an outgoing handshake. `asked` is the expected node, or `None` to accept any node.
     fn check_answer(&self, asked: Option<NodeId>, answer: &Identity) -> Result<(), Refused>;
 
-    /// Called when the node at `address` has rejected this node. See [`RefusedReason::gives_up_id`].
+    /// Called when the node at `address` has rejected this node. See [`RefusedReason::invalidates_node_id`].
     fn refused(&self, address: &str, refused: &Refused);
 }
 

@@ -22,7 +22,7 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum size of an admin operation's path, body or response in an audit line.
 const MAX_AUDITED_BYTES: usize = 8 << 10;
 
-/// Per-request state that [`super::Site`] passes to the routes as a request extension.
+/// Per-request state that [`super::CommonHandler`] passes to the routes as a request extension.
 #[derive(Clone)]
 pub(super) struct RouteContext {
     pub(super) caller: Caller,

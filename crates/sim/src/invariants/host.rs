@@ -80,8 +80,8 @@ impl World {
         })
     }
 
-    /// I25: a leader closes its read gate before it proposes a configuration entry. I26: a leader proposes nothing
-    /// after an undecided configuration entry.
+    /// I25: a leader closes its read gate before it proposes an entry that changes members or range. I26: a leader
+    /// proposes nothing after such an entry until it is decided.
     pub(crate) fn check_proposals(&mut self, host: usize, writes: &[Write]) -> CheckResult {
         for write in writes {
             let Write::Accept { group, ballot, first, entries } = write else { continue };
@@ -92,7 +92,7 @@ impl World {
             let structural = entries.iter().any(|entry| entry.kind.is_structural());
             let is_closed = process.node.read_gate(*group).is_none_or(|gate| gate.is_revoked());
             require(25, !structural || is_closed, || {
-                format!("host {host} proposes a configuration of group {group} while its read gate is open")
+                format!("host {host} proposes a structural entry of group {group} while its read gate is open")
             })?;
             self.observer.on_proposal(host, *group, *ballot, *first, entries)?;
         }

@@ -289,8 +289,8 @@ impl<S: Store> SnapshotSink<S> {
         Ok(())
     }
 
-    /// Installs the snapshot in place of the replica's state, in one batch. The previous [`StateMachine`] and its tablets
-    /// must not be used afterwards.
+    /// Installs the snapshot in place of the replica's state, in one batch. The previous [`StateMachine`] and its
+    /// tablets must not be used afterwards.
     pub fn finish(self) -> Result<StateMachine<S>, SnapshotError> {
         let Progress { name, tablet, header: Some(header), done, .. } = &self.progress else {
             return Err(SnapshotError::Incomplete);

@@ -29,7 +29,7 @@ impl Activity {
     pub(crate) const EXCLUSIVE: &[Self] =
         &[Self::StructuralEntry, Self::MembershipChange, Self::LeaderTransfer, Self::Recovery];
 
-    /// The activities that pause group operations, membership changes and lease reads.
+    /// The activities that pause group operations, membership changes and renewals of the read gate.
     pub(crate) const PAUSING: &[Self] = &[Self::Barrier, Self::StructuralEntry, Self::LeaderTransfer];
 }
 

@@ -82,7 +82,7 @@ impl Leading<'_> {
         let Some(configuration) = &self.state.configuration else {
             return cx.reply(request, Reply::Refused(Refused::NotLeader { leader: None }));
         };
-        // A leadership transfer only delays the change. If the transfer succeeds, the client is redirected.
+        // A leadership transfer only delays the change. If the transfer succeeds, the client gets `NotLeader`.
         let busy = self.is_busy_with(&[
             Activity::StructuralEntry,
             Activity::MembershipChange,
@@ -134,6 +134,7 @@ impl Leading<'_> {
         if let ChangeStage::Announcing(slot) = change.stage {
             return self.await_announcement(change, slot, configuration, cx);
         }
+        let stays_reachable = self.stays_reachable(change, configuration, cx);
         let near = change.caught_up_slot(self.state.decided, cx);
         if change.stage == ChangeStage::Learning {
             change.extend_deadline(near, &self.leader.peers, cx);
@@ -165,9 +166,7 @@ impl Leading<'_> {
                     self.add_learners(change, configuration, cx);
                 }
             }
-            ChangeStage::Learning if self.stays_reachable(change, configuration, cx) => {
-                self.switch_when_ready(change, near, configuration, cx)
-            }
+            ChangeStage::Learning if stays_reachable => self.switch_when_ready(change, near, configuration, cx),
             ChangeStage::Learning => change.resume_writes(),
             // `after_structural` continues once the entry is decided.
             ChangeStage::Switching | ChangeStage::Announcing(_) => {}

@@ -21,7 +21,7 @@ struct Entry {
 
 /// A bounded LRU cache of descriptors, indexed by group and by range start.
 ///
-/// The active claims always equal the result of [`super::standing`], but each update costs only a few lookups.
+/// The active claims always equal the result of [`super::active_claims`], but each update costs only a few lookups.
 #[derive(Clone, Debug)]
 pub struct RoutingTable {
     limit: usize,

@@ -144,9 +144,11 @@ fn waits_are_limited_and_end_on_shutdown() {
 
 /// Runs the first shell script under `heading` in the docs.
 fn example(heading: &str, gateway: SocketAddr, cluster: &Cluster) -> Child {
-    let (_, section) = include_str!("../../../../../docs/how-to/locks-and-polls.md")
-        .split_once(&format!("# {heading}\n"))
-        .expect(heading);
+    let pages = concat!(
+        include_str!("../../../../../docs/how-to/locks-and-polls.md"),
+        include_str!("../../../../../docs/reference/http-api.md")
+    );
+    let (_, section) = pages.split_once(&format!("# {heading}\n")).expect(heading);
     let script = section.split("```").nth(1).and_then(|block| block.strip_prefix("sh\n")).expect("a script");
     let mut shell = Command::new("sh");
     shell.args(["-ec", &script.replace("127.0.0.1:8080", &gateway.to_string())]).env("no_proxy", "*");
