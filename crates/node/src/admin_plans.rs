@@ -5,6 +5,7 @@
 use crate::serving::{ReplicaView, ServingState};
 use scatter_core::group::{Link, Role};
 use scatter_core::ops::admin::Side;
+use scatter_core::paxos::quorum::majority_of;
 use scatter_core::ring::{KeyRange, Position};
 use scatter_core::store::{Store, StoreError};
 use scatter_core::types::{ConfigurationVersion, GroupId, NodeId, RangeVersion};
@@ -178,7 +179,7 @@ pub fn plan_members(replica: &ReplicaView, add: &[NewMember], remove: &[NodeId])
     if voters.is_empty() {
         return Err("the change leaves no voter".to_owned());
     }
-    let majority = voters.len() / 2 + 1;
+    let majority = majority_of(voters.len());
     let named: Vec<String> = voters.iter().map(ToString::to_string).collect();
     Ok(json!({ "dry_run": true, "group": replica.group.to_string(), "voters": named, "majority": majority }))
 }

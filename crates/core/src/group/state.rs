@@ -5,6 +5,7 @@
 
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::ops::{Import, OutboxItem, Pending, RecoveryRecord};
+use crate::paxos::quorum::majority_of;
 use crate::ring::{Key, KeyRange};
 use crate::time::LogTime;
 use crate::types::{
@@ -80,7 +81,7 @@ impl Configuration {
     /// Returns the number of voters that form a majority.
     #[must_use]
     pub fn majority(&self) -> usize {
-        self.voters().count() / 2 + 1
+        majority_of(self.voters().count())
     }
 }
 

@@ -21,7 +21,7 @@ pub fn loss_probability(size: usize, median_lifetime: Duration, repair_time: Dur
     }
     let halvings = repair_time.as_secs_f64() / median_lifetime.as_secs_f64();
     let dies = -(-halvings * std::f64::consts::LN_2).exp_m1();
-    let majority = size / 2 + 1;
+    let majority = crate::paxos::quorum::majority_of(size);
     let fatal = size - majority + 1;
     (fatal..=size).map(|dead| binomial(size, dead, dies)).sum::<f64>().clamp(0.0, 1.0)
 }

@@ -4,6 +4,7 @@ use super::damping::{Condition, Damping};
 use super::nodes::{Health, NodeHint};
 use super::{Action, Reason, Situation};
 use crate::group::{Member, Role};
+use crate::paxos::quorum::majority_of;
 use crate::rng::Rng;
 use crate::types::NodeId;
 use std::time::Duration;
@@ -83,7 +84,7 @@ impl<'a> Roster<'a> {
 
     /// Returns true if a majority of the voters is alive.
     pub(super) fn has_majority(&self) -> bool {
-        self.alive() >= majority(self.size())
+        self.alive() >= majority_of(self.size())
     }
 
     /// Returns the number of further failures that the group tolerates after adding `added` voters and removing
@@ -91,7 +92,7 @@ impl<'a> Roster<'a> {
     pub(super) fn tolerance(&self, added: usize, removed: &[NodeId]) -> Option<usize> {
         let staying = self.voters.iter().filter(|voter| !removed.contains(&voter.node()));
         let alive = staying.clone().filter(|voter| voter.is_alive()).count() + added;
-        alive.checked_sub(majority(staying.count() + added))
+        alive.checked_sub(majority_of(staying.count() + added))
     }
 
     /// Builds a membership change, or returns the reason why it is not allowed. A group must not shrink below the
@@ -119,10 +120,6 @@ impl<'a> Roster<'a> {
     pub(super) fn staying(&self, leaving: &[NodeId]) -> Vec<&'a NodeHint> {
         self.voters.iter().filter(|voter| !leaving.contains(&voter.node())).filter_map(|voter| voter.hint).collect()
     }
-}
-
-fn majority(size: usize) -> usize {
-    size / 2 + 1
 }
 
 fn voter<'a>(situation: &Situation<'a>, member: &'a Member, memory: &mut Damping, rng: &mut Rng) -> Voter<'a> {
