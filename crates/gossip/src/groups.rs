@@ -175,7 +175,8 @@ impl GroupTable {
 
     /// Returns the elements of `span` for an exchange, omitting superseded and oversized descriptors.
     pub(crate) fn elements(&self, span: Span) -> Vec<Element> {
-        let inside = self.groups.range(GroupId(span.from)..=GroupId(span.to));
+        // A peer's span may be inverted, and `range` would panic on such bounds.
+        let inside = self.groups.range(GroupId(span.from)..).take_while(|(group, _)| group.0 <= span.to);
         let current = inside.filter(|(_, entry)| entry.superseded.is_none() && entry.fits);
         current.map(|(group, entry)| Element { key: group.0, version: entry.version }).collect()
     }
@@ -231,6 +232,14 @@ mod tests {
 
     fn keys(table: &GroupTable) -> Vec<u64> {
         table.elements(Span::whole(Kind::Group)).into_iter().map(|element| element.key).collect()
+    }
+
+    #[test]
+    fn inverted_span_from_a_peer_is_empty() {
+        let mut table = GroupTable::new(10, 1000);
+        assert!(table.learn(&descriptor(5, (0, 50), 3)));
+        assert_eq!(table.elements(Span { kind: Kind::Group, from: 5, to: 5 }).len(), 1);
+        assert_eq!(table.elements(Span { kind: Kind::Group, from: 9, to: 1 }), []);
     }
 
     #[test]
