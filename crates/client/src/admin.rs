@@ -59,7 +59,7 @@ impl Client {
 
     /// Like [`Client::merge`], but only if the neighbour is `loser` with range version `loser_version`.
     ///
-    /// `options.dry_run` is ignored: the merge is always executed. The leader's status must have a `version` field,
+    /// A dry run only plans the merge, and does not check `loser`. The leader's status must have a `version` field,
     /// because older nodes close the connection on this request.
     pub async fn merge_with(
         &self,
@@ -68,7 +68,11 @@ impl Client {
         (loser, loser_version): (GroupId, RangeVersion),
         options: ReshapeOptions,
     ) -> Result<String, AdminError> {
-        let ReshapeOptions { range_version, timeout, .. } = options;
+        let ReshapeOptions { range_version, dry_run, timeout } = options;
+        if dry_run {
+            // `MergeWith` has no dry run on the wire.
+            return self.merge(group, side, options).await;
+        }
         let request = AdminRequest::MergeWith { group, from: side, range_version, loser, loser_version };
         self.send_to_leader(group, request, timeout).await
     }

@@ -570,3 +570,12 @@ async fn admin_operation_on_merged_group_fails() {
     let refused = client.merge(GROUP, Side::Successor, ReshapeOptions::default()).await;
     assert_eq!(refused, Err(AdminError::Refused { reason: Reason::Gone { heir: GroupId(0xdef) } }));
 }
+
+#[tokio::test]
+async fn dry_run_of_merge_with_does_not_merge() {
+    let (cluster, client) = start().await;
+    let options = ReshapeOptions { dry_run: true, ..ReshapeOptions::default() };
+    client.merge_with(GROUP, Side::Successor, (GROUP, RangeVersion(1)), options).await.expect("a plan");
+    let requests = cluster.group.lock().admin_requests.clone();
+    assert!(matches!(requests[..], [AdminRequest::TakeOver { dry_run: true, .. }]), "{requests:?}");
+}

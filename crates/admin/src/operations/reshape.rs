@@ -135,7 +135,7 @@ pub(crate) async fn merge(
     });
     let client = admin.client.clone();
     let request = async move {
-        let reply = match source.filter(|_| supports_expected_source && !dry_run) {
+        let reply = match source.filter(|_| supports_expected_source) {
             Some(source) => client.merge_with(group, side, source, options).await?,
             None => client.merge(group, side, options).await?,
         };
