@@ -505,7 +505,7 @@ pub(crate) struct Bench {
     /// Prefix of the keys
     #[arg(long, default_value = "scatterctl-bench-")]
     pub(crate) prefix: String,
-    /// Bypasses the gateway and uses the native protocol, with these peer addresses as seeds
+    /// Bypasses the gateway and uses the native protocol without TLS, with these peer addresses as seeds
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     pub(crate) native: Vec<String>,
     /// The cluster's name, for --native

@@ -261,8 +261,9 @@ fn wait_until_stable(
     timeline: &Timeline,
 ) -> Result<f64, String> {
     let began = Instant::now();
-    fleet.cancel_kills();
     loop {
+        // A node that the previous tick started has been given a lifetime too.
+        fleet.cancel_kills();
         fleet.tick(timeline);
         let instability = match fleet.observe() {
             _ if !fleet.is_complete() => Some("a node is not ready".to_owned()),
