@@ -154,6 +154,7 @@ impl Workload {
             Step::Again => self.retry_soon(worker, now),
             Step::Renew { stamp } => {
                 let lane = &mut self.workers[worker];
+                lane.sequence += 1;
                 if let Some(current) = &mut lane.current {
                     (current.stamp, current.attempts) = (stamp, Attempts::default());
                 }
