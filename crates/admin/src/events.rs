@@ -64,7 +64,9 @@ pub(crate) async fn events(
         let (mut listener, caller) = open?;
         tokio::select! {
             biased;
-            refusal = caller.permission_lost(Permission::Status) => Some((Ok(last_event("refused", refusal.into())), None)),
+            refusal = caller.permission_lost(Permission::Status) => {
+                Some((Ok(last_event("refused", refusal.into())), None))
+            }
             next = listener.next() => Some(match next {
                 Ok(bytes) => (Ok::<_, Infallible>(bytes), Some((listener, caller.refreshed()))),
                 Err(problem) => (Ok(last_event("closed", problem)), None),

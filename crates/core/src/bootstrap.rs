@@ -389,11 +389,11 @@ impl Node {
     fn try_create_cluster(&mut self, effects: &mut Effects) {
         let Some(binding) = &self.record.binding else { return };
         let (now, founders) = (self.now.instant, binding.founders.len());
-        let said: Vec<Instant> =
+        let confirmations: Vec<Instant> =
             binding.founders.iter().filter_map(|(node, _)| self.bootstrap.bound.get(node).copied()).collect();
-        let living = said.iter().filter(|at| now.since(**at) < REPLY_LIFETIME).count();
+        let living = confirmations.iter().filter(|at| now.since(**at) < REPLY_LIFETIME).count();
         let all = founders.or_bug(Bug::BootstrapBeforeAllBound, || majority_of(founders));
-        if self.record.cluster.is_none() && said.len() >= all && living >= majority_of(founders) {
+        if self.record.cluster.is_none() && confirmations.len() >= all && living >= majority_of(founders) {
             self.create_cluster(effects);
         }
     }

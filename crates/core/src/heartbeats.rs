@@ -184,7 +184,7 @@ impl Node {
         let asked = self.heartbeats.next_freshness_request(&self.record, now.instant);
         let generation = generation.or_bug(Bug::HeartbeatSetIdReused, || proposal);
         self.heartbeats.incoming.insert(from, IncomingSet { proposal, generation, groups, asked, checked_at: None });
-        say(effects, from, PeerMessage::HeartbeatSetAck { proposal, generation, without });
+        send_to_peer(effects, from, PeerMessage::HeartbeatSetAck { proposal, generation, without });
     }
 
     /// Activates a heartbeat set that the peer has accepted.
@@ -221,7 +221,7 @@ impl Node {
         let held = if known { self.heartbeats.incoming.remove(&from) } else { None };
         let mut replicas = std::mem::take(&mut self.replicas);
         let mut cx = self.context(now, effects);
-        let heard = held.filter(|held| {
+        let delivered = held.filter(|held| {
             let fresh = (heartbeat.freshness_reply == held.asked.0).then_some(held.asked.1);
             leased
                 && held.groups.iter().all(|member| {
@@ -231,9 +231,9 @@ impl Node {
                 })
         });
         self.replicas = replicas;
-        self.touch_idle(heard.iter().flat_map(|held| &held.groups));
+        self.touch_idle(delivered.iter().flat_map(|held| &held.groups));
         let (generation, sent_at, lease_nanos) = (heartbeat.generation, heartbeat.sent_at, heartbeat.lease_nanos);
-        let answer = match heard {
+        let answer = match delivered {
             Some(mut held) => {
                 if heartbeat.freshness_reply == held.asked.0 {
                     held.asked = self.heartbeats.next_freshness_request(&self.record, now.instant);
@@ -245,7 +245,7 @@ impl Node {
             }
             None => PeerMessage::HeartbeatSetDropped { generation },
         };
-        say(effects, from, answer);
+        send_to_peer(effects, from, answer);
     }
 
     /// Delivers the acknowledgement of a node heartbeat to the leader of every group in its set.
@@ -335,7 +335,7 @@ impl Heartbeats {
             if holds {
                 given.heartbeat_at = now.after(cx.config.heartbeat);
                 let lease_nanos = if cx.config.read_mode == ReadMode::Lease { nanos(cx.config.lease) } else { 0 };
-                say(
+                send_to_peer(
                     cx.effects,
                     node,
                     PeerMessage::NodeHeartbeat { generation, sent_at, lease_nanos, freshness_reply, except },
@@ -386,12 +386,12 @@ impl Heartbeats {
                 reads: ReadRounds::default(),
             };
             self.outgoing.insert(node, given);
-            say(cx.effects, node, PeerMessage::HeartbeatSet { proposal, groups: list });
+            send_to_peer(cx.effects, node, PeerMessage::HeartbeatSet { proposal, groups: list });
         }
     }
 }
 
-fn say(effects: &mut Effects, to: NodeId, message: PeerMessage) {
+fn send_to_peer(effects: &mut Effects, to: NodeId, message: PeerMessage) {
     effects.messages.push(Outgoing { to, address: None, bulk: false, message });
 }
 
@@ -476,9 +476,14 @@ impl Leading<'_> {
         let expires = self.state.report.as_ref().is_some_and(|report| report.next_expiry.is_some());
         // A group with unapplied entries needs ticks too, to detect a hung state machine.
         let decided = self.state.decided == self.state.cursor.through && self.state.applied >= self.state.applying;
-        let spared =
+        let are_redundant =
             self.leader.peers.values().all(|peer| peer.is_heartbeat_redundant(self.state.decided, cx.now.instant));
-        if spared && decided && !expires && self.leader.is_idle_except_reads(self.state) && !self.leader.has_readers() {
+        if are_redundant
+            && decided
+            && !expires
+            && self.leader.is_idle_except_reads(self.state)
+            && !self.leader.has_readers()
+        {
             let until = self.leader.peers.values().map(|peer| peer.coalesced_until).min();
             self.leader.heartbeat_at =
                 until.map_or(self.leader.heartbeat_at, |until| until.max(self.leader.heartbeat_at));

@@ -106,7 +106,7 @@ fn step() -> impl Strategy<Value = Step> {
 #[derive(Clone, Debug)]
 struct OpenTransfer {
     operation: OperationId,
-    takeover: RangeTransfer,
+    range_transfer: RangeTransfer,
     surrender: SealedRange,
     /// `None` while undecided, `Some(None)` after an abort, and otherwise the slot of the commit.
     outcome: Option<Option<Slot>>,
@@ -282,7 +282,7 @@ impl World {
             Some(at) if successor => KeyRange { start, end: at },
             Some(at) => KeyRange { start: at, end },
         };
-        let takeover = RangeTransfer {
+        let range_transfer = RangeTransfer {
             source: source.group,
             moving,
             merge: boundary.is_none(),
@@ -291,18 +291,25 @@ impl World {
             operations: source.operations,
         };
         let (range_version, configuration_version) = (own.range_version, own.configuration.version);
-        let begin = Begin { range_version, configuration_version, transfer: takeover.clone(), source: source.link() };
+        let begin =
+            Begin { range_version, configuration_version, transfer: range_transfer.clone(), source: source.link() };
         if own.begin_refusal(&begin).is_some() {
             return;
         }
         let slot = self.append(group, EntryKind::TransferBegin, 0, begin.to_bytes());
         let operation = OperationId { coordinator: group, slot };
         let target = self.state(group).link();
-        let prepare = Prepare { operation, transfer: takeover.clone(), target };
+        let prepare = Prepare { operation, transfer: range_transfer.clone(), target };
         self.append(source.group, EntryKind::TransferPrepare, 0, prepare.to_bytes());
         match self.state(source.group).pending.clone() {
             Some(Pending::Source { operation: held, sealed_range: surrender, .. }) if held == operation => {
-                self.transfers.push(OpenTransfer { operation, takeover, surrender, outcome: None, resolved: false });
+                self.transfers.push(OpenTransfer {
+                    operation,
+                    range_transfer,
+                    surrender,
+                    outcome: None,
+                    resolved: false,
+                });
             }
             _ => {
                 self.append(group, EntryKind::TransferDecide, 0, Decide { operation, commit: None }.to_bytes());
@@ -313,23 +320,23 @@ impl World {
 
     fn decide(&mut self, commit: bool) {
         let Some(index) = self.transfers.iter().position(|it| it.outcome.is_none()) else { return };
-        let OpenTransfer { operation, takeover, surrender, .. } = self.transfers[index].clone();
+        let OpenTransfer { operation, range_transfer, surrender, .. } = self.transfers[index].clone();
         let commit = commit.then_some(surrender);
         let commits = commit.is_some();
         let slot =
             self.append(operation.coordinator, EntryKind::TransferDecide, 0, Decide { operation, commit }.to_bytes());
         let it = &mut self.transfers[index];
         it.outcome = Some(commits.then_some(slot));
-        it.resolved = commits && takeover.merge;
+        it.resolved = commits && range_transfer.merge;
         self.coverage[1] += usize::from(it.resolved);
     }
 
     fn resolve(&mut self) {
         let is_unresolved = |it: &OpenTransfer| it.outcome.is_some() && !it.resolved;
         let Some(index) = self.transfers.iter().position(is_unresolved) else { return };
-        let OpenTransfer { operation, takeover, outcome, .. } = self.transfers[index].clone();
+        let OpenTransfer { operation, range_transfer, outcome, .. } = self.transfers[index].clone();
         let committed = outcome.unwrap();
-        self.append(takeover.source, EntryKind::TransferResolve, 0, Resolve { operation, committed }.to_bytes());
+        self.append(range_transfer.source, EntryKind::TransferResolve, 0, Resolve { operation, committed }.to_bytes());
         self.transfers[index].resolved = true;
     }
 

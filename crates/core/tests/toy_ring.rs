@@ -113,7 +113,7 @@ struct Operation {
     acknowledged: bool,
     /// The states of target and source before the operation.
     before: (GroupState, GroupState),
-    loser: GroupId,
+    source_id: GroupId,
 }
 
 #[derive(Default)]
@@ -133,7 +133,7 @@ struct Ring {
     late: usize,
 }
 
-fn takeover(source: &Link, operations: OperationCounter, moving: KeyRange, merge: bool) -> RangeTransfer {
+fn transfer_of(source: &Link, operations: OperationCounter, moving: KeyRange, merge: bool) -> RangeTransfer {
     RangeTransfer {
         source: source.group,
         moving,
@@ -243,8 +243,8 @@ impl Ring {
             Some(at) => KeyRange { start: at, end: link.range.end.clone() },
         };
         let merge = boundary.is_none();
-        let transfer = takeover(&link, operations, moving, merge);
-        let loser = link.group;
+        let transfer = transfer_of(&link, operations, moving, merge);
+        let source_id = link.group;
         let (state, slot) = self.slot(group);
         let (range_version, configuration_version) = (state.range_version, state.configuration.version);
         let begin = Begin { range_version, configuration_version, transfer, source: link };
@@ -254,10 +254,10 @@ impl Ring {
         }
         let Some(Pending::Target { operation: id, transfer, .. }) = state.pending.clone() else { panic!() };
         let prepare = Prepare { operation: id, transfer, target: state.link() };
-        let loser_before = self.groups.get(&loser).unwrap_or(&before).clone();
-        let before = (before, loser_before);
+        let source_before = self.groups.get(&source_id).unwrap_or(&before).clone();
+        let before = (before, source_before);
         let (vote, outcome, acknowledged) = (None, None, false);
-        self.operations.push(Operation { id, prepare, vote, outcome, acknowledged, before, loser });
+        self.operations.push(Operation { id, prepare, vote, outcome, acknowledged, before, source_id });
     }
 
     /// Converts an index counted from the newest operation into an index of `operations`.
@@ -267,9 +267,9 @@ impl Ring {
 
     fn prepare(&mut self, index: usize) {
         let Some(index) = self.operation(index) else { return };
-        let Operation { prepare, loser, outcome, acknowledged, .. } = self.operations[index].clone();
+        let Operation { prepare, source_id, outcome, acknowledged, .. } = self.operations[index].clone();
         // A message for a merged group reaches its merge target.
-        let receiver = self.merge_target(loser);
+        let receiver = self.merge_target(source_id);
         let held = self.groups[&receiver].pending.clone();
         if let Some(Pending::Source { operation, sealed_range, .. }) =
             held.filter(|held| held.operation() == prepare.operation)
@@ -281,7 +281,7 @@ impl Ring {
         let (state, slot) = self.slot(receiver);
         let before = state.clone();
         let is_sealed = state.prepare(&prepare, slot, 0, Bytes::new);
-        assert!(!(is_sealed && receiver != loser), "the wrong group was sealed");
+        assert!(!(is_sealed && receiver != source_id), "the wrong group was sealed");
         assert!(!(is_sealed && acknowledged), "a late Prepare sealed the group");
         let late = outcome.is_some() && !is_sealed;
         let vote = match &state.pending {
@@ -305,7 +305,7 @@ impl Ring {
 
     fn decide(&mut self, index: usize, commit: bool) {
         let Some(index) = self.operation(index) else { return };
-        let Operation { id, vote, loser, before, .. } = self.operations[index].clone();
+        let Operation { id, vote, source_id, before, .. } = self.operations[index].clone();
         let coordinator = self.merge_target(id.coordinator);
         if commit && vote.is_none() && !self.healing {
             // The coordinator is still waiting for the vote.
@@ -333,20 +333,20 @@ impl Ring {
             && transfer.merge
         {
             // The source ends when the target applies the merge.
-            let ended = self.groups.remove(&loser).unwrap();
+            let ended = self.groups.remove(&source_id).unwrap();
             assert!(ended.outbox.is_empty() && ended.served().is_none());
-            self.merge_targets.insert(loser, coordinator);
+            self.merge_targets.insert(source_id, coordinator);
             self.operations[index].acknowledged = true;
         }
     }
 
     fn resolve(&mut self, index: usize) {
         let Some(index) = self.operation(index) else { return };
-        let Operation { id, outcome, loser, before, prepare, .. } = self.operations[index].clone();
+        let Operation { id, outcome, source_id, before, prepare, .. } = self.operations[index].clone();
         let Some(committed) = outcome.filter(|committed| !(prepare.transfer.merge && committed.is_some())) else {
             return;
         };
-        let receiver = self.merge_target(loser);
+        let receiver = self.merge_target(source_id);
         let (state, slot) = self.slot(receiver);
         let held = state.pending.as_ref().is_some_and(|pending| pending.operation() == id);
         // A commit without a pending operation is a duplicate. An abort always increments the operation counter.

@@ -105,8 +105,8 @@ pub fn plan_range_transfer(replica: &ReplicaView, from: Side, boundary: Option<&
     if replica.range.is_whole() {
         return Err(conflict("the group has no neighbour: it owns the whole ring"));
     }
-    let loser = neighbour(replica, from);
-    let theirs = &loser.range;
+    let source_link = neighbour(replica, from);
+    let theirs = &source_link.range;
     if boundary.is_some_and(|at| replica.range.contains(at)) {
         return Err(conflict(
             "the boundary is inside the group's own range: send the request to the neighbour that is to grow",
@@ -130,7 +130,7 @@ pub fn plan_range_transfer(replica: &ReplicaView, from: Side, boundary: Option<&
     };
     Ok(json!({
         "dry_run": true, "operation": if boundary.is_none() { "merge" } else { "repartition" },
-        "group": replica.group.to_string(), "gainer": replica.group.to_string(), "loser": loser.group.to_string(),
+        "group": replica.group.to_string(), "gainer": replica.group.to_string(), "loser": source_link.group.to_string(),
         "moving": range(&moving), "range": range(&after),
     }))
 }

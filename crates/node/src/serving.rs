@@ -109,12 +109,12 @@ impl PendingOperation {
     /// Describes `pending`, which this replica first saw at `since`.
     #[must_use]
     pub fn new(pending: &Pending, since: std::time::Instant) -> Self {
-        let (takeover, operation) = (pending.transfer(), pending.operation());
+        let (transfer, operation) = (pending.transfer(), pending.operation());
         let (is_target, other) = match pending {
-            Pending::Target { .. } => (true, takeover.source),
+            Pending::Target { .. } => (true, transfer.source),
             Pending::Source { .. } => (false, operation.coordinator),
         };
-        Self { operation, is_target, other, merge: takeover.merge, moving: takeover.moving.clone(), since }
+        Self { operation, is_target, other, merge: transfer.merge, moving: transfer.moving.clone(), since }
     }
 
     /// Returns the wire representation.

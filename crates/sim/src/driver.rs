@@ -69,12 +69,12 @@ impl World {
         process.loop_scheduled = false;
         let mut effects = Effects::default();
         let inputs: Vec<Input> = process.inbox.drain(..).collect();
-        let heard = inputs
+        let decided_slots = inputs
             .iter()
             .filter_map(|input| if let Input::DiskSpace { disk_space } = input { Some(*disk_space) } else { None });
-        let before = process.room;
-        process.room = heard.last().unwrap_or(before);
-        let fills = process.room == DiskSpace::Reserve && before > DiskSpace::Reserve;
+        let before = process.disk_space;
+        process.disk_space = decided_slots.last().unwrap_or(before);
+        let fills = process.disk_space == DiskSpace::Reserve && before > DiskSpace::Reserve;
         let lines: Vec<String> =
             if keeps_text { inputs.iter().map(|input| format!("{input:?}")).collect() } else { vec![] };
         let installed = |input: &Input| if let Input::Installed { group, .. } = input { Some(*group) } else { None };
@@ -273,14 +273,14 @@ impl World {
         }
         // Delay the next check. If the tick left the deadline unchanged, virtual time would otherwise never advance.
         process.timer = Some(now + 100 * MICROSECOND);
-        let told = process.inbox.iter().any(|input| matches!(input, Input::Tick));
-        process.idle_ticks += u32::from(!told);
+        let has_tick = process.inbox.iter().any(|input| matches!(input, Input::Tick));
+        process.idle_ticks += u32::from(!has_tick);
         if process.idle_ticks > MAX_IDLE_TICKS {
             return Err(self.stuck(format!("host {host} is in a busy loop: ticks do not advance its deadline")));
         }
         let epoch = target.epoch;
         self.at(now + 100 * MICROSECOND, Event::Timer(host, epoch));
-        if told { Ok(()) } else { self.input(host, Input::Tick) }
+        if has_tick { Ok(()) } else { self.input(host, Input::Tick) }
     }
 }
 

@@ -28,7 +28,7 @@ impl World {
         if self.hosts[host].draining {
             flags = flags.with(Flags::DRAINING);
         }
-        if self.hosts[host].room < DiskSpace::Enough {
+        if self.hosts[host].disk_space < DiskSpace::Enough {
             flags = flags.with(Flags::FULL);
         }
         let zone = if rules.zones > 0 { format!("zone-{}", host % rules.zones) } else { String::new() };

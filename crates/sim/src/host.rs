@@ -243,7 +243,7 @@ pub struct Process {
     /// The time until which the applier is stalled.
     pub work_stalled_until: Time,
     /// The free disk space that was last reported to the core.
-    pub room: DiskSpace,
+    pub disk_space: DiskSpace,
     /// The time of the next tick, if one is scheduled.
     pub timer: Option<Time>,
     /// The number of consecutive ticks that left the deadline expired.
@@ -305,7 +305,7 @@ pub struct Host {
     /// True if a few store calls fail during the applier's next multi-step operation.
     pub calls_fail: bool,
     /// The disk's free space.
-    pub room: DiskSpace,
+    pub disk_space: DiskSpace,
     /// True if the host is an initial member of the cluster.
     pub founder: bool,
     /// The decided slot of each live replica, according to the writes submitted to the log.

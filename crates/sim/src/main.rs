@@ -178,7 +178,7 @@ fn coverage(step_faults: &[StepFault]) -> String {
         Step::all()
             .partition::<Vec<Step>, _>(|step| step_faults.iter().any(|fault| fault.step == *step && is_meant(fault)))
     };
-    let (crashes, spared) = at(&|fault| fault.mode == FailureMode::Crash);
+    let (crashes, untested) = at(&|fault| fault.mode == FailureMode::Crash);
     let (partitions, _) = at(&|fault| fault.mode != FailureMode::Crash);
     let mut text = format!(
         "of {} group operation steps, {} were hit by a crash and {} by a partition ({} of {} combinations)",
@@ -188,9 +188,9 @@ fn coverage(step_faults: &[StepFault]) -> String {
         step_faults.len(),
         StepFault::all().count()
     );
-    if !spared.is_empty() {
-        let spared: Vec<String> = spared.iter().map(|step| format!("{step:?}")).collect();
-        text += &format!("; no crash at {}", spared.join(", "));
+    if !untested.is_empty() {
+        let untested: Vec<String> = untested.iter().map(|step| format!("{step:?}")).collect();
+        text += &format!("; no crash at {}", untested.join(", "));
     }
     text
 }

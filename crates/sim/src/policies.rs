@@ -363,7 +363,7 @@ impl World {
     pub fn is_at_size(&self) -> bool {
         let Some(rules) = &self.plan.policies else { return true };
         let target = rules.settings.target_size.min(self.hosts.len());
-        let lives = |node: NodeId| {
+        let is_running = |node: NodeId| {
             self.directory
                 .get(&node)
                 .is_some_and(|host| self.hosts[*host].process.as_ref().is_some_and(|process| process.node.id() == node))
@@ -371,7 +371,7 @@ impl World {
         self.groups().iter().filter_map(|group| self.observer.configuration(*group)).all(|configuration| {
             configuration.members.len() == target
                 && configuration.voters().count() == target
-                && configuration.members.iter().all(|member| lives(member.node))
+                && configuration.members.iter().all(|member| is_running(member.node))
         })
     }
 }

@@ -166,7 +166,7 @@ impl World {
         let states: Vec<&GroupState> = groups.iter().filter_map(|group| self.observer.newest(*group)).collect();
         let at_rest = states.iter().all(|state| state.pending.is_none() && state.outbox.is_empty());
         let linked = self.groups_with_stale_links().is_empty();
-        let buried = self.hosts.iter().enumerate().all(|(host, target)| {
+        let is_tombstoned = self.hosts.iter().enumerate().all(|(host, target)| {
             let Some(process) = &target.process else { return true };
             let marks = process.applier.applied_slots();
             let mut held = process.node.groups().chain(marks.into_iter().map(|(group, _)| group));
@@ -175,7 +175,7 @@ impl World {
                 serves || self.is_stranded(host, group)
             })
         });
-        at_rest && linked && buried
+        at_rest && linked && is_tombstoned
     }
 
     /// Returns the group that owns `position` and has not sealed it.

@@ -171,8 +171,8 @@ impl World {
         if let Some(address) = address {
             // Replace an address that no host has any more. No reply from there would ever reveal that the node has
             // moved.
-            let lives = process.address_book.get(&to).is_some_and(|known| self.addresses.contains_key(known));
-            if !lives {
+            let is_in_use = process.address_book.get(&to).is_some_and(|known| self.addresses.contains_key(known));
+            if !is_in_use {
                 process.address_book.insert(to, address);
             }
         }

@@ -251,7 +251,7 @@ impl World {
             disk_hangs_until: 0,
             sync_fails: false,
             calls_fail: false,
-            room: DiskSpace::Enough,
+            disk_space: DiskSpace::Enough,
             founder: index < self.plan.founders,
             live: BTreeMap::new(),
             flushed: BTreeMap::new(),

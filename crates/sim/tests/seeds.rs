@@ -50,7 +50,7 @@ fn regression_seeds_pass() {
 #[test]
 fn crashes_cover_every_operation_step() {
     catch_panics();
-    let mut spared: Vec<Step> = Step::all().collect();
+    let mut untested: Vec<Step> = Step::all().collect();
     // The disaster profile reaches every step, including recovery. This seed range covers them quickly.
     for seed in 2001..=3200 {
         let report = run(seed, Some(Profile::Disaster), false);
@@ -58,12 +58,12 @@ fn crashes_cover_every_operation_step() {
         let crashed = |step: &Step| {
             report.step_faults.iter().any(|fault| fault.step == *step && fault.mode == FailureMode::Crash)
         };
-        spared.retain(|step| !crashed(step));
-        if spared.is_empty() {
+        untested.retain(|step| !crashed(step));
+        if untested.is_empty() {
             return;
         }
     }
-    panic!("no crash hit {spared:?}");
+    panic!("no crash hit {untested:?}");
 }
 
 /// A one-way or two-way partition must hit every entry kind of a group operation. Recovery entries are excluded,
@@ -75,20 +75,20 @@ fn partitions_cover_every_entry_kind() {
         Step::Proposed(kind) | Step::Accepted(kind) | Step::Applied(kind) => Some(*kind),
         Step::ChildCreated | Step::Stalled | Step::Imported | Step::Tombstoned => None,
     };
-    let mut spared: Vec<EntryKind> = Step::all().filter_map(|step| kind(&step)).collect();
-    spared.retain(|kind| *kind != EntryKind::Recover);
+    let mut untested: Vec<EntryKind> = Step::all().filter_map(|step| kind(&step)).collect();
+    untested.retain(|kind| *kind != EntryKind::Recover);
     for seed in 1..=600 {
         let report = run(seed, Some(Profile::Ring), false);
         assert_eq!(report.failure, None, "replay: scatter-sim run --seed {seed} --profile ring --trace");
         let cut_off = |at: &EntryKind| {
             report.step_faults.iter().any(|fault| kind(&fault.step) == Some(*at) && fault.mode != FailureMode::Crash)
         };
-        spared.retain(|kind| !cut_off(kind));
-        if spared.is_empty() {
+        untested.retain(|kind| !cut_off(kind));
+        if untested.is_empty() {
             return;
         }
     }
-    panic!("no partition hit {spared:?}");
+    panic!("no partition hit {untested:?}");
 }
 
 #[test]

@@ -15,7 +15,7 @@
 //!
 //! A lost heartbeat needs no timer here. Each group widens its own round after [`widen_timeout`].
 
-use super::{HeartbeatGroup, Heartbeats, NodeHeartbeat, say};
+use super::{HeartbeatGroup, Heartbeats, NodeHeartbeat, send_to_peer};
 use crate::config::ReadMode;
 use crate::effects::Effects;
 use crate::message::PeerMessage;
@@ -81,7 +81,7 @@ impl Node {
             beats.open = std::mem::take(&mut beats.next).into_iter().filter(leads).collect();
             (beats.send_time, beats.sent_at) = (sent_at, now.instant);
             if !beats.open.is_empty() {
-                say(
+                send_to_peer(
                     effects,
                     *node,
                     PeerMessage::NodeHeartbeat {
@@ -115,7 +115,7 @@ impl Node {
         let is_checked = held.checked_at.is_some_and(|at| now.instant.since(at) < self.config.heartbeat / 2);
         let answers = is_checked && is_read_round(sent_at) && lease_nanos == 0 && freshness_reply == 0;
         if answers {
-            say(
+            send_to_peer(
                 effects,
                 from,
                 PeerMessage::NodeHeartbeatAck { generation, sent_at, lease_nanos, freshness_request: held.asked.0 },

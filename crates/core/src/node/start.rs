@@ -93,8 +93,8 @@ impl Node {
         machines: &StateMachines,
         effects: &mut Effects,
     ) -> Result<(), RecoverError> {
-        let lives = |name: &ReplicaName| replicas.iter().any(|replica| replica.replica.group == name.group);
-        for (name, report) in machines.live.iter().filter(|(name, _)| !lives(name)) {
+        let is_in_log = |name: &ReplicaName| replicas.iter().any(|replica| replica.replica.group == name.group);
+        for (name, report) in machines.live.iter().filter(|(name, _)| !is_in_log(name)) {
             // A founder that has not persisted its cluster id recreates the first group when bootstrap completes.
             if name.incarnation == Incarnation(1) && self.may_host(*name) {
                 let inviter = another_member(*name, None, &report.state.configuration);
@@ -113,7 +113,7 @@ impl Node {
         };
         let former = machines.live.iter().map(|(name, _)| *name).filter(another);
         effects.tasks.extend(former.map(|replica| ApplierTask::Destroy { replica }));
-        let left = machines.merged.iter().map(|(name, _)| *name).filter(|name| !lives(name));
+        let left = machines.merged.iter().map(|(name, _)| *name).filter(|name| !is_in_log(name));
         effects.tasks.extend(left.map(|replica| ApplierTask::Destroy { replica }));
         Ok(())
     }

@@ -324,8 +324,8 @@ impl Leading<'_> {
         if let Some(order) = &mut self.leader.operations.admin_task {
             order.neighbour = Some(meant);
         }
-        let heard = order.inspected.as_ref().filter(|inspected| inspected.link.group == neighbour.group);
-        let Some(inspected) = heard else {
+        let inspection = order.inspected.as_ref().filter(|inspected| inspected.link.group == neighbour.group);
+        let Some(inspected) = inspection else {
             if due {
                 self.send_to_group(neighbour, &GroupMessage::Inspect, cx);
             }

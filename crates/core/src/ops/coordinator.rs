@@ -294,9 +294,9 @@ impl Leading<'_> {
     /// Removes an outcome from the outbox after the source group has applied it.
     pub(crate) fn on_resolved(&mut self, operation: OperationId) {
         let undelivered = self.state.report.as_ref().is_some_and(|report| {
-            let told =
+            let is_match =
                 |item: &OutboxItem| matches!(item, OutboxItem::Deliver { operation: of, .. } if *of == operation);
-            report.state.outbox.iter().any(told)
+            report.state.outbox.iter().any(is_match)
         });
         if undelivered && !self.is_in_flight(EntryKind::Settle) {
             self.settle_operation(operation);

@@ -161,11 +161,11 @@ impl Leading<'_> {
         let Some(state) = self.state.report.as_ref().map(|report| report.state.clone()) else { return };
         let current = state.link();
         if known && *of == current {
-            let told = (link.group, current.range_version, current.configuration_version);
+            let update = (link.group, current.range_version, current.configuration_version);
             let updates = &mut self.leader.operations.link_updates;
             for side in 0..updates.known.len() {
-                if updates.wanted[side] == Some(told) {
-                    updates.known[side] = Some(told);
+                if updates.wanted[side] == Some(update) {
+                    updates.known[side] = Some(update);
                     updates.reached[side] = current.members.iter().map(|member| member.node).collect();
                 }
             }

@@ -153,9 +153,9 @@ impl NeighbourProbes {
     fn record_load(&mut self, state: &GroupState, from: (GroupId, RangeVersion), load: Option<GroupLoad>, at: Instant) {
         let Some(load) = load else { return };
         let (group, range_version) = from;
-        for (link, heard) in [&state.links.predecessor, &state.links.successor].into_iter().zip(&mut self.loads) {
+        for (link, reported) in [&state.links.predecessor, &state.links.successor].into_iter().zip(&mut self.loads) {
             if link.group == group {
-                *heard = Some(LoadReport { load, group, range_version, at });
+                *reported = Some(LoadReport { load, group, range_version, at });
             }
         }
     }
@@ -180,8 +180,8 @@ impl Replica {
     pub(crate) fn neighbour_loads(&self, now: Instant, turn: Duration) -> [Option<GroupLoad>; 2] {
         let (Some(report), Some(leader)) = (&self.state.report, self.as_leader()) else { return [None; 2] };
         let links = [&report.state.links.predecessor, &report.state.links.successor];
-        let mut heard = leader.operations.probes.loads.into_iter();
-        links.map(|link| heard.next().flatten()?.current(link, now, turn))
+        let mut reported = leader.operations.probes.loads.into_iter();
+        links.map(|link| reported.next().flatten()?.current(link, now, turn))
     }
 }
 

@@ -153,8 +153,8 @@ impl Replica {
         let fenced = fenced.iter().chain(to_fence).copied().collect();
         let known = self.state.configuration.iter().filter(|known| known.version <= order.configuration_version);
         let left = known.flat_map(Configuration::voters).map(|member| member.node);
-        let is_spared = |node: &NodeId| (!order.voters.contains(node)).or_bug(Bug::RemovedCountsAsLost, || false);
-        let already_removed: Vec<NodeId> = left.filter(is_spared).collect();
+        let was_removed = |node: &NodeId| (!order.voters.contains(node)).or_bug(Bug::RemovedCountsAsLost, || false);
+        let already_removed: Vec<NodeId> = left.filter(was_removed).collect();
         let claims = order.claims;
         let too_many =
             || format!("a request may name at most {MAX_CLAIMS} claims of other groups, not {}", claims.len());
@@ -226,7 +226,7 @@ impl Replica {
         let Some(configuration) = configuration.filter(|_| self.state.report.is_some() && self.state.is_voter()) else {
             return Some("the local replica is not a voter in its newest configuration".to_owned());
         };
-        let heard = |member: &&Member| {
+        let is_unaccounted = |member: &&Member| {
             let known = [survivors, already_removed].concat().contains(&member.node) || fenced.contains(&member.node);
             (!known).or_bug(Bug::RecoveryWithoutFencing, || false)
         };
@@ -244,7 +244,7 @@ impl Replica {
             Some("the group has a leader".to_owned())
         } else {
             // The request may be based on old members. The entry would then fence nodes that are alive.
-            let member = configuration.voters().find(heard)?;
+            let member = configuration.voters().find(is_unaccounted)?;
             Some(format!("node {} is neither a survivor nor fenced: fence (condemn) the lost nodes first", member.node))
         }
     }

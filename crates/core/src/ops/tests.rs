@@ -60,7 +60,7 @@ fn ring(boundaries: &[u8]) -> Vec<GroupState> {
 }
 
 /// Returns the transfer of `moving` at the source's current versions.
-fn takeover(source: &GroupState, moving: KeyRange) -> RangeTransfer {
+fn transfer_of(source: &GroupState, moving: KeyRange) -> RangeTransfer {
     RangeTransfer {
         source: source.group,
         merge: moving == source.range,
@@ -75,7 +75,7 @@ fn begin_of(target: &GroupState, source: &GroupState, moving: KeyRange) -> Begin
     Begin {
         range_version: target.range_version,
         configuration_version: target.configuration.version,
-        transfer: takeover(source, moving),
+        transfer: transfer_of(source, moving),
         source: source.link(),
     }
 }
@@ -349,17 +349,17 @@ fn merge_needs_an_empty_source_outbox() {
     let begin = begin_of(&target, &source, source.range.clone());
     assert!(target.begin(&begin, Slot(5)));
     let merge = prepare_of(&target);
-    let mut owes = source.clone();
-    let operation = OperationId { coordinator: owes.group, slot: Slot(2) };
-    owes.outbox = vec![OutboxItem::Tombstone { operation, source: GroupId(8), at: Slot(3) }];
-    assert!(owes.prepare_refusal(&merge).is_some());
-    assert!(owes.settle(operation));
-    assert_eq!(owes.prepare_refusal(&merge), None);
+    let mut unsettled = source.clone();
+    let operation = OperationId { coordinator: unsettled.group, slot: Slot(2) };
+    unsettled.outbox = vec![OutboxItem::Tombstone { operation, source: GroupId(8), at: Slot(3) }];
+    assert!(unsettled.prepare_refusal(&merge).is_some());
+    assert!(unsettled.settle(operation));
+    assert_eq!(unsettled.prepare_refusal(&merge), None);
     // A repartition does not need an empty outbox.
-    owes.outbox = vec![OutboxItem::Deliver { operation, source: target.link(), committed: None }];
+    unsettled.outbox = vec![OutboxItem::Deliver { operation, source: target.link(), committed: None }];
     let moving = range(200, 220);
-    let part = Prepare { transfer: takeover(&owes, moving), ..merge };
-    assert_eq!(owes.prepare_refusal(&part), None);
+    let part = Prepare { transfer: transfer_of(&unsettled, moving), ..merge };
+    assert_eq!(unsettled.prepare_refusal(&part), None);
 }
 
 #[test]
@@ -491,14 +491,14 @@ fn shift(boundaries: &[u8], first_gains: bool, moving: KeyRange, ranges: [KeyRan
     // The counters become estimates, but their sum is unchanged.
     assert_eq!((first.keys + second.keys, first.bytes + second.bytes), (24, 240));
     assert!(!first.has_exact_counts && !second.has_exact_counts);
-    let (gainer, loser) = if first_gains { (&first, &second) } else { (&second, &first) };
-    assert_eq!((gainer.range_changed_at, loser.range_changed_at), (Slot(6), Slot(8)));
-    assert!(matches!(&gainer.outbox[..], [OutboxItem::Deliver { committed: Some(Slot(6)), .. }]));
-    assert_eq!((loser.outbox.len(), loser.absorbed.len(), gainer.absorbed.len()), (0, 0, 0));
+    let (grown, shrunk) = if first_gains { (&first, &second) } else { (&second, &first) };
+    assert_eq!((grown.range_changed_at, shrunk.range_changed_at), (Slot(6), Slot(8)));
+    assert!(matches!(&grown.outbox[..], [OutboxItem::Deliver { committed: Some(Slot(6)), .. }]));
+    assert_eq!((shrunk.outbox.len(), shrunk.absorbed.len(), grown.absorbed.len()), (0, 0, 0));
     // The source has counted the vote and the outcome, and keeps its own revision.
-    assert_eq!((loser.operations, gainer.operations), (OperationCounter(2), OperationCounter(0)));
-    assert_eq!((gainer.revision, gainer.feature_level), (Version(200), FeatureLevel(2)));
-    assert_eq!(loser.revision, Version(100 * loser.group.0));
+    assert_eq!((shrunk.operations, grown.operations), (OperationCounter(2), OperationCounter(0)));
+    assert_eq!((grown.revision, grown.feature_level), (Version(200), FeatureLevel(2)));
+    assert_eq!(shrunk.revision, Version(100 * shrunk.group.0));
 }
 
 #[test]
@@ -742,10 +742,10 @@ fn recovered_group_inherits_undelivered_outcomes() {
     let mut ring = ring(&[0, 100]);
     let (mut source, mut target) = (ring.remove(1), ring.remove(0));
     take(&mut target, &mut source, range(100, 150));
-    let told = target.outbox[0].clone();
-    let OutboxItem::Deliver { operation, committed: Some(Slot(6)), .. } = told else { panic!("{told:?}") };
+    let item = target.outbox[0].clone();
+    let OutboxItem::Deliver { operation, committed: Some(Slot(6)), .. } = item else { panic!("{item:?}") };
     let child = target.recover(&recover_of(&target.clone(), &[1]), Slot(9)).expect("a valid entry");
-    assert_eq!(child.outbox[0], told);
+    assert_eq!(child.outbox[0], item);
     assert_eq!(child.transfers_in[0], Import { operation, at: Slot(1), source: source.group, seal: Slot(7) });
     assert_eq!(child.recovered[0].transfers_in, [(operation, Slot(6))]);
 }

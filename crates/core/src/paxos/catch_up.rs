@@ -59,7 +59,7 @@ impl Replica {
             return;
         }
         let skip = usize::try_from(next.0 - first.0).unwrap_or(usize::MAX);
-        let told = Slot((first.0 + entries.len() as u64).saturating_sub(1));
+        let last_received = Slot((first.0 + entries.len() as u64).saturating_sub(1));
         // A candidate or leader may use the disk reserve, because the whole group waits for it to catch up.
         let campaigns = matches!(self.role, Role::Candidate(_) | Role::Leader(_));
         let fits = |entry: &Entry| cx.disk_space.admits(entry) || campaigns && cx.charge_reserve(entry);
@@ -97,7 +97,7 @@ impl Replica {
             ));
         }
         // Request more only if all entries fitted on the disk.
-        if last == told && last < decided {
+        if last == last_received && last < decided {
             self.state.send(from, Message::CatchUp { first: last.next() }, cx);
         }
         // The entries may show that the configuration this leader adopted is already decided.

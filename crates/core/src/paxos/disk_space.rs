@@ -164,10 +164,10 @@ impl Leading<'_> {
             return false;
         };
         // A member with less space than the quorum is never sent the entry, so it never rejects it.
-        let is_spared = |peer: &Peer| {
+        let is_skipped = |peer: &Peer| {
             peer.disk_space < self.leader.disk_space && peer.through <= held && now.since(peer.replied_at) <= window
         };
-        let lacks = |peer: &Peer| refuses(peer) || is_spared(peer).or_bug(Bug::FullestNotCounted, || false);
+        let lacks = |peer: &Peer| refuses(peer) || is_skipped(peer).or_bug(Bug::FullestNotCounted, || false);
         // With an even number of voters, half of them can keep the entry undecided.
         let is_refused =
             !Quorum::majority(configuration).is_met(|node| !self.leader.peers.get(&node).is_some_and(lacks));

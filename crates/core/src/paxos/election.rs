@@ -131,7 +131,8 @@ impl Replica {
     /// Restarts a campaign that has timed out. A candidate that could not catch up pauses first, because each of its
     /// ballots delays the campaigns of better candidates.
     pub(crate) fn end_candidacy(&mut self, cx: &mut Context<'_>) {
-        let is_behind = |stage: &CampaignStage| matches!(stage, CampaignStage::Preparing(promises) if promises.decided.0 > self.state.decided);
+        let decided = self.state.decided;
+        let is_behind = |stage: &_| matches!(stage, CampaignStage::Preparing(promises) if promises.decided.0 > decided);
         let is_behind = matches!(&self.role, Role::Candidate(candidate) if is_behind(&candidate.stage));
         let yields = is_behind && self.state.recovery.is_none();
         if !yields.or_bug(Bug::LaggardNeverYields, || false).or_bug(Bug::LaggardElected, || false) {
@@ -287,13 +288,13 @@ impl Replica {
         }
         // A candidate with a newer configuration takes precedence: the current leader may depend on former members.
         let later = self.state.configuration.as_ref().is_some_and(|known| configuration > known.version);
-        let lives = (!later && self.has_active_leader(ticket, cx)).then_some(Refusal::Lease);
+        let active = (!later && self.has_active_leader(ticket, cx)).then_some(Refusal::Lease);
         // A candidate that is far behind would block better candidates while it catches up. This rule never rejects the
         // most advanced replica.
         let lags =
             decided < self.state.log.truncated() || decided.0.saturating_add(MAX_CANDIDATE_LAG) < self.state.decided.0;
         let lags = (lags && self.state.is_voter().or_bug(Bug::LaggardElected, || false)).then_some(Refusal::Promised);
-        let refusal = self.state.promise_refusal(ballot, ticket, cx).or(lives).or(lags);
+        let refusal = self.state.promise_refusal(ballot, ticket, cx).or(active).or(lags);
         let answer = Message::PreVoted { ballot, refusal, promised: self.state.promised, decided: self.state.decided };
         self.state.send(from, answer, cx);
     }
@@ -303,14 +304,14 @@ impl Replica {
     pub(crate) fn has_active_leader(&self, ticket: Option<Ticket>, cx: &Context<'_>) -> bool {
         let window = cx.config.heartbeat * 3;
         let released = ticket.is_some_and(|ticket| ticket.ballot == self.state.promised);
-        let lives = match &self.role {
+        let active = match &self.role {
             Role::Follower(follower) => {
                 follower.leader.is_some() && cx.now.instant.since(follower.last_contact) < window
             }
             Role::Leader(leader) => leader.has_active_quorum(&self.state, window, cx),
             Role::Candidate(_) | Role::Retired(_) | Role::Merged(_) => false,
         };
-        lives && !released
+        active && !released
     }
 
     pub(crate) fn on_pre_voted(

@@ -141,9 +141,9 @@ impl Leading<'_> {
             peer.through.next() < first && peer.has_replied_recently(cx) && moves
         };
         // `disk_space.rs` handles full disks. They do not explain a stuck configuration, which may use the reserve.
-        let lacks_room =
+        let is_full =
             self.leader.disk_space < DiskSpace::Enough && (next.is_none().or_bug(Bug::FullDisksKeepLeader, || true));
-        if !waits || lacks_room || self.leader.peers.values().any(catches_up) {
+        if !waits || is_full || self.leader.peers.values().any(catches_up) {
             self.leader.unaccepted = None;
             return false;
         }

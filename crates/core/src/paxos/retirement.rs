@@ -87,8 +87,8 @@ impl Replica {
         // Otherwise this replica could restart with an undecided configuration whose old voters are gone.
         let newest = self.state.configuration.as_ref().is_some_and(|known| known.version == configuration.version);
         let has_imported = self.state.durably_applied(cx) >= report.applied;
-        let told = newest && self.state.is_configuration_durable() && has_imported;
-        if !configuration.has(from) && !told {
+        let confirmed = newest && self.state.is_configuration_durable() && has_imported;
+        if !configuration.has(from) && !confirmed {
             return;
         }
         // A member that is up to date needs no reply. A removed replica waits for one.
@@ -133,7 +133,7 @@ impl Replica {
     pub(crate) fn on_membership(&mut self, from: ReplicaName, configuration: Configuration, cx: &mut Context<'_>) {
         let version = configuration.version;
         let known = self.state.configuration.as_ref().map(|known| known.version).unwrap_or_default();
-        let mut heard = None;
+        let mut reporters = None;
         if version > known {
             let adopted = self.as_leader().is_some_and(Leader::awaits_adopted_configuration);
             if !self.state.is_removed_by(&configuration) {
@@ -156,8 +156,8 @@ impl Replica {
                 self.state.send(from, Message::CatchUp { first: self.state.decided.next() }, cx);
             }
             if counts {
-                heard = self.state.record_removal_report(from, &configuration, cx);
-                if heard.is_none() {
+                reporters = self.state.record_removal_report(from, &configuration, cx);
+                if reporters.is_none() {
                     return;
                 }
             }
@@ -174,12 +174,12 @@ impl Replica {
         }
         let Some(newest) = self.state.configuration.clone() else { return };
         let Role::Retired(retired) = &mut self.role else { return };
-        retired.confirmed_by.extend(heard.unwrap_or_default());
+        retired.confirmed_by.extend(reporters.unwrap_or_default());
         if version >= retired.removed_by {
             retired.confirmed_by.insert(from.node, version);
         }
-        let told = &retired.confirmed_by;
-        if Quorum::majority(&newest).is_met(|node| told.contains_key(&node)) {
+        let confirmed = &retired.confirmed_by;
+        if Quorum::majority(&newest).is_met(|node| confirmed.contains_key(&node)) {
             self.answer_for_removal(cx);
             self.dismiss(cx);
         }
@@ -322,8 +322,8 @@ impl ReplicaState {
         if is_newer {
             removal.newest = configuration.clone();
         }
-        let (newest, told) = (&removal.newest, &removal.confirmed_by);
-        if Quorum::majority(newest).is_met(|node| told.contains_key(&node)) {
+        let (newest, confirmed) = (&removal.newest, &removal.confirmed_by);
+        if Quorum::majority(newest).is_met(|node| confirmed.contains_key(&node)) {
             return self.removal.take().map(|removal| removal.confirmed_by);
         }
         if is_newer {

@@ -66,12 +66,12 @@ fn split(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, r
         Measure::Bytes => (group.load.bytes, settings.split_bytes),
     };
     // With one group per node the halves divide the members. Otherwise every member must host both halves.
-    let room = if settings.one_group_per_node() {
+    let has_capacity = if settings.one_group_per_node() {
         roster.size() >= 2 * settings.min_size
     } else {
         roster.voters.iter().filter_map(|voter| voter.hint).all(|hint| hint.replicas < settings.max_replicas_per_node)
     };
-    let hot = value > threshold && room && group.load.keys > 1;
+    let hot = value > threshold && has_capacity && group.load.keys > 1;
     if !memory.has_held(Condition::Hot, hot, settings.damping, now, rng) {
         return None;
     }

@@ -57,7 +57,7 @@ pub(crate) fn split() -> impl Strategy<Value = Split> {
     })
 }
 
-fn takeover() -> impl Strategy<Value = RangeTransfer> {
+fn range_transfer() -> impl Strategy<Value = RangeTransfer> {
     (group(), range(), any::<(bool, u64, u64, u64)>()).prop_map(
         |(source, moving, (merge, range_version, configuration_version, operations))| RangeTransfer {
             source,
@@ -71,18 +71,18 @@ fn takeover() -> impl Strategy<Value = RangeTransfer> {
 }
 
 pub(crate) fn begin() -> impl Strategy<Value = Begin> {
-    (any::<(u64, u64)>(), takeover(), link()).prop_map(|((range_version, configuration_version), transfer, source)| {
-        Begin {
+    (any::<(u64, u64)>(), range_transfer(), link()).prop_map(
+        |((range_version, configuration_version), transfer, source)| Begin {
             range_version: RangeVersion(range_version),
             configuration_version: ConfigurationVersion(configuration_version),
             transfer,
             source,
-        }
-    })
+        },
+    )
 }
 
 pub(crate) fn prepare() -> impl Strategy<Value = Prepare> {
-    let parts = (operation(), takeover(), link());
+    let parts = (operation(), range_transfer(), link());
     parts.prop_map(|(operation, transfer, target)| Prepare { operation, transfer, target })
 }
 
@@ -118,12 +118,12 @@ pub(crate) fn resolve() -> impl Strategy<Value = Resolve> {
 
 pub(crate) fn pending() -> impl Strategy<Value = Pending> {
     prop_oneof![
-        (operation(), takeover(), link()).prop_map(|(operation, transfer, source)| Pending::Target {
+        (operation(), range_transfer(), link()).prop_map(|(operation, transfer, source)| Pending::Target {
             operation,
             transfer,
             source: source
         }),
-        (operation(), takeover(), link(), surrender()).prop_map(|(operation, transfer, target, sealed_range)| {
+        (operation(), range_transfer(), link(), surrender()).prop_map(|(operation, transfer, target, sealed_range)| {
             Pending::Source { operation, transfer, target, sealed_range }
         }),
     ]
@@ -164,7 +164,7 @@ pub(crate) fn recover() -> impl Strategy<Value = Recover> {
             survivors: survivors.into_iter().map(NodeId).collect(),
             range_version: RangeVersion(range_version),
             kept: part.as_ref().map(|(kept, _)| kept.clone()),
-            already_removed: part.map(|(_, spared)| spared).unwrap_or_default(),
+            already_removed: part.map(|(_, removed)| removed).unwrap_or_default(),
         },
     )
 }

@@ -69,7 +69,7 @@ impl Names {
         format!("{} {} v{range_version} c{configuration_version}", self.of(*group), range(it))
     }
 
-    fn takeover(&self, transfer: &RangeTransfer) -> String {
+    fn range_transfer(&self, transfer: &RangeTransfer) -> String {
         let what = if transfer.merge { "all".to_owned() } else { range(&transfer.moving) };
         format!("{what} of {}", self.of(transfer.source))
     }
@@ -192,11 +192,11 @@ fn between_groups_entry(names: &Names, kind: EntryKind, body: Bytes) -> Option<S
             format!("recover as {} with {survivors}, {} leads", names.of(child), letter(leader))
         }
         EntryKind::TransferBegin => {
-            format!("begin transfer of {}", names.takeover(&Begin::from_all(body).ok()?.transfer))
+            format!("begin transfer of {}", names.range_transfer(&Begin::from_all(body).ok()?.transfer))
         }
         EntryKind::TransferPrepare => {
             let Prepare { operation, transfer, .. } = Prepare::from_all(body).ok()?;
-            format!("prepare {}, {}", names.operation(operation), names.takeover(&transfer))
+            format!("prepare {}, {}", names.operation(operation), names.range_transfer(&transfer))
         }
         EntryKind::TransferDecide => {
             let Decide { operation, commit } = Decide::from_all(body).ok()?;
@@ -346,7 +346,7 @@ fn between_groups(names: &Names, message: &GroupMessage) -> String {
             format!("{{{}}}, {} leads", members.join(" "), letter(*leader))
         }
         GroupMessage::Prepare { prepare } => {
-            format!("{}, {}", names.operation(prepare.operation), names.takeover(&prepare.transfer))
+            format!("{}, {}", names.operation(prepare.operation), names.range_transfer(&prepare.transfer))
         }
         GroupMessage::Voted { operation, vote } => {
             let vote = match vote {

@@ -160,7 +160,7 @@ impl Model {
         Link { group: OTHER, range_version, range: KeyRange { start, end }, ..self.own_link() }
     }
 
-    fn takeover(&self, source: GroupId, moving: KeyRange, merge: bool) -> RangeTransfer {
+    fn range_transfer(&self, source: GroupId, moving: KeyRange, merge: bool) -> RangeTransfer {
         RangeTransfer {
             source,
             moving,
@@ -187,10 +187,10 @@ impl Model {
             EntrySpec::Prepare(byte, is_successor, fits) if !self.range.is_whole() => {
                 let KeyRange { start, end } = self.range.clone();
                 let moving = if is_successor { (at(byte), end) } else { (start, at(byte)) };
-                let mut takeover = self.takeover(GROUP, KeyRange { start: moving.0, end: moving.1 }, false);
-                takeover.operations.0 += off(fits);
+                let mut range_transfer = self.range_transfer(GROUP, KeyRange { start: moving.0, end: moving.1 }, false);
+                range_transfer.operations.0 += off(fits);
                 let operation = OperationId { coordinator: OTHER, slot: Slot(self.applied) };
-                let prepare = Prepare { operation, transfer: takeover, target: self.neighbour(is_successor) };
+                let prepare = Prepare { operation, transfer: range_transfer, target: self.neighbour(is_successor) };
                 (EntryKind::TransferPrepare, prepare.to_bytes())
             }
             EntrySpec::Resolve(commit, ours) => {
@@ -199,11 +199,12 @@ impl Model {
             }
             EntrySpec::Begin(is_successor) if !self.range.is_whole() => {
                 let source = self.neighbour(is_successor);
-                let takeover = self.takeover(OTHER, source.range.clone(), true);
-                let (range_version, configuration_version) = (takeover.range_version, takeover.configuration_version);
+                let range_transfer = self.range_transfer(OTHER, source.range.clone(), true);
+                let (range_version, configuration_version) =
+                    (range_transfer.range_version, range_transfer.configuration_version);
                 (
                     EntryKind::TransferBegin,
-                    Begin { range_version, configuration_version, transfer: takeover, source }.to_bytes(),
+                    Begin { range_version, configuration_version, transfer: range_transfer, source }.to_bytes(),
                 )
             }
             EntrySpec::Abort(ours) => {

@@ -40,22 +40,22 @@ impl Mistake {
         match self {
             Mistake::LatePrepareLocks | Mistake::AbortNotCounted => (REPARTITION, Some(Violation::OrphanedSeal)),
             Mistake::LaggingLeaderAborts => (Budget { elections: 1, ..REPARTITION }, Some(Violation::TwoOutcomes)),
-            Mistake::BuriedAtDecision | Mistake::BuriedBeforeFlush => (MERGE, Some(Violation::Lost)),
-            Mistake::CommitUnseen | Mistake::BuriedWhileOthersLag => (Budget { crashes: 1, ..one_write }, None),
-            Mistake::LeftoversUntold => (change_source, Some(Violation::Stuck)),
-            Mistake::LeaverUntold => (change_target, Some(Violation::Stuck)),
-            Mistake::StandsForEver => (Budget { truncations: 2, ..MERGE }, Some(Violation::Stuck)),
-            Mistake::UnassembledCounts | Mistake::ChangeWhileLocked => (change_target, Some(Violation::Lost)),
+            Mistake::TombstoneAtDecision | Mistake::TombstoneBeforeFlush => (MERGE, Some(Violation::Lost)),
+            Mistake::CommitUnseen | Mistake::TombstoneWhileOthersLag => (Budget { crashes: 1, ..one_write }, None),
+            Mistake::LearnersNotNotified => (change_source, Some(Violation::Stuck)),
+            Mistake::RemovedNodeKeepsSource => (change_target, Some(Violation::Stuck)),
+            Mistake::PermanentStall => (Budget { truncations: 2, ..MERGE }, Some(Violation::Stuck)),
+            Mistake::CountsBeforeImport | Mistake::ChangeWhilePending => (change_target, Some(Violation::Lost)),
             Mistake::ChangeBeforeApplied => (change_source, Some(Violation::Lost)),
             Mistake::CommitWithoutTail => (one_write, Some(Violation::Lost)),
             Mistake::AbortAfterCommit => (REPARTITION, Some(Violation::RingGapOrOverlap)),
             Mistake::PrepareIgnoresConfiguration => (change_source, Some(Violation::Lost)),
-            Mistake::LoserAnswers => (REPARTITION, Some(Violation::TwoLeadersServe)),
-            Mistake::ForgetsWhatParted => (Budget { changes: [0, 1], ..REPARTITION }, Some(Violation::Lost)),
+            Mistake::SealedSourceServes => (REPARTITION, Some(Violation::TwoLeadersServe)),
+            Mistake::SourceDestroyedEarly => (Budget { changes: [0, 1], ..REPARTITION }, Some(Violation::Lost)),
             Mistake::SnapshotPastSeal | Mistake::SnapshotOfTaken => {
                 (Budget { writes: [0, 1], truncations: 2, ..REPARTITION }, Some(Violation::Lost))
             }
-            Mistake::OutboxToTheDead => (Budget { merges: [2, 0], ..MERGE }, Some(Violation::Stuck)),
+            Mistake::OutboxKeepsMergedGroup => (Budget { merges: [2, 0], ..MERGE }, Some(Violation::Stuck)),
         }
     }
 }

@@ -91,7 +91,7 @@ fn serves(ledger: &Ledger, state: &State, group: GroupId, position: Positions) -
     let leader = state.group(group).leader?;
     let own = state.replica(group, usize::from(leader.node));
     let applied = own.store.applied;
-    let floor = if ledger.has_bug(Mistake::LoserAnswers) { leader.barrier } else { ledger.len(group) };
+    let floor = if ledger.has_bug(Mistake::SealedSourceServes) { leader.barrier } else { ledger.len(group) };
     (own.is_live() && applied >= floor && ledger.machine(group, applied).serves(position))
         .then(|| own.store.data.at(position))
 }

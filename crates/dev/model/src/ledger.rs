@@ -312,7 +312,7 @@ impl Ledger {
             machine.version = version_after(&began);
             // Drop the earlier decisions for the merged group, which no longer needs them and can never acknowledge
             // them.
-            if began.kind == Kind::Merge && !self.has_bug(Mistake::OutboxToTheDead) {
+            if began.kind == Kind::Merge && !self.has_bug(Mistake::OutboxKeepsMergedGroup) {
                 machine.outbox = [None; OUTBOX_CAPACITY];
             }
         }

@@ -10,28 +10,28 @@ pub enum Mistake {
     /// The coordinator's leader reports an unknown operation as aborted, even before applying its barrier.
     LaggingLeaderAborts,
     /// A node tombstones its source replica as soon as it learns that the merge has committed.
-    BuriedAtDecision,
+    TombstoneAtDecision,
     /// A node tombstones its source replica before flushing the merge.
-    BuriedBeforeFlush,
+    TombstoneBeforeFlush,
     /// The target's leader commits before the source replica on its node has applied the seal.
     CommitUnseen,
     /// A node tombstones its source replica after flushing the merge, without waiting for the other members.
-    BuriedWhileOthersLag,
+    TombstoneWhileOthersLag,
     /// A node with the tombstone of a merged group does not report the merge to the group's learners.
-    LeftoversUntold,
+    LearnersNotNotified,
     /// A node that was removed from the target group never destroys its source replica.
-    LeaverUntold,
+    RemovedNodeKeepsSource,
     /// A stalled target replica installs no snapshot, although peers have truncated the entries that the local source
     /// replica needs.
-    StandsForEver,
+    PermanentStall,
     /// A replica counts towards the quorum of a membership change before importing the source's data.
-    UnassembledCounts,
+    CountsBeforeImport,
     /// A target replica imports from a source replica that has not applied the seal.
     CommitWithoutTail,
     /// An abort that is decided after the commit overrides the commit.
     AbortAfterCommit,
     /// A group changes its membership while an operation is pending.
-    ChangeWhileLocked,
+    ChangeWhilePending,
     /// A leader changes the membership before applying its whole log, which may contain a pending operation.
     ChangeBeforeApplied,
     /// The source group votes without checking the configuration version that the coordinator saw.
@@ -39,9 +39,9 @@ pub enum Mistake {
     /// The source group acknowledges the abort of an unknown operation without logging the abort.
     AbortNotCounted,
     /// The source's leader keeps serving reads while the seal is decided but not yet applied.
-    LoserAnswers,
+    SealedSourceServes,
     /// A removed source replica is destroyed before the local target replica has imported its data.
-    ForgetsWhatParted,
+    SourceDestroyedEarly,
     /// A source replica installs a snapshot from after the transfer before the local target replica has imported the
     /// data.
     SnapshotPastSeal,
@@ -49,5 +49,5 @@ pub enum Mistake {
     /// that range.
     SnapshotOfTaken,
     /// A merge commit does not remove the decisions for the merged group from the outbox.
-    OutboxToTheDead,
+    OutboxKeepsMergedGroup,
 }

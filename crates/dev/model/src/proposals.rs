@@ -239,7 +239,7 @@ impl ActiveLeader<'_> {
 
     /// Proposes membership changes in which a learner is added or replaces a member.
     fn changes(&self, entries: &mut Vec<Entry>) {
-        let has_pending = self.machine.pending.is_some() && !self.ledger.has_bug(Mistake::ChangeWhileLocked);
+        let has_pending = self.machine.pending.is_some() && !self.ledger.has_bug(Mistake::ChangeWhilePending);
         let behind = self.applied < self.ledger.len(self.group) && !self.ledger.has_bug(Mistake::ChangeBeforeApplied);
         if self.state.budget.changes[self.group.index()] == 0 || has_pending || behind {
             return;
@@ -283,7 +283,7 @@ impl ActiveLeader<'_> {
     fn can_vote(&self, node: NodeIndex, entry: Entry) -> bool {
         let (own, leader) = (self.state.replica(self.group, node), self.state.replica(self.group, self.node));
         let counts = !matches!(entry, Entry::Configuration(_))
-            || self.ledger.has_bug(Mistake::UnassembledCounts)
+            || self.ledger.has_bug(Mistake::CountsBeforeImport)
             || self.ledger.has_imported(&self.state.nodes, self.group, node);
         own.is_live()
             && own.log_end >= leader.log_start

@@ -229,7 +229,7 @@ impl Ledger {
         if !gets_there {
             return true;
         }
-        !self.has_bug(Mistake::StandsForEver)
+        !self.has_bug(Mistake::PermanentStall)
             && colocated.log_end <= commit.seal
             && (self.was_removed(source_group, node) || !helper.is_live() || helper.log_start > colocated.log_end)
     }
@@ -289,7 +289,7 @@ impl Ledger {
         let unflushed_configuration = own.flushed.applied < configured && configured <= own.store.applied;
         let merged = self.merged_away(group.other()).is_some_and(|commit| {
             let known = self.closed(commit).is_some_and(|slot| own.store.applied > slot)
-                || self.has_bug(Mistake::BuriedWhileOthersLag);
+                || self.has_bug(Mistake::TombstoneWhileOthersLag);
             known
                 && own.flushed.applied <= commit.decided
                 && own.store.applied > commit.decided
@@ -314,18 +314,18 @@ impl Ledger {
         if !target.is_live() && !self.decided(group).members.contains(node) {
             // A learner or a removed member learns of the merge from a member's tombstone.
             let tombstone = |member: NodeIndex| replica(nodes, group, member).presence == Presence::Gone;
-            return self.decided(group).members.iter().any(tombstone) && !self.has_bug(Mistake::LeftoversUntold);
+            return self.decided(group).members.iter().any(tombstone) && !self.has_bug(Mistake::LearnersNotNotified);
         }
         if target.presence == Presence::Gone {
             // The target replica was removed and destroyed, so a majority of the target group has flushed the merge.
-            return !self.has_bug(Mistake::LeaverUntold);
+            return !self.has_bug(Mistake::RemovedNodeKeepsSource);
         }
-        if self.has_bug(Mistake::BuriedAtDecision) {
+        if self.has_bug(Mistake::TombstoneAtDecision) {
             return target.is_live() && target.log_end > commit.decided;
         }
         let all_imported = self.closed(commit).is_some_and(|slot| target.store.applied > slot)
-            || self.has_bug(Mistake::BuriedWhileOthersLag);
-        let on_disk = target.flushed.applied > commit.decided || self.has_bug(Mistake::BuriedBeforeFlush);
+            || self.has_bug(Mistake::TombstoneWhileOthersLag);
+        let on_disk = target.flushed.applied > commit.decided || self.has_bug(Mistake::TombstoneBeforeFlush);
         target.is_live() && all_imported && on_disk
     }
 
@@ -354,7 +354,7 @@ impl Ledger {
     fn is_needed_for_import(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> bool {
         let target = replica(nodes, group.other(), node);
         let is_member = target.is_live() && !self.was_removed(group.other(), node);
-        !self.has_bug(Mistake::ForgetsWhatParted)
+        !self.has_bug(Mistake::SourceDestroyedEarly)
             && is_member
             && self.commits(group.other()).any(|commit| target.flushed.applied <= commit.decided)
     }

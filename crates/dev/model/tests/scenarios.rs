@@ -67,10 +67,10 @@ fn merge_retry_is_safe() {
 /// counterexamples and use depth-first search.
 #[test]
 fn planted_bugs_are_detected() {
-    let replayed = [Mistake::SnapshotPastSeal, Mistake::SnapshotOfTaken, Mistake::ForgetsWhatParted];
+    let replayed = [Mistake::SnapshotPastSeal, Mistake::SnapshotOfTaken, Mistake::SourceDestroyedEarly];
     for mistake in Mistake::value_variants().iter().filter(|mistake| !replayed.contains(mistake)) {
         let planted = mistake.planted();
-        let deep = matches!(mistake, Mistake::LeaverUntold | Mistake::LeftoversUntold);
+        let deep = matches!(mistake, Mistake::RemovedNodeKeepsSource | Mistake::LearnersNotNotified);
         let exploration = planted.scenario.with(Some(*mistake));
         let report = if deep { exploration.find(THREADS) } else { planted.search(THREADS) };
         let violation = report.counterexample.and_then(|found| found.violation);
@@ -161,7 +161,7 @@ fn destroying_source_before_import_loses_data() {
         "D flushes its store",
         "S on A is destroyed after its removal",
     ];
-    let planted = Mistake::ForgetsWhatParted.planted();
+    let planted = Mistake::SourceDestroyedEarly.planted();
     let exploration = planted.scenario.with(Some(planted.mistake));
     assert_eq!(replay(&exploration, &steps), Ok(planted.expected));
     assert_eq!(replay(&planted.scenario.with(None), &steps), Err(steps[13]));
@@ -171,7 +171,7 @@ fn destroying_source_before_import_loses_data() {
 /// scenarios.
 #[test]
 fn bug_scenarios_pass_without_the_bug() {
-    for mistake in [Mistake::LatePrepareLocks, Mistake::BuriedAtDecision, Mistake::OutboxToTheDead] {
+    for mistake in [Mistake::LatePrepareLocks, Mistake::TombstoneAtDecision, Mistake::OutboxKeepsMergedGroup] {
         let report = mistake.planted().scenario.with(None).explore(THREADS);
         assert!(report.counterexample.is_none(), "{mistake:?}: {:#?}", report.counterexample);
     }
@@ -211,7 +211,7 @@ fn canonical_state_ignores_node_names() {
 
 #[test]
 fn counterexample_can_be_replayed() {
-    let planted = Mistake::BuriedBeforeFlush.planted();
+    let planted = Mistake::TombstoneBeforeFlush.planted();
     let exploration = planted.scenario.with(Some(planted.mistake));
     let found = exploration.find(1).counterexample.unwrap();
     let follows = |first: &State| {

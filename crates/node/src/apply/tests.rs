@@ -74,20 +74,20 @@ impl Fixture {
     }
 
     fn begin(&mut self) {
-        let (own, loser) = (self.state(TARGET).clone(), self.state(SOURCE).clone());
+        let (own, source_state) = (self.state(TARGET).clone(), self.state(SOURCE).clone());
         let transfer = RangeTransfer {
             source: SOURCE,
-            moving: loser.range.clone(),
+            moving: source_state.range.clone(),
             merge: true,
-            range_version: loser.range_version,
-            configuration_version: loser.configuration.version,
-            operations: loser.operations,
+            range_version: source_state.range_version,
+            configuration_version: source_state.configuration.version,
+            operations: source_state.operations,
         };
         let begin = Begin {
             range_version: own.range_version,
             configuration_version: own.configuration.version,
             transfer,
-            source: loser.link(),
+            source: source_state.link(),
         };
         self.apply(TARGET, entry(EntryKind::TransferBegin, begin.to_bytes()));
     }
@@ -169,9 +169,9 @@ fn waiters_of_merged_group_get_unknown_outcome() {
     let behind = fixture.state(SOURCE).applied.next();
     let commit = fixture.commit();
     // One job contains both the merge commit and a write decided by the source group.
-    let (gains, gainer, written) = with_waiter(TARGET, fixture.state(TARGET).applied.next(), vec![commit], 1);
-    let (loses, loser, unknown) = with_waiter(SOURCE, behind, Vec::new(), 2);
-    fixture.worker.apply_all(&[gains, loses], vec![gainer, loser], Instant::now());
+    let (gains, target_waiter, written) = with_waiter(TARGET, fixture.state(TARGET).applied.next(), vec![commit], 1);
+    let (loses, source_state, unknown) = with_waiter(SOURCE, behind, Vec::new(), 2);
+    fixture.worker.apply_all(&[gains, loses], vec![target_waiter, source_state], Instant::now());
     assert!(fixture.worker.applier.machine(SOURCE).is_none(), "the source group was merged away");
     assert!(matches!(answered(unknown), ReplyBody::Refused { refusal: Refusal::Unknown, .. }));
     let written = answered(written);
@@ -236,15 +236,16 @@ fn write_applied_just_before_merge_gets_unknown_outcome() {
 /// fingerprints of the remaining state machines and the number of store calls.
 fn run_merge(fails: &std::ops::Range<u64>) -> (Vec<ReplyBody>, Vec<(GroupId, u64)>, u64) {
     let mut fixture = Fixture::failing(fails);
-    let (first, gainer, one) = with_waiter(TARGET, fixture.state(TARGET).applied.next(), Vec::new(), 1);
-    let (second, loser, other) = with_waiter(SOURCE, fixture.state(SOURCE).applied.next(), Vec::new(), 2);
-    fixture.worker.apply_all(&[first, second], vec![gainer, loser], Instant::now());
+    let (first, target_waiter, one) = with_waiter(TARGET, fixture.state(TARGET).applied.next(), Vec::new(), 1);
+    let (second, source_state, other) = with_waiter(SOURCE, fixture.state(SOURCE).applied.next(), Vec::new(), 2);
+    fixture.worker.apply_all(&[first, second], vec![target_waiter, source_state], Instant::now());
     let sealed = fixture.seal();
     fixture.apply(SOURCE, sealed);
     let behind = fixture.state(SOURCE).applied.next();
-    let (gains, gainer, merged) = with_waiter(TARGET, fixture.state(TARGET).applied.next(), vec![fixture.commit()], 3);
-    let (loses, loser, late) = with_waiter(SOURCE, behind, Vec::new(), 4);
-    fixture.worker.apply_all(&[gains, loses], vec![gainer, loser], Instant::now());
+    let (gains, target_waiter, merged) =
+        with_waiter(TARGET, fixture.state(TARGET).applied.next(), vec![fixture.commit()], 3);
+    let (loses, source_state, late) = with_waiter(SOURCE, behind, Vec::new(), 4);
+    fixture.worker.apply_all(&[gains, loses], vec![target_waiter, source_state], Instant::now());
     let fingerprints = fixture.worker.applier.applied_slots().into_iter().map(|(group, _)| group);
     let fingerprints =
         fingerprints.map(|group| (group, fixture.worker.applier.machine(group).unwrap().fingerprint())).collect();

@@ -51,10 +51,10 @@ impl Driver {
                 });
                 waiter.answer(admin_plans::plan_reply(plan));
             }
-            Event::GroupOperation { group, order, range_version, source: loser, waiter } => {
+            Event::GroupOperation { group, order, range_version, source, waiter } => {
                 tracing::info!(%group, ?order, "group operation requested");
                 let request = self.register_request(PendingRequest::Admin(waiter, group));
-                self.step(Input::Reshape { request, group, operation: order, range_version, source: loser });
+                self.step(Input::Reshape { request, group, operation: order, range_version, source });
             }
             Event::Recover { group, order, waiter } => {
                 tracing::warn!(%group, ?order, "unsafe recovery requested");
@@ -78,8 +78,8 @@ impl Driver {
                 waiter.answer(ReplyBody::Administered { json: format!(r#"{{"draining":{on}}}"#) });
             }
             Event::WrongNode { address } => self.forget_address(&address),
-            Event::StoreSpace(room) => {
-                self.store_space = room;
+            Event::StoreSpace(free_space) => {
+                self.store_space = free_space;
                 self.report_disk_space();
             }
             Event::BeginShutdown => self.begin_stopping(Phase::TransferringLeadership),

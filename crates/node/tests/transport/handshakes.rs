@@ -120,7 +120,8 @@ fn rolled_back_or_cloned_disk_is_rejected_with_reason() {
             (bob.boot, bob.nonce) = (boot, nonce);
             let error = raw_peer_as(&alice, bob.clone()).await.expect_err("refused");
             assert!(
-                matches!(&error, HandshakeError::Refused(refused) if refused.reason == reason && reason.invalidates_node_id()),
+                matches!(&error, HandshakeError::Refused(refused) if refused.reason == reason)
+                    && reason.invalidates_node_id(),
                 "{error}"
             );
         }

@@ -86,7 +86,7 @@ impl World {
             work: VecDeque::new(),
             work_scheduled: false,
             work_stalled_until: stalled_on_start_until,
-            room: DiskSpace::Enough,
+            disk_space: DiskSpace::Enough,
             timer: None,
             idle_ticks: 0,
             requests: BTreeMap::new(),
@@ -115,9 +115,9 @@ impl World {
             let first = now + self.random.below(SECOND);
             self.at(first, Event::Policies(host, epoch));
         }
-        let room = self.hosts[host].room;
+        let disk_space = self.hosts[host].disk_space;
         self.execute(host, effects)?;
-        if room < DiskSpace::Enough { self.report_disk_space(host, room) } else { Ok(()) }
+        if disk_space < DiskSpace::Enough { self.report_disk_space(host, disk_space) } else { Ok(()) }
     }
 
     /// Crashes a host's process. A random prefix of the writes in progress survives.

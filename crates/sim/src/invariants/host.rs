@@ -166,10 +166,10 @@ impl World {
     /// I44: a write that exceeds the free disk space must be allowed to use the log's reserve. Otherwise it would block
     /// all later writes.
     pub(crate) fn check_disk_space(&self, host: usize, writes: &[Write], presses: bool) -> CheckResult {
-        let room = self.hosts[host].room;
-        let may_use_reserve = presses || room == DiskSpace::Enough || writes.iter().any(Write::uses_reserve);
+        let disk_space = self.hosts[host].disk_space;
+        let may_use_reserve = presses || disk_space == DiskSpace::Enough || writes.iter().any(Write::uses_reserve);
         let admits = |write: &Write| match write {
-            Write::Accept { entries, .. } => entries.iter().all(|entry| room.admits(entry)),
+            Write::Accept { entries, .. } => entries.iter().all(|entry| disk_space.admits(entry)),
             _ => true,
         };
         let without = || writes.iter().find(|write| !admits(write));

@@ -15,12 +15,12 @@ const READY_WITHIN: Time = 30 * SECOND;
 impl Process {
     /// Steps the core and records the decided slots that leaders announce, as the real driver does.
     pub(crate) fn step(&mut self, now: Now, input: Input, effects: &mut Effects) {
-        let heard = match &input {
+        let announced = match &input {
             Input::Message { from, message } => self.catching_up.decided_slot_in(message).zip(Some(*from)),
             _ => None,
         };
         self.node.step(now, input, effects);
-        if let Some(((group, decided), from)) = heard
+        if let Some(((group, decided), from)) = announced
             && self.node.leadership(group).is_some_and(|(leader, _)| leader == Some(from))
         {
             self.catching_up.record_decided(group, decided, now.instant);

@@ -113,7 +113,7 @@ impl World {
             Action::Start(host) => return self.start(host),
             Action::RestoreDiskSpeed(host) => self.hosts[host].disk_slowness = 1,
             Action::RestoreDiskSpace(host) => {
-                self.hosts[host].room = DiskSpace::Enough;
+                self.hosts[host].disk_space = DiskSpace::Enough;
                 return self.report_disk_space(host, DiskSpace::Enough);
             }
             Action::RestoreWallClock(host) => self.hosts[host].clock.set_wall_offset(0),
@@ -217,7 +217,7 @@ impl World {
             self.hosts[host].disk_hangs_until = 0;
             self.hosts[host].sync_fails = false;
             self.hosts[host].paused_until = self.hosts[host].paused_until.min(self.now);
-            self.hosts[host].room = DiskSpace::Enough;
+            self.hosts[host].disk_space = DiskSpace::Enough;
             self.hosts[host].draining = false;
             let home = self.hosts[host].home.clone();
             if self.hosts[host].address != home {

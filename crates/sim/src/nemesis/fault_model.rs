@@ -36,8 +36,8 @@ impl World {
         let requested = requested.filter(|requested| self.may_be_decided(requested));
         let requested = requested.map(|requested| requested.set.clone());
         let sets: Vec<Vec<NodeId>> = current.chain(requested).chain(self.proposed_sets()).collect();
-        let spared = sets.iter().all(|set| !set.contains(&node) || self.has_majority_without(set, Some(node)));
-        !groups.is_empty() && spared && groups.iter().all(|group| self.has_begun_without(*group, node))
+        let is_expendable = sets.iter().all(|set| !set.contains(&node) || self.has_majority_without(set, Some(node)));
+        !groups.is_empty() && is_expendable && groups.iter().all(|group| self.has_begun_without(*group, node))
     }
 
     /// Returns the configurations whose majority the group may still need, disregarding node `without`.
@@ -58,7 +58,8 @@ impl World {
         };
         let past = voters(newest).iter().filter(|voter| knows(voter)).count() >= newest.majority();
         // Once a change is confirmed, the operator may destroy the removed nodes.
-        let past = past || self.nemesis.confirmed.get(&group).is_some_and(|told| *told >= newest.version);
+        let past = past
+            || self.nemesis.confirmed.get(&group).is_some_and(|version_confirmed| *version_confirmed >= newest.version);
         let count = if past { 1 } else { 2 };
         known[known.len().saturating_sub(count)..].iter().map(|(_, configuration)| configuration).collect()
     }

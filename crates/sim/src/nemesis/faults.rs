@@ -107,10 +107,10 @@ impl World {
             Fault::SwapAddresses => {
                 let (a, b) = (self.any_host(), self.any_host());
                 // A swap during bootstrap would amount to changing the list of initial members.
-                let born = |host: usize| {
+                let is_bootstrapped = |host: usize| {
                     self.hosts[host].process.as_ref().is_some_and(|process| process.node.cluster().is_some())
                 };
-                if a != b && (0..self.hosts.len()).all(born) {
+                if a != b && (0..self.hosts.len()).all(is_bootstrapped) {
                     self.swap_addresses(a, b);
                     self.at(end, Event::Action(Action::RestoreAddresses(a, b)));
                 }
@@ -202,10 +202,10 @@ impl World {
                 let count = if host % 3 == 2 { all / 2 + 1 } else { 1 };
                 for host in (host..host + count).map(|host| host % all) {
                     // Odd-numbered hosts keep enough space for deletes.
-                    let room = if host.is_multiple_of(2) { DiskSpace::Reserve } else { DiskSpace::Removals };
-                    self.hosts[host].room = room;
+                    let disk_space = if host.is_multiple_of(2) { DiskSpace::Reserve } else { DiskSpace::Removals };
+                    self.hosts[host].disk_space = disk_space;
                     self.at(end, Event::Action(Action::RestoreDiskSpace(host)));
-                    self.report_disk_space(host, room)?;
+                    self.report_disk_space(host, disk_space)?;
                 }
             }
         }

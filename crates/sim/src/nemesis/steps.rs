@@ -243,8 +243,8 @@ impl World {
 
     /// Crashes or partitions the victims of a step fault.
     pub(super) fn inject_step_fault(&mut self, victims: &[usize], fault: StepFault) {
-        let lives = victims.iter().any(|host| self.hosts[*host].process.is_some());
-        if lives && !self.nemesis.step_faults.contains(&fault) {
+        let is_running = victims.iter().any(|host| self.hosts[*host].process.is_some());
+        if is_running && !self.nemesis.step_faults.contains(&fault) {
             self.nemesis.step_faults.push(fault);
         }
         if fault.mode == FailureMode::Crash {
@@ -253,9 +253,10 @@ impl World {
         }
         let others: Vec<usize> = (0..self.hosts.len()).filter(|host| !victims.contains(host)).collect();
         let pairs = || victims.iter().flat_map(|victim| others.iter().map(move |other| (*victim, *other)));
-        let hear = pairs().filter(|_| fault.mode != FailureMode::DropOutbound).map(|(victim, other)| (other, victim));
+        let inbound =
+            pairs().filter(|_| fault.mode != FailureMode::DropOutbound).map(|(victim, other)| (other, victim));
         let speak = pairs().filter(|_| fault.mode != FailureMode::DropInbound);
-        let links: Vec<(usize, usize)> = hear.chain(speak).collect();
+        let links: Vec<(usize, usize)> = inbound.chain(speak).collect();
         for (from, to) in &links {
             self.network.cut(*from, *to, Cut::Drop);
         }

@@ -129,10 +129,10 @@ impl World {
         let is_current =
             |served: &ReplicaView| process.served.get(&group).is_some_and(|it| it.tablets == served.tablets);
         let mut reply = ScanReply::Refused;
-        if let Some((served, glance)) = allowed.filter(|(served, _)| is_current(served)) {
+        if let Some((served, permit)) = allowed.filter(|(served, _)| is_current(served)) {
             let page = read_page(&view, &served.tablets, &scan, limits, LogTime(0));
             require(21, page.is_ok(), || format!("host {host} cannot read a page: {page:?}"))?;
-            reply = page.ok().flatten().filter(|_| served.gate.confirms(glance)).map_or(reply, ScanReply::Page);
+            reply = page.ok().flatten().filter(|_| served.gate.confirms(permit)).map_or(reply, ScanReply::Page);
         }
         self.reply_to_scan_client(host, reply_to, reply);
         Ok(())

@@ -94,8 +94,8 @@ impl World {
         }
         let count = self.hosts.len();
         let first = self.random.index(count);
-        let spared = |host: &usize| self.hosts[*host].node_id().is_some_and(|node| self.may_lose(node));
-        let Some(host) = (first..first + count).map(|host| host % count).find(spared) else { return Ok(()) };
+        let is_expendable = |host: &usize| self.hosts[*host].node_id().is_some_and(|node| self.may_lose(node));
+        let Some(host) = (first..first + count).map(|host| host % count).find(is_expendable) else { return Ok(()) };
         self.power_off(host);
         self.workload.reset_progress();
         // Allow extra time, because clients keep trying the absent host and wait for a timeout each time.

@@ -100,7 +100,7 @@ impl World {
         let has_moved = |world: &Self| world.server_of(&keys[1].position()) == Some(target);
         let has_begun = self.idle_until(STEP_TIMEOUT, |world| world.is_sealed(source) || has_moved(world))?;
         // The scheduled end of an earlier fault may have freed the disk.
-        let is_full = self.hosts[full].room == DiskSpace::Reserve;
+        let is_full = self.hosts[full].disk_space == DiskSpace::Reserve;
         require(42, !(has_begun && is_full), || {
             format!("group {source} is sealed for group {target}, whose leader's disk is full")
         })?;
@@ -110,13 +110,13 @@ impl World {
     /// Transfers leadership away from a leader with a full disk, which rejects all writes. In a real node the I/O layer
     /// does this.
     fn relieve_full_leader(&mut self, group: GroupId) -> CheckResult {
-        let is_full = self.leader_of(group).is_some_and(|host| self.hosts[host].room == DiskSpace::Reserve);
-        let transferee = self.followers_of(group).into_iter().max_by_key(|host| self.hosts[*host].room);
+        let is_full = self.leader_of(group).is_some_and(|host| self.hosts[host].disk_space == DiskSpace::Reserve);
+        let transferee = self.followers_of(group).into_iter().max_by_key(|host| self.hosts[*host].disk_space);
         transferee.filter(|_| is_full).map_or(Ok(()), |transferee| self.transfer_leader(group, transferee))
     }
 
-    pub(super) fn set_disk_space(&mut self, host: usize, room: DiskSpace) -> CheckResult {
-        self.hosts[host].room = room;
-        self.report_disk_space(host, room)
+    pub(super) fn set_disk_space(&mut self, host: usize, disk_space: DiskSpace) -> CheckResult {
+        self.hosts[host].disk_space = disk_space;
+        self.report_disk_space(host, disk_space)
     }
 }

@@ -84,7 +84,7 @@ impl World {
         let next = match std::mem::replace(&mut reader.step, ReadStep::AwaitingLoop) {
             ReadStep::AwaitingLoop => return Ok(Progress::Stop),
             ReadStep::Confirmed => process.served.get(&group).and_then(|served| {
-                served.gate.permit_without_lease().map(|glance| ReadStep::CaughtUp(served.clone(), glance, None))
+                served.gate.permit_without_lease().map(|permit| ReadStep::CaughtUp(served.clone(), permit, None))
             }),
             ReadStep::New { stale } => match process.served.get(&group).cloned() {
                 Some(served) => Some(ReadStep::Found { served, stale }),
@@ -95,25 +95,25 @@ impl World {
             },
             ReadStep::Found { served, stale: true } => {
                 let fresh = served.gate.fresh();
-                served.gate.permit_without_lease().map(|glance| ReadStep::CaughtUp(served, glance, fresh))
+                served.gate.permit_without_lease().map(|permit| ReadStep::CaughtUp(served, permit, fresh))
             }
             ReadStep::Found { served, stale: false } => {
-                let glance = served.gate.permit();
-                Some(ReadStep::GateRead(served, glance))
+                let permit = served.gate.permit();
+                Some(ReadStep::GateRead(served, permit))
             }
-            ReadStep::GateRead(served, glance) => {
-                glance.is_lease_valid(clock).then_some(ReadStep::LeaseChecked(served, glance))
+            ReadStep::GateRead(served, permit) => {
+                permit.is_lease_valid(clock).then_some(ReadStep::LeaseChecked(served, permit))
             }
-            ReadStep::LeaseChecked(served, glance) => {
-                served.gate.has_applied_floor().then_some(ReadStep::CaughtUp(served, glance, None))
+            ReadStep::LeaseChecked(served, permit) => {
+                served.gate.has_applied_floor().then_some(ReadStep::CaughtUp(served, permit, None))
             }
-            ReadStep::CaughtUp(served, glance, fresh) => {
+            ReadStep::CaughtUp(served, permit, fresh) => {
                 let current = process.served.get(&group).is_some_and(|current| current.tablets == served.tablets);
                 current
                     .or_bug(Bug::TabletsNotChecked, || true)
-                    .then_some(ReadStep::LocationChecked(served, glance, fresh))
+                    .then_some(ReadStep::LocationChecked(served, permit, fresh))
             }
-            ReadStep::LocationChecked(served, glance, fresh) => {
+            ReadStep::LocationChecked(served, permit, fresh) => {
                 if let (Some(fresh), Some(machine)) = (fresh, process.applier.machine(group)) {
                     self.observer.check_freshness(
                         group,
@@ -123,12 +123,12 @@ impl World {
                 }
                 // If the data has moved, the read gate must reject this reader in the next step.
                 let moved = process.applier.readable_tablets(group).as_ref() != Some(&served.tablets);
-                Some(ReadStep::Pinned(served, glance, store.view(), moved))
+                Some(ReadStep::Pinned(served, permit, store.view(), moved))
             }
-            ReadStep::Pinned(served, glance, view, moved) => {
+            ReadStep::Pinned(served, permit, view, moved) => {
                 let found = kv::read(&view, &served.tablets, &reader.key);
                 let owned = served.tablets.find(&reader.key.position().0).is_some();
-                if owned && served.gate.confirms(glance) {
+                if owned && served.gate.confirms(permit) {
                     require(27, !moved, || format!("host {host} reads group {group} from an outdated location"))?;
                     return self.read_done(host, number, found);
                 }

@@ -22,13 +22,15 @@ pub(crate) enum AuthCommand {
         #[arg(long, value_name = "DIR", default_value = "security")]
         dir: PathBuf,
         /// Validity of the tokens in days
-        #[arg(long, default_value_t = token::DEFAULT_LIFETIME_DAYS, value_parser = clap::value_parser!(u64).range(1..=3650))]
+        #[arg(long, default_value_t = token::DEFAULT_LIFETIME_DAYS)]
+        #[arg(value_parser = clap::value_parser!(u64).range(1..=3650))]
         days: u64,
     },
     /// Generates a token and prints it once, together with its entry for the auth file
     Token {
         /// Validity of the token in days
-        #[arg(long, default_value_t = token::DEFAULT_LIFETIME_DAYS, value_parser = clap::value_parser!(u64).range(1..=3650))]
+        #[arg(long, default_value_t = token::DEFAULT_LIFETIME_DAYS)]
+        #[arg(value_parser = clap::value_parser!(u64).range(1..=3650))]
         days: u64,
     },
     /// Validates an auth file and lists its users

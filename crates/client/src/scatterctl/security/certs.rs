@@ -38,7 +38,8 @@ pub(crate) enum CertsCommand {
         #[arg(long = "host", value_name = "HOST")]
         hosts: Vec<String>,
         /// Validity in days, rounded up to the next Wednesday
-        #[arg(long, default_value_t = issue::DEFAULT_LIFETIME_DAYS, value_parser = clap::value_parser!(u64).range(1..=3650))]
+        #[arg(long, default_value_t = issue::DEFAULT_LIFETIME_DAYS)]
+        #[arg(value_parser = clap::value_parser!(u64).range(1..=3650))]
         days: u64,
     },
     /// Adds a certificate to revoked.pem, which must then be distributed to every server

@@ -105,19 +105,19 @@ fn disabling_far_links_drops_them() {
 #[test]
 fn only_loads_of_neighbours_are_recorded() {
     let load = |bytes| Some(GroupLoad { keys: 1, bytes, operations_per_second: 0 });
-    let heard = |probes: &NeighbourProbes| probes.loads.map(|heard| heard.map(|heard| heard.load.bytes));
+    let reported = |probes: &NeighbourProbes| probes.loads.map(|reported| reported.map(|reported| reported.load.bytes));
     let ring_of_six = ring(6);
     let (mut probes, _) = looking(&ring_of_six);
     for from in &ring_of_six[1..] {
         probes.record_load(&ring_of_six[0], (from.group, from.range_version), load(from.group.0), Instant(5));
     }
-    assert_eq!(heard(&probes), [Some(6), Some(2)]);
+    assert_eq!(reported(&probes), [Some(6), Some(2)]);
     probes.record_load(&ring_of_six[0], (GroupId(2), RangeVersion(2)), None, Instant(5));
-    assert_eq!(heard(&probes), [Some(6), Some(2)], "a probe without a load keeps the old report");
+    assert_eq!(reported(&probes), [Some(6), Some(2)], "a probe without a load keeps the old report");
     let ring_of_two = ring(2);
     let (mut probes, _) = looking(&ring_of_two);
     probes.record_load(&ring_of_two[0], (GroupId(2), RangeVersion(2)), load(7), Instant(5));
-    assert_eq!(heard(&probes), [Some(7), Some(7)]);
+    assert_eq!(reported(&probes), [Some(7), Some(7)]);
 }
 
 #[test]
@@ -125,13 +125,13 @@ fn load_report_expires_with_age_or_range() {
     let load = GroupLoad { keys: 1, bytes: 2, operations_per_second: 3 };
     let turn = Duration::from_secs(10);
     let (link, at) = (ring(6)[1].link(), Instant(5));
-    let heard = LoadReport { load, group: link.group, range_version: link.range_version, at };
-    assert_eq!(heard.current(&link, at.after(turn * 4), turn), Some(load));
-    assert_eq!(heard.current(&link, at.after(turn * 5), turn), None, "it is too old");
+    let reported = LoadReport { load, group: link.group, range_version: link.range_version, at };
+    assert_eq!(reported.current(&link, at.after(turn * 4), turn), Some(load));
+    assert_eq!(reported.current(&link, at.after(turn * 5), turn), None, "it is too old");
     let reshaped = Link { range_version: RangeVersion(99), ..link.clone() };
-    assert_eq!(heard.current(&reshaped, at, turn), None, "the report is for another range");
+    assert_eq!(reported.current(&reshaped, at, turn), None, "the report is for another range");
     let another = Link { group: GroupId(99), ..link };
-    assert_eq!(heard.current(&another, at, turn), None, "the neighbour has changed");
+    assert_eq!(reported.current(&another, at, turn), None, "the neighbour has changed");
 }
 
 #[test]

@@ -229,7 +229,7 @@ impl ReplicaState {
             // A new TTL must not be charged for earlier time. Restarts and replaced barriers leave time unrecorded.
             return cx.now.instant;
         }
-        let told = lacked.iter().fold(0_u64, |sum, entry| sum.saturating_add(entry.clock.advance_micros));
-        self.last_entry_at.after(Duration::from_micros(told)).min(cx.now.instant)
+        let advanced = lacked.iter().fold(0_u64, |sum, entry| sum.saturating_add(entry.clock.advance_micros));
+        self.last_entry_at.after(Duration::from_micros(advanced)).min(cx.now.instant)
     }
 }

@@ -248,10 +248,10 @@ impl ErrorHandling {
 
 /// Returns true if the manifest on disk may contain a change that RocksDB considers failed.
 fn leaves_manifest_in_doubt(text: &str) -> bool {
-    let says = |signs: &[&str]| signs.iter().any(|sign| text.contains(sign));
+    let mentions = |signs: &[&str]| signs.iter().any(|sign| text.contains(sign));
     // RocksDB's reason codes are ambiguous. An error that names no SST file concerns the manifest or its directory.
-    let is_of_manifest = !says(&[".sst"]);
-    is_of_manifest && (says(&FSYNC_ERRORS) || !says(&SHORTAGE_ERRORS))
+    let is_of_manifest = !mentions(&[".sst"]);
+    is_of_manifest && (mentions(&FSYNC_ERRORS) || !mentions(&SHORTAGE_ERRORS))
 }
 
 /// Starts a flush of all previous writes without waiting for it.
