@@ -32,7 +32,8 @@ use std::time::Duration;
 /// The interval between handshakes with founders and seeds during bootstrap.
 const DIAL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The time for which a reply counts during bootstrap. A live node replies again before it expires.
+/// The time for which a reply proves during bootstrap that its sender is alive. A live node replies again before this
+/// time is over.
 const REPLY_LIFETIME: Duration = DIAL_INTERVAL.saturating_mul(10);
 
 /// The interval between handshakes while a local group lacks its leader or a member. The handshakes exchange current
@@ -108,8 +109,9 @@ impl Bootstrap {
         self.answered.get(address).copied().filter(|answer| now.since(answer.last) < REPLY_LIFETIME)
     }
 
-    /// Returns the nodes at all other addresses, if all have replied since the last of them was found. A node with only
-    /// an older reply may be dead, and a binding that includes it could never complete.
+    /// Returns the nodes at all other founder and seed addresses; `None` unless each node has replied since the last of
+    /// them was discovered. A node with only an older reply may be dead, and a binding that includes a dead node could
+    /// never complete.
     fn all_living(&self, now: Instant) -> Option<Vec<(NodeId, String)>> {
         let others = self.others().into_iter();
         let all = others.map(|address| Some((self.living(&address, now)?, address))).collect::<Option<Vec<_>>>()?;
@@ -138,8 +140,8 @@ impl Node {
         self.bootstrap.origin.address = address;
     }
 
-    /// Returns true if this node has no cluster and is missing from its own list of founders. If it was meant to be on
-    /// the list, bootstrap never completes.
+    /// Returns true if this node has no cluster and is missing from its own list of founders. If the node was left out
+    /// by mistake, bootstrap never completes.
     #[must_use]
     pub fn is_left_out(&self) -> bool {
         let (origin, record) = (&self.bootstrap.origin, &self.record);
@@ -274,14 +276,15 @@ impl Node {
         founders.find(is_other).map(|(_, address)| address.as_str())
     }
 
-    /// Sends membership queries from isolated replicas to a discovered node. Their known peers may be dead, and this
-    /// node may be a new member or know that their group has ended.
+    /// Sends membership queries from isolated replicas to a discovered node. The peers that these replicas know may be
+    /// dead. The discovered node may be a new member of their group, or may know that the group has ended.
     fn ask_about_groups(&mut self, node: NodeId, now: Now, effects: &mut Effects) {
         let seeks = |replica: &Replica| match &replica.role {
             Role::Candidate(_) | Role::Retired(_) => true,
-            // A removed learner never campaigns, so it would never learn of its removal.
+            // A learner never campaigns, so without this query it would never learn that it was removed.
             Role::Follower(_) => replica.state.configuration.is_none() || !replica.state.is_voter(),
-            // The members of the adopted configuration may have been replaced since.
+            // The leader found an undecided configuration in phase 1, and that configuration's members may have been
+            // replaced since.
             Role::Leader(leader) => leader.awaits_adopted_configuration().or_bug(Bug::AdopterSkipsQuery, || false),
             Role::Merged(_) => replica.state.configuration.is_none(),
         };

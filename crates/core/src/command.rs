@@ -130,7 +130,7 @@ impl Operation {
 /// Identifies a client's operation for deduplication, so that it is applied at most once.
 ///
 /// A lane is a client's deduplication slot. It has one operation in flight at a time, and `sequence` increases with
-/// each operation. All retries of an operation carry the same `sequence` and `stamp`.
+/// each operation. All retries of an operation carry the same `sequence` and `revision`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LaneUse {
     /// The client that owns the lane.
@@ -220,9 +220,9 @@ pub enum Outcome {
     /// The operation may or may not have been applied, because the lane no longer has the outcome for this sequence
     /// number. Not recorded in the lane.
     Unknown,
-    /// The group has evicted lanes at least as recent as the client's revision, so it cannot rule out a duplicate.
-    /// *This attempt* was not applied. After a first attempt the client tries again with `stamp`; after a retry the
-    /// outcome is unknown. Not recorded in the lane.
+    /// The group cannot rule out a duplicate, because it has evicted lanes that are at least as recent as the client's
+    /// revision. *This attempt* was not applied. If it was the first attempt, the client starts over with `stamp`. If
+    /// an earlier attempt was lost, the outcome is unknown. Not recorded in the lane.
     Forgotten {
         /// A revision that the group would accept.
         stamp: Version,

@@ -20,7 +20,7 @@ pub struct Config {
     pub lease: Duration,
     /// The longest lease that this node grants.
     pub lease_limit: Duration,
-    /// The bound on clock rate drift, in parts per million. See [`Config::cut`].
+    /// The bound on clock rate drift, in parts per million. See `Config::usable_lease`.
     pub drift_ppm: u64,
     /// Lease or quorum reads.
     pub read_mode: ReadMode,
@@ -36,7 +36,8 @@ pub struct Config {
     pub candidate_timeout: Duration,
     /// A leader stops sending heartbeats if its own fsync takes longer than this.
     pub disk_stall: Duration,
-    /// The time that a small batch waits to grow after a large one; zero disables the wait.
+    /// The time after proposing a large batch for which a leader holds back a smaller batch to collect more commands.
+    /// Zero disables the wait.
     pub linger: Duration,
     /// The limit on a leader's undecided entries.
     pub pipeline_entries: u64,
@@ -64,7 +65,7 @@ pub struct Config {
     pub snapshot_timeout: Duration,
     /// The time without a leader after which a replica asks whether it is still a member.
     pub membership_timeout: Duration,
-    /// The time without progress of the new learners after which a membership change is abandoned.
+    /// A membership change is abandoned if its new learners make no progress for this long.
     pub change_timeout: Duration,
     /// The longest duration of a membership change. A slow learner must not block other operations indefinitely.
     pub change_limit: Duration,
@@ -125,7 +126,8 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Returns the part of a lease that the leader may rely on, if its clock is slow and the follower's is fast.
+    /// Returns the part of a lease's duration that the leader may rely on. The result assumes the worst drift: the
+    /// leader's clock is slow and the follower's is fast.
     #[must_use]
     pub fn usable_lease(&self, term: Duration) -> Duration {
         let nanos = crate::time::nanos(term);

@@ -66,10 +66,11 @@ pub struct NodeRecord {
 
 codec_struct!(NodeRecord { node, boot, nonces, cluster, binding, longest_lease_nanos, given_up });
 
-/// The width of the per-process part of a unique number. The higher bits hold the boot counter.
+/// The number of low bits that hold the per-process counter in a number that must be unique across restarts, such as a
+/// ReadIndex request number. The higher bits hold the boot counter.
 pub(crate) const BOOT_BITS: u32 = 44;
 
-/// The width of the per-process part in releases that support only feature level 1.
+/// The value of `BOOT_BITS` in releases that support only feature level 1.
 pub(crate) const FIRST_BOOT_BITS: u32 = 32;
 
 impl NodeRecord {
@@ -244,7 +245,7 @@ impl Tombstones {
         self.by_group.insert(group, gone);
         while self.with_configuration.len() > MAX_WITH_CONFIGURATION {
             let oldest = self.with_configuration.pop_front();
-            // A group with a newer tombstone appears again later in the queue.
+            // If the group appears again later in the queue, its tombstone is a newer one and keeps its configuration.
             let oldest = oldest.filter(|group| !self.with_configuration.contains(group));
             if let Some(gone) = oldest.and_then(|group| self.by_group.get_mut(&group)) {
                 gone.configuration = None;

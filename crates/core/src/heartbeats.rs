@@ -82,7 +82,7 @@ pub(crate) struct NodeHeartbeatAck {
     pub(crate) freshness_request: u64,
 }
 
-/// A heartbeat set of groups that this node leads, towards one peer.
+/// A heartbeat set of groups that this node leads and one peer follows.
 #[derive(Debug)]
 struct OutgoingSet {
     proposal: u64,
@@ -99,8 +99,8 @@ struct OutgoingSet {
 }
 
 impl OutgoingSet {
-    /// Returns the freshness request that the next heartbeat may answer; zero for none. Without leases, the peer must
-    /// first have acknowledged a heartbeat sent after the request.
+    /// Returns the number of the freshness request that the next heartbeat may answer; zero for none. Without leases,
+    /// the peer must first have acknowledged a heartbeat that was sent after the request arrived.
     fn freshness_reply(&self, config: &Config) -> u64 {
         let may = config.read_mode == ReadMode::Lease || self.echoed > self.asked_at;
         if may { self.freshness_request } else { 0 }
@@ -215,7 +215,8 @@ impl Node {
         if self.answer_read_round(now, from, heartbeat, effects) {
             return;
         }
-        // A lease above the persisted maximum needs an fsync, which only a group's own heartbeat can wait for.
+        // A lease that is longer than the persisted maximum may be granted only after an fsync. Node heartbeats are
+        // answered at once, so only a group's own heartbeat can obtain such a lease.
         let leased = heartbeat.lease_nanos <= self.lease_on_disk.min(nanos(self.config.lease_limit));
         let known = self.heartbeats.incoming.get(&from).is_some_and(|held| held.generation == heartbeat.generation);
         let held = if known { self.heartbeats.incoming.remove(&from) } else { None };
@@ -421,7 +422,8 @@ impl Replica {
         let leader = ReplicaName { node: from, incarnation: member.ballot.incarnation, ..self.state.name };
         self.follow(leader, cx);
         if let Some(at) = fresh {
-            // The leader relies on an earlier report. After a restart, those entries may need to be applied again.
+            // The leader relies on the applied slot that this replica reported earlier. A restart may have lost that
+            // progress, so the data counts as fresh only once the decided entries are applied.
             self.state.freshness.note(self.state.leader_decided.max(self.state.decided), at);
             self.state.publish_freshness();
             if planted::on(Bug::FreshBeforeReplay) {
@@ -434,7 +436,8 @@ impl Replica {
 }
 
 impl Leading<'_> {
-    /// Returns true if a node heartbeat may stand for this group, and records its send time as the leader's.
+    /// Returns true if a node heartbeat may replace this group's own heartbeat to `node`. In that case, also records
+    /// `sent_at` as the leader's latest send time.
     fn join_node_heartbeat(&mut self, node: NodeId, member: &HeartbeatGroup, sent_at: Instant) -> bool {
         let peer = self.leader.peers.get(&node).is_some_and(|peer| peer.name.incarnation == member.incarnation);
         let leads = self.leader.ballot == member.ballot

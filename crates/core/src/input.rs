@@ -257,7 +257,8 @@ pub enum Input {
     RoutingHints {
         /// The group that this node leads.
         group: GroupId,
-        /// Groups that may be its neighbours, or may know its silent source group.
+        /// Groups that may be ring neighbours of `group`, or may know where the unresponsive source group of a range
+        /// transfer has gone.
         links: Vec<Link>,
     },
     /// A node has replied to a handshake that the core requested.

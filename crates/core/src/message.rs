@@ -445,7 +445,8 @@ pub enum HelloError {
     /// An unsafe recovery has fenced the sender. The sender abandons its id.
     #[error("this node is fenced: a group has been recovered without it")]
     Fenced,
-    /// The receiver's boot counter is not fsynced yet. After a crash, the next start could reuse it.
+    /// The receiver's boot counter is not fsynced yet. The receiver must not reveal the counter, because after a crash
+    /// the next start could use the same value.
     #[error("this node has yet to record its start")]
     Unrecorded,
 }

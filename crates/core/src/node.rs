@@ -89,7 +89,8 @@ pub(crate) enum AfterSync {
     Bound(NodeId),
     /// Reply to an operator's request to fence nodes.
     Fenced(RequestId),
-    /// Delete a replica's data. Without a durable tombstone, the replica would restart without its data.
+    /// Delete a replica's data, now that its tombstone is durable. If the data were deleted first, a crash could bring
+    /// the replica back without its data.
     Destroy(ReplicaName),
 }
 
@@ -105,7 +106,8 @@ pub struct StateMachines {
 /// The longest chain of merges that is followed to find the current owner of a group's range.
 const MAX_MERGERS: usize = 64;
 
-/// The limit on message rounds between local leaders in one batch. It exceeds every exchange that needs no entry.
+/// The limit on rounds of messages between this node's own leaders in one batch. The limit is high enough for every
+/// exchange that does not have to wait for a log entry.
 const MAX_LOOPS: usize = 8;
 
 /// A write batch that waits for its fsync.
@@ -419,7 +421,8 @@ impl Node {
         std::mem::take(&mut self.index.changed)
     }
 
-    /// Wakes the local target leader that waits for this source group to apply its seal.
+    /// If `report` shows that the source group of a range transfer has applied its seal, wakes the target group's
+    /// leader on this node.
     fn wake_target(&mut self, report: &ApplyReport) {
         if let Some(Pending::Source { target, .. }) = &report.state.pending
             && let Some(replica) = self.replicas.get_mut(&target.group)

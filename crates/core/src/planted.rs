@@ -40,8 +40,8 @@ macro_rules! bugs {
                 }
             }
 
-            /// Returns true if the bug is in the last part of the list, which the simulator tests with several groups
-            /// by default.
+            /// Returns true if the simulator tests this bug with several groups by default. These are the bugs from
+            /// `UnalignedTransfer` to the end of the list.
             #[must_use]
             pub const fn is_between_groups(self) -> bool {
                 self as usize >= Self::UnalignedTransfer as usize
@@ -99,7 +99,8 @@ bugs! {
     StaleLogKept => "stale-log-kept",
     /// A snapshot is installed before all its chunks have arrived.
     SnapshotNotAtomic => "snapshot-not-atomic",
-    /// A follower applies the leader's decided slot to entries that it accepted in another ballot.
+    /// A follower treats entries up to the leader's decided slot as decided, even if it accepted them in another
+    /// ballot.
     DecidedFromAnotherBallot => "decided-from-another-ballot",
     /// A candidate counts promises for one of its earlier ballots.
     StalePromise => "stale-promise-counted",
@@ -131,7 +132,7 @@ bugs! {
     /// A leader keeps renewing its lease after a leadership transfer, and voters let its ticket release the newer
     /// grants.
     LeaseRenewedAfterTransfer => "lease-renewed-after-transfer",
-    /// Evicting a lane does not raise the group's `forgotten` revision, so a retry may be applied twice.
+    /// Evicting a lane does not raise the group's `evicted_revision`, so a retry may be applied twice.
     LaneEvictedSilently => "lane-evicted-silently",
     /// Two writes in one entry get the same version.
     SharedVersion => "shared-version",
@@ -175,8 +176,8 @@ bugs! {
     FreshWithoutLease => "fresh-without-lease",
     /// A follower measures staleness from the arrival of the freshness reply instead of from its request.
     FreshFromArrival => "fresh-from-arrival",
-    /// A follower acknowledges a lease while another local replica's write of that lease duration still awaits its
-    /// fsync.
+    /// A follower acknowledges a lease before the lease's duration is fsynced, if another local replica has started
+    /// that write.
     LeaseAckedBeforeSync => "lease-acked-before-sync",
     /// A heartbeat set uses its proposal number as its id, so a duplicate proposal creates a different set with the
     /// same id.
@@ -225,7 +226,8 @@ bugs! {
     /// A leader proposes a configuration on the assumption that members with full disks can catch up. Other groups may
     /// have used up their reserves.
     ReserveEstimated => "reserve-estimated",
-    /// A member whose disk is too full to be sent a blocking entry does not count as rejecting that entry.
+    /// When a leader counts the members that reject a blocking entry, it omits members whose disks are so full that it
+    /// never sent them the entry.
     FullestNotCounted => "fullest-not-counted",
     /// An acknowledged node heartbeat can suppress a group's own heartbeats beyond the election timeout.
     HeartbeatsSuppressedTooLong => "heartbeats-suppressed-too-long",
@@ -240,7 +242,7 @@ bugs! {
     /// A reverse scan requests its next page from the owner of the cursor instead of the owner of the preceding
     /// position.
     ReverseScanMisrouted => "reverse-scan-misrouted",
-    /// A scan that reaches one part of a key range that wraps around the ring returns both parts.
+    /// A group's key range wraps around the end of the ring, and a scan that reaches one of its two parts returns both.
     WrappedRangeListedWhole => "wrapped-range-listed-whole",
     /// A scan page continues in its tablet beyond the group's key range.
     PagePassesGroupEnd => "page-passes-group-end",
@@ -443,7 +445,8 @@ bugs! {
     ObsoleteTargetBlocksMerge => "obsolete-target-blocks-merge",
     /// After a restart, a merged target replica is mistaken for a child that the replay will create.
     MergedAwaitsCreation => "merged-awaits-creation",
-    /// A merge is reported without a flush, although its replay could stall on a range kept for another target.
+    /// A merge is reported before it is flushed. After a crash, its replay could stall because the source still keeps a
+    /// range for another target.
     MergeUnflushed => "merge-unflushed",
     /// A target sends an outcome only to the source's known members and their redirects, without using routing hints.
     SourceNotSearched => "source-not-searched",
@@ -499,7 +502,7 @@ bugs! {
     /// A source acknowledges an outcome only when it has no unapplied decided entries, which may never happen under
     /// load.
     BusySourceNeverAcks => "busy-source-never-acks",
-    /// Lanes that a commit entry omits do not raise the `forgotten` revision.
+    /// The lanes that a repartition's commit entry omits do not raise `evicted_revision`.
     OmittedLanesUntracked => "omitted-lanes-untracked",
 }
 

@@ -59,7 +59,8 @@ impl Heartbeats {
 }
 
 impl Node {
-    /// Starts a round with each peer for which groups wait, unless the previous round is about to end.
+    /// Starts a round with each peer for which groups wait. Skips a peer whose previous round is still in flight and
+    /// has not timed out.
     pub(crate) fn send_read_rounds(&mut self, now: Now, effects: &mut Effects) {
         let mut waiting = std::mem::take(&mut self.heartbeats.awaited);
         waiting.retain(|node| {
@@ -111,7 +112,8 @@ impl Node {
         let Some(held) = self.heartbeats.incoming.get(&from).filter(|held| held.generation == generation) else {
             return false;
         };
-        // Older releases also use odd send times for periodic heartbeats, which must still reset election timeouts.
+        // Older releases also use odd send times for periodic heartbeats, which then look like read rounds. Requiring a
+        // recent check ensures that such heartbeats still reach the groups and reset their election timeouts.
         let is_checked = held.checked_at.is_some_and(|at| now.instant.since(at) < self.config.heartbeat / 2);
         let answers = is_checked && is_read_round(sent_at) && lease_nanos == 0 && freshness_reply == 0;
         if answers {
@@ -148,7 +150,8 @@ impl Leading<'_> {
     /// Adds this group to the next batched round with `node`. Returns false if it must send its own heartbeat.
     pub(crate) fn join_read_round(&self, node: NodeId, cx: &mut Context<'_>) -> bool {
         let Some(peer) = self.leader.peers.get(&node) else { return false };
-        // An older release would visit the whole set for each round. A distant peer would reply after the timeout.
+        // Batch only with a nearby peer that supports member reads. An older release would visit the whole heartbeat
+        // set for each round, and a distant peer would reply after the round's timeout.
         let is_cheap = peer.level >= FeatureLevel::MEMBER_READS && peer.round_trip < widen_timeout(cx.config);
         if !is_cheap || cx.config.read_mode != ReadMode::Quorum || self.is_busy_with(&[Activity::LeaderTransfer]) {
             return false;

@@ -60,8 +60,9 @@ impl Node {
         if let GroupMessage::Resolve { operation, .. } = &message
             && target != to
         {
-            // A group with a pending operation cannot be merged or recovered, so this one had learned the outcome.
-            // Acknowledge here, because the coordinator may be unable to find the merge target.
+            // The addressed group has been merged or recovered. Neither is possible with a pending operation, so the
+            // group must have learned the outcome before. Acknowledge on its behalf, because the coordinator may be
+            // unable to find the merge target.
             let message = GroupMessage::Resolved { operation: *operation };
             let message = PeerMessage::Group { envelope: GroupEnvelope { from: to, to: group, message } };
             effects.messages.push(Outgoing { to: from, address: None, bulk: false, message });
@@ -96,7 +97,8 @@ impl Node {
                 return;
             }
             Some(_) => {
-                // A peer that addresses an earlier incarnation knows only old members, and may have no other contact.
+                // The sender addresses an earlier incarnation, so its member list is outdated. Answer its membership
+                // query anyway, because it may be unable to reach any other member.
                 if let Message::AskMembership { configuration } = message {
                     self.with_replica(now, to.group, effects, |replica, cx| {
                         replica.on_ask_membership(from, configuration, cx);

@@ -37,7 +37,8 @@ impl Node {
             }
             // The replica limit does not apply, because this node may have the only copy of the child's data.
             None if !self.is_tombstoned(child) => {
-                // Record a peer that can supply the state if the store loses it after the parent has moved on.
+                // Record a peer that can supply the child's state. The peer is needed if a crash loses that state and
+                // the local parent can no longer replay the split.
                 let inviter = another_member(child, Some(leader), &report.state.configuration);
                 effects.writes.push(Write::Create { replica: child, after: Slot(1), inviter });
                 let mut replica = Replica::empty(child, Slot(1), &mut self.context(now, effects));
@@ -71,8 +72,8 @@ impl Node {
         }
     }
 
-    /// Tombstones the replicas that were merged into the given target group. All voters must have imported the data,
-    /// and the local store must have flushed it.
+    /// Tombstones the replicas that were merged into the given target group, once all voters have imported their data
+    /// and the local store has flushed it.
     pub(super) fn settle_merged(&mut self, now: Now, target: Option<GroupId>, effects: &mut Effects) {
         let mut settled = Vec::new();
         for group in &self.merged {
@@ -88,8 +89,9 @@ impl Node {
         }
         for (group, merger) in settled {
             self.merged.remove(&group);
-            // A node outside a recovery cannot know that the survivors hold the data, so it must not report the group
-            // as merged. A former member of the recovered group can: its removal needed a majority with the data.
+            // A node that was left out of a recovery cannot know whether the survivors hold the data, so its tombstone
+            // must not report the group as merged. A former member of the recovered group does know, because only a
+            // majority that held the data could have removed it.
             let has_part = self.replicas.contains_key(&merger.into) || self.tombstones.get(merger.into).is_some();
             let left_out = is_recovery(merger) && !has_part;
             self.with_replica(now, group, effects, |replica, cx| {
@@ -101,7 +103,8 @@ impl Node {
     /// Handles a report that a local replica's group was merged, and that all voters have imported its data. The
     /// replica stays only if the local target replica still needs it.
     pub(super) fn on_gone(&mut self, now: Now, to: ReplicaName, merger: Merger, effects: &mut Effects) {
-        // The merge did not wait for a target replica that was not yet added or already removed.
+        // Do not wait for a local target replica that is not yet, or no longer, a member. The merge itself did not wait
+        // for such a replica either.
         let awaited = |target: &Replica| !target.state.is_excluded() && !matches!(target.role, Role::Retired(_));
         let waits =
             self.replicas.get(&merger.into).is_some_and(|target| awaited(target) && target.state.flushed < merger.at);
@@ -148,8 +151,8 @@ impl Node {
         merge_target
     }
 
-    /// Finds the merge target of a group without a local replica, in the state of the local groups. This works on a
-    /// node that joined after the merge or recovery.
+    /// Searches the state of the local groups for the merge target of `group`; `None` if `group` has a local replica.
+    /// The search needs no tombstone, so it also works on a node that joined after the merge or recovery.
     pub(super) fn absorber_of(&self, group: GroupId) -> Option<Merger> {
         if self.replicas.contains_key(&group) {
             return None;
@@ -248,7 +251,8 @@ impl Node {
     /// Notifies a remote replica that its group's merge is complete.
     pub(super) fn send_gone(&self, to: ReplicaName, effects: &mut Effects) {
         let merger = self.tombstones.get(to.group).and_then(|gone| gone.merged);
-        // All nodes with a tombstone may have left, so later members of the target reply too.
+        // All nodes with a tombstone of the merged group may have left the cluster, so members that joined the target
+        // group later reply too.
         let merger = merger.or_else(|| self.absorber_of(to.group).filter(|merger| self.has_settled(to.group, *merger)));
         let merger = merger.or_bug(Bug::GoneNotSent, || None);
         if let Some(Merger { into, at }) = merger {
@@ -257,8 +261,8 @@ impl Node {
         }
     }
 
-    /// Replies on behalf of a merged replica that no longer exists. The reply does not wait until all voters have
-    /// imported the data, because the requester's node may need it in order to import.
+    /// Sends `Merged` on behalf of a merged replica that no longer exists. The message is sent even before all voters
+    /// have imported the data, because the import on the requester's node may depend on this reply.
     pub(super) fn send_merged(&self, to: ReplicaName, gone: ReplicaName, effects: &mut Effects) {
         let merger = self.tombstones.get(gone.group).and_then(|tombstone| tombstone.merged);
         if merger.or_else(|| self.absorber_of(gone.group)).is_some().or_bug(Bug::MergedNotSent, || false) {

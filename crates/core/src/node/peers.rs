@@ -89,7 +89,8 @@ impl Node {
         }
     }
 
-    /// Returns true if the handshake cannot follow from the peer's last known boot.
+    /// Returns true if the boot history in the handshake lacks the peer's last known boot, which means that the peer's
+    /// disk was rolled back or cloned.
     pub(super) fn is_rolled_back(&self, hello: &Hello, known: &PeerRecord) -> bool {
         let is_rolled_back = hello.remembers(known) == Some(false);
         is_rolled_back

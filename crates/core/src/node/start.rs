@@ -85,8 +85,9 @@ impl Node {
         Ok((node, effects))
     }
 
-    /// Handles state machines that have no replica in the log. A crash leaves one between a split and its `Create`
-    /// record, or between a tombstone and the deletion of the data.
+    /// Recreates the replica, or deletes the data, of each state machine that has no replica in the log. Such a state
+    /// machine remains after a crash between a split and its `Create` record, or between a tombstone and the deletion
+    /// of the data.
     fn recover_orphans(
         &mut self,
         replicas: &[RecoveredReplica],
@@ -95,7 +96,8 @@ impl Node {
     ) -> Result<(), RecoverError> {
         let is_in_log = |name: &ReplicaName| replicas.iter().any(|replica| replica.replica.group == name.group);
         for (name, report) in machines.live.iter().filter(|(name, _)| !is_in_log(name)) {
-            // A founder that has not persisted its cluster id recreates the first group when bootstrap completes.
+            // `may_host` is false for a founder that has not persisted its cluster id. Deleting that founder's state
+            // machine is safe, because it creates the first group again when bootstrap completes.
             if name.incarnation == Incarnation(1) && self.may_host(*name) {
                 let inviter = another_member(*name, None, &report.state.configuration);
                 effects.writes.push(Write::Create { replica: *name, after: Slot(1), inviter });

@@ -94,11 +94,12 @@ pub(crate) struct AdminTask {
 }
 
 impl AdminTask {
-    /// Returns the reply to the operator if this leader steps down. The next leader may finish a proposed operation, so
-    /// an automatic retry could take a range from the wrong neighbour.
+    /// Returns the reply to the operator if this leader steps down. The reply for a proposed operation is `Lost`,
+    /// because the next leader may still finish it. An automatic retry could then take a second range, from a different
+    /// neighbour.
     pub(crate) fn reply_on_step_down(self) -> (RequestId, Reply) {
         let reply = match self.stage {
-            // A redirected retry might find a different neighbour.
+            // Do not redirect the request: at the next leader, a different group might be the neighbour.
             AdminStage::Preparing if self.neighbour.is_some() => Reply::Refused(Refused::Invalid(
                 "the leader changed before the operation began: request it again".to_owned(),
             )),
@@ -195,11 +196,14 @@ impl Leading<'_> {
         why.map(|why| Refused::Invalid(why.to_owned())).or_else(|| awaited.map(|why| Refused::GivenUp(why.to_owned())))
     }
 
-    /// Delays a split until a majority has applied the range changes that it depends on.
+    /// Returns a temporary rejection of a split if a majority has not yet applied the range changes that the split
+    /// depends on.
     ///
-    /// A member that has not imported the last transfer can accept the split but cannot create the child, which might
-    /// then exist on one node only. A split can also evict the oldest child from the group's list. Snapshots do not
-    /// wait for an evicted child, so a majority must hold it first.
+    /// A member that has not imported the last range transfer can accept the split but cannot create the child. The
+    /// child might then exist on one node only.
+    ///
+    /// A split can also evict the oldest child from the group's list of children. A member that installs a snapshot
+    /// first obtains only the listed children, so a majority must hold a child before it is evicted.
     fn split_too_early(&self, state: &GroupState, order: &AdminOperation, cx: &Context<'_>) -> Option<Refused> {
         let AdminOperation::Split { .. } = order else { return None };
         let gained = state.transfers_in.last().or_bug(Bug::SplitBeforeImport, || None).map(|gain| gain.at);
@@ -345,8 +349,8 @@ impl Leading<'_> {
             Err(why) => return self.end_admin_task(Reply::Refused(Refused::Invalid(why.to_owned())), cx),
         };
         // A repartition needs all members to be healthy, because the source stays sealed until every voter has imported
-        // the range. A member that needs a snapshot or has a full disk can take a long time. A member that lacks a
-        // split could deadlock with the child's replica.
+        // the range. The import can take a long time at a member that needs a snapshot or has a full disk. At a member
+        // that has not applied an earlier split, this group's replica and the child's replica could deadlock.
         let timeout = cx.config.election_max;
         let (reshaped, truncated) = (state.range_changed_at, self.state.log.truncated());
         let falls_behind = |peer: &Peer| {

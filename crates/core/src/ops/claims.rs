@@ -85,8 +85,8 @@ pub(super) fn decode_kept(from: &mut Bytes) -> Result<Option<KeptRange>, DecodeE
     if from.is_empty() { Ok(None) } else { KeptRange::decode(from).map(Some) }
 }
 
-/// The margin by which a recovered range's version exceeds all claims. Caches prefer the highest version, and may still
-/// hold an unreported version of another lost owner.
+/// The margin by which a recovered range's version exceeds the versions of all claims. Routing caches prefer the
+/// highest version. They may still hold a version that another lost group assigned and that no claim reports.
 const VERSION_MARGIN: u64 = 1000;
 
 /// The part of a group's range that no other live group claims.
@@ -98,8 +98,8 @@ pub(super) enum Unclaimed {
     Parts(Position),
 }
 
-/// Returns the part of a group's range that no other live group claims, or an error if nothing remains. The group's own
-/// claims do not shrink the range, because the later owner of the rest may be lost too.
+/// Returns the part of a group's range that no other live group claims, or an error if nothing remains. A newer,
+/// smaller claim by the group itself does not shrink the range, because the group that took the rest may be lost too.
 pub(super) fn unclaimed_range(
     group: GroupId,
     (range, known): (&KeyRange, RangeVersion),
@@ -110,7 +110,7 @@ pub(super) fn unclaimed_range(
     let mut newest = own.into_iter().map(|own| own.range_version).fold(known, RangeVersion::max);
     let (mut left, mut taker) = (TabletMap::single(range.clone(), TabletId(0)), None);
     for claim in others.into_iter().filter(|claim| claim.range.overlaps(range)) {
-        // A lost group owns nothing, but caches may still hold its version.
+        // A lost group's claim takes no range away. Its version still counts, because routing caches may hold it.
         newest = newest.max(claim.range_version);
         let (inside, outside) = left.cut(&claim.range);
         if claim.lives && !inside.0.is_empty() {

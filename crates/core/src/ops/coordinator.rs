@@ -48,7 +48,8 @@ pub(crate) struct Operations {
     pub(crate) voting: Option<(OperationId, NodeId)>,
     /// The operation whose `TransferResolve` this leader has proposed, and the node that waits for the reply.
     pub(crate) resolving: Option<(OperationId, NodeId)>,
-    /// Queries about unknown operations, each with the last send time and the decided slot at its first arrival.
+    /// Outcome queries about operations that are neither pending nor in the outbox. Each has the leader's last send
+    /// time and decided slot from when the query first arrived.
     queries: BTreeMap<OperationId, (Instant, Slot)>,
     /// The time at which unanswered messages are resent.
     resend_at: Instant,
@@ -381,7 +382,8 @@ pub(super) fn fit_for_entry(
     target: &GroupState,
     entry_bytes: usize,
 ) -> Option<SealedRange> {
-    // At feature level 1, the target would trust its own outdated copy of an evicted lane.
+    // Evict no lanes at feature level 1: at that level, the target would trust its own outdated copy of an evicted
+    // lane.
     let level = target.feature_level.max(sealed_range.feature_level);
     if (level >= FeatureLevel::APPLY_FIXES).or_bug(Bug::CommitWithAllLanes, || false) {
         let (lanes, forgotten) = newest_lanes(&sealed_range.lanes, entry_bytes.min(MAX_COMMIT_LANE_BYTES)).ok()?;

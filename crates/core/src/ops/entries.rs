@@ -18,7 +18,7 @@ pub const MAX_CHILDREN: usize = 16;
 /// The number of recent incoming range transfers that a group remembers.
 pub const MAX_TRANSFERS_IN: usize = 16;
 
-/// The number of groups merged into it that a group remembers.
+/// The number of absorbed groups (sources of merges) that a group remembers.
 pub const MAX_ABSORBED: usize = 64;
 
 /// The number of recoveries that a group remembers.
@@ -169,7 +169,8 @@ pub struct RangeTransfer {
     pub range_version: RangeVersion,
     /// The source's configuration version at its inspection.
     pub configuration_version: ConfigurationVersion,
-    /// The source's operation counter at its inspection. It invalidates delayed vote requests.
+    /// The source's operation counter at its inspection. The source rejects a delayed vote request because its counter
+    /// has increased since.
     pub operations: OperationCounter,
 }
 
@@ -386,8 +387,8 @@ impl OutboxItem {
         }
     }
 
-    /// Returns true if a recovered group inherits this item. It need not wait for imports, because its members have all
-    /// data from their first slot.
+    /// Returns true if a recovered group inherits this item from the lost group. A `Tombstone` item is not inherited:
+    /// it only waits for imports, and the recovered group's members start with all the data.
     #[must_use]
     pub const fn is_inherited(&self) -> bool {
         match self {

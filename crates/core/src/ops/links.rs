@@ -26,7 +26,8 @@ use crate::types::{ConfigurationVersion, GroupId, NodeId, RangeVersion};
 /// The longest retransmission interval, as a multiple of [`crate::Config::group_resend`].
 const MAX_ROUNDS: u32 = 32;
 
-/// The retransmission interval, in the same unit, from which routing hints are used to find a silent neighbour.
+/// Once the retransmission interval reaches this multiple of `Config::group_resend`, the leader uses routing hints to
+/// find the silent neighbour.
 const SEEK_ROUNDS: u32 = 8;
 
 /// A link update: the recipient, and the sender's range and configuration versions.
@@ -78,8 +79,9 @@ impl Leading<'_> {
         wanted(state).iter().zip(known).all(|(wanted, known)| wanted.is_none() || wanted == known)
     }
 
-    /// Returns the reason why a recovered group must not split or be merged yet. Only this group can answer a sealed
-    /// neighbour's query about the lost group, so it must stay adjacent.
+    /// Returns the reason why a recovered group must not split or be merged yet. A sealed neighbour may still need the
+    /// outcome of a transfer with the lost group. Only the recovered group can supply that outcome, so it must stay
+    /// adjacent until both neighbours have acknowledged its link.
     pub(crate) fn awaited_by_neighbour(&self, state: &GroupState) -> Option<&'static str> {
         let awaited = !state.recovered.is_empty() && !self.is_known_to_neighbours(state);
         awaited.then_some("the group was recovered, and a neighbour has not confirmed yet")

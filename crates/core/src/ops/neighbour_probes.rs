@@ -6,7 +6,7 @@
 //!   | <--- ProbeReply(i, self, link at i, load) - |  the link becomes the sender's link at level i + 1
 //! ```
 //!
-//! In every [`crate::Config::probe_neighbours`] interval, a leader probes its successor. If far links are enabled, it
+//! In every [`crate::Config::probe_interval`], a leader probes its successor. If far links are enabled, it
 //! also probes one further level, round-robin ([`FarLinks`]). A probe goes to the last known leader, and is retried
 //! once to all members. After that the link is dropped, unless it is the successor, which is part of the replicated
 //! state.
@@ -252,7 +252,7 @@ impl Leading<'_> {
     ) {
         let Some(report) = &self.state.report else { return };
         let probes = &mut self.leader.operations.probes;
-        // An unsolicited or late reply may be stale.
+        // Ignore an unsolicited or late reply, which may be stale.
         if probes.is_answered(own.group, level) {
             probes.record_load(&report.state, (own.group, own.range_version), load, cx.now.instant);
             probes.links.update(level, own);

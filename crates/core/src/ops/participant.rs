@@ -129,8 +129,9 @@ impl Leading<'_> {
         self.leader.queue_internal(EntryKind::TransferPrepare, prepare.to_bytes());
     }
 
-    /// Returns true if a majority has created every child. Otherwise a member could accept the seal without having
-    /// applied the split, and a snapshot of the target would then delete the child's data.
+    /// Returns true if a majority has applied this group's last split, and so has created every child. A merge must
+    /// wait for this. A member can accept the merge's seal without having applied the split, and a snapshot of the
+    /// merge target would then delete the child's data on that node.
     fn majority_has_children(&self, state: &GroupState, cx: &Context<'_>) -> bool {
         let last = state.children.last().or_bug(Bug::MergedBeforeChild, || None);
         last.is_none_or(|(_, at)| self.majority_has_applied(&state.configuration, *at, cx))
@@ -188,7 +189,8 @@ impl Leading<'_> {
             // A committed merge needs no entry here: each replica ends when its local target imports the data.
             Some(Pending::Source { transfer, .. }) if transfer.merge && committed.is_some() => return,
             Some(_) => {}
-            // The commit was already applied, unless this leader is deposed and has missed the seal.
+            // The operation is not pending here, which normally means that its commit is already applied. A deposed
+            // leader may instead have missed the seal, so confirm the leadership before acknowledging.
             None if committed.is_some() => {
                 if self.is_current_for(operation, cx) {
                     self.state.send_to_node(
@@ -201,7 +203,8 @@ impl Leading<'_> {
                 }
                 return;
             }
-            // The aborted operation's vote request may still be in flight. Raising the counter invalidates it.
+            // The aborted operation's vote request may still be in flight. Propose the abort anyway: it raises the
+            // operation counter, which invalidates that request.
             None => {}
         }
         if self.is_in_flight(EntryKind::TransferResolve) || self.is_operation_in_flight() {

@@ -86,10 +86,11 @@ impl Recovery {
         self.deadline
     }
 
-    /// Returns true if an undecided entry from a survivor's log may be decided now.
+    /// Returns true if an undecided entry from a survivor's log may be decided now. Two kinds of entry can be rejected.
     ///
-    /// A split cannot have been decided if its child is unknown and another group owns the child's range. The `Recover`
-    /// entry of an earlier attempt may claim a range that other groups own.
+    /// A `Split` is rejected if no claim names its child and another group owns the child's range, because such a split
+    /// cannot have been decided. The `Recover` entry of an earlier attempt is rejected if it conflicts with the current
+    /// claims, or if too few of its survivors remain.
     fn may_adopt(&self, entry: &Entry, state: &GroupState) -> bool {
         match entry.kind {
             EntryKind::Recover => Recover::from_all(entry.body.clone()).is_ok_and(|found| {
@@ -194,8 +195,9 @@ impl Replica {
         self.campaign(cx);
     }
 
-    /// Starts an auxiliary recovery that seals this group again. A recovering local target needs this if it is stalled
-    /// because only lost members had the original seal.
+    /// Starts an auxiliary recovery that seals this group again as the source of a range transfer. This is needed if
+    /// only lost members had the original seal, and the local target replica is stalled on that seal during its own
+    /// recovery.
     fn reseal_for_target(&mut self, cx: &mut Context<'_>) {
         // A group with a leader has a majority, and seals itself normally.
         let no_recovery = cx.local_replicas.values().all(|target| target.state.recovery.is_none());
@@ -243,7 +245,8 @@ impl Replica {
         } else if self.has_active_leader(None, cx) {
             Some("the group has a leader".to_owned())
         } else {
-            // The request may be based on old members. The entry would then fence nodes that are alive.
+            // Every other voter must be fenced or removed already. If the request is based on an outdated member list,
+            // the `Recover` entry would otherwise fence nodes that are alive.
             let member = configuration.voters().find(is_unaccounted)?;
             Some(format!("node {} is neither a survivor nor fenced: fence (condemn) the lost nodes first", member.node))
         }
@@ -273,7 +276,7 @@ impl Leading<'_> {
         self.state.recovery.as_ref()?;
         let awaited = self.state.awaited_by_target(cx);
         let ends = self.is_in_flight(EntryKind::Split) || self.is_in_flight(EntryKind::Recover);
-        // No leadership transfer starts during a recovery.
+        // The list omits `LeaderTransfer`, because no leadership transfer starts during a recovery.
         let is_busy = self.is_busy_with(&[Activity::Barrier, Activity::StructuralEntry, Activity::MembershipChange]);
         let (Some(recovery), Some(report)) = (&mut self.state.recovery, &self.state.report) else { return None };
         if is_busy {
@@ -287,7 +290,8 @@ impl Leading<'_> {
         }
         match awaited {
             Some(Awaited::Seal(prepare, seal)) => {
-                // A target with a live majority gets the data from a snapshot. The local source data may be too old.
+                // Seal again only for a target that is being recovered too, because the local source data may be too
+                // old. A target with a live majority gets the data from a snapshot instead.
                 let target = prepare.target.group;
                 if cx.local_replicas.get(&target).is_some_and(|target| target.state.recovery.is_some()) {
                     self.seal_again(&prepare, seal);
@@ -368,8 +372,9 @@ impl ReplicaState {
         let begun = || Begin::from_all(self.log.get(operation.slot)?.1.body.clone()).ok().map(|begin| begin.transfer);
         let pending = report.state.pending.as_ref().filter(|pending| pending.operation() == operation);
         let Some(transfer) = pending.map(|pending| pending.transfer().clone()).or_else(begun) else { return true };
-        // A sealed source cannot change its members, so it would have lost its majority too. If it is alive, or a newer
-        // live group owns the moving range, the transfer was aborted.
+        // A sealed source has the same members as this group and cannot change them, so it would have lost its majority
+        // too. The transfer was therefore aborted if the source is alive and owns the moving range, or if another live
+        // group owns that range under a newer version.
         let later = |claim: &Claim| claim.group != report.state.group && claim.range_version > transfer.range_version;
         let owns = |claim: &Claim| claim.group == transfer.source || later(claim);
         !recovery.claims.iter().any(|claim| claim.lives && claim.range.overlaps(&transfer.moving) && owns(claim))

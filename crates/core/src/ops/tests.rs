@@ -783,7 +783,8 @@ fn invalid_recovery_has_no_effect() {
     assert_eq!(source.recover(&recover_of(&source.clone(), &[1]), Slot(8)), None);
 }
 
-/// Operations from before a recovery have slots in the old log. They must not mark new operations as forgotten.
+/// Operations from before a recovery have slots in the lost group's log. Evicting their records must not raise
+/// `transfers_pruned_through`, which refers to the new group's log.
 #[test]
 fn recovered_group_ignores_slots_of_the_old_log() {
     let mut ring = ring(&[0, 100]);

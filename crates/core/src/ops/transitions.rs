@@ -21,10 +21,11 @@ const CLOCK_STEP_MICROS: i64 = 1_000_000;
 /// The largest offset that is attributed to the duration of a transfer, and so rounded down to zero.
 pub(crate) const TRANSFER_MICROS: i64 = 250_000;
 
-/// Rounds the offset that is added to imported TTL deadlines.
+/// Rounds the offset between two groups' log times, which is added to imported TTL deadlines.
 ///
-/// A small offset is mostly the time since the vote. Tablet pieces with different offsets can never be joined, so it
-/// becomes zero or one full step. The expiry grace period keeps keys from expiring early.
+/// A small offset is mostly the time that has passed since the source's vote. It is rounded to zero or to
+/// `CLOCK_STEP_MICROS`, because tablet pieces can be joined only if their offsets are equal. Rounding down moves
+/// deadlines earlier, but the expiry grace period keeps the keys from expiring early.
 fn round_offset(offset_micros: i64) -> i64 {
     match offset_micros {
         offset if offset.abs() >= CLOCK_STEP_MICROS => offset,
@@ -409,7 +410,7 @@ impl GroupState {
         let too_many = self.transfers_in.len().saturating_sub(MAX_TRANSFERS_IN);
         let corrected = self.has_apply_fixes();
         for gain in self.transfers_in.drain(..too_many) {
-            // Operations from before a recovery have slots in the lost group's log.
+            // Skip operations from before a recovery: their slots refer to the lost group's log, not to this one.
             if gain.operation.coordinator == self.group || (!corrected).or_bug(Bug::EvictionUsesOldSlots, || true) {
                 self.transfers_pruned_through = self.transfers_pruned_through.max(gain.operation.slot);
             }
@@ -453,8 +454,8 @@ impl GroupState {
         self.set_neighbour(&next, after);
     }
 
-    /// Sets the link on one side. On a ring of two groups it also sets the other side, if the group is still adjacent
-    /// there.
+    /// Sets the successor or the predecessor link. On a ring of two groups, also updates the opposite link if the
+    /// linked group is still adjacent on that side.
     fn set_neighbour(&mut self, link: &Link, successor: bool) {
         let before = link.range.end == self.range.start;
         let behind = link.range.start == self.range.end;

@@ -238,8 +238,8 @@ impl ReplicaState {
         self.unsynced.push_back((cx.write, Unsynced::Stream(self.promised, self.decided)));
     }
 
-    /// Advances the cursor after a restart over logged entries of the promised ballot. The leader may already have
-    /// their acknowledgement, and would not resend them.
+    /// After a restart, advances the cursor past the entries that the log already holds for the promised ballot. The
+    /// leader may have received their acknowledgement before the restart, and would then not resend them.
     pub(crate) fn resume_stream(&mut self, cx: &mut Context<'_>) {
         while self.log.get(self.cursor.through.next()).is_some_and(|(ballot, _)| *ballot == self.promised) {
             self.cursor.through = self.cursor.through.next();
@@ -290,8 +290,8 @@ impl ReplicaState {
         self.log.above(slot).map(|(slot, ballot, entry)| AcceptedEntry { slot, ballot, entry: entry.clone() }).collect()
     }
 
-    /// Returns true if a leader with this decided slot has certainly missed a membership change. In doubt the replica
-    /// follows the leader, which may need it for a quorum.
+    /// Returns true if a leader with this decided slot has certainly missed a membership change. Returns false in
+    /// doubtful cases, because a valid leader may need this replica for its quorum.
     fn has_missed_configuration(&self, leader: ReplicaName, decided: Slot) -> bool {
         let known = self.configuration.as_ref();
         let is_removed = known.is_some_and(|known| known.version.0 >= leader.incarnation.0 && !known.has(leader));
@@ -360,7 +360,8 @@ impl ReplicaState {
             self.cursor.through = slot;
             slot = slot.next();
         }
-        // An entry that gets here despite a full disk blocks the group, so it may use the disk reserve.
+        // On a full disk, callers append an entry only if the group cannot proceed without it. Such an entry may
+        // therefore use the disk reserve.
         let fits = entries.iter().all(|entry| cx.disk_space.admits(entry)).or_bug(Bug::ReserveNotUsed, || true);
         cx.effects.uses_reserve |= !fits;
         cx.write(Write::Accept { group: self.name.group, ballot, first, entries });
@@ -402,7 +403,8 @@ impl ReplicaState {
         self.send(ack.to, accepted, cx);
     }
 
-    /// Returns true if an action waits for this write batch. An empty batch would never be fsynced.
+    /// Returns true if an action waits for the fsync of this write batch. The batch must then contain a write, because
+    /// an empty batch is never fsynced.
     pub(crate) fn waits_for(&self, write: WriteId) -> bool {
         self.unsynced.back().is_some_and(|(last, _)| *last == write)
     }

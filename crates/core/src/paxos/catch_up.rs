@@ -70,7 +70,8 @@ impl Replica {
         let differs =
             |(slot, entry): (u64, &Entry)| self.state.log.get(Slot(slot)).is_some_and(|(_, own)| own != entry);
         if self.is_leader() && (next.0..).zip(&fresh).any(differs) {
-            // A higher ballot has decided different entries. Followers must not take this leader's entries as decided.
+            // A higher ballot has decided different entries. Step down, because announcing these slots as decided would
+            // make followers apply this leader's conflicting entries.
             self.step_down(None, cx);
         }
         cx.effects.uses_reserve |= campaigns;
@@ -79,7 +80,8 @@ impl Replica {
         self.state.last_entry_at = self.state.log_time_accounted_until(&fresh, cx);
         let mut slot = next;
         for entry in &fresh {
-            // Using the promised ballot is safe: every ballot after the deciding one has the same value.
+            // Storing the entry under the promised ballot is safe: once a slot is decided, every later ballot proposes
+            // the same entry for it.
             self.state.log.set(slot, self.state.promised, entry.clone());
             slot = slot.next();
         }
@@ -106,8 +108,9 @@ impl Replica {
         self.consider_promises(cx);
     }
 
-    /// Returns true if the replica ignores catch-up data. A leader needs such data only while it waits for an adopted
-    /// configuration, because the group may have moved past that configuration long ago.
+    /// Returns true if the replica ignores catch-up data. A leader needs such data only while a configuration entry
+    /// that it adopted in phase 1 is undecided. The group may have decided that entry long ago and changed its members
+    /// again.
     pub(super) fn ignores_catch_up(&self) -> bool {
         match &self.role {
             Role::Leader(leader) => !leader.awaits_adopted_configuration(),

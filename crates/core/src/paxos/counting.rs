@@ -30,7 +30,8 @@ impl Leading<'_> {
         let estimated =
             self.state.report.as_ref().is_some_and(|report| !report.has_exact_counts && unlocked(&report.state));
         let (group, applied) = (self.state.name.group, self.state.applied);
-        // Only a new range version invalidates a count, and a recovery can split the range without one.
+        // Do not count during a recovery either. A recovery can split the range without raising the range version, and
+        // only a new range version invalidates an outdated count.
         let busy = self.is_busy_with(Activity::EXCLUSIVE) || self.is_busy_with(&[Activity::Barrier]);
         let free = match self.leader.count {
             Count::Idle => true,

@@ -22,7 +22,8 @@ const MAX_RESERVE_BACKLOG: usize = 1 << 20;
 /// promises of every group.
 const MAX_RESERVE_BYTES: usize = 1 << 20;
 
-/// The limit for a single entry in an otherwise unused reserve. The log needs the rest for its own records.
+/// The size limit for a single entry while the reserve is unused, in bytes. The log needs the rest of the reserve for
+/// its own records.
 const MAX_RESERVE_ENTRY_BYTES: usize = 7 << 18;
 
 /// The time after which a leader steps down if full disks keep rejecting an entry that blocks the log.
@@ -92,15 +93,18 @@ impl Leading<'_> {
         self.leader.queue_disk_space = disk_space;
     }
 
-    /// Returns the slot up to which a full member must write missing entries into its disk reserve; zero for none.
+    /// Returns the slot up to which a member with a full disk must write missing entries into its disk reserve; zero
+    /// for none.
     ///
-    /// The reserve is used only if an entry that does not fit blocks an allowed entry. It is not used for a large
-    /// backlog. A member with less space than the quorum uses it only for a structural entry or a membership change.
+    /// The reserve is used only if an entry that the disk rejects precedes one that it still accepts, such as a delete.
+    /// The reserve is not used for a large backlog. A member with less space than the quorum uses its reserve only for
+    /// a change of the members or the key range.
     pub(super) fn reserve_slot_for(&self, node: NodeId, cx: &Context<'_>) -> Slot {
         self.reserve_slot_with(node, Slot(0), &[], cx)
     }
 
-    /// Computes the reserve slot for a member whose missing entries, from `first` on, were read from the disk.
+    /// Like `reserve_slot_for`, but also considers `read`: the entries from slot `first` on that were read from the
+    /// disk for this member.
     pub(super) fn reserve_slot_with(&self, node: NodeId, first: Slot, read: &[Entry], cx: &Context<'_>) -> Slot {
         let Some(peer) = self.leader.peers.get(&node) else { return Slot(0) };
         // The new configuration may need members that the current one does not.
@@ -142,12 +146,12 @@ impl Leading<'_> {
         if is_blocked && waits { self.state.cursor.through } else { use_reserve_through }
     }
 
-    /// Nominates a successor if a blocking entry is too large for the members' reserves. Returns true if this leader
-    /// must step down.
+    /// Nominates a successor if an entry that blocks the log is too large for the members' disk reserves. Returns true
+    /// if this leader must step down.
     ///
-    /// The members that lack the entry can elect a leader that drops it, so this replica abstains for a while. If
-    /// another holder of the entry votes, the new leader adopts it regardless of disk space. Each election then adds a
-    /// holder, until the holders are a majority.
+    /// This replica then does not vote for a while, so that the members without the entry can elect a leader that drops
+    /// it. If another member that holds the entry votes, the new leader adopts the entry regardless of disk space. Each
+    /// such election copies the entry to one more member, until a majority holds it.
     #[must_use]
     pub(super) fn nominate_if_disks_full(&mut self, cx: &mut Context<'_>) -> bool {
         let Some(configuration) = &self.state.configuration else { return false };
@@ -168,7 +172,8 @@ impl Leading<'_> {
             peer.disk_space < self.leader.disk_space && peer.through <= held && now.since(peer.replied_at) <= window
         };
         let lacks = |peer: &Peer| refuses(peer) || is_skipped(peer).or_bug(Bug::FullestNotCounted, || false);
-        // With an even number of voters, half of them can keep the entry undecided.
+        // Check whether the other voters can still form a majority. With an even number of voters, half of them are
+        // enough to keep the entry undecided.
         let is_refused =
             !Quorum::majority(configuration).is_met(|node| !self.leader.peers.get(&node).is_some_and(lacks));
         if is_refused {

@@ -89,12 +89,14 @@ pub(crate) struct Candidate {
     rounds_without_laggards: u32,
 }
 
-/// The number of pre-vote rounds in which a candidate ignores lagging voters that form a majority themselves.
+/// The number of pre-vote rounds in which a candidate ignores the votes of lagging voters, if those voters form a
+/// majority on their own.
 const MAX_ROUNDS_WITHOUT_LAGGARDS: u32 = 8;
 
 impl Candidate {
-    /// Returns true if pre-votes of lagging voters count. They never count in the first round. If they form a majority,
-    /// they get more rounds to elect their own leader, which can serve without sending snapshots.
+    /// Returns true if the pre-votes of lagging voters (`behind`) count. They never count in the first round. If the
+    /// lagging voters form a majority, their votes are ignored for more rounds. This gives them time to elect one of
+    /// themselves, which can serve without first sending snapshots.
     fn counts_laggards(&self, configuration: &Configuration) -> bool {
         let without = Quorum::majority(configuration).is_met(|node| self.behind.contains(&node));
         let enough = if without { MAX_ROUNDS_WITHOUT_LAGGARDS } else { 1 };
@@ -195,7 +197,8 @@ impl Replica {
             cx.now.instant.after(if self.state.removal.is_some() { timeout / 3 } else { timeout });
         let waits = match &self.role {
             Role::Follower(_) | Role::Candidate(_) => true,
-            // If the local target replica is not a member, it never learns that all voters have imported the data.
+            // A merged replica normally learns from the local target replica that all voters have imported its data. If
+            // that replica is not a member of the target group, the merged replica must ask its peers.
             Role::Merged(merger) => {
                 cx.local_replicas.get(&merger.into).is_some_and(|target| target.state.is_excluded())
             }
@@ -299,8 +302,9 @@ impl Replica {
         self.state.send(from, answer, cx);
     }
 
-    /// Returns true if a leader is active and has not released its ballot with `ticket`. Without this check and without
-    /// leases, two replicas that cannot reach each other would depose each other endlessly.
+    /// Returns true if a leader is active and has not released its ballot with `ticket`. Voters then reject pre-votes.
+    /// If leases are disabled, only this check keeps two replicas that cannot reach each other from deposing each other
+    /// endlessly.
     pub(crate) fn has_active_leader(&self, ticket: Option<Ticket>, cx: &Context<'_>) -> bool {
         let window = cx.config.heartbeat * 3;
         let released = ticket.is_some_and(|ticket| ticket.ballot == self.state.promised);
@@ -419,8 +423,9 @@ impl Replica {
 impl Leading<'_> {
     /// Handles a member's report that it has promised a ballot above this leader's.
     fn on_preempted(self, promised: Ballot, cx: &Context<'_>) -> Option<StepDown> {
-        // A member that cannot learn the configuration may keep relaying ballots of former members. A leader with a
-        // live quorum therefore reacts only at intervals.
+        // A member that cannot learn the current configuration may keep promising ballots of former members, and then
+        // reject this leader each time. A leader with a live quorum therefore ignores a rejection that comes soon after
+        // the previous preemption.
         let pause = self.state.quorum_timeout(cx) * PREEMPTION_TIMEOUTS;
         let is_repeat = self.state.preempted_at.is_some_and(|(at, _)| cx.now.instant.since(at) < pause);
         if is_repeat
@@ -434,7 +439,8 @@ impl Leading<'_> {
         let is_stuck = self.state.preempted_at.is_some_and(|(_, decided)| decided == self.state.decided);
         self.state.preempted_at = Some((cx.now.instant, self.state.decided));
         self.state.seen_round = self.state.seen_round.max(promised.round);
-        // Without a decision since the last preemption, let others try: no ballot lasts long enough to time out.
+        // If nothing was decided since the last preemption, let other members campaign first. The normal timeout for a
+        // stuck leader would never expire, because each new ballot restarts it.
         let yields = is_stuck
             && self
                 .state

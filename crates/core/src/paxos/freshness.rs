@@ -28,7 +28,8 @@ const MAX_OPEN_REQUESTS: usize = 16;
 pub(crate) struct Freshness {
     /// The open request numbers in ascending order, each with the time at which it was first sent.
     requests: VecDeque<(u64, Instant)>,
-    /// Slots that are not applied yet. Each covers all writes acknowledged before its time.
+    /// Confirmed slots that are not applied yet, each with a time. The slot covers all writes acknowledged before that
+    /// time.
     confirmed: VecDeque<(Slot, Instant)>,
 }
 

@@ -79,8 +79,8 @@ pub(crate) struct Leader {
     pub(crate) barrier: Slot,
     /// The undecided entry that changes the members or the key range. Nothing is proposed after it.
     pub(crate) structural: Option<Structural>,
-    /// True if this leader requests leases. A leader that adopted a configuration does not: its voters may have been
-    /// replaced, and their successors may have granted a lease to another leader.
+    /// True if this leader requests leases. False if it adopted a configuration entry in phase 1: the voters that
+    /// elected it may already have been replaced, and the new voters may have granted a lease to another leader.
     pub(crate) leases: bool,
     pub(super) queue: VecDeque<(RequestId, Bytes)>,
     pub(super) queue_bytes: usize,
@@ -330,7 +330,8 @@ impl Replica {
         leading.transfer_if_stalled(cx);
         leading.propose_level(cx);
         leading.request_count(cx);
-        // A local flush can complete the configuration's quorum without any new message.
+        // A member's vote for a configuration counts only once it has durably applied the last range change. A local
+        // flush can therefore complete the quorum without any new message.
         if leading.leader.structural.is_some_and(|structural| structural.members) {
             self.try_decide(cx);
         }

@@ -99,10 +99,12 @@ impl Leading<'_> {
         self.resign_if_hung(cx).or_else(|| self.check_undecided_timeout(cx).then_some(StepDown::Yield))
     }
 
-    /// Gives up leadership if the local store hangs, even during a membership change, which could never finish.
+    /// Gives up leadership if the local store hangs. This applies even during a membership change, because a hung
+    /// leader could never finish the change.
     ///
-    /// The leader prefers a voter that has applied more. Failing that, it yields to voters that it cannot reach,
-    /// because its followers reject their pre-votes while it leads.
+    /// The leader nominates a reachable voter that has applied more. If there is none, the leader steps down only if a
+    /// voter has long been unreachable. That voter may be healthy, but the followers reject its pre-votes while this
+    /// leader is active.
     #[must_use]
     pub(crate) fn resign_if_hung(&mut self, cx: &mut Context<'_>) -> Option<StepDown> {
         let configuration = self.state.configuration.as_ref()?;
@@ -126,8 +128,9 @@ impl Leading<'_> {
         yields.then_some(StepDown::Yield)
     }
 
-    /// Returns true if a quorum replies but has accepted nothing for a long time. A member's disk may hang, or a
-    /// proposed configuration may be unreachable from here. Another leader may reach more members.
+    /// Returns true if a quorum replies but has accepted nothing for a long time. A member's disk may hang, or this
+    /// leader may be unable to reach the members of a proposed configuration. The leader then steps down, because
+    /// another leader may reach more members.
     pub(crate) fn check_undecided_timeout(&mut self, cx: &mut Context<'_>) -> bool {
         let (now, first) = (cx.now.instant, self.state.decided.next());
         let waits = first <= self.state.cursor.through && self.state.recovery.is_none() && !self.is_accepted(first, cx);
@@ -140,7 +143,8 @@ impl Leading<'_> {
                 (votes(peer) && now.since(peer.progress.at) < timeout / 2).or_bug(Bug::IdleLaggardAwaited, || true);
             peer.through.next() < first && peer.has_replied_recently(cx) && moves
         };
-        // `disk_space.rs` handles full disks. They do not explain a stuck configuration, which may use the reserve.
+        // Do not time out while disks are full; `disk_space.rs` handles that case. A configuration entry is the
+        // exception: it may use the disk reserve, so full disks cannot be the reason why it is stuck.
         let is_full =
             self.leader.disk_space < DiskSpace::Enough && (next.is_none().or_bug(Bug::FullDisksKeepLeader, || true));
         if !waits || is_full || self.leader.peers.values().any(catches_up) {
@@ -163,10 +167,12 @@ impl Leading<'_> {
             cx.reply_to(transfer.request, Reply::Refused(Refused::GivenUp(why)));
             return None;
         }
-        // In an idle group, a member that died long ago also has the whole log.
+        // Also require a recent reply: in an idle group, even a member that died long ago has acknowledged the whole
+        // log.
         let ready = |peer: &&Peer| peer.through == through && peer.has_replied_recently(cx);
         let peer = self.leader.peers.get(&transfer.to).filter(ready)?;
-        // Do not wait for decisions that full disks prevent: the target may reach other members.
+        // Wait until all entries are decided, unless full disks prevent that. The new leader may reach other members
+        // that have space.
         if decided != through && self.leader.disk_space == DiskSpace::Enough {
             return None;
         }

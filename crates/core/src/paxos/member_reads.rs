@@ -131,7 +131,8 @@ impl Replica {
             return None;
         }
 
-        // After a leadership transfer, the successor is known before its ballot is.
+        // The known leader must own the promised ballot. After a leadership transfer, the former leader knows its
+        // successor before it has promised the successor's ballot.
         let leader = follower.leader.filter(|leader| leader.node == self.state.promised.node);
         let current = leader.map(|leader| (leader, self.state.promised));
         current.or_bug(Bug::ReadIndexAfterPromise, || self.state.member_reads.asked.or(current))
@@ -147,7 +148,8 @@ impl Replica {
         while let Some(read) = waiting.awaiting_index.pop_front_if(|read| read.number <= ask) {
             waiting.awaiting_apply.push_back((slot, read));
         }
-        // Only entries that this leader sent are known to be the decided ones.
+        // Mark entries as decided only if they were accepted in the replying leader's ballot. Entries from another
+        // ballot may differ from the decided ones.
         if matches!(self.role, Role::Follower(_)) && ballot == self.state.cursor.ballot {
             self.state.leader_decided = self.state.leader_decided.max(slot);
             let held = self.state.cursor.through.or_bug(Bug::ReadIndexDecidesOtherBallot, || slot);

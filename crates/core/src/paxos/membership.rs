@@ -112,9 +112,9 @@ impl MembershipChange {
 
     /// Pauses writes and returns true if the next configuration must wait for undecided entries.
     ///
-    /// A configuration proposed after undecided entries could outlive them in some log. A much later leader could then
-    /// adopt it, although its members are gone. During the pause, full members use their reserve
-    /// ([`super::disk_space`]).
+    /// If a configuration were proposed after undecided entries, it could remain in a member's log after those entries
+    /// were replaced. A much later leader could then adopt the configuration, although its members are gone. During the
+    /// pause, members with full disks use their reserve ([`super::disk_space`]).
     fn must_wait(&mut self, undecided: bool) -> bool {
         self.pauses_writes = undecided
             .or_bug(Bug::ConfigurationAfterUndecided, || false)
@@ -160,8 +160,9 @@ impl MembershipChange {
 
     /// Returns the slot that a learner must hold to count as caught up.
     ///
-    /// The slot is a few pipelines behind the decided slot. For slow links under load, a slot decided a short while ago
-    /// is enough. It is at least 1, so that an empty learner never counts.
+    /// The slot lies four times `pipeline_entries` behind the decided slot. If the decided slot of a short while ago is
+    /// lower, that slot is used instead, so that a learner on a slow link can qualify under load. The result is at
+    /// least 1, so that an empty learner never counts.
     fn caught_up_slot(&mut self, decided: Slot, cx: &Context<'_>) -> Slot {
         let now = cx.now.instant;
         if now.since(self.sample.0) >= cx.config.election_min {
@@ -172,7 +173,8 @@ impl MembershipChange {
         last.min(self.previous_sample).max(Slot(1))
     }
 
-    /// Extends the deadline while every learner behind `near` makes progress, because a snapshot can be large.
+    /// Extends the deadline while every lagging learner makes progress, because a snapshot can be large. `near` is the
+    /// slot that a learner must hold to count as caught up.
     fn extend_deadline(&mut self, near: Slot, peers: &BTreeMap<NodeId, Peer>, cx: &Context<'_>) {
         let behind = self.add.iter().filter_map(|(node, _)| peers.get(node)).filter(|peer| peer.through < near);
         if let Some(moved) = behind.map(|peer| peer.progress.last_activity()).min() {
@@ -277,7 +279,8 @@ impl Leading<'_> {
     }
 
     /// Cleans up a replica whose addition was never decided. That replica cannot distinguish a lost addition from a
-    /// delayed one, so the leader proposes the same members under a new version.
+    /// delayed one. The leader therefore proposes the current members under a new version, which proves to the replica
+    /// that it is not a member.
     pub(super) fn on_never_added(&mut self, from: ReplicaName, cx: &mut Context<'_>) {
         let must_show = self.rule_out(from, cx);
         if must_show && self.leader.disk_space == DiskSpace::Enough {

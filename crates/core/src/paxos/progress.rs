@@ -42,8 +42,9 @@ impl Progress {
         }
     }
 
-    /// Returns the time of the last progress or forced wait. Only a membership change treats a wait as progress; a
-    /// leader that cannot decide entries does not.
+    /// Returns the time at which the member last made progress or had to wait for a snapshot. Membership changes use
+    /// this time to extend their deadline. The timeout of a leader that cannot decide entries uses `at`, which ignores
+    /// waits.
     pub(super) fn last_activity(&self) -> Instant {
         self.at.max(self.waited_at)
     }

@@ -51,7 +51,8 @@ impl<'a> Quorum<'a> {
         Self { miscount: Some(miscount), ..self }
     }
 
-    /// Returns the highest value that every member of some quorum has reached; `None` if no quorum exists.
+    /// Returns the highest value that a whole quorum has reached, where `of` gives each member's value. With three
+    /// voters, this is the median. Returns `None` if no quorum exists.
     pub(crate) fn value<T: Ord + Copy>(&self, of: impl Fn(&Member) -> T) -> Option<T> {
         self.combine(&of, |configuration| {
             let mut values: Vec<T> = self.voters(configuration).map(&of).collect();

@@ -83,8 +83,9 @@ impl Replica {
         self.catch_up_from_peer(from, version, cx);
         let Some(report) = &self.state.report else { return };
         let configuration = report.state.configuration.clone();
-        // A removed replica deletes its data because of this reply, so the reply must remain true after a crash.
-        // Otherwise this replica could restart with an undecided configuration whose old voters are gone.
+        // A removed replica deletes its data because of this reply, so confirm a removal only once it is persisted as
+        // decided. After a crash, this replica could otherwise see the configuration as undecided, and need votes from
+        // replicas that no longer exist.
         let newest = self.state.configuration.as_ref().is_some_and(|known| known.version == configuration.version);
         let has_imported = self.state.durably_applied(cx) >= report.applied;
         let confirmed = newest && self.state.is_configuration_durable() && has_imported;
@@ -152,7 +153,8 @@ impl Replica {
                 self.state.configuration.is_some() || is_initial.or_bug(Bug::ChildRetiresBeforeReplay, || false);
             let counts = knows && !matches!(self.role, Role::Retired(_) | Role::Merged(_));
             if adopted {
-                // The adopted configuration is already decided, and the reporter may be the only reachable source.
+                // The configuration that this leader adopted in phase 1 is already decided. Fetch the decided entries
+                // from the reporter, which may be the only reachable replica that has them.
                 self.state.send(from, Message::CatchUp { first: self.state.decided.next() }, cx);
             }
             if counts {

@@ -48,7 +48,8 @@ pub(super) struct Due {
 }
 
 impl Leading<'_> {
-    /// Starts a round if one is needed and none is about to end. Returns the members to contact.
+    /// Starts a round if one is needed, and returns the members to contact. A round for reads first waits until the
+    /// current round has ended or timed out.
     pub(super) fn begin_round(&mut self, due: Due, cx: &Context<'_>) -> Option<Vec<NodeId>> {
         let Rounds { wanted, wanted_by_reads, widens_at, .. } = self.leader.rounds;
         if !(wanted || wanted_by_reads || due.widens || widens_at.is_some()) {
@@ -61,7 +62,8 @@ impl Leading<'_> {
         let widens = due.widens && !has_ended;
         let may_end = !has_ended && !widens && now < rounds.began.after(cx.config.heartbeat);
         let is_wanted = rounds.wanted || rounds.wanted_by_reads || widens;
-        // Only reads wait for the current round. A round to all members carries news, so it starts at once.
+        // Only reads wait for the current round to end. A round to all members starts at once, because it may announce
+        // a decision.
         if !is_wanted || may_end && !rounds.wanted {
             return None;
         }
@@ -82,7 +84,8 @@ impl Leading<'_> {
         Some(few.unwrap_or_else(|| self.leader.peers.keys().copied().collect()))
     }
 
-    /// Returns the fastest voters that form a majority with the leader; `None` if the quorum may be different.
+    /// Returns the fastest voters that form a majority with the leader. Returns `None` if they might not be a quorum,
+    /// for example while a configuration entry is undecided.
     fn fastest_majority(&self) -> Option<Vec<NodeId>> {
         let configuration = self.state.configuration.as_ref()?;
         let trip = |node: NodeId| Some((self.leader.peers.get(&node)?.round_trip, node));

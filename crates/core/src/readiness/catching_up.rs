@@ -1,5 +1,5 @@
-//! Tracks whether the node has caught up since its start. A rolling restart waits for this, because the next node may
-//! be needed for a majority while this node is still behind.
+//! Tracks whether the node has caught up since its start. A rolling restart waits for this before it stops the next
+//! node, because groups may need that node for their majority while this one is behind.
 
 use super::Membership;
 use crate::message::{Message, PeerMessage};

@@ -45,7 +45,8 @@ impl ReplicaState {
                         .get(&gain.source)
                         .is_some_and(|source| !source.state.tombstoned && source.state.decided_on_disk >= gain.seal)
         };
-        // A configuration counts only once it is persisted as decided: its old voters may be gone after a crash.
+        // A configuration entry counts as applied only once it is persisted as decided. After a crash it could
+        // otherwise be undecided again, and need votes from old voters that are gone.
         let known = self.is_configuration_durable().or_bug(Bug::ChangeDoneEarly, || true);
         let applied = if known { self.applied } else { self.applied.min(Slot(self.configuration_slot.0 - 1)) };
         // A split counts only once it survives a crash, because later repartitions rely on it.
@@ -59,8 +60,8 @@ impl ReplicaState {
         }
     }
 
-    /// Returns true while the state machine replays entries decided before the restart. A stalled or missing state
-    /// machine does not count: it waits for another replica, whose own replay counts instead.
+    /// Returns true while the state machine replays entries decided before the restart. Returns false for a stalled or
+    /// missing state machine: it waits for another replica, and `awaits_replay` checks that replica separately.
     fn is_replaying(&self) -> bool {
         let moves = self.report.is_some() && self.stalled.is_none();
         moves && (self.applied < self.replays_through).or_bug(Bug::DeletedBeforeReplay, || false)
@@ -76,7 +77,8 @@ impl Replica {
     /// Returns true if this replica may still import data from the given source group, possibly again after a crash.
     fn may_import_from(&self, source: GroupId, cx: &Context<'_>) -> bool {
         if let Some(merger) = self.merged_into().or_bug(Bug::SourceDeletedUnflushed, || None) {
-            // A merged replica no longer reports its sources. It may need rebuilding until its merge target is flushed.
+            // A merged replica has no state machine, so the groups that it imported from are unknown. Assume that it
+            // needs `source` until its merge target is flushed, because until then a crash could require rebuilding it.
             return cx.local_replicas.get(&merger.into).is_some_and(|merge_target| {
                 merge_target.state.report.is_some() && merge_target.state.flushed < merger.at
             });

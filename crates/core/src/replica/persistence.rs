@@ -46,7 +46,8 @@ impl ReplicaState {
             self.hard_state.decided < slot && (slot <= state.decided).or_bug(Bug::ImportNotDurable, || false)
         };
         let sealed = seal.into_iter().chain(reshaped).any(moved);
-        // After a restart, only entries up to the persisted slot are known to be the decided ones.
+        // The persisted decided slot must keep up with the store. After a restart, log entries above that slot cannot
+        // be trusted to be the decided ones.
         let flushed = self.hard_state.decided < self.flushed;
         let is_idle = std::mem::take(&mut self.became_idle) && self.hard_state.decided < state.decided;
         let needed = promised || awaited || configured || flushed || sealed || is_idle;
@@ -60,8 +61,10 @@ impl ReplicaState {
         }
     }
 
-    /// Schedules a write of the decided slot once the group is idle. Otherwise, after a crash of all members, a replica
-    /// whose store is ahead of that slot would have to truncate entries that its peers still need.
+    /// Schedules a write of the decided slot if the group is idle, because no other write will come to carry it.
+    ///
+    /// A replica that restarts with its store ahead of its persisted decided slot must truncate its log (`close_gap`).
+    /// If all members crashed at once, that could discard entries that lagging members still need.
     pub(crate) fn note_idle(&mut self, cx: &Context<'_>) {
         let quiet = cx.now.instant.since(self.last_entry_at) >= cx.config.heartbeat;
         let all = self.decided == self.cursor.through && self.hard_state.decided < self.decided;

@@ -48,7 +48,8 @@ pub(crate) struct ReplicaState {
     pub(crate) last_entry_at: Instant,
     /// True if the group has become idle, so that the next flush persists the decided slot.
     pub(crate) became_idle: bool,
-    /// The last slot passed to the state machine. `applied` and then `flushed` (durable in the store) follow it.
+    /// The last slot passed to the state machine. `applied` is the last slot that it has applied, and `flushed` is the
+    /// last slot that is durable in the store.
     pub(crate) applying: Slot,
     pub(crate) applied: Slot,
     pub(crate) flushed: Slot,

@@ -64,7 +64,8 @@ fn probes_successor_always_and_levels_round_robin() {
     answer(&mut probes, &ring, (2, 1), 4);
     assert_eq!(turn(&mut probes, &mut probing, &ring), [(2, 0, false), (5, 2, false)]);
     answer(&mut probes, &ring, (1, 0), 2);
-    // Four steps after the fifth of six groups, the link has wrapped around the ring.
+    // The fifth group's link points four groups ahead. On a ring of six it wraps past the first group, and so adds no
+    // level.
     answer(&mut probes, &ring, (4, 2), 8);
     assert_eq!(probes.links.links().map(|link| link.group.0).collect::<Vec<_>>(), [2, 3, 5]);
     assert_eq!(probing.counts, ProbeCounts { sent: 5, unanswered: 0 });

@@ -123,7 +123,8 @@ impl Replica {
         matches!(self.role, Role::Merged(_) | Role::Retired(_))
     }
 
-    /// Installs the state machine that a split has created. Only the parent's log makes it durable so far.
+    /// Installs the state machine that a split has created. The state machine is not flushed yet, so after a crash it
+    /// must be rebuilt from the parent's log.
     pub(crate) fn on_child_created(&mut self, report: ApplyReport, cx: &mut Context<'_>) {
         self.install(report, false, cx);
     }
@@ -133,7 +134,8 @@ impl Replica {
         let from = self.state.fetch.as_ref().map(|fetch| fetch.from);
         self.install(report, true, cx);
         let leader = self.followed_leader();
-        // The snapshot's sender has retained the following entries. The current leader may have truncated them.
+        // Request the entries after the snapshot from its sender, which has retained them. The current leader may have
+        // truncated them.
         if let Some(from) = from.filter(|from| leader.is_some_and(|leader| leader != *from)) {
             self.state.send(from, Message::CatchUp { first: self.state.decided.next() }, cx);
         }
@@ -152,8 +154,8 @@ impl Replica {
         let version = self.state.configuration.as_ref().map(|known| known.version).unwrap_or_default();
         let overtaken = (report.applied > self.state.decided).or_bug(Bug::OvertakenLeads, || false);
         if overtaken && self.is_leader() {
-            // Another leader has decided more. This leader's undecided entries may conflict, and its leases may come
-            // from former members.
+            // Another leader has decided more slots, so step down. This leader's undecided entries may conflict with
+            // those slots, and its leases may come from former members.
             self.step_down(None, cx);
         }
         // Reads in flight must not mix old and new data.
@@ -263,9 +265,12 @@ impl ReplicaState {
         children: &[(GroupId, Slot)],
         cx: &mut Context<'_>,
     ) -> bool {
-        // A new learner holds no data of a child, and votes only after a majority has applied the split. An initial
-        // member votes as soon as it has a state, so it must hold the children too. A replica that lost its state
-        // machine in a crash is responsible for all splits that its log records as decided.
+        // The children that a replica without a state machine must wait for depend on its history:
+        // - A new learner waits for none. It holds no data of a child, and votes only after a majority has applied the
+        //   split.
+        // - An initial member votes as soon as it has a state, so it must hold the children too.
+        // - A replica that lost its state machine in a crash waits for the children of all splits that its log records
+        //   as decided.
         let counts = (self.name.incarnation == Incarnation(1)).or_bug(Bug::EmptyReplicaSkipsChild, || false);
         let had =
             |at: Slot| self.report.is_some() || self.log.truncated() < at && (counts || at <= self.hard_state.decided);
@@ -304,16 +309,16 @@ impl ReplicaState {
         !awaited.is_empty()
     }
 
-    /// Returns true if this replica was removed or merged before it held any entry. The majority that decided so had
-    /// all of the group's data without this replica.
+    /// Returns true if this replica was removed or merged before it held any entry. The majority that decided the
+    /// removal or merge held all of the group's data, and did not rely on this replica.
     fn ended_without_data(&self) -> bool {
         let never_held = self.log.last().is_none() && self.log.truncated().max(self.hard_state.decided) <= Slot(1);
         let is_removed = self.removal.is_some().or_bug(Bug::LostChildAwaited, || false);
         (self.reported_merged || is_removed) && self.report.is_none() && never_held
     }
 
-    /// Reports the obsolete local replicas to the applier. This replica may be waiting for one of them to import its
-    /// data, which will never happen.
+    /// Reports the obsolete local replicas to the applier. Without the report, this replica could wait indefinitely for
+    /// an obsolete replica to import its data.
     fn report_obsolete_replicas(&self, cx: &mut Context<'_>) {
         // A replaying replica must still repeat its imports, because peers rely on them.
         if !self.awaits_replay(cx) {
@@ -322,8 +327,9 @@ impl ReplicaState {
         }
     }
 
-    /// Returns true if no peer relies on this replica to import more data. A majority has imported it before a member
-    /// is dismissed, and every voter before a group is merged. A recovery waits for neither, so a replica that holds a
+    /// Returns true if no peer relies on this replica to import more data, because its removal is confirmed or its
+    /// group was merged. Before a removal is confirmed, a majority has finished the group's imports. Before a merge,
+    /// every voter has. A recovery is also reported as a merge but gives no such guarantee, so a replica that holds a
     /// `Recover` entry is still needed.
     fn is_obsolete(&self) -> bool {
         let last = self.log.last().and_then(|slot| self.log.get(slot));
@@ -336,8 +342,8 @@ impl ReplicaState {
         // A stalled state machine needs a snapshot even though its log is complete.
         let held = self.stalled.map_or(self.decided, |(slot, _)| Slot(slot.0.saturating_sub(1)));
         if (!self.on_disk).or_bug(Bug::SnapshotBeforeCreated, || false) {
-            // The snapshot replaces the data of an earlier local replica, which a crash could still bring back. Drop
-            // the chunk; the request is retried.
+            // This replica's creation is not fsynced yet, so a crash could bring back an earlier local replica of the
+            // group. The snapshot would replace that replica's data. Drop the chunk; the request is retried.
             return;
         }
         let Some(fetch) = &mut self.fetch else { return };
@@ -353,7 +359,8 @@ impl ReplicaState {
         let begins = self.report.is_none() && fetch.cursor.is_none();
         let level = if begins { Chunk::feature_level(&piece.chunk) } else { None };
         if level.is_some_and(|level| level > cx.config.feature_level).or_bug(Bug::UnsupportedLevelInstalled, || false) {
-            // The group does not rely on this replica yet. The next reply makes the leader remove it.
+            // This release does not support the snapshot's feature level. The group does not rely on this replica yet,
+            // so the replica rejects the next `Accept` and the leader removes it.
             self.too_new = true;
             self.fetch = None;
             return;

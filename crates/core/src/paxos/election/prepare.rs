@@ -60,8 +60,8 @@ impl Replica {
         }
     }
 
-    /// Leads round 1 of a new child group, as its split appointed. The promise is fsynced first, so that a restarted
-    /// replica cannot lead this round again.
+    /// Makes this replica the leader of round 1 of a new child group; the `Split` entry has named this node as the
+    /// first leader. The promise is fsynced first, so that a restarted replica cannot lead this round again.
     pub(crate) fn lead_first_ballot(&mut self, cx: &mut Context<'_>) {
         let ballot = Ballot { round: 1, node: self.state.name.node, incarnation: self.state.name.incarnation };
         if self.state.promise_refusal(ballot, None, cx).is_none() && self.state.is_voter() {
@@ -123,7 +123,9 @@ impl Replica {
         self.consider_promises(cx);
     }
 
-    /// Becomes leader once a quorum has promised whose decided slots are not ahead of this replica's.
+    /// Makes this candidate the leader once it has promises from a quorum. A promise counts only if the voter's decided
+    /// slot is at most the candidate's. If the quorum needs a voter that is further ahead, requests the missing entries
+    /// first.
     pub(crate) fn consider_promises(&mut self, cx: &mut Context<'_>) {
         let Some(configuration) = self.state.configuration.clone() else { return };
         let Role::Candidate(candidate) = &self.role else { return };
@@ -136,8 +138,9 @@ impl Replica {
         if !enough {
             return;
         }
-        // A majority has accepted every decided entry, so any quorum of voters that are not ahead reports it. The
-        // candidate must catch up first only if those voters are too few.
+        // A promise omits the entries up to the voter's decided slot, so only voters that are not ahead report all
+        // their entries that the candidate may lack. A quorum of such voters is enough, because it overlaps the
+        // majority that accepted each decided entry. Without such a quorum, the candidate must catch up first.
         let no_further = |node| promises.from.get(&node).is_some_and(|decided| *decided <= self.state.decided);
         let others = self.state.quorum(&configuration).is_met(no_further);
         let (known, ahead) = promises.decided;
@@ -175,7 +178,8 @@ impl Replica {
         let entered_at =
             entered_at.or_bug(Bug::OutageNotCounted, || if entries.is_empty() { entered_at } else { cx.now.instant });
         if !entries.is_empty() {
-            // Adopted entries may exceed the reserve limit; otherwise the group might never get a leader.
+            // Adopted entries are written even if they exceed the limit on the disk reserve. A new leader must store
+            // them, so enforcing the limit could leave the group without a leader.
             let adopted = entries.iter().filter(|entry| !cx.disk_space.admits(entry)).map(Entry::weight);
             *cx.reserve_used += adopted.sum::<usize>();
             self.state.append(ballot, first, entries, cx);
@@ -198,8 +202,9 @@ impl Replica {
 impl ReplicaState {
     /// Returns true if an entry found in phase 1 may have been decided.
     ///
-    /// A configuration whose version does not follow the current one was proposed after an entry that has since been
-    /// replaced. Acknowledgements are cumulative, so such a configuration was never decided.
+    /// A configuration's version must directly follow the current version. Any other configuration was proposed on top
+    /// of an earlier entry that has since been replaced. That configuration was never decided: acknowledgements are
+    /// cumulative, so deciding it would have decided the earlier entry too.
     fn may_adopt(&self, entry: &Entry) -> bool {
         if !self.may_recover_with(entry) {
             return false;
@@ -212,10 +217,11 @@ impl ReplicaState {
         proposed.is_ok_and(|proposed| current.is_some_and(|current| proposed.version == current.next()))
     }
 
-    /// Returns the instant up to which log time is accounted for once `entries` follow the decided slot.
+    /// Returns the local instant up to which elapsed time has been added to log time, assuming that `entries` are
+    /// stored directly after the decided slot.
     ///
-    /// Time without a leader counts towards log time. It runs from the last entry that this replica received, less the
-    /// time that the new entries already account for.
+    /// Time without a leader must count towards log time too. The result is therefore the arrival time of this
+    /// replica's last entry, plus the time that the entries new to this replica add.
     pub(crate) fn log_time_accounted_until(&self, entries: &[Entry], cx: &Context<'_>) -> Instant {
         let own = self.log.above(self.decided).map(|(_, _, entry)| entry);
         let had = own.zip(entries).take_while(|(own, entry)| own == entry).count();
@@ -226,7 +232,8 @@ impl ReplicaState {
         }
         let lacked = &entries[had..];
         if lacked.iter().any(Entry::may_set_deadline).or_bug(Bug::DroppedTimeCounted, || false) {
-            // A new TTL must not be charged for earlier time. Restarts and replaced barriers leave time unrecorded.
+            // Add no earlier time if a new entry may set a TTL. Restarts and replaced barriers leave some time
+            // unrecorded, and adding that time after the entry would shorten its TTL.
             return cx.now.instant;
         }
         let advanced = lacked.iter().fold(0_u64, |sum, entry| sum.saturating_add(entry.clock.advance_micros));

@@ -21,17 +21,19 @@ const SLEW: u64 = 20;
 /// The slew limit while keys have a TTL. It bounds the relative error of a TTL.
 const SLEW_WITH_DEADLINES: u64 = 2_000;
 
-/// The most log time that an entry adds while earlier entries are undecided. Such an entry can end up after another
-/// leader's entry that covers the same interval, which then counts twice.
+/// The most log time that an entry adds while earlier entries are undecided. After a leader change, such an entry can
+/// end up behind another leader's entry that covers the same interval. The interval then counts twice, and this limit
+/// bounds the error.
 const MAX_PIPELINED_ADVANCE: Duration = Duration::from_secs(2);
 
 /// The time that a key outlives its deadline. A range transfer can move a deadline earlier by this much.
 const EXPIRY_GRACE_MICROS: u64 = crate::ops::transitions::TRANSFER_MICROS.unsigned_abs();
 
-/// The interval at which an idle group logs a no-op to advance log time, which otherwise loses time at restarts.
+/// The interval at which an idle group logs a no-op to advance log time. A restart loses the elapsed time that no entry
+/// has recorded.
 const IDLE_CLOCK_ENTRY_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// The interval of those no-op entries in a group whose keys have a TTL.
+/// The interval of the no-op entries that advance log time, in a group whose keys have a TTL.
 const CLOCK_ENTRY_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Leader {
@@ -58,7 +60,8 @@ impl Leader {
     pub(super) fn clock(&mut self, slot: Slot, behind_undecided: bool, cx: &Context<'_>) -> EntryClock {
         let mut advance_micros = 0;
         if behind_undecided && self.has_large_advance(cx) {
-            // The barrier cannot wait until adopted entries are decided, so a later no-op adds the elapsed time.
+            // A large advance must not follow undecided entries, but the barrier cannot wait until they are decided.
+            // The barrier therefore adds no time, and a later no-op adds it instead.
             self.queue_internal(EntryKind::Noop, Bytes::new());
         } else {
             (advance_micros, _) = self.advance(cx);
@@ -81,7 +84,8 @@ impl Leading<'_> {
         let expires = self.state.report.as_ref().is_some_and(|report| report.next_expiry.is_some());
         let every = if expires { CLOCK_ENTRY_INTERVAL } else { IDLE_CLOCK_ENTRY_INTERVAL };
         let late = self.leader.clocked_at.is_some_and(|at| cx.now.instant.since(at) >= every);
-        // Many idle groups would use up the reserve of a full log.
+        // Without TTLs, skip the no-op while any member's disk is full. The no-ops of many idle groups would use up the
+        // disk reserve.
         let fits = || {
             self.leader.peers.values().map(|peer| peer.disk_space).fold(cx.disk_space, DiskSpace::min)
                 > DiskSpace::Reserve

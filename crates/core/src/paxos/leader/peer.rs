@@ -46,7 +46,8 @@ pub(crate) struct Peer {
     /// The last slot and the size of each unacknowledged message.
     in_flight: VecDeque<(Slot, usize)>,
     pub(super) in_flight_bytes: usize,
-    /// The send time at the last rewind. That rewind has already handled gaps reported for earlier messages.
+    /// The leader's send time when it last moved `next` back to resend entries. Gaps reported in replies to earlier
+    /// messages are ignored, because that resend covers them.
     pub(super) rewound: Instant,
     /// True while old entries are being read from disk for the member.
     pub(super) reading: bool,
@@ -117,8 +118,8 @@ impl Peer {
         cx.now.instant.since(self.replied_at) <= cx.config.election_min
     }
 
-    /// Records a freshness request. Without leases, a waiting request is kept; otherwise newer requests could keep
-    /// replacing it before a round confirms the leader.
+    /// Records a freshness request. Without leases, a new request is ignored while an older one waits for a round to
+    /// confirm the leader. If each request replaced the previous one, none might ever be answered.
     pub(super) fn on_freshness_request(&mut self, ask: u64, last_stamp: Instant, cx: &Context<'_>) {
         let waits = self.freshness_request != self.freshness_reply && cx.config.read_mode == ReadMode::Quorum;
         if self.freshness_request != ask && !waits {

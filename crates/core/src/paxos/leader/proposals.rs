@@ -19,8 +19,8 @@ const MIN_SHARING_REPLICAS: usize = 7;
 /// Bytes of an entry that are reserved for overhead.
 const ENTRY_MARGIN: usize = 64 << 10;
 
-/// The limit on undecided bytes, except for a single entry. A promise must carry these entries, and those of an earlier
-/// leader, in one frame.
+/// The limit on the total bytes of undecided entries; a single entry may exceed it. A promise must carry these entries,
+/// and those of an earlier leader, in one network frame.
 const MAX_UNDECIDED_BYTES: usize = MAX_ENTRY_BYTES - ENTRY_MARGIN;
 
 impl Leading<'_> {
@@ -34,7 +34,8 @@ impl Leading<'_> {
         }
         let bytes = self.leader.queue_bytes + command.len();
         let refused = if !self.leader.disk_space.min(cx.disk_space).admits_command(&command) {
-            // Only a reply can show that followers have free space again.
+            // If the followers' disks are the obstacle, request a heartbeat round. Only their replies can show that
+            // they have free space again.
             self.leader.rounds.wanted |= self.leader.disk_space < cx.disk_space;
             Some(Refused::DiskFull)
         } else if self.leader.queue.len() >= cx.config.queue_commands || bytes > cx.config.queue_bytes {
@@ -154,7 +155,8 @@ impl Leading<'_> {
         } else if !self.leader.level_proposed
             && !self.is_busy_with(&[Activity::StructuralEntry, Activity::MembershipChange])
         {
-            // Only a change of members can invalidate the minimum. A recovery may even need the higher level.
+            // Other activities need not delay the entry, because only a new member could lower the supported level. A
+            // recovery may even need the higher level.
             self.leader.level_proposed = true;
             self.leader.queue_internal(EntryKind::FeatureLevel, crate::codec::Encode::to_bytes(&least));
         }

@@ -96,7 +96,8 @@ impl Leading<'_> {
         }
     }
 
-    /// Removes and returns some member's newest confirmed request. That member's older requests are dropped.
+    /// Finds a member with a confirmed request, and removes and returns that member's newest confirmed request. The
+    /// member's older requests are dropped, because the reply answers them too.
     fn take_confirmed_request(&mut self, leased: bool) -> Option<(ReplicaName, PendingReadIndex)> {
         let configuration = self.state.configuration.as_ref()?;
         let (node, index) = self.leader.peers.iter().find_map(|(node, peer)| {

@@ -56,7 +56,8 @@ impl Leading<'_> {
             let (name, first) = (peer.name, peer.next);
             let mut entries = self.state.log.run(first, last, cx.config.message_bytes);
             if entries.is_empty() {
-                // Without the delay, entries that do not fit on the member's disk would be read in a loop.
+                // Wait until `retry_at` if the member's disk is full. Without the delay, the leader would read the same
+                // entries in a loop and never be able to send them.
                 let reads = !peer.reading && (peer.disk_space == DiskSpace::Enough || cx.now.instant >= peer.retry_at);
                 if first <= truncated && heartbeat {
                     self.state.send(name, Message::Truncated { through: truncated }, cx);

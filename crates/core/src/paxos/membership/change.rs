@@ -143,7 +143,7 @@ impl Leading<'_> {
             return Some(given_up(format!("{why}; the new members stay learners")));
         }
         if self.has_pending_operation() || self.removes_witness(change, cx) {
-            // Writes must continue, because only a further entry can remove the obstacle.
+            // Writes must continue, because the group operation that blocks the change needs further entries to finish.
             change.resume_writes();
             return None;
         }
@@ -174,7 +174,8 @@ impl Leading<'_> {
         None
     }
 
-    /// Returns true if a quorum has replied recently. Otherwise a member's silence may be this leader's own fault.
+    /// Returns true if a quorum has replied recently. Without such replies, this leader may itself be cut off, so a
+    /// member's silence does not show that the member has failed.
     fn is_connected(&self, cx: &Context<'_>) -> bool {
         self.leader.has_active_quorum(self.state, cx.config.election_min, cx)
     }
@@ -220,9 +221,9 @@ impl Leading<'_> {
         Some(why.to_owned())
     }
 
-    /// Returns true if the change removes a live member that has applied a range transfer whose source group does not
-    /// know the outcome yet. If this group lost its majority now, a recovery would need such a member to report the
-    /// commit.
+    /// Returns true if the change removes a witness: a live member that has applied a range transfer's commit, while
+    /// the source group does not know the outcome yet. If this group lost its majority now, a recovery would need a
+    /// witness to report the commit to the source.
     fn removes_witness(&self, change: &MembershipChange, cx: &Context<'_>) -> bool {
         let Some(at) = self.undelivered_commit().or_bug(Bug::WitnessRemovedEarly, || None) else { return false };
         change.remove.iter().any(|node| match self.leader.peers.get(node) {

@@ -1,8 +1,8 @@
 //! Checks that the current members could decide a configuration entry, which blocks all writes while undecided.
 //!
-//! Any majority decides a write. A configuration needs a majority that has applied the last split or range transfer. If
-//! some voter has not applied it, successful writes prove nothing, and the other voters must show that their disks
-//! work.
+//! Any majority can decide a write, but a configuration needs a majority that has applied the last split or range
+//! transfer. If a voter has not applied it, successful writes may depend on that voter, and so do not prove that a
+//! configuration could be decided. The other voters must then show that their disks work.
 
 use crate::entry::DiskSpace;
 use crate::group::Configuration;

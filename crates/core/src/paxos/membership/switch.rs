@@ -16,7 +16,8 @@ use crate::types::{NodeId, Slot};
 use std::collections::BTreeMap;
 
 impl Leading<'_> {
-    /// Proposes the final configuration if its members are ready. A member that holds the slot `near` has caught up.
+    /// Proposes the final configuration once its members reply, have caught up, and can write to disk. `near` is the
+    /// slot up to which a member must have fsynced the log to count as caught up.
     pub(super) fn switch_when_ready(
         &mut self,
         change: &mut MembershipChange,
@@ -65,8 +66,8 @@ struct Readiness<'a> {
 }
 
 impl Readiness<'_> {
-    /// Returns true if majorities of both configurations reply. A leader that is cut off from the current one would
-    /// leave an undecided entry, which a later leader might adopt after the new members are gone.
+    /// Returns true if majorities of both the current and the final configuration reply. Without the current majority,
+    /// the configuration entry would stay undecided. A later leader might then adopt it after the new members are gone.
     fn are_reachable(&self, current: &Configuration) -> bool {
         let replies =
             |node| node == self.state.name.node || self.peers.get(&node).is_some_and(|peer| self.replies(peer));
@@ -97,8 +98,8 @@ impl Readiness<'_> {
         })
     }
 
-    /// Returns true if enough healthy members have fsynced every decided entry. A full member must have acknowledged
-    /// the entries too, because other groups of its node may have used up the reserve.
+    /// Returns true if enough healthy members have fsynced every decided entry. For a member with a full disk, it is
+    /// not enough that the entries should fit into the reserve: other groups on its node may have used the reserve up.
     fn hold_log(&self) -> bool {
         let leader_holds = self.state.cursor.durable >= Some(self.state.decided);
         self.enough(leader_holds.or_bug(Bug::HungLeaderCounts, || true), |peer| {
