@@ -51,8 +51,8 @@ pub struct Applier<S: Store> {
     /// Groups that had a log but no state machine at startup, and still have none. A split's child that was not flushed
     /// before a crash is created again when its parent's log is replayed.
     awaiting_creation: BTreeSet<GroupId>,
-    /// State machines that no longer need to import the data of range transfers. Each is stored with its incarnation,
-    /// because a later incarnation may replace it.
+    /// The groups whose local replica will import no more data from range transfers. Each waiver names the replica's
+    /// incarnation, so that it does not apply to a later replica of the same group.
     imports_waived: BTreeMap<GroupId, Incarnation>,
     queues: BTreeMap<GroupId, Queue>,
     /// True if any state machine was stalled after the last apply.
@@ -90,7 +90,8 @@ impl<S: Store> Applier<S> {
         }
         let next_tablet = highest_tablet(&store)?.next();
         let merged = merged_replicas(&store)?;
-        // A state machine that was merged away is never created again, so no data is retained for it.
+        // A group that was merged away is never created again. It must not count as awaiting creation, or other groups
+        // would retain data for it.
         let is_merged = |group: &GroupId| {
             merged.iter().any(|(name, _)| name.group == *group).or_bug(Bug::MergedAwaitsCreation, || false)
         };
@@ -141,7 +142,8 @@ impl<S: Store> Applier<S> {
         }
         let former = self.read_gates.insert(group, Arc::clone(&gate)).filter(|former| !Arc::ptr_eq(former, &gate));
         if let Some(former) = former {
-            // The old gate belongs to an earlier incarnation whose data will be deleted. No other code closes it.
+            // Close the old gate, because no other code does. It belongs to an earlier incarnation of the replica,
+            // whose data will be deleted.
             former.begin_move();
         }
     }

@@ -36,7 +36,7 @@ pub enum Until {
         /// The version last seen, or `None` if the key was absent.
         seen: Option<Version>,
     },
-    /// A writer waits until its condition holds and no earlier writer's condition does.
+    /// A writer waits until it is the first writer in the queue whose condition holds.
     Holds {
         /// The write's condition.
         condition: Condition,
@@ -112,7 +112,8 @@ impl LongPoll {
         self.waiter
     }
 
-    /// Returns the time left. The result of a read or write that starts after the deadline is final.
+    /// Returns the time until the deadline. A read or write that starts after the deadline ends the long poll, whatever
+    /// its result.
     #[must_use]
     pub fn remaining(&self, now: Instant) -> Duration {
         self.deadline.since(now)

@@ -443,8 +443,8 @@ impl Gossip {
         self.settings.forget_after / 2
     }
 
-    /// Does the periodic maintenance: rescales SWIM, expires down nodes and superseded descriptors, and notifies
-    /// suspects.
+    /// Does the periodic maintenance. Adjusts SWIM to the cluster size, drops expired down nodes and superseded
+    /// descriptors, and tells suspected nodes of the suspicion.
     fn sweep(&mut self, now: Instant) {
         self.sweep_at = now.after(self.settings.probe_period);
         self.swim.scale();

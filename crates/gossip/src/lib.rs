@@ -56,7 +56,7 @@
 //! # Limits
 //!
 //! Datagrams, replies, tables and queues are all bounded. A full node table evicts the node that has been down longest.
-//! Otherwise a full table rejects new entries.
+//! If no node is down, it rejects new entries, as a full group table always does.
 
 mod contacts;
 mod exchange;

@@ -152,8 +152,9 @@ impl Gossip {
         }
     }
 
-    /// Starts a newer generation if a peer reports a higher `bump` for this node's current boot. Such a report can only
-    /// come from a corrupt message, because only this process increments `bump` during this boot.
+    /// Starts a newer generation if a peer reports a higher `bump` for this node's current boot. Peers would otherwise
+    /// ignore this node as outdated. Such a report can only come from a corrupt message, because only this process
+    /// increments `bump` during this boot.
     fn skip_reported_generations<'a>(&mut self, now: Instant, reported: impl Iterator<Item = &'a Identity>) {
         let own = self.identity();
         let rivals = reported.filter(|other| other.node == own.node && other.boot == own.boot && other.bump > own.bump);
@@ -218,7 +219,8 @@ impl Gossip {
         }
     }
 
-    /// Counts a duplicate rumour as one transmission, because other nodes are already spreading it.
+    /// Counts a received duplicate of a rumour as if this node had sent it once. Other nodes are already spreading the
+    /// rumour, so this node can stop sooner.
     fn count_duplicate(&mut self, kind: Kind, key: u64) {
         let max_transmissions = self.settings.transmissions(self.swim.active() + 1);
         self.rumors.count_transmission((kind, key), max_transmissions);

@@ -27,8 +27,8 @@ pub struct Settings {
     pub gossip_fanout: usize,
     /// The interval between anti-entropy exchanges. Each interval gets ±25 % jitter.
     pub exchange_period: Duration,
-    /// The interval between attempts to reach a down or forgotten node. The interval is multiplied by `nodes / 16` in
-    /// larger clusters, because every node makes these attempts.
+    /// The interval between attempts to reach a down or forgotten node. Every node makes these attempts, so larger
+    /// clusters multiply the interval by `nodes / 16` to bound the total rate.
     pub contact_period: Duration,
     /// The maximum number of load reports piggybacked on a datagram.
     pub loads_per_datagram: usize,

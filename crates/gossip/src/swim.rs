@@ -285,7 +285,8 @@ impl Swim {
             if self.is_stale_suspicion(&timer) {
                 continue;
             }
-            // A failed probe marks a member as suspect without a notification, so all members must be rechecked.
+            // After a failed probe, `foca` marks the member as suspect without reporting it, so all members must be
+            // rechecked.
             self.sink.touched.all |= matches!(timer, Timer::ProbeRandomMember(_));
             // Errors only indicate stale timers, from which `foca` recovers by itself.
             let _ = self.foca.handle_timer(timer, &mut self.sink);

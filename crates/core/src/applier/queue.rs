@@ -38,8 +38,8 @@ impl<S: Store> Applier<S> {
         let mut output = std::mem::take(&mut self.unfinished);
         let result = self.resume_removals(&mut output).and_then(|()| self.drain_queues(apply.group, &mut output));
         let mut output = self.finish_output(output, result)?;
-        // Applied slots are reported first. The node then logs its progress before other replicas, such as a split's
-        // child, act on the results.
+        // Put the `Applied` inputs first. The node then logs how far each group has applied before another replica,
+        // such as a split's child, acts on the results.
         output.inputs.sort_by_key(|input| !matches!(input, Input::Applied { .. }));
         output.is_progress_only = output.inputs.iter().all(|input| matches!(input, Input::Applied { .. }));
         Ok(output)
@@ -64,7 +64,7 @@ impl<S: Store> Applier<S> {
             queue.bytes += entry.weight();
             queue.entries.push_back((*slot, entry.clone()));
         }
-        // Requests for slots that a snapshot has covered in the meantime need a reply too.
+        // Register a request even if a snapshot has meanwhile covered its slot, because the client still needs a reply.
         for (slot, requests) in &apply.waiting {
             if *slot > queue.registered_through {
                 queue.registered_through = *slot;

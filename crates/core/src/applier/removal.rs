@@ -21,7 +21,7 @@ pub(super) struct Removals {
     deferred: BTreeSet<ReplicaName>,
     /// True if a store error interrupted the removals.
     is_interrupted: bool,
-    /// True if a state machine might retain a range for a target group after a crash and replay.
+    /// True if replaying the logs after a crash might leave a state machine with a range retained for a target group.
     may_retain: bool,
     /// True if the store must be flushed before a removal is reported.
     must_flush: bool,
@@ -33,11 +33,12 @@ impl<S: Store> Applier<S> {
         self.removals.merged.insert(group, merger);
     }
 
-    /// Requests a flush for an entry that removes a group, unless no retained range can reappear after a crash.
+    /// Requests a flush before a merge or recovery is reported, if replaying its entry after a crash could stall.
     ///
-    /// Such an entry is applied only if the group retains no range for a target group. A replay could decide
-    /// differently and stall: it does not know which targets needed no import, and it mistakes blank replicas for
-    /// children that are still to be created. The entry's effects must therefore be durable before they are reported.
+    /// Such an entry removes a group, so it waits while that group retains a range for a local target group. A replay
+    /// can retain a range that the first run did not, for two reasons. The restarted node has forgotten which targets
+    /// need no import. It also mistakes a replica without a state machine for a split's child that is about to be
+    /// created. The flush makes the entry's effects durable, so the entry is never replayed.
     pub(super) fn flush_before_removal(&mut self) {
         self.removals.must_flush |= self
             .removals
@@ -46,8 +47,9 @@ impl<S: Store> Applier<S> {
             .or_bug(Bug::MergeUnflushed, || false);
     }
 
-    /// Requests a flush for a merge whose target was stalled. The target may have been tombstoned in the meantime. The
-    /// source's log is then deleted at once, so the children created from that log must be durable.
+    /// Requests a flush if the target of a merge was stalled. The target replica may have been tombstoned during the
+    /// stall, and the source's log is then deleted at once. Groups that split off the source can no longer be recreated
+    /// from that log, so they must be durable first.
     pub(super) fn flush_if_target_stalled(&mut self, target: GroupId) {
         let was_stalled = self.queues.get(&target).is_some_and(|queue| queue.stalled.is_some());
         self.removals.must_flush |= was_stalled.or_bug(Bug::LateMergeUnflushed, || false);
@@ -118,8 +120,8 @@ impl<S: Store> Applier<S> {
                 output.inputs.push(Input::Merged { source, into: merger.into, at: merger.at });
             }
             if !self.machines.contains_key(&merger.into) {
-                // Without a local merge target the log is deleted at once, so the children created from that log must
-                // be durable.
+                // If this node has no replica of the merge target, the removed group's log is deleted at once. Flush
+                // first, because groups that split off it can then no longer be recreated from that log.
                 self.store.flush()?;
             }
             self.removals.merged.remove(&group);
@@ -164,8 +166,8 @@ impl<S: Store> Applier<S> {
         self.counts.forget(group);
     }
 
-    /// Returns true if a group's state machine no longer needs to import transferred ranges. This includes a state
-    /// machine that is kept only for the ranges that it retains.
+    /// Returns true if a group's state machine no longer needs to import transferred ranges. This is also true if its
+    /// replica was removed, and it remains only so that other groups can import from it.
     #[must_use]
     pub fn needs_no_imports(&self, group: GroupId) -> bool {
         match self.machines.get(&group).map(StateMachine::name) {
@@ -176,8 +178,10 @@ impl<S: Store> Applier<S> {
         }
     }
 
-    /// Returns true if `machine` retains a range that a local target group has not imported yet. After a crash the logs
-    /// replay independently, so the target's commit may come after later entries of the source or of another target.
+    /// Returns true if `machine` retains a range that a local target group has not imported yet.
+    ///
+    /// After a crash each group replays its log independently. A target may therefore reach the entry that commits its
+    /// transfer only after the source, or another target, has applied later entries.
     pub(super) fn has_unimported_range(&self, machine: &StateMachine<S>) -> bool {
         let is_needed = |target| !self.needs_no_imports(target).or_bug(Bug::ObsoleteTargetBlocksMerge, || false);
         machine
@@ -191,7 +195,8 @@ impl<S: Store> Applier<S> {
         self.state(target).map(|state| state.applied).or(awaiting_creation)
     }
 
-    /// Discards the ranges retained for `target` that it no longer needs, after it was removed or installed a snapshot.
+    /// Discards the ranges retained for `target` that it no longer needs. Called when `target` has been removed or has
+    /// installed a snapshot.
     pub(super) fn discard_retained(&mut self, target: GroupId) -> Result<(), StoreError> {
         let applied = self.target_applied(target);
         self.machines.values_mut().try_for_each(|machine| machine.discard_retained(target, applied))

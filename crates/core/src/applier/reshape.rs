@@ -141,7 +141,8 @@ struct TransferSource {
     merge: bool,
 }
 
-/// Returns the source of a transfer decision, or `None` if the entry commits nothing in this state.
+/// Returns the source of the transfer that a `TransferDecide` entry commits. Returns `None` if the entry is an abort or
+/// does not match the pending operation in `state`.
 fn transfer_source(state: &GroupState, entry: &Entry) -> Option<TransferSource> {
     let decide = Decide::from_all(entry.body.clone()).ok()?;
     match &state.pending {

@@ -143,9 +143,10 @@ impl<S: Store> Applier<S> {
 
     /// Abandons a snapshot after the store has rejected one of its chunks.
     ///
-    /// Decided entries are retried until the store accepts them, but a snapshot must not block the applier. Other
-    /// groups need its disk space, and the task that cancels it may be queued behind it. Returns `None` without
-    /// abandoning the snapshot if it is complete, or if only the follow-up work failed.
+    /// Unlike a decided entry, a chunk is not retried until the store accepts it. Retrying would block the applier, and
+    /// with it any queued task that cancels the snapshot. Other groups also need the snapshot's disk space.
+    ///
+    /// Returns `None` and keeps the snapshot if all of its chunks are stored, or if only the follow-up work failed.
     pub fn abandon_snapshot(&mut self, group: GroupId, snapshot: u64) -> Option<ApplyOutput> {
         if self.pending_follow_up.is_some() || self.sinks.installing.contains(&group) {
             return None;
@@ -268,8 +269,10 @@ impl<S: Store> Applier<S> {
         Ok(true)
     }
 
-    /// Returns true if a local target group has yet to import the range that `operation` transfers. A snapshot of the
-    /// source that omits this range must wait. Otherwise such snapshots could replace every copy of the sealed data.
+    /// Returns true if a local target group has yet to import the range that `operation` transfers.
+    ///
+    /// Until then, the source replica must not install a snapshot that omits this range. Doing so would delete the
+    /// local copy of the sealed data, and the same could happen on every node that still has a copy.
     fn awaits_import(&self, operation: OperationId) -> bool {
         self.state(operation.coordinator).is_some_and(|target| {
             let is_pending = target.pending.as_ref().is_some_and(|pending| pending.operation() == operation);

@@ -19,9 +19,9 @@ const MAX_PINNED: usize = 4;
 /// The maximum number of receivers in the FIFO queue for a snapshot.
 const MAX_WAITING: usize = 4096;
 
-/// A pinned snapshot may be evicted after it has been unused for the idle timeout divided by this number. An active
-/// receiver must keep its snapshot, or no transfer would finish; it retries a lost request after a quarter of the
-/// timeout.
+/// A pinned snapshot may be evicted once it has been unused for `idle_timeout / EVICTION_DIVISOR`. A receiver retries a
+/// lost request sooner, after a quarter of the timeout, so it keeps its snapshot. If snapshots in use were evicted, no
+/// transfer might ever finish.
 const EVICTION_DIVISOR: u32 = 2;
 
 /// A pinned snapshot, shared with the threads that read it.

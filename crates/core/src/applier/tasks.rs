@@ -72,7 +72,8 @@ impl<S: Store> Applier<S> {
         self.finish_output(output, result)
     }
 
-    /// Records that a replica needs no more imports. State machines that stalled to retain data for it can then resume.
+    /// Records that a replica will import no more data. State machines that were waiting for its imports can then
+    /// resume.
     fn waive_imports(&mut self, replica: ReplicaName, output: &mut ApplyOutput) -> GroupId {
         let ReplicaName { group, incarnation, .. } = replica;
         if self.target_applied(group).is_some() && self.imports_waived.insert(group, incarnation) != Some(incarnation) {

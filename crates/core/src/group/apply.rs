@@ -25,7 +25,8 @@ use crate::types::{FeatureLevel, Slot, Version};
 use bytes::{Buf, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The cap on a leader's clock (the year 148,000), which ensures that versions can always increase.
+/// The cap on the leader's clock value in an entry (about the year 148,000). Versions follow that clock, so the cap
+/// keeps them from overflowing.
 const MAX_CLOCK: Version = Version(1 << 62);
 
 /// Buffers and caches that are reused across batches.
@@ -142,8 +143,9 @@ impl<S: Store> ApplyContext<'_, S> {
         if let Some(answer) = self.deduplicate(lane) {
             return Ok(answer);
         }
-        // Raise the group's revision above the client's. If the lane is evicted, the eviction watermark then covers
-        // retries of this operation.
+        // Raise the group's revision to the one that the client sent, so that the lane is recorded with a higher
+        // revision. Evicting the lane then lifts the eviction watermark above the client's revision, and a retry is
+        // rejected instead of applied twice.
         self.state.revision = self.state.revision.max(lane.revision);
         let version = self.next_version();
         let outcome = self.execute_idempotent(&command, version)?;
@@ -154,8 +156,9 @@ impl<S: Store> ApplyContext<'_, S> {
         Ok(outcome)
     }
 
-    /// Returns the outcome for a duplicate, a possible duplicate or an attempt whose revision is too far ahead. Returns
-    /// `None` if the operation must be applied.
+    /// Checks an attempt against its lane. Returns `None` if the operation is new and must be applied. Otherwise
+    /// returns the reply to send: the attempt is a duplicate, may be a duplicate, or has a revision that is too far
+    /// ahead.
     fn deduplicate(&self, attempt: &LaneUse) -> Option<Outcome> {
         let current = self.state.revision.max(self.clock);
         let acceptable = current.max(self.state.evicted_revision.next());
@@ -168,8 +171,8 @@ impl<S: Store> ApplyContext<'_, S> {
                 return Some(Outcome::Unknown);
             }
         }
-        // A range transfer can restore an older state of a lane that was evicted here. A higher sequence number on a
-        // known lane may therefore still be a retry.
+        // Check the eviction watermark even for a known lane. The lane may have been evicted here and then restored in
+        // an older state by a range transfer. A higher sequence number may therefore still be a retry.
         let trusts_lane = known.is_some() && !self.state.has_apply_fixes().or_bug(Bug::KnownLaneTrusted, || false);
         if attempt.revision <= self.state.evicted_revision && !trusts_lane {
             return Some(Outcome::Forgotten { stamp: acceptable });

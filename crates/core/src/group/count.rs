@@ -12,8 +12,8 @@
 //!
 //! Counting the keys in each half of a split needs a full scan, which is too slow for applying an entry. Both halves
 //! therefore continue with estimates. Every write changes the true count and the counter equally, so the difference
-//! found at one slot holds at all later slots. A range change invalidates the difference, so the entry carries the
-//! range version.
+//! found at one slot holds at all later slots. A range change invalidates the difference, so the `Correct` entry
+//! carries the range version and is ignored if that version has changed.
 //!
 //! An estimate that was too low can become negative. Counters therefore wrap, and [`non_negative`] maps negative values
 //! to 0.

@@ -29,14 +29,14 @@ use crate::time::LogTime;
 use crate::types::Version;
 use bytes::Bytes;
 
-/// The number of foreign entries after which one scan of a deadline index stops.
+/// The number of index entries outside this replica's unsealed range that one scan skips before it stops.
 pub(super) const MAX_SKIPPED: usize = 4_000;
 
 /// The number of skipped index entries that one sweep checks for orphans.
 const SWEEP_BATCH: usize = 500;
 
-/// The maximum number of consecutive sweeps to omit. A sweep reads the records of all replicas and rarely finds
-/// orphans.
+/// The maximum number of consecutive sweeps that the backoff omits. Sweeps back off because each reads the metadata of
+/// all replicas, and few find orphaned index entries.
 const MAX_SWEEP_BACKOFF: u32 = 1 << 12;
 
 impl<S: Store> ApplyContext<'_, S> {
@@ -70,7 +70,8 @@ impl<S: Store> ApplyContext<'_, S> {
 #[derive(Default, Debug)]
 struct DeadlineScan {
     due: Vec<Expiry>,
-    /// A lower bound on the replica's deadlines, apart from due and sealed items. `None` if there are no others.
+    /// A lower bound on the deadlines of the items that are neither in `due` nor sealed. `None` if there are no such
+    /// items.
     next: Option<LogTime>,
     /// The earliest deadline in the sealed range. Sealed items do not expire until the range transfer is resolved.
     sealed_deadline: Option<LogTime>,
@@ -106,7 +107,8 @@ impl<S: Store> StateMachine<S> {
         Ok(scan.due)
     }
 
-    /// Sets `next_expiry` to the earliest deadline, or to a lower bound if too many foreign entries precede it.
+    /// Sets `next_expiry` to the earliest deadline. If the scan has to skip too many index entries of other ranges,
+    /// sets it to a lower bound instead.
     pub(super) fn find_next_expiry(&mut self) -> Result<(), StoreError> {
         let scan = self.scan_deadlines(LogTime(u64::MAX), 0)?;
         self.set_next_expiry(scan.next);
@@ -128,9 +130,9 @@ impl<S: Store> StateMachine<S> {
         Ok(scan)
     }
 
-    /// Scans one deadline index, which other replicas may share. To bound its cost, the scan stops after
-    /// [`MAX_SKIPPED`] foreign entries, and the next scan resumes there. It stops only between two different deadlines,
-    /// because the resume point is just a time.
+    /// Scans one deadline index, which other replicas may share. To bound its cost, the scan stops after skipping
+    /// [`MAX_SKIPPED`] entries of other ranges. The next scan resumes at the deadline where this scan stopped. It could
+    /// not resume among entries with equal deadlines, so a scan never stops skipping in the middle of them.
     fn scan_index(
         &self,
         space: Keyspace,

@@ -5,7 +5,7 @@
 //! [`Limits::max_idempotency_records`], the oldest record is evicted. Every replica evicts the same record at the same
 //! slot, because the eviction order does not depend on tablets or their clock offsets.
 //!
-//! [`Limits::idempotency_ttl_micros`]: super::Limits::idempotency_life_micros
+//! [`Limits::idempotency_ttl_micros`]: super::Limits::idempotency_ttl_micros
 //! [`Limits::max_idempotency_records`]: super::Limits::max_idempotency_records
 
 use super::apply::ApplyContext;
@@ -27,8 +27,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Version byte of a record.
 const FORMAT: u8 = 1;
 
-/// The maximum number of records evicted per new record. A merged group can be far over its limit, and a single command
-/// must not pay for the whole excess.
+/// The maximum number of records evicted per new record. A merged group can be far over its limit, and evicting the
+/// whole excess at once would make one command slow.
 const MAX_EVICTED: usize = 16;
 
 /// The record of one idempotency key.
@@ -141,7 +141,8 @@ pub(super) fn index_key(tablet: TabletId, age: (LogTime, Version), suffix: &[u8]
 }
 
 impl<S: Store> super::StateMachine<S> {
-    /// Returns true if a write of `key` is recorded under this idempotency key, so that another would not be executed.
+    /// Returns true if a write of `key` is recorded under this idempotency key. A retry of that write would not be
+    /// executed.
     pub fn has_idempotency_record(&self, key: &Key, idempotency: &Idempotency) -> Result<bool, StoreError> {
         let Some(piece) = self.tablets().find(&key.position().0) else { return Ok(false) };
         let at = layout::data_key(
@@ -172,7 +173,7 @@ impl<S: Store> ApplyContext<'_, S> {
             // Do not evict: the oldest record may be in the sealed range, which the target must receive unchanged.
             return Ok(outcome);
         }
-        // Evict only one record while the counter is an estimate, because it may be far too high.
+        // While the record count is an estimate, evict at most one record, because the estimate may be far too high.
         let max_evicted = if self.state.has_exact_counts || !self.state.has_apply_fixes() { MAX_EVICTED } else { 1 };
         for _ in 0..max_evicted {
             if non_negative(*self.idempotency_records) <= self.limits.max_idempotency_records || !self.evict_oldest()? {
@@ -234,7 +235,8 @@ impl<S: Store> ApplyContext<'_, S> {
         self.batch.put(&located.index_key(deadline, version), &[]);
         *self.idempotency_records = self.idempotency_records.wrapping_add(1);
         self.earliest = self.earliest.into_iter().chain([deadline]).min();
-        // Imported records can be slightly ahead of this group's clock, so a new record can sort before them.
+        // Keep `idempotency_front` a lower bound. Records imported from another group can have slightly later deadlines
+        // than a new record, so the new record may be the first to evict.
         *self.idempotency_front = (*self.idempotency_front).min((deadline, version));
         self.scratch.idempotency.created.insert(located.age(deadline, version), located.location);
         self.scratch.idempotency.records.insert(located.at, Some(Record { deadline, ..record }));
@@ -250,7 +252,8 @@ impl<S: Store> ApplyContext<'_, S> {
         self.scratch.idempotency.records.insert(located.at, None);
     }
 
-    /// Evicts the record with the earliest deadline. Returns false if there is none because the estimate was too high.
+    /// Evicts the record with the earliest deadline. Returns false if no record exists, which happens when the record
+    /// count is an overestimate.
     fn evict_oldest(&mut self) -> Result<bool, StoreError> {
         let created =
             self.scratch.idempotency.created.first_key_value().map(|(age, location)| (age.clone(), *location));

@@ -83,7 +83,8 @@ pub(super) struct KeyMeta {
 }
 
 impl KeyMeta {
-    /// Builds the metadata from a record's summary. Returns `None` if the record has a deadline, which a summary lacks.
+    /// Builds the metadata from a record's summary. Returns `None` if the record has a deadline, because a summary does
+    /// not include the deadline.
     fn from_summary(key: &Key, summary: Summary) -> Option<Self> {
         let [format, version @ ..] = summary.head;
         if (format != FORMAT).or_bug(Bug::SummaryDropsDeadline, || false) {

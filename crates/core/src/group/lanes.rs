@@ -20,7 +20,8 @@ use std::collections::{BTreeMap, VecDeque};
 const FORMAT: u8 = 1;
 /// The approximate memory size of a lane in bytes, excluding its outcome's heap data.
 const LANE_BYTES: usize = 128;
-/// The number of lanes that a compaction adds to each record, plus one per change in the record.
+/// The base number of lanes that a compaction rewrites in each log record. It rewrites one more lane for each ordinary
+/// change in that record.
 const COMPACTION_STEP: usize = 32;
 /// The maximum number of obsolete records that one batch deletes.
 const DELETE_STEP: usize = 64;
@@ -209,7 +210,8 @@ impl Lanes {
         self.unsaved.clear();
         self.unsaved_count = 0;
         if let Some(compaction) = self.compaction.take_if(|compaction| compaction.next == self.nodes.len()) {
-            // Every lane has been rewritten or removed since the compaction's first record.
+            // The compaction has finished. Every lane has been rewritten or removed since its first record, so all
+            // earlier records are obsolete.
             self.obsolete_below = compaction.first;
             self.recorded -= compaction.before;
         }
@@ -296,11 +298,13 @@ impl Lanes {
         copy
     }
 
-    /// Merges in the lanes of another group; the higher sequence number wins. Returns the highest revision of the
-    /// evicted lanes. The changes stay in memory until the next [`Lanes::save`].
+    /// Merges in the lanes of another group. If both groups know a lane, the state with the higher sequence number
+    /// wins. Returns the highest revision of the evicted lanes. The changes stay in memory until the next
+    /// [`Lanes::save`].
     ///
-    /// The two groups assigned revisions from independent clocks. With `keep_max_revision`, a lane known to both keeps
-    /// the higher revision. After the lane's eviction, no operation that either group applied is then mistaken for new.
+    /// The two groups assigned revisions from independent clocks, so the winning state may have the lower revision.
+    /// With `keep_max_revision`, the lane keeps the higher of the two revisions. Evicting the lane then raises the
+    /// eviction watermark far enough to reject retries of both groups' operations.
     pub(super) fn merge(
         &mut self,
         mut encoded: Bytes,

@@ -187,7 +187,8 @@ fn after(letter: u8, number: u64) -> Vec<u8> {
     number.checked_add(1).map_or_else(|| vec![letter + 1], |next| numbered(letter, next))
 }
 
-/// Visits record 0 of every group under the prefix `letter`. Fails if a group has other records but no record 0.
+/// Visits the first record (record type 0) of every group under the prefix `letter`. Fails if a group has other records
+/// but lacks the first.
 fn each_first(
     read: &impl Read,
     letter: u8,

@@ -6,15 +6,16 @@
 pub struct Limits {
     /// The maximum number of lanes in a group.
     pub max_lanes: usize,
-    /// The maximum memory size of the lanes, in bytes. Their smaller encoding must fit in one range transfer entry.
+    /// The maximum memory size of the lanes, in bytes. The encoded lanes, which are smaller, must fit in one log entry
+    /// of a range transfer.
     pub max_lane_bytes: usize,
-    /// The maximum lead of a client's revision over the group's, in microseconds.
+    /// How far a client's revision may be ahead of the group's revision, in microseconds.
     pub max_revision_ahead_micros: u64,
     /// The lifetime of an idempotency record, in microseconds of log time.
     pub idempotency_ttl_micros: u64,
     /// The maximum number of idempotency records in a group. It can be exceeded after a merge or during a seal.
     pub max_idempotency_records: u64,
-    /// The lane log is compacted when it has this many changes more than four per lane. This limit is local.
+    /// The lane log is compacted when it holds more than `4 * lanes + lane_log_slack` changes. This limit is local.
     pub lane_log_slack: usize,
     /// The number of recently written keys whose version and size are cached. This limit is local.
     pub recent_keys: usize,

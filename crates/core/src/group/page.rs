@@ -13,7 +13,7 @@ use crate::store::{RangeScan, StoreError, Visit};
 use crate::time::LogTime;
 use bytes::Bytes;
 
-/// The number of rows after which a page is expected to fill up. Its buffer is then reserved in full to avoid copies.
+/// Once a page has this many rows, it is assumed to fill up, and its whole buffer is reserved to avoid reallocations.
 const SAMPLE_ROWS: usize = 32;
 
 /// Reads the next page of `scan` from `view`. Returns `None` if the scan's next position is outside `tablets`.

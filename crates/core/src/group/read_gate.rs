@@ -13,12 +13,13 @@
 //!
 //! The result is linearizable even if the reader pauses between any two steps. At step 2, the lease ensures that no
 //! other leader has decided anything. The event loop raises the floor *before* any message or reply reveals a slot as
-//! decided, so the view contains every such slot. Replacing the data or giving up the range first increments the
-//! generation, which step 5 detects.
+//! decided, so the view contains every such slot. The generation is incremented before the replica replaces its data or
+//! gives up its range, so step 5 detects both.
 //!
-//! The reader may have fetched the tablet map long before step 1, so step 4 checks it again. A new map is always
-//! published before the leader's barrier is applied. A read without a lease has no barrier. It is rejected while the
-//! data is *moving*: from before the data is replaced until the new map is published.
+//! The reader may have fetched the tablet map long before step 1, so step 4 checks it again. A lease read waits for the
+//! leader's barrier (its first entry) to be applied, and a new map is always published before then. A read without a
+//! lease does not wait for a barrier. It is instead rejected while the data is *moving*: from before the data is
+//! replaced until the new map is published.
 
 use crate::planted::{Bug, OrBug};
 use crate::time::Instant;
@@ -76,8 +77,8 @@ impl Default for ReadGate {
 }
 
 impl ReadGate {
-    /// Returns a gate that admits no reader. It stands in until a replica's real gate is known, because readers could
-    /// not otherwise be stopped when the data moves.
+    /// Returns a gate that admits no reader, as a placeholder until a replica's real gate is known. The applier closes
+    /// only the real gate when data moves, so it could not stop a reader that a placeholder had admitted.
     #[must_use]
     pub fn closed() -> Self {
         let gate = Self::default();

@@ -33,7 +33,8 @@ pub(super) struct ReplicaMeta {
     pub(super) tablets: TabletMap,
     /// Ranges that this group has transferred, but that the local replica of the target has not imported yet.
     pub(super) retained: Vec<RetainedRange>,
-    /// The operation whose sealed range the local target has already imported. The target may have changed that data.
+    /// The range transfer whose sealed range the target replica on this node has already imported. The target may since
+    /// have changed that data.
     pub(super) exported: Option<OperationId>,
     pub(super) state: GroupState,
 }

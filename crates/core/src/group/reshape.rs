@@ -34,7 +34,8 @@ pub struct Colocated<'a, S: Store> {
     pub source: Option<&'a mut StateMachine<S>>,
     /// Input: true if a child may be created, because this node has no state of it yet.
     pub may_create_child: bool,
-    /// Input: the applied slot of the local target, if any, for a range transfer out of this group.
+    /// Input, for a range transfer out of this group: the applied slot of the target replica on this node, if there is
+    /// one.
     pub target: Option<Slot>,
     /// Output: the child that the entry created.
     pub created: Option<StateMachine<S>>,
@@ -193,7 +194,8 @@ impl<S: Store> StateMachine<S> {
         }
         self.set_idempotency_records(self.idempotency_records().wrapping_add(sealed_range.idempotency_records));
         let theirs = match &retained {
-            // The source no longer tracks the deadlines in a retained range, so search from the beginning.
+            // The source no longer tracks the deadlines in a retained range, so the next expiry scan must start at time
+            // zero.
             Some(_) => Some(LogTime(0)),
             None => source.earliest_expiry().map(|next| LogTime(next.0.saturating_add_signed(offset_micros))),
         };
@@ -208,8 +210,8 @@ impl<S: Store> StateMachine<S> {
             batch.put(&layout::merge_marker(transfer.source), &merge_marker(source.name(), merger));
         } else {
             let mut meta = source.meta();
-            // A retained range belongs to an older operation. Importing it must not overwrite the marker of the pending
-            // operation, whose range another local target may have imported already.
+            // Set `exported` only when importing the currently sealed range. A retained range belongs to an older
+            // transfer, and `exported` may already record that another local target has imported the sealed range.
             if retained.is_none() {
                 meta.exported = Some(operation);
             }
@@ -241,7 +243,8 @@ impl<S: Store> StateMachine<S> {
     ) -> Result<TabletChange<S>, StoreError> {
         let (inside, outside) = self.tablets().cut(moving);
         self.set_idempotency_records(self.idempotency_records().wrapping_sub(half(self.idempotency_records())));
-        // Retain the pieces for a lagging local target. A target that arrives as a snapshot does not need them.
+        // Retain the tablet pieces if the target replica on this node has yet to import them. A target replica that is
+        // created later gets the data from its snapshot.
         let lags = colocated.target.is_some_and(|applied| applied < committed) && self.exported() != Some(operation);
         if !lags {
             self.release_except(&inside, &outside, batch)?;
@@ -263,7 +266,8 @@ impl<S: Store> StateMachine<S> {
             .any(|retained| applied(retained.operation.coordinator).is_some_and(|applied| applied < retained.committed))
     }
 
-    /// Releases the ranges retained for `target` that it no longer needs, after it was removed or installed a snapshot.
+    /// Releases the ranges retained for `target` that it no longer needs. `applied` is the target's applied slot, or
+    /// `None` if this node has no replica of it.
     pub(crate) fn discard_retained(&mut self, target: GroupId, applied: Option<Slot>) -> Result<(), StoreError> {
         let needed = |retained: &RetainedRange| {
             retained.operation.coordinator != target || applied.is_some_and(|applied| applied < retained.committed)

@@ -6,7 +6,7 @@ use crate::ring::{KeyRange, Position};
 use crate::store::{Read, StoreError, Visit};
 use bytes::Bytes;
 
-/// The number of leading position bytes that the search by size estimates determines.
+/// The length in bytes of the position prefix that `key_at_offset` finds by binary search.
 const SEARCH_PREFIX_BYTES: usize = 32;
 
 /// Returns the position that halves the bytes of a range, or `None` if the range has fewer than two keys.
@@ -46,7 +46,7 @@ pub fn find_split_point(
         }
         before += bytes;
     }
-    // The last key holds more than half of the bytes.
+    // The last key holds more than half of the bytes, so split just before it.
     Ok(last)
 }
 
@@ -72,8 +72,8 @@ fn middle_by_estimates(read: &impl Read, tablets: &TabletMap) -> Result<Option<P
     Ok(None)
 }
 
-/// Returns approximately the last key of a span that has at most `wanted` bytes before it. The key is built by binary
-/// search, eight bytes at a time.
+/// Returns a store key that lies about `wanted` bytes of data into the span `[start, end)`. The key is built by binary
+/// search over the store's size estimates, eight key bytes at a time.
 fn key_at_offset(read: &impl Read, start: &[u8], end: &[u8], wanted: u64) -> Vec<u8> {
     let mut found = start[..layout::KEYSPACE_PREFIX].to_vec();
     // Keys of one partition share the eight hash bytes and often a longer prefix, so one search is not enough.

@@ -224,7 +224,8 @@ pub struct GroupState {
     pub children: Vec<(GroupId, Slot)>,
     /// The last [`crate::ops::MAX_TRANSFERS_IN`] range transfers into this group, oldest first.
     pub transfers_in: Vec<Import>,
-    /// For operations begun up to this slot, `transfers_in` no longer shows whether they were committed.
+    /// The slot through which `transfers_in` has been pruned. A transfer that began at or before this slot may have
+    /// committed even if it is not listed.
     pub transfers_pruned_through: Slot,
     /// The last [`crate::ops::MAX_RECOVERED`] groups that this group was recovered from, oldest first.
     pub recovered: Vec<RecoveryRecord>,
@@ -273,8 +274,8 @@ codec_struct!(GroupState {
 });
 
 impl GroupState {
-    /// Returns true if the group `merged`, merged into this group at `merged_at`, has yet to be tombstoned. Until then,
-    /// a member may still need to import its data.
+    /// Returns true if the outbox still holds the request to tombstone `merged`, which was merged into this group at
+    /// slot `merged_at`. In that case a member may still need to import the merged group's data.
     #[must_use]
     pub fn has_pending_tombstone(&self, merged: GroupId, merged_at: Slot) -> bool {
         self.outbox.iter().any(

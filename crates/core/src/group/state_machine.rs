@@ -244,7 +244,8 @@ impl<S: Store> StateMachine<S> {
         self.scratch.settle(&self.limits);
         self.resume_sealed_expiry();
         if expired {
-            // This lookup only avoids a needless wake-up. If it fails, the previous lower bound is still valid.
+            // Ignoring an error is safe: `next_expiry` remains a valid lower bound, and at worst causes a needless
+            // expiry scan.
             let _ = self.find_next_expiry();
         }
         applied.next_expiry = self.next_expiry;

@@ -182,7 +182,8 @@ impl TabletMap {
     }
 }
 
-/// Rotates pieces in ring order so that they start after a gap, if there is one, and coalesces them.
+/// Builds a map from pieces in ring order. If the pieces leave a gap on the ring, the map starts after that gap.
+/// Adjacent pieces are merged where possible.
 fn arranged(mut pieces: Vec<Piece>) -> TabletMap {
     let ends = pieces.iter().map(|piece| &piece.range.end);
     let begins = pieces.last().map(|last| &last.range.end).into_iter().chain(ends);

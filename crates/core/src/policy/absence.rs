@@ -18,8 +18,8 @@ const MAX_STEP: Duration = Duration::from_secs(2);
 /// The time that a member has to appear at another address after a new node has taken its address.
 const SUCCESSOR_GRACE: Duration = Duration::from_secs(5);
 
-/// After a restart, a member has `replace_dead_after` divided by this number to appear, because the restored record may
-/// be outdated.
+/// After this node restarts, it waits at least `replace_dead_after / RESTART_GRACE_DIVISOR` before an absent member is
+/// overdue. The member may have returned while this node was down.
 const RESTART_GRACE_DIVISOR: u32 = 10;
 
 /// The absence of one member.
@@ -71,7 +71,8 @@ impl Absences {
     pub fn observe<'a>(&mut self, now: Instant, members: impl Iterator<Item = (&'a Member, bool)>, hints: &[NodeHint]) {
         let step = self.observed_at.replace(now).map_or(Duration::ZERO, |before| now.since(before).min(MAX_STEP));
         let by_id: BTreeMap<NodeId, &NodeHint> = hints.iter().map(|hint| (hint.node, hint)).collect();
-        // Nodes that swap addresses have restarted, so none of them is in its first boot.
+        // Only a node in its first boot can be a member's successor. This excludes existing nodes that swapped
+        // addresses, because they restarted to do so.
         let mut new_nodes: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
         for hint in hints.iter().filter(|hint| hint.is_first_boot && hint.health == Health::Alive) {
             new_nodes.entry(&hint.address).or_default().push(hint.node);
@@ -79,18 +80,21 @@ impl Absences {
         let before = std::mem::take(&mut self.members);
         for (member, has_leader) in members {
             let hint = by_id.get(&member.node);
-            // The address in a configuration is the one that the member had when it was added.
+            // Prefer the gossiped address. The configuration has only the address that the member had when it was
+            // added.
             let address = hint.map_or(member.address.as_str(), |hint| &hint.address);
             let successor = new_nodes.get(address).into_iter().flatten().copied().find(|node| *node != member.node);
             let health = hint.map(|hint| hint.health);
             let earlier = match health {
                 Some(Health::Alive) if successor.is_none() => continue,
-                // The successor may restart before gossip has noticed the member's death.
+                // Record the successor even though the member still appears alive. By the time gossip notices the
+                // member's death, the successor may have restarted and no longer be in its first boot.
                 Some(Health::Alive) => Tracked::default(),
                 _ => before.get(&member.node).copied().unwrap_or_default(),
             };
             let tracked = self.members.entry(member.node).or_insert(earlier);
-            // Drop a successor that matched only an outdated address, once gossip reports the member's current address.
+            // Forget a recorded successor if gossip now shows it at a different address than the member. It had matched
+            // only an outdated address of the member.
             let is_elsewhere =
                 |node: &NodeId| hint.is_some() && by_id.get(node).is_some_and(|it| it.address != address);
             tracked.absence.successor = successor.or(tracked.absence.successor.filter(|node| !is_elsewhere(node)));
@@ -106,7 +110,8 @@ impl Absences {
         let limit = settings.replace_dead_after;
         let is_alive = |node: &NodeId| hints.iter().any(|hint| hint.node == *node && hint.health == Health::Alive);
         let lost = self.members.iter().filter_map(|(node, &Tracked { absence, observed })| {
-            // An operator who has stopped the successor may be about to mount the right disk.
+            // A successor counts only while it is alive. An operator may have stopped it in order to mount the member's
+            // original disk.
             let successor = absence.successor.filter(|node| observed >= SUCCESSOR_GRACE && is_alive(node));
             let is_overdue = absence.duration >= limit && observed >= limit / RESTART_GRACE_DIVISOR;
             (successor.is_some() || is_overdue).then_some((*node, Absence { successor, ..absence }))

@@ -24,7 +24,8 @@ use std::time::Duration;
 /// How often a node plans.
 const PLAN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The damping time of an urgent plan. It is longer than gossip needs to spread a change of load.
+/// How long an urgent imbalance must last before its plan starts. This is longer than gossip needs to spread a change
+/// of load.
 const URGENT_DAMPING: Duration = Duration::from_secs(4);
 
 /// How long rates and gossip take to reflect a finished plan.
@@ -33,11 +34,13 @@ const SETTLE: Duration = Duration::from_secs(6);
 /// Leaders that saw the same imbalance start within this time of each other, and need not wait for one another.
 const START_SKEW: Duration = Duration::from_secs(3);
 
-/// The number of consecutive plans with splits that run without backoff. After that the pause between plans doubles.
+/// The number of consecutive plans that may split groups without backoff. Each further plan doubles the pause before
+/// the next.
 const QUICK_PLANS: u32 = 3;
 
-/// The number of damping periods under load after which a layout counts as accepted. An imbalance must then exceed the
-/// thresholds by [`ACCEPTED_MARGIN`]. Otherwise noise would eventually push a borderline imbalance over a threshold.
+/// The number of damping periods that a placement must last under load before it counts as accepted. From then on, an
+/// imbalance must exceed the thresholds by the factor [`ACCEPTED_MARGIN`]. Without this margin, noise would eventually
+/// push a borderline imbalance over a threshold.
 const ACCEPTED_AFTER_DAMPINGS: u32 = 3;
 const ACCEPTED_MARGIN: f64 = 1.3;
 
@@ -249,7 +252,8 @@ impl Balancer {
         self.disturbed_since = disturbed.then(|| self.disturbed_since.unwrap_or(now));
         if let Some(disturbed_for) = self.disturbed_since.map(|since| now.since(since)) {
             let starts_together = self.held_since.is_some() && disturbed_for <= START_SKEW;
-            // In a large cluster some node is always unsettled, so the wait is bounded.
+            // Wait for the other nodes' moves to end, but at most for `cool_down`. In a large cluster some node is
+            // always moving load.
             if !starts_together && disturbed_for < settings.cool_down {
                 (self.held_since, self.urgent_since) = (None, None);
                 return false;
@@ -270,7 +274,8 @@ impl Balancer {
     ) -> Vec<Step> {
         let mut steps: Vec<Step> = Vec::new();
         let was_open = !self.open.is_empty();
-        // Hints show the moves of this plan only seconds later.
+        // Collect the nodes to which this plan is already moving load, because gossip shows these moves only seconds
+        // later.
         let moving = self.open.iter().filter(|open| open.running.is_some_and(|(_, is_last)| is_last));
         let mut taken: Vec<NodeId> = moving.flat_map(|open| targets(&open.assignment.action)).collect();
         self.open.retain_mut(|open| {
@@ -352,8 +357,9 @@ fn involved(assignment: &Assignment) -> impl Iterator<Item = NodeId> {
     assignment.voters.iter().copied().chain(targets(&assignment.action))
 }
 
-/// Returns true if a node can take its part of `action` now. Its free space may have changed since the plan was made,
-/// and half of its capacity for incoming replicas is reserved for repairs.
+/// Returns true if the node `to` can accept the replica or the leadership that `action` gives it. Free space is checked
+/// again, because it may have changed since the plan was made. A new replica may use only half of the node's limit on
+/// incoming replicas; the rest is reserved for repairs.
 fn is_ready_for(to: &NodeHint, action: &Action, bytes: u64, settings: &Settings) -> bool {
     if matches!(action, Action::ChangeMembers { .. }) {
         to.incoming < incoming_limit(settings, false) && has_capacity(settings, to, bytes)

@@ -1,12 +1,15 @@
-//! Estimates how much work each node can do, and how full it is.
+//! Estimates each node's capacity for work, and how much of that capacity is in use.
 //!
-//! Measured load alone is a poor guide for dividing work. It stops at 100 %, and it is not proportional to the request
-//! rate, because batches grow with load. So capacity is taken to be proportional to a node's CPU limit, at the cost per
-//! unit of work that is typical for the cluster. A node whose measured load is clearly higher than that predicts, such
-//! as one with a slow disk, gets the capacity that its measurement implies.
+//! *Work* is a weighted request rate (see `traffic.rs`). *Load* is the measured utilization of a node's CPU or disk.
+//! Load alone does not show how much more work a node can take, for two reasons. Load cannot exceed 100 %, however
+//! overloaded the node is. Load also grows more slowly than work, because a busier node forms larger batches.
 //!
-//! The cost of leading is measured too. It is small behind a gateway, and several times a follower's whole cost where
-//! clients use the leader's HTTP port.
+//! A node's capacity is therefore estimated as its CPU limit divided by the cluster's typical CPU cost per unit of
+//! work. A node can have clearly more load than this estimate predicts, for example because its disk is slow. Its
+//! capacity is then computed from its own work and load instead.
+//!
+//! The extra cost of being a leader is estimated from measurements too. This cost is small if clients connect through a
+//! gateway. If they use the leader's HTTP port, it is several times the total cost of a follower.
 
 use super::nodes::{NodeHint, Nodes, Usage};
 use crate::types::NodeId;
@@ -31,8 +34,9 @@ pub(super) struct Estimate<'a> {
     pub(super) usage: Usage,
     /// The work at which the node is fully loaded.
     pub(super) capacity: f64,
-    /// The node's work if leadership were spread evenly over it and its partners. Replicas are placed by this, since a
-    /// leadership transfer is the cheaper remedy for uneven leadership.
+    /// The work that the node would have if it and its `partners` shared the leadership work in proportion to their
+    /// capacities. Replica placement uses this value, so that no replica is moved for an imbalance that a cheaper
+    /// leadership transfer can fix.
     pub(super) placed_work: f64,
     /// The other nodes that share a group with this node, sorted.
     pub(super) partners: Vec<NodeId>,
@@ -59,9 +63,9 @@ fn used_millicores(hint: &NodeHint, usage: Usage) -> f64 {
     f64::from(hint.load_permille.max(1)) / 1000.0 * f64::from(usage.cpu_millicores.max(1))
 }
 
-/// Returns the factor by which leadership costs more than its weights assume. The factor comes from a least-squares fit
-/// of the nodes' loads to their follower work and leadership work. It is 1 if all nodes lead about equally, because the
-/// fit then cannot separate the two.
+/// Returns the ratio of the measured cost of leadership to the cost that `traffic.rs` assumes. The ratio comes from a
+/// least-squares fit of the nodes' loads to their follower work and leadership work. It is 1 if all nodes lead about
+/// equally, because the fit then cannot separate the two kinds of work.
 pub(super) fn leadership_weight(nodes: &Nodes) -> f64 {
     let sum = |product: fn([f64; 3]) -> f64| -> f64 {
         let terms = measured(nodes).map(|(hint, usage)| {
@@ -124,7 +128,8 @@ fn placed_work(own: &Estimate<'_>, all: &BTreeMap<NodeId, Estimate<'_>>) -> f64 
     own.usage.work.saturating_sub(own.usage.leadership_work) as f64 + leadership * own.capacity / capacity
 }
 
-/// Returns the millicores per unit of work, as a work-weighted median that neither idle nor slow nodes distort.
+/// Returns the typical CPU cost of one unit of work, in millicores. This is the median over all nodes, weighted by
+/// their work, so that idle or slow nodes do not distort it.
 fn typical_cost<'a>(nodes: impl Iterator<Item = (&'a NodeHint, Usage)>) -> Option<f64> {
     let cost = |hint: &NodeHint, usage: Usage| used_millicores(hint, usage) / usage.work as f64;
     let working = nodes.filter(|(_, usage)| usage.work > 0);

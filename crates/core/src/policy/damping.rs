@@ -84,7 +84,8 @@ impl Damping {
         now.since(held.since) >= held.wait
     }
 
-    /// Returns true if this is the first random draw for the hint that `node` reported at `reported_at`.
+    /// Records that a random decision was made from the hint that `node` reported at `reported_at`. Returns false if
+    /// the previous decision used the same hint.
     pub(super) fn is_first_draw(&mut self, node: NodeId, reported_at: Instant) -> bool {
         self.drawn_for.replace((node, reported_at)) != Some((node, reported_at))
     }

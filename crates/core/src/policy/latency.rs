@@ -2,8 +2,8 @@
 //!
 //! Apart from disk time, this round trip determines the write latency. The policy compares it for every member that
 //! could lead. It uses this node's own measurements, and the gossiped times between zones for other pairs of nodes.
-//! Leadership moves only for a clear gain. [`super::load`] never moves a leader at an equally clear loss, so the two
-//! policies do not undo each other.
+//! Leadership moves only for a clear gain. [`super::load`] never moves leadership to a member that is slower by the
+//! same margin, so the two policies do not undo each other.
 
 use super::damping::{Condition, Damping};
 use super::roster::{Roster, Voter};
@@ -18,8 +18,8 @@ fn round_trip(situation: &Situation<'_>, one: &Voter<'_>, other: &Voter<'_>) -> 
     measured.or_else(|| one.hint?.round_trip(other.hint?))
 }
 
-/// Returns the round-trip time from `leader` to the member that completes its majority, or `None` if too few times are
-/// known.
+/// Returns the time that `leader` needs for a round trip to a majority of the voters. Returns `None` if too few
+/// round-trip times are known.
 fn cost(situation: &Situation<'_>, roster: &Roster<'_>, leader: NodeId) -> Option<Duration> {
     let leader = roster.voters.iter().find(|voter| voter.node() == leader)?;
     let alive = roster.voters.iter().filter(|voter| voter.is_alive());

@@ -19,7 +19,8 @@ use crate::rng::Rng;
 /// The minimum ratio of a neighbour's load to this group's load for moving their boundary.
 const UNEQUAL_RATIO: u64 = 4;
 
-/// A group with a smaller share of its node's work is smaller than any piece that the balancer would split off.
+/// The share of a node's work below which a group may be merged even on a loaded node. The balancer splits off no
+/// subrange this small, so such a merge does not undo one of its splits.
 const MINOR_WORK_PERMILLE: u64 = 25;
 
 /// Returns the load policy's proposals, most urgent first.
@@ -50,7 +51,8 @@ pub(super) fn propose(
     proposals
 }
 
-/// Returns a load in thousandths of the split threshold, for the measure that gives the higher value.
+/// Computes a group's size and request rate in thousandths of their split thresholds. Returns the higher value and its
+/// measure.
 fn permille(situation: &Situation<'_>, load: GroupLoad) -> (u64, Measure) {
     let part = |value: u64, whole: u64| value.saturating_mul(1000) / whole.max(1);
     let bytes = part(load.bytes, situation.settings.split_bytes);
@@ -65,7 +67,8 @@ fn split(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, r
         Measure::Operations => (group.load.operations_per_second, settings.split_operations_per_second),
         Measure::Bytes => (group.load.bytes, settings.split_bytes),
     };
-    // With one group per node the halves divide the members. Otherwise every member must host both halves.
+    // With one group per node, each half of the split gets half of the members, so there must be enough for two groups.
+    // Otherwise every member hosts both halves and needs capacity for one more replica.
     let has_capacity = if settings.one_group_per_node() {
         roster.size() >= 2 * settings.min_size
     } else {
@@ -87,9 +90,10 @@ fn merge(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, r
     let (mine, theirs) = (group.load, successor.and_then(|successor| successor.load));
     let bytes = theirs.map(|theirs| mine.bytes.saturating_add(theirs.bytes));
     let operations = theirs.map(|theirs| mine.operations_per_second.saturating_add(theirs.operations_per_second));
-    // A merge aligns the successor with this group's members, so all of them must be alive.
+    // A merge first moves the successor's replicas to this group's nodes, so all of these nodes must be alive.
     let alive = roster.voters.iter().all(Voter::is_alive);
-    // Few operations can still cause high load, as with large values. The balancer would split the merged group again.
+    // Check the nodes' measured load too, because even a low request rate can cause high load, for example with large
+    // values. The balancer would then split the merged group again.
     let members = roster.voters.iter().map(Voter::node).chain(successor.iter().flat_map(|known| known.voters()));
     let is_light = members.filter_map(|node| situation.hint(node)).all(|hint| {
         let is_minor = operations.is_some_and(|operations| operations.saturating_mul(10) <= hint.operations_per_second);
@@ -109,8 +113,9 @@ fn merge(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, r
     Some(Proposal { action: Action::Merge { successor: successor?.group }, reason })
 }
 
-/// Proposes to take part of a busier neighbour's range. The less busy group proposes, because the target coordinates a
-/// transfer. Both groups must be on the same nodes, so that no data is copied; otherwise moving replicas is as cheap.
+/// Proposes to take over part of a busier neighbour's range. The less busy group proposes, because the group that gains
+/// a range coordinates the transfer. Both groups must be on the same nodes, so that no data is copied. Between
+/// different nodes, a repartition would cost as much as moving replicas.
 fn repartition(
     situation: &Situation<'_>,
     roster: &Roster<'_>,
@@ -130,7 +135,8 @@ fn repartition(
             load.operations_per_second = 0;
         }
         let (theirs, by) = permille(situation, load);
-        // A neighbour above the split threshold splits by itself.
+        // Help only a neighbour at 50 to 100 % of the split threshold. Above the threshold, the neighbour splits by
+        // itself.
         let alive = roster.voters.iter().all(Voter::is_alive);
         let unequal =
             same_nodes && alive && (500..=1000).contains(&theirs) && own.saturating_mul(UNEQUAL_RATIO) <= theirs;

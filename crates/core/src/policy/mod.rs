@@ -99,7 +99,9 @@ pub fn decide(situation: &Situation<'_>, memory: &mut Damping, rng: &mut Rng) ->
     }
     // A repair excludes all other proposals, because it changes their inputs.
     let repairing = proposals.iter().any(|proposal| proposal.action.is_actionable());
-    // A new member, or a node of release 53e02bc, would count the absence of an unknown member from zero.
+    // Make no optional changes while gossip knows nothing about a voter. A change could pass leadership to a new member
+    // or to a node of release 53e02bc. That leader would count the voter's absence from zero, which delays its
+    // replacement.
     let stays = roster.has_unknown_voter();
     if repairing
         || stays

@@ -53,17 +53,20 @@ pub struct NodeHint {
     pub address: String,
     /// The node's failure domain, such as a rack or a region. A node with an empty zone shares it with no other node.
     pub zone: String,
-    /// The mean round-trip time from this node to the nodes of some zones.
+    /// Pairs of a zone name and the mean round-trip time from this node to that zone's nodes. Only zones for which the
+    /// node has reported a measurement are listed.
     pub round_trips: Vec<(String, Duration)>,
     /// The node's state according to the failure detector.
     pub health: Health,
     /// True if the node's current process started on an empty disk.
     pub is_first_boot: bool,
-    /// The node's uptime. With heavy-tailed lifetimes, the oldest nodes are expected to live longest.
+    /// The node's uptime. Placement prefers older nodes, because a node that has run for long is likely to keep
+    /// running.
     pub age: Duration,
     /// The utilization of the node's scarcest resource, in thousandths.
     pub load_permille: u32,
-    /// The node's measurements. `None` for release 53e02bc, whose load is estimated from its operations alone.
+    /// The node's measurements. `None` if the node runs release 53e02bc, which reports none. Its load is then estimated
+    /// from its request rate alone.
     pub usage: Option<Usage>,
     /// The rate of operations that the node serves.
     pub operations_per_second: u64,
@@ -234,9 +237,10 @@ impl Nodes {
         self.update_aggregates();
     }
 
-    /// Returns up to `max` random nodes that satisfy `fits`. In a large cluster only a random subset is examined. All
-    /// nodes are examined only if a node is `needed` and the subset has fewer than two matches. Optional moves skip
-    /// this fallback, because all leaders would find the same few nodes.
+    /// Returns up to `max` random nodes that satisfy `fits`. In a large cluster only a random subset is examined.
+    ///
+    /// If the subset has fewer than two matches and `needed` is set, as for a repair, all nodes are examined. Optional
+    /// moves skip this fallback, because all leaders would find the same few nodes and overload them.
     pub(super) fn sample(
         &self,
         max: usize,

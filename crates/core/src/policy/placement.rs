@@ -110,8 +110,9 @@ pub(super) fn pick_many<'a>(
     picked
 }
 
-/// Borrows a member of another group for a group below the minimum size. This applies only with one group per node,
-/// where no node stays idle. A neighbour with a spare member is preferred, because it will then release that member.
+/// Picks a member of another group to join a group that is below the minimum size. This applies only with one group per
+/// node, where no idle node is left to pick. Members of a neighbour above the minimum size are preferred, because that
+/// neighbour can then remove the shared member.
 fn borrow<'a>(
     situation: &Situation<'a>,
     roster: &Roster<'_>,
@@ -134,8 +135,8 @@ fn borrow<'a>(
     found.into_iter().min_by_key(|hint| place.zone_peers(hint))
 }
 
-/// Returns the better candidate: the node with clearly less load, then with clearly fewer replicas, then the older
-/// node. With heavy-tailed lifetimes, older nodes are expected to live longer.
+/// Returns the better candidate: the node with clearly less load, or else with clearly fewer replicas, or else the
+/// older node. A node that has run for long is likely to keep running.
 fn better<'a>(one: &'a NodeHint, other: &'a NodeHint) -> &'a NodeHint {
     let differ = |a: u32, b: u32, by: u32| a.abs_diff(b) > by;
     let ten_percent = one.replicas.max(other.replicas) / 10;

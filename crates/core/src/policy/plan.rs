@@ -1,14 +1,17 @@
 //! Plans how to divide a leader's groups so that the load of the nodes becomes even.
 //!
-//! A plan assigns *pieces* of the groups led here to other nodes. A piece is a whole group if a group of the right size
-//! exists, and otherwise a range that is split off first. There are two kinds of plan:
+//! A plan assigns *subranges* of the groups led here to other nodes. A subrange is a group's whole range if that group
+//! has the right amount of load. Otherwise it is a part of the range, which is split off first. (Identifiers in the
+//! policies call a subrange `piece`; it is unrelated to a tablet piece.) There are two kinds of plan:
 //!
 //! 1. **Replicas.** Members above the cluster's mean utilization are replaced by nodes below it. If all members are
-//!    above it, a piece moves to an entirely different member set. Member sets thus stay disjoint and batches large.
-//! 2. **Leadership.** If no replica needs to move, less busy voters take over the leadership of some pieces.
+//!    above it, a subrange moves to an entirely different set of nodes. Member sets thus stay disjoint, which keeps
+//!    batches large.
+//! 2. **Leadership.** If no replica needs to move, less busy voters take over the leadership of subranges.
 //!
-//! Leaders do not coordinate. Each leader removes only its own groups' share of a node's excess, and fills only the
-//! same share of the spare capacity. All leaders can therefore plan at once from the same hints without overshooting.
+//! A node's *excess* is its work above an even distribution, and its *headroom* is the work that it lacks. Leaders do
+//! not coordinate. Each leader moves only the share of a node's excess that its own groups cause, and fills only a
+//! matching share of the headroom. All leaders can therefore plan at once from the same hints without moving too much.
 
 use super::capacity::Estimate;
 use super::nodes::{BUSY_PERMILLE, NodeHint, random_below};
@@ -28,14 +31,16 @@ const OVERLOAD_FACTOR: f64 = 1.1;
 /// Other members are replaced in the same move if their utilization exceeds the mean by this factor.
 const COMPANION_OVERLOAD_FACTOR: f64 = 1.02;
 
-/// A further member is replaced in the same move only if its excess, and its replacement's headroom, are at least this
-/// fraction of the first pair's. The smallest pair limits the size of the piece.
+/// One move can replace several members. Each further member must have at least this fraction of the first member's
+/// excess work. Its replacement must have at least this fraction of the first replacement's headroom. A smaller pair is
+/// left out, because it would limit how much load the whole move can carry.
 const MIN_PAIR_SHARE: f64 = 0.33;
 
-/// The smallest piece that is split off, as a fraction of the node's work. This bounds the number of groups.
+/// The minimum work of a subrange that is split off, as a fraction of the node's work. This bounds the number of
+/// groups.
 const MIN_PIECE: f64 = 0.05;
 
-/// The maximum number of member sets that one plan fills.
+/// The maximum number of member sets to which one plan moves load.
 const MAX_TARGET_SETS: usize = 4;
 
 /// A group led here that may be moved or split.
@@ -101,11 +106,11 @@ struct Quotas {
     total_headroom: BTreeMap<NodeId, f64>,
 }
 
-/// A possible destination for a piece of one group.
+/// A possible destination for a subrange of one group.
 struct Route<'a> {
     /// Pairs of a node that loses work and the node that gains it.
     pairs: Vec<(&'a Estimate<'a>, &'a Estimate<'a>)>,
-    /// The work that the whole group would move, for each pair.
+    /// The work that would shift within each pair of nodes if the whole group moved.
     cost: f64,
     excess: f64,
     headroom: f64,
@@ -163,11 +168,13 @@ impl<'a> Planner<'a> {
         let fullest = own_work.keys().map(|node| self.nodes[node].fill()).fold(0.0, f64::max);
         let limit = cluster_level.min(fullest / OVERLOAD_FACTOR / OVERLOAD_FACTOR);
         let targets = self.targets(counted().filter(|to| to.fill() < limit), rng);
-        // One plan fills only a few member sets, so in a large cluster it cannot reach the mean utilization.
+        // Aim for the mean utilization of the nodes in this plan, if that is above the cluster's mean. One plan moves
+        // load to only a few member sets, so in a large cluster it cannot reach the cluster's mean.
         let sources = own_work.keys().map(|node| &self.nodes[node]).filter(|source| source.fill() > cluster_level);
         let level = cluster_level.max(level(sources.chain(targets.iter().copied()), placed));
-        // With too few targets for a new member set, single members are replaced. Each leader then sheds all of its own
-        // node's excess and none of other leaders' nodes. This creates fewer pieces than shedding a share of each.
+        // If there are too few target nodes for a whole new member set, members are replaced individually. Each leader
+        // then moves all the excess work of its own node, and leaves nodes that lead other groups to do the same. This
+        // needs fewer splits than if every leader moved a share of every node's excess.
         let replaces_sets = targets.len() >= self.settings.target_size;
         let excess = own_work.iter().filter_map(|(node, work)| {
             let source = &self.nodes[node];
@@ -192,7 +199,8 @@ impl<'a> Planner<'a> {
         let mut targets: Vec<&Estimate<'_>> = emptier.filter(|to| has_capacity(self.settings, to.hint, 0)).collect();
         let size = self.settings.target_size;
         if targets.len() > MAX_TARGET_SETS * size {
-            // Leaders choose different nodes, but they agree on which of them form a set.
+            // Take a random window of the sorted nodes, aligned to the group size. Different leaders then choose
+            // different windows, but divide the nodes into the same member sets.
             targets.sort_by_key(|to| rank(to));
             let first = random_below(rng, targets.len().div_ceil(size) - MAX_TARGET_SETS + 1) * size;
             targets = targets.into_iter().skip(first).take(MAX_TARGET_SETS * size).collect();
@@ -269,7 +277,8 @@ impl<'a> Planner<'a> {
         let excess: Vec<f64> =
             pairs.iter().map(|(from, _)| quotas.excess.get(&from.hint.node).copied()).collect::<Option<_>>()?;
         let headroom: Vec<f64> = pairs.iter().map(|(_, to)| quotas.headroom_on(to.hint.node, min_piece)).collect();
-        // The mean evens out measurement noise; the minimum protects a small node.
+        // Use the mean headroom of the target nodes, which evens out measurement noise. Cap it slightly above the
+        // smallest headroom, so that a small node is not overloaded.
         let headroom = headroom.iter().map(|headroom| headroom * OVERLOAD_FACTOR).fold(mean(&headroom), f64::min);
 
         let gap = (self.margin * f64::from(self.settings.load_gap_permille.max(1))) as u32;
@@ -279,12 +288,14 @@ impl<'a> Planner<'a> {
         };
         let measured_gap = from_load.saturating_sub(pairs.iter().map(|(_, to)| to.hint.load_permille).max()?);
         let busy = from_load >= BUSY_PERMILLE;
-        // Under saturation the measured gap understates the difference in work.
+        // Measured load stops at 100 %, so it understates how much more work a saturated node has. Accept a smaller
+        // measured gap if the estimated utilizations differ by the full gap.
         let hidden = kind == Kind::Replicas
             && busy
             && measured_gap >= gap / 4
             && pairs.iter().all(|(from, to)| (from.fill() - to.fill()) * 1000.0 >= f64::from(gap));
-        // Urgency needs a wide gap, because noise can hold a gap near the threshold for the short damping time.
+        // An urgent move needs 1.5 times the usual load gap. Its damping time is so short that noise alone could keep a
+        // borderline gap above the usual threshold.
         let urgent = busy && measured_gap >= gap.saturating_mul(3) / 2;
         (measured_gap >= gap || hidden).then(|| Route { pairs, cost, excess: mean(&excess), headroom, busy, urgent })
     }
@@ -324,7 +335,8 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// Orders nodes from empty to full in coarse steps, so that all leaders order idle nodes alike.
+/// Returns a sort key that orders nodes by utilization in steps of 10 %, then by ID. The coarse steps hide noise, so
+/// that all leaders put idle nodes in the same order.
 fn rank(estimate: &Estimate<'_>) -> (u64, NodeId) {
     ((estimate.fill() * 10.0) as u64, estimate.hint.node)
 }
@@ -336,7 +348,8 @@ fn level<'a>(nodes: impl Iterator<Item = &'a Estimate<'a>>, work: impl Fn(&Estim
 }
 
 impl Quotas {
-    /// Claims the same fraction of each node's headroom: this leader's excess divided by the total headroom.
+    /// Creates the quotas. This leader may fill the same fraction of every node's headroom: the excess work that it has
+    /// to move, divided by the total headroom.
     fn new(excess: BTreeMap<NodeId, f64>, mut total_headroom: BTreeMap<NodeId, f64>) -> Self {
         total_headroom.retain(|_, headroom| *headroom > 0.0);
         let share = (excess.values().sum::<f64>() / total_headroom.values().sum::<f64>()).min(1.0);
@@ -344,12 +357,14 @@ impl Quotas {
         Self { excess, headroom, total_headroom }
     }
 
-    /// Returns the quota on a node, rounded up to the smallest piece if the node has that much headroom.
+    /// Returns the work that this leader may move onto `node`. A quota below `min_piece` is raised to that value, as
+    /// far as the node's total headroom allows.
     fn headroom_on(&self, node: NodeId, min_piece: f64) -> f64 {
         self.headroom[&node].max(self.total_headroom[&node].min(min_piece))
     }
 
-    /// Accounts for a piece. A node whose quota is nearly used up takes no part in further pieces.
+    /// Subtracts `work` from the quotas of all nodes in `route`. A node whose quota is nearly used up is left out of
+    /// further assignments.
     fn spend(&mut self, route: &Route<'_>, work: f64) {
         let spend = |quotas: &mut BTreeMap<NodeId, f64>, node: NodeId| {
             if let Some(left) = quotas.remove(&node).map(|quota| quota - work).filter(|left| *left > work / 4.0) {
@@ -383,7 +398,8 @@ fn assignment(kind: Kind, group: &Movable, route: &Route<'_>, range: KeyRange) -
             (Action::TransferLeader { to: to.node }, reason)
         }
     };
-    // A split to share leadership is never urgent: it permanently shrinks batches, and member reads may be enough.
+    // A split that only spreads leadership is never urgent. It permanently makes write batches smaller, and serving
+    // reads from followers may relieve the leader without a split.
     let urgent = route.urgent && !(splits && kind == Kind::Leadership);
     Assignment { range, voters: group.voters.clone(), action, reason, splits, urgent }
 }

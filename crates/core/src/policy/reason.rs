@@ -26,7 +26,7 @@ pub enum Reason {
     ZoneShared { zone: String },
     /// The group has too many members.
     Surplus { size: usize, target: usize },
-    /// The two halves of a split must divide their members.
+    /// With one group per node, the two halves of a split still share members, and each half must give up some of them.
     Twin { neighbour: GroupId },
     /// A member's node hosts more replicas than the limit allows.
     Shared { node: NodeId, replicas: u32, limit: u32 },

@@ -212,8 +212,8 @@ fn release(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping,
     let Situation { own, group, settings, now, .. } = *situation;
     let members = roster.voters.iter().filter_map(|voter| voter.hint);
     let limit = settings.max_replicas_per_node;
-    // If both groups removed the node, both would add it again once it is idle. So the group with the lower ID removes
-    // it, if that group has a member to spare.
+    // Only one of the two groups may remove a shared node. If both did, the node would become idle and both would add
+    // it again. The group with the lower ID removes it, if that group has a member to spare.
     let neighbour_removes = |node: NodeId| {
         let neighbours = [Side::Successor, Side::Predecessor].into_iter().filter_map(|side| group.neighbour(side));
         let lower = neighbours.filter(|neighbour| neighbour.group < group.descriptor.group);
@@ -233,8 +233,9 @@ fn release(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping,
     Some(Proposal { action, reason: Reason::Shared { node: spare.node, replicas: spare.replicas, limit } })
 }
 
-/// Returns the members to remove so that the halves of a split divide their members, and the other half's ID. The lower
-/// group keeps the lower node IDs. The group that acts second removes the members that the first group kept.
+/// Divides the members between the two halves of a split. Returns the members that this group must remove, and the ID
+/// of the other half. The half that comes first on the ring keeps the lower node IDs. If the other half has already
+/// shrunk, this group removes the members that the other half kept.
 fn divide_split_members(
     situation: &Situation<'_>,
     roster: &Roster<'_>,
@@ -308,7 +309,7 @@ fn merge_thin(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Dampi
     });
     // Growing the successor is better than a merge while any node is available.
     let fillable = thin.is_some() && nodes.hints().iter().any(|hint| may_host(situation, roster, hint, true));
-    // A merge aligns the successor with this group's members, so all of them must be alive.
+    // A merge first moves the successor's replicas to this group's nodes, so all of these nodes must be alive.
     let alive = roster.voters.iter().all(Voter::is_alive);
     let holds = thin.is_some() && !fillable && alive;
     let held = memory.has_held(Condition::ThinSuccessor, holds, settings.merge_damping, now, rng);

@@ -110,7 +110,7 @@ impl Runner {
         Self { settings, meter, absences, interval, led, budget, balancer, rng: Rng::new(seed) }
     }
 
-    /// Completes a node's measurements with its work, for gossip.
+    /// Returns `measured` with the node's work and the balancer's state filled in, ready to be gossiped.
     #[must_use]
     pub fn usage(&self, now: Instant, measured: Usage) -> Usage {
         let leadership_work = self.meter.led().map(|(_, work)| work.leadership).fold(0, u64::saturating_add);
@@ -145,7 +145,8 @@ impl Runner {
     ) -> Vec<Decision> {
         self.track(now, host.led());
         let Some(own) = hints.iter_mut().find(|hint| hint.node == host.id()) else { return Vec::new() };
-        // A replica that is moving away stays here while it is copied, but must not be shed twice.
+        // Subtract the replicas that are already moving away. They stay on this node while they are copied, and
+        // counting them would make the node move away too many.
         for bytes in self.led.values().filter_map(|led| led.leaves) {
             (own.replicas, own.bytes) = (own.replicas.saturating_sub(1), own.bytes.saturating_sub(bytes));
         }
@@ -238,8 +239,11 @@ impl Runner {
         poll.decisions.push(decision);
     }
 
-    /// Marks a group as read-hot if its reads cause much of a busy node's load and another voter is less busy. The mark
-    /// is cleared when the load of all the group's reads falls below half of that threshold.
+    /// Updates which groups are *read-hot*, meaning that clients should spread their reads over all voters.
+    ///
+    /// A group becomes read-hot if this node is busy, another voter is clearly less busy, and the group's reads cause a
+    /// load of at least `load_gap_permille`. It stays read-hot until the load of its reads on all voters falls below
+    /// half of that value.
     fn mark_hot_reads<H: Host>(&mut self, poll: &Poll<'_, H>) {
         let measured = |node: NodeId| Some(poll.nodes.get(node).filter(|hint| hint.usable())?.usage?.load_permille);
         let load = measured(poll.host.id()).unwrap_or(0);
@@ -374,8 +378,8 @@ fn command(proposal: &Proposal, state: &LedGroup, at: Option<Position>, host: &i
             };
             let boundary = match by {
                 Measure::Bytes => Boundary::Middle(link.group),
-                // Do not fall back to the middle of the data: all load might move, and the neighbour would take it
-                // back.
+                // If the sample has no suitable boundary, do not fall back to the middle of the data. That could move
+                // all of the load to this group, and the neighbour would then take it back.
                 Measure::Operations => Boundary::At(host.sample(link.group).fair_quantile(&link.range, permille)?),
             };
             cut(boundary, Some(from))

@@ -9,18 +9,20 @@ use bytes::Bytes;
 /// The sample size. A quantile is then off by about 1.5 % of the load (one standard deviation).
 pub const SAMPLES: usize = 1024;
 
-/// Returns true if the `number`th read that a follower could serve should go to the leader instead; one in 128 does.
-/// Only the leader chooses boundaries, and it would otherwise not know which keys are read. Multiples of the golden
-/// ratio have no period, so a client that cycles through its keys is sampled evenly.
+/// Returns true if a read that a follower could serve should go to the leader instead. `number` counts such reads, and
+/// one in 128 is selected. The leader chooses split points, so it needs a sample of the keys that are read.
+///
+/// The selection uses multiples of the golden ratio instead of every 128th read. A client that cycles through its keys
+/// is therefore sampled evenly.
 #[must_use]
 pub const fn is_leader_sample(number: u32) -> bool {
     number.wrapping_mul(0x9e37_79b9) < u32::MAX / 128
 }
 
-/// The minimum number of samples in a range for cutting pieces or reporting a hot spot.
+/// The minimum number of samples in a range for cutting subranges or reporting a hot spot.
 const MIN_SAMPLES: usize = 32;
 
-/// A piece may exceed the wanted share by this factor, if a hot key leaves no nearer boundary.
+/// The factor by which a subrange's load may exceed the wanted load. A hot key can make a closer match impossible.
 const MAX_OVERSIZE: f64 = 1.25;
 
 /// A key or partition that takes more than half of a group's operations.
@@ -91,8 +93,8 @@ impl Sampler {
         self.cut(range, permille, 0)
     }
 
-    /// Like [`Self::quantile`], but requires a third of the load on each side. A hot key's load cannot be divided, and
-    /// a boundary would otherwise move back and forth across that key.
+    /// Like [`Self::quantile`], but requires at least a third of the load on each side. Without this minimum, a
+    /// boundary would move back and forth across a hot key, because the side with that key is always overloaded.
     #[must_use]
     pub fn fair_quantile(&self, range: &KeyRange, permille: u16) -> Option<Position> {
         self.cut(range, permille, 3)
@@ -122,7 +124,8 @@ impl Sampler {
     #[must_use]
     pub fn hot_spot(&self, range: &KeyRange) -> Option<HotSpot> {
         let inside = self.sorted(range);
-        // A run of more than half of the sorted samples covers the middle one.
+        // Only the middle sample needs checking: a key or partition with more than half of the sorted samples must
+        // include it.
         let middle = inside.get(inside.len() / 2).filter(|_| inside.len() >= MIN_SAMPLES)?;
         let share = |count: usize| u32::try_from(count * 1000 / inside.len()).ok().filter(|share| *share > 500);
         let key = middle.key()?;
@@ -135,14 +138,14 @@ impl Sampler {
             })
     }
 
-    /// Prepares to cut several pieces off `range`.
+    /// Prepares to cut several subranges off `range`.
     pub(super) fn pieces(&self, range: &KeyRange) -> Pieces {
         let samples: Vec<Position> = self.sorted(range).into_iter().cloned().collect();
         Pieces { rest: range.clone(), total: samples.len(), samples }
     }
 }
 
-/// Cuts pieces off both ends of a range, sized by a sample of its load.
+/// Cuts subranges off both ends of a range, sized by a sample of its load.
 #[derive(Debug)]
 pub(super) struct Pieces {
     rest: KeyRange,
@@ -153,8 +156,8 @@ pub(super) struct Pieces {
 }
 
 impl Pieces {
-    /// Cuts off a piece with about the `wanted` fraction of the original load, and at least `min`. Returns the piece's
-    /// range and its actual fraction. The remaining range always keeps some load.
+    /// Cuts off a subrange with about the `wanted` fraction of the original load, and at least `min`. Returns the
+    /// subrange's range and its actual fraction. The remaining range always keeps some load.
     pub(super) fn take(&mut self, wanted: f64, min: f64) -> Option<(KeyRange, f64)> {
         if self.total < MIN_SAMPLES {
             return None;

@@ -66,9 +66,11 @@ pub struct Settings {
     /// The maximum number of replicas on a node. The value 1 gives the layout of the Scatter paper: idle nodes join
     /// groups beyond the target size, and groups of the maximum size split.
     pub max_replicas_per_node: u32,
-    /// How long a member must be dead before it is replaced. If a restart takes longer, every restart copies data.
+    /// How long a member must be dead before it is replaced. Set this above the time that a node needs to restart, or
+    /// every restart causes its replicas to be copied to other nodes.
     pub replace_dead_after: Duration,
-    /// The assumed median node lifetime until a death is observed. It appears in reasons but affects no decision.
+    /// The median node lifetime to assume until a node has died. It is used only in the explanations shown to
+    /// operators, and affects no decision.
     pub median_lifetime: Duration,
     /// The disk space that must stay free after placing a replica, in bytes.
     pub reserved_disk_bytes: u64,

@@ -103,8 +103,9 @@ fn reason_to_move(situation: &Situation<'_>, from: &NodeHint, to: &NodeHint) -> 
     }
 }
 
-/// Proposes to move a replica off this node. Each node sheds its own replicas, because only it knows which moves it has
-/// started. If other leaders acted on the same stale hint, they would empty the node.
+/// Proposes to move a replica off this node. Each node moves its own replicas away, because only it knows which moves
+/// it has already started. If the leaders on other nodes did so, they would all act on the same stale hint and empty
+/// the node.
 pub(super) fn migrate<'a>(
     situation: &Situation<'a>,
     roster: &Roster<'a>,
@@ -112,7 +113,8 @@ pub(super) fn migrate<'a>(
     rng: &mut Rng,
 ) -> Option<Proposal> {
     let Situation { own, nodes, settings, now, .. } = *situation;
-    // A node that leads nothing cannot shed. The leaders of its groups act for it, about one at a time.
+    // A node that leads no group cannot move its own replicas away, so the leaders of its groups do that. Each acts
+    // with probability `1 / replicas`, so about one acts at a time.
     let others = roster.voters.iter().filter(|voter| voter.node() != own.node && voter.is_alive());
     let non_leading = others.filter_map(|voter| voter.hint).filter(|hint| hint.leaders == 0);
     let fullest = non_leading.max_by_key(|hint| (hint.replicas, hint.node));
@@ -123,7 +125,8 @@ pub(super) fn migrate<'a>(
     let is_uneven = fuller(from.replicas, nodes.fewest_replicas()?)
         || data.is_heavier(emptiest, settings)
         || data.is_filling(emptiest, settings);
-    // With one group per node there is nothing to even out, but a borrowed member is given back.
+    // With one group per node there is nothing to even out. A replica then moves only if its node is over the limit,
+    // because a second group has borrowed the node.
     let holds = from.replicas > settings.max_replicas_per_node || is_uneven && !settings.one_group_per_node();
     if !memory.has_held(Condition::Uneven, holds, settings.damping, now, rng) {
         return None;
@@ -167,15 +170,16 @@ pub(super) fn spread_leaders(
     let best = able
         .filter_map(|voter: &Voter<'_>| voter.hint)
         .filter(|to| to.leaders + 2 <= own.leaders && keeps_load_even(situation, own, to))
-        // The latency policy would move a distant leader back.
+        // Skip distant members, because the latency policy would move leadership away from them again.
         .filter(|to| !settings.switches.latency || latency::is_near(situation, roster, to.node))
         .min_by_key(|to| (to.leaders, to.node));
     if !memory.has_held(Condition::TopHeavy, best.is_some(), settings.damping, now, rng) {
         return None;
     }
     let to = best?;
-    // Many leaders see the same hint. Each acts with a probability that makes the expected number of transfers match
-    // the target's deficit, and draws only once per hint.
+    // Many leaders see the same hint about `to`, and would overload it if they all acted. Each therefore acts at
+    // random, at most once per hint. The probability is chosen so that `to` gains, on average, as many leaderships as
+    // it lacks.
     let (lacks, givers) = (own.leaders.abs_diff(to.leaders).div_ceil(2), to.replicas.saturating_sub(to.leaders));
     let drawn = random_below(rng, usize::try_from(givers).unwrap_or(1)) < usize::try_from(lacks).unwrap_or(1);
     if !memory.is_first_draw(to.node, to.reported_at) || !drawn {

@@ -23,14 +23,14 @@ const BYTES_PER_WORK: u64 = 16;
 /// The shortest interval over which rates are measured.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Requests at one replica: either counted since the process started, or per second.
+/// The request counts of one replica: either totals since the process started, or rates per second.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Traffic {
-    /// Commands applied, at a leader or a follower.
+    /// The number of commands applied, at a leader or a follower.
     pub writes: u64,
     /// The size of the applied commands, in bytes.
     pub write_bytes: u64,
-    /// Reads answered by this replica.
+    /// The number of reads that this replica answered.
     pub reads: u64,
     /// Rows in the pages of scans that this replica answered. Each page also counts as a read.
     pub rows: u64,
@@ -58,7 +58,8 @@ impl Traffic {
         self.reads.saturating_add(self.member_reads).saturating_mul(self.work_per_read())
     }
 
-    /// Returns the mean work of a local read. Other members report only a count, so their reads are assumed to match.
+    /// Returns the mean work of a read at this replica. The same value is assumed for reads at other members, which
+    /// report only how many reads they served.
     fn work_per_read(self) -> u64 {
         READ_WORK + self.rows.saturating_mul(ROW_WORK) / self.reads.max(1)
     }
@@ -103,7 +104,7 @@ pub struct ReplicaCounters {
     pub leads: bool,
     /// The number of voters in the group.
     pub voters: usize,
-    /// Requests since the process started.
+    /// The request counts since the process started.
     pub total: Traffic,
 }
 

@@ -12,8 +12,9 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 /// The length of the header that precedes a row's key, in bytes.
 const HEADER_BYTES: usize = 30;
 
-/// The padding before the first row, in bytes. Rows are sent from this buffer after a short frame header. AMD CPUs copy
-/// several times slower if the source is page-aligned and the destination is a few bytes past a page boundary.
+/// The padding before the first row, in bytes, which keeps the rows from starting at a memory page boundary. When rows
+/// are sent, they are copied to just after a short frame header. AMD CPUs copy several times slower if the source is
+/// page-aligned and the destination is a few bytes past a page boundary.
 const PADDING_BYTES: usize = 256;
 
 /// One key in the result of a scan.
@@ -171,7 +172,8 @@ impl RowsBuilder {
         self.count >= rows || self.content_bytes() >= bytes
     }
 
-    /// Returns the rows. The buffer's capacity is at most twice its length, because queue limits count only the length.
+    /// Returns the rows. Shrinks the buffer if more than half of it is unused, because the memory limits of queues do
+    /// not count unused capacity.
     #[must_use]
     pub fn finish(mut self) -> Rows {
         if self.packed.capacity() > 2 * self.packed.len() {

@@ -42,7 +42,8 @@ struct Shared {
     /// An undo record for each batch since the last flush, oldest first.
     undo: VecDeque<Undo>,
     fault: Fault,
-    /// The permanently dropped ranges, each with its batch number. A real store would lose later writes to them.
+    /// The permanently dropped ranges, each with its batch number. A later write to such a range panics, because a real
+    /// store would lose it.
     dropped: Vec<(u64, Bytes, Bytes)>,
 }
 

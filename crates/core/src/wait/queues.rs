@@ -182,7 +182,7 @@ impl<W> WaitQueues<W> {
         for (group, key) in changed {
             match applier.machine(group).map(|machine| machine.version_of(&key)) {
                 Some(Ok(Some(current))) => self.on_changed(group, &key, current, now),
-                // The waiters get the error when they poll again.
+                // The key can no longer be read here. Release its waiters, which get the error when they poll again.
                 Some(Ok(None) | Err(_)) | None => self.remove_queue(group, &key),
             }
         }

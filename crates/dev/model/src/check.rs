@@ -23,8 +23,8 @@ const MAX_BFS_STEPS: usize = 50_000_000;
 /// The `stateright` model of a [`Exploration`].
 struct CheckerModel {
     exploration: Exploration,
-    /// A bit set of the witnesses reached so far. A `sometimes` property would be slower, because `stateright` records
-    /// it again in every matching state.
+    /// A bit set of the witnesses reached so far. Using the `sometimes` properties of `stateright` instead would be
+    /// slower, because they are recorded again in every matching state.
     seen: Arc<AtomicU32>,
 }
 

@@ -19,7 +19,7 @@ const MAX_COMMITS: usize = 3;
 pub enum PendingOperation {
     /// The group coordinates the operation that began at this slot.
     Coordinates(Slot),
-    /// The group voted yes for the operation at this slot.
+    /// The group voted yes for the given operation. The slot is that of the vote.
     Participates(Operation, Slot),
 }
 
@@ -64,8 +64,8 @@ pub struct StateMachine {
     pub configured: Slot,
     /// The pending operation, if any.
     pub pending: Option<PendingOperation>,
-    /// The number of yes votes and outcomes applied. A prepare must match this count, which invalidates delayed
-    /// prepares.
+    /// The number of yes votes and outcomes applied. The group votes yes only if the prepare carries the current count,
+    /// so it rejects a prepare that arrives after its operation has ended.
     pub count: u8,
     /// The undelivered decisions.
     pub outbox: [Option<Decision>; OUTBOX_CAPACITY],

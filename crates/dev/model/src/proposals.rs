@@ -54,8 +54,8 @@ fn active_leader<'a>(ledger: &'a Ledger, state: &'a State, group: GroupId) -> Op
 }
 
 impl ActiveLeader<'_> {
-    /// Proposes decisions. A commit needs a yes vote that the source replica on the leader's node has applied. An abort
-    /// is always possible.
+    /// Proposes to commit or abort the pending operation. A commit is possible once the source replica on the leader's
+    /// node has applied its group's yes vote. An abort is always possible.
     fn decisions(&self, entries: &mut Vec<Entry>) {
         let unseen = self.ledger.has_bug(Mistake::CommitWithoutTail) || self.ledger.has_bug(Mistake::CommitUnseen);
         let overrides = self.ledger.has_bug(Mistake::AbortAfterCommit);
@@ -125,8 +125,9 @@ impl ActiveLeader<'_> {
         }
     }
 
-    /// True if the coordinator withholds the commit because one of its members has not imported the data. A commit
-    /// message sent before a membership change may still be in flight.
+    /// True if the source group cannot learn of the commit yet, because a member of the coordinator has not imported
+    /// the data. Imports by all members at the time of the commit can suffice, because a message sent before a
+    /// membership change may still arrive.
     fn waits_for_members(&self, action_set: ActionSet, operation: Operation) -> bool {
         let coordinator = operation.coordinator;
         let all_imported = |members: Members| members.iter().all(|node| self.state.nodes[node].reported_import);
@@ -250,8 +251,8 @@ impl ActiveLeader<'_> {
                 && !self.ledger.was_removed(self.group, *node)
                 && self.state.replica(self.group, *node).is_live()
         };
-        // Groups with different members are aligning for a transfer, so policies allow only changes that make the
-        // members equal.
+        // If the two groups have different members, they are being moved onto the same nodes for a transfer. The
+        // policies then allow only a change that makes their members equal.
         let neighbours = self.ledger.decided(self.group.other()).members;
         let wanted = |next: &Members| members == neighbours || *next == neighbours;
         for learner in (0..NODES).filter(joined) {

@@ -206,8 +206,8 @@ impl Ledger {
         needed && !self.snapshot_discards_import(nodes, group, node, from)
     }
 
-    /// Returns the commit whose range this source replica still has sealed although the target has already imported it.
-    /// The replica's snapshots omit that range, because the target now writes to the shared tablets.
+    /// Returns a committed transfer if the target has already imported its range, but this source replica still has the
+    /// range sealed. The replica's snapshots omit that range, because the target now writes to the shared tablets.
     pub fn imported_while_sealed(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> Option<Commit> {
         let own = replica(nodes, group, node).store;
         let Some(PendingOperation::Participates(operation, _)) = self.machine(group, own.applied).pending else {

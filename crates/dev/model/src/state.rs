@@ -4,7 +4,7 @@ use crate::sets::{Data, Members, NODES, NodeIndex, Positions};
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
-/// The capacity of a log. A scenario that fills a log fails with [`Violation::LogFull`](crate::invariants::Fault).
+/// The capacity of a log. A scenario that fills a log fails with [`Violation::LogFull`](crate::invariants::Violation).
 pub const LOG_CAPACITY: usize = 14;
 
 /// A zero-based log index. A replica with `applied == 3` has applied slots 0, 1 and 2.
@@ -91,7 +91,7 @@ pub struct Begin {
     pub own: Versions,
     /// The expected versions of the source group.
     pub theirs: Versions,
-    /// The source group's expected count of yes votes and outcomes.
+    /// The number of yes votes and outcomes that the source group is expected to have applied.
     pub count: u8,
 }
 
@@ -286,21 +286,21 @@ pub struct Node {
 /// The remaining number of operations and faults of each kind. The budget keeps the state space finite.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Budget {
-    /// Merges that each group may begin as the target.
+    /// The number of merges that each group may still begin as the target.
     pub merges: [u8; 2],
-    /// Repartitions that each group may begin as the target.
+    /// The number of repartitions that each group may still begin as the target.
     pub repartitions: [u8; 2],
-    /// Membership changes of each group.
+    /// The number of membership changes left for each group.
     pub changes: [u8; 2],
-    /// Writes to the boundary position and to the last position.
+    /// The number of client writes left: index 0 for `Positions::BOUNDARY`, and index 1 for `Positions::LAST`.
     pub writes: [u8; 2],
-    /// Node crashes.
+    /// The number of node crashes left.
     pub crashes: u8,
-    /// Elections that depose a leader.
+    /// The number of elections that may still depose a leader.
     pub elections: u8,
-    /// Log truncations.
+    /// The number of log truncations left.
     pub truncations: u8,
-    /// Duplicate outcomes that a source group may log.
+    /// The number of times that a source group may still log an outcome that it has already logged.
     pub duplicates: u8,
 }
 

@@ -18,8 +18,8 @@ pub(super) const LANES: u8 = 1;
 pub(super) const VALUES: u8 = 2;
 pub(super) const IDEMPOTENCY: u8 = 3;
 
-/// Identifies a snapshot. The ID does not show whether a sealed range is omitted, so a fetch must not continue from a
-/// different pinned view.
+/// Identifies a snapshot. Two snapshots with the same ID can still differ in whether they omit a sealed range. A
+/// receiver must therefore fetch all chunks from the same pinned view.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SnapshotId {
     /// The group.

@@ -213,7 +213,8 @@ impl<S: Store> SnapshotSink<S> {
         next.done = chunk.done;
         let must_write = self.must_write(0, chunk.done, limits);
         let is_worth_a_load = self.buffered_bytes >= limits.min_load_bytes && !self.buffered.is_empty();
-        // The last chunk is loaded synchronously, because no further chunk could overlap with its load.
+        // A background load lets the next chunk arrive in the meantime. The last chunk has no successor, so it is
+        // loaded synchronously.
         let loads_in_background = is_worth_a_load && !chunk.done;
         if must_write {
             // Only one load runs at a time, because the progress must be saved in order after each load.
@@ -301,7 +302,8 @@ impl<S: Store> SnapshotSink<S> {
         let (name, tablet) = (*name, *tablet);
         let progress = &self.progress;
         let expected = (header.state.keys, header.state.bytes, header.idempotency_records);
-        // Estimated counters are adopted unchecked, because all replicas must continue from the same values.
+        // Estimated counters need not match the received data. They are adopted as they are, because all replicas must
+        // continue from the same values.
         let fits = !header.state.has_exact_counts
             || header.omits_sealed
             || (progress.keys, progress.bytes, progress.idempotency_records) == expected;

@@ -24,7 +24,8 @@ pub struct SnapshotSource<V: Read> {
     view: V,
     header: SnapshotHeader,
     tablets: TabletMap,
-    /// The lanes, loaded from the view for the first chunk so that pinning does not block the applier.
+    /// The lanes. They are loaded only when the first chunk is read, so that pinning a snapshot does not block the
+    /// applier.
     lanes: Option<Lanes>,
 }
 

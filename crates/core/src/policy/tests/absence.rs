@@ -29,11 +29,12 @@ impl Cluster {
         cluster
     }
 
-    /// Returns the second in which a replacement is proposed, if any. Each decision is that of a new leader.
+    /// Runs for up to `seconds` seconds, and returns the second in which a replacement is first proposed. The damping
+    /// state is reset before each decision, as after a leader change.
     fn run(&mut self, seconds: u64) -> Option<u64> {
         (0..=seconds).find(|_| {
             self.now = self.now.after(Duration::from_secs(1));
-            // Two groups with the same members must not count twice.
+            // List every member twice, as if it were in two groups. Its absence must still be counted only once.
             let members = self.fixture.members.iter().chain(&self.fixture.members);
             self.fixture.absences.observe(
                 self.now,

@@ -186,7 +186,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the fraction of a node's CPU that one request per second to the cluster takes.
+    /// Returns the fraction of a node's CPU that is used if the cluster receives one request per second.
     fn cost(&self, id: NodeId) -> f64 {
         let micros = self.groups.iter().filter(|group| group.members.contains(&id)).map(|group| {
             let [writes, reads, _] = self.traffic(group, id);
@@ -211,7 +211,8 @@ impl Cluster {
         self.rate = (1.0 / ids.iter().map(|id| self.cost(*id)).fold(0.0, f64::max)).min(self.demand);
         let served = self.rate * self.noise(0.15) * POLL_INTERVAL.as_secs_f64();
         for id in ids {
-            // Smaller batches make a node look busier than its work is.
+            // The exponent models batching: a lightly loaded node forms smaller batches, so each request causes more
+            // load.
             let load = ((self.cost(id) * self.rate).powf(0.7) * self.noise(0.08) + 0.02).min(1.0);
             let hosted = self.groups.iter().filter(|group| group.members.contains(&id));
             let hosted: Vec<_> = hosted.map(|group| (group, self.traffic(group, id))).collect();
@@ -352,7 +353,8 @@ const SEEDS: std::ops::Range<u64> = 0..8;
 fn new_nodes_take_an_even_part_in_disjoint_member_sets() {
     for (seed, count) in SEEDS.flat_map(|seed| [(seed, 6), (seed, 9), (seed, 12)]) {
         let mut cluster = Cluster::new(seed);
-        // With expensive leadership the first three nodes have begun to share the group.
+        // Odd seeds make leadership expensive, so the first three nodes start to split the group before the new nodes
+        // join.
         cluster.leader_write = if seed % 2 == 0 { LEADER_WRITE } else { 30.0 };
         cluster.run(60);
         cluster.grow_to(count);
@@ -440,7 +442,7 @@ fn unequal_nodes_get_unequal_parts() {
     for (seed, millicores) in SEEDS.flat_map(|seed| [(seed, 40), (seed, 250)]) {
         let mut cluster = Cluster::new(seed);
         cluster.grow_to(6);
-        // Half of the runs change the quota only after the cluster has settled.
+        // Half of the runs change the node's CPU limit only after the cluster has settled.
         cluster.run(seed % 2 * 200);
         cluster.node(seed % 6 + 1).millicores = millicores;
         cluster.run(600);

@@ -439,7 +439,7 @@ fn zone_reports_give_round_trips_between_followers() {
     assert_eq!(fixture.first(1), Some((Action::TransferLeader { to: NodeId(2) }, "nearer")));
     fixture.node(2).round_trips = vec![("zone-3".to_owned(), millis(76))];
     assert_eq!(fixture.first(1), None, "a mean of 39 ms is no clear gain");
-    // Nodes without a zone may be anywhere.
+    // Nodes without a zone may be anywhere, so a time reported for the unnamed zone is ignored.
     fixture.node(2).zone = String::new();
     fixture.node(3).zone = String::new();
     fixture.node(2).round_trips = vec![(String::new(), millis(2))];
@@ -565,7 +565,8 @@ fn leadership_does_not_cycle() {
     let mut fixture = Fixture::new(5).only(|on| (on.leaders, on.latency) = (true, true));
     fixture.settings.target_size = 5;
     fixture.members = (1..=5).map(member).collect();
-    // From node 3, leadership would move on to node 2 and then back to node 1.
+    // The nodes lie on a line, with distances in milliseconds. If node 3 became the leader, the latency policy would
+    // move leadership on to node 2 and then back to node 1.
     let places = [10_i64, 0, 22, -8, 37];
     for (one, here) in (1..).zip(places) {
         for (other, there) in (1..).zip(places) {

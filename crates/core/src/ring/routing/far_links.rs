@@ -108,10 +108,11 @@ impl FarLinks {
         None
     }
 
-    /// Handles the reply to a query about `level`. `link` is the queried group's link at that level, if it has one.
+    /// Handles the reply to a query about `level`. `link` is the queried group's link at that level, if it has one. It
+    /// normally becomes this group's link at `level + 1`.
     ///
-    /// A link that is not between the queried group and this group has wrapped around the ring, so there are no higher
-    /// levels. The same holds for a link to this group itself, even if the link has an outdated range.
+    /// If `link` reaches or passes this group, it has gone all the way around the ring, and the levels above `level`
+    /// are dropped. A link to this group is recognized by its ID too, because its range may be outdated.
     pub fn on_reply(&mut self, group: GroupId, own: &KeyRange, level: usize, link: Option<Arc<Descriptor>>) {
         let (Some(from), Some(link)) = (self.level(level), link) else { return };
         let steps = |position| distance_from(&own.start, position);

@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 /// The maximum number of descriptors in a lookup reply.
 pub const MAX_HINTS: usize = 8;
 
-/// The number of hosted groups on each side of a position, and of routes before it, that a lookup reply considers.
+/// The number of hosted groups that a lookup reply considers on each side of a position. The reply also considers this
+/// many cached routes before the position.
 pub const HINTS_PER_SIDE: usize = 2;
 
 /// Returns a node's lookup reply for `position`: at most [`MAX_HINTS`] descriptors, the likeliest owner first.

@@ -126,8 +126,8 @@ impl RoutingTable {
         }
     }
 
-    /// Records a node's own report that it leads `group`, if no leader is cached. The cached ballot is ignored, because
-    /// a higher promised ballot may never have won an election.
+    /// Caches `node` as the leader of `group` on the node's own report, unless a leader is already cached. A higher
+    /// cached ballot does not prevent this, because that ballot's candidate may never have won its election.
     pub fn set_leader_if_unknown(&mut self, group: GroupId, node: NodeId) {
         if let Some(known) = self.group(group).filter(|known| known.leader.is_none()) {
             let updated = Descriptor { leader: Some(node), ..Descriptor::clone(known) };
@@ -184,8 +184,11 @@ impl RoutingTable {
         true
     }
 
-    /// Activates every shadowed claim that no higher active claim overlaps. One pass in descending rank is enough: all
-    /// higher claims are final when a claim is visited, and a displaced claim shadowed only claims visited later.
+    /// Activates every shadowed claim unless an active claim of higher rank overlaps it.
+    ///
+    /// One pass in descending rank is enough. When a claim is visited, all higher claims are already settled.
+    /// Activating it may displace a lower claim and thereby free others, but those rank lower still and are visited
+    /// later.
     fn activate_shadowed(&mut self) {
         let waiting: Vec<Rank> = self.shadowed.iter().rev().copied().collect();
         for rank_of_claim in waiting {

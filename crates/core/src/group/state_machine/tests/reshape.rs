@@ -419,8 +419,9 @@ fn merge_preserves_remaining_ttls() {
     assert_eq!(left(&low), expected);
 }
 
-/// Moves the boundary between the two halves of a split. With `lags`, the source applies the outcome before the target
-/// commits. The target then imports the range only if `imports` is set.
+/// Moves the boundary between the two halves of a split. If `lags` is set, the source replica applies the transfer's
+/// outcome before the target replica does, and retains the range. The target then imports the range if `imports` is
+/// set; otherwise the source discards it.
 fn repartition(low_is_target: bool, lags: bool, imports: bool) {
     let Pair { store, low, high, outcomes } = pair();
     let (mut target, mut source) = if low_is_target { (low, high) } else { (high, low) };
