@@ -1,7 +1,8 @@
-//! Persists how long each absent member has been down, so that a restart does not reset the time until its replacement.
+//! Persists how long each absent member has been down, so that restarting this node does not postpone the member's
+//! replacement.
 //!
-//! Each line has the form `node seconds [successor]`. The file is only a hint and is not fsynced. If it is lost or
-//! corrupt, the times start from zero.
+//! Each line has the form `node seconds [successor]`. A successor is a new node that started on an empty disk at the
+//! member's address. The file is only a hint and is not fsynced. If it is lost or corrupt, the times start from zero.
 
 use scatter_core::policy::{Absence, AbsenceRecords};
 use scatter_core::time::Instant;

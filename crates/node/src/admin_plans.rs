@@ -21,7 +21,7 @@ const MAX_KEYS: u64 = 200_000;
 /// The approximate limit on the bytes read to find a group's midpoint.
 const MAX_BYTES: u64 = 256 << 20;
 
-/// The lower bound of the key limit, regardless of value size.
+/// The search for a group's midpoint may always examine this many keys, even if that exceeds `MAX_BYTES`.
 const MIN_KEYS: u64 = 1000;
 
 /// Returns the replica if this node leads the group, the range version matches and no operation is pending. Otherwise

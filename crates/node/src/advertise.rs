@@ -17,8 +17,8 @@ use tokio::time::{Instant, timeout_at};
 /// after the container starts.
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a cluster member that already has a usable address waits for unresolvable initial members. They may have
-/// been removed permanently.
+/// How long a restarting node that already has a usable address waits for the names of the initial members to resolve.
+/// The wait is short, because those members may have been removed permanently.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// The delay between lookup rounds.
@@ -142,7 +142,8 @@ async fn detect_peer_address(
     let (listen, founders) = (&settings.peer.listen, &settings.cluster.founders);
     let is_everywhere = local.sockets.iter().any(|socket| socket.ip().is_unspecified());
     if !is_everywhere && founders.contains(listen) {
-        // If the name has only one address, binding to it later verifies that the address is local.
+        // Check that the name does not also resolve to another host. A name with only one address needs no check,
+        // because binding to a remote address would fail.
         let is_plain = local.has_cluster || local.sockets.len() == 1;
         return match remote_ip(local.sockets).filter(|_| !is_plain) {
             Some(other) => Err(AdvertiseError::SharedName { founder: listen.clone(), other }),
@@ -299,8 +300,8 @@ fn listens_on(socket: SocketAddr, ip: IpAddr) -> bool {
     }
 }
 
-/// Determines whether `address` belongs to this host. The route to a local address has that same address as its source.
-/// Loopback and wildcard addresses are always local.
+/// Determines whether `address` belongs to this host. An address is local if the kernel would send packets to it from
+/// that same address. Loopback and wildcard addresses are always local.
 fn locality(address: SocketAddr) -> Locality {
     let ip = address.ip();
     match route_source(address) {
@@ -328,7 +329,8 @@ fn advertised(settings: &NodeSettings) -> &Address {
     settings.peer.advertise.as_ref().unwrap_or(&settings.peer.listen)
 }
 
-/// Returns true if `address` refers to whichever host uses it: localhost, a loopback address or a wildcard.
+/// Returns true if `address` is localhost, a loopback address or a wildcard. A peer that connected to such an address
+/// would reach its own host.
 fn is_host_relative(address: &Address) -> bool {
     let is_own = |ip: IpAddr| ip.is_loopback() || ip.is_unspecified();
     address.host() == "localhost" || address.host().parse().is_ok_and(is_own)

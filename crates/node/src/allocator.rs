@@ -5,7 +5,8 @@ use std::ffi::{c_int, c_long};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The number of `mi_option_purge_delay`, which the mimalloc crate does not export, and its default in milliseconds.
+/// The numeric ID of the option `mi_option_purge_delay`, and the option's default in milliseconds. The mimalloc crate
+/// does not export this ID.
 const PURGE_DELAY: c_int = 15;
 const DEFAULT_PURGE_DELAY_MS: c_long = 1000;
 

@@ -1,9 +1,9 @@
 //! The apply thread: applies decided entries to the data store, replies to waiting clients and installs snapshots.
 //!
-//! Jobs run in the order in which the core emitted them, except for the later slices of a key count. A decided entry
-//! cannot be rejected, so a write to a full or failing store is retried until it succeeds. Reads queued behind that
-//! write are blocked meanwhile. To avoid this, the node starts rejecting client writes while the disk still has space
-//! for all unapplied entries.
+//! Jobs run in the order in which the core emitted them. Only the counting of a group's keys may be deferred; see
+//! `count_scheduler.rs`. A decided entry cannot be rejected, so a write to a full or failing store is retried until it
+//! succeeds. Reads queued behind that write are blocked meanwhile. To avoid this, the node starts rejecting client
+//! writes while the disk still has space for all unapplied entries.
 
 mod count_scheduler;
 mod disk_space;
@@ -75,7 +75,7 @@ pub struct ApplyHandle {
     serving: Arc<ServingState>,
     /// The size of the queued entries; see [`backlog_bytes`].
     unapplied: Arc<AtomicUsize>,
-    /// The size of the entries buffered for stalled state machines, in bytes.
+    /// The size in bytes of the entries that cannot be applied until a neighbouring group's data arrives.
     stalled_bytes: Arc<AtomicUsize>,
     progress: Arc<Progress>,
 }
@@ -99,7 +99,7 @@ impl ApplyHandle {
         if let Job::Apply(applies, _) = &job {
             self.unapplied.fetch_add(backlog_bytes(applies), Ordering::Relaxed);
         }
-        // The send cannot fail before process exit.
+        // The send cannot fail, because the apply thread runs until the process exits.
         let _ = self.jobs.send((Instant::now(), job));
     }
 
@@ -109,14 +109,14 @@ impl ApplyHandle {
         self.unapplied.load(Ordering::Relaxed)
     }
 
-    /// Returns true if more than `limit` bytes are queued. If `lagged` is true, the threshold is half the limit
-    /// (hysteresis).
+    /// Returns true if more than `limit` bytes are queued. `lagged` is the previous result. If it is true, the
+    /// threshold is half the limit (hysteresis).
     #[must_use]
     pub fn lags(&self, limit: usize, lagged: bool) -> bool {
         exceeds_limit(&self.unapplied, limit, lagged)
     }
 
-    /// Like [`Self::lags`], but for the entries buffered for stalled state machines.
+    /// Like [`Self::lags`], but counts the entries that are waiting for a neighbouring group's data.
     #[must_use]
     pub fn is_congested(&self, limit: usize, was: bool) -> bool {
         exceeds_limit(&self.stalled_bytes, limit, was)
@@ -129,8 +129,9 @@ fn exceeds_limit(bytes: &AtomicUsize, limit: usize, was: bool) -> bool {
 
 /// Returns the weighted size of `applies` for [`ApplyHandle::lags`].
 ///
-/// Entries with waiting local clients count at a quarter of their size. Those clients limit their own in-flight
-/// requests, but they may time out and retry.
+/// Entries for which local clients are waiting count at a quarter of their size, because a waiting client already
+/// limits its own request rate. These entries cannot be ignored entirely, because clients that time out add retries to
+/// the backlog.
 fn backlog_bytes(applies: &[Apply]) -> usize {
     let counted = |apply: &Apply| weight(&apply.entries) / if apply.waiting.is_empty() { 1 } else { 4 };
     applies.iter().map(counted).sum()
@@ -213,7 +214,7 @@ struct Worker {
     waits: WaitQueues<LongPollWaiter>,
     /// The size of the queued entries; see [`backlog_bytes`].
     unapplied: Arc<AtomicUsize>,
-    /// The size of the entries buffered for stalled state machines, in bytes.
+    /// The size in bytes of the entries that cannot be applied until a neighbouring group's data arrives.
     stalled_bytes: Arc<AtomicUsize>,
     progress: Arc<Progress>,
     failing: bool,
@@ -307,11 +308,13 @@ impl Worker {
                 Job::Ingested => self.store_deferred(),
                 Job::AppliedSlots(answer) => drop(answer.send(self.applier.applied_slots())),
             }
-            // A steady stream of jobs that write nothing would otherwise prevent the check.
+            // Disk space is normally checked after a write or when the thread is idle. Check it here too, in case
+            // read-only jobs keep the thread busy.
             if is_low && self.next_space_check <= Instant::now() {
                 self.check_disk_space();
             }
-            // Updated after every job, because installing a snapshot or destroying a replica also ends a stall.
+            // Update this after every kind of job, because installing a snapshot or destroying a replica can also
+            // release the buffered entries.
             self.stalled_bytes.store(self.applier.stalled_bytes(), Ordering::Relaxed);
         }
     }
@@ -348,7 +351,8 @@ impl Worker {
     fn finish_incoming(&mut self, done: ApplyOutput) {
         let refused = |input: &Input| matches!(input, Input::SnapshotStored { cursor: None, .. });
         if done.inputs.iter().any(refused) {
-            // The core's retry delay depends on whether disk space is low.
+            // The snapshot was rejected. Refresh the disk space level first, because the core chooses its retry delay
+            // by that level.
             self.check_disk_space();
         }
         let moved = done.moved.clone();

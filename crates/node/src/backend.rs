@@ -101,7 +101,8 @@ impl Backend for NodeBackend {
     }
 
     async fn scan(&self, request: Authorized<ScanRequest>) -> Result<ScanReply, Failure> {
-        // Only a follower serves linearizable pages directly. Otherwise the client chooses a voter.
+        // A linearizable page is read directly only if this node is a follower. On any other node, the embedded client
+        // chooses the voter that serves the page.
         if request.consistency == Consistency::Linearizable && !self.service.is_follower_for(&request.scan.edge()) {
             return self.routed.scan(request).await;
         }

@@ -7,7 +7,8 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// If a batch is older than this, the first sender's thread is busy and the next sender delivers the batch.
+/// The age at which the next sender delivers a batch itself. A batch gets this old only if the thread that should
+/// deliver it is busy.
 const MAX_BATCH_AGE: Duration = Duration::from_millis(1);
 
 type Deliver<T> = Box<dyn Fn(std::vec::Drain<'_, T>) + Send + Sync>;
@@ -46,7 +47,8 @@ impl<T: Send + 'static> Batcher<T> {
     }
 }
 
-/// Delivers the batch when dropped. This covers runtime shutdown, when the batch may hold items from other runtimes.
+/// Delivers the batch when dropped, even if the delivering task is cancelled because its runtime shuts down. The batch
+/// may hold items from other runtimes that are still running.
 struct DeliverOnDrop<T>(Arc<Batcher<T>>);
 
 impl<T> Drop for DeliverOnDrop<T> {

@@ -22,9 +22,10 @@ use std::path::{Path, PathBuf};
 /// The name of the file in the data directory that exists while the node is draining.
 pub const DRAIN_MARKER: &str = "draining";
 
-/// The name prefix of the numbered directories that hold a previous node's data.
+/// The name prefix of the numbered directories that hold the data of an abandoned node ID.
 const ASIDE_PREFIX: &str = "set-aside-";
-/// The staging directory for data being set aside. It ensures that a crash cannot separate the log from the store.
+/// The staging directory for data being set aside. If it exists at startup, a crash interrupted the move and the node
+/// completes it. The log and the store are thus always set aside together.
 const ASIDE_STAGING: &str = "set-aside-unfinished";
 
 /// An error that prevents the node from starting.
@@ -153,8 +154,9 @@ fn open(settings: &NodeSettings, progress: &dyn Fn(&str)) -> Result<BootedNode, 
         background_jobs: settings.storage.background_jobs,
     };
     let store = RocksStore::open(&directory.join("store"), &rocks)?;
-    // The node record is fsynced before any state machine exists, so a mismatch means that the store belongs to another
-    // node. Its state machines would otherwise be destroyed as leftovers.
+    // The node ID is fsynced to the log before any state machine is created. A state machine with a different node ID
+    // therefore means that the store belongs to another node. Without this check, recovery would destroy that node's
+    // state machines as leftovers.
     let own = recovered.node.as_ref().map(|record| record.node);
     if let Some(name) = StateMachine::list(&store)?.into_iter().find(|name| Some(name.node) != own) {
         return Err(
@@ -167,7 +169,8 @@ fn open(settings: &NodeSettings, progress: &dyn Fn(&str)) -> Result<BootedNode, 
     // No per-group key cache: the store's key index serves all groups within one memory limit.
     let limits = Limits { recent_keys: 0, ..Limits::default() };
     let applier = Applier::open(store.clone(), limits, &replicas, nonce, config.snapshot_timeout)?;
-    // Reclaim the ranges dropped before the last shutdown. This must precede any tablet allocation.
+    // Reclaim the space of the ranges dropped before the last shutdown. Do this before any tablet is allocated, so that
+    // a new tablet is not mistaken for an unused range.
     store.reclaim_later(unused_spans(&store)?);
     let boot = Boot {
         fresh_id: NodeId(rand::random::<u64>().max(1)),
@@ -200,8 +203,8 @@ fn applied(replica: &RecoveredReplica, machines: &StateMachines) -> Option<Slot>
     machines.live.iter().find(|(name, _)| *name == replica.replica).map(|(_, report)| report.applied)
 }
 
-/// Truncates applied entries beyond the newest `max_bytes` of each replica. The core's own retention limit counts only
-/// the entries that it has seen since startup.
+/// Truncates each replica's log to its newest `max_bytes`, but keeps all unapplied entries. The core cannot enforce
+/// this limit after a restart, because it counts only the entries that it has seen since startup.
 fn truncate_to_retention(
     log: &mut SegmentLog,
     replicas: &mut [RecoveredReplica],
@@ -230,7 +233,8 @@ fn persist_boot(log: &mut SegmentLog, node: &mut Node, effects: &mut Effects) ->
     let noted = log.append_reserved(&effects.writes).and_then(|()| log.sync());
     match noted {
         Ok(()) => {}
-        // The log thread will free space. Until then the node does not talk to peers.
+        // The log is full, so leave the write to the log thread, which can free space. The node does not talk to peers
+        // until the write is durable.
         Err(error) if error.is_rejection() => return Ok(()),
         Err(error) => return Err(error),
     }

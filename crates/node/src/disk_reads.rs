@@ -125,7 +125,8 @@ fn blocks_read() -> libc::c_long {
     }
 }
 
-/// Returns the next read for `thread`, or `None` if the thread should exit. A spare thread exits unless it is the last.
+/// Returns the next read for `thread`, or `None` if the thread should exit. `is_spare` means that the thread's recent
+/// reads needed no disk I/O. Such a thread exits unless it is the only one left.
 fn take(shared: &Shared, thread: libc::pid_t, is_spare: bool) -> Option<Reading> {
     let mut queue = shared.lock();
     let reading = if is_spare && queue.threads > 1 { None } else { queue.waiting.pop_front() };
@@ -138,7 +139,8 @@ fn take(shared: &Shared, thread: libc::pid_t, is_spare: bool) -> Option<Reading>
     reading
 }
 
-/// Adds a thread whenever the thread with the latest read is blocked. Returns when the queue is empty.
+/// Periodically checks the thread that most recently started a read, and adds a thread if that one is blocked. Returns
+/// when the queue is empty.
 async fn watch(shared: Shared) {
     loop {
         let waited = shared.lock().waiting.len();

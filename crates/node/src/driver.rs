@@ -89,8 +89,8 @@ pub struct DriverParts {
     pub inbox: Arc<Inbox>,
     /// The identity that this node presents in handshakes.
     pub identity: Identity,
-    /// The limit on the log backlog in bytes. The apply backlog may be twice as large. Above either limit, the node
-    /// rejects client writes.
+    /// The maximum size in bytes of the writes waiting for the log. The entries waiting to be applied may total twice
+    /// this size. Above either limit, the node rejects client writes.
     pub queue_bytes: usize,
     /// The policy settings.
     pub policies: PolicySettings,
@@ -274,10 +274,11 @@ impl Driver {
 
     /// Finishes an event loop iteration and executes its effects.
     ///
-    /// Queued commands are proposed if the next log write is due, or if an fsync has completed and messages go out
-    /// anyway.
+    /// Queued commands are proposed if the next log write is due. They are also proposed after an fsync, because the
+    /// node then sends messages anyway.
     fn finish_iteration(&mut self) {
-        // A batch of reads is one pending request, so a sum would count reads twice.
+        // Take the maximum of the two counts, not their sum. Waiting reads also appear in `pending`, as one request per
+        // batch.
         self.peak_requests = self.peak_requests.max(self.pending.len()).max(self.readers.waiting);
         self.submit_reads();
         let due = self.write_pacer.due() <= crate::clock::instant();
@@ -311,7 +312,8 @@ pub async fn run(shared: SharedDriver) -> ExitReason {
     let mut timer = std::pin::pin!(tokio::time::sleep_until(view_at));
     let mut longest_iteration = LongestIteration::new(view_at);
     loop {
-        // A late iteration is measured from its deadline, to include the time that connections used on this thread.
+        // If the timer's deadline has already passed, measure the iteration from that deadline. The result then
+        // includes the time for which connection tasks on this thread delayed the loop.
         let begun = tokio::time::Instant::now().min(timer.deadline());
         events = inbox.take(events);
         let wait = {
@@ -355,8 +357,8 @@ pub async fn run(shared: SharedDriver) -> ExitReason {
         // Yield periodically, so that a constantly refilled inbox cannot starve this thread's sockets.
         tokio::task::coop::consume_budget().await;
         let until = view_at.min(tokio::time::Instant::now() + wait);
-        // Only move the timer earlier, because a reset may need a system call. An early wake-up costs one iteration,
-        // and most deadlines are postponed many times before they expire.
+        // Resetting the timer may need a system call, and most deadlines are postponed many times before they expire. A
+        // running timer is therefore reset only to an earlier time. Waking too early merely costs one extra iteration.
         if timer.is_elapsed() || until < timer.deadline() {
             timer.as_mut().reset(until);
         }

@@ -282,7 +282,8 @@ impl Inbox {
         Arc::default()
     }
 
-    /// Adds an event. Client events are bounded by the per-connection limits and the core's queues.
+    /// Adds an event. The inbox needs no limit of its own, because the per-connection limits and the core's queues
+    /// already bound the number of client requests.
     pub fn push(&self, event: Event) {
         self.put([event], false);
     }

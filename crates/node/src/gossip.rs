@@ -18,8 +18,8 @@ use std::time::Duration;
 /// The interval at which this node publishes its load.
 const LOAD_INTERVAL: Duration = Duration::from_millis(900);
 
-/// A zone's round-trip time is republished when it changes by more than both 500 µs and a quarter of the published
-/// value.
+/// A zone's round-trip time is republished only if the change exceeds 500 µs and also exceeds a quarter of the
+/// published value.
 const TRIP_CHANGE_MICROS: u32 = 500;
 const TRIP_CHANGE_DIVISOR: u32 = 4;
 
@@ -60,8 +60,8 @@ pub struct GossipState {
     level: (FeatureLevel, Instant),
 }
 
-/// How long the common feature level must be stable before groups use it. A node that has just started knows only a few
-/// peers.
+/// How long the feature level that all known nodes support must be unchanged before groups use it. A node that has just
+/// started may not yet know the peers that run an older release.
 const LEVEL_STABLE_TIME: Duration = Duration::from_secs(30);
 
 impl GossipState {

@@ -10,8 +10,8 @@ pub(crate) fn memory_bytes() -> Option<u64> {
 fn memory_within(root: &Path) -> Option<u64> {
     let read = |path: &Path| std::fs::read_to_string(path).ok();
     let host = read(&root.join("proc/meminfo")).as_deref().and_then(total);
-    // Without a limit, a file contains `max` or a huge number. Above `memory.high`, which systemd's `MemoryHigh=` sets,
-    // the kernel throttles the process.
+    // Without a limit, a file contains `max` or a huge number. `memory.high` (systemd's `MemoryHigh=`) also counts as a
+    // limit, because the kernel throttles a process that exceeds it.
     let files = |dir: PathBuf| ["memory.max", "memory.high", "memory.limit_in_bytes"].map(|name| dir.join(name));
     let limits = cgroup_directories(root, "memory").into_iter().flat_map(files);
     limits.filter_map(|file| read(&file)?.trim().parse().ok()).chain(host).min()
@@ -27,7 +27,8 @@ pub(crate) fn cpu_millicores() -> u32 {
     cpu_quota_within(Path::new("/")).unwrap_or(u32::MAX).min(allowed_cores().saturating_mul(1000))
 }
 
-/// Returns the number of cores in this thread's affinity mask. `available_parallelism` would round a quota down.
+/// Returns the number of cores in this thread's affinity mask. `available_parallelism` is unsuitable, because it also
+/// applies the cgroup quota, rounded down to whole cores.
 fn allowed_cores() -> u32 {
     // SAFETY: an all-zero `cpu_set_t` is the empty set, and the call writes no more than the size that it is given.
     let count = unsafe {
@@ -53,8 +54,8 @@ fn cpu_quota_within(root: &Path) -> Option<u32> {
 
 /// Returns the directories of the cgroups whose `controller` may limit this process.
 ///
-/// All ancestors are included, because their limits apply too. A container may also see its own cgroup at the mount
-/// root, regardless of its path.
+/// All ancestors are included, because their limits apply too. This also covers a container whose own cgroup is mounted
+/// at the root instead of at the path in `/proc/self/cgroup`.
 fn cgroup_directories(root: &Path, controller: &str) -> Vec<PathBuf> {
     let mount = root.join("sys/fs/cgroup");
     let mut directories = Vec::new();

@@ -28,8 +28,8 @@ pub struct MemoryBudget {
     pub commands: usize,
     /// The effective `api.maximum_buffered_bytes`.
     pub bodies: usize,
-    /// The limit of the driver's log backlog, of the log thread's queue, and of one connection's in-flight requests.
-    /// The apply queue may be twice as large.
+    /// The size limit that applies separately to the driver's log backlog, the log thread's queue, and each
+    /// connection's in-flight requests. The apply queue may be twice as large.
     pub entries: usize,
 }
 
@@ -57,15 +57,15 @@ impl MemoryBudget {
         }
     }
 
-    /// Returns how long the allocator may retain freed memory. At 1 GiB freed per second, it retains 1/16 of the
-    /// budget.
+    /// Returns how many milliseconds the allocator may retain freed memory. The delay is chosen so that a node that
+    /// frees 1 GiB per second retains at most 1/16 of its budget.
     #[must_use]
     pub fn purge_delay_ms(&self) -> usize {
         (self.total / (16 * MIB)).min(1000)
     }
 
-    /// Logs the limits, and warns if their sum exceeds the available memory. The sum includes only one leader's command
-    /// queue.
+    /// Logs the limits, and warns if their sum exceeds the available memory. The sum counts `consensus.queue_bytes`
+    /// once, although each local leader has its own queue.
     pub fn log(&self, settings: &NodeSettings) {
         let (Memtables::Fixed(memtable_bytes) | Memtables::UpTo(memtable_bytes)) = self.memtables;
         tracing::info!(

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
-/// The longest mean interval between two decisions about a group.
+/// The upper limit on the average interval at which the policies evaluate a group.
 const MAX_DECISION_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The number of recent decisions kept for the status page.
@@ -60,7 +60,8 @@ pub struct DecisionLog {
 }
 
 impl DecisionLog {
-    /// Adds a record and returns true if it is new. A repeated informational decision replaces its previous record.
+    /// Adds a record and returns true if it is new. A decision to take no action replaces the group's last record if
+    /// both have the same reason.
     fn add(&mut self, record: DecisionRecord) -> bool {
         let is_repeat = !record.proposal.action.is_actionable()
             && self
@@ -238,7 +239,8 @@ pub async fn execute(serving: &Arc<ServingState>, inbox: &Inbox, command: GroupC
     }
     match answer.await {
         Ok(Ok(ReplyBody::Administered { .. })) => (Outcome::Done, "done".to_owned()),
-        // A rejected membership change may succeed with another node. Other commands would just fail again.
+        // Only a membership change counts as `Rejected`, because the policy can retry it with another node. Other
+        // commands would just fail again.
         Ok(Ok(ReplyBody::Refused { refusal, .. })) if is_change => (Outcome::Rejected, describe(refusal)),
         Ok(Ok(ReplyBody::Refused { refusal, .. })) => (Outcome::Failed, describe(refusal)),
         Ok(Ok(_)) | Ok(Err(_)) | Err(_) => (Outcome::Failed, "no reply".to_owned()),

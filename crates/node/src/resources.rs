@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Threads that all requests pass through. Each can saturate a node that has many idle cores.
+/// The threads that all requests pass through. Each can use only one core, so it can be the bottleneck while other
+/// cores are idle.
 const SERIAL_THREADS: [&str; 2] = ["consensus", "apply"];
 
 /// A node is saturated once its measured load has stayed at this level for [`SATURATED_AFTER`].
@@ -16,7 +17,7 @@ const SATURATED_AFTER: Duration = Duration::from_secs(3);
 /// How often the CPU limit is read again: a container's quota can change while it runs.
 const LIMIT_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The size of a log write that takes about as long to transfer as an fsync takes by itself.
+/// The size of a log write whose transfer time is about equal to the fixed latency of an fsync.
 const LATENCY_BYTES: f64 = (128 << 10) as f64;
 
 /// Accumulates the time for which log writes occupy the disk.
@@ -56,7 +57,8 @@ pub struct DiskCounters {
 /// The node's use of its resources in thousandths, smoothed over a few seconds.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Utilisation {
-    /// The process's use of its CPU limit, or a serial thread's use of one core, whichever is higher.
+    /// The process's use of its CPU limit. If the consensus or apply thread uses a larger share of one core, that share
+    /// is reported instead.
     pub cpu_permille: u32,
     /// The share of time in which the consensus thread waited for a core.
     pub cpu_wait_permille: u32,
@@ -102,7 +104,7 @@ pub struct Resources {
     /// The setting `node.cpu_millicores`; 0 to detect the limit.
     configured_millicores: u32,
     limit_at: Instant,
-    /// The `schedstat` files of the serial threads.
+    /// The `schedstat` file of each thread in `SERIAL_THREADS`.
     thread_files: [Option<PathBuf>; SERIAL_THREADS.len()],
     last: Option<Reading>,
     high_since: Option<Instant>,
@@ -201,8 +203,8 @@ impl NodeLoad {
 mod tests {
     use super::*;
 
-    /// Returns the utilisation after each of 20 seconds, given the milliseconds per second used by the process, the
-    /// apply thread and the log.
+    /// Simulates 20 seconds and returns the utilisation after each second. `process`, `apply` and `log` are the busy
+    /// milliseconds per second of the process, the apply thread and the log's disk.
     fn seconds(cpu_millicores: u32, [process, apply, log]: [u64; 3]) -> Vec<Utilisation> {
         let mut resources = Resources::new(0);
         resources.utilisation.cpu_millicores = cpu_millicores;

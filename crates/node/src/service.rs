@@ -157,7 +157,8 @@ impl NodeService {
             return waiter.answer(self.not_owner(keys.first().copied()));
         };
         let leader = self.serving.leadership.load().get(&replica.group).and_then(|leadership| leadership.leader);
-        // Only an up-to-date leader can tell that a batch spans groups. Another replica may have an unapplied merge.
+        // Only an up-to-date leader can tell that a batch spans groups. Another replica may not yet have applied a
+        // merge that put all the keys into one group.
         let is_current_leader = leader == Some(self.identity.node) && replica.gate.has_applied_floor();
         if is_current_leader && spans_groups(&replica, &keys) {
             let service = self.clone();
@@ -172,8 +173,9 @@ impl NodeService {
         if is_local { self.batcher.send(event) } else { self.inbox.push(event) }
     }
 
-    /// Handles a batch whose keys appear to span several groups. The batch is rejected as malformed only after a
-    /// majority has confirmed the leader.
+    /// Handles a batch whose keys appear to span several groups. First confirms this node's leadership with a ReadIndex
+    /// round, because a deposed leader may have an outdated key range. Rejects the batch as malformed if it still spans
+    /// groups.
     async fn write_spanning(&self, group: GroupId, bytes: Bytes, waiter: Waiter) {
         let (reader, grant) = oneshot::channel();
         self.inbox.push(Event::Read { group, at: ReadAt::Leader, reader: Reader::Task(reader) });
@@ -182,7 +184,8 @@ impl NodeService {
         let keys = command.operation.keys();
         let replica = keys.first().and_then(|key| self.serving.find(key));
         match replica.filter(|replica| confirmed && replica.group == group) {
-            // The neighbour may already own the sealed range, and with it all keys of the batch.
+            // The first key is being transferred to a neighbour, which may already own all keys of the batch. Let the
+            // client retry.
             Some(replica) if keys.first().is_some_and(|key| is_sealed(&replica, key)) => {
                 waiter.answer(ReplyBody::refused(Refusal::Sealed));
             }

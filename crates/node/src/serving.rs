@@ -50,7 +50,7 @@ pub enum ReadDepth {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ReadError {
     /// The replica may not serve the read, its data is moving, or the key is sealed or out of range. The caller must
-    /// take the slow path.
+    /// pass the read to the driver, the apply thread or another node.
     #[error("the replica cannot serve the read directly")]
     NotPermitted,
     /// The read needs disk I/O, which the caller did not allow.
@@ -197,7 +197,7 @@ impl ReplicaView {
         Epoch { configuration: self.configuration.version, range: self.range_version }
     }
 
-    /// Returns how many of the range's two ends do not adjoin the known neighbour's range.
+    /// Returns the number of neighbours (0 to 2) whose last known key range is not adjacent to this group's range.
     #[must_use]
     pub fn gaps(&self) -> usize {
         let Links { predecessor, successor, .. } = &self.links;
@@ -210,7 +210,8 @@ impl ReplicaView {
         self.configuration.voters().any(|voter| voter.node == node)
     }
 
-    /// Marks a leader's reply as hot while clients should spread the group's reads over all voters.
+    /// Returns `source`, marked as hot if this node leads the group and the group has a high read load. The mark tells
+    /// clients to spread their reads over all voters.
     #[must_use]
     pub fn marked(&self, source: ReadSource) -> ReadSource {
         source.marked(self.stats.read_hot.load(Ordering::Relaxed))
@@ -250,7 +251,7 @@ pub struct Queues {
 pub struct NodeView {
     /// The cluster ID, once the node belongs to a cluster.
     pub cluster: Option<ClusterId>,
-    /// The reason why the node is not ready, once it belongs to a cluster.
+    /// The reason why the node is not ready, if any. It is meaningful only once the node belongs to a cluster.
     pub unready: Option<String>,
     /// The status of each local replica.
     pub replicas: Vec<ReplicaStatus>,
@@ -264,7 +265,8 @@ pub struct NodeView {
     pub known_peers: usize,
     /// True if the node is draining.
     pub draining: bool,
-    /// A description if the node has no cluster, cannot reach it, or has leaderless groups.
+    /// A description of the node's current problem, if any: it has no cluster, cannot reach its cluster, or has
+    /// leaderless groups.
     pub problem: Option<String>,
     /// The number of commands, read batches and admin operations waiting for the core.
     pub waiting: usize,

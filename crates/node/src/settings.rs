@@ -215,7 +215,8 @@ impl Settings for NodeSettings {
         within("storage.flush_interval_ms", self.storage.flush_interval_ms, 100..=3_600_000)?;
         within("storage.drop_bytes_per_second", self.storage.drop_bytes_per_second, 1 << 20..=1 << 40)?;
         within("storage.snapshot_chunk_bytes", self.storage.snapshot_chunk_bytes as u64, 4096..=8 << 20)?;
-        // With four concurrent snapshot receivers, none may wait long enough for a chunk to time out.
+        // All outgoing snapshots share the rate limit. It must be high enough that four concurrent receivers each get
+        // their next chunk before they time out.
         let min = (16 * self.storage.snapshot_chunk_bytes as u64).max(16 << 20);
         within("storage.snapshot_bytes_per_second", self.storage.snapshot_bytes_per_second, min..=1 << 40)?;
         within("policy.node_operations_per_second", self.policy.node_operations_per_second, 1..=u64::MAX)?;

@@ -46,7 +46,8 @@ static MANIFESTS: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
 const LOADED_KEY: &[u8] = b"the key of a loaded table";
 
 thread_local! {
-    /// If set, this thread's write of a manifest record with [`LOADED_KEY`] takes effect but returns `ENOSPC`.
+    /// If true, a manifest write on this thread that contains [`LOADED_KEY`] reaches the file but still returns
+    /// `ENOSPC`.
     static FILLS_UP: Cell<bool> = const { Cell::new(false) };
 }
 

@@ -31,7 +31,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 use waiters::{Ticket, Waiters};
 
-/// The highest recent concurrency at which a caller that finds the connection idle writes its request directly.
+/// A caller writes directly to an idle connection only if the previous burst had at most this many requests in flight.
 const DIRECT_WRITE_MAX_CONCURRENCY: usize = 3;
 
 /// Options for a client connection.
@@ -223,7 +223,7 @@ struct Shared {
 
 #[derive(Debug)]
 struct State {
-    /// Requests of which no byte has been written yet.
+    /// The queued requests. No part of them has been written to the socket yet.
     batch: FrameBatch,
     /// The remainder of a partial write, which must be sent before `batch`.
     partial_write: BytesMut,
@@ -358,7 +358,8 @@ pub struct Call {
     /// The connection and the waiter's ticket, or `None` for a local node.
     remote: Option<(Arc<Shared>, Ticket)>,
     receiver: oneshot::Receiver<Result<ReplyBody, CallError>>,
-    /// The connection's count of frames when the request was sent, or at the last [`Call::take_progress`].
+    /// The number of reply frames that the connection had received when the request was sent. [`Call::take_progress`]
+    /// updates it.
     frames: u64,
 }
 
@@ -384,7 +385,8 @@ impl Future for Call {
 
 impl Drop for Call {
     fn drop(&mut self) {
-        // A reply has already removed the waiter, so the lock is not needed in that case.
+        // Remove the waiter only if no reply was received. Delivering a reply already removes it, so a completed call
+        // need not take the lock.
         if let Some((shared, ticket)) = &self.remote
             && !self.receiver.is_terminated()
         {

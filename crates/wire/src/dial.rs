@@ -90,8 +90,9 @@ impl Dialler {
         Self { tls, ..self }
     }
 
-    /// Connects to `address` (host:port) and runs the handshake `handshake`. `limit` is the timeout per address for
-    /// both steps. An address whose handshake fails is tried last on the next call.
+    /// Connects to `address` (host:port) and calls `handshake` on the stream. For each resolved IP address, connecting
+    /// and the handshake must together finish within `limit`. An IP address whose handshake fails is tried last on the
+    /// next call.
     pub async fn connect<T, F>(
         &self,
         address: &str,
@@ -179,7 +180,8 @@ impl Dialler {
     }
 }
 
-/// Returns the first success of two attempts, or the error of `second`. `first` has a head start.
+/// Runs two attempts and returns the result of whichever succeeds sooner. `second` starts after `HEAD_START`, or as
+/// soon as `first` fails. If both fail, returns the error of `second`.
 async fn prefer<T>(
     first: impl Future<Output = io::Result<T>>,
     second: impl Future<Output = io::Result<T>>,

@@ -276,15 +276,18 @@ impl FrameBuffer {
         Ok(Some(length))
     }
 
-    /// Returns the buffer for the next read to append to. Unless the peer is [trusted](Self::trust), this reserves at
-    /// most the size of one read or the bytes already received of the next frame, whichever is larger.
+    /// Returns the buffer to which the next socket read appends.
+    ///
+    /// Unless the peer is [trusted](Self::trust), the announced frame length is not allocated in advance. The reserved
+    /// space is then at most the size of one read or the number of bytes already buffered, whichever is larger.
     pub fn space(&mut self) -> &mut BytesMut {
         let missing = match self.next_frame_len() {
             Ok(Some(length)) => (HEADER_BYTES + length).saturating_sub(self.bytes.len()),
             Ok(None) | Err(_) => 0,
         };
         let wanted = match self.is_trusted {
-            // Reserve little beyond a large frame, because the start of the next frame would have to be copied.
+            // Reserve only a little space after the end of a large frame. Any bytes of the next frame that are read
+            // into that space must later be copied to a new buffer.
             true if missing > 0 && self.bytes.len() + missing >= LARGE_BYTES => missing + READ_BYTES.start(),
             true => missing.max(self.read_bytes),
             false => missing.min(self.bytes.len()).max(self.read_bytes),

@@ -48,8 +48,8 @@ pub enum ReadPath {
 
 codec_enum!(ReadPath { 1 => Lease, 2 => Quorum, 3 => Stale });
 
-/// How a read was served, with hints about where to send the group's next reads. The first three variants have the
-/// encoding of [`ReadPath`]; the others need wire version [`ReadSource::HINTS_SINCE`].
+/// How a read was served, with hints about where to send the group's next reads. The first three variants are encoded
+/// like those of [`ReadPath`]. The other variants need wire version [`ReadSource::HINTS_SINCE`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum ReadSource {
     /// The leader served the read under its lease.
@@ -188,7 +188,8 @@ pub enum ReplyBody {
     },
     /// The reply to [`crate::request::ClientBody::Wait`].
     Woken {
-        /// Whether the awaited condition may now hold, and the request's ticket in the wait queue.
+        /// Whether the awaited condition may now be true, and a ticket that records the request's position in the wait
+        /// queue.
         woken: Wakeup,
     },
     /// The reply to [`crate::request::ClientBody::Leave`].

@@ -20,8 +20,8 @@ pub struct ClientRequest {
     /// The time until the client's deadline, in milliseconds. The node may drop queued work for the request after
     /// this time.
     pub budget_ms: u32,
-    /// Sent but not read, because nodes never forward requests of this protocol. Removing the field would change the
-    /// wire format.
+    /// An unused hop count. Nodes ignore it, because they never forward requests of this protocol. Removing the field
+    /// would change the wire format.
     pub hops: u8,
     /// The content of the request.
     pub body: ClientBody,
@@ -70,7 +70,7 @@ pub enum ClientBody {
         /// The consistency level of the read.
         consistency: Consistency,
     },
-    /// Long-polls the leader until a condition on a key may hold.
+    /// Waits at the leader (a long poll) until a condition on a key may have become true.
     Wait {
         /// The key, the condition and the timeout.
         ask: Ask,
@@ -80,7 +80,8 @@ pub enum ClientBody {
         /// The ID that was sent as [`Ask::waiter`].
         waiter: u64,
     },
-    /// A linearizable read that any voter may serve. A follower rejects a linearizable [`ClientBody::Read`].
+    /// A linearizable read that any voter may serve. In contrast, only the leader serves a linearizable
+    /// [`ClientBody::Read`].
     MemberRead {
         /// The key to read.
         key: Key,
@@ -285,21 +286,21 @@ pub enum AdminRequest {
         /// The surviving voters, including the node that receives this request.
         survivors: Vec<NodeId>,
     },
-    /// Like [`AdminRequest::Recover`], but includes other nodes' knowledge of the ring. Ranges that other groups have
-    /// claimed with a newer version stay with those groups. Has the same version requirement as
-    /// [`AdminRequest::DrainUntilRestart`].
+    /// Like [`AdminRequest::Recover`], but also carries the key ranges that other nodes know. The recovered group does
+    /// not take a range that another group has claimed with a newer range version. Older nodes do not support this
+    /// request; see [`AdminRequest::DrainUntilRestart`].
     RecoverBeside {
         /// The group to recover.
         group: GroupId,
         /// The survivors, and the range claims that other nodes know.
         order: RecoveryOrder,
     },
-    /// Merges a neighbour into a group, but only if the neighbour has the expected ID and range version. Has the same
-    /// version requirement as [`AdminRequest::DrainUntilRestart`].
+    /// Merges a neighbour into a group, but only if the neighbour has the expected ID and range version. Older nodes do
+    /// not support this request; see [`AdminRequest::DrainUntilRestart`].
     MergeWith {
         /// The target group.
         group: GroupId,
-        /// The side of the target on which the source group is.
+        /// Whether the source group is the target group's predecessor or successor.
         from: Side,
         /// The expected range version of the target group, or `None` to skip the check.
         range_version: Option<RangeVersion>,

@@ -160,7 +160,8 @@ async fn follows_changed_dns_record() {
     let (dns, dialler) = fake_dns(&[byte_server(b'a').await], Semaphore::MAX_PERMITS, Duration::ZERO);
     assert_eq!(dial_and_read(&dialler, LONG_TIMEOUT).await.expect("found"), b'a');
     dns.found.send_replace(vec![byte_server(b'b').await]);
-    // The old address still accepts connections. Retry, because a slow lookup only affects the next attempt.
+    // Retry until the new address is used. If a lookup is slow, the dialler uses the cached old address, which still
+    // accepts connections.
     while dial_and_read(&dialler, LONG_TIMEOUT).await.expect("a server replies") != b'b' {}
 }
 

@@ -1,8 +1,9 @@
-//! Throttles key counts so that they do not delay client writes.
+//! Throttles the counting of a group's keys, so that it does not delay client writes.
 //!
-//! After a split, the leader counts its group's keys and bytes in slices on the apply thread. Without pauses, every
-//! entry would wait for a slice. Only the later slices of a count are deferred. They read an already pinned view, so
-//! later entries cannot change their result.
+//! After a split, the leader counts its group's keys and bytes on the apply thread, in steps called slices. Without
+//! pauses between slices, every entry would wait for a slice to finish. The first slice runs immediately and pins a
+//! view of the store. The later slices can be deferred safely, because entries applied in the meantime do not change
+//! that view.
 
 use scatter_core::effects::ApplierTask;
 use scatter_core::types::GroupId;
@@ -11,7 +12,8 @@ use std::time::{Duration, Instant};
 
 /// The pause after a slice, as a multiple of the slice's duration.
 const PAUSE_FACTOR: u32 = 3;
-/// The maximum pause. A count that makes no progress for too long is abandoned.
+/// The maximum pause between slices. It must be short, because a count that makes no progress for too long is
+/// abandoned.
 const MAX_PAUSE: Duration = Duration::from_millis(50);
 /// How long the apply thread is considered busy after it applied an entry.
 const BUSY_PERIOD: Duration = Duration::from_millis(100);
@@ -31,8 +33,8 @@ impl CountScheduler {
 
     /// Accepts an instruction and returns the instructions to execute now. The order within each group is preserved.
     pub(super) fn schedule(&mut self, order: ApplierTask) -> impl Iterator<Item = ApplierTask> + use<> {
-        // A new count replaces the previous one. If both replied, the leader would continue both and they would keep
-        // cancelling each other.
+        // When a new count starts, discard the queued slice of the previous count. If both counts reported progress,
+        // the leader would continue both, and they would keep cancelling each other.
         let earlier =
             self.take_for_group(order.group()).filter(|_| !matches!(order, ApplierTask::Count { count: 0, .. }));
         if matches!(order, ApplierTask::Count { count: 1.., .. }) {

@@ -6,12 +6,12 @@ use scatter_core::entry::DiskSpace;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// The interval between checks of free disk space. Far less than the required free space can be written in one
-/// interval.
+/// The interval between checks of free disk space. It is so short that the writes of one interval use only a small part
+/// of the space that the store keeps free.
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The interval between manual compactions while disk space is low. The retry interval applies if nothing was deleted
-/// since the last compaction.
+/// The interval between manual compactions while disk space is low. The longer `COMPACT_RETRY_INTERVAL` applies if
+/// nothing was deleted since the last compaction.
 const COMPACT_INTERVAL: Duration = Duration::from_secs(2);
 const COMPACT_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -21,7 +21,8 @@ impl Worker {
         self.next_space_check = Instant::now() + SPACE_CHECK_INTERVAL;
         let needed = self.store.needed_bytes();
         let was_low = self.reported_space < DiskSpace::Enough;
-        // Hysteresis: require 25 % more to leave the low state, so that each deleted file does not flip it.
+        // Once space is low, require 25 % more free space before accepting writes again. Without this hysteresis, every
+        // deleted file could change the reported level.
         let wanted = if was_low { needed + needed / 4 } else { needed };
         let room = if self.failing {
             DiskSpace::Reserve

@@ -29,11 +29,12 @@ pub fn start_flusher(
             let flushed = if marks == last { Ok(()) } else { store.flush() };
             store.compact_if_many_tombstones();
             if let Some(error) = store.fatal_error() {
-                // The fatal error may have come from a read, which does not notify the driver.
+                // Notify the driver here, because a read that hits a fatal error only records it in the store.
                 return inbox.push(Event::Fatal(fatal_store_message(&error)));
             }
             match flushed {
-                // Report unchanged slots too: a snapshot that blocked log truncation may have finished since.
+                // Report the slots even if they are unchanged. Each report lets the core retry a log truncation that a
+                // snapshot transfer had blocked.
                 Ok(()) => {
                     let inputs = marks.iter().map(|(group, slot)| Input::Flushed { group: *group, slot: *slot });
                     inbox.extend(inputs.map(Event::Input));

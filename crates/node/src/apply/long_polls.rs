@@ -32,7 +32,8 @@ impl Worker {
     pub(super) fn handle_long_poll(&mut self, job: LongPollJob) {
         let now = crate::clock::now();
         match job {
-            // `Deposed` is queued after the leader change is published, so it ends every poll admitted earlier.
+            // A leader change right after this check is safe. The driver queues `Deposed` after it publishes the
+            // change, so that job runs later and ends this poll.
             LongPollJob::Register(group, ask, poller) if self.leads(group) => {
                 self.waits.poll(&self.applier, group, ask, poller, now)
             }

@@ -36,7 +36,8 @@ impl Worker {
         for group in done.inputs.iter().filter_map(machine_report).map(|(group, _)| group) {
             self.refresh_stats(group);
         }
-        // Plain apply progress need not wake the driver, but moved data must.
+        // The driver need not be woken if only the applied slot has advanced. It must be woken if data has moved
+        // between groups.
         results.quiet &= done.moved.is_empty() && done.is_progress_only;
         results.inputs.extend(done.inputs);
     }
@@ -100,7 +101,8 @@ impl Worker {
         self.applier.machine(group).map_or(0, |machine| machine.lanes() as u64)
     }
 
-    /// Updates the metrics of group operations. Only the leader of the target group counts an operation.
+    /// Updates the metrics of group operations. To avoid double counting, only the leader of the target group counts an
+    /// operation.
     fn track_operations(&mut self, inputs: &[Input]) {
         for input in inputs {
             if let Some((group, report)) = machine_report(input) {

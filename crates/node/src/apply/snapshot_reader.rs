@@ -25,7 +25,8 @@ impl SnapshotReader {
     ) -> std::io::Result<Self> {
         let (readings, work) = channel();
         let limit = RateLimiter { bytes_per_second, next_at: Instant::now() };
-        // A weak reference, because this thread must not close the store during process exit.
+        // Hold only a weak reference. With the last strong reference, this thread could be closing the store while the
+        // process exits.
         let serving = Arc::downgrade(serving);
         std::thread::Builder::new().name("snapshot".to_owned()).spawn(move || run(&work, &serving, &inbox, limit))?;
         Ok(Self { readings })

@@ -47,7 +47,7 @@ impl Fixture {
         Self::failing(&(0..0))
     }
 
-    /// Creates a fixture whose store fails the calls with the given numbers.
+    /// Creates a fixture whose store numbers its calls from 0 and fails those in the range `calls`.
     fn failing(calls: &std::ops::Range<u64>) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let store = RocksStore::open(directory.path(), &RocksSettings::default()).unwrap();
@@ -355,7 +355,8 @@ fn backlog_is_applied_in_bounded_batches() {
     assert_eq!(super::split_into_batches(&one).len(), 1, "an entry is never split");
 }
 
-/// A log that was retained for a snapshot is truncated only after another flush report.
+/// The core truncates the log only when a flush is reported. Repeated reports let it truncate the entries that it had
+/// retained for a snapshot.
 #[test]
 fn flusher_reports_unchanged_slots_again() {
     let Fixture { worker, _directory } = Fixture::new();

@@ -1,23 +1,28 @@
 //! Backpressure from the data store to the log: client commands are logged no faster than they are applied.
 //!
-//! A leader replies after applying, so its store already paces its clients. A follower's store does not. It could fall
-//! behind until the node rejects writes, and would need seconds to catch up after an election. Batches of commands are
-//! therefore held in front of the log while the apply backlog is large. The protocol sees a slow disk: the leader
-//! proceeds with other members, or at this store's pace if it needs this member.
+//! A leader replies only after it has applied a command, so a slow store on the leader already slows the clients down.
+//! No client waits for a follower's store. That store could fall behind until the node rejects writes, and would need
+//! seconds to catch up if the follower became leader.
+//!
+//! Batches of commands are therefore held back from the log while many entries are waiting to be applied. To the
+//! leader, this looks like a follower with a slow disk. The leader slows down only if it needs this follower for a
+//! majority.
 
 use scatter_core::time::Instant;
 use std::time::Duration;
 
 /// Backpressure starts when the apply backlog exceeds `queue_bytes` divided by this value.
 const UNAPPLIED_DIVISOR: usize = 8;
-/// At most `queue_bytes` divided by this value is held. At the full `queue_bytes` the node would reject writes.
+/// The held batches may total `queue_bytes` divided by this value. Holding more than `queue_bytes` would make the node
+/// reject writes.
 const HELD_DIVISOR: usize = 2;
 /// The maximum time for which a batch is held. A leadership transfer may be waiting for the batch.
 const MAX_HOLD: Duration = Duration::from_millis(250);
-/// The hold time is also limited to `consensus.disk_stall_ms` divided by this value, because it counts as stall time.
+/// A batch is also held for no longer than `consensus.disk_stall_ms` divided by this value. The core cannot tell a held
+/// batch from a stalled disk.
 const STALL_DIVISOR: u32 = 4;
-/// Backpressure is lifted if the store makes no progress during this much hold time. Waiting for a hung store is
-/// useless.
+/// Backpressure is lifted once batches have been held for this long in total while the apply backlog did not shrink.
+/// The store is then probably hung, and waiting would not help.
 const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval between checks of the apply backlog while batches are held.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -50,7 +55,8 @@ impl Backpressure {
         Self { queue_bytes, max_hold: MAX_HOLD.min(disk_stall / STALL_DIVISOR), ..Self::default() }
     }
 
-    /// Returns true if the log backlog must be held. `is_urgent` reports whether any batch must not be delayed.
+    /// Returns true if the waiting batches must be held back from the log. `is_urgent` returns true if one of them must
+    /// be written immediately.
     pub(super) fn holds(&mut self, backlog: Backlogs, is_urgent: impl FnOnce() -> bool, now: Instant) -> bool {
         let held = self.held_at.map_or(Duration::ZERO, |at| now.since(at));
         self.total += held;

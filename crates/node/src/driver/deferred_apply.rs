@@ -16,8 +16,9 @@ use std::time::Duration;
 /// The interval between batches while few groups receive writes. It is also the maximum delay of an entry.
 const INTERVAL: Duration = Duration::from_millis(10);
 
-/// Each group in a batch costs a store write, an applied-slot record and a lane record, however few commands it has. So
-/// the interval grows with the number of groups in the last batch, up to a limit.
+/// The time by which each group in a batch extends the interval until the next batch, up to `MAX_INTERVAL`. Each group
+/// has a fixed cost, however few commands it has: one store write, with a record for the applied slot and one for the
+/// lanes.
 const INTERVAL_PER_GROUP: Duration = Duration::from_micros(2500);
 const MAX_INTERVAL: Duration = Duration::from_millis(50);
 

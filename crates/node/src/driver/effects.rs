@@ -123,7 +123,8 @@ impl Driver {
         }
     }
 
-    /// Sends the read gates of new replicas to the apply thread. This must precede their first entries.
+    /// Sends the read gates of new replicas to the apply thread. A gate must arrive there before the replica's first
+    /// entries.
     fn attach_read_gates(&mut self) {
         self.changed = self.node.take_changed();
         for group in self.changed.clone() {

@@ -112,7 +112,7 @@ impl Driver {
     /// Reports the current disk space level to the core.
     pub(super) fn report_disk_space(&mut self) {
         self.step(Input::DiskSpace { disk_space: self.disk_space() });
-        // A lagging store does not count here, because freeing disk space would not help it.
+        // `is_low` ignores whether the store lags, because freeing disk space would not help the store catch up.
         let is_low = self.log_space.min(self.store_space) < DiskSpace::Enough;
         self.step(Input::LowDiskSpace { is_low });
     }

@@ -70,7 +70,8 @@ impl Driver {
             u32::try_from(found).unwrap_or(u32::MAX)
         };
         let own = LocalStatus {
-            // The leadership transfer phase does not count as draining, because a restart must not move replicas.
+            // Do not report draining while a shutdown is still transferring leaderships. The policies would move the
+            // replicas off a node that may only be restarting.
             draining: self.draining || is_failing || self.phase == Phase::Stopping,
             full,
             incoming: u32::try_from(self.node.incoming()).unwrap_or(u32::MAX),
@@ -104,8 +105,8 @@ impl Driver {
         }
     }
 
-    /// Gives routing hints from gossip to local leaders that cannot reach a neighbour or the source group of a
-    /// transfer.
+    /// Gives routing hints from gossip to each local leader that cannot reach another group. That group is a neighbour,
+    /// or the source of a merge or repartition.
     fn suggest_neighbours(&mut self) {
         for group in self.node.seeking_neighbours().collect::<Vec<_>>() {
             let links = self.serving.with_routes(|routes| self.node.hints(group, routes));
@@ -125,7 +126,8 @@ impl Driver {
         });
     }
 
-    /// Enables far links on a large ring and keeps them in the routing table.
+    /// Enables far links (routing links to distant groups) once gossip's group table is half full. Also refreshes these
+    /// links in the routing table, so that they are not evicted.
     pub(super) fn refresh_far_links(&mut self) {
         let far = self.gossip.as_ref().is_some_and(GossipState::is_half_full);
         self.node.seek_far_links(far);

@@ -26,7 +26,7 @@ impl Driver {
         Identity { cluster: self.node.cluster(), ..self.identity.clone() }
     }
 
-    /// Returns true once this boot is durable; see [`scatter_core::Node::is_recorded`].
+    /// Returns true once the boot counter is fsynced; see [`scatter_core::Node::is_recorded`].
     #[must_use]
     pub fn is_recorded(&self) -> bool {
         self.node.is_recorded()
@@ -95,8 +95,8 @@ impl Driver {
         self.inbox.push(Event::WrongNode { address: address.to_owned() });
     }
 
-    /// Forgets a stale address, so that the next hint is tried. Connected nodes keep the address, because one host name
-    /// may resolve to several nodes.
+    /// Removes the stale `address` from all disconnected peers, so that the next suggested address is tried. Connected
+    /// peers keep the address, because one host name may resolve to several nodes.
     pub(super) fn forget_address(&self, address: &str) {
         let Some(transport) = &self.transport else { return };
         for node in self.peers.keys() {
@@ -107,8 +107,10 @@ impl Driver {
         }
     }
 
-    /// Returns the connected peers that advertise a host name, with the name replaced by their IP address. Clients need
-    /// these addresses while their DNS cache is stale, because nodes never connect to clients.
+    /// Returns the connected peers that advertise a host name, with the name replaced by their IP address.
+    ///
+    /// Clients need these addresses while their DNS cache is stale. Unlike a node, a client cannot learn a new address
+    /// from an incoming connection.
     pub(super) fn resolved_peers(&self, nodes: &[NodeInfo]) -> Vec<NodeInfo> {
         let resolve = |info: &NodeInfo| {
             let socket = self.transport.as_ref()?.remote_address(info.node)?;

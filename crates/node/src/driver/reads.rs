@@ -33,7 +33,7 @@ use std::sync::Arc;
 /// The maximum number of bytes that the driver reads in one iteration. Reader threads serve the remaining reads.
 const MAX_ITERATION_BYTES: usize = 4 << 20;
 
-/// The fixed cost of a lookup, expressed in value bytes.
+/// The bytes that each lookup counts towards `MAX_ITERATION_BYTES` in addition to the size of its value.
 const LOOKUP_BYTES: usize = 2 << 10;
 
 /// The reads that are waiting for confirmation.
@@ -129,7 +129,7 @@ impl Driver {
 /// The core's permission to read at one replica.
 struct Permit {
     replica: Arc<ReplicaView>,
-    /// Identifies the replica.
+    /// The read gate of the replica that confirmed the read. A replica that is removed and re-added gets a new gate.
     gate: Arc<ReadGate>,
     source: ReadSource,
 }
@@ -158,7 +158,8 @@ impl Permit {
             }
             Err(ReadError::Failed(error)) => waiter.answer(store_error_reply(&error)),
             Err(ReadError::NotPermitted) => {
-                // Release the reply window: the apply thread may lag, and other reads need the window.
+                // Release the space reserved in the connection's flow control window. The apply thread may take a long
+                // time, and other reads can use the space meanwhile.
                 waiter.responder().into_iter().for_each(Responder::release);
                 apply.push(Job::Read(self.replica.group, self.gate, key, waiter));
             }
@@ -181,7 +182,8 @@ impl Permit {
         move |waiter| _ = self.refreshed(&serving).read(&serving, &apply, depth, key, waiter)
     }
 
-    /// Returns the permit with the replica's current view. A change to any group republishes the views of all groups.
+    /// Returns the permit with the replica's current view. The old view may be outdated even if this group is
+    /// unchanged, because a change to any group replaces the views of all groups.
     fn refreshed(self, serving: &ServingState) -> Self {
         let current = serving.group(self.replica.group).filter(|replica| Arc::ptr_eq(&replica.gate, &self.gate));
         Self { replica: current.unwrap_or(self.replica), ..self }

@@ -26,8 +26,8 @@ const _: () = assert!(TRANSFER_TIMEOUT.as_millis() + FINAL_WRITES_TIME.as_millis
 /// leadership around continuously.
 const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The interval between leadership transfers of an unhealthy node. The transferee may be unhealthy too and transfer
-/// leadership back.
+/// The interval between leadership transfers of an unhealthy node. It is long, because the new leader may be unhealthy
+/// too and transfer leadership straight back.
 const UNHEALTHY_TRANSFER_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The progress of a graceful shutdown.
@@ -92,7 +92,8 @@ impl Driver {
     /// yet. This node then remains or becomes leader, and a later call retries.
     pub(super) fn transfer_leaderships(&mut self) {
         let now = crate::clock::instant();
-        // A group accepts no writes while the transferee catches up, so the retry interval starts after that.
+        // Count the retry interval from the end of a transfer attempt. A group accepts no writes during an attempt, so
+        // it needs the whole interval to serve them.
         for (group, transfer) in &mut self.transfers {
             if self.node.busy(*group) == Some(Busy::TransferringLeadership) {
                 transfer.at = now;
@@ -114,8 +115,10 @@ impl Driver {
         }
     }
 
-    /// Returns true once other nodes lead all transferred groups. This requires a higher ballot, because this node
-    /// steps down before its message to the transferee has been sent.
+    /// Returns true once every transferred group has another leader, with a higher ballot than this node had.
+    ///
+    /// It is not enough that this node has stepped down, because it does so before it sends the transfer message. A
+    /// higher ballot shows that an election has taken place, so the process can exit.
     pub(super) fn transfers_completed(&self) -> bool {
         self.transfers.iter().all(|(group, led)| match self.node.leadership(*group) {
             Some((leader, ballot)) => leader.is_some_and(|leader| leader != self.node.id()) && ballot > led.ballot,

@@ -14,7 +14,8 @@ use std::time::Duration;
 /// The refresh interval of the status view on a node with few replicas.
 pub(super) const VIEW_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The interval grows by [`VIEW_INTERVAL`] per this many replicas, because the view lists every replica.
+/// The number of local replicas that adds one [`VIEW_INTERVAL`] to the refresh interval. A refresh visits every
+/// replica, so it costs more on a node with many replicas.
 const REPLICAS_PER_INTERVAL: usize = 512;
 
 /// The maximum refresh interval, as a multiple of [`VIEW_INTERVAL`].

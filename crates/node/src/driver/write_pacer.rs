@@ -8,10 +8,11 @@
 use scatter_core::time::Instant;
 use std::time::Duration;
 
-/// The minimum number of entries in a write that delays the next write. Below it, waiting costs more than it saves.
+/// A log write delays the next write only if it had at least this many entries. With fewer entries, waiting costs more
+/// than it saves.
 const MIN_ENTRIES: usize = 4;
 
-/// The number of entries at which the next write waits for the full linger.
+/// After a log write with this many entries, the next write waits for the full `consensus.batch_linger_us`.
 const FULL_LINGER_ENTRIES: usize = 8;
 
 /// Computes when the next log write is due.
@@ -22,7 +23,7 @@ pub(super) struct WritePacer {
 }
 
 impl WritePacer {
-    /// Creates a pacer. A `linger` of zero disables all delays.
+    /// Creates a pacer whose maximum delay is `linger`. Zero disables all delays.
     #[must_use]
     pub(super) fn new(linger: Duration) -> Self {
         Self { linger, due: Instant(0) }

@@ -484,7 +484,7 @@ impl LogTimes {
 
 impl LogObserver for LogTimes {
     fn appended(&self, batches: usize, elapsed: Duration) {
-        // Ignore the empty attempts that repeat while the log is full.
+        // While the log is full, its retries append no batches. Keep them out of the histograms.
         if batches > 0 {
             self.append.observe(0, elapsed);
             self.batches.observe(batches);

@@ -14,8 +14,8 @@ impl DrainMarker {
         Self(Mutex::new(path))
     }
 
-    /// Durably creates or removes the marker, and calls `then` before the next change can start. After any error other
-    /// than `Unknown`, the marker is unchanged.
+    /// Durably creates or removes the marker, and passes the result to `then` while the lock is still held. After
+    /// `Refusal::Unknown`, the change may or may not be durable. After any other error, the marker is unchanged.
     pub(super) fn set(&self, marked: bool, then: impl FnOnce(Result<(), Refusal>)) {
         let path = self.0.lock();
         let change = || -> io::Result<(File, Option<File>)> {

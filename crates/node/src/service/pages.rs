@@ -28,7 +28,8 @@ type Reading = Box<dyn FnOnce() + Send>;
 pub(super) struct PageReaders {
     readings: Sender<Reading>,
     capacity: Arc<Semaphore>,
-    /// Admits two pages per thread. Further pages wait on this semaphore, so that expired ones can still be dropped.
+    /// Limits the pages submitted to the pool to two per thread. Further pages wait here, and are dropped unread if
+    /// their request expires meanwhile.
     admission: Semaphore,
 }
 
@@ -48,8 +49,8 @@ impl PageReaders {
         Ok(Self { readings, capacity: Arc::new(Semaphore::new(MAX_PAGES)), admission: Semaphore::new(2 * threads) })
     }
 
-    /// Runs `read` on a scan thread. The calling task sends the reply, because a low-priority thread must not hold a
-    /// lock that the event loop needs.
+    /// Runs `read` on a scan thread and returns its result. The scan thread does not send the reply itself. Sending
+    /// takes a lock that the event loop needs, and a low-priority thread could be preempted while holding it.
     async fn read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         let (answer, answered) = oneshot::channel();
         self.readings.send(Box::new(move || drop(answer.send(read())))).ok()?;
@@ -127,7 +128,8 @@ impl NodeService {
         // During confirmation the range may have changed, or the replica may have been re-added with older data.
         let is_same = |replica: &Arc<ReplicaView>| Arc::ptr_eq(&replica.gate, &gate) && replica.range.contains(&edge);
         let replica = self.serving.group(group).filter(is_same).ok_or_else(not_owner)?;
-        // The page's start is sealed or the data moved during the read. The client retries shortly.
+        // `None` means that the page starts in a sealed range, or that the data moved during the read. `Sealed` makes
+        // the client retry shortly.
         self.read_page(ReadBasis::Confirmed(source), replica, scan, limits, waiter)
             .await?
             .ok_or_else(|| ReplyBody::refused(Refusal::Sealed))

@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// How many times a read extends its local timeout while the replica is serving other reads. Under overload, a second
-/// attempt on another node would only add work.
+/// How many times `stalled` extends its wait while the local replica is serving other reads. Such a replica is
+/// overloaded but not stuck, so a second attempt on another node would only add work.
 const MAX_EXTENSIONS: u32 = 9;
 
 /// The result of a read served by a local replica.
@@ -89,7 +89,7 @@ impl NodeService {
                     Err(ReadError::Failed(_) | ReadError::NotInMemory) => return None,
                 }
             }
-            // The slow path repeats the failed read and reports the error.
+            // The caller repeats the read through the embedded client, which reports the error.
             Err(ReadError::Failed(_)) => return None,
         }
         let (at, source) = if self.serving.leads(self.node(), replica.group) {
@@ -101,7 +101,8 @@ impl NodeService {
         };
         let (reader, grant) = oneshot::channel();
         self.batcher.send(Event::Read { group: replica.group, at, reader: Reader::Task(reader) });
-        // Drop the grant before reading the store, because that wakes the other readers of the batch.
+        // Dropping the grant wakes the other readers of the batch. Drop it now, so that they need not wait for this
+        // read.
         drop(grant.await.ok()?);
         let found = match self.serving.read_confirmed(&replica, key, ReadDepth::Memory) {
             Err(ReadError::NotInMemory) => {
@@ -113,7 +114,11 @@ impl NodeService {
         Some(LocalRead::confirmed(replica, found.ok()?, source))
     }
 
-    /// Completes when a read of `key` has waited for `within`, or longer while the replica is busy with other reads.
+    /// Sleeps until the local replica that owns `key` appears to be stalled. The caller then also sends its read to
+    /// another node.
+    ///
+    /// Sleeps in steps of `within`, and returns after a step in which the replica served no read. Also returns after
+    /// `MAX_EXTENSIONS` extra steps, or once `deadline` is at most three steps away.
     pub async fn stalled(&self, key: &Key, within: Duration, deadline: Instant) {
         let replica = self.serving.find(key);
         let answered = || replica.as_ref().map(|replica| replica.stats.reads());
@@ -166,7 +171,8 @@ impl NodeService {
         Ok(LocalRead { replica: replica.clone(), found, path: ReadSource::Stale, staleness })
     }
 
-    /// Handles a read request. This often runs on the consensus thread, so it defers disk I/O unless `depth` allows it.
+    /// Handles a read request. With `ReadDepth::Memory`, a read that needs disk I/O moves to a reader thread, because
+    /// the caller is often the consensus thread and must not block.
     pub(super) fn read(&self, key: Key, consistency: Consistency, at: ReadAt, depth: ReadDepth, mut waiter: Waiter) {
         let Some(replica) = self.serving.find(&key) else { return waiter.answer(self.not_owner(Some(&key))) };
         let again = |key, depth| {
@@ -180,7 +186,8 @@ impl NodeService {
             }
             Ok(local) => self.serving.read_after_reserving(local.bytes(), waiter, again(key, ReadDepth::Memory)),
             Err(ReadError::NotPermitted) => {
-                // Release the reply window: confirmation may take long, and other reads need the window.
+                // Release the space reserved in the connection's flow control window. The ReadIndex round may take a
+                // long time, and other reads can use the space meanwhile.
                 waiter.responder().into_iter().for_each(Responder::release);
                 self.inbox.push(Event::Read { group: replica.group, at, reader: Reader::Client(key, waiter) });
             }

@@ -1,4 +1,5 @@
-//! Moves reads off the consensus thread when they must wait for the disk or for the connection's reply window.
+//! Moves reads off the consensus thread when they must wait for the disk, or for space in the connection's flow control
+//! window.
 
 use super::ServingState;
 use crate::events::Waiter;
@@ -16,7 +17,7 @@ impl ServingState {
         );
     }
 
-    /// Like [`Self::read_later`], but first reserves `bytes` in the connection's reply window.
+    /// Like [`Self::read_later`], but first reserves `bytes` in the connection's flow control window.
     pub(crate) fn read_after_reserving(
         self: &Arc<Self>,
         bytes: usize,

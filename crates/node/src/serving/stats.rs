@@ -19,10 +19,10 @@ pub struct ReplicaStats {
     pub revision: AtomicU64,
     /// The number of lanes in the deduplication table.
     pub lanes: AtomicU64,
-    /// Commands applied since the process started, and their bytes.
+    /// The number and total size of the commands applied since the process started.
     writes: AtomicU64,
     write_bytes: AtomicU64,
-    /// Reads answered since the process started.
+    /// The number of reads served since the process started.
     reads: AtomicU64,
     /// Rows returned by scans since the process started.
     rows: AtomicU64,
@@ -34,7 +34,7 @@ pub struct ReplicaStats {
     pub read_hot: AtomicBool,
     /// The log time of the last applied entry, and the local time at which it was applied.
     clock: Mutex<(LogTime, Instant)>,
-    /// Write requests received since the process started.
+    /// The number of write requests received since the process started.
     write_requests: AtomicU64,
     /// A sample of accessed positions, used to find the split point that halves the load.
     sample: Mutex<Sampler>,

@@ -12,14 +12,16 @@
 //!
 //! # A full log
 //!
-//! Batches wait in order until there is space. The truncation that would free space may be queued behind more data than
-//! the log's reserve can hold. Queued truncations are therefore written ahead of all other batches, and again in their
-//! original position.
+//! Batches wait in order until there is space. The log keeps a small reserve of disk space for truncations, which free
+//! space. But the batches queued before a truncation may not fit in that reserve. Queued truncations are therefore
+//! written ahead of all other batches, and again in their original position.
 //!
-//! An early truncation is not reported, but a crash may follow it. The log then looks as if the replica had crashed
-//! before the queued writes and truncated after its restart. That is always safe: a truncation covers only flushed
-//! entries, and no queued write was acknowledged. The argument holds only within one replica, so a truncation never
-//! overtakes a `Create` or `Tombstone` of its group.
+//! The driver is not told about an early truncation. If the node crashes after one, the log contains the truncation but
+//! not the writes that it overtook. The same state would result from crashing before those writes and truncating after
+//! the restart. That is safe: a truncation covers only flushed entries, and no queued write was acknowledged.
+//!
+//! A truncation never overtakes a `Create` or `Tombstone` of its group, because it would then apply to a different
+//! replica.
 
 use super::log::{Log, LogError, Space};
 use crate::resources::LogTime;
@@ -164,8 +166,8 @@ impl LogHandle {
 
     /// Queues a batch. IDs must increase.
     ///
-    /// With `may_use_reserve`, this batch and all earlier ones may use the reserve of a full disk. Set it for
-    /// configuration entries, truncations and tombstones.
+    /// With `may_use_reserve`, this batch and all earlier ones may use the space that the log reserves for when the
+    /// disk is full. Set it for configuration entries, truncations and tombstones.
     pub fn submit(&self, id: WriteId, writes: Vec<Write>, may_use_reserve: bool) -> Result<(), SubmitError> {
         let bytes = writes.iter().map(Write::weight).sum();
         let settings = &self.shared.settings;
@@ -174,7 +176,7 @@ impl LogHandle {
             return Err(SubmitError::Stopped);
         }
         let over = queue.waiting.len() >= settings.max_batches || queue.bytes + bytes > settings.max_bytes;
-        // A full log ignores the queue limits, because the batch that frees space may come last.
+        // Ignore the queue limits while the log is full. They could keep out the truncation that would free space.
         if over && !queue.waiting.is_empty() && queue.space != Space::Full {
             return Err(SubmitError::Full(writes));
         }
@@ -292,7 +294,8 @@ impl<L: Log, O: LogObserver, T: FnMut(LogEvent)> Worker<L, O, T> {
         let settings = self.shared.settings;
         let mut queue = self.shared.queue.lock();
         let mut bytes: usize = self.batches.iter().map(|batch| batch.bytes).sum();
-        // Wait for the retry interval. Only a new batch can free space sooner.
+        // The log is full, so wait before retrying. A new batch ends the wait early, because it may contain a
+        // truncation.
         if self.blocked && (queue.waiting.is_empty() || bytes >= settings.sync_bytes) {
             if queue.stopping {
                 return Wakeup::Stop;
@@ -332,7 +335,8 @@ impl<L: Log, O: LogObserver, T: FnMut(LogEvent)> Worker<L, O, T> {
         let mut appended = 0;
         self.blocked = false;
         if self.unsynced.is_some() {
-            // The last fsync found the disk full, so further appends would only use memory.
+            // The previous batches could not be written because the disk is full. Further batches would only pile up in
+            // the log's write buffer.
             return Ok(());
         }
         while !self.batches.is_empty() {
@@ -364,7 +368,8 @@ impl<L: Log, O: LogObserver, T: FnMut(LogEvent)> Worker<L, O, T> {
         if has_freed && unless_full(self.log.append(&batch.writes))? {
             return Ok(true);
         }
-        // Batches must stay in order, so a batch may use the reserve if any later batch may.
+        // If any dequeued batch may use the reserve, this batch may use it too, because batches must be written in
+        // order.
         Ok(self.reserved > 0 && unless_full(self.log.append_reserved(&batch.writes))?)
     }
 
@@ -384,8 +389,12 @@ impl<L: Log, O: LogObserver, T: FnMut(LogEvent)> Worker<L, O, T> {
         unless_full(self.log.sync())
     }
 
-    /// Makes all appended batches durable with one fsync, and then reports [`LogEvent::Synced`]. If the disk is full, a
-    /// later call retries.
+    /// Makes all appended batches durable with one fsync, and then reports [`LogEvent::Synced`].
+    ///
+    /// A failed fsync of a segment ends the process, because the kernel may have discarded the unwritten data. The log
+    /// never reports that failure as `NoSpace` or `Transient`. These two errors come from writing the buffered records
+    /// before the fsync, or from updating the mark file after it. Both steps can safely be repeated from memory, so the
+    /// batches stay unacknowledged and a later call retries.
     fn fsync(&mut self) -> Result<(), LogError> {
         let Some(id) = self.unsynced else { return Ok(()) };
         let started = Instant::now();

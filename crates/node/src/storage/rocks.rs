@@ -197,8 +197,8 @@ impl RocksStore {
         self.inner.trash.adapt_rate(0, 0);
     }
 
-    /// Marks the store as corrupt, so that it is not reopened. This is for undecodable records, which RocksDB cannot
-    /// detect.
+    /// Marks the store as corrupt, so that it is not reopened. Call this when a record cannot be decoded, because
+    /// RocksDB does not detect that kind of corruption.
     pub fn mark_corrupt(&self, what: &str) {
         corruption::mark(self.inner.db.path(), what);
     }
@@ -403,7 +403,8 @@ impl Store for RocksStore {
         self.fatal_error().map_or(Ok(()), Err)?;
         self.clean_up_failed_ingestion()?;
         let bytes: usize = pairs.iter().map(|(key, value)| key.len() + value.len()).sum();
-        // Snapshots must leave space for flushes, because no space can be freed without a flush.
+        // An incoming snapshot must leave enough disk space for a flush, because the node can free space only after a
+        // flush.
         if self.free_bytes().is_some_and(|free| free < self.needed_bytes() + bytes as u64) {
             return Err(StoreError::NoSpace);
         }

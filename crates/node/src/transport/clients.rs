@@ -75,7 +75,7 @@ struct ClientConnection<'a> {
     /// The time of the last socket read. Request timeouts are measured from it.
     received_at: Instant,
     writing: Option<WriteBuffers>,
-    /// The time until which requests are held in `buffer` and in the socket; see [`super::intake`].
+    /// The time until which this connection's requests are delayed for batching; see [`super::intake`].
     held_until: Option<Instant>,
 }
 
@@ -99,7 +99,8 @@ impl ClientConnection<'_> {
             if !may_read {
                 self.inner.metrics.client_pauses.add(1);
             } else if self.held_until.is_none() && (self.buffer.has_frame() || !self.decoded.is_empty()) {
-                // Requests are left over, and no event would wake the task for them.
+                // Buffered requests remain. Continue without waiting, because no socket event would wake the task for
+                // them.
                 tokio::task::yield_now().await;
                 continue;
             }
@@ -134,7 +135,7 @@ impl ClientConnection<'_> {
         self.inner.metrics.client_bytes_received.add(bytes);
     }
 
-    /// Reads and dispatches the requests that arrived while the connection was held.
+    /// Reads and dispatches the requests that arrived during the batching delay.
     fn receive_rest(&mut self, turn: &Turn<'_>) -> io::Result<()> {
         loop {
             self.dispatch(turn)?;
@@ -149,7 +150,8 @@ impl ClientConnection<'_> {
         Ok(())
     }
 
-    /// Returns the unsent bytes of the current write. Data buffered inside TLS counts as one byte.
+    /// Returns the number of unsent bytes in the current write. The result is at least 1 while the TLS layer still
+    /// buffers data.
     fn unsent_bytes(&self) -> usize {
         self.writing.as_ref().map_or(0, |unsent| unsent.bytes().max(1))
     }
@@ -176,7 +178,7 @@ impl ClientConnection<'_> {
         Ok(())
     }
 
-    /// Writes replies without blocking. Returns true if any bytes were written or none are left.
+    /// Writes replies without blocking. Returns false if replies are waiting and the socket accepted no bytes.
     fn write(&mut self, turn: &Turn<'_>) -> io::Result<bool> {
         let mut progress = false;
         loop {

@@ -143,9 +143,11 @@ async fn reject_http(stream: &mut Stream) -> io::Result<()> {
     Err(io::Error::other("received an HTTP request on the peer port"))
 }
 
-/// Rejects plaintext if TLS is required, a peer without a node certificate, and a client without any role.
+/// Checks the connection's certificate. A peer needs a node certificate, and a client needs a certificate with at least
+/// one role. A plaintext connection is accepted unless TLS is required.
 ///
-/// The reason is always `Malformed`. All releases understand it, and it never makes a node abandon its ID.
+/// A rejection always has the reason `Malformed`. All releases understand that reason, and it never makes a node
+/// abandon its ID.
 fn check_certificate(inner: &Inner, stream: &Stream, hello: &Hello, from: SocketAddr) -> Result<(), Refused> {
     let (guard, from) = (&inner.config.guard, Some(from.ip()));
     let refused = |text: &str| Refused::new(RefusedReason::Malformed, text);

@@ -1,9 +1,9 @@
 //! Adaptive batching of client requests: the higher the node's CPU use, the larger the batches.
 //!
-//! Every batch has a fixed cost: socket calls, thread wake-ups, and an fsync or a ReadIndex round. The clients of a
-//! single group stay in step, because they get their replies together. With many groups, requests trickle in and the
-//! fixed cost can use most of the CPU. A busy node therefore dispatches the requests of all client connections
-//! together, once per interval. Replies and peer messages are never delayed.
+//! Every batch has a fixed cost: socket calls, thread wake-ups, and an fsync or a ReadIndex round. With a single group,
+//! batches form naturally: clients get their replies together, and so send their next requests together. With many
+//! groups, requests arrive one by one and the fixed cost can use most of the CPU. A busy node therefore dispatches the
+//! requests of all client connections together, once per interval. Replies and peer messages are never delayed.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -12,26 +12,29 @@ use tokio::time::Instant;
 /// Below this many in-flight requests, batches cannot grow and a delay would only slow clients down.
 const MIN_OPEN_REQUESTS: usize = 16;
 
-/// The interval grows linearly between these two CPU utilisations. A CPU-bound node settles between them.
+/// The batching interval grows linearly from zero to its maximum between these two CPU utilisations. Batching saves
+/// CPU, so the utilisation of a CPU-bound node settles within this range.
 const GROWS_FROM_PERMILLE: u32 = 700;
 const LONGEST_AT_PERMILLE: u32 = 1000;
 
-/// The maximum interval of a one-core node, as a multiple of the linger. The interval is inversely proportional to the
-/// CPU limit, so the fixed cost has the same share on every node.
+/// The maximum batching interval of a one-core node, as a multiple of `consensus.batch_linger_us`. The interval is
+/// divided by the number of cores, so that the fixed cost of batches takes the same share of the CPU on every node.
 const LINGERS_PER_CORE: u32 = 4;
 
-/// This limit is well below the client's default attempt timeout, so a held request is not retried.
+/// The upper limit of the batching interval. It is well below the client's default attempt timeout, so the delay causes
+/// no retries.
 const MAX_INTERVAL: Duration = Duration::from_millis(40);
 
-/// The resolution of Tokio's timers.
+/// The shortest batching interval, which is the resolution of Tokio's timers.
 const MIN_INTERVAL: Duration = Duration::from_millis(1);
 
-/// The interval is at least one linger if the node leads this many groups and its consensus thread waits this much for
-/// a core. The node's own CPU use does not reveal a contended host.
+/// The thresholds for batching on a host whose cores are busy with other processes, which the node's own CPU use does
+/// not show. The node must lead at least `MANY_GROUPS` groups, and its consensus thread must wait for a core for
+/// `CONTENDED_PERMILLE` of the time. The interval is then at least `consensus.batch_linger_us`.
 const MANY_GROUPS: usize = 8;
 const CONTENDED_PERMILLE: u32 = 50;
 
-/// The measurements of about the last second that decide how long client requests are held.
+/// The load measurements that determine how long client requests are delayed. They cover about the last second.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Pressure {
     /// The use of the CPU limit, in thousandths.

@@ -236,7 +236,7 @@ impl Link {
                 }
             }
             let pause = async {
-                // Ask for referrals exponentially less often while the node stays down.
+                // Ask another peer for the node's current address, after 1, 2, 4, 8, ... failed attempts.
                 if self.channel == Channel::Control && failures.is_power_of_two() {
                     super::referral::find(&self.inner, self.node).await;
                 }

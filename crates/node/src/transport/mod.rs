@@ -356,7 +356,8 @@ impl Inner {
         if let Some((node, socket)) = hint {
             match dialler.connect_with_hint(address, Some(socket), limit, greet).await {
                 Ok((stream, identity)) if identity.node == node => {
-                    // The host name connected first, so the hint would only delay later attempts.
+                    // If the connection went to an address from DNS instead of the hinted address, discard the hint. It
+                    // would only delay later attempts.
                     if stream.socket().peer_addr().is_ok_and(|reached| reached != socket) {
                         self.sources.borrow_mut().discard(node, socket);
                     }
@@ -395,7 +396,8 @@ impl Inner {
             }
             refuse(error)
         })?;
-        // A host name may resolve to all nodes, often with this node first.
+        // Reject a probe that reached this node itself. That happens when one host name resolves to all nodes, often
+        // with this node first.
         if to.is_none() && welcomed.identity.node == own {
             let refused = Refused::new(RefusedReason::OtherNode, "the address leads to this node itself");
             return Err(refuse(HandshakeError::Refused(refused)));
@@ -407,8 +409,8 @@ impl Inner {
         Ok((stream, welcomed.identity))
     }
 
-    /// Returns the delay after `failures` failed attempts: capped exponential backoff, with jitter between 50 and 100
-    /// %. The jitter keeps peers from reconnecting to a restarted node all at once.
+    /// Returns the delay after `failures` failed attempts: a capped exponential backoff, multiplied by a random factor
+    /// between 0.5 and 1. This jitter keeps peers from reconnecting to a restarted node all at once.
     fn backoff(&self, failures: u32) -> Duration {
         let pause = self.config.min_backoff.saturating_mul(1 << failures.min(16)).min(self.config.max_backoff);
         pause.mul_f64(self.random.borrow_mut().random_range(0.5..1.0))

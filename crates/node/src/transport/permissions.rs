@@ -27,11 +27,11 @@ fn needs<E>(body: &ClientBody, need: &mut impl FnMut(Permission<'_>) -> Result<(
             Ok(Command { lane: _, idempotency: _, operation }) => {
                 scatter_api::check_write_permissions(&operation, need)
             }
-            // The service decodes the same bytes and rejects them as malformed.
+            // An undecodable command needs no key permissions, because the service will reject it as malformed.
             Err(_) => need(Permission::Authenticated),
         },
-        // Any certificate with a role may see routing data, including range boundaries. It may also cancel a long poll,
-        // because their IDs are random.
+        // Any certificate with a role may see routing data, including range boundaries. It may also cancel long polls.
+        // Their IDs are random, so a client cannot guess the ID of another client's poll.
         ClientBody::Describe | ClientBody::Locate { position: _ } | ClientBody::Leave { waiter: _ } => {
             need(Permission::Authenticated)
         }

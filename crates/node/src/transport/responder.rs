@@ -1,7 +1,8 @@
 //! The in-flight requests and unsent replies of one client connection, shared with the threads that reply.
 //!
-//! A gateway multiplexes all its users over one connection. Large values therefore pass through a flow control window:
-//! a read waits, without holding its value, until earlier values have been written. Small replies bypass the window.
+//! A gateway multiplexes all its users over one connection, so one user's large values could delay all other replies. A
+//! flow control *window* therefore limits the total size of the unsent values. If the window is full, a read releases
+//! its value from memory and waits until earlier values have been sent. Small replies bypass the window.
 
 use super::{PeerPortRequest, TransportConfig, TransportMetrics};
 use parking_lot::Mutex;
@@ -12,16 +13,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, TryAcquireError};
 
-/// Values up to this size bypass the windows.
+/// Values up to this size are exempt from flow control.
 const SMALL_VALUE_BYTES: usize = 4 << 10;
 
-/// Values up to this size have a window of their own, so that they do not queue behind the largest ones.
+/// Values up to this size use a separate flow control window, so that they do not queue behind larger values.
 const MEDIUM_VALUE_BYTES: usize = 64 << 10;
 
 /// The maximum size of the unsent values in one window.
 const WINDOW_BYTES: usize = 2 << 20;
 
-/// Reading from a client pauses above this many bytes of unsent replies. Full windows alone stay below this limit.
+/// The node stops reading from a client above this many bytes of unsent replies. The limit exceeds both flow control
+/// windows together, so large values alone do not stop the reading.
 const REPLY_BYTES_PAUSE: usize = 2 * WINDOW_BYTES + (1 << 20);
 
 /// The bytes charged per request in addition to its key or command.
@@ -59,7 +61,8 @@ impl Responder {
     pub fn try_reserve(&mut self, bytes: usize) -> bool {
         let Some(client) = self.client.as_ref().filter(|_| bytes > SMALL_VALUE_BYTES) else { return true };
         let bytes = bytes.min(WINDOW_BYTES);
-        // A reservation that has become too small is released, so that no read waits while it holds one.
+        // Release an earlier reservation that is too small for the value. Reads that kept their reservations while
+        // waiting for more space could deadlock.
         let held = self.reserved.take().filter(|reserved| reserved.num_permits() >= bytes);
         self.reserved = held.or_else(|| client.window(bytes).try_acquire_many_owned(bytes as u32).ok());
         self.reserved.is_some()
@@ -73,7 +76,8 @@ impl Responder {
             client.metrics.client_values_withheld.add(1);
             return false;
         };
-        // Round up, so that a value that grows during the wait does not requeue its read every time.
+        // Reserve extra space by rounding up. The value may grow during the wait, and the read would have to wait again
+        // if its reservation were too small.
         let reservation = client.window(bytes).acquire_many_owned(bytes.next_power_of_two().min(WINDOW_BYTES) as u32);
         self.reserved = tokio::time::timeout_at(self.deadline.into(), reservation).await.ok().and_then(Result::ok);
         self.reserved.is_some()
@@ -109,9 +113,9 @@ pub(super) struct Client {
     pub(super) wake: Notify,
     /// The windows of medium and of large values, with one permit for each free byte. They close with the connection.
     windows: [Arc<Semaphore>; 2],
-    /// Limits the reads waiting for the large window to half of the connection's in-flight requests.
+    /// Limits how many reads may wait for the window of large values. The limit is half of `max_client_requests`.
     large_waiters: Semaphore,
-    /// Limit one connection to half of the node's capacity for scan pages and for long polls.
+    /// The connection's quotas for scan pages and for long polls. Each is half of the node's capacity.
     pages: Arc<Semaphore>,
     waits: Arc<Semaphore>,
     /// The wire version of the connection.
@@ -206,7 +210,8 @@ impl Client {
         }
     }
 
-    /// Takes the next bytes to write; all earlier bytes must be written. After `None`, the next reply wakes the task.
+    /// Takes the queued replies for writing. Call this only after the previously taken bytes have been written. Returns
+    /// `None` if nothing is queued; the next reply then wakes the connection's task.
     pub(super) fn take(&self) -> Option<WriteBuffers> {
         let mut state = self.state.lock();
         self.metrics.client_replies.add(std::mem::take(&mut state.count));

@@ -8,10 +8,12 @@ use scatter_core::types::NodeId;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 
-/// The maximum number of hints. Hints of departed peers are never tried or discarded, so a full table is cleared.
+/// The maximum number of hints. The table is cleared at this limit, because nothing else removes the hints of peers
+/// that have left the cluster.
 const MAX_SOURCES: usize = 4096;
 
-/// Each peer's advertised address, and its source IP address with the advertised port.
+/// Maps each peer to its advertised address and its hint. The hint combines the peer's source IP address with its
+/// advertised port.
 #[derive(Default)]
 pub(super) struct Sources(HashMap<NodeId, (String, SocketAddr)>);
 

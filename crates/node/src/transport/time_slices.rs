@@ -17,7 +17,7 @@ pub(super) struct TimeSlices {
     queue: Mutex<()>,
 }
 
-/// One connection's work between two awaits. Its duration is charged when it is dropped.
+/// One connection's work between two awaits. Dropping it adds its duration to the time spent in the current slice.
 pub(super) struct Turn<'a> {
     time_slices: &'a TimeSlices,
     begun: Instant,

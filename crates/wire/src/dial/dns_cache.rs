@@ -58,7 +58,8 @@ enum Rank {
     /// The most recent successful connection used this address.
     LastSuccessful,
     Untried,
-    /// The attempt with this number used the address and has not succeeded.
+    /// The last attempt to connect to this address has failed or is still running. The value is that attempt's sequence
+    /// number.
     Tried(u64),
 }
 
@@ -170,8 +171,8 @@ impl State {
     }
 }
 
-/// Deduplicates the addresses and interleaves IPv4 with IPv6, starting with the family of the first address. An
-/// unreachable family then delays the connection by only one head start.
+/// Deduplicates the addresses and interleaves IPv4 with IPv6, starting with the family of the first address. If one
+/// family is unreachable, the second connection attempt already uses the other family.
 fn interleave_families(found: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let Some(first) = found.first().map(SocketAddr::is_ipv6) else { return found };
     let mut ranked: Vec<(usize, bool, SocketAddr)> = Vec::with_capacity(found.len());

@@ -153,7 +153,7 @@ impl Log for InitiallyFullLog {
     }
 }
 
-/// Otherwise the driver would submit client writes, which would block all later batches.
+/// A driver that did not know that the log is full would submit client writes, and these would block all later batches.
 #[test]
 fn initially_full_log_is_reported_before_any_write() {
     let (events_in, events) = channel();
@@ -231,7 +231,7 @@ impl Log for CountingFullLog {
 fn full_log_is_not_retried_in_busy_loop() {
     let attempts = Arc::new(std::sync::atomic::AtomicU64::new(0));
     let (sender, events) = channel();
-    // Each batch fills a whole fsync, and the retry interval is one hour.
+    // The thread dequeues only one batch per fsync, and the retry interval is one hour.
     let settings = LogThreadSettings { sync_bytes: 1, retry_after: Duration::from_secs(3600), ..never_idle() };
     let handle =
         LogHandle::start(CountingFullLog(attempts.clone()), settings, (), move |event| drop(sender.send(event)))

@@ -21,7 +21,8 @@ const MARK_SPACING: u64 = 4096;
 /// New files are zero-filled one page at a time. A larger write would create a large page cache folio, and every later
 /// fsync of one byte would process the whole folio.
 pub(super) const PAGE_BYTES: usize = 4096;
-/// The bytes zero-filled between fsyncs of a new file, so that log fsyncs never queue behind a whole file.
+/// A new file is fsynced each time this many bytes have been zero-filled. An fsync of the log then never waits for the
+/// disk to write a whole new file.
 pub(super) const FILL_STEP_BYTES: u64 = 1 << 20;
 
 /// The number of file descriptors reserved for segments, in case connections exhaust the limit.
@@ -33,7 +34,8 @@ pub(super) struct SegmentFile {
     pub(super) file: File,
     pub(super) path: PathBuf,
     pub(super) capacity: u64,
-    /// True if the file uses copy-on-write although a new file would not. Such a file is replaced instead of recycled.
+    /// True if the file still uses copy-on-write because it predates the directory's `NOCOW` flag. Such a file is
+    /// replaced instead of recycled.
     pub(super) is_copied: bool,
 }
 
@@ -184,11 +186,11 @@ impl Directory {
 
     /// Deletes a segment file.
     pub(super) fn remove_segment(&self, segment: &SegmentFile) {
-        // A file that cannot be deleted stays in the total, and is recycled after the next startup.
+        // A file that cannot be deleted still counts towards `total_bytes`. It is recycled after the next startup.
         if std::fs::remove_file(&segment.path).is_ok() {
             self.total_bytes.fetch_sub(segment.capacity, Ordering::Relaxed);
-            // A torn segment's ID is reused, so its file must not reappear after a crash. An error can be ignored here,
-            // because the next log write would fail too.
+            // Make the deletion durable. The ID of a torn segment is reused, so its file would be a duplicate if it
+            // reappeared after a crash. An error can be ignored here, because the next log write would fail too.
             let _ = self.fsync();
         }
     }
@@ -203,7 +205,8 @@ impl Directory {
     }
 }
 
-/// Disables copy-on-write where possible. Warns and returns false if preallocation cannot reserve disk space.
+/// Disables copy-on-write for new files in `dir`. If that is impossible, logs a warning and returns false. With
+/// copy-on-write, preallocating a file does not reserve space for later writes.
 fn disable_copy_on_write(path: &Path, dir: &File) -> bool {
     let name = match SpecialFileSystem::of(path) {
         None | Some(SpecialFileSystem::Nfs) => return true,

@@ -176,7 +176,8 @@ pub(super) struct RecordHeader {
 }
 
 impl RecordHeader {
-    /// Writes the header over the first bytes of `record`, whose payload is in place, and returns the checksum.
+    /// Writes the header to the start of `record` and returns the record's checksum. `record` must already contain the
+    /// payload.
     pub(super) fn write(&self, record: &mut [u8]) -> u32 {
         record[0..4].copy_from_slice(&self.length.to_le_bytes());
         record[8..12].copy_from_slice(&self.chain.to_le_bytes());

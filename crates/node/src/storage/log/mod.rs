@@ -142,13 +142,14 @@ pub struct LogSettings {
     pub segment_bytes: u64,
     /// The size of the first segment file. Each new file is twice as large, up to `segment_bytes`.
     pub first_segment_bytes: u64,
-    /// The size of each of the two files reserved for a full disk.
+    /// The size of each of the two reserve files, which are used only when the disk is full.
     pub reserve_bytes: u64,
     /// The maximum total size of all segment files.
     pub max_bytes: u64,
     /// The number of free files kept for reuse. Additional free files are deleted.
     pub spare_files: usize,
-    /// A segment's live entries are rewritten once they occupy at most this percentage of `segment_bytes`.
+    /// An old segment's live entries are copied to the end of the log once they occupy at most this percentage of
+    /// `segment_bytes`. This rewrite lets the segment be freed.
     pub rewrite_percent: u64,
     /// The number of newer segments that must be closed before a segment is rewritten.
     pub rewrite_after: u32,

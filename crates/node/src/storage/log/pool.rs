@@ -1,4 +1,4 @@
-//! The pool of free segment files, including the reserves for a full disk.
+//! The pool of free segment files. It includes the *reserves*: files that are used only when the disk is full.
 
 use super::directory::{Directory, SegmentFile};
 use super::preallocation::Preallocation;
@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 /// The delay before allocation is retried on a full disk.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// The number of reserved files. One is for essential writes on a full disk. The other is for the checkpoint that frees
-/// the segments which those writes have emptied.
+/// The number of reserve files. On a full disk, the first takes essential writes such as truncations. The second takes
+/// the next checkpoint, which is needed to free the truncated segments.
 const RESERVES: usize = 2;
 
 /// The reserves that a new segment may use if no other file is available.
@@ -44,7 +44,7 @@ pub(super) struct Pool {
     last_failure: Option<(Instant, u64)>,
     /// The size of the next new file. It doubles up to `segment_bytes`, so an idle node uses little disk space.
     next_bytes: u64,
-    /// The time of the last request for a file, and how long the previous file lasted.
+    /// The time of the last call to `take`, and the interval between the last two calls.
     last_take: Option<(Instant, Duration)>,
 }
 
@@ -157,7 +157,8 @@ impl Pool {
         {
             return Ok(self.reserves.swap_remove(reserve));
         }
-        // Even a minimal file is useful here, because its checkpoint frees other segments.
+        // As a last resort, try a file of exactly the required size. The checkpoint written to it will free other
+        // segments.
         if access == ReserveAccess::All {
             match self.directory.create_segment(bytes) {
                 Ok(file) => return Ok(Arc::new(file)),
@@ -165,7 +166,7 @@ impl Pool {
                 Err(error) => return Err(error),
             }
         }
-        // Any free files are too small. Record the needed size, so that `space` reports the shortage.
+        // No free file is large enough. Record the needed size, so that `space` reports the shortage.
         self.last_failure = self.last_failure.map(|(at, _)| (at, bytes));
         Err(LogError::NoSpace)
     }
@@ -191,7 +192,8 @@ impl Pool {
             let fitting = self.free.swap_remove(fitting);
             self.release(fitting);
         }
-        // After a large record was rejected, there may still be space for normal records.
+        // Also preallocate while space is reported as low. Perhaps only one large record did not fit, and retrying
+        // shows whether normal records still do.
         let lacking = self.lacks_reserve() || self.free.is_empty() || self.space() < Space::Enough;
         if !lacking || self.preallocation.is_some() || !self.may_allocate() {
             return;

@@ -12,7 +12,7 @@ use scatter_core::entry::Entry;
 use scatter_core::types::{Ballot, GroupId, Slot};
 use std::sync::Arc;
 
-/// The maximum number of runs in one read.
+/// The maximum number of runs in one read. A run is a sequence of consecutive entries from one write.
 const MAX_RUNS: usize = 4096;
 
 /// Reads log entries from any thread, concurrently with appends.

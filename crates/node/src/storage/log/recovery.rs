@@ -91,10 +91,11 @@ fn sort_files(
     Ok((candidates, free))
 }
 
-/// Removes and returns the newest segment with a valid checkpoint.
+/// Removes and returns the head: the newest segment with a valid checkpoint.
 ///
-/// Newer segments were started but never fsynced, and their files are added to `free`. Their existence proves that all
-/// earlier records were fsynced, so the first sequence number of the oldest one is also returned.
+/// Any newer segments were started but never fsynced, and their files are added to `free`. The second result is the
+/// first sequence number of the oldest such segment. All records before that number are durable, because a segment
+/// starts only after its predecessor is fsynced.
 fn find_head(
     candidates: &mut BTreeMap<u32, Candidate>,
     free: &mut Vec<SegmentFile>,
@@ -179,8 +180,9 @@ fn reopen(
     })?;
     check_end(&head.bytes, &head.header, &end, proven)?;
     if let Some(from) = unproven {
-        // After a failed fsync, these bytes may exist only in the page cache and be marked clean, so rewrite them. They
-        // may declare older segments free, and must be durable before those segments are reused.
+        // Write and fsync the records that are not known to be durable. An fsync alone is not enough: after a failed
+        // fsync, the kernel may treat unwritten pages as clean. These records may declare older segments free, so they
+        // must be durable before those segments are reused.
         file.write_at(&head.bytes[from..end.offset], from as u64)?;
         file.fsync()?;
     }
@@ -199,16 +201,17 @@ fn reopen(
     Ok((log, recovered))
 }
 
-/// Erases the header of a torn segment that is newer than the head.
+/// Erases the header of `file` if it holds a torn segment that is newer than `head`, the newest valid segment.
 ///
-/// Appending continues in the head. A later torn write to this file could otherwise complete its old checkpoint, which
-/// would hide all newer records.
+/// If the header stayed, a later partial write to this file could make its torn checkpoint valid. The next recovery
+/// would then start from that outdated checkpoint, and lose the records appended to `head` in the meantime.
 fn erase_header_if_torn(file: &SegmentFile, head: u32) -> Result<(), LogError> {
     if read_header(file)?.is_none_or(|header| header.id <= head) {
         return Ok(());
     }
     match file.write_at(&[0; SEGMENT_HEADER_BYTES], 0) {
-        // This is safe to skip: a full copy-on-write file system cannot append records either.
+        // Ignoring `NoSpace` is safe. Only a full copy-on-write file system rejects an overwrite, and no new records
+        // can be appended there either.
         Err(LogError::NoSpace) => Ok(()),
         written => written.and_then(|()| file.fsync()),
     }
@@ -219,11 +222,12 @@ fn read_header(file: &SegmentFile) -> Result<Option<SegmentHeader>, LogError> {
     SegmentHeader::decode(&file.read_at(0, length)?)
 }
 
-/// Appends an opening record and fsyncs the recovered log.
+/// Appends an opening record and fsyncs the recovered log. The opening record changes the checksum chain, so that
+/// leftover records from before a crash cannot pass as successors of new records.
 fn open_for_appending(log: &mut SegmentLog) -> Result<Recovered, LogError> {
     match log.append_plain(RecordKind::Opening, &rand::rng().next_u64().to_le_bytes()) {
-        // The opening record is the smallest record. If it does not fit, no other record can overwrite the stale tail
-        // either.
+        // Ignoring `NoSpace` is safe. The opening record is the smallest record, so if it does not fit, nothing else
+        // can be appended to this segment.
         Ok(()) | Err(LogError::NoSpace) => {}
         Err(error) => return Err(error),
     }
@@ -310,8 +314,9 @@ fn check_end(bytes: &[u8], header: &SegmentHeader, end: &End, proven: u64) -> Re
     if end.sequence < proven {
         return corrupt(proven);
     }
-    // Records of one fsync may reach the disk out of order. So a later valid record proves corruption only if its mark
-    // covers the missing record.
+    // Look for valid records after the first invalid one. They do not prove corruption by themselves, because the
+    // records of one fsync may reach the disk out of order. The log is corrupt only if such a record's durable mark
+    // shows that the invalid record had been fsynced.
     let tag = header.tag();
     for offset in (end.offset..bytes.len()).step_by(ALIGNMENT) {
         if looks_like_record(bytes, offset, tag)

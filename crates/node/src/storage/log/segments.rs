@@ -30,7 +30,7 @@ pub(super) struct ActiveSegment {
     pub(super) written: usize,
 }
 
-/// A run to be rewritten at the end of the log.
+/// A run of live entries to be copied from an old segment to the end of the log.
 #[derive(Clone, Copy, Debug)]
 struct Rewrite {
     group: GroupId,
@@ -126,7 +126,8 @@ impl SegmentLog {
         if self.failed {
             return Err(LogError::Failed("an earlier I/O error was fatal".to_owned()));
         }
-        // While a reserve is in use, the remaining space is kept for batches that free space.
+        // While a reserve file is in use, reject ordinary batches. The remaining space is needed for batches that free
+        // segments.
         if !may_use_reserve && !self.pool.has_reserves() && self.freeing.is_empty() {
             self.pool.refill();
             self.restore_reserves()?;
@@ -164,10 +165,11 @@ impl SegmentLog {
         self.place(start, may_use_reserve)
     }
 
-    /// Applies a batch of truncations in memory after it found no space. Returns true if a segment is now empty.
+    /// Applies a batch of truncations only in memory, because the log has no space to append it. Returns true if a
+    /// segment now has no live entries.
     ///
-    /// The next checkpoint then records the truncations and may use the last reserve. The dropped entries are no longer
-    /// needed, and it is harmless if a crash restores them.
+    /// The next checkpoint records the truncations. It may use the last reserve file, because it frees that segment. A
+    /// crash before the checkpoint is harmless: it only restores entries that are no longer needed.
     fn truncate_early(&mut self, writes: &[Write]) -> bool {
         let mut state = self.state.lock();
         let truncations: Option<Vec<_>> = writes
@@ -232,7 +234,7 @@ impl SegmentLog {
         Ok(self.active.as_ref().map_or(0, |active| active.written) + start)
     }
 
-    /// Writes the header of the record whose payload is in place at `start` of the pending buffer.
+    /// Writes the header of the record at offset `start` of the pending buffer. The payload must already be there.
     fn complete(&mut self, start: usize, payload: usize) {
         self.sequence += 1;
         let header = RecordHeader {
@@ -245,8 +247,10 @@ impl SegmentLog {
         self.chain = header.write(&mut self.pending[start..]);
     }
 
-    /// Frees the segments without live entries, and returns false if there are none. Freeing needs a new checkpoint, so
-    /// this may start a segment that is smaller than the caller needs.
+    /// Frees the segments without live entries, and returns false if there are none.
+    ///
+    /// Only a checkpoint can free segments, so this may start a new segment. That segment may be too small for the
+    /// caller's next record.
     fn recycle(&mut self) -> Result<bool, LogError> {
         if self.freeing.is_empty() {
             if self.state.lock().segments.values().all(|segment| segment.live_bytes > 0) {
@@ -258,8 +262,8 @@ impl SegmentLog {
         Ok(true)
     }
 
-    /// Starts a new segment if space is low and that frees older segments. Otherwise a full log, which receives no
-    /// writes, would never rotate and recover.
+    /// Starts a new segment if space is low and its checkpoint would free older segments. Normally only an append
+    /// starts a segment. A full log receives no appends, so it would stay full without this step.
     fn restore_reserves(&mut self) -> Result<(), LogError> {
         let dead = || self.state.lock().segments.range(..self.last_id).filter(|(_, old)| old.live_bytes == 0).count();
         // The new segment uses one file, so a net gain needs two empty segments.
@@ -291,7 +295,7 @@ impl SegmentLog {
             return Err(LogError::TooLarge(length));
         }
         let access = match may_use_reserve {
-            // The segments freed by this checkpoint will replace the reserve.
+            // Even the last reserve file may be used, because a segment freed by this checkpoint will replace it.
             _ if some_are_dead => ReserveAccess::All,
             true => ReserveAccess::AllButLast,
             false => ReserveAccess::None,
@@ -358,7 +362,8 @@ impl SegmentLog {
             return Ok(());
         }
         let end = active.written + self.pending.len();
-        // Pad to the page boundary. The kernel need not read an uncached page that is overwritten completely.
+        // Pad the write to the page boundary. To overwrite only part of an uncached page, the kernel would first have
+        // to read the page from disk.
         let capacity = usize::try_from(active.file.capacity).unwrap_or(usize::MAX);
         self.pending.resize(end.next_multiple_of(PAGE_BYTES).min(capacity) - active.written, 0);
         match active.file.write_at(&self.pending, active.written as u64) {
@@ -453,7 +458,7 @@ impl Log for SegmentLog {
         {
             match self.rewrite(rewrite) {
                 Ok(bytes) => rewritten += bytes,
-                // The segment is chosen again later.
+                // Skip this run. `choose_rewrites` will queue it again.
                 Err(error @ LogError::Transient(_)) => tracing::warn!(%error, "cannot rewrite old log entries"),
                 Err(error) if error.is_rejection() => {
                     self.rewrites.push_front(rewrite);
@@ -485,7 +490,8 @@ fn ignore_rejection(result: Result<(), LogError>) -> Result<(), LogError> {
     result.or_else(|error| if error.is_rejection() { Ok(()) } else { Err(error) })
 }
 
-/// Marks the log as failed. In the middle of a write or fsync, even `NoSpace` and transient errors are fatal.
+/// Marks the log as failed, and converts `NoSpace` and `Transient` to the fatal `Failed`. Call this when a failed write
+/// or fsync has left the file's contents unknown.
 fn fatal(failed: &mut bool, error: LogError) -> LogError {
     *failed = true;
     match error {

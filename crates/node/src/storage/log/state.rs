@@ -54,7 +54,8 @@ pub(super) struct Replica {
 }
 
 impl Replica {
-    /// Returns the runs above `applied`. The slot `applied` is included if the log has no gap up to it.
+    /// Returns the runs of the slots after `applied`. The slot `applied` itself is included if the log contains every
+    /// slot from its truncation point through `applied`.
     pub(super) fn unapplied(&self, applied: Slot) -> impl Iterator<Item = Run> {
         let mut next = self.truncated.0.saturating_add(1);
         for run in self.runs.iter().take_while(|run| run.first <= applied.0) {
@@ -150,7 +151,7 @@ pub(super) struct State {
     pub(super) replicas: BTreeMap<GroupId, Replica>,
     pub(super) tombstones: Tombstones,
     pub(super) segments: BTreeMap<u32, Segment>,
-    /// The segment ID and offset up to which appended records are in the file. Readers stop there.
+    /// The segment ID and offset at which the written records end. Later records are still buffered and cannot be read.
     pub(super) written: (u32, u32),
 }
 
@@ -208,7 +209,8 @@ impl State {
         out.freeze()
     }
 
-    /// Rejects a batch that refers to a missing replica. Such a write would be acknowledged but never recovered.
+    /// Rejects a batch that refers to a replica that is not in the log. If such a write were accepted, it would be
+    /// acknowledged and then ignored by recovery.
     pub(super) fn check(&self, writes: &[Write]) -> Result<(), LogError> {
         // The replicas created (`Some`) or removed (`None`) earlier in this batch.
         let mut changed: Vec<(GroupId, Option<Incarnation>)> = Vec::new();

@@ -65,7 +65,8 @@ pub(super) struct BackgroundStatus {
     pub(super) failed_flushes: u64,
     /// True if a failed flush must be retried.
     pub(super) is_flush_due: bool,
-    /// True if no flush has written the manifest since the last failure.
+    /// True from a failed flush or manifest write until a later flush succeeds. Meanwhile the manifest's contents on
+    /// disk are uncertain.
     pub(super) is_manifest_in_doubt: bool,
     /// The value of `failed_flushes` when the last flush began.
     failed_before_flush: u64,
@@ -113,7 +114,7 @@ impl Background {
                 Some(ignore_part),
             );
             ffi::rocksdb_options_add_eventlistener(options.as_raw_ptr(), listener);
-            // RocksDB would otherwise block at shutdown until a flush succeeds.
+            // Disable RocksDB's flush at shutdown, which would block for as long as the flush keeps failing.
             ffi::rocksdb_options_set_avoid_flush_during_shutdown(options.as_raw_ptr(), 1);
         }
         background
@@ -143,7 +144,8 @@ impl Background {
         }
     }
 
-    /// Records that all writes through `sequence` are durable. Failures newer than `status` still need a retry.
+    /// Records that all writes through `sequence` are durable. Clears `is_flush_due`, unless another flush has failed
+    /// since `status` was read.
     pub(super) fn flushed(&self, status: &BackgroundStatus, sequence: u64) {
         let failed_flushes = status.failed_flushes;
         self.update(|status| {
@@ -238,7 +240,7 @@ impl ErrorHandling {
         if !is_known || !text.starts_with("IO error") || is_missing || leaves_manifest_in_doubt(text) {
             Self::Fatal
         } else if reason == COMPACTION && text.contains("No space left on device") {
-            // After this error, RocksDB checks for free space before each compaction.
+            // Do not clear this error: it makes RocksDB check for free space before each later compaction.
             Self::LeaveToRocksDb
         } else {
             Self::Clear
@@ -249,7 +251,8 @@ impl ErrorHandling {
 /// Returns true if the manifest on disk may contain a change that RocksDB considers failed.
 fn leaves_manifest_in_doubt(text: &str) -> bool {
     let mentions = |signs: &[&str]| signs.iter().any(|sign| text.contains(sign));
-    // RocksDB's reason codes are ambiguous. An error that names no SST file concerns the manifest or its directory.
+    // RocksDB's reason codes do not reliably identify manifest errors, so use the message. An error that names no SST
+    // file concerns the manifest or its directory.
     let is_of_manifest = !mentions(&[".sst"]);
     is_of_manifest && (mentions(&FSYNC_ERRORS) || !mentions(&SHORTAGE_ERRORS))
 }
@@ -261,7 +264,7 @@ pub(super) fn request_flush(db: &DB) -> Result<(), StoreError> {
     unsafe {
         let how = ffi::rocksdb_flushoptions_create();
         ffi::rocksdb_flushoptions_set_wait(how, 0);
-        // The flush would otherwise wait for compactions, which may keep failing.
+        // Without this option, the flush would wait for compactions, which may keep failing.
         ffi::rocksdb_flushoptions_set_allow_write_stall(how, 1);
         ffi::rocksdb_flush(db.as_raw_ptr(), how, &raw mut error);
         ffi::rocksdb_flushoptions_destroy(how);

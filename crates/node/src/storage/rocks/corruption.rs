@@ -1,7 +1,7 @@
 //! Persists a marker file when corruption is detected at run time.
 //!
-//! Opening the store does not read data blocks, so it would miss the corruption, and replaying the log would hit it
-//! again. The marker makes the next startup reject the store.
+//! The marker makes the next startup reject the store. Without it the store would open normally, because opening reads
+//! no data blocks. The node would then hit the same corruption again while replaying the log.
 
 use super::format::is_unsupported_format;
 use crate::storage::directories;

@@ -1,7 +1,7 @@
 //! Distinguishes transient read errors from a failing disk.
 //!
-//! A transient error can be retried, but a bad sector fails permanently. The node would then stall, or fail reads that
-//! other nodes could serve.
+//! A transient error can be retried, but a bad sector fails permanently. A node that kept using such a disk would
+//! stall, or fail reads that other nodes could serve.
 
 use parking_lot::Mutex;
 use scatter_core::store::StoreError;

@@ -9,17 +9,19 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
-/// An SST file is written back in steps of this many bytes, so that log fsyncs never queue behind a whole file.
+/// An SST file is written to disk in steps of this many bytes. An fsync of the log then never waits for the disk to
+/// write a whole SST file.
 const WRITEBACK_BYTES: usize = 1 << 20;
 
 impl RocksStore {
-    /// Rewrites a manifest that may list the file of a failed ingestion, and then deletes that file. The caller must
-    /// hold the `loading` lock.
+    /// Deletes the leftover file of a failed ingestion. The manifest may still list that file, so RocksDB is first made
+    /// to rewrite the manifest. The caller must hold the `loading` lock.
     pub(super) fn clean_up_failed_ingestion(&self) -> Result<(), StoreError> {
         if !self.inner.is_load_in_doubt.load(Ordering::Relaxed) {
             return Ok(());
         }
-        // A flush writes the manifest only if there is a change to flush. No record has the empty key.
+        // A flush writes the manifest only if there is a change to flush. Deleting the empty key is a harmless change,
+        // because no record has that key.
         let mut batch = RocksBatch::default();
         batch.delete(b"");
         self.write(batch)?;
@@ -64,7 +66,8 @@ pub(super) fn ingest_table(
     writer.finish().map_err(store_error)?;
     let mut how = IngestExternalFileOptions::default();
     how.set_move_files(true);
-    // A failing flush inside the ingestion would block all writes and all other flushes.
+    // Do not let the ingestion flush memtables itself. If that flush failed, it would block all writes and all other
+    // flushes.
     how.set_allow_blocking_flush(false);
     let ingest = || {
         let _writing = inner.rows.begin(WriteSet { keys: Vec::new(), ranges: true });

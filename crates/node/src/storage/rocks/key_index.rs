@@ -64,7 +64,8 @@ impl Change {
     /// Returns the change for a range deletion. `start` must be less than `end`.
     pub(super) fn delete_range(start: &[u8], end: &[u8]) -> Self {
         let mut last = prefix(end);
-        // A tablet's exclusive end is the next tablet's prefix, whose keys are not affected.
+        // When a tablet is deleted, the exclusive `end` is the next tablet's prefix. Exclude that prefix, so that the
+        // next tablet stays indexed.
         if end.len() == PREFIX_BYTES && end[PREFIX_BYTES - 1] > 0 {
             last[PREFIX_BYTES - 1] -= 1;
         }
@@ -155,7 +156,8 @@ impl KeyIndex {
             *known = packed;
             return;
         }
-        // A `HashMap` that runs out of unused buckets grows unless it is half empty. Rebuild it to keep the limit.
+        // The next insert would make the `HashMap` grow, because it has no unused bucket and is at least half full.
+        // Rebuild it at its maximum size instead. If it is nearly full, evict a random quarter of its entries.
         if shard.len() == shard.capacity() && shard.len() >= self.shard_capacity / 2 {
             let is_roomy = shard.len() < self.shard_capacity * 3 / 4;
             let mut largest = Shard::with_capacity_and_hasher(self.shard_capacity, BuildHasherDefault::default());

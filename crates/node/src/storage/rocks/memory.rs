@@ -51,7 +51,7 @@ impl Read for CacheReader<'_> {
         }
     }
 
-    /// Scans may read from disk. Threads that must not block never scan.
+    /// Scans the underlying store, which may read from disk. Do not call this on a thread that must not block.
     fn scan(&self, start: &[u8], end: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit) -> Result<(), StoreError> {
         self.store.scan(start, end, visit)
     }

@@ -25,18 +25,19 @@ pub(super) fn open(options: &Options, path: &Path) -> Result<DB, StoreError> {
     check_current_file(path)?;
     let attempt = || check_tables(path).and_then(|()| Ok(DB::open(options, path)?));
     let opened = attempt().or_else(|error| match restore_table(path, &error) {
-        // The restored file may be a different table. Its size is checked now, and its unique ID on the first read.
+        // The hard link may have pointed to a different SST file than the missing one. The second attempt checks the
+        // file's size, and RocksDB checks its unique ID on the first read.
         Some(table) => attempt().inspect_err(|_| drop(std::fs::remove_file(table))),
         None => Err(error),
     });
     opened.map_err(|error| open_error(path, error))
 }
 
-/// Checks that every table in the manifest can be opened and has its recorded size. RocksDB checks at most 16 tables.
-/// Errors are worded like RocksDB's, so that both are classified alike.
+/// Checks that every SST file in the manifest can be opened and has its recorded size. RocksDB itself checks at most 16
+/// files. The error messages imitate RocksDB's, so that `open_error` can classify them.
 ///
 /// The database is opened read-only, because a compaction would race with this check and with [`restore_table`].
-/// Read-only mode takes no lock, but the node already holds the lock of its log.
+/// Read-only mode does not lock the store, but the lock on the log directory already keeps other processes out.
 fn check_tables(path: &Path) -> Result<(), String> {
     if !path.join("CURRENT").exists() {
         return Ok(());
@@ -96,8 +97,8 @@ pub(super) fn options(settings: &RocksSettings, shape: &Shape, cache: &Cache) ->
     // Only the apply thread writes, so concurrent memtable inserts would be pure overhead.
     options.set_allow_concurrent_memtable_write(false);
     options.set_enable_write_thread_adaptive_yield(false);
-    // Allow only one flush at a time. After one flush's error is cleared, RocksDB would delete a concurrent flush's
-    // file but still count its data as stored.
+    // Allow only one flush at a time. If one of two concurrent flushes failed and the listener cleared the error, data
+    // would be lost. RocksDB would delete the other flush's file but still consider its data stored.
     #[expect(deprecated, reason = "no other option limits flushes separately")]
     {
         options.set_max_background_flushes(1);
@@ -109,7 +110,7 @@ pub(super) fn options(settings: &RocksSettings, shape: &Shape, cache: &Cache) ->
     let levels: [DBCompressionType; LEVELS] =
         std::array::from_fn(|level| if level == 0 { DBCompressionType::None } else { DBCompressionType::Lz4 });
     options.set_compression_per_level(&levels);
-    // Write SST files back incrementally, so that log fsyncs never queue behind a whole file.
+    // Write SST files to disk incrementally, so that an fsync of the log never waits for a whole SST file.
     options.set_bytes_per_sync(1 << 20);
     options.set_log_level(LogLevel::Warn);
     options.set_keep_log_file_num(2);

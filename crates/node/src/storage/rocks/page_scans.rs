@@ -14,7 +14,8 @@ const MAX_RECENT_PAGES: usize = 64;
 pub(super) struct RecentPages(Mutex<VecDeque<(Vec<u8>, Vec<u8>)>>);
 
 impl RecentPages {
-    /// Returns true if a page starting at `edge` begins inside a recent page. A page's direct continuation does not.
+    /// Returns true if `edge`, the start of a new page, is inside the key range of a recent page. A page that starts
+    /// exactly where a recent page ended does not count.
     fn has(&self, edge: &[u8], reverse: bool) -> bool {
         let holds =
             |low: &[u8], high: &[u8]| if reverse { low < edge && edge <= high } else { low <= edge && edge < high };

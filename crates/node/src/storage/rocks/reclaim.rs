@@ -7,11 +7,13 @@
 //! ```
 //!
 //! Keys in level 0, or in files that straddle the range's ends, are left to compactions. The queue is not persisted:
-//! after a restart, [`scatter_core::group::unused_spans`] finds the ranges again. Files can be deleted at any time only
-//! because a dropped range is never written again.
+//! after a restart, [`scatter_core::group::unused_spans`] finds the ranges again. A dropped range is never written
+//! again, which makes it safe to delete its files at any later time.
 //!
-//! The deepest level is deleted first. A slice therefore removes little beyond its own files, and the range tombstone
-//! is removed last. The tombstone is then rewritten, because it must still cover the straddling files.
+//! A *slice* is a set of adjacent files in one level. RocksDB deletes a slice by key range, which also removes the
+//! files of other levels inside that key range. Starting with the deepest level keeps these extra deletions small, and
+//! removes the file with the range tombstone last. The tombstone is then written again, because it must still hide the
+//! dropped keys in the straddling files.
 
 use super::{RocksBatch, RocksStore, store_error};
 use parking_lot::Mutex;
@@ -25,12 +27,13 @@ use std::time::Duration;
 
 /// The maximum number of queued ranges. Further ranges are left to compactions and the next startup.
 const MAX_WAITING: usize = 1 << 14;
-/// The maximum number of passes over a range whose files a compaction is reading. The files are then left to that
-/// compaction.
+/// The maximum number of attempts to delete a range's files. A file cannot be deleted while a compaction reads it.
+/// After the last attempt, the remaining files are left to that compaction.
 const MAX_PASSES: u32 = 8;
 /// The interval between checks of the queue.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Fewer, larger slices would cause latency spikes. More slices would each cost a manifest write.
+/// The number of deletion steps per second. Fewer, larger steps would cause latency spikes. More steps would be
+/// wasteful, because each one writes the manifest.
 const SLICES_PER_SECOND: u64 = 4;
 
 /// A range that was dropped.
@@ -116,7 +119,8 @@ impl RocksStore {
     /// Makes one pass over the queued ranges and deletes the files inside them, in slices of about `slice_bytes`. Calls
     /// `pause` with the size of each deleted slice.
     pub fn reclaim(&self, slice_bytes: u64, pause: &mut dyn FnMut(u64)) -> Result<(), StoreError> {
-        // Take the ranges first, so that the query below sees every view pinned before their drop.
+        // Take the queued ranges before looking up the oldest view. In the opposite order, the lookup could miss a view
+        // that can still read a newly queued range.
         let all = std::mem::take(&mut *self.inner.reclaim_queue.ranges.lock());
         let oldest_view = self.int_property("rocksdb.oldest-snapshot-sequence");
         let is_read = |dropped: &DroppedRange| oldest_view != 0 && oldest_view < dropped.sequence;

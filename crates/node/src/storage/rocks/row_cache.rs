@@ -80,7 +80,7 @@ struct Stripe {
     writing: u32,
     /// The number of finished writes.
     changes: u64,
-    /// The large value that was read last, unless a write has begun since.
+    /// The most recently read large value in this stripe. It is cleared when a write begins.
     large: Weak<Large>,
 }
 

@@ -14,7 +14,7 @@ pub(crate) const MIN_MEMTABLE_BYTES: usize = 8 << 20;
 const STORED_DIVISOR: u64 = 16;
 /// A memtable is at most the free disk space divided by this value.
 const FREE_DIVISOR: u64 = 64;
-/// An SST file is the stored size divided by this value, which bounds the number of open files.
+/// The target size of an SST file is the stored size divided by this value. This bounds the number of open files.
 const FILE_DIVISOR: u64 = 256;
 const MAX_FILE_BYTES: u64 = 64 << 20;
 /// The free disk space required in addition to that for memtables and compactions.
@@ -68,8 +68,8 @@ impl Memtables {
 }
 
 impl Shape {
-    /// Returns the free space needed to flush all memtables and to compact level 0 into the base level, or as much
-    /// other data.
+    /// Returns the free space needed to flush all memtables and run one compaction. The compaction is assumed to be as
+    /// large as level 0 and the base level together.
     fn needed_bytes(&self) -> u64 {
         MAX_MEMTABLES as u64 * self.memtable_bytes + 2 * self.compaction_bytes() + SPARE_BYTES
     }
@@ -109,7 +109,8 @@ pub(super) struct Sizing {
     pub(super) shape: Shape,
     /// True if RocksDB confirmed the shape. After an error, the shape may or may not be in effect.
     is_confirmed: bool,
-    /// The size of level 0 at the last check. Level 0 is compacted as a whole, and may date from a larger shape.
+    /// The size of level 0 at the last check. RocksDB compacts all of level 0 at once, so this much space is needed
+    /// even if the memtables have shrunk since.
     level0_bytes: u64,
 }
 
@@ -122,7 +123,8 @@ impl Sizing {
         self.shape.needed_bytes().max(self.needed_for_transition(&self.shape))
     }
 
-    /// Returns the free space needed for the current memtables and level 0, plus a base level in `shape`.
+    /// Returns the free space needed to switch to `shape`. It covers the current memtables, the current level 0, and a
+    /// base level of the new size.
     fn needed_for_transition(&self, shape: &Shape) -> u64 {
         MAX_MEMTABLES as u64 * self.shape.memtable_bytes + self.level0_bytes + shape.compaction_bytes() + SPARE_BYTES
     }
@@ -149,7 +151,8 @@ impl RocksStore {
     }
 
     pub(super) fn adapt_sizing_to(&self, stored: u64, free: u64) {
-        // Changing options makes RocksDB forget, and then delete, the files that a failed manifest write may list.
+        // Do not change options after a failed manifest write. RocksDB would then delete the files of that write,
+        // although the manifest on disk may list them.
         let status = self.inner.background.status();
         let is_healthy = !status.is_manifest_in_doubt && status.fatal_error.is_none();
         let Some(shape) = self.inner.sizing.lock().next(stored, free).filter(|_| is_healthy) else { return };

@@ -246,7 +246,7 @@ fn reclamation_resumes_after_crash() {
     put(&store, &[("t10", "kept"), ("t0", "kept")]);
     compact_all(&store);
     let before = store.statistics().file_bytes;
-    // A compaction could delete files that the copied manifest lists.
+    // Disable compactions, because they could delete files while the test copies the store.
     disable_compactions(&store);
     drop_all(&store, "t1/", "t10");
     // Simulate a crash after the first slice.

@@ -1,7 +1,8 @@
 //! Triggers compactions when many keys were deleted. Tombstones delay the release of disk space and slow down scans.
 //!
-//! RocksDB's own trigger works per file. But every flush contains tombstones of old lane records, and compacting one
-//! level 0 file rewrites the whole next level. Tombstones are therefore compared with the size of the whole store.
+//! RocksDB's own trigger counts the tombstones of each file. It would fire too often, because every flushed file
+//! contains tombstones of old lane (deduplication) records. Each of these compactions would rewrite the whole level
+//! below level 0. This module uses the share of tombstones in the whole store instead.
 
 use super::RocksStore;
 use super::background::take_text;
@@ -15,8 +16,9 @@ const RECORDS_PER_TOMBSTONE: f64 = 8.0;
 
 /// Returns true if the estimated share of tombstones calls for a compaction.
 ///
-/// RocksDB loads the record counts of at most 20 files at a time, upper levels first. The other files are extrapolated
-/// from their level, or else from the deepest level with counts.
+/// RocksDB loads the record counts of at most 20 files at a time, upper levels first. The counts of the remaining files
+/// are estimated from other files in the same level. A level without any counts uses the nearest level above it that
+/// has them.
 fn has_many_tombstones(files: &[LiveFile]) -> bool {
     let (mut records, mut removed, mut records_per_byte) = (0.0, 0.0, 0.0);
     for level in 0..LEVELS as i32 {

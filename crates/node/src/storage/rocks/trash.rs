@@ -21,8 +21,8 @@ const MIN_STORED_BYTES: u64 = 256 << 20;
 const EMPTY_TIMEOUT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Deletes the trash files of an earlier process. RocksDB would do so only after opening the store, which needs free
-/// space.
+/// Deletes the trash files of an earlier process. RocksDB would delete them only after opening the store, but opening
+/// may need the space that they occupy.
 pub fn clear_trash(store: &Path) {
     let files = std::fs::read_dir(store).into_iter().flatten().flatten();
     for file in files.filter(|file| file.file_name().to_string_lossy().ends_with(".sst.trash")) {
@@ -57,7 +57,8 @@ impl Trash {
             manager
         };
         let trash = Self { manager: NonNull::new(manager).expect("RocksDB allocates or throws"), rate: Mutex::new(0) };
-        // The first non-zero rate spawns a thread, and RocksDB aborts if that fails. Trigger this at startup.
+        // RocksDB spawns a thread when a rate limit is first set, and aborts the process if that fails. Set a limit
+        // briefly now, so that the abort can happen only at startup.
         trash.set_rate(BYTES_PER_SECOND);
         trash.set_rate(0);
         trash

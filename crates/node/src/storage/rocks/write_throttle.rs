@@ -19,10 +19,11 @@ const MAX_UNFLUSHED: u64 = if cfg!(test) { 5 } else { 100 };
 const MAX_LEVEL0_FILES: u64 = 36;
 /// The number of level 0 files at which writes are rejected while no compaction is running.
 const MAX_FILES_UNCOMPACTED: u64 = 500;
-/// The number of level 0 files above which the writer pauses, and the excess at which it pauses for as long as it
-/// works.
+/// Two counts of level 0 files. The writer starts to pause above the first count. At the sum of both counts, it pauses
+/// for as long as it works.
 const PAUSE_FILES: (u64, u64) = (18, 8);
-/// The working time between two checks for a pause, and the maximum that is counted. Longer times are mostly waiting.
+/// The writer checks whether to pause each time it has worked for `MIN_WORK`. At most `MAX_WORK` counts towards a
+/// pause, because a longer time was mostly spent waiting.
 const MIN_WORK: Duration = Duration::from_millis(2);
 const MAX_WORK: Duration = Duration::from_millis(50);
 /// If no compaction runs for this long, RocksDB is assumed to have skipped it.
@@ -74,14 +75,16 @@ impl RocksStore {
             if inner.int_property(COMPACTING) > 0 {
                 compacted_at = Instant::now();
             }
-            // RocksDB silently skips compactions that do not fit on the disk. Deletes must still be accepted.
+            // RocksDB silently skips compactions that do not fit on the disk. Do not wait for a skipped compaction,
+            // because that would block the deletes that free space.
             let is_skipped = lag == Some(Lag::Compactions) && compacted_at.elapsed() >= COMPACTION_TIMEOUT;
             if lag.is_none() || is_skipped {
                 (throttle.unseen_bytes, throttle.failed_compactions) = (0, status.failed_compactions);
                 let has_space = inner.int_property(LEVEL0_FILES) < MAX_FILES_UNCOMPACTED;
                 return if has_space { Ok(()) } else { Err(StoreError::NoSpace) };
             }
-            // A concurrent successful flush may have cleared the retry flag of a failed one.
+            // Also flush if memtables are waiting but no flush is running. `is_flush_due` can miss a failed flush,
+            // because a concurrent successful flush clears the flag.
             let none_flushes = lag == Some(Lag::Flushes) && inner.int_property("rocksdb.num-running-flushes") == 0;
             if status.is_flush_due || none_flushes {
                 inner.flush()?;
@@ -136,7 +139,8 @@ impl Inner {
         let is_full =
             self.int_property("rocksdb.cur-size-all-mem-tables") >= MAX_MEMTABLES as u64 * self.shape().memtable_bytes;
         let unflushed = self.int_property(UNFLUSHED);
-        // Do not block if only the active memtable is full, because only the next write triggers its flush.
+        // A full active memtable alone must not block writes. RocksDB starts flushing it only on the next write, so the
+        // wait would never end.
         if is_full && unflushed > 0 || unflushed >= MAX_UNFLUSHED {
             Some(Lag::Flushes)
         } else {

@@ -5,8 +5,8 @@ use super::super::directory::MarkFile;
 use super::super::format::{FORMAT_VERSION, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader};
 use super::*;
 
-/// A single-segment log with `synced` batches below the durable mark, followed by batches that were written but not
-/// fsynced.
+/// A single-segment log. The first `synced` batches are fsynced and covered by the durable mark. The remaining batches
+/// were written but not fsynced.
 struct TornLog {
     directory: tempfile::TempDir,
     /// The model after each batch, starting with the empty model.

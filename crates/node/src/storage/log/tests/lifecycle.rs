@@ -230,7 +230,7 @@ fn fill(log: &mut SegmentLog) -> u64 {
     slot
 }
 
-/// Appends reserved writes to a full log until a new segment starts.
+/// Calls `append_reserved` on a full log until a new segment starts.
 fn write_into_reserve(log: &mut SegmentLog, write: impl Fn(u64) -> Write) {
     let last = log.last_id;
     for round in 1.. {

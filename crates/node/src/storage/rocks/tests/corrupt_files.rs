@@ -1,5 +1,5 @@
-//! Tests with corrupt files. Each runs on a tiny store, and on one with more than the 16 tables that RocksDB checks
-//! when it opens.
+//! Tests with corrupt files. Each test runs on a tiny store and on a store with more than 16 SST files, because RocksDB
+//! checks only 16 files when it opens.
 
 use super::*;
 use std::fs::File;
@@ -133,7 +133,7 @@ fn runtime_corruption_is_fatal_and_persisted() {
         },
     ];
     let [tiny, large] = samples();
-    // All tables of the tiny store are open, so they stay readable when they are removed.
+    // Removal is not tested on the tiny store. All its files are open, so they would stay readable.
     let cases: [(_, fn(&Path)); 5] =
         [(&tiny, overwrite), (&tiny, truncate), (&large, overwrite), (&large, truncate), (&large, remove)];
     let settings = RocksSettings { max_open_files: opening::MIN_OPEN_FILES, ..small() };
