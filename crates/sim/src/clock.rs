@@ -84,11 +84,11 @@ impl Clock {
         segment.when(instant.0)
     }
 
-    /// Converts a replica's freshness timestamp to true time.
+    /// Converts a replica's freshness timestamp to true time, after subtracting a margin of 1 µs.
     ///
-    /// A leader spaces simultaneous send times one nanosecond apart, so they can be slightly ahead of its clock. A
-    /// clock that is frozen at that moment reaches them only when it resumes. The conversion subtracts a margin to
-    /// allow for this.
+    /// A leader spaces simultaneous send times one nanosecond apart, so a timestamp can be slightly ahead of its clock.
+    /// If the clock freezes at that moment, it reaches the timestamp only when it resumes. Without the margin, the
+    /// result would then be too late by the whole duration of the freeze.
     #[must_use]
     pub fn freshness_time(&self, fresh: Instant) -> Time {
         const MAX_AHEAD_NANOS: u64 = 1_000;

@@ -20,7 +20,8 @@ use scatter_core::message::{Message, PeerMessage};
 use scatter_core::node::{Node, ReplicaStatus};
 use scatter_core::types::{Ballot, ConfigurationVersion, GroupId};
 
-/// The number of consecutive ticks that may leave a deadline expired before the run fails as a busy loop.
+/// The limit on consecutive ticks after which the core's deadline is still in the past. A run that exceeds it fails as
+/// a busy loop.
 const MAX_IDLE_TICKS: u32 = 200;
 
 impl World {

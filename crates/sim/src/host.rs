@@ -246,7 +246,7 @@ pub struct Process {
     pub disk_space: DiskSpace,
     /// The time of the next tick, if one is scheduled.
     pub timer: Option<Time>,
-    /// The number of consecutive ticks that left the deadline expired.
+    /// The number of consecutive ticks after which the core's deadline was still in the past.
     pub idle_ticks: u32,
     /// The requests that the event loop has not answered yet.
     pub requests: BTreeMap<RequestId, PendingRequest>,

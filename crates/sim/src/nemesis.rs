@@ -1,8 +1,8 @@
 //! The nemesis: injects random faults and admin operations, and schedules the end of each fault.
 //!
 //! The nemesis stays within the protocol's fault model. A wiped, rolled-back or cloned disk counts as a lost node.
-//! Except in the disaster profile, every group keeps a majority. A disk is rolled back only to before a boot that all
-//! peers have recorded.
+//! Except in the disaster profile, every group keeps a majority. A disk is rolled back only if all peers can detect the
+//! rollback, because they have recorded a later boot of the node.
 
 mod actions;
 mod disaster;

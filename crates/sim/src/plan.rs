@@ -413,8 +413,8 @@ impl Plan {
     }
 
     /// Returns the longest time that an operation may queue behind those of all other workers. The estimate assumes a
-    /// few retries per operation and one entry each. With a shorter timeout, clients would fill the queue with
-    /// abandoned requests.
+    /// few attempts per operation and one log entry per attempt. If the client timeout were shorter than this time,
+    /// clients would fill the queue with abandoned requests.
     fn longest_queue(&self) -> Time {
         let round = 2 * (self.quality.min_delay + self.quality.delay_jitter);
         let entry = round + self.speed.min_fsync + self.speed.fsync_jitter;

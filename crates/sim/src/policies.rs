@@ -26,7 +26,8 @@ use std::time::Duration;
 /// The maximum number of keys read to find the middle of a group.
 const MAX_KEYS: usize = 1_000;
 
-/// The units of work that a single-core host can do per unit of [`PolicyPlan::capacity`].
+/// The units of work per operation. Multiplied by [`PolicyPlan::capacity`], it gives the work that saturates a
+/// single-core host.
 const WORK_PER_OPERATION: u64 = 50;
 
 /// The policy and gossip settings of a plan.

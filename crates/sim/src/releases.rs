@@ -70,7 +70,8 @@ pub(crate) fn draw(plan: &mut Plan) {
         plan.faults.extend([Fault::Upgrade; 3]);
     }
     if plan.releases.oldest < FeatureLevel::APPLY_FIXES {
-        // At the first feature level, a group may apply a late write twice after evicting its lane.
+        // Avoid lane evictions and late writes. At the first feature level, a group may apply a late write twice after
+        // evicting its lane.
         (plan.max_lanes, plan.late_permille) = (10_000, 0);
     }
 }
@@ -79,7 +80,8 @@ impl World {
     /// Draws the feature level of a new host.
     pub(crate) fn any_release(&mut self) -> FeatureLevel {
         let Releases { oldest, newest, .. } = self.plan.releases;
-        // No upgrades happen after healing. The operator would keep trying to add a host that is too old.
+        // After healing, always use the newest release. No more upgrades happen then, so the operator would keep trying
+        // to add a host whose release is too old for its group.
         if oldest == newest || self.random.permille(500) || self.nemesis.stopped { newest } else { oldest }
     }
 

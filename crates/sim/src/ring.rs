@@ -103,7 +103,8 @@ impl World {
         let was_replaced = |node: NodeId| self.nemesis.replaced.iter().any(|(_, replaced)| *replaced == node);
         let tells = |log: &crate::disk::Log| {
             let mut gone = log.tombstones.iter().filter(|gone| gone.replica.group == group);
-            // A member that was excluded from a recovery has a tombstone without this information.
+            // A tombstone helps only if it records a merge or a configuration. The tombstone of a member that was
+            // excluded from a recovery records neither.
             gone.any(|gone| gone.merged.is_some() || gone.configuration.is_some())
         };
         let others = self.hosts.iter().enumerate().filter(|(other, _)| *other != host);

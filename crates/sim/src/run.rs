@@ -209,7 +209,7 @@ fn check_far_links(world: &mut World) -> CheckResult {
     while let Some(wrong) = world.far_link_error() {
         require(37, world.now < end, || format!("{wrong}\n{}", describe(world)))?;
         world.run_until(world.now + turn)?;
-        // Keys may have expired in the meantime.
+        // Wait for the replicas to converge again, because expiring keys may have added entries in the meantime.
         converge(world)?;
     }
     Ok(())

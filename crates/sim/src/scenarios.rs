@@ -71,13 +71,14 @@ pub enum Scenario {
     LongSeal,
     /// After a long idle period, a member misses its peers' restart and a write with a time-to-live.
     DroppedTime,
-    /// A heartbeat set ends and cannot be replaced, while the heartbeat interval is long.
+    /// A heartbeat set becomes invalid, and all proposals for a new set are lost. The heartbeat interval is long.
     LostHeartbeatSet,
     /// Both groups of a range transfer lose their majority, and the target is recovered long before the source.
     HalfRecovered,
-    /// A recovered group makes more range transfers than it keeps records of.
+    /// A recovered group makes so many range transfers that it must evict its oldest transfer records.
     TransfersAfterRecovery,
-    /// A merge restores an old state of an evicted lane, and then a duplicate write in that lane arrives.
+    /// A group evicts a client's lane, and a merge brings back an older state of that lane. A duplicate write in the
+    /// lane then arrives.
     LateDuplicate,
     /// A member of idle groups restarts and replays its log slowly, and the leader does not notice the restart.
     SlowReplay,
@@ -87,13 +88,14 @@ pub enum Scenario {
     HungStore,
     /// A split is requested for a range that only the leader has imported.
     EarlySplit,
-    /// A group needs a member whose host has a large backlog for another state machine.
+    /// A group's majority needs a member whose host has a large backlog of unapplied entries for another group.
     Congested,
     /// A member has missed a split, and the child has moved to an unreachable host.
     LostChild,
     /// A member has missed that two groups merged each other's child, and the other original members are gone.
     CrossedChildren,
-    /// A removed member has two replicas, each of which knows only that it began to merge the other.
+    /// A removed node has leftover replicas of two groups. Each replica has seen the start of a merge of the other
+    /// group, but not the outcome.
     Leftovers,
     /// A group's only member crashes with two consecutive range transfers unflushed.
     TwoUnflushedTransfers,
@@ -103,14 +105,16 @@ pub enum Scenario {
     StaleBegin,
     /// A member misses a repartition, its own removal from the target, and a merge that ends the target.
     MergedTarget,
-    /// A source is merged while one member retains data for an earlier target that no longer exists. That member then
-    /// crashes.
+    /// After a repartition, one member of the source group retains the moved data for a target that no longer exists.
+    /// The source is merged into another group, and that member then crashes.
     MergeRetainingSource,
     /// A member restarts and learns the outcome of a repartition only after a merge has ended the target.
     LateResolve,
-    /// A member is removed from a group that retains data for a third group, and is then added again.
+    /// A member is removed from a group while its replica retains transferred data for another group. The member is
+    /// then added again.
     RemoveRetainingSource,
-    /// A source moves to unknown hosts before its acknowledgement of a decision reaches the target.
+    /// The source group of a repartition moves to hosts that the target does not know, before the target has received
+    /// its acknowledgement of the decision.
     UnreachableSource,
     /// A merge would end a parent group while only the leader has created its child.
     EarlyMerge,
@@ -122,7 +126,8 @@ pub enum Scenario {
     TombstonedTarget,
     /// A leader loses its link to a new member that its proposed configuration needs.
     UnreachableNewMajority,
-    /// A source is merged on a host that has an empty replica of its former target. The host then crashes.
+    /// After a repartition, the source group is merged into a third group. One host applies the merge while its replica
+    /// of the repartition's target is empty, and then crashes.
     EmptyTarget,
     /// A member at its replica limit misses a split and receives no messages from the parent.
     FullMember,
@@ -130,7 +135,8 @@ pub enum Scenario {
     UnawareFormerMembers,
     /// The replacement of a dead member is requested while another member has not applied a split.
     HungOldMajority,
-    /// A former leader returns with more decided entries than the new leader, whose other follower's disk hangs.
+    /// A former leader returns with more decided entries than the new leader. The new leader needs it for a majority,
+    /// because the third voter's disk hangs.
     LaggingLeader,
     /// A membership change would leave only a member whose store has hung for a long time.
     ShrinkToHung,
@@ -146,7 +152,8 @@ pub enum Scenario {
     HungWithoutTransferee,
     /// An empty learner is connected both to the new leader and to removed members that hold their own elections.
     BallotRelay,
-    /// A leader's only reachable follower gets no snapshot and relays the ballots of removed members.
+    /// A leader's only reachable follower never receives the snapshot that it needs. The follower also preempts the
+    /// leader with ballots from removed members that hold their own elections.
     RelayToStuckLeader,
     /// Election timeouts are long, and the first candidate cannot catch up.
     StuckCandidate,

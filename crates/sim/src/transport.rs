@@ -169,8 +169,8 @@ impl World {
         let epoch = self.hosts[host].epoch;
         let Some(process) = &mut self.hosts[host].process else { return };
         if let Some(address) = address {
-            // Replace an address that no host has any more. No reply from there would ever reveal that the node has
-            // moved.
+            // Replace the known address if no host uses it any more. Normally a rejected hello reveals that a node has
+            // moved, but an unused address never replies.
             let is_in_use = process.address_book.get(&to).is_some_and(|known| self.addresses.contains_key(known));
             if !is_in_use {
                 process.address_book.insert(to, address);
@@ -300,7 +300,7 @@ impl World {
     fn on_hello(&mut self, from: usize, to: usize, hello: &Hello, address: String, from_epoch: u64) -> CheckResult {
         let epoch = self.hosts[to].epoch;
         let mut effects = Effects::default();
-        // The first boot that this host saw may already have come from the rolled-back disk.
+        // This host can detect a rollback only if the boot that it recorded did not itself use the rolled-back disk.
         let seen = self.hosts[to].disk.log.peers.get(&hello.from).map(|peer| peer.nonce);
         let Some(process) = &mut self.hosts[to].process else { return Ok(()) };
         let own = process.node.id();

@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The first index of the keys that are written once with a short time-to-live.
 const FIRST_SHORT_LIVED_KEY: KeyIndex = 1 << 20;
 
-/// The grace period, beyond twice its time-to-live, after which a key must be gone.
+/// The grace period for expiry. A key must be gone after twice its time-to-live plus this period.
 const EXPIRY_GRACE: Time = 4 * SECOND;
 
 /// A client's request to a node.
@@ -142,8 +142,8 @@ pub struct Workload {
     workers: Vec<Worker>,
     clients: Vec<Client>,
     idempotent_writes: Vec<IdempotentWrite>,
-    /// The history indexes of resent idempotent writes. No single worker can conclude that such a write was not
-    /// applied.
+    /// The history indexes of resent idempotent writes. Such a write is never recorded as not applied, because another
+    /// worker's copy of it may succeed.
     resent: BTreeSet<usize>,
     /// The description of a reply that a correct cluster could not have sent.
     pub invalid_reply: Option<String>,

@@ -38,7 +38,8 @@ use std::collections::{BTreeMap, BinaryHeap};
 /// The number of events at which a run fails as a livelock.
 const MAX_EVENTS: u64 = 3_000_000;
 
-/// A scheduled event. Events of a process start with its host index and its epoch.
+/// A scheduled event. If the event belongs to a process, its first two fields are the host index and the process's
+/// epoch.
 #[derive(Debug)]
 pub enum Event {
     /// A packet arrives.
@@ -197,7 +198,8 @@ impl World {
         let nemesis = Nemesis::new(&plan, random.fork());
         // A small buffer makes snapshots load in several parts.
         let snapshot_buffer = BufferLimits { max_bytes: 2 << 10, min_load_bytes: 256 };
-        // If all keys fitted into the cache, no write would read from the store.
+        // Half of the seeds use a tiny key cache. If all keys fitted into the cache, no write would read from the
+        // store.
         let recent_keys = if plan.seed.is_multiple_of(2) { 2 } else { Limits::default().recent_keys };
         let limits =
             Limits { max_lanes: plan.max_lanes, lane_log_slack: 32, snapshot_buffer, recent_keys, ..Limits::default() };

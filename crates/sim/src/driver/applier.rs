@@ -23,7 +23,7 @@ impl World {
         let target = &mut self.hosts[host];
         let Some(process) = &mut target.process else { return };
         match work {
-            // Readers may run before the publication, but other applier work may not.
+            // `Publish` goes to the front of the queue: readers may run before it, but other applier work must not.
             Work::Publish(..) => process.work.push_front(work),
             _ => process.work.push_back(work),
         }

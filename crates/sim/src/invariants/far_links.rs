@@ -16,8 +16,8 @@ const NEAR_LEVELS: usize = 2;
 impl Plan {
     /// Returns the time within which far links must be correct on a settled ring.
     ///
-    /// Each level may need one probe interval per level. The bound doubles that for lost replies and adds slack for
-    /// detecting merged groups.
+    /// With `n` link levels, correcting each level may take `n` probe intervals. The bound doubles the total to allow
+    /// for lost replies, and adds slack for detecting merged groups.
     pub(crate) fn far_link_timeout(&self) -> Time {
         let levels = u64::from(self.max_groups.max(2).ilog2()) + 4;
         2 * levels * levels * nanos(self.config.probe_interval)

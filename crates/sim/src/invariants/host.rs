@@ -178,8 +178,8 @@ impl World {
         })
     }
 
-    /// I44: when a disk fills up, a write that may use the reserve must follow the queued writes. Otherwise the queued
-    /// writes would wait for free space.
+    /// I44: if log writes are queued when a disk fills up, the core must submit another write that may use the log's
+    /// reserve. That write lets the queued writes use the reserve too, instead of waiting for free space.
     pub(crate) fn check_queued_writes(&self, host: usize, effects: &Effects) -> CheckResult {
         let disk = &self.hosts[host].disk;
         let waits = disk.syncing.iter().chain(&disk.waiting).flat_map(|(_, writes)| writes).next();

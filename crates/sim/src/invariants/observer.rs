@@ -86,8 +86,8 @@ pub struct Observer {
     groups: BTreeMap<GroupId, GroupRecord>,
     /// The recorded outcome of each (client, lane, sequence), across all groups.
     lanes: BTreeMap<(ClientId, u32, u64), Outcome>,
-    /// The nodes whose disk was wiped, rolled back or cloned. Durability checks do not hold the lost data against the
-    /// protocol.
+    /// The nodes whose disk was wiped, rolled back or cloned. Durability checks treat these nodes as if they still had
+    /// their data, because the protocol did not cause the loss.
     lost_disks: BTreeSet<NodeId>,
     /// The ID of the bootstrapped cluster.
     cluster: Option<ClusterId>,

@@ -109,10 +109,10 @@ pub fn check(history: &[Operation]) -> Result<(), Violation> {
     search_all(history, &Facts::gather(history)?)
 }
 
-/// Like [`check`], with the complete list of `applied` puts as extra knowledge.
+/// Like [`check`], but also uses `applied`, the list of all puts that the cluster applied.
 ///
-/// An unanswered put takes its version from the list. If it is not listed, it never happened. The list can only rule
-/// out orders.
+/// An unanswered put takes its version from the list. If it is not listed, it never happened. The list can only make
+/// the check stricter.
 ///
 /// # Errors
 /// The first violation found.

@@ -180,8 +180,8 @@ impl Search {
         }
     }
 
-    /// Returns the operations that real time allows next. These were invoked before any unplaced required operation
-    /// returned.
+    /// Returns the operations that can be placed next without violating real-time order. An operation qualifies if it
+    /// was invoked before the earliest response among the unplaced operations.
     fn open(&self) -> Vec<usize> {
         let mut earliest = Time::MAX;
         let mut open = Vec::new();

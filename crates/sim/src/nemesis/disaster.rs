@@ -66,8 +66,8 @@ impl World {
         self.lose(lost);
         for (index, (host, node)) in hosts.into_iter().zip(victims).enumerate() {
             if index == 0 {
-                // This node returns later with its disk. It is no majority alone, so it must contact a peer that has
-                // fenced it.
+                // This node returns later with its disk. It cannot form a majority alone, so it has to contact a peer,
+                // and by then every peer has fenced it.
                 self.crash(host);
                 self.hosts[host].copy = None;
                 self.observer.mark_disk_lost(node);
@@ -197,7 +197,8 @@ impl World {
         else {
             return Ok(());
         };
-        // Send a complete request, because the group may in fact be lost and have an outdated survivor.
+        // Include the range claims and the newest configuration, as in a real recovery request. The group may have lost
+        // its majority unnoticed, and an outdated survivor would then need this information.
         let order = self.recovery_of(group, vec![node]);
         self.input(base, Input::Recover { request, group, order })
     }
@@ -232,7 +233,8 @@ impl World {
         let gone = |node: &NodeId| victims.contains(node) || self.nemesis.replaced.iter().any(|(_, gone)| gone == node);
         let mut lost = BTreeMap::new();
         for group in groups {
-            // The newest configuration comes last and takes precedence, because it applies if the survivors know it.
+            // If both configurations have lost their majority, the newer one overwrites the older one's result.
+            // Recovery uses the newer configuration if the survivors know it.
             for configuration in self.in_force(group, None) {
                 let mut left = voters(configuration);
                 left.retain(|node| !gone(node));
@@ -260,8 +262,9 @@ impl World {
             return false;
         }
         let shared = |node: &NodeId| lost.values().all(|left| left.contains(node));
-        // Replaying the parent's log restores only the first slot of a child. Beyond that the survivor must know the
-        // newest configuration, because only a node that knows it is a voter accepts a recovery request.
+        // A node accepts a recovery request only if it knows that it is a voter, so the survivor must have persisted
+        // the newest configuration. A child group that is still at its first slot is exempt, because replaying the
+        // parent's log restores that slot.
         let knows = |host: usize, group: &GroupId| {
             let began = self.observer.last_decided(*group) <= Slot(1);
             let newest = self.observer.configurations(*group).last().map(|(slot, _)| *slot).unwrap_or_default();

@@ -94,7 +94,7 @@ impl World {
     }
 
     /// Returns true if the node was ever the only voter of a group in its disk image, even a group that has since
-    /// ended. No peer could then stop the node from serving rolled-back data.
+    /// ended. A sole voter needs no peer to serve requests, so nothing would stop it from serving rolled-back data.
     pub(super) fn was_alone(&self, host: usize, node: NodeId) -> bool {
         let groups = self.hosts[host].copy.iter().flat_map(crate::disk::DiskCopy::groups);
         let mut known = groups.flat_map(|group| self.observer.configurations(group));

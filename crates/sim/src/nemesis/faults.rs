@@ -258,7 +258,7 @@ impl World {
         self.at(self.now + down, Event::Action(Action::Start(host)));
     }
 
-    /// Rolls a disk back to before a boot that all peers have recorded.
+    /// Restores a host's disk from an earlier image, provided that all peers have recorded a later boot of its node.
     fn roll_back(&mut self) {
         let Some(host) = (0..self.hosts.len()).find(|host| self.may_roll_back(*host)) else { return };
         let Some(node) = self.hosts[host].node_id() else { return };

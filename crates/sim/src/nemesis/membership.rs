@@ -164,7 +164,8 @@ impl World {
         match fault {
             DecisionFault::CutOffOldMembers => {
                 self.partition(leader, &former, self.now + lease * 4);
-                // A member with a lagging state machine cannot inform other members of their removal.
+                // In 60 % of the cases, stall the new members' appliers. A member with a lagging state machine cannot
+                // inform other members of their removal.
                 let behind = self.now + lease * 3;
                 let behind = if self.nemesis.random.permille(600) { behind } else { 0 };
                 for host in added {

@@ -68,7 +68,7 @@ impl World {
     }
 
     /// Returns true if the first group never had a live majority. This happens when initial members lose their disks
-    /// too shortly before bootstrap completes for their peers to notice.
+    /// just before bootstrap completes, so that their peers have no time to notice.
     #[must_use]
     pub fn never_had_majority(&self) -> bool {
         // A paused host may process messages from before the wipe much later.
@@ -97,8 +97,9 @@ impl World {
         if !Random::new(self.plan.seed ^ self.now).permille(600) {
             return self.isolate_proposer(group, leader);
         }
-        // An isolated leader proposes no configuration, and a leader with undecided entries delays the proposal. So
-        // hang the other disks until the leader stops waiting for them.
+        // The goal is a configuration entry that only the leader has. Isolating the leader first would not work,
+        // because an isolated leader proposes no configuration. Instead, hang the other hosts' disks. The leader delays
+        // the proposal while earlier entries are undecided, so the hang must outlast that delay.
         let timeout = u64::try_from(self.plan.config.election_max.as_nanos()).unwrap_or(SECOND);
         let until = self.now + timeout * 5 / 4;
         for other in (0..self.hosts.len()).filter(|other| *other != leader) {

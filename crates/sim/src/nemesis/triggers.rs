@@ -342,7 +342,8 @@ impl World {
         stored.is_some_and(|name| name.incarnation > Incarnation(1)) && stored != logged
     }
 
-    /// Returns the neighbours of `group` that are not in `except`. Each comes with the side on which it sees `group`.
+    /// Returns the neighbours of `group` that are not in `except`. The `Side` says whether `group` is that neighbour's
+    /// predecessor or successor.
     fn neighbours_of(&self, group: GroupId, except: &[GroupId]) -> Vec<(GroupId, Side)> {
         let Some(state) = self.observer.newest(group) else { return Vec::new() };
         let sides =

@@ -1,4 +1,5 @@
-//! Scenarios in which a member relays ballots between the leader and removed members that hold their own elections.
+//! Scenarios in which removed members miss their removal and hold their own elections. A member that is connected to
+//! both sides relays their ballots, which preempt the real leader.
 
 use super::PROGRESS_TIMEOUT;
 use super::trio::Trio;

@@ -20,8 +20,8 @@ pub(super) const MAX_ENTRY_BYTES: usize = 2_000;
 const MIN_LANE_BYTES: usize = 32;
 
 impl World {
-    /// I10: a lane's second write is not applied twice. The group evicts the lane, and a merge then restores the lane's
-    /// state after the first write.
+    /// I10: a duplicate of a lane's second write is not applied again. The group applies the second write and evicts
+    /// the lane. It then merges a neighbour that knows only the lane's first write, and receives the duplicate.
     pub(super) fn duplicate_after_merge(&mut self) -> CheckResult {
         let Some((target, [stays, moves])) = self.group_with_unused_keys()? else { return Ok(()) };
         if self.split_at(target, &moves)?.is_none() {

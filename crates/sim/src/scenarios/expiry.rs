@@ -36,8 +36,9 @@ const MAX_DOUBLE_COUNT_MICROS: u64 = 2_100_000;
 const LOAD_DURATION: Time = 8 * SECOND;
 
 impl World {
-    /// I63: a new entry that advances log time by a large amount directly follows the decided slot. At a later slot it
-    /// could survive behind another leader's entry for the same period, and the period would count twice.
+    /// I63: a leader proposes a large advance of log time only in the slot right after the decided slot. If an
+    /// undecided slot came first, another leader could fill that slot with its own advance for the same period. Both
+    /// entries could then be decided, and the period would count twice.
     pub(crate) fn check_advances(&self, host: usize, writes: &[Write]) -> CheckResult {
         let target = &self.hosts[host];
         let Some(process) = &target.process else { return Ok(()) };
@@ -172,7 +173,8 @@ impl World {
         require(41, !is_early, || format!("{long:?} expired too early"))
     }
 
-    /// I41: idle time that a leader lost track of in a restart does not count towards the expiry of later writes.
+    /// I41: a key does not expire early because of an idle period before it was written. Two members restart and lose
+    /// track of the idle period. The third member misses both the restart and the write, and then the leader crashes.
     pub(super) fn miss_a_restart(&mut self, trio: &Trio) -> CheckResult {
         let (&Trio { group, hosts: [first, second, absent], .. }, key) = (trio, &trio.keys[0]);
         self.idle_for(OUTAGE)?;

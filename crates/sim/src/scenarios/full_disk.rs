@@ -87,7 +87,7 @@ impl World {
         progress(self)
     }
 
-    /// I42: no source is sealed for a target whose leader already had a full disk.
+    /// I42: a repartition does not seal the source group if the target's leader already has a full disk.
     pub(super) fn repartition_with_full_leader(&mut self, trio: &Trio) -> CheckResult {
         let (target, keys) = (trio.group, &trio.keys);
         let Some(source) = self.split_at(target, &keys[1])? else { return Ok(()) };

@@ -103,7 +103,8 @@ impl World {
         require(59, !is_left, || format!("the only voter of group {group} is host {hung}, whose store hangs"))
     }
 
-    /// I59: a change that cannot be confirmed because of a hung store does not block the replacement of that member.
+    /// I59: a member whose store hangs can be replaced, even if the hang keeps an earlier membership change from being
+    /// confirmed.
     pub(super) fn hang_at_decision(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group, hosts: [leader, follower, hung], .. } = *trio;
         let Some(&new_member) = self.spare_hosts(&trio.hosts).first() else { return Ok(()) };

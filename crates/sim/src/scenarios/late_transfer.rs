@@ -1,4 +1,5 @@
-//! Scenarios in which a source retains data for a target on the same host, and the target imports it late or never.
+//! Scenarios in which a host imports the data of a repartition late or never. The host's replica of the source group
+//! retains the moved data until its replica of the target group has imported it.
 
 use super::PROGRESS_TIMEOUT;
 use super::setup::STEP_TIMEOUT;
@@ -12,8 +13,8 @@ use scatter_core::ring::Key;
 use scatter_core::types::GroupId;
 
 impl World {
-    /// I62, I70: a source can be merged while it retains data for a target that no longer exists. The merge also
-    /// succeeds during log replay.
+    /// I62, I70: a group can be merged while it retains data for the target of an earlier repartition, if that target
+    /// no longer exists. The merge also succeeds during log replay.
     pub(super) fn merge_retaining_source(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group: source, hosts: [.., host], ref keys } = *trio;
         let Some(&new_member) = self.spare_hosts(&trio.hosts).first() else { return Ok(()) };
@@ -26,7 +27,7 @@ impl World {
         }
         let Some(last) = self.split_off(source, &keys[0])? else { return Ok(()) };
         self.idle_for(self.flush_bound())?;
-        // A member that misses the merge delays the deletion of the old target.
+        // Make one member miss the next merge. This delays the deletion of the replicas of `target`.
         let Some(&late) = self.followers_of(successor).first() else { return Ok(()) };
         self.nemesis.drop_group.insert((successor, late));
         if !self.merge_in(successor, Side::Predecessor, &keys[2])? {
@@ -38,7 +39,8 @@ impl World {
         self.merge_and_replay(host, last, Side::Predecessor, source)
     }
 
-    /// I62: a source retains no data for a target that was merged into another group before the host restarted.
+    /// I62: a host restarts and learns a repartition's outcome only after the target was merged into another group. Its
+    /// replica of the source must not retain the moved data for that target.
     pub(super) fn resolve_after_target_is_merged(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group: source, hosts: [.., host], ref keys } = *trio;
         let Some(target) = self.split_at(source, &keys[2])? else { return Ok(()) };
@@ -64,8 +66,9 @@ impl World {
         self.merge_without_snapshot(host, successor, Side::Predecessor, source).map(drop)
     }
 
-    /// I62, I71: the state machine of a removed target stays because it retains data for a third group. It must not
-    /// block the source's snapshot, and its replacement must not be marked as obsolete.
+    /// I62, I71: a host is removed from `target` during a repartition from `source`. The host keeps its state machine
+    /// of `target`, which retains data from an earlier repartition to `third`. That state machine must not block a
+    /// snapshot of `source`. When the host rejoins `target`, its new state machine must not be marked as obsolete.
     pub(super) fn remove_retaining_source(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group: source, hosts: [leader, follower, host], ref keys } = *trio;
         let Some(&new_member) = self.spare_hosts(&trio.hosts).first() else { return Ok(()) };
@@ -82,7 +85,7 @@ impl World {
         if !self.repartition_without(host, (target, source), keys[0].position())? {
             return Ok(());
         }
-        // Keep the source sealed: stop replication to the member that it needs to decide the outcome.
+        // Keep the source sealed: stop replication to its only running follower, so that it cannot log the outcome.
         let other = if self.leader_of(source) == Some(leader) { follower } else { leader };
         self.nemesis.drop_replication = Some((source, other));
         if !self.replace_members(target, &[new_member], &[host])? {
@@ -100,8 +103,12 @@ impl World {
         self.replace_members(target, &[host], &[other]).map(drop)
     }
 
-    /// I70: a merge can be replayed although the source retained no data for an empty replica of its former target.
-    /// After the crash, that replica looks like a child that has yet to be created.
+    /// I70: log replay after a crash must not stall at a merge that the host had already applied.
+    ///
+    /// A range first moves from `source` to `target`. The host's replica of `target` is an empty learner, so the host
+    /// does not retain the moved data for it. `source` is then merged into `successor`, and the host crashes. After the
+    /// restart, the empty replica could be mistaken for a child group that replay has yet to create and that still
+    /// needs the data.
     pub(super) fn merge_with_empty_target(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group: successor, hosts: [.., host], ref keys } = *trio;
         let Some(source) = self.split_at(successor, &keys[0])? else { return Ok(()) };
@@ -119,7 +126,8 @@ impl World {
         self.merge_and_replay(host, successor, Side::Successor, source)
     }
 
-    /// I66: a child survives a crash after its parent was merged locally into an already tombstoned target.
+    /// I66: a host does not lose an unflushed child group in a crash. Before the crash, the host merges the child's
+    /// parent into a replica that it has already tombstoned.
     pub(super) fn merge_into_tombstoned_target(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group: target, hosts: [.., host], ref keys } = *trio;
         let Some(&new_member) = self.spare_hosts(&trio.hosts).first() else { return Ok(()) };
@@ -136,7 +144,7 @@ impl World {
         while self.now < end && self.hosts[host].live.contains_key(&target) {
             self.run_until(self.now + MILLISECOND / 10)?;
         }
-        // The state machine is destroyed only once the tombstone is durable.
+        // Delay the tombstone's fsync. The target's state machine exists until then, and can still apply the merge.
         self.hosts[host].disk_hangs_until = self.now + SECOND / 2;
         for (from, packet) in self.nemesis.withheld.take().into_iter().flat_map(|(.., packets)| packets) {
             self.send(from, host, packet, false);

@@ -84,7 +84,8 @@ impl World {
         self.probe_for(follower, group, SECOND / 10)
     }
 
-    /// I74: a member that applies a split while catching up to the read index does not read from the child.
+    /// I74: a read index of the parent group does not allow a read from the child. Here a member applies the split
+    /// while its read waits for that index.
     pub(super) fn read_across_split(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group, hosts: [_, _, member], ref keys } = *trio;
         let resumes_at = self.now + 4 * SECOND;

@@ -45,8 +45,8 @@ impl World {
         self.check_catch_up(&[trio.group], away, &[successor])
     }
 
-    /// I62: a member at its replica limit still gets a child that lists it, although its replica of the parent never
-    /// applies the split.
+    /// I62: a node at its replica limit still creates a replica of a child group of which it is a member. Its replica
+    /// of the parent never applies the split.
     pub(super) fn miss_a_child_while_full(&mut self, trio: &Trio) -> CheckResult {
         let away = trio.hosts[2];
         self.power_off(away);
@@ -59,7 +59,8 @@ impl World {
         Ok(())
     }
 
-    /// I66: a member that is new to a group does not advance past that group's split while it lacks the split's child.
+    /// I66: a member misses the creation of a child group and the child's own split. Its replica of the child must not
+    /// advance past that split until the member also has the grandchild.
     pub(super) fn miss_a_grandchild(&mut self, trio: &Trio) -> CheckResult {
         let away = trio.hosts[2];
         self.power_off(away);
@@ -113,7 +114,8 @@ impl World {
         Ok(())
     }
 
-    /// I20: two leftover replicas are deleted, although each knows only that it began to merge the other.
+    /// I20: a removed node deletes its leftover replicas of two groups. Each replica has seen the start of a merge of
+    /// the other group, but not the outcome.
     pub(super) fn miss_both_outcomes(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group: first, hosts: [.., host], ref keys } = *trio;
         let Some(second) = self.split_at(first, &keys[1])? else { return Ok(()) };
@@ -135,8 +137,8 @@ impl World {
         self.idle_for(self.flush_bound())
     }
 
-    /// I62: a member catches up with a sealed source after being removed from the target. Each of its two replicas
-    /// knows only that it began a transfer from the other.
+    /// I62: a member catches up with the sealed source of a repartition after being removed from the target. Each of
+    /// its two replicas has seen the start of a transfer from the other group, but not the outcome.
     pub(super) fn miss_abort_and_repartition(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group: source, hosts: [leader, follower, host], ref keys } = *trio;
         let Some(&new_member) = self.spare_hosts(&trio.hosts).first() else { return Ok(()) };
@@ -151,8 +153,8 @@ impl World {
         if !(is_aborted && self.repartition_without(host, (target, source), keys[1].position())?) {
             return Ok(());
         }
-        // Keep the source sealed: stop replication to the member that it needs to decide the outcome, then power that
-        // member off.
+        // Keep the source sealed: stop replication to its only running follower, so that it cannot log the outcome.
+        // Then power that follower off.
         let other = if self.leader_of(source) == Some(leader) { follower } else { leader };
         self.nemesis.drop_replication = Some((source, other));
         if !self.replace_members(target, &[new_member], &[host])? {
@@ -193,8 +195,8 @@ impl World {
         self.check_catch_up(&[source], host, &[])
     }
 
-    /// Runs a repartition of which `host` sees only the Begin entry. Leaves `host` powered off and the source's log
-    /// truncated past it. Returns true if the range moved.
+    /// Runs a repartition of which `host` sees only the Begin entry. Leaves `host` powered off, and waits until the
+    /// source has truncated entries that `host` needs. Returns true if the range moved.
     pub(super) fn repartition_without(
         &mut self,
         host: usize,
@@ -226,8 +228,8 @@ impl World {
         self.idle_until(STEP_TIMEOUT, |world| matches!(world.pending_at(host, target), Some(Pending::Target { .. })))
     }
 
-    /// I20: a group survives a crash of its only member, which has flushed neither a merge nor the merged group's
-    /// earlier repartition.
+    /// I20: a group survives a crash of its only member with two range transfers unflushed. A range first moves from
+    /// `source` to `target`, and `target` is then merged into the surviving group.
     pub(super) fn crash_after_two_transfers(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group: successor, hosts: [leader, follower, host], ref keys } = *trio;
         let Some(target) = self.split_at(successor, &keys[1])? else { return Ok(()) };

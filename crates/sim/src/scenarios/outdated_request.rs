@@ -21,7 +21,7 @@ impl World {
         if self.range_version(changed) == Some(seen) {
             return Ok(());
         }
-        // The request would otherwise address a different neighbour.
+        // Skip the scenario if `other` is no longer the successor, because the request would address a different group.
         if concerns_other && !self.neighbours_include(group, other) {
             return Ok(());
         }

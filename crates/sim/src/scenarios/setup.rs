@@ -134,7 +134,7 @@ impl World {
         Ok(())
     }
 
-    /// Returns two adjacent groups, and the side of the first on which the second is.
+    /// Returns a group without a pending operation, its successor on the ring, and `Side::Successor`.
     pub(super) fn neighbours(&self) -> Option<(GroupId, GroupId, Side)> {
         let groups = self.groups();
         let mut states = groups.iter().filter_map(|group| self.observer.newest(*group));

@@ -9,7 +9,7 @@ use crate::world::World;
 const TRIES: usize = 4;
 
 impl World {
-    /// I23: a replaying member does not claim to be fresher than a write that it lacks.
+    /// I23: while a member replays its log, its freshness timestamp is not later than any write that it still lacks.
     pub(super) fn replay_slowly(&mut self) -> CheckResult {
         let Some((parent, keys)) = self.group_with_unused_keys::<TRIES>()? else { return Ok(()) };
         let Some(group) = self.split_at(parent, &keys[0])? else { return Ok(()) };

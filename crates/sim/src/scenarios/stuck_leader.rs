@@ -31,7 +31,8 @@ impl World {
         Ok(())
     }
 
-    /// I72: a leader whose store hangs steps down, even if its only reachable follower has applied no more.
+    /// I72: a leader whose store hangs steps down, even if its only reachable follower is not ahead of it in applying
+    /// entries.
     pub(super) fn hang_without_transferee(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group, hosts: [leader, follower, unheard], ref keys } = *trio;
         self.cut_both_ways(&[leader], &[unheard]);
@@ -43,8 +44,8 @@ impl World {
         Ok(())
     }
 
-    /// I72: a leader steps down if its only reachable follower stays queued behind that follower's own abandoned
-    /// snapshots.
+    /// I72: a leader steps down if its only reachable follower waits indefinitely for a snapshot. All chunks are lost,
+    /// so the follower's requests queue behind the transfers that it has abandoned.
     pub(super) fn block_follower_snapshots(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group, hosts: [leader, other, starved], ref keys } = *trio;
         let mut groups = vec![group];

@@ -50,7 +50,8 @@ impl World {
         let Trio { group: source, ref hosts, ref keys } = *trio;
         let &[between, last, ..] = &self.spare_hosts(hosts)[..] else { return Ok(()) };
         let Some(target) = self.split_at(source, &keys[2])? else { return Ok(()) };
-        // On a ring of two groups the source would remain a neighbour, on the other side.
+        // Create a third group. On a ring of two groups, the source would remain the target's neighbour on the other
+        // side.
         let Some(_) = self.split_at(target, &keys[3])? else { return Ok(()) };
         let is_staged = self.repartition_without_ack((target, source), &keys[1])?
             && self.split_off(source, &keys[0])?.is_some()

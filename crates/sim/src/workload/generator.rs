@@ -85,7 +85,8 @@ impl Workload {
         let single = matches!(request, Request::Single(..));
         let record = self.record(worker, request, now);
         let idempotency = (single && self.random.permille(self.mix.idempotent)).then(|| Idempotency {
-            // Idempotency keys are unique per key, but deliberately collide across keys.
+            // Writes to the same data key get distinct idempotency keys. Writes to different data keys deliberately
+            // reuse them.
             key: Bytes::from(format!("i{}", self.idempotent_writes.iter().filter(|other| other.key == key).count())),
             method: if matches!(operation, KvOperation::Delete { .. }) { b'D' } else { b'P' },
             digest: u128::from(record as u64) + 1,

@@ -126,7 +126,7 @@ impl Workload {
         }
         current.attempt = None;
         let key = current.key;
-        // No group owns all keys of such a batch, so a retry cannot succeed.
+        // `Invalid` means that the keys of a batch belong to different groups, so a retry cannot succeed.
         let is_invalid = matches!(answer, Answer::Refused(Refused::Invalid(_)));
         // The workload sends only valid commands and never reuses an idempotency key for a different write.
         if let Answer::Outcome(outcome @ (Outcome::IdempotencyMismatch | Outcome::Malformed)) = &answer {

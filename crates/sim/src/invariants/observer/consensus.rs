@@ -267,7 +267,8 @@ impl Observer {
         Ok(())
     }
 
-    /// I4: a node grants a lease only after persisting its duration, so that a restart waits long enough.
+    /// I4: a node grants a lease only after persisting the lease's duration. After a restart, the node then knows how
+    /// long to wait for its grants to expire.
     pub fn check_lease_grant(log: &Log, lease_nanos: u64) -> CheckResult {
         let known = log.node.as_ref().map_or(0, |record| record.longest_lease_nanos);
         require(4, lease_nanos <= known, || {

@@ -177,8 +177,8 @@ impl Observer {
             };
             let mut claims: Vec<&&GroupState> = living.iter().filter(|state| state.range.contains(edge)).collect();
             claims.sort_by_key(|state| std::cmp::Reverse(state.range_version));
-            // A source group keeps its sealed claim until it learns of the commit. The target has a higher range
-            // version.
+            // Claims may overlap: a source group still claims its sealed range until it learns of the commit. The
+            // target's claim must then have the higher range version.
             let latest = claims.len() < 2 || claims[0].range_version > claims[1].range_version;
             let whole = !claims.is_empty() && latest && claims.iter().skip(1).all(|state| sealed(state));
             require(16, whole, || {

@@ -73,8 +73,10 @@ impl World {
         crate::run::progress(self)
     }
 
-    /// I20: a sealed source group can be recovered, whatever was requested of its target after the target's recovery.
-    /// I57: the target remains the source's neighbour until then.
+    /// Destroys the majority of both groups in a repartition, and recovers the target first. Then requests a split or
+    /// merge of the recovered target, and finally recovers the sealed source.
+    ///
+    /// I20: the source's recovery succeeds. I57: the target remains the source's neighbour until then.
     pub(crate) fn recover_target_first(&mut self) -> CheckResult {
         let Some(roles) = self.prepare_roles()? else { return Ok(()) };
         let Some([before, first, middle, moves, stays]) = self.unused_keys_in(roles.group) else { return Ok(()) };
@@ -107,8 +109,8 @@ impl World {
         crate::run::progress(self)
     }
 
-    /// Checks I54 for a recovered group that inherits a range transfer record. The group makes transfers of its own
-    /// until that record is evicted.
+    /// Recovers a group that has a record of an earlier merge. Then splits and merges the recovered group until it
+    /// evicts that record. I54: the records are evicted oldest first.
     pub(crate) fn transfer_after_recovery(&mut self) -> CheckResult {
         let Some(roles) = self.prepare_roles()? else { return Ok(()) };
         let Some([key]) = self.unused_keys_in(roles.group) else { return Ok(()) };
@@ -271,8 +273,9 @@ impl World {
         Ok(is_ready.then(|| vec![leader, other]))
     }
 
-    /// Wipes `victims` and schedules recovery. Returns false without doing so unless the survivor would be the only
-    /// voter left in every lost group. `outdates` is true if decided entries are lost with the victims.
+    /// Wipes `victims`, schedules recovery and returns true, provided that `roles.survivor` would be the only voter
+    /// left in every lost group. Otherwise does nothing and returns false. `outdates` is true if decided entries are
+    /// lost with the victims.
     fn destroy_majority(
         &mut self,
         roles: Roles,

@@ -185,7 +185,7 @@ pub(super) const SCRIPTS: &[Script] = {
         Script { kind: Split, faults: &[(Requested, ShrinkToLagging)] },
         Script { kind: Split, faults: &[(RangeChanged, KeepOnlyChild)] },
         Script { kind: Split, faults: &[(Requested, SuppressFlushes), (RangeChanged, KeepOnlyChild)] },
-        // A snapshot overtakes entries that the stores have yet to replay.
+        // After a restart, a snapshot is available before the members have replayed their own logs.
         Script { kind: Split, faults: &[(Requested, SuppressFlushes), (RangeChanged, TakeBack)] },
         // The child's first leader crashes right after the split.
         Script { kind: Split, faults: &[(RangeChanged, CrashLeader), (RangeChanged, CrashLeader)] },
