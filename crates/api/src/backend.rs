@@ -229,7 +229,7 @@ pub struct Failure {
     pub detail: Cow<'static, str>,
     /// The suggested delay before a retry.
     pub retry_after: Option<Duration>,
-    /// The effect of a failed write. `NotApplied` requires that every attempt was definitely rejected.
+    /// The effect of a failed write. Use `NotApplied` only if every attempt was definitely rejected.
     pub outcome: WriteOutcome,
 }
 

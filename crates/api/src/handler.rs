@@ -157,7 +157,8 @@ impl<B: Backend> Api<B> {
         };
         let mut lease = None;
         if large_value(&mut answer, &headers).is_some() && head.method == Method::GET {
-            // The key is parsed again so that reads of small values need not clone it.
+            // The first read consumed the key. Parsing it again here avoids a clone in the common case of a small
+            // value.
             let again = ReadRequest { key: request::key(key_and_query(head).0)?, consistency, deadline };
             lease = Box::pin(self.charge(&mut answer, again, caller, &headers)).await?;
         }
@@ -169,8 +170,9 @@ impl<B: Backend> Api<B> {
         Ok(response)
     }
 
-    /// Charges a large value to the reply budget. If the budget is full, drops the value, queues, and repeats the read,
-    /// because queued requests must not hold memory.
+    /// Reserves memory for a large value in the reply budget. If the budget is full, drops the value so that the
+    /// request holds no memory while it waits. Once the memory is granted, reads the value again with the request
+    /// `again`.
     async fn charge(
         &self,
         answer: &mut ReadReply,

@@ -1,4 +1,5 @@
-//! Large values that are being sent. All replies with the same value share one allocation and one lease.
+//! Tracks the large values that are being sent to clients. All replies with the same value share one allocation and one
+//! lease (a reservation in the memory budget for replies).
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -9,8 +10,11 @@ use scatter_service::http::{Budget, Lease};
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
-/// The limit on bytes being re-read by requests that queued for the reply budget. The whole budget can become free at
-/// once, and the burst of large reads would delay small requests on the same node connection.
+/// The maximum total size of the values and scan pages that are being read a second time.
+///
+/// If the memory budget for replies is full, a request drops its result, waits for memory, and then reads again. Many
+/// waiting requests can get their memory at the same moment. Without this limit, their large reads would all start
+/// together and delay small requests that use the same connection to a node.
 const REREAD_BYTES: usize = 4 << 20;
 
 pub(crate) fn reread_budget() -> Budget {
@@ -35,8 +39,9 @@ struct Value {
 struct Handle(Arc<Value>);
 
 impl Outgoing {
-    /// Replaces the value with a shared copy and returns the lease for its memory. A value that is not being sent yet
-    /// is charged to `own`. Returns `None` if the budget is full.
+    /// Replaces `found.value` with a copy that replies can share, and returns the lease for its memory. If no other
+    /// reply is sending the value, its memory is reserved in `own`, this request's lease. Returns `None` if the budget
+    /// is full.
     pub(crate) fn share(&self, found: &mut Found, caller: &Caller, own: &Arc<Lease>) -> Option<Arc<Lease>> {
         let fingerprint = (found.version, found.value.len());
         let known = self.0.lock().get(&fingerprint).and_then(Weak::upgrade);
@@ -67,7 +72,7 @@ impl AsRef<[u8]> for Handle {
 impl Drop for Value {
     fn drop(&mut self) {
         let mut table = self.table.0.lock();
-        // Another value may have taken over the entry.
+        // Keep the entry if it now refers to another live value with the same fingerprint.
         if table.get(&self.fingerprint).is_some_and(|entry| entry.strong_count() == 0) {
             table.remove(&self.fingerprint);
         }

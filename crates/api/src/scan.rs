@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 pub(crate) use format::Format;
 pub(crate) use protobuf::SCHEMA;
 
-/// The last line of a complete listing with `end_marker`.
+/// The line that ends a successful JSON lines response, if the client requested `end_marker`.
 const END_LINE: &[u8] = b"{\"end\":true}\n";
 
 /// Answers scans through a backend.
@@ -162,8 +162,8 @@ impl<B: Backend> ActiveScan<B> {
         }
     }
 
-    /// Streams `first` and all further pages, each read when the client has received the previous one. A failed page
-    /// or a shutdown ends the stream with a problem line.
+    /// Streams the page `first` and all further pages. Each page is read once the client has received the previous one.
+    /// If a page fails or the server shuts down, the last line of the stream is an error in the problem details format.
     fn stream(self, first: Vec<u8>, rest: Scan, shutdown: Shutdown, linger: Duration) -> Body {
         let pages = stream::unfold((self, Some(rest), shutdown), move |(scan, rest, shutdown)| async move {
             let rest = rest?;

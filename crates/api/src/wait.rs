@@ -13,14 +13,15 @@ const FINAL_ATTEMPT_TIME: Duration = Duration::from_secs(1);
 /// The limits shared by all long polls.
 pub(crate) struct LongPollLimits {
     slots: Budget,
-    /// The budget for bodies of waiting writes. It is half of the total, so that other writes can still proceed.
+    /// The memory budget for the bodies of waiting writes. It is half of the budget for all request bodies, so that
+    /// other writes can still proceed.
     bodies: Budget,
     settings: ApiSettings,
     shutdown: Shutdown,
     linger: Duration,
 }
 
-/// The deadlines and leases of one admitted long poll.
+/// The deadlines of one admitted long poll, and its reservations in the budgets of `LongPollLimits`.
 pub(crate) struct LongPoll {
     /// The end of the wait.
     pub(crate) until: Instant,
@@ -31,7 +32,8 @@ pub(crate) struct LongPoll {
 }
 
 impl LongPoll {
-    /// Waits until a client with a smaller share preempts this long poll, and returns the error to send.
+    /// Waits until this long poll is preempted in favour of a client that uses less of the budget. Returns the error to
+    /// send.
     pub(crate) async fn revoked(&self) -> Problem {
         let Some(body) = &self.body else { return self.slot.revoked().await };
         tokio::select! {

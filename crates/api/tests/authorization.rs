@@ -169,8 +169,8 @@ proptest! {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         runtime.block_on(async {
             let one = Store::new(|_| Some("one")).await;
-            // A write reveals whether a key exists, so only keys that the user can neither read nor write may be
-            // missing.
+            // The second store may lack only keys that the user can neither read nor write. A writable key must exist
+            // in both stores, because a write reveals whether the key exists.
             let is_gone = |key: &[u8]| {
                 !covers(&write, key) && gone >> KEYS.iter().position(|known| *known == key).unwrap() & 1 == 1
             };

@@ -149,8 +149,9 @@ impl Auth {
         self.0.had_all_keys.fetch_or(active.issuers.iter().all(|issuer| issuer.has_keys()), Ordering::Relaxed);
     }
 
-    /// Fails after startup until every issuer has keys, so that a rolling restart does not replace the gateways that
-    /// still have keys. Issuers added later are ignored, because they would make all gateways unready at once.
+    /// Returns an error from startup until the keys of every JWT issuer have been fetched. During an issuer's outage, a
+    /// restarted gateway thus stays unready, which stops a rolling restart from replacing the gateways that still have
+    /// keys. Issuers added later are ignored, because they would make all gateways unready at once.
     pub fn issuers_ready(&self) -> Result<(), String> {
         if self.mode() != Mode::On || self.0.had_all_keys.load(Ordering::Relaxed) {
             return Ok(());
@@ -250,7 +251,8 @@ impl Auth {
     }
 
     pub(crate) fn caller(&self, credential: Credential, address: Option<IpAddr>) -> Caller {
-        // Read the generation first. After a concurrent reload, old permissions then never carry the new generation.
+        // Read the generation before the permissions. In the opposite order, a concurrent reload could pair the old
+        // permissions with the new generation, and they would be treated as current.
         let (generation, active) = (self.generation(), self.0.active.load());
         let policy = &active.policy;
         let user = match &credential {

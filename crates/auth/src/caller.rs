@@ -115,7 +115,8 @@ impl Caller {
             .or_else(|rejection| self.reject(rejection).map(|()| None))
     }
 
-    /// Returns the key for fair sharing: the name of an authenticated user, plus the IP address for other clients.
+    /// Returns the identity by which resources are shared fairly between clients. An authenticated user is identified
+    /// by name alone, and any other client by name and IP address.
     #[must_use]
     pub fn identity(&self) -> (&str, Option<IpAddr>) {
         (self.name(), self.0.address.filter(|_| !self.0.user.is_authenticated || self.name() == ANYONE))

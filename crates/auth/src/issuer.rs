@@ -26,7 +26,7 @@ const MAX_RETRY: Duration = Duration::from_secs(8);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
-/// Web application firewalls reject requests without this header.
+/// The `User-Agent` header for key fetches. Web application firewalls reject requests that have none.
 const USER_AGENT: &str = concat!("scatter/", env!("CARGO_PKG_VERSION"));
 
 /// The directory where Kubernetes mounts a pod's service account.

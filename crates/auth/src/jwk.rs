@@ -13,7 +13,7 @@ pub(crate) const ALGORITHMS: &str = "RS256/384/512, PS256/384/512, ES256, ES384,
 
 /// Parses the value of an `alg` member.
 pub(crate) fn algorithm(name: &str) -> Option<Algorithm> {
-    // RFC 9864 replaces the name `EdDSA`.
+    // `Ed25519` is the newer name for `EdDSA` on this curve (RFC 9864).
     if name == "Ed25519" { Some(EdDSA) } else { name.parse().ok() }
 }
 
@@ -58,7 +58,8 @@ impl Key {
             ("EC", Some("P-256")) => (point(32)?, vec![ES256]),
             ("EC", Some("P-384")) => (point(48)?, vec![ES384]),
             ("OKP", Some("Ed25519")) => (DecodingKey::from_ed_der(&bytes(&jwk["x"])?), vec![EdDSA]),
-            // Unsupported types include symmetric keys, which anyone could read from the published set.
+            // Skip other key types. A symmetric key would be unsafe, because anyone could read it from the published
+            // set and sign tokens with it.
             _ => return None,
         };
         algorithms.retain(|&allowed| jwk["alg"].is_null() || jwk["alg"].as_str().and_then(algorithm) == Some(allowed));

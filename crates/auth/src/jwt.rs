@@ -23,8 +23,9 @@ const SIGNATURES_PER_SECOND: NonZeroU32 = NonZeroU32::new(2000).expect("not zero
 const FAILURES_PER_SECOND: u32 = 50;
 const MAX_ADDRESSES: usize = 4096;
 
-/// The longest lifetime in seconds, since a JWT cannot be revoked. The extra hour is for issuers that backdate `iat`:
-/// the 24-hour tokens of Azure managed identities span 24 hours and 5 minutes.
+/// The maximum lifetime of a JWT in seconds: one day plus one hour. The lifetime is limited because a JWT cannot be
+/// revoked. The extra hour is for issuers that backdate `iat`: the 24-hour tokens of Azure managed identities span 24
+/// hours and 5 minutes.
 const MAX_LIFETIME_SECONDS: u64 = 25 * 3600;
 
 /// The tolerated clock skew between this host and the issuer, in seconds.
@@ -86,8 +87,8 @@ impl Verifier {
                         self.cache.insert(hash, verified.clone());
                         return Ok(verified);
                     }
-                    // Several entries may share an `iss`. Prefer a retryable error, because that entry may accept the
-                    // JWT later.
+                    // Several configured issuers may have the same `iss`. If all reject the JWT, prefer a retryable
+                    // error, because the issuer that returned it may accept the JWT later.
                     Err(next) => rejection = rejection.filter(|last| last.retry_after.is_some()).or(Some(next)),
                 },
                 Some(_) => {}
@@ -127,7 +128,7 @@ impl Verifier {
                 let text = "too many new JWTs are being verified".to_owned();
                 return Err(Rejection::quota(text, Duration::from_secs(1)));
             }
-            // Each signature check counts against the address, unless the JWT is accepted.
+            // Each signature check counts towards the client address's failure limit, unless the JWT is accepted.
             failures += 1;
             if jwt.is_signed_by(key, algorithm) {
                 result = check_claims(&jwt.claims, &issuer.config.audience, now);

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 /// The capacity of the account cache. An evicted user's usage restarts from zero.
 const MAX_ACCOUNTS: usize = 16_384;
 
-/// The burst allowance: a user may run ahead of a rate limit by this much time.
+/// The burst allowance: a user may use this much time's worth of a rate limit at once.
 const BURST: Duration = Duration::from_secs(1);
 
 /// A user's limits. `None` means unlimited.
@@ -43,7 +43,7 @@ pub(crate) struct Accounts {
     load: Arc<Load>,
 }
 
-/// The number of in-flight requests, and of users that have any.
+/// The number of requests in flight, and the number of users with at least one request in flight.
 struct Load {
     /// Half of `auth.maximum_in_flight`. Fair shares are enforced once this many requests are in flight.
     half: usize,
@@ -57,8 +57,9 @@ pub(crate) struct Account {
     limits: Limits,
     requests: Option<DefaultDirectRateLimiter>,
     opened: Instant,
-    /// The time by which the bandwidth limit covers all bytes transferred so far, in nanoseconds since the account was
-    /// created. Bytes are charged after the transfer, so a user can temporarily exceed the limit.
+    /// The time at which the user's transfers so far would finish if they ran exactly at the bandwidth limit, in
+    /// nanoseconds since the account was created. Bytes are charged after the transfer, so a user can temporarily
+    /// exceed the limit.
     covered_until: AtomicU64,
     connections: AtomicUsize,
     in_flight: AtomicUsize,

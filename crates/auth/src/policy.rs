@@ -164,7 +164,8 @@ impl Policy {
         self.entries.values().map(describe).collect()
     }
 
-    /// Returns the earliest Unix time at which all tokens of some user have expired, or `None` if there are no tokens.
+    /// Finds the expiry of each user's longest-lasting token, and returns the earliest of these as a Unix time. Returns
+    /// `None` if there are no tokens.
     #[must_use]
     pub fn earliest_token_expiry(&self) -> Option<u64> {
         let mut ends = HashMap::<&str, u64>::new();

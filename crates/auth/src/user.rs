@@ -27,8 +27,8 @@ pub(crate) struct User {
     pub(crate) limits: Limits,
     /// The Unix time in seconds at which the credential expires.
     pub(crate) expires_at: Option<u64>,
-    /// The error if the credential is invalid. Such a user does not get the roles of `anyone`, so that the client
-    /// notices the error.
+    /// The error if the credential is invalid. Such a user does not even get the roles of anonymous clients (`anyone`),
+    /// so that requests fail and the client notices the invalid credential.
     pub(crate) error: Option<Rejection>,
 }
 

@@ -57,10 +57,11 @@ impl Client {
         self.send_to_leader(group, request, timeout).await
     }
 
-    /// Like [`Client::merge`], but only if the neighbour is `loser` with range version `loser_version`.
+    /// Like [`Client::merge`], but only if the neighbour is `loser` with range version `loser_version`. A dry run only
+    /// plans the merge, and does not check `loser`.
     ///
-    /// A dry run only plans the merge, and does not check `loser`. The leader's status must have a `version` field,
-    /// because older nodes close the connection on this request.
+    /// Call this only if the leader's status has a `version` field. Older nodes lack that field, and close the
+    /// connection on this request.
     pub async fn merge_with(
         &self,
         group: GroupId,
@@ -146,8 +147,10 @@ impl Client {
         self.send_to_node(node, AdminRequest::Drain { on }, timeout).await
     }
 
-    /// Drains a node until its next restart. The node's status must have a `version` field, because older nodes close
-    /// the connection on this request.
+    /// Drains a node until its next restart.
+    ///
+    /// Call this only if the node's status has a `version` field. Older nodes lack that field, and close the connection
+    /// on this request.
     pub async fn drain_until_restart(&self, node: NodeId, timeout: Option<Duration>) -> Result<String, AdminError> {
         self.send_to_node(node, AdminRequest::DrainUntilRestart, timeout).await
     }
@@ -168,8 +171,10 @@ impl Client {
         self.send_to_node(base, AdminRequest::Recover { group, survivors }, timeout).await
     }
 
-    /// Like [`Client::recover`], but `order` also carries other nodes' knowledge of the group and the ring. The node's
-    /// status must have a `version` field, because older nodes close the connection on this request.
+    /// Like [`Client::recover`], but `order` also carries what other nodes know about the group and the ring.
+    ///
+    /// Call this only if the status of node `base` has a `version` field. Older nodes lack that field, and close the
+    /// connection on this request.
     pub async fn recover_beside(
         &self,
         base: NodeId,

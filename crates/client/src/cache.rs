@@ -180,11 +180,12 @@ impl RingCache {
         });
     }
 
-    /// Evicts leaderless routes that shadow the range of `led`, unless the leader of `led` lists them in
-    /// `known_to_leader`.
+    /// Evicts cached groups that have no leader and whose range supersedes the range of group `led`. Keeps the groups
+    /// in `known_to_leader`, which are the descriptors that the leader of `led` reported.
     ///
-    /// Such routes may belong to permanently lost groups, whose range versions a later unsafe recovery did not know. A
-    /// live group that is evicted by mistake is rediscovered.
+    /// A permanently lost group can have a higher range version than its replacement, if the unsafe recovery did not
+    /// know that version. The lost group would then hide its replacement in the cache. A live group that is evicted by
+    /// mistake is rediscovered.
     pub(crate) fn evict_shadowing_routes(&self, led: GroupId, known_to_leader: &[Descriptor]) {
         let view = Arc::clone(&self.view.load());
         let is_hidden =

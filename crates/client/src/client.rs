@@ -73,7 +73,8 @@ impl Client {
     /// Registers the node that embeds this client. Requests to that node then bypass the network.
     pub fn register_local(&self, node: std::sync::Arc<dyn scatter_wire::LocalNode>) {
         let connection = scatter_wire::Connection::local(node);
-        // Discovery has already started, so this may replace a TCP connection to the same node.
+        // Discovery has already started and may have opened a TCP connection to this node. The in-process connection
+        // replaces it.
         self.shared.nodes.prefer(&connection);
         // Make discovery query the local node. It may be the only source of routes, and its advertised address may be
         // reachable only from other hosts.

@@ -22,7 +22,8 @@ pub struct ClientConfig {
     pub timeout: Duration,
     /// The timeout for connecting to one address of a node, excluding the DNS lookup.
     pub connect_timeout: Duration,
-    /// The interval between background refreshes of the routing cache. Rings with hundreds of groups use a multiple.
+    /// The interval between background refreshes of the routing cache. The client lengthens the interval if the ring
+    /// has hundreds of groups.
     pub refresh: Duration,
     /// The maximum size of a request or reply in bytes.
     pub frame_limit: usize,

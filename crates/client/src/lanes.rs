@@ -106,8 +106,9 @@ impl OpenLane {
         }
     }
 
-    /// Switches to a new sequence number and the revision that the group requested. The write must not have been
-    /// applied. The revision may be lower than one seen from another group, because the groups' clocks differ.
+    /// Gives the write a new sequence number and the revision `stamp`, which the group requested. Call this only if the
+    /// write was definitely not applied. `stamp` may be lower than a revision seen from another group, because
+    /// revisions follow each group's own clock.
     pub(crate) fn renew(&mut self, stamp: Version) {
         self.lane.sequence = next_sequence(self.lane.sequence);
         self.stamp = stamp;

@@ -20,10 +20,11 @@ const SUCCESS_GAIN: i64 = 100;
 /// The capacity of the budget, which allows a burst of 1,000 retries.
 const MAX_TOKENS: i64 = 1_000_000;
 
-/// After this time without a leader, a group is assumed not to elect one soon.
+/// After a group has had no leader for this long, the client no longer expects an election to succeed soon.
 const LEADERLESS_THRESHOLD: Duration = Duration::from_secs(3);
-/// A group's record expires after this time without a failed request, because the group may have had a leader
-/// meanwhile. The value must exceed the seconds that an attempt to reach a dead node takes.
+/// A group stops counting as leaderless if no request has failed for this long, because the group may have had a leader
+/// meanwhile. An attempt to reach a dead node takes seconds to fail. This value must be longer, or the record would
+/// expire between two failures.
 const LEADERLESS_EXPIRY: Duration = Duration::from_secs(10);
 /// The maximum number of leaderless groups that are tracked.
 const MAX_LEADERLESS: usize = 4096;

@@ -49,7 +49,8 @@ struct AddressBook {
     cluster: Option<ClusterId>,
     /// The time of the last contact with a node of the cluster.
     last_contact: Option<Instant>,
-    /// Nodes that have confirmed the cluster ID after their handshake, which may have preceded the bootstrap.
+    /// Nodes that have reported the client's cluster ID since their handshake. The handshake itself carries no cluster
+    /// ID if it took place before the cluster was bootstrapped.
     confirmed: HashSet<NodeId>,
 }
 
@@ -87,7 +88,8 @@ impl Nodes {
         let mut attempts = FuturesUnordered::new();
         loop {
             if let Some(address) = addresses.next() {
-                // Demote the address first, because this future may be cancelled. A success promotes it again.
+                // Move the address to the end of the list now, not after a failure, because this future may be
+                // cancelled while it waits. A successful connection moves the address back to the front.
                 self.book.lock().demote(node, &address);
                 attempts.push(async move { (self.connect_to(&address).await, address) });
             }
@@ -126,7 +128,8 @@ impl Nodes {
         Ok(connection)
     }
 
-    /// Forgets the cluster and its nodes if none was reachable for [`CLUSTER_SWITCH_TIMEOUT`]. Returns true if so.
+    /// Forgets the cluster and its nodes if no node was reachable for [`CLUSTER_SWITCH_TIMEOUT`]. Returns true if the
+    /// cluster was forgotten.
     pub(crate) fn leave_cluster(&self) -> bool {
         let connections = self.connections.load();
         connections.keys().for_each(|node| self.drop_closed(*node));

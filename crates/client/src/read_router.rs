@@ -23,16 +23,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a group stays hot after the last reply that marked it.
+/// How long a group counts as hot after the last reply that reported it as hot.
 const HOT_DURATION: Duration = Duration::from_secs(2);
 
 /// How long a follower gets no reads after a rejection or timeout.
 const AVOID_DURATION: Duration = Duration::from_secs(1);
 
-/// The number of reads that justify a separate frame. A frame's system calls cost a node far more than one read.
+/// The number of reads in a full batch. Voters are compared by their number of full batches in flight, so that a few
+/// reads are not spread over several network frames. A frame's system calls cost a node far more than one read.
 const BATCH: usize = 16;
 
-/// The maximum size of each table. A full table is cleared, because all entries are hints that replies restore.
+/// The maximum size of each table. A full table is cleared. This is safe because the entries are only hints, and later
+/// replies fill the table again.
 const MAX_ENTRIES: usize = 1 << 16;
 
 /// The state from which the voter for a read is chosen.
@@ -40,7 +42,8 @@ const MAX_ENTRIES: usize = 1 << 16;
 pub(crate) struct ReadRouter {
     zone: Option<String>,
     zones: BTreeMap<NodeId, String>,
-    /// Counts the reads routed by zone, for [`is_leader_sample`].
+    /// The number of reads routed by zone. [`is_leader_sample`] uses this count to send an occasional read to the
+    /// leader, so that the leader learns which keys are read.
     zone_reads: u32,
     /// Open reads per node, across groups. Nodes without open reads have no entry.
     open: BTreeMap<NodeId, usize>,
@@ -115,7 +118,7 @@ impl ReadRouter {
         *self.open.entry(node).or_default() += 1;
     }
 
-    /// Reverts [`Self::open`].
+    /// Decrements the node's count of open reads, undoing [`Self::open`].
     pub(crate) fn close(&mut self, node: NodeId) {
         match self.open.get_mut(&node) {
             Some(count) if *count > 1 => *count -= 1,
@@ -208,8 +211,9 @@ mod tests {
         router
     }
 
-    /// Returns the nodes that the router chooses over many random preferences. Stops before the first read that is
-    /// sampled to the leader.
+    /// Routes many reads, picking a new random preferred voter for each, and returns the distinct nodes chosen. A
+    /// client with a zone sends one read in 128 to the leader for load sampling. The loop stops before the first such
+    /// read, which would add the leader to the result.
     fn chosen(router: &mut ReadRouter, now: Instant) -> Vec<u64> {
         let mut rng = SmallRng::seed_from_u64(1);
         router.zone_reads = 0;

@@ -29,7 +29,7 @@ impl Drop for OpenRead<'_> {
 }
 
 impl ReadRouting {
-    /// Returns false while every read goes to its group's leader.
+    /// Returns true if reads may go to followers, because the client has a zone or a group is hot.
     pub(crate) fn is_active(&self) -> bool {
         self.active.load(Ordering::Relaxed)
     }

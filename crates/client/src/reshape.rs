@@ -39,7 +39,7 @@ pub struct Shift {
     pub gainer: GroupId,
     /// The source group, which shrinks.
     pub loser: GroupId,
-    /// The side of the target on which the source is.
+    /// Whether the source group is the predecessor or the successor of the target group.
     pub from: Side,
     /// The cached range version of the target.
     pub range_version: RangeVersion,

@@ -117,7 +117,7 @@ pub(crate) struct RetryLoop<'a, W> {
     may_use_member: bool,
     /// The follower that received the first attempt, until the read falls back to the leader.
     member: Option<Target>,
-    /// Counts the read as open at the voter that the router chose.
+    /// A guard that counts this read as in flight at the voter that the read router chose.
     open_read: Option<OpenRead<'a>>,
     deadline: Instant,
     work: W,
@@ -401,7 +401,8 @@ impl<'a, W: Work> RetryLoop<'a, W> {
         if self.hedge_at.is_some_and(|moment| moment <= now) {
             self.hedge_at = Some(now + self.shared.config.patience);
             if self.extend_hedge_delay(now) {
-                // A leader change in the routing cache still triggers a second attempt.
+                // Even while the hedge delay is extended, a leader change in the routing cache triggers a second
+                // attempt.
                 self.watch_routes();
                 if self.choice == ReplicaChoice::Leader {
                     self.on_route_changed();
@@ -425,8 +426,8 @@ impl<'a, W: Work> RetryLoop<'a, W> {
         let [open] = &mut self.open[..] else { return false };
         let has_time = self.extensions < MAX_EXTENSIONS && now + 3 * self.shared.config.patience < self.deadline;
         let extends = has_time && self.work.long_poll_duration().is_zero() && open.call.take_progress();
-        // Stop extending after one period without replies. Otherwise the replies to this request's own leader probes
-        // would count as progress.
+        // After one hedge delay without replies, never extend again. The request now searches for the leader, and the
+        // node's replies to that search would be mistaken for progress on other requests.
         self.extensions = if extends { self.extensions + 1 } else { MAX_EXTENSIONS };
         extends
     }
@@ -463,7 +464,8 @@ impl<'a, W: Work> RetryLoop<'a, W> {
         let view = self.shared.cache.view();
         let group = self.route(&view).map(|route| route.group);
         drop(view);
-        // A search finds an existing owner within milliseconds.
+        // If no owner is cached, use the number of backoffs instead of the time without a leader. A search finds an
+        // existing owner within milliseconds, so many backoffs indicate a lasting outage.
         let is_prolonged = group
             .map_or(self.backoffs > BACKOFFS_BEFORE_SHEDDING, |group| self.shared.leaderless.record_no_leader(group));
         let is_half_full = self.shared.in_flight.is_half_full() || self.shared.lanes.is_half_full();

@@ -207,7 +207,7 @@ impl Search {
         recipient
     }
 
-    /// Checks whether a description, which is already cached, completes the search.
+    /// Marks the search as done if `description` answers it. The caller has already cached the description.
     fn on_description(&mut self, description: &Description) {
         match self.topic {
             Topic::Group(group) => {
@@ -246,8 +246,8 @@ fn sample<T: Clone>(from: &[T]) -> Vec<T> {
     from.choose_multiple(&mut rand::rng(), SAMPLE_SIZE).cloned().collect()
 }
 
-/// The refresh interval grows by its base value for each multiple of this many groups, because every reply lists all
-/// known groups.
+/// The refresh interval grows by one base interval for every `GROUPS_PER_INTERVAL` groups. Refreshes cost more on a
+/// large ring, because every reply lists all known groups.
 const GROUPS_PER_INTERVAL: usize = 256;
 
 /// The maximum factor by which the refresh interval grows.

@@ -122,7 +122,8 @@ impl Shared {
         });
     }
 
-    /// Returns how long a query waits for a connection. A slower DNS lookup continues for the next query.
+    /// Returns how long a query waits for a connection. A DNS lookup that takes longer keeps running, so that the next
+    /// query can use its result.
     fn connect_timeout(&self) -> Duration {
         DESCRIBE_TIMEOUT.max(self.config.connect_timeout)
     }

@@ -14,7 +14,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The value size from which reads are shared. Transferring such a value takes longer than a round trip within a zone.
+/// Reads are shared if the value has at least this many bytes. Transferring such a value takes longer than a round trip
+/// within a zone.
 const LARGE_BYTES: usize = 32 << 10;
 
 /// The maximum number of keys that are tracked as having a large value.
@@ -34,7 +35,8 @@ pub(crate) struct SharedReads {
 struct Queue {
     /// The number of requests that have begun.
     begun: AtomicU64,
-    /// The number and reply of the last successful request. A read holds this lock while its request is in flight.
+    /// The sequence number (see `begun`) and the reply of the last successful request. A read holds this lock while its
+    /// request is in flight.
     last: tokio::sync::Mutex<Option<(u64, ReadReply)>>,
 }
 

@@ -26,8 +26,8 @@ pub struct Survey {
     pub unreached: BTreeMap<NodeId, String>,
     /// The error for each seed that did not reply and is not the address of a known node.
     pub silent_seeds: BTreeMap<String, String>,
-    /// Each node as reported by the other nodes, which is the only information about unreachable nodes. If reports
-    /// differ, the worst state wins, because gossip will eventually spread a failure to all nodes.
+    /// The other nodes' reports about each node. For an unreachable node, no other information is available. If reports
+    /// differ, the worst state is kept, because gossip will eventually inform all nodes of a failure.
     pub hearsay: BTreeMap<NodeId, NodeInfo>,
     /// True if the poll timed out before all nodes were queried.
     pub incomplete: bool,
@@ -121,8 +121,7 @@ const fn severity(state: NodeState) -> u8 {
 }
 
 impl Survey {
-    /// Returns true if the poll is incomplete without a reply from this recipient. Dead nodes are not expected to
-    /// reply.
+    /// Returns true if the poll needs a reply from `recipient` to count as complete. Dead nodes need not reply.
     fn needs_reply_from(&self, recipient: &Recipient) -> bool {
         match recipient {
             Recipient::Node(node) => self.hearsay.get(node).is_none_or(|info| info.state != NodeState::Dead),

@@ -64,8 +64,8 @@ impl Trace {
         ClientBody::Traced { request: Box::new(Traced { trace: self.inner.context.clone(), body }) }
     }
 
-    /// Records an attempt. `at` must be taken before sending, because the node may have finished by the time of this
-    /// call.
+    /// Records an attempt that was sent at time `at`. The caller must read the clock before sending, because the node
+    /// may already have handled the request by the time of this call.
     pub(crate) fn sent(&self, node: NodeId, group: GroupId, at: Instant) {
         let mut attempts = self.inner.attempts.lock();
         attempts.count += 1;

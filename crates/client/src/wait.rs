@@ -159,7 +159,7 @@ impl<'a> PollLoop<'a> {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    /// Returns true, after a backoff, if the long poll should continue despite this failure.
+    /// Returns true if the long poll should continue despite this failure. In that case, sleeps for a backoff first.
     async fn retry_after_failure(&mut self, reason: &Reason) -> bool {
         // Overload is transient: one change wakes many waiters, which all read at once.
         let is_final = matches!(reason, Reason::DiskFull | Reason::Unavailable(_));
@@ -186,7 +186,8 @@ impl<'a> PollLoop<'a> {
                 RetryLoop::new(&client.shared, RoutingKey::Key(self.key), ReplicaChoice::Leader, deadline, work);
             match retry.run().await {
                 Ok(woken) if self.waiting.on_wakeup(woken) => {
-                    // Back off on rapid notifications, which a new leader sends until it has caught up.
+                    // Back off if notifications arrive in quick succession. A new leader sends them that way until it
+                    // has caught up.
                     match self.woken.replace(Instant::now()) {
                         Some(before) if before.elapsed() < SHED_RETRY_AFTER && self.quick_retries > 1 => {
                             self.pause().await

@@ -47,7 +47,7 @@ pub(crate) trait Work {
         self.body()
     }
     fn sent(&mut self);
-    /// Reports the connection over which an attempt was just sent.
+    /// Called right after an attempt is sent, with the connection that carried the attempt.
     fn on_sent_over(&mut self, _connection: &Connection) {}
     /// Returns how long the node may delay the reply to a long poll. No leader search starts during that time, but the
     /// request still follows leader changes in the routing cache.

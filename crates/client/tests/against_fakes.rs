@@ -433,7 +433,8 @@ async fn admin_operation_retries_while_sealed() {
     assert_eq!(cluster.group.lock().admin_requests.len(), 1);
 }
 
-/// Each attempt may be expensive for the group, and a retry would fail in the same way.
+/// The client must not retry an aborted operation: each attempt may be expensive for the group, and would fail in the
+/// same way.
 #[tokio::test]
 async fn aborted_admin_operation_is_not_retried() {
     let (cluster, client) = start().await;

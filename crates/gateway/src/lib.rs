@@ -52,8 +52,8 @@ pub async fn run(settings: GatewaySettings, process: Process) -> Result<(), Box<
     Ok(())
 }
 
-/// Reports ready while any group has a known leader, because the gateway can serve part of the ring if the rest is
-/// down.
+/// Returns a readiness check that passes while at least one group has a known leader. The gateway can serve that
+/// group's keys even if the rest of the ring is down.
 fn readiness(client: Client, settings: &GatewaySettings) -> Readiness {
     let ClusterSettings { name, seeds } = &settings.cluster;
     let seeds: Vec<String> = seeds.iter().map(ToString::to_string).collect();

@@ -45,7 +45,8 @@ impl<'a> RequestClient<'a> {
     }
 }
 
-/// Records the node, group and timings of the last attempt that got a reply, and the time before that attempt.
+/// Records the node, group and timings of the last attempt that got a reply. Also records how long the request had been
+/// running when that attempt was sent.
 fn record_timings(request: &RequestTrace, trace: &Trace, took: Duration) {
     let (count, attempts) = trace.attempts();
     request.annotate("attempts", Annotation::Attribute(count.to_string()));

@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The extra time after the drain timeout before the process exits regardless. With the default drain timeout, the
-/// total stays below the 10 s after which Docker sends SIGKILL.
+/// The time between the drain timeout and a forced exit of the process. Docker sends SIGKILL after 10 s, and this
+/// period plus the default drain timeout stays below that.
 pub const EXIT_GRACE_PERIOD: Duration = Duration::from_secs(4);
 
 /// The exit code for invalid settings or an invalid command line.

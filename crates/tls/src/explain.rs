@@ -68,7 +68,7 @@ pub(crate) fn connection(error: &Error, roots: &str) -> String {
     .to_owned()
 }
 
-/// Completes the sentence "the other side …".
+/// Describes a TLS alert, as a phrase that follows "the other side".
 fn alert(description: AlertDescription) -> String {
     use AlertDescription as Alert;
     match description {
@@ -102,7 +102,7 @@ fn alert(description: AlertDescription) -> String {
     .to_owned()
 }
 
-/// Completes the sentence "the certificate …".
+/// Describes a certificate error, as a phrase that follows "the certificate".
 pub(crate) fn certificate(error: &Error, roots: &str) -> String {
     use CertificateError as Fault;
     let fault = match error {
@@ -200,7 +200,7 @@ fn list_signature(error: &CertRevocationListError) -> &'static str {
     }
 }
 
-/// Completes the sentence "the revocation list …" for a list that cannot be parsed.
+/// Describes why a revocation list cannot be parsed, as a phrase that follows "the revocation list".
 pub(crate) fn revocation_list(error: &webpki::Error) -> &'static str {
     use webpki::Error as Fault;
     match error {

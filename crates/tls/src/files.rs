@@ -133,8 +133,8 @@ impl File {
     fn blocks<T: PemObject>(&self) -> Result<Vec<T>, FileError> {
         let mut blocks: Vec<(usize, String)> = Vec::new();
         for (line, number) in String::from_utf8_lossy(&self.bytes).lines().zip(1..) {
-            // Concatenated files may have inner byte order marks, indentation, or no line break between them. The
-            // parser would skip the next block silently.
+            // Concatenating PEM files can leave byte order marks, indentation or a missing line break between two
+            // blocks. Repair these, because the parser would silently skip the second block.
             let line = line.replace('\u{feff}', "").replace("----------BEGIN", "-----\n-----BEGIN");
             for line in line.trim().lines() {
                 match blocks.last_mut() {

@@ -11,10 +11,10 @@ use std::sync::{Arc, OnceLock, Weak};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
-/// The maximum number of handshakes scheduled for computation at a time.
+/// The number of permits for the CPU-intensive step of a handshake.
 ///
-/// A handshake holds no permit while it waits for the peer, because an attacker could stall it at no cost. The
-/// connection limit and the handshake timeout bound stalled handshakes.
+/// A handshake holds no permit while it waits for the peer, because an attacker could then occupy all permits just by
+/// not replying. The connection limit and the handshake timeout bound such stalled handshakes.
 const MAX_HANDSHAKES: usize = 16;
 
 /// The maximum number of permits per IP address, so that one address cannot starve the others.

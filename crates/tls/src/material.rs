@@ -185,8 +185,8 @@ fn identity(certificate: &File, key: &File) -> Result<(Arc<CertifiedKey>, OwnCer
     ))
 }
 
-/// Builds a verifier for client certificates. A CA needs no revocation list, and an expired list still applies, so that
-/// a forgotten list cannot cause an outage.
+/// Builds a verifier for client certificates. The verifier accepts a CA without a revocation list, and keeps using an
+/// expired list. Forgetting to publish or renew a list therefore cannot cause an outage.
 fn clients(roots: &File, revoked: &Revocations, is_optional: bool) -> Result<Arc<dyn ClientCertVerifier>, FileError> {
     let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots.roots()?), provider());
     let builder = builder.with_crls(revoked.lists.clone()).allow_unknown_revocation_status();

@@ -23,7 +23,8 @@ pub(crate) struct Replacement {
 
 impl Replacement {
     pub(crate) fn prepare(path: &Path, text: &str, is_secret: bool) -> Result<Self, FileError> {
-        // The kernel follows the links first, so loops and links that `fs.protected_symlinks` forbids fail here.
+        // `fs::metadata` makes the kernel follow the symbolic links before `follow_links` does. This rejects link
+        // loops, and any link that `fs.protected_symlinks` forbids.
         let old = match fs::metadata(path) {
             Ok(old) if old.is_file() => Some(old),
             Ok(_) => return Err(FileError::new(None, path, "it is not a regular file; move it away")),
@@ -75,9 +76,11 @@ pub fn follow_links(path: &Path) -> io::Result<PathBuf> {
     Ok(path)
 }
 
-/// Keeps a renewed file readable by the service that read the old one.
+/// Copies the old file's owner, group and mode to `file` where permitted, so that a service that could read the old
+/// file can read the new one. A secret does not inherit a mode that gives all users access.
 fn inherit_access(file: &File, old: &Metadata, is_secret: bool) -> io::Result<()> {
-    // Only root may change the owner, and only a member may set the group.
+    // Only root may change the owner, so fall back to setting just the group. That works only if the current user is a
+    // member of the group.
     let has_group = fchown(file, Some(old.uid()), Some(old.gid())).or_else(|_| fchown(file, None, Some(old.gid())));
     if has_group.is_err() || (is_secret && old.mode() & 0o007 != 0) {
         return Ok(());

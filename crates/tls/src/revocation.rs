@@ -51,7 +51,7 @@ pub(crate) struct AllLists<V: ?Sized> {
 
 impl<V: ?Sized> AllLists<V> {
     fn check(&self, leaf: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> Result<(), Error> {
-        // A certificate that webpki cannot parse is not part of the verified path.
+        // Skipping certificates that webpki cannot parse is safe: they cannot be part of the chain that was verified.
         for certificate in std::iter::once(leaf).chain(intermediates).flat_map(EndEntityCert::try_from) {
             let mut lists = self.further.iter().filter(|list| list.issuer() == certificate.issuer());
             if lists.any(|list| !matches!(list.find_serial(certificate.serial()), Ok(None))) {

@@ -205,7 +205,8 @@ impl Tls {
             let peer_chain =
                 PeerChain { side, chain: chain.to_vec(), at: SystemTime::now(), is_distrusted: false.into() };
             let registration = self.0.registry.register(socket.as_raw_fd(), peer_chain);
-            // A reload during the handshake missed this connection, so verify it against the new files.
+            // A reload during the handshake could not check this connection, because it was not registered yet. If
+            // there was such a reload, verify the connection against the new files now.
             let material = self.0.material.load();
             if !Arc::ptr_eq(&material, by) {
                 registration.verify(&material);

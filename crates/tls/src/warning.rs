@@ -6,7 +6,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// The shortest time between two warnings of a process.
+/// The minimum interval between two warnings, across all connections of the process.
 const INTERVAL: Duration = Duration::from_secs(60);
 
 pub(crate) fn dial_failed(address: Option<SocketAddr>, error: &io::Error) {

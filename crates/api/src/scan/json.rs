@@ -5,7 +5,7 @@ use base64::Engine as _;
 use scatter_core::scan::{Row, Rows};
 use std::sync::LazyLock;
 
-/// The approximate extra size of a JSON row over its binary encoding in [`Rows`].
+/// The approximate number of bytes by which a JSON row is larger than the same row in [`Rows`].
 const ROW_OVERHEAD_BYTES: usize = 80;
 
 /// The length of the prefix that is checked first. It is enough to recognize most binary values.
@@ -96,8 +96,8 @@ impl Writer {
         self.put("}");
     }
 
-    /// Closes the field name that the caller opened, and writes `bytes` as its value. Appends `_base64` to the name if
-    /// the bytes are not UTF-8.
+    /// Writes `bytes` as the value of a JSON field. The caller has written the field's name without the closing quote,
+    /// so that this function can append `_base64` to the name if the bytes are not UTF-8.
     fn bytes(&mut self, bytes: &[u8]) {
         let (first, rest) = bytes.split_at(bytes.len().min(PREFIX_CHECK_BYTES));
         if is_plain(first) && is_plain(rest) {

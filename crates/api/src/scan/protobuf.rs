@@ -7,7 +7,7 @@ use scatter_core::scan::{Row, Rows};
 /// The schema, which the OpenAPI document includes for client authors.
 pub(crate) const SCHEMA: &str = include_str!("../../page.proto");
 
-/// The maximum extra size of a protobuf row over its binary encoding in [`Rows`].
+/// The maximum number of bytes by which a protobuf row is larger than the same row in [`Rows`].
 const ROW_OVERHEAD_BYTES: usize = 16;
 
 /// The protobuf wire types, stored in the low three bits of a tag.

@@ -33,8 +33,9 @@ impl<W: Work> RetryLoop<'_, W> {
         true
     }
 
-    /// Sends the read to the leader, and avoids the follower in the group `avoid_in` or in all groups. The open attempt
-    /// at the follower may still succeed. Does nothing if the read has already fallen back.
+    /// Sends the read to the leader, unless the read has already fallen back. The open attempt at the follower may
+    /// still succeed. Later reads avoid that follower for a while: in the group `avoid_in`, or in all groups if it is
+    /// `None`.
     pub(super) fn fall_back_to_leader(&mut self, avoid_in: Option<GroupId>) {
         let Some(member) = self.member.take() else { return };
         self.shared.reads.avoid(member.node, avoid_in);

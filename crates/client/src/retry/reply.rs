@@ -122,7 +122,8 @@ impl<W: Work> RetryLoop<'_, W> {
                 self.last_error = Some(Reason::NoOwner);
                 self.search_owner();
                 let timing = self.on_redirected(target, retry_after);
-                // A request for a group ID has no position to search for, and the group may no longer exist.
+                // A request that is routed by group ID gives up after too many redirects. The group may no longer
+                // exist, and without a ring position the client cannot search for another owner.
                 let gone = matches!(self.routing_key, RoutingKey::Group(_)) && self.redirects > MAX_REDIRECTS;
                 if gone { RetryTiming::GiveUp(Reason::NoOwner) } else { timing }
             }

@@ -51,8 +51,8 @@ impl<W: Work> RetryLoop<'_, W> {
         })
     }
 
-    /// Returns the merge target if the requested group was merged: another group covers its whole range with a newer
-    /// range version.
+    /// Returns the group into which the requested group was merged, if any. A merge is assumed if another cached group
+    /// covers the requested group's whole range and has a newer range version.
     pub(super) fn merge_target(&self) -> Option<GroupId> {
         let RoutingKey::Group(group) = self.routing_key else { return None };
         let view = self.shared.cache.view();

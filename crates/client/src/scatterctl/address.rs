@@ -13,7 +13,8 @@ pub(crate) struct Address {
     pub(crate) base: String,
     /// The base URL without credentials, for display.
     pub(crate) shown: String,
-    /// True for the local host. Such requests must bypass proxies, which would connect to their own host.
+    /// True if the URL names the local host. Requests to it must bypass proxies, because a proxy would interpret the
+    /// address as the proxy's own host.
     pub(crate) is_local: bool,
 }
 
@@ -27,7 +28,8 @@ impl Address {
         if !["http", "https"].contains(&url.scheme()) || url.query().is_some() || url.fragment().is_some() {
             return Err(format!("`{text}` is not of the form http://host:port or https://host:port"));
         }
-        // With `/v1/kv` in the base URL, the appended API path would become part of the key.
+        // Reject a URL that already contains an API path. If it ended in `/v1/kv`, the server would read the path that
+        // `scatterctl` appends as part of the key.
         if url.path_segments().is_some_and(|mut segments| segments.any(|segment| segment == FIRST_SEGMENT)) {
             return Err(format!("`{text}` contains an API path; remove /{FIRST_SEGMENT} and everything after it"));
         }

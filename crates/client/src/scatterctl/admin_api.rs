@@ -20,7 +20,7 @@ pub(crate) async fn execute(remote: &Remote, request: RequestBuilder, field: &st
 async fn document(remote: &Remote, request: RequestBuilder, effect: Effect, field: &str) -> Result<Value, Failure> {
     let answer = remote.send(request, effect).await?;
     let document: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-    // An unrelated server may also reply with JSON.
+    // Check for the expected field, because an unrelated server may also reply with valid JSON.
     if document.get(field).is_none() {
         return Err(remote.foreign(answer.status, &answer.headers, effect));
     }

@@ -42,7 +42,7 @@ impl Connections {
         Ok((each.admin()?, self.timeout))
     }
 
-    /// Returns the start of a suggested command that uses the same admin server.
+    /// Returns `scatterctl`, followed by the `--admin` flag if the user gave one. Suggested commands start with this.
     pub(crate) fn command_prefix(&self) -> String {
         self.admin.as_ref().map_or_else(|| "scatterctl".to_owned(), |url| format!("scatterctl --admin {url}"))
     }

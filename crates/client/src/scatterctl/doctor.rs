@@ -18,7 +18,7 @@ const MAX_LISTED: usize = 5;
 /// A disk is nearly full if less than `1 / LOW_DISK_DIVISOR` of it is free.
 const LOW_DISK_DIVISOR: u64 = 10;
 
-/// The maximum clock skew between two nodes that is not reported.
+/// Clock skew between two nodes is reported if it exceeds this value.
 const MAX_CLOCK_SKEW_MS: i64 = 1000;
 
 /// The minimum number of voters per group, if no node reports its setting.
@@ -37,7 +37,7 @@ struct Finding {
     what: Vec<String>,
     groups: Vec<String>,
     nodes: Vec<String>,
-    /// The age of the oldest problem, if a starting node can cause this kind.
+    /// The age of the oldest problem. Set only for the kinds of problem that a starting node can cause.
     age_ms: Option<u64>,
 }
 

@@ -29,7 +29,7 @@ const CURRENT_PODS: &str = "SCATTER_CURRENT_PODS";
 /// Selects the nodes to drain.
 enum Selector {
     Node(String),
-    /// The nodes on the hosts `name-i` with `i >= from`.
+    /// The nodes on the hosts `<name>-<ordinal>` whose ordinal is at least `from`.
     Pods {
         name: String,
         from: u64,
@@ -114,8 +114,11 @@ fn current_pods() -> Result<Option<u64>, Failure> {
     text.parse().map(Some).map_err(invalid)
 }
 
-/// Returns true if `--if-reachable` ignores this failure to list the nodes. The nodes are listed even if no pod is
-/// expected to be removed, because `kubectl scale` adds pods that the chart does not know of.
+/// Returns true if `--if-reachable` ignores this failure to list the nodes. Any failure is ignored if the Helm chart
+/// expects to remove no pod. If `removes_pods` is unknown, only an unavailable cluster is ignored.
+///
+/// The command lists the nodes even if it expects to remove no pod, because `kubectl scale` may have added pods without
+/// the chart's knowledge.
 fn may_skip(removes_pods: Option<bool>, failure: &Failure) -> bool {
     removes_pods.map_or(failure.exit == Exit::Unavailable, |removes| !removes)
 }

@@ -18,7 +18,8 @@ use std::time::Duration;
 /// The bytes of a key that are percent-encoded in a path: all except unreserved characters and the slash.
 const PATH: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'~').remove(b'.').remove(b'/');
 
-/// Added to the server's timeout, so that the server times out first and reports the outcome of a write.
+/// The time that `scatterctl` waits beyond the server's timeout, so that the server times out first and can report the
+/// outcome of a write.
 const TIMEOUT_MARGIN: Duration = Duration::from_secs(2);
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -184,7 +185,8 @@ impl Remote {
         self.no_response_error(text, effect, Exit::Unavailable)
     }
 
-    /// Returns the error for a missing or unusable response: an unknown outcome for writes, and `otherwise` for reads.
+    /// Returns the error for a missing or unusable response. The exit code is `Exit::Unknown` for a write, and the
+    /// argument `otherwise` for a read.
     fn no_response_error(&self, text: String, effect: Effect, otherwise: Exit) -> Failure {
         match effect {
             Effect::Read => Failure::new(otherwise, text),

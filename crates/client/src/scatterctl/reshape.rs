@@ -48,7 +48,8 @@ async fn reshape(
         }
         confirm(&format!("Plan: {}.", describe(&plan)))?;
         body = pin_from_plan(body, &plan, "range_version");
-        // For a merge, also pin the source group that the user confirmed.
+        // For a merge, also send the source group's ID and range version from the confirmed plan, so that the merge
+        // fails if they have changed.
         if path.ends_with("/merge") {
             body = pin_from_plan(pin_from_plan(body, &plan, "loser"), &plan, "loser_version");
         }

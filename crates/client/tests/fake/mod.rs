@@ -91,7 +91,7 @@ pub(crate) struct Group {
 
 /// A second group on the same nodes, which owns the end of the ring.
 pub(crate) struct Neighbour {
-    /// The number of descriptions that still show a pending operation after a range transfer was requested.
+    /// After a range transfer is requested, this many replies to `Describe` still show the operation as pending.
     pub(crate) pending_polls: u32,
     /// True if all members are voters, including those that are learners in the main group.
     pub(crate) all_vote: bool,

@@ -175,7 +175,7 @@ impl Merged<'_> {
     pub(super) fn read<T: serde::de::DeserializeOwned>(&self) -> Result<T, ConfigurationError> {
         serde_path_to_error::deserialize(self.config.clone()).map_err(|error| {
             let path = error.path().to_string();
-            // `path[0]` is an element of the list `path`.
+            // Strip a list index such as `[0]` from the path to get the setting's key.
             let key = path.split('[').next().unwrap_or_default().to_owned();
             self.invalid_value(&key, &bare_message(error.inner()))
         })

@@ -100,7 +100,8 @@ impl Admission {
         if is_probe {
             return Ok(Admitted { caller: self.auth.caller(Credentials::None), _permit: None });
         }
-        // A DNS rebinding attacker has no valid token, and the admin page at `/` contains no data.
+        // The host name check prevents DNS rebinding. With authentication on, two cases can skip it: a request with a
+        // token, because an attacker's token would be invalid, and the admin page at `/`, which has no data.
         let allow_any_host =
             auth.mode() == scatter_auth::Mode::On && (path == "/" || !matches!(credentials, Credentials::None));
         // A page cannot forge its origin, even by DNS rebinding, so a listed origin may use any host name.

@@ -21,8 +21,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Replies up to this size need no lease. A connection sends one reply at a time, so `http.maximum_connections` bounds
-/// their memory.
+/// Replies up to this size do not count against the memory budget. A connection sends one reply at a time, so
+/// `http.maximum_connections` bounds their total memory.
 pub const SMALL_REPLY_BYTES: usize = 64 << 10;
 
 /// How often a queued request checks for leases that can be revoked.
@@ -68,7 +68,8 @@ impl Budget {
     }
 }
 
-/// One request's part of a [`Budget`], returned on drop. An amount above the capacity counts as the capacity.
+/// One request's reservation in a [`Budget`], released on drop. A request for more than the budget's capacity reserves
+/// exactly the capacity.
 ///
 /// The holder must free the resource when the lease is [revoked](Self::revoked). For a reply, put an `Arc<Lease>` into
 /// its extensions: the server then reports progress, and closes the connection on revocation.
@@ -94,8 +95,11 @@ impl Lease {
         self.ledger().try_reserve(self.id, amount)
     }
 
-    /// Grows the lease to `part` of its final size `whole`, but only if `whole` would keep the budget at most half
-    /// full. The other half stays available for finishing transfers, so partial leases cannot deadlock.
+    /// Grows the lease to `part` units, for a transfer that will need `whole` units in the end. Returns false if
+    /// growing to `whole` would make the budget more than half full.
+    ///
+    /// The other half stays available for transfers that reserve their full size. Without this rule, partial transfers
+    /// could fill the budget and deadlock, each waiting for the others to finish.
     pub(super) fn try_reserve_part(&self, part: usize, whole: usize) -> bool {
         self.ledger().try_reserve_part(self.id, part, whole)
     }
@@ -122,7 +126,7 @@ impl Lease {
         self.ledger().shrink(self.id, 0);
     }
 
-    /// Starts stall detection: from now on the client determines how long the lease is held.
+    /// Starts stall detection. From now on, the lease can be revoked if the client sends or receives too slowly.
     pub fn start_transfer(&self) {
         self.ledger().start_transfer(self.id);
     }
@@ -150,7 +154,8 @@ impl Lease {
         !self.is_revoked()
     }
 
-    /// Ends the transfer and keeps `amount`, which can no longer be revoked.
+    /// Ends the transfer, shrinks the lease to `amount` units and protects it from revocation. Fails if the lease was
+    /// already revoked.
     pub(super) fn commit(&self, amount: usize) -> Result<(), Problem> {
         let mut ledger = self.ledger();
         ledger.protect(self.id);

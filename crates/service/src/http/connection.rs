@@ -112,7 +112,8 @@ async fn wait_for_data(io: &mut TrackedStream) -> bool {
 async fn drive<H: Handler>(io: TrackedStream, handler: Arc<H>) -> (DriveOutcome, TrackedStream) {
     let (state, shared) = (Arc::clone(&io.state), Arc::clone(&io.shared));
     state.park.store(false, Ordering::Relaxed);
-    // Bundle the state so that each request updates one reference count, which no other connection contends on.
+    // Put the shared handles in one `Arc` per connection. Each request then updates a single reference count, without
+    // contention from other connections.
     let context = Arc::new((handler, Arc::clone(&io.admission), Arc::clone(&state), Arc::clone(&shared)));
     let service = service_fn(move |request| {
         let context = Arc::clone(&context);
@@ -197,7 +198,8 @@ async fn handle_request<H: Handler>(
 /// The maximum size of an unread body that is discarded to keep the connection alive.
 const MAX_DISCARD_BYTES: u64 = 64 << 10;
 
-/// The number of times to poll an unread body and yield. hyper delivers buffered data in pieces between the polls.
+/// The maximum number of polls when discarding an unread body. The task yields between polls, so that hyper can deliver
+/// the next piece of buffered data.
 const DISCARD_POLLS: u32 = 8;
 
 /// Discards the rest of a body if it is small and has already arrived. Returns true if the connection can be reused.

@@ -16,7 +16,8 @@ pub(super) struct LargeWrites(Arc<Semaphore>);
 pub(super) type PendingPermit = Option<Pin<Box<dyn Future<Output = Option<OwnedSemaphorePermit>> + Send>>>;
 
 impl LargeWrites {
-    /// Must be called on the runtime that serves the connections.
+    /// Creates one permit fewer than there are worker threads, but at least one. Must be called on the runtime that
+    /// serves the connections.
     pub(super) fn new() -> Self {
         let workers = tokio::runtime::Handle::current().metrics().num_workers();
         Self(Arc::new(Semaphore::new((workers - 1).max(1))))

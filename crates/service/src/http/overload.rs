@@ -19,8 +19,8 @@ pub(super) const MAX_REJECTED: usize = 32;
 /// The minimum interval between log lines about a recurring error.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Raises the open file limit to its maximum. Returns `wanted`, reduced if necessary to leave `reserved_files`
-/// descriptors free.
+/// Raises the open file limit to its maximum, and returns the connection limit. The result is `wanted`, reduced if
+/// necessary to leave `reserved_files` descriptors free.
 pub(super) fn max_connections(wanted: usize, reserved_files: u64) -> usize {
     let files = match rlimit::increase_nofile_limit(u64::MAX) {
         Ok(files) => files,

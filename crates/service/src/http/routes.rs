@@ -103,7 +103,7 @@ async fn authorize_and_audit(
         deadline: Instant::now() + BODY_TIMEOUT,
     };
     let upload = async {
-        // Unauthenticated clients must not be able to fill the memory.
+        // Do not read the body on public routes, so that unauthenticated clients cannot fill the memory.
         if permission == Permission::Public || !is_upload(&head.method) {
             return Ok((Bytes::new(), caller, None, None));
         }

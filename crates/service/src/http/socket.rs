@@ -64,8 +64,9 @@ impl TrackedStream {
         }
     }
 
-    /// Makes the kernel reset the connection if it closes during an unframed reply, even when the process is killed.
-    /// After a normal close the client would take the truncated reply for a complete one.
+    /// Makes the kernel send a TCP reset if the socket closes during a reply that has neither a length nor chunks. This
+    /// works even if the process is killed. A normal close marks the end of such a reply, so the client would mistake a
+    /// truncated reply for a complete one.
     fn guard_unframed_reply(&mut self) -> io::Result<()> {
         self.reset_on_close(self.state.is_unframed.load(Ordering::Relaxed))
     }
@@ -229,7 +230,7 @@ impl AsyncWrite for TrackedStream {
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        // hyper shuts down only after it has written the whole reply.
+        // Close without a TCP reset: hyper calls this only after it has written the whole reply.
         this.reset_on_close(false)?;
         let result = Pin::new(&mut this.stream).poll_shutdown(cx);
         this.record_blocking(result)

@@ -34,7 +34,8 @@ impl BodyLimits {
     }
 }
 
-/// Request bodies up to this size need no lease: they fit the read buffer that every active connection has anyway.
+/// Request bodies up to this size do not count against the memory budget. They fit in the read buffer that every active
+/// connection has anyway.
 pub const SMALL_REQUEST_BYTES: usize = 8 << 10;
 
 /// Reads a whole request body, without a copy if it arrives in one piece. A body above [`SMALL_REQUEST_BYTES`] is
@@ -98,7 +99,8 @@ where
     Ok(bytes)
 }
 
-/// The received part of a body: one piece in `first`, or several in `joined`.
+/// The part of a body received so far. A single chunk is kept in `first` without copying. Several chunks are
+/// concatenated in `joined`.
 struct Buffer {
     first: Bytes,
     joined: Vec<u8>,

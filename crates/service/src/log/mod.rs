@@ -31,7 +31,8 @@ pub fn start(settings: &LogSettings) {
     }
 }
 
-/// Caps all levels in `filter` at `finest`. `EnvFilter` warns on standard error about levels that are compiled out.
+/// Replaces each level in `filter` that is more verbose than `finest` with `finest`. Without this, `EnvFilter` would
+/// warn on standard error about levels that are compiled out.
 fn cap_levels(filter: &str, finest: LevelFilter) -> String {
     let part = |part: &str| {
         let (target, level) = part.rsplit_once('=').map_or((None, part), |(target, level)| (Some(target), level));
@@ -95,7 +96,8 @@ impl MakeWriter<'_> for EventWriter {
 
 impl Write for EventWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        // An audit line ends with a JSON object in the text format too.
+        // Add the request ID to an audit line as a JSON field, because the line ends with a JSON object even in the
+        // text format.
         let format = if self.is_audit { LogFormat::Json } else { self.format };
         let escaped = self.escaped(line);
         let bytes = trace::with_id(|id| with_request_id(&escaped, format, id)).unwrap_or(escaped);

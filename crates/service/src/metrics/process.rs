@@ -7,7 +7,8 @@ use prometheus::proto::MetricFamily;
 
 const CPU_SECONDS: &str = "process_cpu_seconds_total";
 
-/// Wraps [`ProcessCollector`] to report fractional CPU seconds. Whole seconds make the rate of an idle process jump.
+/// Wraps [`ProcessCollector`] to report fractional CPU seconds. With whole seconds, the CPU usage graph of an idle
+/// process would show a spike each time the counter advances.
 pub(super) struct OwnProcess(ProcessCollector);
 
 impl OwnProcess {

@@ -128,8 +128,8 @@ impl SecurityContext {
         Arc::new(move || tls.unusable().map_or_else(|| inner(), |error| Err(format!("the certificate {error}"))))
     }
 
-    /// Like [`SecurityContext::readiness`], and also waits for the issuers' first keys. Nodes and the admin program do
-    /// not wait: replication and repairs must not depend on an issuer.
+    /// Like [`SecurityContext::readiness`], but the check also fails until the keys of every JWT issuer have been
+    /// fetched. Only gateways use this check, because replication and repairs must not depend on an issuer.
     #[must_use]
     pub fn gateway_readiness(&self, inner: Readiness) -> Readiness {
         let auth = self.auth().clone();

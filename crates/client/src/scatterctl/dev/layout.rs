@@ -25,7 +25,8 @@ const MEMORY_BYTES: &str = "1073741824";
 /// without a restart.
 const PLANNED_NODES: u16 = 6;
 
-/// The millicores of each core that the nodes share. The rest is for the gateway, a load generator and other programs.
+/// The part of each core, in millicores, that is divided among the nodes. The rest is for the gateway, a load generator
+/// and other programs.
 const MILLICORES_PER_CORE: usize = 375;
 
 /// The largest CPU share of a node. With more, the default `scatterctl bench` would not make a node busy.

@@ -22,7 +22,8 @@ pub(super) struct Checkpoint {
     pub(super) existing: u64,
     /// For an export: the cursor of the next page, or `None` if the scan is complete.
     pub(super) cursor: Option<String>,
-    /// For an export: true if the first and last lines are marked. Exports started by an earlier release have no marks.
+    /// For an export: true if the first and last lines get the marks by which `import` detects truncation. Exports
+    /// started by an earlier release have no marks.
     #[serde(default)]
     pub(super) has_marks: bool,
 }

@@ -10,7 +10,8 @@ const RECODE: &str = "save it as UTF-8";
 const BASE64: &str = "its values are in base64, so converted lines must have them under `value_base64`";
 const ETCD_BASE64: &str = "it is in base64, so converted lines must use `key_base64` and `value_base64`";
 
-/// Offset and bytes of a signature, the format's name, and the remedy.
+/// The recognised file formats. Each entry holds the offset of the magic bytes, those bytes, the format's name and
+/// advice for the user.
 const SIGNATURES: &[(usize, &[u8], &str, &str)] = &[
     (0, b"\x1f\x8b", "gzip data", "pipe it through `gzip -dc`"),
     (0, b"\x28\xb5\x2f\xfd", "zstd data", "pipe it through `zstd -dc`"),

@@ -30,7 +30,7 @@ pub(crate) async fn export(remote: &Remote, output: &Output, export: Export) -> 
     Ok(())
 }
 
-/// Returns the number of keys, or `None` if the reader has closed the pipe.
+/// Writes the export to standard output. Returns the number of keys, or `None` if the reader has closed the pipe.
 async fn to_standard_output(mut pages: Pages<'_>, output: &Output) -> Result<Option<u64>, Failure> {
     let is_terminal = std::io::stdout().is_terminal();
     // On a terminal, the progress bar would overwrite the unfinished last line of the output.
@@ -62,7 +62,8 @@ async fn into_file(mut pages: Pages<'_>, file: &Path, work: String, resumes: boo
     checkpoint.has_marks |= checkpoint.keys == 0;
     let mut out = PartialFile::open(&target, resumes)?;
     checkpoint.write(&checkpoint_path).map_err(io_error("write", &checkpoint_path))?;
-    // For compatibility with earlier releases, the checkpoint's offset includes the unwritten end of the last line.
+    // The last line in the file still lacks its `LINE_END`. The checkpoint's offset counts those bytes anyway, for
+    // compatibility with earlier releases.
     let stdout_error = framing::LINE_END.len() as u64;
     let mut length = checkpoint.offset.saturating_sub(stdout_error);
     out.truncate(length)?;

@@ -60,7 +60,8 @@ impl PartialFile {
         self.file.write_all(bytes).and_then(|()| self.file.sync_data()).map_err(io_error("write", &self.path))
     }
 
-    /// Renames the file. If it replaces a file of the same user, that file's group keeps its access.
+    /// Renames the file to `target`. If `target` exists and has the same owner, the new file inherits its Unix group
+    /// and the read and write permissions of owner and group.
     pub(super) fn publish(self, target: &Path) -> Result<(), Failure> {
         if let (Ok(old), Ok(new)) = (target.metadata(), self.file.metadata())
             && old.uid() == new.uid()

@@ -15,7 +15,8 @@ pub(super) const LINE_END: &[u8] = b"}\n";
 /// The start of every line.
 pub(super) const LINE_START: &[u8] = b"{\"key";
 
-/// Encodes rows that follow `written` earlier rows, and leaves the last line unfinished.
+/// Encodes `rows` as JSON lines, omitting `LINE_END` from the last line. `written` is the number of rows that the
+/// export already contains.
 pub(super) fn encode(rows: &[Row], written: u64) -> Vec<u8> {
     let mut text = Vec::new();
     for (index, row) in (written..).zip(rows) {

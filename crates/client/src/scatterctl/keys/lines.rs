@@ -101,7 +101,8 @@ impl Lines {
     fn explain(&mut self, line: &[u8], why: &str) -> Failure {
         let mut sample = line[..line.len().min(detect_format::SAMPLE_BYTES)].to_vec();
         if matches!(line, b"[" | b"{") {
-            // The fields of indented JSON are on the next lines. A failed read only makes the message less exact.
+            // A lone bracket suggests pretty-printed JSON, so read further lines to identify the format. A failed read
+            // only makes the error message less specific.
             let _ = (&mut self.input).take(detect_format::SAMPLE_BYTES as u64).read_to_end(&mut sample);
         }
         self.line_error(&detect_format::describe(&sample).unwrap_or_else(|| why.to_owned()))

@@ -21,7 +21,7 @@ const MAX_THROTTLED_RETRIES: usize = 600;
 const DEFAULT_PAUSE: Duration = Duration::from_secs(1);
 const MIN_PAUSE: Duration = Duration::from_millis(20);
 const MAX_PAUSE: Duration = Duration::from_secs(3600);
-/// The window grows by one request after this many have been served.
+/// The number of served requests after which the concurrency window grows by one.
 const GROWTH_INTERVAL: u64 = 16;
 
 /// Sends requests within a concurrency window. Each rejection shrinks the window by one, so that requests do not starve
@@ -78,7 +78,8 @@ impl<'a> Pacer<'a> {
             if (is_throttled || server_delay.is_some()) && !self.has_warned.replace(true) {
                 output::print_stderr(&format!("waiting to retry: {}", failure.text));
             }
-            // The last permit is held through the pause, so that no other request is sent meanwhile.
+            // Shrink the window by discarding this request's permit. If it is the only permit left, hold it through the
+            // pause instead, so that no other request is sent meanwhile.
             if let Some(permit) = permit.take_if(|_| self.window.get() > 1) {
                 permit.forget();
                 self.window.update(|window| window - 1);

@@ -47,7 +47,8 @@ pub(crate) async fn scan(remote: &Remote, output: &Output, scan: Scan) -> Result
     listing.end(pages.cursor.as_deref())?;
     match (failure, pages.cursor) {
         (Some(failure), Some(cursor)) => {
-            // Only tables get this line: JSON output has the cursor, and with `--keys-only` it would look like a key.
+            // Print the notice only below a table. JSON output already shows the cursor, and in `--keys-only` output
+            // the notice would look like a key.
             if !output.is_json() && !scan.keys_only {
                 output.line("(incomplete: the scan failed here)")?;
             }
@@ -114,7 +115,7 @@ impl Listing<'_> {
 
 fn cells(row: &Row) -> Result<Vec<String>, String> {
     let value = row.value()?;
-    // A UTF-8 character has at most four bytes.
+    // Escape only as many bytes as can be shown, allowing four bytes per UTF-8 character.
     let start = printable(&value[..value.len().min(4 * (MAX_VALUE_CHARS + 1))]);
     let mut shown: String = start.chars().take(MAX_VALUE_CHARS).collect();
     shown.extend((shown.len() < start.len()).then_some('…'));

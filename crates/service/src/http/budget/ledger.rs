@@ -155,7 +155,7 @@ impl Ledger {
         Some(amount.min(self.capacity).saturating_sub(self.entries.get(&id)?.held))
     }
 
-    /// Changes the holding of a lease and removes it from the queue.
+    /// Applies `change` to the number of units that lease `id` holds, and cancels the lease's queued request.
     fn resize(&mut self, id: u64, change: impl FnOnce(usize) -> usize) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
         let (client, before, after) = (entry.client, entry.held, change(entry.held));
@@ -217,8 +217,9 @@ impl Ledger {
         (since.elapsed() >= GRACE).then_some(id)
     }
 
-    /// Picks a lease to preempt for lease `id`: the newest eligible lease of the client that holds the most. That
-    /// client must be left with at least as much as the requesting client will hold.
+    /// Picks a lease to revoke so that lease `id` can grow by `wanted` units. The victim is the newest eligible lease
+    /// of the client that holds the most units. A lease is eligible if it is preemptible and its client would keep at
+    /// least as many units as the requesting client will hold.
     fn preemption_victim(&self, id: u64, wanted: usize) -> Option<u64> {
         let (&largest, held) = self.holdings.iter().max_by_key(|(_, held)| **held)?;
         let excess = held.checked_sub(self.held_by(self.entries.get(&id)?.client) + wanted)?;
