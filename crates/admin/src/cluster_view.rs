@@ -30,7 +30,7 @@ pub struct ClusterView {
     /// The replicas of each group, as a node and an index into that node's replica list.
     replica_index: BTreeMap<GroupId, Vec<(NodeId, usize)>>,
     loads: Arc<BTreeMap<NodeId, NodeLoad>>,
-    /// True if every position has a known owner, which means that `members` is complete.
+    /// True if every ring position has a known owner. No group is then missing, so `members` lists every member node.
     is_covered: bool,
     /// The nodes that were draining when they stopped.
     departed: BTreeSet<NodeId>,
@@ -207,7 +207,8 @@ impl ClusterView {
         Nodes { nodes: ids.map(|id| self.node(id)).collect() }
     }
 
-    /// True if the node no longer matters and was drained, was replaced at its address, or is unknown to gossip.
+    /// True if the node has left the cluster. This requires that `is_relevant` is false, and one of the following: the
+    /// node was drained, another node now has its address, or gossip does not know the node.
     fn has_left(&self, node: NodeId) -> bool {
         let has_successor = |info: &NodeInfo| {
             self.survey.descriptions.values().any(|other| other.node.peer_address == info.peer_address)
@@ -218,8 +219,9 @@ impl ClusterView {
 
     /// True if the node may be alive or may still be needed.
     ///
-    /// Gossip forgets dead nodes when all nodes restart, but stale descriptors still name them. Such a node matters
-    /// only while the ring has a gap, because the node may belong to the missing group.
+    /// Gossip forgets dead nodes when all nodes restart, but stale descriptors still name them. A forgotten node
+    /// matters only while part of the ring has no known owner, because the node may belong to the group that owns that
+    /// part.
     fn is_relevant(&self, node: NodeId) -> bool {
         self.is_member(node) || !self.is_gone(node) || !(self.is_known_to_gossip(node) || self.is_covered)
     }
@@ -319,8 +321,9 @@ impl ClusterView {
     }
 }
 
-/// Selects the groups to show: the current range owners, and any other group that has a leader. A superseded group with
-/// a leader indicates a delayed descriptor or a real overlap. Stale descriptors of merged groups are omitted.
+/// Selects the groups to show: the current range owners, and any other group that has a leader. If a group has a leader
+/// but owns no range, either its newest descriptor has not arrived yet or two groups really overlap. Stale descriptors
+/// of merged groups are omitted.
 fn current_groups(routing: &RingView, survey: &Survey) -> BTreeMap<GroupId, Arc<Descriptor>> {
     let replicas = survey.descriptions.values().flat_map(|description| &description.node.replicas);
     let led: BTreeSet<GroupId> =

@@ -16,10 +16,11 @@ pub(crate) const MAX_OPERATIONS: usize = 256;
 /// The maximum number of policy decisions. The limit is separate so that busy policies cannot evict admin operations.
 const MAX_DECISIONS: usize = 256;
 
-/// A policy decision and an observed operation are matched only if their start times differ by less than this.
+/// A policy decision and an observed operation count as the same operation only if their start times differ by less
+/// than this many milliseconds.
 const MATCH_WINDOW_MS: u64 = 60_000;
 
-/// How long after an operation has finished the source group may still report it as pending.
+/// The time for which the source group may still report a finished range transfer as pending.
 const SOURCE_LAG_MS: u64 = 10_000;
 
 /// One operation in the history.
@@ -72,7 +73,7 @@ pub(crate) struct Decision {
 }
 
 /// Identifies a decision by time, node, group and action. A blocked decision is reported repeatedly with new
-/// timestamps, so its key has time 0 and holds the reason instead of the action.
+/// timestamps. To give all these reports one entry, their key has time 0 and holds the reason instead of the action.
 type DecisionKey = (u64, NodeId, String, String);
 
 /// The recent operations and policy decisions.

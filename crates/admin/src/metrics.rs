@@ -7,7 +7,8 @@ use scatter_service::metrics::{SampledMetric, SamplingCollector};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// The delay between two polls. Every poll contacts every node, and alerts wait a minute before they fire anyway.
+/// The delay between two polls. More frequent polls would cost much and gain little: every poll contacts every node,
+/// and alerts wait a minute before they fire.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The metric values from one poll.

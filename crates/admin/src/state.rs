@@ -55,13 +55,13 @@ pub struct Admin {
     /// One permit per open event stream.
     pub(crate) listeners: Budget,
     pub(crate) shutdown: Shutdown,
-    /// Serializes drains, from the capacity check until the node is draining. Two concurrent drains could otherwise
-    /// each rely on the other's node.
+    /// Serializes drains, from the capacity check until the node is draining. Without the lock, two concurrent drains
+    /// could both pass the check, each counting on the other node to take its replicas.
     pub(crate) drain_lock: Mutex<()>,
     /// When the nodes were last polled for policy decisions.
     policies_polled_at: Mutex<Option<Instant>>,
-    /// The cached poll. The request that finds it expired polls while holding the lock, so concurrent requests share
-    /// one poll.
+    /// The cached poll. A request that finds the cache expired holds this lock while it polls the nodes, so concurrent
+    /// requests share one poll.
     last: Mutex<Option<Poll>>,
 }
 
@@ -180,7 +180,7 @@ impl Admin {
             .with_departed(last.departed.clone())
     }
 
-    /// True if the node reports its version. A node that does not runs an older release, which closes the connection
+    /// True if the node reports its version. A missing version indicates an older release, which closes the connection
     /// when it receives an unknown admin request.
     pub(crate) async fn reports_version(&self, node: NodeId) -> Result<bool, Problem> {
         let status = NodeStatus::fetch(&self.client, node, self.poll_timeout).await;

@@ -152,8 +152,8 @@ fn change_times_out_on_stalled_learner() {
     assert!(cluster.replies.get(&request).is_some_and(given_up), "{:?}", cluster.replies.get(&request));
 }
 
-/// An operation without a record counts as aborted. A leader without a lease must confirm its leadership before it
-/// reports the abort, because a newer leader may know the operation.
+/// A group operation of which the group has no record counts as aborted. A leader without a lease must confirm its
+/// leadership before it reports the abort, because a newer leader may know the operation.
 #[test]
 fn unknown_operation_is_reported_aborted_after_quorum_check() {
     let mut cluster = Cluster::empty();
@@ -252,7 +252,7 @@ fn undecided_entries_fit_one_promise() {
     assert!(cluster.leader().is_some(), "a connected majority must elect a leader");
 }
 
-/// All stores hang, so the new leader never applies its barrier.
+/// A membership change must time out even if the new leader never applies its barrier entry. Here all stores hang.
 #[test]
 fn change_times_out_before_barrier() {
     let mut cluster = Cluster::bootstrap("ABC");
@@ -263,7 +263,8 @@ fn change_times_out_before_barrier() {
     cluster.crash(former);
     cluster.run(2000);
     let leader = cluster.leader().unwrap();
-    // Restart the former leader: a leader with a hung store steps down if a voter is unreachable.
+    // Restart the former leader so that the new leader keeps leading. A leader with a hung store steps down if a
+    // voter is unreachable.
     cluster.start(former);
     let request = cluster.change_in(leader, cluster.group(), "", &former.to_string());
     cluster.run(1000);
@@ -315,7 +316,8 @@ fn merge_checks_expected_neighbour() {
     assert_eq!(merge(&mut cluster, (source, version)), Some(Reply::Done));
 }
 
-/// If older snapshots pinned the log too, the log would grow without limit while a transfer keeps restarting.
+/// Only the latest snapshot of a transfer may prevent log truncation. If older snapshots did so too, the log would grow
+/// without limit while the transfer keeps restarting.
 #[test]
 fn only_latest_snapshot_pins_log() {
     let (mut cluster, leader) = with_slow_snapshot();

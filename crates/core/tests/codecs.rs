@@ -437,7 +437,8 @@ proptest! {
         check_round_trip(&prepare)?;
         check_round_trip(&decide)?;
         check_round_trip(&resolve)?;
-        // `keeps_version` is an optional last byte, so a `Split` that sets it still decodes without that byte.
+        // `check_round_trip` expects truncated input to fail. `keeps_version` is an optional last byte, so a `Split`
+        // still decodes without that byte. Check truncation only with the flag unset.
         prop_assert_eq!(&Split::from_all(split.to_bytes()).unwrap(), &split);
         check_round_trip(&Split { keeps_version: false, ..split })?;
         check_round_trip(&links)?;

@@ -1,5 +1,5 @@
 //! Tests with full disks. An entry that blocks a delete or a membership change must either be written into the log's
-//! reserve or be abandoned.
+//! reserved disk space (the reserve) or be abandoned.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -111,8 +111,8 @@ fn write_accepted_by_minority_does_not_block_delete() {
     assert!(cluster.outcomes.contains_key(&removal), "{:?}", cluster.replies.get(&removal));
 }
 
-/// Two groups both need a member with a full disk to accept a pending write. The node's reserve holds only one write,
-/// so the other must wait for free space.
+/// Two groups each have a pending write that needs the vote of the same node, whose disk is full. The node's reserved
+/// space holds only one write, so the other write must wait for free space.
 #[test]
 fn groups_share_one_reserve() {
     let (mut cluster, [leader, full, lost], [group, child]) = two_groups();
@@ -123,7 +123,7 @@ fn groups_share_one_reserve() {
     cluster.run(1);
     cluster.input(full, Input::DiskSpace { disk_space: DiskSpace::Reserve });
     cluster.run(30);
-    // Queue a membership change after each write, so that the writes may use the reserve.
+    // Queue a membership change after each write. A write that blocks a membership change may use the reserve.
     for group in [group, child] {
         cluster.change_in(leader, group, "", &lost.to_string());
     }
@@ -135,8 +135,9 @@ fn groups_share_one_reserve() {
     assert_eq!(count(&cluster), 2);
 }
 
-/// A member with a full disk lags in two groups, and its reserve suffices for only one. The second group must not
-/// propose a configuration that needs this member, because it could be neither decided nor withdrawn.
+/// A member with a full disk lags in two groups, and its reserved space lets it catch up in only one. The second group
+/// must not propose a configuration that needs this member's vote. Such a proposal could be neither decided nor
+/// withdrawn.
 #[test]
 fn configuration_is_not_proposed_if_backlog_exceeds_reserve() {
     let (mut cluster, [leader, full, leaves], groups) = two_groups();
@@ -160,7 +161,7 @@ fn configuration_is_not_proposed_if_backlog_exceeds_reserve() {
     assert!(matches!(reply, Some(Reply::Refused(_))), "{reply:?}");
 }
 
-/// Entries that the leader has evicted from its log cache still count towards a full member's backlog.
+/// The backlog of a member with a full disk includes the entries that the leader has evicted from its log cache.
 #[test]
 fn backlog_includes_evicted_entries() {
     let mut cluster = Cluster::empty();

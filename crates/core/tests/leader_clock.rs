@@ -182,7 +182,8 @@ fn ttl_keeps_running_during_undecided_transfer() {
     assert!(!exists(&mut cluster, next, target, &moves), "the key has outlived its TTL of 60 s");
 }
 
-/// Without such a member, an unsafe recovery of the target could not report the transfer's outcome to the source.
+/// A member of the target group that has imported the range must stay until the source group knows the transfer's
+/// outcome. Without such a member, an unsafe recovery of the target could not report the outcome to the source.
 #[test]
 fn member_removal_waits_until_source_knows_outcome() {
     let (mut cluster, leader, source, _) = two_groups();
@@ -211,8 +212,9 @@ fn member_removal_waits_until_source_knows_outcome() {
     assert!(!votes(&mut cluster, other), "{:?}", cluster.replies.get(&change));
 }
 
-/// The removal is requested before the leader learns that the member has imported the range. By then, the change has
-/// already paused writes to wait for undecided entries.
+/// Writes must resume while a member's removal waits for the source group of a range transfer. The removal is requested
+/// before the leader learns that the member has imported the range. When the leader learns this, the membership change
+/// has already paused writes to wait for undecided entries.
 #[test]
 fn writes_continue_while_change_waits_for_source() {
     let (mut cluster, leader, _, _) = two_groups();
@@ -342,8 +344,9 @@ fn outage_counts_with_entry_only_on_former_leader() {
     assert!(!exists(&mut cluster, next, group, "k"), "the key has outlived its TTL of 60 s");
 }
 
-/// The first leader after an outage cannot replicate its barrier. That barrier stays in its log, at a slot after the
-/// second leader's barrier.
+/// An outage must count only once towards a TTL, even if the barrier entries of two leaders both record it. The first
+/// leader after the outage cannot replicate its barrier. That barrier stays in its log, at a slot after the second
+/// leader's barrier.
 #[test]
 fn outage_counts_once_with_two_barriers() {
     let (mut cluster, first, group) = bootstrap(ReadMode::Lease);
@@ -369,8 +372,8 @@ fn outage_counts_once_with_two_barriers() {
     assert!(!exists(&mut cluster, first, group, "k"));
 }
 
-/// A restart loses the time since the last entry. A partitioned member still remembers that time, and later becomes
-/// leader.
+/// Restarted members forget how much time has passed since the last entry. A partitioned member still remembers that
+/// time, and later becomes leader. It must not deduct that time from the TTL of a key written after the restart.
 #[test]
 fn time_lost_in_restart_does_not_shorten_new_ttl() {
     let (mut cluster, first, group) = bootstrap(ReadMode::Quorum);
@@ -396,8 +399,8 @@ fn time_lost_in_restart_does_not_shorten_new_ttl() {
     assert!(!exists(&mut cluster, absent, group, "k"));
 }
 
-/// A leader's barrier records an outage, and is then replaced by an earlier leader's configuration entry. The write
-/// after the barrier survives.
+/// A leader's barrier entry records the duration of an outage, and is then replaced by an earlier leader's
+/// configuration entry. The write after the barrier survives, and the outage must not shorten its TTL.
 #[test]
 fn replaced_barrier_does_not_shorten_new_ttl() {
     let (mut cluster, first, group) = bootstrap(ReadMode::Quorum);

@@ -75,7 +75,8 @@ impl World {
         (reader == Reader::SkipsGenerationCheck || self.gate.confirms(permit)).then_some(value)
     }
 
-    /// Checks that a read returns neither destroyed data nor a value older than one revealed before it began.
+    /// Checks that a read does not return destroyed data. The result must also be at least as new as every value that
+    /// was revealed before the read began.
     fn read_and_check(&self, reader: Reader) {
         let early = self.now();
         let revealed = self.revealed.load(Ordering::SeqCst);

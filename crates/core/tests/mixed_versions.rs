@@ -81,7 +81,7 @@ fn old_leader_keeps_level_down() {
     cluster.run(1000);
     assert_eq!(levels(&cluster, "ABC"), [OLD, OLD, OLD]);
     assert_converged(&mut cluster, "ABC");
-    // A member that has not replied to the leader prevents a higher level.
+    // The leader cannot raise the feature level while one member has not replied to it.
     cluster.crash('A');
     cluster.run(1000);
     assert_ne!(cluster.leader(), None);

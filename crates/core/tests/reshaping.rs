@@ -378,7 +378,8 @@ impl World {
         if fails {
             for fault in [Fault::Writes(StoreError::NoSpace), Fault::All(StoreError::Failed("gone".into()))] {
                 self.store.set_fault(fault);
-                // The call succeeds only if all entries wait for another state machine, so that nothing is written.
+                // With a failing store, `apply` succeeds only if it writes nothing. That happens when all entries wait
+                // for another group's state machine.
                 if let Ok(done) = self.behind.apply(&apply) {
                     assert!(done.entries.is_empty());
                     self.handle_done(done);
@@ -595,8 +596,9 @@ fn malformed_entries_leave_range_unchanged() {
     world.destroy_all();
 }
 
-/// Source and target share the transferred data on the sender's node. A snapshot of the source must omit the target's
-/// later writes, or a replica that imports from it would diverge permanently.
+/// After a range transfer, the source and target groups share the transferred data on the node that sends a snapshot. A
+/// snapshot of the source group must omit the target's later writes. A target replica that imported those writes from
+/// the snapshot would diverge permanently.
 #[test]
 fn source_snapshot_omits_target_writes() {
     let mut world = World::new();
@@ -611,7 +613,8 @@ fn source_snapshot_omits_target_writes() {
     world.lose(source);
     world.decide(true);
     world.write(target, &all, 0);
-    // The source's snapshot omits the transferred range, so it is rejected until the local target has that range.
+    // The source group's snapshot omits the transferred range. The lagging node therefore rejects that snapshot until
+    // its replica of the target group has the range.
     assert!(!world.snapshot(source, true));
     assert!(world.snapshot(target, true));
     assert!(world.snapshot(source, true));
@@ -639,8 +642,9 @@ fn repartition_halves_negative_estimate_as_signed() {
     assert!(world.state(target).estimated_bytes() < 1 << 30, "{} bytes", world.state(target).estimated_bytes());
 }
 
-/// A merge can restore an old state of a lane that the target has evicted. A delayed duplicate of a later write must
-/// not be applied again. Feature level 1 keeps this bug, so that all replicas behave alike.
+/// The target group has evicted a client's deduplication lane, and a merge brings in the source group's older state of
+/// that lane. A delayed duplicate of the client's later write must not be applied again. Feature level 1 keeps this
+/// bug, so that replicas of old and new releases behave alike.
 #[test]
 fn duplicate_write_is_not_reapplied_after_merge() {
     for (level, holds) in [(FeatureLevel::FIRST, "second"), (FeatureLevel::APPLY_FIXES, "later")] {

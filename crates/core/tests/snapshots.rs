@@ -117,7 +117,7 @@ fn keys_expire_in_deadline_order() {
     apply(&mut machine, EntryKind::Expire, 0, due.to_bytes());
     assert!(read(&store, machine.tablets(), &key("b")).unwrap().is_none());
     assert_eq!(machine.next_expiry(), Some(LogTime(START + 9_000)));
-    // A write removes the last TTL. `next_expiry` is updated only when that deadline passes.
+    // Overwrite the last key that has a TTL. `next_expiry` is updated only when the key's former deadline passes.
     run(&mut machine, &[put("a", b"2", None)]);
     apply(&mut machine, EntryKind::Noop, 50_000, Bytes::new());
     assert_eq!(machine.expired(10).unwrap(), []);

@@ -155,7 +155,8 @@ struct Outputs {
 fn comparable(mut input: Input) -> Option<String> {
     match &mut input {
         Input::Applied { .. } | Input::Stalled { .. } => return None,
-        // `next_expiry` is only a lower bound, which becomes tighter when a failure reloads the state machine.
+        // Ignore `next_expiry`, which may differ between the nodes. It is only a lower bound, and becomes more exact
+        // when the state machine is reloaded after a failure.
         Input::ChildCreated { report, .. } | Input::Installed { report, .. } => report.next_expiry = None,
         _ => {}
     }
@@ -400,8 +401,12 @@ impl World {
     }
 }
 
-/// Returns steps that cover a partial snapshot of a child, a target that waits for its source, snapshots after
-/// transfers and recoveries, and a destroyed replica.
+/// Returns steps that cover these cases:
+///
+/// - A partial snapshot of a child group.
+/// - A target group that waits for its source group.
+/// - Snapshots after range transfers and recoveries.
+/// - A destroyed replica.
 fn full_scenario() -> Vec<Step> {
     let deliver = |group| Step::Deliver { group, count: usize::MAX };
     vec![

@@ -41,7 +41,8 @@ enum Step {
         group: usize,
         at: u8,
     },
-    /// Begins a range transfer, based on a view of the neighbour that is `age` inspections old.
+    /// Begins a range transfer, based on a possibly stale view of the neighbour. `age` counts back through the recorded
+    /// views, and 0 is the current view.
     Begin {
         group: usize,
         successor: bool,
@@ -332,7 +333,7 @@ impl Ring {
         if let Some(RangeChange::Gained { transfer, .. }) = gained
             && transfer.merge
         {
-            // The source ends when the target applies the merge.
+            // The source group ceases to exist when the target group applies the merge.
             let ended = self.groups.remove(&source_id).unwrap();
             assert!(ended.outbox.is_empty() && ended.served().is_none());
             self.merge_targets.insert(source_id, coordinator);
@@ -349,7 +350,8 @@ impl Ring {
         let receiver = self.merge_target(source_id);
         let (state, slot) = self.slot(receiver);
         let held = state.pending.as_ref().is_some_and(|pending| pending.operation() == id);
-        // A commit without a pending operation is a duplicate. An abort always increments the operation counter.
+        // Skip a commit if the operation is no longer pending, because it is a duplicate. Always apply an abort, which
+        // increments the operation counter in either case.
         if held || committed.is_none() {
             let (operations, unchanged) = (state.operations, state.clone());
             let lost = state.resolve(&Resolve { operation: id, committed }, slot);

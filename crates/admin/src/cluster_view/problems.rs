@@ -8,7 +8,7 @@ use scatter_core::types::GroupId;
 use scatter_wire::PendingInfo;
 use std::collections::BTreeMap;
 
-/// A group with fewer voters is reported as under-replicated if more nodes are available.
+/// The expected number of voters. A group with fewer is reported as under-replicated if more nodes are available.
 const EXPECTED_VOTERS: usize = 3;
 
 /// The number of unapplied entries above which a replica is reported as lagging.
@@ -74,8 +74,8 @@ impl ClusterView {
                 continue;
             }
             if !alone && range.contains(&next.range.start) {
-                // During a range transfer both groups may briefly claim the range. This is safe because the source has
-                // sealed it.
+                // During a range transfer both groups may briefly claim the range. This is safe because the source
+                // group has sealed the range and no longer serves it.
                 if self.has_pending_operation(descriptor.group) || self.has_pending_operation(next.group) {
                     continue;
                 }

@@ -34,12 +34,13 @@ impl ClusterView {
         Some((ReplicaName { group, node, incarnation: replica.incarnation }, replica.decided))
     }
 
-    /// Returns the range claims that the recovery of `group` must take into account.
+    /// Returns the claims that the recovery of `group` must take into account. A claim states that a group owned a key
+    /// range at a given range version.
     ///
-    /// `range` and `known` are the group's range and range version according to the surviving replica. The claims
-    /// include the group's own newer range, if any, and every other group that overlaps `range` or `local_ranges`.
-    /// `local_ranges` holds the ranges of all replicas on the survivor's node, because `group` may turn out to have
-    /// taken these ranges over.
+    /// `range` and `known` are the group's range and range version according to the surviving replica. The result has a
+    /// claim for `group` itself if a newer range is known, and a claim for every other group that overlaps `range` or
+    /// `local_ranges`. `local_ranges` holds the ranges of all replicas on the survivor's node. These ranges matter
+    /// because `group` may turn out to have taken them over.
     ///
     /// # Errors
     /// Returns the ID of a group that must be recovered first. Such a group owned part of `range` more recently, has no
@@ -53,7 +54,7 @@ impl ClusterView {
     ) -> Result<Vec<Claim>, GroupId> {
         let own = self.routing.group(group).filter(|newest| newest.range_version > known);
         let mut claims: Vec<Claim> = own.map(|newest| Claim::of(newest.link(), true)).into_iter().collect();
-        // Skip a group whose range `group` has since taken over completely.
+        // Skip another group if `group` has since taken over its whole range.
         let was_taken = |other: &Descriptor| {
             own.is_some_and(|own| own.range_version > other.range_version && own.range.encloses(&other.range))
         };
@@ -68,8 +69,8 @@ impl ClusterView {
             if overlaps || local_ranges.iter().any(|local_ranges| other.range.overlaps(local_ranges)) {
                 claims.push(Claim::of(other.link(), lives));
             }
-            // Require surviving data with a newer range version. Otherwise two groups could each wait for the other's
-            // recovery.
+            // Recover `other` first only if one of its surviving replicas has a newer range version than `known`. If a
+            // newer descriptor were enough, two groups that exchanged ranges could each wait for the other's recovery.
             let has_data = || {
                 let had_later = |replica: &ReplicaInfo| replica.applied > Slot(0) && replica.range_version > known;
                 self.replicas(other.group)

@@ -128,7 +128,8 @@ fn adjacent_groups_cover_the_ring() {
     assert_eq!(order, ["", "64", "c8"]);
 }
 
-/// Returns the live claims for a recovery of group 1. The only survivor, node 3, has range 0..200 at version 5.
+/// Plans a recovery of group 1, and returns the group ID and range version of each claim that is marked as live. The
+/// only survivor, node 3, has range 0..200 at version 5.
 fn recovery_claims(reachable: &[u64], descriptors: &[Descriptor]) -> Result<Vec<(u64, u64)>, GroupId> {
     let range = KeyRange { start: position(0), end: position(200) };
     let view = view(reachable, descriptors);
@@ -149,7 +150,7 @@ fn recovery_claims_include_later_owners() {
     assert_eq!(recovery_claims(&[3, 4, 5], &[own(6, 100), living]), Ok(vec![(1, 6), (2, 6)]));
     let elsewhere = at(9, descriptor(2, 200, 0, &[4, 5, 6]));
     assert_eq!(recovery_claims(&[3, 4, 5], &[own(5, 200), elsewhere]), Ok(vec![]));
-    // Group 2 has no surviving replica, so the survivor of group 1 has the only copy of that range.
+    // Group 2 has no surviving replica, so the survivor of group 1 has the only copy of range 100..200.
     let lost = at(6, descriptor(2, 100, 200, &[1, 2, 7]));
     assert_eq!(recovery_claims(&[3], &[own(6, 100), lost]), Ok(vec![(1, 6)]));
     let left = at(6, descriptor(2, 100, 200, &[1, 2, 4]));

@@ -191,8 +191,8 @@ async fn first_with_full_disk(client: &Client, nodes: &[NodeId]) -> Option<NodeI
     None
 }
 
-/// Adds a new member's full disk to the error of a failed membership change. The leader only knows that the new member
-/// did not catch up.
+/// Extends the error of a failed membership change to say that the new member `full` has a full disk. The leader cannot
+/// report this cause, because it only knows that the new member did not catch up.
 fn mention_full_disk(error: AdminError, full: Option<NodeId>) -> AdminError {
     let Some(node) = full else { return error };
     let with = |reason: Reason| Reason::Conflict(format!("{reason}; the disk of node {node} is full"));

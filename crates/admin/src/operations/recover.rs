@@ -30,7 +30,7 @@ use std::time::{Duration, Instant};
 /// The time that nodes get to appear in gossip after a restart of the whole cluster.
 const STARTUP_GRACE: Duration = Duration::from_secs(60);
 
-/// The retry delay while the base is fetching missing log entries.
+/// The retry delay while the base (the survivor that creates the new group) is fetching missing log entries.
 const FETCH_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The timeout of a fencing request.
@@ -57,18 +57,18 @@ struct Plan {
     base: NodeId,
     /// The reachable nodes, which all receive the fencing request.
     reachable_nodes: Vec<NodeId>,
-    /// The known range claims in and around the group's range.
+    /// The known owners of the key ranges in and around the group's range.
     claims: Vec<Claim>,
-    /// The newest known configuration version, to which `voters` belongs.
+    /// The version of the newest known configuration. `voters` comes from that configuration.
     configuration_version: ConfigurationVersion,
     voters: Vec<NodeId>,
     /// The voter or learner with the highest decided slot.
     ahead: Option<(ReplicaName, Slot)>,
-    /// The uptime of the base, if reported.
+    /// The uptime of the `base` node, if reported.
     base_uptime: Option<Duration>,
-    /// True if the base's release supports [`RecoveryOrder`]. Older releases accept only a list of survivors.
+    /// True if the `base` node's release supports [`RecoveryOrder`]. Older releases accept only a list of survivors.
     supports_claims: bool,
-    /// The live claims that overlap the base's range and are at least as recent.
+    /// The claims of live groups that overlap the range of the `base` replica, at the same or a later range version.
     newer_claims: Vec<Claim>,
 }
 
@@ -181,7 +181,7 @@ fn check_safe_to_fence(view: &ClusterView, plan: &Plan) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Fetches the base's status, and adds the claims that affect the base's range to the plan.
+/// Fetches the status of the node `plan.base`, and adds the claims that affect its replica's range to the plan.
 async fn query_base(admin: &Admin, view: &ClusterView, plan: &mut Plan) -> Result<(), Problem> {
     let status = NodeStatus::fetch(&admin.client, plan.base, admin.poll_timeout).await;
     let status = status.ok_or_else(|| retryable_conflict(format!("node {} is unreachable", plan.base)))?;
@@ -235,7 +235,8 @@ fn claim_json(claim: &Claim) -> Value {
 }
 
 impl Plan {
-    /// Builds the request for the base. If `asks_for` is set, the base only checks whether the recovery can proceed.
+    /// Builds the request for the `base` node. If `asks_for` is set, that node only checks whether the recovery can
+    /// proceed.
     fn request(&self, asks_for: Option<Vec<NodeId>>) -> RecoveryOrder {
         RecoveryOrder {
             survivors: self.survivors.clone(),

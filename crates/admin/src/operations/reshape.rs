@@ -205,7 +205,7 @@ struct AffectedGroups {
 }
 
 impl AffectedGroups {
-    /// The first element of `groups` must be the target group.
+    /// Records the current range versions of `groups`. The first element must be the target group.
     fn new(view: &ClusterView, groups: &[GroupId]) -> Self {
         let known = || groups.iter().filter_map(|group| view.descriptor(*group));
         let members = known().take(1).flat_map(|known| &known.configuration.members);
@@ -252,8 +252,8 @@ const fn side_name(side: Side) -> &'static str {
     }
 }
 
-/// Rejects a range transfer that would shrink the source group below `policy.min_size`. Before the transfer, the source
-/// group adopts the members of the target group.
+/// Rejects a range transfer that would shrink the source group below `policy.min_size`. The source group can shrink
+/// because it adopts the members of the target group before the transfer.
 async fn check_size_after_transfer(
     admin: &Admin,
     view: &ClusterView,

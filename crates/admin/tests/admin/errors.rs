@@ -30,7 +30,8 @@ async fn permanent_conflicts_are_not_retryable() {
     *admin.cluster.neighbour.lock() = Some(Neighbour { pending_polls: 0, all_vote: false });
     rejected(&split, r#"{"at":"f8"}"#).await;
     rejected(&repartition, r#"{"boundary":""}"#).await;
-    // The transfer would reduce the neighbour's data from three voters to two.
+    // The neighbour has three voters and this group has two, so a transfer would leave the moved data with fewer
+    // copies.
     admin.cluster.demote_to_learner(NodeId(3));
     *admin.cluster.neighbour.lock() = Some(Neighbour { pending_polls: 0, all_vote: true });
     for (path, body) in [(&merge, "{}"), (&repartition, r#"{"boundary":"f8"}"#)] {

@@ -73,7 +73,8 @@ async fn membership_change_respects_min_size() {
         "a swap keeps the group's size"
     );
 
-    // A dead voter may always be removed. A suspect voter may not, nor may a live voter together with a dead voter.
+    // A dead voter may always be removed. Removing a suspect voter is rejected, and so is removing a live voter
+    // together with a dead voter.
     admin.cluster.kill(3).await;
     admin.cluster.set_state(3, NodeState::Suspect);
     rejected(r#"{"remove":["3"]}"#).await;

@@ -72,7 +72,7 @@ async fn removes_only_dead_or_empty_nodes() {
     assert_eq!(admin.post(&format!("/v1/nodes/{}/remove", id(4)), "").await.0, StatusCode::OK, "an empty node");
 
     admin.cluster.kill(2).await;
-    // Until gossip declares the node dead, the node may be unreachable only from the admin server.
+    // Until gossip declares the node dead, the node may be running even though the admin server cannot reach it.
     for state in [NodeState::Alive, NodeState::Suspect] {
         admin.cluster.set_state(2, state);
         let (status, problem) = admin.post(&path, "").await;

@@ -71,7 +71,7 @@ pub(crate) struct Network {
     acks: BTreeMap<Route, (Ballot, Slot, DiskSpace)>,
     /// The configuration version in the last `Moved` redirect on each route.
     redirects: BTreeMap<Route, ConfigurationVersion>,
-    /// The heartbeat sets whose node heartbeat has been traced.
+    /// The sets of coalesced heartbeats that have already appeared in the trace.
     node_heartbeats: BTreeSet<(char, char, u64)>,
 }
 

@@ -124,7 +124,8 @@ impl Cluster {
         request
     }
 
-    /// Requests an unsafe recovery. Like the admin service, it includes the running nodes' view of the ring.
+    /// Requests an unsafe recovery. The request includes the running nodes' view of the ring, as the admin server's
+    /// request does.
     pub(crate) fn recover(&mut self, letter: char, group: GroupId, label: &str, survivors: Vec<NodeId>) -> RequestId {
         let request = self.request(label);
         let newest = self.links().into_iter().filter(|link| link.group == group);

@@ -73,7 +73,8 @@ impl World {
     fn build(&mut self, specs: &[(EntrySpec, u64, u64)]) -> Vec<(Slot, Entry)> {
         let mut entries = Vec::new();
         for (spec, clock, advance) in specs {
-            // Select due keys from the state before the batch, like a leader that proposes ahead of its applied slot.
+            // Select the expired keys from the state before the batch. A real leader also selects them before it has
+            // applied all earlier entries.
             let due = match spec {
                 EntrySpec::Expire(_) => self.machine.expired_at(LogTime(self.model.log_time + advance), 5).unwrap(),
                 _ => Vec::new(),
@@ -108,7 +109,7 @@ impl World {
                 assert!(self.machine.apply(entries).is_err());
                 assert_eq!(*self.machine.state(), before);
             }
-            // Reads recover while writes still fail.
+            // Let reads succeed again while writes still fail.
             self.store.set_fault(Fault::Writes(StoreError::NoSpace));
             assert_eq!(self.machine.apply(entries), Err(StoreError::NoSpace));
             self.store.set_fault(Fault::None);
@@ -207,7 +208,8 @@ impl World {
         self.next_tablet += 1;
         let mut sink = SnapshotSink::begin(store.clone(), name(), tablet).unwrap();
         let old_fingerprint = old.full_fingerprint().unwrap();
-        // Buffered chunks must be persisted between restarts, or the transfer would never finish.
+        // A restart loses the buffered chunks. Disable buffering if restarts are frequent, or the transfer would never
+        // finish.
         let holding = match restart_every {
             ..5 => BufferLimits { max_bytes: 0, min_load_bytes: usize::MAX },
             _ => BufferLimits { max_bytes, min_load_bytes: max_bytes },

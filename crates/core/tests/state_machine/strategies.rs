@@ -1,4 +1,5 @@
-//! Proptest strategies for test steps. A spec describes an entry without its state-dependent versions.
+//! Proptest strategies for test steps. A spec describes an entry, but omits the versions that depend on the group's
+//! state. Those versions are filled in when the entry is built.
 
 use crate::fixtures::{GROUP, KEYS, START, key};
 use bytes::Bytes;
@@ -30,7 +31,8 @@ pub(crate) enum OperationSpec {
 pub(crate) struct CommandSpec {
     /// The client id, and the sequence number relative to the lane's last one.
     pub(crate) lane: Option<(u8, i64)>,
-    /// An offset from the group's revision (true) or from its `evicted_revision` revision (false).
+    /// The revision that the command carries, as a base and an offset. The base is the group's current revision (true)
+    /// or its `evicted_revision` (false).
     pub(crate) stamp: (bool, i64),
     pub(crate) idempotency: Option<(u8, u8)>,
     pub(crate) operation: OperationSpec,

@@ -21,7 +21,8 @@ pub async fn connect(seeds: &[SocketAddr], timeout: Duration) -> Result<Client, 
     Client::connect(ClientConfig { cluster_name, seeds, timeout, ..ClientConfig::default() }).await
 }
 
-/// Runs the workers numbered `workers` on `clients` clients until the window of `shared` ends.
+/// Runs one worker for each number in `workers` until the measured window ends. The workers share `clients` instances
+/// of the client library.
 pub fn run(shared: &Shared, seeds: &[SocketAddr], clients: usize, workers: Range<usize>) -> Result<Tally, LoadError> {
     let tally = RefCell::new(Tally::new(shared.window, shared.plan.keep_timings));
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {

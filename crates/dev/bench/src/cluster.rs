@@ -122,7 +122,8 @@ impl Launch {
 pub struct Member {
     /// The process.
     pub server: Server,
-    /// Dropped after the process, because only an empty cgroup can be removed.
+    /// Holds the server's cgroup. This field must be dropped after `server`, because only an empty cgroup can be
+    /// removed.
     launch: Launch,
     /// Address for client requests.
     pub endpoint: SocketAddr,

@@ -74,7 +74,8 @@ pub struct PutResponse {
     pub header: Option<ResponseHeader>,
 }
 
-/// `etcdserverpb.RangeRequest` for one key or a range; linearizable, because `serializable` (7) is left out.
+/// `etcdserverpb.RangeRequest` for one key or a range. The read is linearizable, because field 7 (`serializable`) is
+/// omitted.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RangeRequest {
     /// The key.

@@ -106,7 +106,8 @@ impl AdminClient {
         let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {
             match self.run_operation(group, what, body) {
-                // A 404 is temporary if the group's node replied too late for the admin server's cluster view.
+                // Retry a 404 too. The admin server can miss an existing group if the group's node replies to a poll
+                // too late.
                 Err(AdminError::Rejected { status: 404 | 409 | 503, .. }) if Instant::now() < deadline => {
                     interrupt::sleep(POLL_INTERVAL)?;
                 }

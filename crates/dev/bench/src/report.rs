@@ -144,9 +144,10 @@ fn rounds_of(runs: &[Run]) -> Vec<usize> {
     rounds
 }
 
-/// Compares the fastest run that `matches` accepts with etcd's fastest run of the same load, within each round.
+/// Summarises the ratios of `metric` to etcd over all rounds. Each ratio compares the round's fastest run that
+/// satisfies `matches` with etcd's fastest run of the same load.
 ///
-/// Runs are chosen by rate for every `metric`, so that rate and latency always come from the same route.
+/// The fastest run is used even if `metric` is a latency, so that rate and latency always come from the same route.
 fn ratio(runs: &[Run], metric: Metric, matches: impl Fn(&Case) -> bool) -> Option<Spread> {
     spread(rounds_of(runs).into_iter().filter_map(|round| {
         let scatter = best(runs, round, &matches)?;

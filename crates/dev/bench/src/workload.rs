@@ -149,7 +149,7 @@ impl Values {
 pub(crate) fn zipf(keys: u64, count: usize) -> Arc<[u64]> {
     let draw = |_| ((keys + 1) as f64).powf(rand::rng().random()) as u64;
     // Spread the popular keys, because adjacent keys would share pages in etcd. The factor is a prime above the maximum
-    // key count.
+    // key count, so different ranks map to different keys.
     (0..count).map(draw).map(|rank| rank * 2_147_483_647 % keys).collect()
 }
 

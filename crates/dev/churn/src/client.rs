@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 /// Range of the clients' timeouts, in milliseconds. The minimum is shorter than a failover, so that some writes have an
 /// unknown outcome.
 pub(crate) const TIMEOUT_MS: (u64, u64) = (100, 3_000);
-/// One key in `HOT` is hot. Half of all turns choose only among the hot keys.
+/// One in this many keys is a hot key. Half of the time, a client chooses only among the hot keys.
 const HOT: usize = 8;
 /// Extra time for which a client waits for the gateway's timeout response.
 const GRACE: Duration = Duration::from_secs(2);

@@ -53,8 +53,8 @@ fn prefix() -> String {
     format!("judge-{}", now.as_millis())
 }
 
-/// Waits for the number of reads and writes given by each input line, then prints the counts. Returns an error message
-/// if it stops early.
+/// Reads a number N from each input line, waits until N more reads and N more writes have succeeded, and prints the
+/// counts. Returns an error message if it stops before the end of the input.
 fn serve_checkpoints(options: &JudgeOptions, timeline: &Timeline, lines: impl BufRead) -> Option<String> {
     let mut before = OutcomeCounts::default();
     for line in lines.lines() {

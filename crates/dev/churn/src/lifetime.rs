@@ -17,7 +17,7 @@ pub(crate) fn wait(mean: Duration, random: &mut Random) -> Duration {
     mean.mul_f64((-uniform(random).ln()).min(10.0))
 }
 
-/// Returns the lifetime that the fraction `surviving` of all nodes reaches, as a multiple of the median.
+/// Returns the age at which the fraction `surviving` of all nodes is still alive, as a multiple of the median lifetime.
 fn quantile(surviving: f64) -> f64 {
     (-surviving.ln() / std::f64::consts::LN_2).powf(1.0 / SHAPE)
 }

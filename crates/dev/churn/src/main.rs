@@ -134,7 +134,7 @@ fn run(options: &Options) -> Result<bool, Error> {
     }
     // Ignore a closed stdout, because the results are also in the output files.
     let _ = write!(io::stdout(), "{text}");
-    // An interrupted run does not match the command that the documentation would show.
+    // Do not publish an interrupted run, because the command shown with the results would not reproduce it.
     if options.write && failures.is_empty() && !interrupt::requested() {
         report::SECTION.write(&options.docs, &report::section(options, &results), &figure)?;
     }
@@ -262,7 +262,7 @@ fn wait_until_stable(
 ) -> Result<f64, String> {
     let began = Instant::now();
     loop {
-        // A node that the previous tick started has been given a lifetime too.
+        // Cancel in every iteration, because `tick` schedules a kill for each node that it starts.
         fleet.cancel_kills();
         fleet.tick(timeline);
         let instability = match fleet.observe() {

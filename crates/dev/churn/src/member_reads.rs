@@ -12,7 +12,7 @@ pub(crate) fn zone(number: u64) -> String {
     format!("zone-{}", number % ZONES)
 }
 
-/// Gives a node its zone, without any effect on placement. `--node-set` takes precedence.
+/// Sets a node's zone, and disables zone-aware replica placement. `--node-set` overrides both settings.
 pub(crate) fn assign_zone(node: &mut Member, number: u64, options: &Options) {
     node.set("node.zone", &zone(number));
     node.set("policy.zones", "false");
@@ -21,10 +21,11 @@ pub(crate) fn assign_zone(node: &mut Member, number: u64, options: &Options) {
     }
 }
 
-/// Waits until a follower has served a linearizable read. Groups that split later inherit the feature level.
+/// Waits until a follower has served a linearizable read, which shows that the group has the required feature level.
+/// Groups created by later splits inherit that level.
 ///
 /// # Panics
-/// If that does not happen in time.
+/// If no follower serves a read in time.
 pub(crate) fn wait_until_served(cluster: &Cluster) {
     wait::until_true("a follower serves a linearizable read", || {
         cluster.nodes.iter().any(|node| {

@@ -140,7 +140,7 @@ fn curves(figure: &mut Figure, panel: &Panel<'_>, stats: &Statistics, all: &[Cur
     }
 }
 
-/// Draws the values of `of` over time. `worse` selects among buckets that share a point.
+/// Draws the value that `of` returns for each bucket. If one point covers several buckets, `worse` picks its value.
 fn curve(
     figure: &mut Figure,
     panel: &Panel<'_>,

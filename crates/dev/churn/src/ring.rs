@@ -53,7 +53,7 @@ impl Ring {
         let problems = list(&document["problems"]).iter().map(|problem| text(&problem["kind"])).collect::<Vec<_>>();
         Self {
             groups: list(&document["groups"]).iter().map(group).collect(),
-            // Killed nodes are reported as unreachable for a long time.
+            // Ignore `unreachable`, because killed nodes are reported with that problem for a long time.
             problems: problems.into_iter().filter(|kind| kind != "unreachable").collect(),
         }
     }

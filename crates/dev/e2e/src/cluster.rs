@@ -28,7 +28,7 @@ pub const NO_POLICIES: [(&str, &str); 8] = [
 
 /// Settings that enable only the resilience policy, which replaces failed replicas, grows groups and drains nodes.
 pub const RESILIENCE_ONLY: [(&str, &str); 9] = [
-    // Long enough for a test to restart a node, and short enough that groups are evaluated every two seconds.
+    // This delay gives a test time to restart a node. The policies run at a quarter of the delay, every two seconds.
     ("policy.replace_dead_after_ms", "8000"),
     ("policy.resilience", "true"),
     ("policy.zones", "false"),

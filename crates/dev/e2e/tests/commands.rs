@@ -60,7 +60,8 @@ fn drained_and_stopped_node_is_unlisted() {
     assert_eq!(operator.try_node_operation(&id, "remove").status, 200);
 }
 
-/// Returns a port offset at which all ports of a two-node cluster are free, and the reservations made in the search.
+/// Returns a port offset at which all ports of a two-node cluster are free. Also returns the ports that were reserved
+/// while searching for the offset.
 fn free_offset() -> (u16, Vec<Port>) {
     let mut taken = Vec::new();
     loop {

@@ -43,7 +43,8 @@ impl Upgrade {
         for number in 0..FIXED_KEYS {
             put_with_retries(released_gateway.http, &format!("fixed-{number}"), b"value");
         }
-        // With five addresses, the workload would send each address only one of its five kinds of request.
+        // List one address twice. The workload rotates through five kinds of request, so with exactly five addresses
+        // each address would always get the same kind.
         let workload = Workload::start(4, &[&addresses[..], &addresses[4..]].concat());
         let first = operator.wait_for_leaders(1).remove(0);
         operator.run_operation(&first, "split", r#"{"at":"a0"}"#);
@@ -71,7 +72,8 @@ impl Upgrade {
         self.workload.wait_progress(PROGRESS);
     }
 
-    /// Scans each page through the next address, so that each version reads the cursors of the other.
+    /// Counts the fixed keys with a scan. Each page is requested from a different server, so that each version reads
+    /// the cursors of the other.
     fn count_fixed_keys(&self, first_address: usize) -> usize {
         let (mut count, mut path) = (0, "/v1/kv?prefix=fixed-".to_owned());
         for &address in self.addresses.iter().cycle().skip(first_address) {
@@ -101,7 +103,8 @@ impl Upgrade {
         }
     }
 
-    /// Adds a node of `version` to a group, which sends it a snapshot, and removes it again. Returns its index.
+    /// Adds a new node of `version` to a group, so that the node receives a snapshot. Then makes the node leader,
+    /// removes it from the group and returns its index.
     fn send_snapshot_to(&mut self, version: Version) -> usize {
         let index = self.cluster.push_node(&NO_POLICIES);
         let node = &mut self.cluster.nodes[index];
@@ -117,7 +120,8 @@ impl Upgrade {
         index
     }
 
-    /// Exports with each version of `scatterctl` from the other version's gateway, and imports with the other version.
+    /// Exports keys with one version of `scatterctl` and imports them with the other, in both directions. Both commands
+    /// use the gateway of the importing version.
     fn export_and_import(&self) {
         let gateway = self.cluster.gateway.as_ref().expect("the server was started").http;
         for (writer, reader, gateway) in [(RELEASED, CURRENT, gateway), (CURRENT, RELEASED, self.released_gateway.http)]

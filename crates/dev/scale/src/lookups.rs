@@ -133,13 +133,14 @@ impl<'a> Cluster<'a> {
 
     /// Adds the hints that `node` returns for `goal` to a client's routing table.
     fn answer(&self, node: NodeId, goal: &Position, table: &mut RoutingTable) {
-        // The replicated link to a neighbour names no leader.
+        // A group's replicated state describes its neighbours, but does not say which nodes lead them.
         let link = |place| Cow::Owned(Descriptor { leader: None, ballot: Ballot::ZERO, ..self.at(place).clone() });
         let near = around(&self.hosted[index(node.0)], goal, |place| self.at(*place).range.start.clone());
         let hosted = near
             .into_iter()
             .flat_map(|place| [Cow::Borrowed(self.at(*place)), link(place + self.order.len() - 1), link(place + 1)]);
-        // This selection stands in for the node's routing table, which would not fit into memory for every node.
+        // Select the far links closest to `goal` on demand. Keeping a routing table for every node would need too much
+        // memory.
         let mut routes: Vec<&Descriptor> = Vec::with_capacity(HINTS_PER_SIDE + 1);
         for far in self.led[index(node.0)].iter().flat_map(|group| self.links[*group].links()) {
             let rank = closeness(goal, &far.range.start);
@@ -154,7 +155,8 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Counts the nodes that a client with `table` asks, up to and including the leader of the owner of `goal`.
+    /// Counts the nodes that a client with the routing table `table` contacts to look up `goal`. The count includes the
+    /// last node, which leads the group that owns `goal`.
     fn hops(&self, table: &mut RoutingTable, goal: &Position) -> usize {
         let (owner, mut hops) = (self.owner(goal), 0);
         // A client starts a new search when the current search reaches its limits. Each search advances by at least one

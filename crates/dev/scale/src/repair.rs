@@ -354,7 +354,8 @@ impl Cluster {
         self.groups[group].in_progress = Some((self.now.after(takes), action));
     }
 
-    /// Excludes the leader's own replica from its node's count while the removal of that replica is in progress.
+    /// Adjusts the replica count of the leader's node if `action` removes the leader's own replica. The count excludes
+    /// that replica while the removal is in progress: `goes` is true at the start and false at the end.
     fn own_departure(&mut self, group: usize, action: &Action, goes: bool) {
         let leader = self.groups[group].leader;
         if let Action::ChangeMembers { remove, .. } = action

@@ -111,7 +111,7 @@ impl Contender {
         Ok(self.signal(Signal::Stop)?)
     }
 
-    /// Waits until the nodes are idle for one second. Returns the time until that second began.
+    /// Waits until the nodes have been idle for one second. Returns the time waited, excluding that second.
     fn settle(&self) -> Result<Duration, BoxError> {
         let (pids, begun) = (self.cluster.pids(false), Instant::now());
         while begun.elapsed() < IDLE_TIMEOUT {

@@ -55,7 +55,7 @@ pub struct MoveResult {
     pub pause_ms: f64,
     /// Longest time without any completed write, in milliseconds.
     pub silence_ms: f64,
-    /// Maximum write latency in an equally long period before the operation, in milliseconds.
+    /// Maximum write latency before the operation, in milliseconds. It covers a period as long as that of `pause_ms`.
     pub before_ms: f64,
     /// Duration of the admin request, in milliseconds.
     pub order_ms: f64,

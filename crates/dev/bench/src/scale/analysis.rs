@@ -1,4 +1,5 @@
-//! Computes rates, steadiness and validity from samples.
+//! Computes rates from samples, and checks whether a stage of a run is steady and valid. A stage is invalid if
+//! something other than the nodes may have been the bottleneck.
 
 use super::results::{Moves, Phase, Run, Sample, Stage};
 
@@ -6,7 +7,7 @@ use super::results::{Moves, Phase, Run, Sample, Stage};
 const MINIMUM_IDLE: f64 = 0.1;
 /// Maximum CPU usage in a valid run, in cores. It applies to the generator, and separately to all gateways together.
 const MAXIMUM_CORE: f64 = 0.9;
-/// Maximum relative difference between the rates of the two halves of a steady period.
+/// A period counts as steady only if the rates of its two halves differ by at most this fraction.
 const STEADY_TOLERANCE: f64 = 0.1;
 /// Length of the sliding window that finds the lowest rate, in samples.
 const DIP_WINDOW: usize = 15;
@@ -115,7 +116,8 @@ impl Stage {
         self.samples.windows(DIP_WINDOW).map(rate).reduce(f64::min).unwrap_or_else(|| rate(&self.samples))
     }
 
-    /// Returns the time at which the rate first reaches 90 % of its final value and keeps that mean for a whole window.
+    /// Returns the seconds until the rate first reaches 90 % of its final value. The mean over the window that starts
+    /// there must reach 90 % too.
     pub fn time_to_90_percent(&self) -> Option<f64> {
         let goal = 0.9 * rate(self.end());
         let holds = |window: &[Sample]| rate(&window[..1]) >= goal && rate(window) >= goal;
@@ -127,8 +129,8 @@ impl Stage {
         self.samples.last().map_or(0, |sample| sample.groups)
     }
 
-    /// Returns the highest node utilization divided by the mean. A hold stage uses all samples, and other stages use
-    /// their final window.
+    /// Returns the highest node utilization divided by the mean. A `Phase::Hold` stage uses all samples, and other
+    /// stages use their final window.
     pub fn imbalance(&self) -> f64 {
         let shares = utilization(if self.phase == Phase::Hold { &self.samples } else { self.end() }, &self.quotas);
         shares.iter().copied().fold(0.0, f64::max) * shares.len() as f64 / shares.iter().sum::<f64>()
@@ -146,12 +148,12 @@ impl Run {
         self.errors.values().sum()
     }
 
-    /// Returns the run's hold stage, if any.
+    /// Returns the run's `Phase::Hold` stage, if any.
     pub fn hold(&self) -> Option<&Stage> {
         self.stages.iter().find(|stage| stage.phase == Phase::Hold)
     }
 
-    /// Returns the stages before the hold period.
+    /// Returns the stages before the `Phase::Hold` stage.
     pub fn steps(&self) -> &[Stage] {
         &self.stages[..self.stages.iter().take_while(|stage| stage.phase != Phase::Hold).count()]
     }

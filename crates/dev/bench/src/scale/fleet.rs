@@ -84,7 +84,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// Waits until every node of a cluster votes in all groups of its first node.
+    /// Waits until every node of the cluster is a voter in each group that the first node hosts.
     pub(super) fn wait_for_voters(&self, cluster: usize) -> Result<(), BoxError> {
         let nodes = &self.clusters[cluster].nodes;
         let all_vote = |replica: &serde_json::Value| {
@@ -133,8 +133,8 @@ impl Drop for Fleet {
         if let Some(Err(error)) = self.keep_logs.as_ref().map(|into| self.copy_logs(into)) {
             eprintln!("the logs could not be kept: {error}");
         }
-        // Raising the quota and killing only save time, because a throttled process exits slowly. Dropping a server
-        // terminates it anyway, and reports errors.
+        // A throttled process exits slowly, so raise the quota and kill the servers to save time. Errors can be ignored
+        // here: dropping a server terminates it anyway, and reports errors.
         let _ = self.set_quota(UNTHROTTLED);
         for member in self.clusters.iter_mut().flat_map(|cluster| cluster.nodes.iter_mut().chain(&mut cluster.gateway))
         {

@@ -92,7 +92,7 @@ impl Layout {
     fn observe(&mut self, statuses: &[Option<Value>]) -> Moves {
         let replicas = statuses.iter().flatten().filter_map(|status| status["replicas"].as_array()).flatten();
         let mut reports: Vec<(String, Group)> = replicas.filter_map(Group::parse).collect();
-        // The most advanced replica of each group comes last, and so wins.
+        // Sort the most advanced replica of each group last, so that its report overwrites the others in the map.
         reports.sort_by_key(|(_, group)| (group.decided, group.leader.is_some()));
         let mut seen: BTreeMap<String, Group> = reports.into_iter().collect();
         let starts_at =

@@ -92,7 +92,7 @@ pub struct ScaleOptions {
 }
 
 impl ScaleOptions {
-    /// Rejects options that would fail only after minutes of measuring.
+    /// Validates the options up front, so that an invalid option does not fail the run after minutes of measuring.
     pub(super) fn check(&self) -> Result<(), String> {
         let require = |holds: bool, text: &str| if holds { Ok(()) } else { Err(text.to_owned()) };
         let rising = self.nodes.first() == Some(&NODES) && self.nodes.is_sorted_by(|low, high| low < high);

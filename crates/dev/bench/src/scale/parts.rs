@@ -16,12 +16,12 @@ use crate::quota::Quota;
 
 const SCENARIO_NODES: usize = 6;
 const SCENARIO_HOLD: Duration = Duration::from_secs(30);
-/// Seconds that a new load gets to open its connections before its first window.
+/// Seconds that a new load gets to open its connections before its rate is measured.
 const RAMP: usize = 2;
 const SMALL_CLIENTS: usize = 256;
 const OPEN_FILES: u64 = 65_536;
 const NO_SPLITS: &str = "policy.split=false";
-/// With the defaults, the first merge would take ten minutes.
+/// Settings that make groups merge sooner. With the defaults, the first merge would take ten minutes.
 const QUICK_MERGES: [&str; 2] = ["policy.merge_damping_ms=10000", "policy.cool_down_ms=5000"];
 
 /// Runs the requested parts, and saves `results` after every run.
@@ -72,7 +72,8 @@ fn seconds(time: Duration) -> usize {
 }
 
 impl Bench<'_> {
-    /// Saturates three nodes, then starts more under the same load. Scenarios add one disturbance to this.
+    /// Saturates three nodes, then starts more nodes under the same load. If `part` is a scenario, it adds one
+    /// disturbance, such as a halved CPU quota.
     fn growth(&mut self, part: Part, work: Work, counts: &[usize]) -> Result<(), BoxError> {
         let options = self.options;
         let case = self.case(part, work, counts.last().copied().unwrap_or(NODES));
@@ -88,7 +89,8 @@ impl Bench<'_> {
         if part == Part::Unequal {
             halve(fleet.spare[0].quota())?;
         }
-        // In a run of reads alone, even a few writes would take a noticeable part of a small quota.
+        // Start the writer of known values only if the workload has writes. In a read-only run, even a few writes would
+        // use a noticeable part of a small CPU quota.
         let gateway = fleet.clusters[0].gateway.as_ref().filter(|_| work.put_percent() > 0);
         let writer = gateway.map(|gateway| Writer::start(gateway.endpoint));
         let mut recorder = self.recorder(case, &fleet.clusters)?;
@@ -117,14 +119,15 @@ impl Bench<'_> {
         self.keep(run)
     }
 
-    /// All clusters start together and serve all workloads, so that they warm up only once.
+    /// Measures independent three-node clusters as a baseline. The clusters start together and are reused for all
+    /// workloads, so that they warm up only once.
     fn control(&mut self) -> Result<(), BoxError> {
         let options = self.options;
         let settings = self.settings(&[NO_SPLITS]);
         let mut fleet = self.fleet(&name(Part::Control));
         let quota = options.workloads.iter().map(|work| options.quota_for(*work)).max().unwrap_or(100);
         for index in 0..options.nodes.last().map_or(0, |nodes| nodes / NODES) {
-            // Cluster n is always loaded together with all earlier clusters, so it needs at most 1/n of the keys.
+            // The n-th cluster always shares the load with all earlier clusters, so it needs at most 1/n of the keys.
             let keys = options.keys.div_ceil(index as u64 + 1);
             fleet.add_scatter(self.programs, setup(NODES, quota, &settings), keys)?;
         }

@@ -24,8 +24,8 @@ const GAPS: usize = 5;
 const BATCH: usize = 1000;
 const PAUSE: Duration = Duration::from_millis(2500);
 
-/// Returns the gateway's CPU time per connection with one request in microseconds, and its memory for all idle
-/// connections in MiB.
+/// Opens many connections, sends one request on each and leaves them idle. Returns the gateway's CPU time per
+/// connection in microseconds, and its memory for all the connections in MiB.
 pub(super) fn connections(cluster: &Cluster, credentials: &Credentials) -> Result<(f64, f64), BoxError> {
     let gateway = cluster.gateway.as_ref().ok_or("there is no gateway")?;
     let (to, pid) = (gateway.endpoint, gateway.server.pid());

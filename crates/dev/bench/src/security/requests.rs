@@ -1,7 +1,7 @@
 //! Measures the server CPU time per request with each security feature, relative to a cluster without security.
 //!
-//! The host's speed and the cost of cross-CPU wake-ups fluctuate by more than the cases differ. Both clusters are
-//! therefore loaded at the same time and pinned to the same CPU.
+//! The differences are smaller than the fluctuations in the host's speed and in the cost of cross-CPU wake-ups. To
+//! cancel this noise, the two compared clusters run their load at the same time and are pinned to the same CPU.
 
 use std::path::Path;
 use std::sync::{Barrier, Mutex, PoisonError};

@@ -36,7 +36,7 @@ fn slow_follower_store_delays_writes_without_loss() {
     cluster.nodes[other].kill();
     let pipes = hang_store(&cluster.nodes[slow]);
     let mut written = 0;
-    // The total delay reaches this value only if several writes in a row are delayed.
+    // The total delay reaches 0.6 s only if several writes in a row are delayed.
     while held_seconds(&cluster.nodes[slow]) < 0.6 {
         assert!(written < MAX_WRITES, "the follower applies no backpressure");
         put_with_retries(cluster.nodes[leader].http, &format!("key-{written}"), &random_bytes(written, VALUE_BYTES));

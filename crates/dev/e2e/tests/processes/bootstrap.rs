@@ -17,7 +17,8 @@ fn problem(node: &Member) -> String {
 fn conflicting_member_lists_block_bootstrap() {
     let mut cluster = Cluster::prepare(3, &[]);
     let all = cluster.peers();
-    // Each node gets a different list. The node with the smallest ID proposes its list, and the others reject it.
+    // Each node gets a different `cluster.founders` list. The node with the smallest ID proposes its list, and the
+    // others reject it.
     for (index, others) in [[0, 1], [1, 2], [2, 0]].into_iter().enumerate() {
         let list = others.map(|other| cluster.nodes[other].peer.to_string()).join(",");
         cluster.nodes[index].set("cluster.founders", &list);
@@ -31,8 +32,8 @@ fn conflicting_member_lists_block_bootstrap() {
         assert_eq!(cluster_id(node), None, "{}", node.output());
         let ready = http::get(node.http, "/readyz").expect("a reply");
         assert_eq!(ready.status, 503, "{}", ready.text());
-        // A node's commitment to a list is permanent, so its data must be wiped. No cluster exists yet, so nothing is
-        // lost.
+        // A node cannot change its list of initial members once it has committed to the list, so wipe its data. No
+        // cluster exists yet, so nothing is lost.
         node.kill();
         node.set("cluster.founders", &all);
         std::fs::remove_dir_all(&node.data).expect("data to wipe");
@@ -87,8 +88,8 @@ fn node_omitted_by_other_initial_members_joins() {
         node.wait_ready();
     }
     put_with_retries(cluster.nodes[0].http, "a", b"1");
-    // The third node discovers the cluster and joins. It cannot join if it drew the smallest ID and has already
-    // committed to its own list.
+    // The third node normally discovers the cluster and joins. If its random ID is the smallest, it may already have
+    // committed to its own list of initial members, and must be wiped first.
     let third = &mut cluster.nodes[2];
     let needs_wipe = wait::until("the third node joins or reports that it must be wiped", || {
         let is_stuck = problem(third).contains("start this node on an empty data directory");

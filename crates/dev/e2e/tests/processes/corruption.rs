@@ -178,7 +178,7 @@ fn start_and_roll_back_store(settings: &[(&str, &str)]) -> (Cluster, usize, Stri
     let (mut cluster, victim) = start_with_data(settings);
     let node = &cluster.nodes[victim];
     let (id, old) = (node.id(), StoreCopy::capture(node));
-    // The captured store contains no slot later than this one.
+    // The captured store contains no slot later than `applied`.
     let applied = slot(node, "applied");
     (0..KEYS).for_each(|number| drop(put_with_retries(node.http, &format!("later/{number}"), b"1")));
     wait::until_true("the data is flushed", || slot(node, "flushed") >= applied + KEYS as u64);
@@ -242,7 +242,8 @@ fn corrupt_sst_value_resets_node() {
     put_with_retries(other, &format!("key/{OLD_KEY}"), &value(OLD_KEY));
     wait::until_true("the store is open again", || node.output().matches("started node=").count() == 2);
     if node.data.join("set-aside-1").exists() {
-        // The node already read the corrupt block at startup. Whether it does depends on the order of compactions.
+        // The node already found the corrupt block at startup. Whether startup reads that block depends on the order of
+        // compactions.
         node.kill();
     } else {
         assert_eq!(node.wait().code(), Some(1), "{}", node.output());

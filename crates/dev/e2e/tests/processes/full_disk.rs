@@ -82,7 +82,8 @@ fn full_disk_rejects_writes_serves_reads_and_recovers() {
     let mut acknowledged = fill(http, 0);
     let last = *acknowledged.last().expect("at least one acknowledged write");
     fill_remaining_space(&disk);
-    // Fill the disk again. A compaction may have freed space, and an idle node does not notice that the space is gone.
+    // Write until the node rejects writes again. A compaction may have freed space, which the test has just used up.
+    // The node does not notice this while it is idle.
     acknowledged.extend(fill(http, last + 1));
     let status = node.status();
     expect_all(http, &acknowledged);
@@ -160,7 +161,7 @@ fn deleting_keys_frees_space() {
     node.wait_ready();
     let http = node.http;
 
-    // Flushes keep freeing log segments for a while.
+    // Fill the disk repeatedly, because flushes keep freeing log segments for a while.
     let (mut acknowledged, mut tries) = (Vec::new(), 0);
     wait::until_true("the disk stays full", || {
         let more = fill(http, acknowledged.last().map_or(0, |last| last + 1));

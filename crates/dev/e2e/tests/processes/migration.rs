@@ -67,7 +67,7 @@ fn drain_moves_all_replicas_off_node() {
     // The drain must complete even if the node is killed and restarted.
     let reply = operator.try_node_operation(&id, "drain");
     assert_eq!(reply.status, 200, "{}", reply.text());
-    // The next request already sees the first drain, and too few nodes remain for a second.
+    // A drain of a second node is rejected: the first drain is already visible, and too few nodes would remain.
     expect_conflict(&operator.try_node_operation(&cluster.nodes[1].id(), "drain"));
     cluster.nodes[0].restart();
     cluster.nodes[0].wait_ready();

@@ -100,7 +100,8 @@ fn server_at_connection_limit_stays_live() {
     let all = [start_slow_request(node), start_slow_request(node)];
     let rejected = http::get(node.http, "/v1/status").expect("a reply");
     assert!(rejected.status == 503 && rejected.text().contains("http.maximum_connections"), "{}", rejected.text());
-    // Open more idle connections than the server admits beyond its limit.
+    // The server keeps a few connections over its limit open in order to reply to them. Open more idle connections than
+    // that.
     let silent: Vec<TcpStream> = (0..100).map(|_| TcpStream::connect(node.http).expect("a connection")).collect();
     for _ in 0..10 {
         let live = http::get(node.http, "/livez").expect("a reply");

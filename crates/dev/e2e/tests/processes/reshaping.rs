@@ -57,7 +57,7 @@ fn no_request_fails_during_reshaping() {
     let groups = operator.settled_with(3);
     assert!(groups.iter().any(|group| group.start == "f0"));
 
-    // Move the boundary down and up through the lower group, then down through the upper group.
+    // Ask the lower group to move the boundary down and then up. Then ask the upper group to move it down again.
     for (group, body, boundary) in [
         (&parent.id, r#"{"boundary":"60"}"#, "60"),
         (&parent.id, r#"{"boundary":"a0"}"#, "a0"),
@@ -100,8 +100,8 @@ fn leader_crash_during_merge_leaves_ring_intact() {
     let workload = Workload::start(3, &addresses[3..]);
     workload.wait_progress(PROGRESS);
     let parent = only(&operator.settled()).id.clone();
-    // The target group requests the source group's vote one tick (100 ms) after the merge starts. The remaining steps
-    // take milliseconds.
+    // These delays, in milliseconds, kill the leader at different steps of the merge. The target group requests the
+    // source group's vote one tick (100 ms) after the merge starts. The remaining steps take milliseconds.
     for delay in [0, 15, 102, 105, 110, 130] {
         if operator.settled().len() == 1 {
             operator.run_operation(&parent, "split", r#"{"at":"80"}"#);

@@ -132,8 +132,8 @@ fn stale_scans_use_local_replica() {
     let follower = cluster.nodes[(cluster.leader() + 1) % 3].http;
     let keys = fill(follower, "users", 5, b"Ada");
     wait_until_held(follower, &keys);
-    // Retry, because another member serves the page if the local replica is slow. A random choice of member would pass
-    // only once in three billion tries.
+    // Retry, because another member serves the page if the local replica is slow. Retrying does not hide a bug: if the
+    // node chose members at random, only one try in three billion would get twenty local pages in a row.
     wait::until_true("the local replica serves twenty pages in a row", || {
         let mut levels = ["any", "bounded&max_staleness=1h"].repeat(10).into_iter();
         levels.all(|consistency| local_page(follower, consistency).as_ref() == Some(&keys))

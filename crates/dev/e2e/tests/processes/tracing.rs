@@ -219,7 +219,7 @@ fn scatterctl_trace_reports_step_times() {
         assert_eq!((&trace["node"], &trace["attempts"]), (&Value::from(&*leader), &Value::from(1)), "{put}");
         let steps = trace["steps"].as_array().expect("steps");
         let took = |name: &str| steps.iter().find(|step| step["step"] == name).and_then(|step| step["ms"].as_f64());
-        // Check the sum of both steps, because the leader's own fsync may finish last.
+        // Check the sum of `sync` and `agree`, because `agree` can be zero if the leader's own fsync finishes last.
         let commit_ms = took("sync").zip(took("agree")).map(|(sync, agree)| sync + agree);
         assert!(commit_ms.is_some_and(|took| took > 0.0), "{put}");
         let sum: f64 = steps.iter().filter_map(|step| step["ms"].as_f64()).sum();

@@ -114,7 +114,8 @@ fn volume_of_other_user_is_reported_and_unchanged() {
         command.uid(65_532);
     }
     let allow = |mode| std::fs::set_permissions(&log, std::fs::Permissions::from_mode(mode)).expect("the mode is set");
-    // Root ignores file modes, so it switches to another user above. Other users remove their own write permission.
+    // Root ignores file modes, so a test that runs as root starts the node as another user (see above). Otherwise, the
+    // test removes its own write permission.
     if !is_root {
         allow(0o500);
     }

@@ -49,7 +49,7 @@ fn service_account_is_verified_with_api_server_keys() {
     // As on Amazon EKS, the API server does not publish the key of the pod's own token.
     let own = token(&key, "unpublished", "scatter", "api");
     account.write("token", &own);
-    // The wrong root makes the first fetches fail.
+    // Start with the wrong root certificate, so that the first attempts to fetch the JWKS fail.
     account.write("ca.crt", &security.read(issue::AUTHORITY));
     let entries = format!(
         "[issuer.cluster]\nkubernetes = true\naudience = \"scatter\"\naccount = \"{}\"\n\
