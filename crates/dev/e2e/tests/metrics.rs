@@ -79,10 +79,13 @@ fn metrics_reflect_activity() {
         ("scatter_keys", 40.0),
         ("scatter_fewest_group_voters", 4.0),
         ("scatter_proposals_pending", 0.0),
-        ("scatter_peer_connections", 2.0),
     ] {
         wait::until_true(&format!("{series} of both nodes is {sum}"), || sum_over_nodes(series) == sum);
     }
+    // Each node has a control connection. It also has a bulk connection if it served catch-up during bootstrap.
+    wait::until_true("each node has one or two peer connections", || {
+        cluster.nodes.iter().all(|node| (1.0..=2.0).contains(&value(&scrape(node.http), "scatter_peer_connections")))
+    });
     wait::until_true("the group's request rate is reported", || {
         put_with_retries(gateway, "users/1", b"again");
         let ring = http::get(admin, "/v1/ring").expect("a reply").json();
