@@ -23,7 +23,7 @@ pub use output::{AppliedEntry, ApplyOutput, RequestOutcome};
 pub use sources::ChunkRead;
 
 use crate::command::Found;
-use crate::durable::Merger;
+use crate::durable::MergeTarget;
 use crate::group::read_gate::ReadGate;
 use crate::group::{GroupState, Limits, StateMachine, TabletMap, highest_tablet, merged_replicas};
 use crate::input::Input;
@@ -63,7 +63,7 @@ pub struct Applier<S: Store> {
     pending_follow_up: Option<GroupId>,
     removals: Removals,
     /// The replicas that had been merged away at startup.
-    merged: Vec<(ReplicaName, Merger)>,
+    merged: Vec<(ReplicaName, MergeTarget)>,
     sources: Sources<S::View>,
     sinks: Sinks<S>,
     counts: Recounts<S::View>,
@@ -221,9 +221,9 @@ impl<S: Store> Applier<S> {
 }
 
 /// Returns the source replica and the merge target of an `Input::Merged`.
-fn merger_of(input: &Input) -> Option<(ReplicaName, Merger)> {
+fn merger_of(input: &Input) -> Option<(ReplicaName, MergeTarget)> {
     match input {
-        Input::Merged { source, into, at } => Some((*source, Merger { into: *into, at: *at })),
+        Input::Merged { source, into, at } => Some((*source, MergeTarget { into: *into, at: *at })),
         _ => None,
     }
 }

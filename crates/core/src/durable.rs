@@ -148,7 +148,7 @@ pub enum Write {
         /// The highest forbidden incarnation, derived from the configuration that removed the replica.
         removed_by: Incarnation,
         /// The merge that ended the group, if any.
-        merged: Option<Merger>,
+        merged: Option<MergeTarget>,
         /// The replica's newest configuration, for answering other removed replicas.
         configuration: Option<Configuration>,
     },
@@ -197,14 +197,14 @@ codec_enum!(Write {
 
 /// The destination of a merged group.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Merger {
+pub struct MergeTarget {
     /// The merge target.
     pub into: GroupId,
     /// The slot of the merge in the target's log.
     pub at: Slot,
 }
 
-codec_struct!(Merger { into, at });
+codec_struct!(MergeTarget { into, at });
 
 /// The durable record of a deleted replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -214,7 +214,7 @@ pub struct Tombstone {
     /// The highest forbidden incarnation, derived from the configuration that removed the replica.
     pub removed_by: Incarnation,
     /// The merge that ended the group, if any.
-    pub merged: Option<Merger>,
+    pub merged: Option<MergeTarget>,
     /// The replica's newest configuration.
     pub configuration: Option<Configuration>,
 }

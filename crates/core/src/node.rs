@@ -15,7 +15,7 @@ pub use status::ReplicaStatus;
 
 use crate::bootstrap::{Bootstrap, BootstrapConfig};
 use crate::config::Config;
-use crate::durable::{Merger, NodeRecord, PeerRecord, Tombstones, Write};
+use crate::durable::{MergeTarget, NodeRecord, PeerRecord, Tombstones, Write};
 use crate::effects::{Effects, Refused, Reply};
 use crate::entry::DiskSpace;
 use crate::heartbeats::Heartbeats;
@@ -100,7 +100,7 @@ pub struct StateMachines {
     /// The state machines, by replica.
     pub live: Vec<(ReplicaName, ApplyReport)>,
     /// The replicas whose state machine was merged into another group's.
-    pub merged: Vec<(ReplicaName, Merger)>,
+    pub merged: Vec<(ReplicaName, MergeTarget)>,
 }
 
 /// The longest chain of merges that is followed to find the current owner of a group's range.
@@ -302,7 +302,7 @@ impl Node {
                 self.with_replica(now, group, effects, |replica, cx| replica.state.on_stalled(slot, cx));
             }
             Input::ChildCreated { child, leader, report } => self.on_child_created(now, child, leader, report, effects),
-            Input::Merged { source, into, at } => self.on_merged(now, source, Merger { into, at }, effects),
+            Input::Merged { source, into, at } => self.on_merged(now, source, MergeTarget { into, at }, effects),
             Input::Reshape { request, group, operation: order, range_version, source } => {
                 self.leader_request(now, group, request, effects, |leading, cx| {
                     leading.on_admin_operation(request, order, (range_version, source), cx);

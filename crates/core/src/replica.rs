@@ -17,7 +17,7 @@ pub(crate) use context::Context;
 pub(crate) use state::ReplicaState;
 
 use crate::codec::Decode;
-use crate::durable::Merger;
+use crate::durable::MergeTarget;
 use crate::effects::{Apply, Refused, Reply};
 use crate::entry::{Entry, EntryKind};
 use crate::group::Configuration;
@@ -43,7 +43,7 @@ pub(crate) enum Role {
     /// Was removed from the group. Serves catch-up until a majority of the new members has applied the removal.
     Retired(Retired),
     /// Belongs to a group that was merged. Serves catch-up until all voters of the target have imported the data.
-    Merged(Merger),
+    Merged(MergeTarget),
 }
 
 /// A node's copy of one group.
@@ -91,7 +91,7 @@ impl Replica {
     }
 
     /// Returns the merge that ended this replica's group, if there was one.
-    pub(crate) fn merged_into(&self) -> Option<Merger> {
+    pub(crate) fn merged_into(&self) -> Option<MergeTarget> {
         let Role::Merged(merger) = self.role else { return None };
         Some(merger)
     }

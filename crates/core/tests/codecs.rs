@@ -9,7 +9,7 @@ use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 use scatter_core::codec::{Decode, DecodeError, Encode, MAX_LIST};
-use scatter_core::durable::{Binding, HardState, Merger, NodeRecord, PeerRecord, Tombstone, Write};
+use scatter_core::durable::{Binding, HardState, MergeTarget, NodeRecord, PeerRecord, Tombstone, Write};
 use scatter_core::entry::{DiskSpace, Entry, EntryClock, EntryKind, MAX_ENTRY_BYTES};
 use scatter_core::group::{Configuration, Correction, GroupState, Link, Member, Role};
 use scatter_core::heartbeats::HeartbeatGroup;
@@ -213,7 +213,7 @@ fn peer_message() -> impl Strategy<Value = PeerMessage> {
         1 => binding().prop_map(|binding| PeerMessage::Bind { binding }),
         1 => binding().prop_map(|binding| PeerMessage::Bound { binding }),
         8 => between_groups::envelope().prop_map(|envelope| PeerMessage::Group { envelope }),
-        1 => (name(), merger()).prop_map(|(to, Merger { into, at })| PeerMessage::Gone { to, into, at }),
+        1 => (name(), merger()).prop_map(|(to, MergeTarget { into, at })| PeerMessage::Gone { to, into, at }),
         2 => heartbeat_message(),
     ]
 }
@@ -246,8 +246,8 @@ fn heartbeat_message() -> impl Strategy<Value = PeerMessage> {
     ]
 }
 
-fn merger() -> impl Strategy<Value = Merger> {
-    (any::<u64>(), slot()).prop_map(|(into, at)| Merger { into: GroupId(into), at })
+fn merger() -> impl Strategy<Value = MergeTarget> {
+    (any::<u64>(), slot()).prop_map(|(into, at)| MergeTarget { into: GroupId(into), at })
 }
 
 fn tombstone() -> impl Strategy<Value = Tombstone> {

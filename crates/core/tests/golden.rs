@@ -1,7 +1,7 @@
 //! Golden tests of the protocol. Each file in `testscripts/` is one test.
 //!
 //! A script has comments (`#`), commands (`> `) and the expected trace (indented). `harness/render.rs` explains the
-//! trace's notation. In comments, "C's g2" means node C's replica of group g2. A range transfer (merge or repartition)
+//! trace's notation. A range transfer (merge or repartition)
 //! moves keys from a *source* group to a *target* group.
 //!
 //! `UPDATE_GOLDEN=1` rewrites the expected traces; review the diff before you commit it. `GOLDEN_FILTER` selects

@@ -168,7 +168,7 @@ pub struct Driver {
     log_space: DiskSpace,
     store_space: DiskSpace,
     /// True while the apply backlog or the log backlog is over its limit.
-    store_lags: bool,
+    is_backlogged: bool,
     /// See [`Input::Congested`].
     congested: bool,
     /// True if an operator has drained the node.
@@ -239,7 +239,7 @@ impl Driver {
             next_policy_run: crate::clock::instant(),
             log_space: DiskSpace::Enough,
             store_space: DiskSpace::Enough,
-            store_lags: false,
+            is_backlogged: false,
             congested: false,
             draining: parts.draining,
             is_disk_failing: false,

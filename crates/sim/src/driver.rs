@@ -70,11 +70,11 @@ impl World {
         process.loop_scheduled = false;
         let mut effects = Effects::default();
         let inputs: Vec<Input> = process.inbox.drain(..).collect();
-        let decided_slots = inputs
+        let space_reports = inputs
             .iter()
             .filter_map(|input| if let Input::DiskSpace { disk_space } = input { Some(*disk_space) } else { None });
         let before = process.disk_space;
-        process.disk_space = decided_slots.last().unwrap_or(before);
+        process.disk_space = space_reports.last().unwrap_or(before);
         let fills = process.disk_space == DiskSpace::Reserve && before > DiskSpace::Reserve;
         let lines: Vec<String> =
             if keeps_text { inputs.iter().map(|input| format!("{input:?}")).collect() } else { vec![] };

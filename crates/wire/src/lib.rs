@@ -7,7 +7,7 @@
 //!   magic, supported versions    ------------------>
 //!   frame: Hello                 ------------------>
 //!                                <------------------   magic, supported versions
-//!                                <------------------   frame: Answer (Welcome or Refused)
+//!                                <------------------   frame: HelloReply (Welcome or Refused)
 //! ```
 //!
 //! The protocol is the same with and without TLS. After the handshake, both sides use their highest common version.

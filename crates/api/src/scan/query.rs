@@ -114,7 +114,7 @@ mod tests {
         let cursor = users.cursor(&users.rest);
         assert_eq!(ScanQuery::parse(Some(&format!("prefix=users/&cursor={cursor}"))), Ok(users));
         for (query, part) in [
-            ("start=a/1&end=b/1", "alike up to a first slash"),
+            ("start=a/1&end=b/1", "equal up to the first slash"),
             ("start=a/2&end=a/1", "`start` must come before `end`"),
             ("prefix=a/&start=a/1", "not both"),
             ("limit=0", "from 1 to 10000"),

@@ -4,7 +4,7 @@
 //! work is therefore recorded first, and [`Applier::run_removals`] is retried until all of it is done.
 
 use super::{Applier, ApplyOutput};
-use crate::durable::Merger;
+use crate::durable::MergeTarget;
 use crate::group::StateMachine;
 use crate::input::Input;
 use crate::planted::{Bug, OrBug};
@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Default)]
 pub(super) struct Removals {
     /// The state machines to remove, each with the group that replaced it.
-    merged: BTreeMap<GroupId, Merger>,
+    merged: BTreeMap<GroupId, MergeTarget>,
     /// The state machines to remove once local target groups have imported the ranges that they retain.
     deferred: BTreeSet<ReplicaName>,
     /// True if a store error interrupted the removals.
@@ -29,7 +29,7 @@ pub(super) struct Removals {
 
 impl<S: Store> Applier<S> {
     /// Schedules a state machine's removal for the next [`Applier::run_removals`].
-    pub(super) fn schedule_removal(&mut self, group: GroupId, merger: Merger) {
+    pub(super) fn schedule_removal(&mut self, group: GroupId, merger: MergeTarget) {
         self.removals.merged.insert(group, merger);
     }
 
@@ -104,7 +104,7 @@ impl<S: Store> Applier<S> {
         let absorbed = self.state(target).map(|state| state.absorbed.clone()).unwrap_or_default();
         for (source, at) in absorbed {
             if self.machines.get(&source).is_some_and(|machine| !self.has_unimported_range(machine)) {
-                self.schedule_removal(source, Merger { into: target, at });
+                self.schedule_removal(source, MergeTarget { into: target, at });
                 self.remove_scheduled(output)?;
             }
         }

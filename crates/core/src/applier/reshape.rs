@@ -3,7 +3,7 @@
 use super::Applier;
 use super::output::{ApplyOutput, report};
 use crate::codec::Decode;
-use crate::durable::Merger;
+use crate::durable::MergeTarget;
 use crate::entry::{Entry, EntryKind};
 use crate::group::{Colocated, GroupState, StateMachine, has_merge_marker};
 use crate::input::Input;
@@ -119,7 +119,7 @@ impl<S: Store> Applier<S> {
     fn remove_recovered(&mut self, group: GroupId, slot: Slot, entry: &Entry) {
         let Ok(recover) = Recover::from_all(entry.body.clone()) else { return };
         if self.state(group).is_some_and(|state| state.range_changed_at == slot) {
-            self.schedule_removal(group, Merger { into: recover.child, at: Slot(1) });
+            self.schedule_removal(group, MergeTarget { into: recover.child, at: Slot(1) });
         }
     }
 

@@ -4,7 +4,7 @@ use super::layout::{self, ReplicaRecord, corrupt, undecodable, unversioned, vers
 use super::{GroupState, TabletMap};
 use crate::codec::Decode;
 use crate::codec_struct;
-use crate::durable::Merger;
+use crate::durable::MergeTarget;
 use crate::ops::OperationId;
 use crate::store::{Batch, Read, Store, StoreError};
 use crate::time::LogTime;
@@ -115,16 +115,16 @@ impl ApplyState {
 }
 
 /// Encodes the marker of a replica that was merged into another group.
-pub(super) fn merge_marker(name: ReplicaName, merger: Merger) -> Bytes {
+pub(super) fn merge_marker(name: ReplicaName, merger: MergeTarget) -> Bytes {
     versioned(FORMAT, &(name, merger))
 }
 
 /// Returns every replica that has a merge marker in the store.
-pub(crate) fn merged_replicas(store: &impl Read) -> Result<Vec<(ReplicaName, Merger)>, StoreError> {
+pub(crate) fn merged_replicas(store: &impl Read) -> Result<Vec<(ReplicaName, MergeTarget)>, StoreError> {
     let mut merged = Vec::new();
     layout::each_merged(store, |record| {
         let record = unversioned(Bytes::copy_from_slice(record), FORMAT, "a merge marker")?;
-        merged.push(<(ReplicaName, Merger)>::from_all(record).map_err(undecodable("a merge marker"))?);
+        merged.push(<(ReplicaName, MergeTarget)>::from_all(record).map_err(undecodable("a merge marker"))?);
         Ok(())
     })?;
     Ok(merged)

@@ -17,7 +17,7 @@ use super::release::release;
 use super::state_machine::{ApplyResult, StateMachine};
 use super::{GroupState, TabletMap};
 use crate::codec::Encode;
-use crate::durable::Merger;
+use crate::durable::MergeTarget;
 use crate::entry::Entry;
 use crate::ops::transitions::RangeChange;
 use crate::ops::{OperationId, Pending, RangeTransfer, SealedRange};
@@ -206,7 +206,7 @@ impl<S: Store> StateMachine<S> {
             let kept = ReplicaMeta { tablets: tablets.clone(), ..self.meta() }.pieces();
             let changing = [(self.name().group, Some(&kept)), (transfer.source, None)];
             release(self.store(), batch, &source.meta().pieces(), &changing)?;
-            let merger = Merger { into: operation.coordinator, at: self.state().applied };
+            let merger = MergeTarget { into: operation.coordinator, at: self.state().applied };
             batch.put(&layout::merge_marker(transfer.source), &merge_marker(source.name(), merger));
         } else {
             let mut meta = source.meta();

@@ -17,7 +17,7 @@ use super::tablet_ids::put_highest_tablet;
 use super::{Configuration, GroupState, TabletMap, expiry};
 use crate::codec::Encode;
 use crate::command::Outcome;
-use crate::durable::Merger;
+use crate::durable::MergeTarget;
 use crate::entry::Entry;
 use crate::ops::{OperationId, Pending};
 use crate::store::{Batch, Store, StoreError};
@@ -338,7 +338,7 @@ impl<S: Store> StateMachine<S> {
     }
 
     /// Deletes the state machine of a group that another group has replaced, and leaves only a merge marker.
-    pub(crate) fn destroy_merged(self, merger: Merger) -> Result<(), StoreError> {
+    pub(crate) fn destroy_merged(self, merger: MergeTarget) -> Result<(), StoreError> {
         let mut batch = S::Batch::default();
         release(&self.store, &mut batch, &self.meta().pieces(), &[(self.name.group, None)])?;
         let (start, end) = layout::replica_span(self.name.group);

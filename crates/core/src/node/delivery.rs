@@ -1,7 +1,7 @@
 //! Delivers messages from peers to the right replica, and replies for replicas that this node does not host.
 
 use super::Node;
-use crate::durable::Merger;
+use crate::durable::MergeTarget;
 use crate::effects::{Effects, Outgoing};
 use crate::heartbeats::{NodeHeartbeat, NodeHeartbeatAck};
 use crate::message::{Envelope, Message, PeerMessage};
@@ -17,7 +17,7 @@ impl Node {
             PeerMessage::Bound { binding } => self.on_bound(from, &binding, effects),
             PeerMessage::Group { envelope } => self.on_group_envelope(now, from, envelope, effects),
             PeerMessage::Gone { to, into, at } if to.node == self.record.node => {
-                self.on_gone(now, to, Merger { into, at }, effects);
+                self.on_gone(now, to, MergeTarget { into, at }, effects);
             }
             PeerMessage::Gone { .. } | PeerMessage::Gossip { .. } => {}
             PeerMessage::HeartbeatSet { proposal, groups } => {

@@ -1,7 +1,7 @@
 //! The lifecycle of replicas on a node: creation by a split or an invitation, merges, and tombstones.
 
 use super::{AfterSync, MAX_MERGERS, Node};
-use crate::durable::{Merger, Tombstone, Write};
+use crate::durable::{MergeTarget, Tombstone, Write};
 use crate::effects::{ApplierTask, Effects, Outgoing, Refused};
 use crate::group::Configuration;
 use crate::input::ApplyReport;
@@ -58,7 +58,7 @@ impl Node {
     }
 
     /// Handles the applier's report that a target group has imported the whole state machine of a source group.
-    pub(super) fn on_merged(&mut self, now: Now, source: ReplicaName, merger: Merger, effects: &mut Effects) {
+    pub(super) fn on_merged(&mut self, now: Now, source: ReplicaName, merger: MergeTarget, effects: &mut Effects) {
         if self.replicas.get(&source.group).is_some_and(|replica| replica.state.name == source) {
             self.with_replica(now, source.group, effects, |replica, cx| replica.on_merged(merger, cx));
             self.merged.insert(source.group);
@@ -102,7 +102,7 @@ impl Node {
 
     /// Handles a report that a local replica's group was merged, and that all voters have imported its data. The
     /// replica stays only if the local target replica still needs it.
-    pub(super) fn on_gone(&mut self, now: Now, to: ReplicaName, merger: Merger, effects: &mut Effects) {
+    pub(super) fn on_gone(&mut self, now: Now, to: ReplicaName, merger: MergeTarget, effects: &mut Effects) {
         // Do not wait for a local target replica that is not yet, or no longer, a member. The merge itself did not wait
         // for such a replica either.
         let awaited = |target: &Replica| !target.state.is_excluded() && !matches!(target.role, Role::Retired(_));
@@ -153,14 +153,14 @@ impl Node {
 
     /// Searches the state of the local groups for the merge target of `group`; `None` if `group` has a local replica.
     /// The search needs no tombstone, so it also works on a node that joined after the merge or recovery.
-    pub(super) fn absorber_of(&self, group: GroupId) -> Option<Merger> {
+    pub(super) fn absorber_of(&self, group: GroupId) -> Option<MergeTarget> {
         if self.replicas.contains_key(&group) {
             return None;
         }
         self.replicas.values().find_map(|replica| {
             let state = &replica.state.report.as_ref()?.state;
             let (_, at) = state.absorbed.iter().find(|(absorbed, _)| *absorbed == group)?;
-            Some(Merger { into: replica.state.name.group, at: *at })
+            Some(MergeTarget { into: replica.state.name.group, at: *at })
         })
     }
 
@@ -239,7 +239,7 @@ impl Node {
     }
 
     /// Returns true if all voters of the merge target have imported the source group's data.
-    fn has_settled(&self, source: GroupId, merger: Merger) -> bool {
+    fn has_settled(&self, source: GroupId, merger: MergeTarget) -> bool {
         let target = self.replicas.get(&merger.into).filter(|target| target.state.flushed >= merger.at);
         target.and_then(|target| target.state.report.as_ref()).is_some_and(|report| {
             // After a recovery, the survivors' old replicas may hold the only copies of the data.
@@ -255,7 +255,7 @@ impl Node {
         // group later reply too.
         let merger = merger.or_else(|| self.absorber_of(to.group).filter(|merger| self.has_settled(to.group, *merger)));
         let merger = merger.or_bug(Bug::GoneNotSent, || None);
-        if let Some(Merger { into, at }) = merger {
+        if let Some(MergeTarget { into, at }) = merger {
             let message = PeerMessage::Gone { to, into, at };
             effects.messages.push(Outgoing { to: to.node, address: None, bulk: false, message });
         }

@@ -18,7 +18,7 @@
 use super::claims::{self, Claim, MAX_CLAIMS, RecoveryOrder, Unclaimed};
 use super::{Begin, Decide, OperationId, Pending, Prepare, RangeTransfer, Recover, Split};
 use crate::codec::{Decode, Encode};
-use crate::durable::Merger;
+use crate::durable::MergeTarget;
 use crate::effects::{Refused, Reply};
 use crate::entry::{Entry, EntryKind};
 use crate::group::{Configuration, GroupState, Member, Role as MemberRole};
@@ -432,7 +432,7 @@ impl ReplicaState {
     }
 
     /// Replies to the recovery request after the group has ended, by the recovery itself or by an earlier merge.
-    pub(crate) fn conclude_recovery(&mut self, merger: Merger, cx: &mut Context<'_>) {
+    pub(crate) fn conclude_recovery(&mut self, merger: MergeTarget, cx: &mut Context<'_>) {
         let Some(recovery) = self.recovery.take() else { return };
         let reply = if is_recovery(merger) {
             Reply::GroupCreated { child: merger.into }
@@ -466,7 +466,7 @@ impl ReplicaState {
 }
 
 /// Returns true if a group ended by recovery. A real merge is never at slot 1 of its target.
-pub(crate) fn is_recovery(merger: Merger) -> bool {
+pub(crate) fn is_recovery(merger: MergeTarget) -> bool {
     merger.at == Slot(1)
 }
 

@@ -107,7 +107,7 @@ impl Log {
 
     /// Returns the slot at which to truncate so that about `bytes` remain on disk; zero if the log is smaller.
     #[must_use]
-    pub fn beyond(&self, bytes: usize) -> Slot {
+    pub fn truncation_slot(&self, bytes: usize) -> Slot {
         let mut left = bytes;
         for (last, taken) in self.stretches.iter().rev() {
             match left.checked_sub(*taken) {
@@ -165,15 +165,15 @@ mod tests {
     fn tracks_the_size_of_evicted_entries() {
         let mut log = log(11..=110);
         log.trim(Slot(110), 0);
-        assert_eq!((log.last(), log.beyond(200 * ENTRY_BYTES)), (None, Slot(0)));
+        assert_eq!((log.last(), log.truncation_slot(200 * ENTRY_BYTES)), (None, Slot(0)));
         for kept in [0, 10, 50, 90] {
-            let beyond = log.beyond(kept * ENTRY_BYTES).0;
+            let beyond = log.truncation_slot(kept * ENTRY_BYTES).0;
             let exact = 110 - kept as u64;
             assert!(beyond >= exact && beyond < exact + 5, "{beyond} of {exact}");
         }
         log.truncate(Slot(100));
-        assert_eq!(log.beyond(20 * ENTRY_BYTES), Slot(0));
-        assert_eq!(log.beyond(0), Slot(110));
+        assert_eq!(log.truncation_slot(20 * ENTRY_BYTES), Slot(0));
+        assert_eq!(log.truncation_slot(0), Slot(110));
     }
 
     #[test]
@@ -182,6 +182,6 @@ mod tests {
         for _ in 0..50 {
             (15..=20).for_each(|slot| accept(&mut log, slot));
         }
-        assert_eq!((log.beyond(20 * ENTRY_BYTES), log.bytes), (Slot(0), 20 * ENTRY_BYTES));
+        assert_eq!((log.truncation_slot(20 * ENTRY_BYTES), log.bytes), (Slot(0), 20 * ENTRY_BYTES));
     }
 }

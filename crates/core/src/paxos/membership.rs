@@ -173,10 +173,10 @@ impl MembershipChange {
         last.min(self.previous_sample).max(Slot(1))
     }
 
-    /// Extends the deadline while every lagging learner makes progress, because a snapshot can be large. `near` is the
-    /// slot that a learner must hold to count as caught up.
-    fn extend_deadline(&mut self, near: Slot, peers: &BTreeMap<NodeId, Peer>, cx: &Context<'_>) {
-        let behind = self.add.iter().filter_map(|(node, _)| peers.get(node)).filter(|peer| peer.through < near);
+    /// Extends the deadline while every lagging learner makes progress, because a snapshot can be large. `caught_up` is
+    /// the slot that a learner must hold to count as caught up.
+    fn extend_deadline(&mut self, caught_up: Slot, peers: &BTreeMap<NodeId, Peer>, cx: &Context<'_>) {
+        let behind = self.add.iter().filter_map(|(node, _)| peers.get(node)).filter(|peer| peer.through < caught_up);
         if let Some(moved) = behind.map(|peer| peer.progress.last_activity()).min() {
             self.deadline = self.deadline.max(moved.after(cx.config.change_timeout)).min(self.limit);
         }

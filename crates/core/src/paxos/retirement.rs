@@ -1,6 +1,6 @@
 //! The end of a replica: it learns of its removal or merge, stays while peers need it, and then writes a tombstone.
 
-use crate::durable::{Merger, Write};
+use crate::durable::{MergeTarget, Write};
 use crate::effects::Reply;
 use crate::group::Configuration;
 use crate::message::Message;
@@ -204,7 +204,7 @@ impl Replica {
     }
 
     /// Writes the replica's tombstone.
-    fn write_tombstone(&mut self, merged: Option<Merger>, cx: &mut Context<'_>) {
+    fn write_tombstone(&mut self, merged: Option<MergeTarget>, cx: &mut Context<'_>) {
         if std::mem::replace(&mut self.state.tombstoned, true) {
             return;
         }
@@ -222,7 +222,7 @@ impl Replica {
     }
 
     /// Enters the merged role after the local target replica has imported this replica's data.
-    pub(crate) fn on_merged(&mut self, merger: Merger, cx: &mut Context<'_>) {
+    pub(crate) fn on_merged(&mut self, merger: MergeTarget, cx: &mut Context<'_>) {
         self.state.read_gate.revoke();
         self.state.persist_decided(cx);
         self.state.conclude_recovery(merger, cx);
@@ -236,13 +236,13 @@ impl Replica {
     }
 
     /// Deletes the replica of a merged group, whose data is no longer needed.
-    pub(crate) fn on_settled(&mut self, merger: Merger, cx: &mut Context<'_>) {
+    pub(crate) fn on_settled(&mut self, merger: MergeTarget, cx: &mut Context<'_>) {
         self.state.read_gate.revoke();
         self.write_tombstone(Some(merger), cx);
     }
 
     /// Handles a report that the group's merge is complete. A replica that is still needed locally asks again later.
-    pub(crate) fn on_gone(&mut self, merger: Merger, cx: &mut Context<'_>) {
+    pub(crate) fn on_gone(&mut self, merger: MergeTarget, cx: &mut Context<'_>) {
         self.state.dismissed = true;
         if !self.state.is_needed_here(cx) {
             self.on_settled(merger, cx);

@@ -102,7 +102,7 @@ impl ReplicaState {
         let few = Slot(self.decided.0.saturating_sub(cx.config.log_retain_slots));
         // When disk space is low, members that lag far behind must use a snapshot instead.
         let most = if cx.low_disk_space { LOW_SPACE_RETAIN_BYTES } else { usize::MAX };
-        let kept = few.max(self.log.beyond(cx.config.log_retain_bytes.min(most)));
+        let kept = few.max(self.log.truncation_slot(cx.config.log_retain_bytes.min(most)));
         let kept = kept.or_bug(Bug::LowSpaceRetainsNothing, || if cx.low_disk_space { self.flushed } else { kept });
         let mut through = self.flushed.min(kept);
         self.pins.retain(|_, (_, until)| (cx.now.instant < *until).or_bug(Bug::SnapshotPinIgnored, || false));

@@ -1,7 +1,7 @@
 //! The state that a replica has in every role, and its view of the members.
 
 use super::Context;
-use crate::durable::{HardState, Merger};
+use crate::durable::{HardState, MergeTarget};
 use crate::effects::Outgoing;
 use crate::group::Configuration;
 use crate::group::read_gate::ReadGate;
@@ -113,7 +113,7 @@ pub(crate) struct ReplicaState {
     /// The unsafe recovery that this replica runs.
     pub(crate) recovery: Option<Recovery>,
     /// The merge target to record in this replica's tombstone.
-    pub(crate) merger: Option<Merger>,
+    pub(crate) merger: Option<MergeTarget>,
     /// Set when the replica is tombstoned: the node drops it.
     pub(crate) tombstoned: bool,
 }

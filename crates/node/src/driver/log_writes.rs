@@ -119,17 +119,17 @@ impl Driver {
 
     /// Returns the effective disk space level for client writes. A lagging store counts as low space.
     pub(super) fn disk_space(&self) -> DiskSpace {
-        let lag = if self.store_lags { DiskSpace::Removals } else { DiskSpace::Enough };
+        let lag = if self.is_backlogged { DiskSpace::Removals } else { DiskSpace::Enough };
         self.log_space.min(self.store_space).min(lag)
     }
 
     /// Rejects client writes while the apply backlog or the log backlog is over its limit. Both backlogs are held in
     /// memory.
     pub(super) fn check_backlogs(&mut self) {
-        let lags = self.apply.lags(2 * self.queue_bytes, self.store_lags) || self.backlog_bytes > self.queue_bytes;
-        if lags != self.store_lags {
+        let lags = self.apply.lags(2 * self.queue_bytes, self.is_backlogged) || self.backlog_bytes > self.queue_bytes;
+        if lags != self.is_backlogged {
             tracing::warn!(lags, backlog = self.backlog_bytes, "the disk backlog crossed its limit");
-            self.store_lags = lags;
+            self.is_backlogged = lags;
             self.step(Input::DiskSpace { disk_space: self.disk_space() });
         }
         let congested = self.apply.is_congested(2 * self.queue_bytes, self.congested);

@@ -59,7 +59,7 @@ struct Search {
     remaining: usize,
     /// An order-independent digest of the set of placed operations.
     digest: u128,
-    on_scan_reply: HashSet<u128>,
+    visited: HashSet<u128>,
 }
 
 /// Searches for a linearization of the operations on `keys`.
@@ -107,7 +107,7 @@ impl Search {
             candidates,
             made,
             digest: 0,
-            on_scan_reply: HashSet::new(),
+            visited: HashSet::new(),
         };
         for index in 0..search.candidates.len() {
             search.watch(index, true);
@@ -133,7 +133,7 @@ impl Search {
             if self.remaining == 0 {
                 return Some(true);
             }
-            if self.on_scan_reply.len() > limit {
+            if self.visited.len() > limit {
                 return None;
             }
             if self.remaining < best.0 {
@@ -153,7 +153,7 @@ impl Search {
                 frame.next += 1;
                 frame.placed = index;
                 self.place(index, true);
-                if self.on_scan_reply.insert(self.digest ^ digest_of(&next)) {
+                if self.visited.insert(self.digest ^ digest_of(&next)) {
                     break next;
                 }
             };

@@ -135,9 +135,9 @@ impl Leading<'_> {
             return self.await_announcement(change, slot, configuration, cx);
         }
         let stays_reachable = self.stays_reachable(change, configuration, cx);
-        let near = change.caught_up_slot(self.state.decided, cx);
+        let caught_up = change.caught_up_slot(self.state.decided, cx);
         if change.stage == ChangeStage::Learning {
-            change.extend_deadline(near, &self.leader.peers, cx);
+            change.extend_deadline(caught_up, &self.leader.peers, cx);
         }
         if let Some(why) = self.timeout_reason(change, configuration, cx) {
             return Some(given_up(format!("{why}; the new members stay learners")));
@@ -166,7 +166,7 @@ impl Leading<'_> {
                     self.add_learners(change, configuration, cx);
                 }
             }
-            ChangeStage::Learning if stays_reachable => self.switch_when_ready(change, near, configuration, cx),
+            ChangeStage::Learning if stays_reachable => self.switch_when_ready(change, caught_up, configuration, cx),
             ChangeStage::Learning => change.resume_writes(),
             // `after_structural` continues once the entry is decided.
             ChangeStage::Switching | ChangeStage::Announcing(_) => {}

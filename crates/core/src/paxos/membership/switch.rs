@@ -16,12 +16,12 @@ use crate::types::{NodeId, Slot};
 use std::collections::BTreeMap;
 
 impl Leading<'_> {
-    /// Proposes the final configuration once its members reply, have caught up, and can write to disk. `near` is the
-    /// slot up to which a member must have fsynced the log to count as caught up.
+    /// Proposes the final configuration once its members reply, have caught up, and can write to disk. `caught_up` is
+    /// the slot up to which a member must have fsynced the log to count as caught up.
     pub(super) fn switch_when_ready(
         &mut self,
         change: &mut MembershipChange,
-        near: Slot,
+        caught_up: Slot,
         configuration: &Configuration,
         cx: &mut Context<'_>,
     ) {
@@ -32,7 +32,7 @@ impl Leading<'_> {
             self.leader.last_sent_at
         });
         let (state, peers) = (&*self.state, &self.leader.peers);
-        let members = Readiness { state, peers, next: &next, added: &change.add, asked, near, cx };
+        let members = Readiness { state, peers, next: &next, added: &change.add, asked, caught_up, cx };
         if !members.are_reachable(configuration) {
             return change.resume_writes();
         }
@@ -61,7 +61,7 @@ struct Readiness<'a> {
     added: &'a [(NodeId, String)],
     /// Only replies to messages sent after this time count.
     asked: Instant,
-    near: Slot,
+    caught_up: Slot,
     cx: &'a Context<'a>,
 }
 
@@ -114,7 +114,7 @@ impl Readiness<'_> {
     fn enough(&self, leader_fits: bool, fits: impl Fn(&Peer) -> bool) -> bool {
         let level = self.state.report.as_ref().map(|report| report.feature_level).unwrap_or_default();
         let is_ready =
-            |peer: &Peer| self.replies(peer) && peer.through >= self.near && peer.level >= level && fits(peer);
+            |peer: &Peer| self.replies(peer) && peer.through >= self.caught_up && peer.level >= level && fits(peer);
         let counts = |node: NodeId| {
             if node == self.state.name.node {
                 leader_fits && self.has_data(self.state.durably_applied(self.cx))

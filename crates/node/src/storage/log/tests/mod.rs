@@ -7,7 +7,7 @@ mod model;
 use super::{Log, LogError, LogSettings, SegmentLog};
 use bytes::Bytes;
 use model::Model;
-use scatter_core::durable::{HardState, Merger, NodeRecord, PeerRecord, Recovered, Write};
+use scatter_core::durable::{HardState, MergeTarget, NodeRecord, PeerRecord, Recovered, Write};
 use scatter_core::entry::{Entry, EntryClock, EntryKind};
 use scatter_core::types::{Ballot, GroupId, Incarnation, NodeId, ReplicaName, Slot, Version};
 use std::path::{Path, PathBuf};
@@ -78,7 +78,7 @@ fn truncate(group: u64, through: u64) -> Write {
 
 fn tombstone(group: u64, incarnation: u64) -> Write {
     // Even incarnations are tombstoned by a merge.
-    let merged = incarnation.is_multiple_of(2).then_some(Merger { into: GroupId(9), at: Slot(incarnation) });
+    let merged = incarnation.is_multiple_of(2).then_some(MergeTarget { into: GroupId(9), at: Slot(incarnation) });
     let removed_by = Incarnation(incarnation + 1);
     Write::Tombstone { replica: name(group, incarnation), removed_by, merged, configuration: None }
 }
