@@ -21,7 +21,7 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub struct ClusterView {
     survey: Survey,
-    /// The routing table merged from the descriptors of all nodes.
+    /// The routing table, built by combining the group descriptors that all polled nodes reported.
     routing: Arc<RingView>,
     /// The groups to show.
     descriptors: BTreeMap<GroupId, Arc<Descriptor>>,
@@ -30,7 +30,8 @@ pub struct ClusterView {
     /// The replicas of each group, as a node and an index into that node's replica list.
     replica_index: BTreeMap<GroupId, Vec<(NodeId, usize)>>,
     loads: Arc<BTreeMap<NodeId, NodeLoad>>,
-    /// True if every ring position has a known owner. No group is then missing, so `members` lists every member node.
+    /// True if every ring position has a known owner group. In that case the view contains all groups, so `members`
+    /// lists every node that belongs to any group.
     is_covered: bool,
     /// The nodes that were draining when they stopped.
     departed: BTreeSet<NodeId>,
@@ -129,8 +130,9 @@ impl ClusterView {
         ids
     }
 
-    /// Returns the state that a node reported, or its gossip state if it did not reply. An unreachable node is
-    /// `Suspect` if gossip considers it alive or does not know it.
+    /// Returns the node's state. For a node that replied to the poll, this is the state that the node reported. For an
+    /// unreachable node, it is the state in gossip, except that the result is `Suspect` if gossip considers the node
+    /// alive or does not know it.
     #[must_use]
     pub fn state(&self, node: NodeId) -> Option<NodeState> {
         let own = self.survey.descriptions.get(&node).map(|description| description.node.state);
@@ -207,8 +209,9 @@ impl ClusterView {
         Nodes { nodes: ids.map(|id| self.node(id)).collect() }
     }
 
-    /// True if the node has left the cluster. This requires that `is_relevant` is false, and one of the following: the
-    /// node was drained, another node now has its address, or gossip does not know the node.
+    /// True if the node has left the cluster. A node has left if it is neither alive nor needed (see `is_relevant`),
+    /// and one of the following also holds: the node was drained, another node now has its address, or gossip does not
+    /// know the node.
     fn has_left(&self, node: NodeId) -> bool {
         let has_successor = |info: &NodeInfo| {
             self.survey.descriptions.values().any(|other| other.node.peer_address == info.peer_address)
@@ -217,11 +220,11 @@ impl ClusterView {
             && (self.departed.contains(&node) || self.survey.hearsay.get(&node).is_none_or(has_successor))
     }
 
-    /// True if the node may be alive or may still be needed.
+    /// True if the node might be alive, or if a group might still need it.
     ///
-    /// Gossip forgets dead nodes when all nodes restart, but stale descriptors still name them. A forgotten node
-    /// matters only while part of the ring has no known owner, because the node may belong to the group that owns that
-    /// part.
+    /// Gossip forgets dead nodes when all nodes restart, but stale group descriptors still list those nodes. A node
+    /// that gossip has forgotten is relevant only while part of the ring has no known owner, because the node could be
+    /// a member of the unknown group that owns that part.
     fn is_relevant(&self, node: NodeId) -> bool {
         self.is_member(node) || !self.is_gone(node) || !(self.is_known_to_gossip(node) || self.is_covered)
     }
@@ -321,9 +324,10 @@ impl ClusterView {
     }
 }
 
-/// Selects the groups to show: the current range owners, and any other group that has a leader. If a group has a leader
-/// but owns no range, either its newest descriptor has not arrived yet or two groups really overlap. Stale descriptors
-/// of merged groups are omitted.
+/// Selects the groups to show: the current range owners, and any other group that has a leader. A group can have a
+/// leader but no range in `routing` for two reasons: the poll has not seen its newest descriptor yet, or its range
+/// really overlaps another group's range. Groups that were merged into another group are omitted, even if a node still
+/// reports their stale descriptors.
 fn current_groups(routing: &RingView, survey: &Survey) -> BTreeMap<GroupId, Arc<Descriptor>> {
     let replicas = survey.descriptions.values().flat_map(|description| &description.node.replicas);
     let led: BTreeSet<GroupId> =

@@ -24,7 +24,8 @@ pub(crate) struct Event {
 /// Identifies a problem by kind, group and node.
 type ProblemKey = (&'static str, Option<String>, Option<String>);
 
-/// The parts of the cluster view and the history whose changes generate events.
+/// A copy of selected parts of the cluster view and the operation history. Each difference between two successive
+/// snapshots generates an event.
 #[derive(Debug, Default)]
 struct Snapshot {
     groups: BTreeMap<GroupId, Arc<Descriptor>>,
@@ -187,8 +188,8 @@ impl Feed {
         (self.next - 1).saturating_sub(count).max(oldest - 1)
     }
 
-    /// Returns the events after ID `last`, and the ID to resume from next. Returns a single `reset` event if `last` is
-    /// too old or unknown; the client must then reload the ring.
+    /// Returns the events after ID `last`, and the ID to pass as `last` in the next call. Returns a single `reset`
+    /// event if `last` is too old or unknown. The client must then fetch `/v1/ring` again.
     pub(crate) fn after(&self, last: u64) -> (Vec<Event>, u64) {
         let oldest = self.events.front().map_or(self.next, |event| event.id);
         if last.saturating_add(1) < oldest || last >= self.next {

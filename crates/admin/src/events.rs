@@ -115,7 +115,7 @@ fn last_event(name: &str, problem: Problem) -> Bytes {
 }
 
 impl Listener {
-    /// Waits for the next bytes to send. An error is the reason to close the stream.
+    /// Waits for the next bytes to send. If this returns an error, the stream must close, and the error explains why.
     async fn next(&mut self) -> Result<Bytes, Problem> {
         // Write immediately, so that the client knows that the stream is open.
         if self.last_write.is_none() {

@@ -10,7 +10,8 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The maximum number of requested or observed operations in the history.
+/// The maximum number of history entries for operations that were requested through this server or observed while
+/// polling. Policy decisions have their own limit.
 pub(crate) const MAX_OPERATIONS: usize = 256;
 
 /// The maximum number of policy decisions. The limit is separate so that busy policies cannot evict admin operations.
@@ -20,7 +21,8 @@ const MAX_DECISIONS: usize = 256;
 /// than this many milliseconds.
 const MATCH_WINDOW_MS: u64 = 60_000;
 
-/// The time for which the source group may still report a finished range transfer as pending.
+/// How long after a range transfer has finished the source group (the group that gave up the range) can still be
+/// expected to report the transfer as pending.
 const SOURCE_LAG_MS: u64 = 10_000;
 
 /// One operation in the history.
@@ -31,7 +33,8 @@ pub(crate) struct Entry {
     /// `split`, `merge`, `repartition`, `members`, `transfer-leader`, `drain`, `undrain`, `remove`, `recover` or
     /// `nothing`.
     pub(crate) kind: &'static str,
-    /// The affected group, or the target group of a range transfer. Empty for node operations.
+    /// The affected group. For a range transfer, this is the group that gains the range. Empty for operations on a
+    /// node.
     pub(crate) group: String,
     /// `ordered` (requested through this server), `decided` (by a node's policy) or `seen` (observed while polling).
     pub(crate) origin: &'static str,
@@ -41,7 +44,8 @@ pub(crate) struct Entry {
     pub(crate) state: &'static str,
     /// The ID of the merge or repartition, once it has begun. Splits and membership changes have no such ID.
     pub(crate) operation: Option<String>,
-    /// The failure reason. For a policy decision, the text starts with the policy's motive.
+    /// The reason why the operation failed. For a policy decision, the text says why the policy made the decision,
+    /// followed by the failure reason if there is one.
     pub(crate) reason: Option<String>,
     /// The operation's parameters and the leader's result.
     pub(crate) detail: Value,
@@ -49,7 +53,8 @@ pub(crate) struct Entry {
     pub(crate) began_ms: u64,
     /// The Unix time in milliseconds at which the server learned that the operation had finished.
     pub(crate) ended_ms: Option<u64>,
-    /// For an observed operation: the group on which it was pending, and that group's range version at the time.
+    /// The group that reported the operation as pending, and that group's range version at the time. Set only for
+    /// operations that were observed while polling.
     #[serde(skip)]
     pending: Option<(String, u64)>,
     /// True for decisions from the first poll of a node. These decisions may be old, so they generate no events.
@@ -72,8 +77,9 @@ pub(crate) struct Decision {
     outcome: Option<String>,
 }
 
-/// Identifies a decision by time, node, group and action. A blocked decision is reported repeatedly with new
-/// timestamps. To give all these reports one entry, their key has time 0 and holds the reason instead of the action.
+/// Identifies a policy decision by time, node, group and action. A decision whose action is blocked is an exception,
+/// because the node reports it repeatedly with new timestamps. Its key has time 0 and holds the decision's reason
+/// instead of the action, so that all the reports share one history entry.
 type DecisionKey = (u64, NodeId, String, String);
 
 /// The recent operations and policy decisions.
@@ -128,7 +134,8 @@ impl History {
                 continue;
             }
             let target = if operation.gains { group.id.clone() } else { operation.other.clone() };
-            // Also match recently finished entries: the source group may learn the outcome later than the requester.
+            // Look for an existing history entry for this range transfer. Include recently finished entries, because
+            // the transfer's source group can still report it as pending after the requester has learned the outcome.
             let existing = self.entries.iter_mut().rev().chain(self.decisions.values_mut()).find(|entry| {
                 let fresh = entry.ended_ms.is_none_or(|ended| now_ms() < ended + SOURCE_LAG_MS);
                 fresh && entry.operation.is_none() && entry.kind == operation.kind && entry.group == target

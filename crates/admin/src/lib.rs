@@ -49,8 +49,8 @@ pub async fn run(
     metrics::start(Arc::clone(&admin), &registry)?;
     let routes = routes(admin).map_replies(page::add_security_headers);
     let openapi = openapi_of_service(&process.program, &openapi::paths());
-    // The admin page must stay reachable during an outage, so the server is unready only until it first learns the
-    // ring.
+    // The server reports itself as unready only at startup, until it first learns the ring. After that it stays ready,
+    // because the admin page must remain reachable during a cluster outage.
     let seeds: Vec<String> = settings.cluster.seeds.iter().map(ToString::to_string).collect();
     let unknown = format!(
         "the ring is not known yet: waiting for a reply from a seed of cluster `{}`: {}",

@@ -1,6 +1,7 @@
 //! The node and replica load that `GET /v1/nodes` returns, taken from each node's status.
 //!
-//! Resources, reasons and kinds are strings, so that values added by a later release pass through unchanged.
+//! The `resource`, `reason` and `kind` fields are strings rather than enums, so that values added by a later release
+//! pass through unchanged.
 
 use serde::{Deserialize, Deserializer, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};

@@ -27,7 +27,8 @@ pub fn routes(admin: Arc<Admin>) -> Routes {
         .route("/v1/nodes", Permission::Status, get(nodes))
         .route("/v1/health", Permission::Status, get(health))
         .route("/v1/lookup", Permission::Status, get(lookup))
-        // The handler authorizes the requested keys, as for any other scan.
+        // This route is `Public` because the handler itself checks that the user may scan the requested keys, as for
+        // any other scan.
         .route("/v1/keys", Permission::Public, get(keys))
         .route("/v1/groups/{id}", Permission::Status, get(group))
         .route("/v1/operations", Permission::Status, get(operations))

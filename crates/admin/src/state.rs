@@ -166,7 +166,8 @@ impl Admin {
         }
     }
 
-    /// Adds load, security problems and departed nodes to a view. Large clusters reuse a recent status poll.
+    /// Adds the data from the nodes' status documents to a view: load, security problems, and the nodes that were
+    /// draining when they stopped. In a large cluster, recently fetched statuses are reused.
     async fn with_statuses(&self, view: ClusterView) -> ClusterView {
         let (mut last, nodes) = (self.statuses.lock().await, Vec::from_iter(view.reachable()));
         let is_recent =

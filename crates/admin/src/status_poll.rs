@@ -1,4 +1,5 @@
-//! Polls the status of all nodes for load, security problems and departed nodes.
+//! Polls the status documents of all nodes. Collects their load, their security problems, and the nodes that were
+//! draining when they stopped.
 
 use crate::cluster_view::json::Problem;
 use crate::load::NodeLoad;
@@ -36,8 +37,9 @@ impl Statuses {
     }
 }
 
-/// Converts a security problem of `node`, or of the admin server if `node` is `None`. Returns `None` for an unknown
-/// kind, which a later release may report.
+/// Converts a security problem into a problem of the cluster view. `node` is the node that reported it, or `None` for
+/// the admin server itself. Returns `None` if the kind of problem is unknown, which can happen if the node runs a later
+/// release.
 pub(crate) fn to_cluster_problem(problem: SecurityProblem, node: Option<NodeId>) -> Option<Problem> {
     let kind = SECURITY_PROBLEM_KINDS.into_iter().find(|kind| *kind == problem.kind)?;
     let subject = node.map_or_else(|| "the admin server".to_owned(), |node| format!("node {node}"));

@@ -10,10 +10,12 @@ use std::borrow::Cow;
 use std::future::Future;
 use std::time::{Duration, Instant};
 
-/// Reads and writes keys. A node implements this with its replicas, and a gateway with the client library.
+/// Reads and writes keys. A node implements this trait using its replicas. A gateway implements it using the client
+/// library.
 ///
-/// Each call must finish within a few milliseconds of its request's deadline, because the API sets no timer. The future
-/// is dropped if the client disconnects. A write that has started may still be applied after that.
+/// Each call must return at most a few milliseconds after its request's deadline, because the HTTP layer does not
+/// enforce the deadline. The call's future is dropped if the client disconnects. A write that has started can still be
+/// applied after its future is dropped.
 pub trait Backend: Clone + Send + Sync + 'static {
     /// Reads one key. The future runs on the connection's task, and should complete on its first poll if the result is
     /// available immediately.
@@ -21,8 +23,9 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
     /// Applies one write exactly once.
     ///
-    /// The backend must handle the outcomes `Forgotten`, `StampAhead` and `NotOwner` itself, by retrying with a new
-    /// revision or at another group. The API reports these outcomes as internal errors.
+    /// The backend must handle three outcomes itself. After `Forgotten` or `StampAhead`, which mean that the revision
+    /// used to deduplicate the write is too old or too new, it retries with a new revision. After `NotOwner`, it
+    /// retries at another group. If the backend returns one of these outcomes, the API reports an internal error.
     fn write(&self, request: Authorized<WriteRequest>) -> impl Future<Output = Result<WriteReply, Failure>> + Send;
 
     /// Reads the first page of a scan.
@@ -36,10 +39,11 @@ pub trait Backend: Clone + Send + Sync + 'static {
         until: Instant,
     ) -> impl Future<Output = Result<ReadReply, Failure>> + Send;
 
-    /// Long poll: applies a write once its condition holds and it is first in the key's wait queue. Makes a last
-    /// attempt at `until`.
+    /// Long poll: applies a conditional write once its condition holds and no earlier write is waiting for the same
+    /// key. Makes a last attempt at the time `until`.
     ///
-    /// When `stop` completes, the wait fails, but an attempt in progress is not cancelled.
+    /// If the `stop` future completes, the call stops waiting and fails. A write attempt that is already in progress is
+    /// not cancelled.
     fn write_when(
         &self,
         request: Authorized<WriteRequest>,
@@ -131,7 +135,7 @@ pub struct ReadReply {
     pub found: Option<Found>,
     /// The group that served the read.
     pub group: GroupId,
-    /// The group's epoch at the time of the read.
+    /// The versions of the group's membership and key range at the time of the read.
     pub epoch: Epoch,
     /// An upper bound on staleness, or `None` for a linearizable read.
     pub staleness: Option<Duration>,
@@ -163,7 +167,7 @@ pub struct ScanReply {
     pub rest: Option<Scan>,
     /// The group that served the page.
     pub group: GroupId,
-    /// The group's epoch at the time of the read.
+    /// The versions of the group's membership and key range at the time of the read.
     pub epoch: Epoch,
     /// An upper bound on staleness, or `None` for a linearizable read.
     pub staleness: Option<Duration>,
@@ -187,7 +191,7 @@ pub struct WriteReply {
     pub outcome: Outcome,
     /// The group that decided the write.
     pub group: GroupId,
-    /// The group's epoch at the time of the write.
+    /// The versions of the group's membership and key range at the time of the write.
     pub epoch: Epoch,
 }
 
@@ -200,7 +204,7 @@ pub enum Reason {
     Forbidden,
     /// The request conflicts with another operation (409).
     Conflict,
-    /// The request exceeds a size limit, which the detail names (413).
+    /// The request exceeds a size limit (413). The failure's `detail` text names the limit.
     TooLarge,
     /// Another node owns the key, and forwarding is disabled (421).
     Misdirected,
@@ -208,7 +212,8 @@ pub enum Reason {
     Quota,
     /// An internal error (500).
     Internal,
-    /// The key's group has no leader or quorum, or the key range is sealed for a transfer (503).
+    /// The key's group has no leader or quorum, or has stopped serving the key's range while the range moves to another
+    /// group (503).
     Unavailable,
     /// Too many requests are in flight (503).
     Overloaded,
@@ -229,7 +234,7 @@ pub struct Failure {
     pub detail: Cow<'static, str>,
     /// The suggested delay before a retry.
     pub retry_after: Option<Duration>,
-    /// The effect of a failed write. Use `NotApplied` only if every attempt was definitely rejected.
+    /// Whether a failed write could have been applied. Use `NotApplied` only if every attempt was definitely rejected.
     pub outcome: WriteOutcome,
 }
 

@@ -33,7 +33,8 @@ const SCAN_PATH: &str = "/v1/kv";
 /// The methods that single-key routes allow.
 const METHODS: &str = "GET, HEAD, PUT, DELETE";
 
-/// The data API over a backend; all other paths go to a [`CommonHandler`].
+/// The HTTP handler that serves the data API from a backend. It passes requests for all other paths to a
+/// [`CommonHandler`].
 pub struct Api<B> {
     backend: B,
     settings: ApiSettings,
@@ -88,8 +89,8 @@ impl<B: Backend> Api<B> {
         T: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Send + Unpin + 'static,
     {
         if !request.uri().path().starts_with(KEY_PREFIX) {
-            // Box the large futures of less common requests, here and for long polls. Otherwise they would enlarge the
-            // future that is moved for every request.
+            // Scans and other less common requests have large futures, so box them (long polls are boxed too). Unboxed,
+            // they would enlarge this function's future, which is moved for every request.
             if request.uri().path() == SCAN_PATH {
                 return Box::pin(self.scan(request.into_parts().0, caller)).await;
             }
@@ -157,8 +158,9 @@ impl<B: Backend> Api<B> {
         };
         let mut lease = None;
         if large_value(&mut answer, &headers).is_some() && head.method == Method::GET {
-            // The first read consumed the key. Parsing it again here avoids a clone in the common case of a small
-            // value.
+            // Prepare a second read, in case the value must be dropped while the request waits for memory. The first
+            // read took ownership of the key, so parse the key again. Cloning the key in advance would slow down the
+            // common case of a small value.
             let again = ReadRequest { key: request::key(key_and_query(head).0)?, consistency, deadline };
             lease = Box::pin(self.charge(&mut answer, again, caller, &headers)).await?;
         }
@@ -309,8 +311,9 @@ impl<B: Backend> Api<B> {
         self.write(caller, WriteRequest { operation, idempotency, deadline }, others).await
     }
 
-    /// Applies a write. `others` holds the further versions listed in `If-Match`. If the condition fails and the key
-    /// has one of these versions, retries with that version as the condition.
+    /// Applies a write. If `If-Match` lists several versions, the request's condition has one of them and `others` has
+    /// the rest. If the condition fails and the key's current version is in `others`, retries with that version as the
+    /// condition.
     async fn write(
         &self,
         caller: &Caller,
@@ -339,7 +342,8 @@ impl<B: Backend> Handler for Api<B> {
     }
 }
 
-/// Returns the value if a GET would send it and it is large enough to need a memory lease.
+/// Returns the value that was read, if the request's preconditions hold and the value is large enough to need a
+/// reservation in the memory budget for replies.
 fn large_value<'a>(answer: &'a mut ReadReply, headers: &Headers) -> Option<&'a mut Found> {
     answer
         .found
@@ -364,7 +368,8 @@ fn write_response(answer: Result<WriteReply, Failure>, is_idempotent: bool) -> R
     }
 }
 
-/// Marks an error without an outcome as `NotApplied`, because such a write never reached the backend.
+/// Sets the outcome of a failed write to `NotApplied`, unless the error already has an outcome. An error lacks an
+/// outcome only if the write never reached the backend.
 fn not_applied(mut problem: Problem) -> Problem {
     problem.outcome.get_or_insert(WriteOutcome::NotApplied);
     problem

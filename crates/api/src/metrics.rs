@@ -136,7 +136,8 @@ impl ApiMetrics {
         Ok(metrics)
     }
 
-    /// Adds a small request body, which bypasses the budget, to the gauge of body bytes.
+    /// Adds the size of a small request body to the `body_bytes` gauge. The memory budget updates the gauge for larger
+    /// bodies, but small bodies bypass the budget.
     pub(crate) fn small_body(&self, bytes: usize) -> GaugeGuard<'_> {
         self.body_bytes.fetch_add(bytes, Ordering::Relaxed);
         GaugeGuard(&self.body_bytes, bytes)

@@ -39,9 +39,9 @@ struct Value {
 struct Handle(Arc<Value>);
 
 impl Outgoing {
-    /// Replaces `found.value` with a copy that replies can share, and returns the lease for its memory. If no other
-    /// reply is sending the value, its memory is reserved in `own`, this request's lease. Returns `None` if the budget
-    /// is full.
+    /// Replaces `found.value` with a reference to a buffer that several replies can share, and returns the lease
+    /// (memory reservation) that covers the buffer. If no other reply is sending the value, the memory is reserved in
+    /// `own`, this request's lease. Returns `None` if the memory budget for replies is exhausted.
     pub(crate) fn share(&self, found: &mut Found, caller: &Caller, own: &Arc<Lease>) -> Option<Arc<Lease>> {
         let fingerprint = (found.version, found.value.len());
         let known = self.0.lock().get(&fingerprint).and_then(Weak::upgrade);

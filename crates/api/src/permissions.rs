@@ -1,4 +1,5 @@
-//! The permissions that data API requests require. They are derived from the same values that the backend executes.
+//! The permissions that data API requests require. Permissions are derived from the parsed request that the backend
+//! later executes, so the check and the execution cannot interpret a request differently.
 
 use crate::backend::{ReadRequest, ScanRequest, WriteRequest};
 use scatter_auth::{Permission, RequiresPermissions};

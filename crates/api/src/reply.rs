@@ -59,8 +59,9 @@ pub(crate) fn add_read_headers(
 
 fn value(found: Found, conditions: &Headers) -> Response<Body> {
     let (version, modified) = (found.version, whole_seconds(found.modified));
-    // `If-Modified-Since` and `If-Unmodified-Since` are ignored. A group's clock can lag behind other groups and jumps
-    // in a merge, so a later write may have an earlier date.
+    // `If-Modified-Since` and `If-Unmodified-Since` are ignored, because a later write to a key can have an earlier
+    // date. Dates come from the clock of the key's group, which can lag behind the clocks of other groups and jumps
+    // when groups merge.
     if conditions.if_match.as_ref().is_some_and(|tags| !tags.matches_strongly(version)) {
         return condition_failed(Some(version)).response();
     }
@@ -218,15 +219,17 @@ pub(crate) fn whole_seconds(time: LogTime) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs(seconds(time))
 }
 
-/// Converts a log time to Unix seconds, capped at the latest HTTP date.
+/// Converts a timestamp from a group's replicated clock to Unix seconds. The result is capped at the latest time that
+/// an HTTP date can represent.
 pub(crate) fn seconds(time: LogTime) -> u64 {
     (time.0 / 1_000_000).min(LAST_HTTP_DATE)
 }
 
 /// Returns the `Last-Modified` value, capped at one second before `now`.
 ///
-/// The key may be written again within the current second, and a cache that compares dates would miss that write. The
-/// cap also keeps the value from exceeding the `Date` header when the group's clock is ahead.
+/// HTTP dates have a resolution of one second. Without the cap, a second write in the current second would get the same
+/// date, and a cache that compares dates would miss that write. The cap also keeps the value from exceeding the `Date`
+/// header when the group's clock is ahead of this server's clock.
 fn last_modified(modified: SystemTime, now: SystemTime) -> HeaderValue {
     let reported = modified.min(now.checked_sub(SECOND).unwrap_or(now)).max(SystemTime::UNIX_EPOCH);
     format_header(format_args!("{}", httpdate::HttpDate::from(reported)))

@@ -219,7 +219,8 @@ impl Headers {
         let is_wanted = |tags: &Tags| version.is_some_and(|version| tags.matches_strongly(version));
         let is_known = |tags: &Tags| match version {
             Some(version) => tags.matches_weakly(version),
-            // A client that sends only `""` has no cached value, so a missing key counts as unchanged.
+            // A client that sends only the empty tag `""` in `If-None-Match` has no cached value. For that client, a
+            // key that does not exist counts as unchanged.
             None => tags.is_empty(),
         };
         self.if_match.as_ref().is_none_or(is_wanted) && !self.if_none_match.as_ref().is_some_and(is_known)
@@ -253,7 +254,8 @@ impl Headers {
         let mut versions = versions.into_iter();
         let version = versions.next().unwrap_or(NO_VERSION);
         let precondition = Precondition { condition: Condition::VersionIs { version }, others: versions.collect() };
-        // Each version needs a separate attempt, but an idempotency key would replay the first attempt's result.
+        // Each version in `If-Match` is tried in a separate write attempt. That cannot work with an idempotency key,
+        // because every later attempt would just return the first attempt's recorded result.
         if !precondition.others.is_empty() && self.idempotency_key.is_some() {
             return Err(malformed("with an `Idempotency-Key`, `If-Match` on a write takes one version or `*`"));
         }

@@ -32,8 +32,8 @@ const END_LINE: &[u8] = b"{\"end\":true}\n";
 pub struct Scans<B> {
     backend: B,
     settings: ApiSettings,
-    /// Limits the number of pages being read. A slot is released before its page is sent, so slow clients hold no
-    /// slots.
+    /// Limits the number of scan pages that are being read from the backend at once. Each read holds one permit
+    /// ("slot") and releases it before the page is sent, so slow clients hold no permits.
     slots: Budget,
     replies: Budget,
     rereads: Budget,
@@ -42,7 +42,8 @@ pub struct Scans<B> {
 }
 
 impl<B: Backend> Scans<B> {
-    /// Creates the scan handler. Large pages are charged to `replies` until they are sent.
+    /// Creates the scan handler. `replies` is the memory budget for replies. A large page counts against that budget
+    /// until it has been sent.
     pub fn new(backend: B, settings: &ApiSettings, http: &HttpSettings, replies: Budget, shutdown: Shutdown) -> Self {
         let slots = Budget::new(settings.maximum_scans, "too many scans are in progress (`api.maximum_scans`)");
         let linger = Duration::from_millis(http.linger_ms);
@@ -89,7 +90,7 @@ struct ActiveScan<B> {
     format: Format,
     slots: Budget,
     rereads: Budget,
-    /// The memory lease for the page being sent.
+    /// The reservation, in the memory budget for replies, for the page that is being sent.
     memory: Arc<Lease>,
 }
 
@@ -110,7 +111,8 @@ impl<B: Backend> ActiveScan<B> {
                 self.memory.start_transfer();
                 return Ok((bytes, reply));
             }
-            // Queued requests must not hold memory, so drop the page and read it again once the budget allows.
+            // The page does not fit in the memory budget for replies. A request must not hold memory while it waits for
+            // that budget, so drop the page and read it again once the memory is reserved.
             drop((bytes, reply, reread.take()));
             self.memory.release();
             self.memory.reserve(length, deadline.into()).await.map_err(resumable)?;
@@ -135,8 +137,8 @@ impl<B: Backend> ActiveScan<B> {
             problem = slot.revoked() => return Err(problem),
         };
         page.map_err(|failure| {
-            // Report a timeout as 503: a group that does not respond is unavailable, like one that reports a lost
-            // quorum.
+            // Report a timeout as 503 (unavailable). A group that does not respond in time is treated like a group that
+            // reports that it has lost its quorum.
             let is_late = failure.reason == Reason::Deadline;
             let failure = if is_late { Failure { reason: Reason::Unavailable, ..failure } } else { failure };
             reply::failure(failure, Access::Read)

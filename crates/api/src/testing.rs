@@ -22,7 +22,7 @@ pub const GROUP: GroupId = GroupId(0xabc);
 /// The epoch that [`MemoryBackend`] reports.
 pub const EPOCH: Epoch = Epoch { configuration: ConfigurationVersion(3), range: RangeVersion(2) };
 
-/// The log time of [`MemoryBackend`]'s first write: the end of 2023.
+/// The timestamp of [`MemoryBackend`]'s first write: the end of 2023.
 const FIRST: LogTime = LogTime(1_704_067_199_000_000);
 
 /// A backend that stores keys in a hash map. Clones share the map.
@@ -53,7 +53,8 @@ struct Stored {
 pub enum InjectedResult {
     /// The request fails with this error.
     Failure(Failure),
-    /// A write returns this outcome. A read or scan consumes the entry and runs normally.
+    /// Makes the next request return this outcome, if that request is a write. A read or scan discards the injected
+    /// outcome and runs normally.
     Outcome(Outcome),
 }
 

@@ -7,14 +7,15 @@ use scatter_service::http::{Budget, HttpSettings, Lease, SMALL_REQUEST_BYTES};
 use scatter_service::{Problem, Shutdown};
 use std::time::{Duration, Instant};
 
-/// The maximum part of a `Request-Timeout` reserved for the final read or write after the wait.
+/// A long poll stops waiting shortly before its `Request-Timeout`, to leave time for the final read or write. This is
+/// the maximum time that it leaves.
 const FINAL_ATTEMPT_TIME: Duration = Duration::from_secs(1);
 
 /// The limits shared by all long polls.
 pub(crate) struct LongPollLimits {
     slots: Budget,
-    /// The memory budget for the bodies of waiting writes. It is half of the budget for all request bodies, so that
-    /// other writes can still proceed.
+    /// The memory budget for the bodies of long-polling writes. It is half of the budget for all request bodies, so
+    /// that ordinary writes can still proceed.
     bodies: Budget,
     settings: ApiSettings,
     shutdown: Shutdown,
@@ -32,8 +33,8 @@ pub(crate) struct LongPoll {
 }
 
 impl LongPoll {
-    /// Waits until this long poll is preempted in favour of a client that uses less of the budget. Returns the error to
-    /// send.
+    /// Waits until one of this long poll's reservations is revoked, and returns the error to send. An exhausted budget
+    /// revokes a reservation to make room for a client that uses less of that budget.
     pub(crate) async fn revoked(&self) -> Problem {
         let Some(body) = &self.body else { return self.slot.revoked().await };
         tokio::select! {
@@ -58,8 +59,9 @@ impl LongPollLimits {
         }
     }
 
-    /// Admits a long poll whose body has the size `bytes`. The default timeout starts after the wait, but an explicit
-    /// `Request-Timeout` includes the wait.
+    /// Admits a long poll whose body has the size `bytes`, and computes its deadline. Without a `Request-Timeout`
+    /// header, the request may take `wait` plus the default timeout. With the header, the given timeout covers the
+    /// whole request, including the wait.
     pub(crate) fn admit(
         &self,
         caller: &Caller,
@@ -68,7 +70,8 @@ impl LongPollLimits {
         started: Instant,
         bytes: usize,
     ) -> Result<LongPoll, Problem> {
-        // Without this check, a lock request that forgot its precondition would overwrite the current holder.
+        // Clients acquire locks with long-polling writes. Without this check, such a write that omitted its
+        // precondition by mistake would overwrite the key of the current lock holder.
         if !headers.has_condition() {
             return Err(malformed("`wait` requires a precondition: `If-None-Match` or `If-Match`"));
         }

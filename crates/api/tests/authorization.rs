@@ -62,8 +62,8 @@ struct Store {
 }
 
 impl Store {
-    /// Creates and fills a store. Every key is written twice, even if it ends up deleted, so versions match across
-    /// stores.
+    /// Creates and fills a store. Every key is written exactly twice, even if it ends up deleted. A key therefore has
+    /// the same version in both of the stores that a test compares.
     async fn new(value_of: impl Fn(&[u8]) -> Option<&'static str>) -> Self {
         let common =
             CommonHandler::new(&PROGRAM, prometheus::Registry::new(), Arc::new(|| Ok(())), "{}", Shutdown::new());

@@ -190,7 +190,7 @@ async fn slow_body_times_out() {
     let (address, memory) = start(|http, _| http.body_idle_ms = 100).await;
     let stalled = "PUT /v1/kv/a HTTP/1.1\r\ncontent-length: 5\r\n\r\nhel";
     assert_problem(&send_raw(address, stalled).await, 408, &["body-too-slow", NOT_APPLIED]);
-    // A trickling body fails at the request's deadline.
+    // An upload whose body keeps arriving, but too slowly, fails at the request's deadline.
     let mut stream = connect(address).await;
     let head = "PUT /v1/kv/a HTTP/1.1\r\nhost: t\r\nrequest-timeout: 200ms\r\ncontent-length: 50000\r\n\r\n";
     stream.write_all(head.as_bytes()).await.expect("sent");
@@ -228,7 +228,8 @@ async fn upload_is_charged_incrementally_and_evicted_on_stall() {
     let (address, _) = start(|http, api| (http.body_idle_ms, api.maximum_buffered_bytes) = (60_000, 200_000)).await;
     let head = "PUT /v1/kv/a HTTP/1.1\r\nrequest-timeout: 60s\r\ncontent-length: 100000\r\n";
     let mut stalled = [connect(address).await, connect(address).await];
-    // The second upload would fill more than half of the budget, so it reserves its whole length.
+    // The first upload reserves only the 10,000 bytes that it has sent. The second upload would fill more than half of
+    // the memory budget, so it reserves its whole `content-length` of 100,000 bytes at once.
     for (stream, charged) in stalled.iter_mut().zip([10_000, 110_000]) {
         stream.write_all(format!("{head}host: t\r\n\r\n{}", "x".repeat(10_000)).as_bytes()).await.expect("sent");
         until_metric(address, &format!("scatter_request_body_bytes {charged}\n")).await;

@@ -32,7 +32,8 @@ pub struct Audit {
     /// The queue to the file writer thread, or `None` if lines go to the program's log.
     lines: Option<SyncSender<String>>,
     dropped: Arc<AtomicU64>,
-    /// The number of repeated rejections that were not logged, since the last summary.
+    /// For each user, address and kind of rejection: the number of repeats that were counted instead of logged since
+    /// the last call of `log_summary`.
     repeats: Mutex<HashMap<RejectionKey, u64>>,
 }
 
@@ -73,7 +74,8 @@ impl Audit {
         self.dropped.load(Ordering::Relaxed)
     }
 
-    /// Logs the first rejection for each user, address and kind. Repeats are only counted until the next summary.
+    /// Logs the first rejection for each combination of user, address and kind. Repeats are counted instead of logged,
+    /// and `log_summary` later reports the count.
     pub(crate) fn record_rejection(&self, event: &str, caller: &str, from: Option<IpAddr>, rejection: &Rejection) {
         let mut repeats = self.repeats.lock();
         let mut key = (caller.to_owned(), from, rejection.kind);

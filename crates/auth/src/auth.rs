@@ -32,11 +32,11 @@ pub struct Auth(Arc<Inner>);
 struct Inner {
     settings: AuthSettings,
     active: ArcSwap<ActivePolicy>,
-    /// Incremented whenever the auth file or an issuer's keys change.
+    /// A counter that is incremented whenever the auth file or a JWT issuer's public keys change.
     generation: AtomicU64,
     changes: watch::Sender<()>,
     verifier: Verifier,
-    /// True if all issuers have had keys at some point since startup.
+    /// True if, at some point since startup, this process had the public keys of every configured JWT issuer.
     had_all_keys: AtomicBool,
     /// The most recently interned `Authorization` header.
     last_header: Mutex<Option<Weak<[u8]>>>,
@@ -149,9 +149,10 @@ impl Auth {
         self.0.had_all_keys.fetch_or(active.issuers.iter().all(|issuer| issuer.has_keys()), Ordering::Relaxed);
     }
 
-    /// Returns an error from startup until the keys of every JWT issuer have been fetched. During an issuer's outage, a
-    /// restarted gateway thus stays unready, which stops a rolling restart from replacing the gateways that still have
-    /// keys. Issuers added later are ignored, because they would make all gateways unready at once.
+    /// The readiness check for JWT issuers. It fails from startup until the public keys of every issuer have been
+    /// fetched. A gateway that restarts during an issuer's outage therefore stays unready, which stops a rolling
+    /// restart before it replaces the gateways that still have the keys. Once the check has passed, it ignores issuers
+    /// that are added to the auth file, because a new issuer would make all gateways unready at once.
     pub fn issuers_ready(&self) -> Result<(), String> {
         if self.mode() != Mode::On || self.0.had_all_keys.load(Ordering::Relaxed) {
             return Ok(());
@@ -194,7 +195,8 @@ impl Auth {
         self.0.active.load().policy.earliest_token_expiry()
     }
 
-    /// Returns an error message for each issuer whose last key fetch failed or returned the wrong keys.
+    /// Returns an error message for each JWT issuer whose last key fetch failed. Also reports a Kubernetes issuer whose
+    /// published keys lack the key that signed this pod's own token.
     #[must_use]
     pub fn issuer_errors(&self) -> Vec<String> {
         self.0.active.load().issuers.iter().filter_map(|issuer| issuer.error()).collect()
@@ -226,7 +228,8 @@ impl Auth {
         self.record_rejection("refused", "(connection)", address, &Rejection::unauthenticated(why));
     }
 
-    /// Audits a token that was sent insecurely, under the name of the token's owner.
+    /// Records in the audit log that a token was sent insecurely. The audit line names the user to whom the token
+    /// belongs.
     pub fn record_exposed_token(&self, credentials: Credentials<'_>, address: Option<IpAddr>, how: &str) {
         if let Credentials::One(header) = credentials {
             let name = self
@@ -244,7 +247,7 @@ impl Auth {
     }
 
     /// Authenticates a connection to the peer port, regardless of `auth.mode`. A plaintext connection gets all
-    /// permissions, so only `tls.peers` can keep it out.
+    /// permissions. The only way to block such connections is to require TLS with the `tls.peers` setting.
     #[must_use]
     pub fn peer(&self, peer: Option<&Peer>, address: Option<IpAddr>) -> Caller {
         self.caller(peer.cloned().map_or(Credential::NotRequired, Credential::Peer), address)
@@ -275,7 +278,8 @@ impl Auth {
         let user = user.unwrap_or_else(User::unknown);
         let is_http = !matches!(credential, Credential::NotRequired | Credential::Peer(_));
         let account = (is_http && user.error.is_none()).then(|| match address.filter(|_| !user.is_authenticated) {
-            // Limit anonymous clients per address. Otherwise one client could exhaust the limits of `anyone`.
+            // Give each anonymous client address its own usage account. All anonymous clients act as the user `anyone`,
+            // so with a shared account, one client could exhaust the limits for all of them.
             Some(address) => self.0.accounts.account(&format!("{ANYONE} at {address}"), user.limits),
             None => self.0.accounts.account(&user.name, user.limits),
         });
@@ -291,8 +295,8 @@ impl Auth {
         }))
     }
 
-    /// Interns a header, so that a client's connections share one copy. Every request is compared with that copy, and a
-    /// single copy stays in the CPU cache.
+    /// Interns an `Authorization` header, so that a client's connections share one copy. Each request's header is
+    /// compared with the stored copy, and a single shared copy stays in the CPU cache.
     fn intern_header(&self, header: &[u8]) -> Arc<[u8]> {
         let header = &header[..header.len().min(MAX_HEADER_BYTES + 1)];
         let mut last = self.0.last_header.lock();
@@ -338,8 +342,8 @@ fn bearer(header: &[u8]) -> Option<&[u8]> {
     (scheme.eq_ignore_ascii_case(b"Bearer ") && token.iter().all(u8::is_ascii_graphic)).then_some(token)
 }
 
-/// The authentication state of one HTTP connection. It caches the last user and counts against that user's connection
-/// limit. The user can change between requests, for example behind a proxy.
+/// The authentication state of one HTTP connection. It caches the user of the most recent request, and counts the
+/// connection against that user's connection limit. The user can change between requests, for example behind a proxy.
 pub struct ConnectionAuth {
     auth: Auth,
     names: Vec<String>,

@@ -42,7 +42,8 @@ pub(crate) struct CallerInner {
     pub(crate) auth: Auth,
     pub(crate) credential: Credential,
     pub(crate) address: Option<IpAddr>,
-    /// The generation of the auth file and issuer keys at the time of authentication.
+    /// The value of `Auth::generation` when this caller was authenticated. That counter increases whenever the auth
+    /// file or a JWT issuer's keys change.
     pub(crate) generation: u64,
     pub(crate) user: User,
     pub(crate) account: Option<Arc<Account>>,
@@ -115,8 +116,8 @@ impl Caller {
             .or_else(|rejection| self.reject(rejection).map(|()| None))
     }
 
-    /// Returns the identity by which resources are shared fairly between clients. An authenticated user is identified
-    /// by name alone, and any other client by name and IP address.
+    /// Returns the key that identifies this client when resources are divided fairly between clients. An authenticated
+    /// user is identified by name alone, and any other client by name and IP address.
     #[must_use]
     pub fn identity(&self) -> (&str, Option<IpAddr>) {
         (self.name(), self.0.address.filter(|_| !self.0.user.is_authenticated || self.name() == ANYONE))

@@ -1,7 +1,7 @@
 //! Escaping of untrusted text in log and audit lines.
 
-/// Replaces control characters, line separators and bidirectional controls by `\uXXXX`, except those in `keep`.
-/// Compact JSON stays valid and keeps its value.
+/// Replaces control characters, line separators and bidirectional controls by `\uXXXX`, except those in `keep`. If
+/// `text` is compact JSON, the result is still valid JSON and parses to the same value.
 #[must_use]
 pub fn escape_controls(text: &str, keep: &[char]) -> String {
     let mut escaped = String::with_capacity(text.len());

@@ -15,11 +15,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The normal interval between key fetches. The shorter interval below applies after a failure or an unknown key ID.
+/// The normal interval between two fetches of an issuer's public keys. `MIN_REFRESH_INTERVAL` applies instead after a
+/// fetch has failed or a JWT has named an unknown key ID.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The initial delay between fetches while an issuer has no keys. The delay doubles up to [`MAX_RETRY`].
+/// The initial delay between fetch attempts while none of an issuer's public keys are known. The delay doubles up to
+/// [`MAX_RETRY`].
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const MAX_RETRY: Duration = Duration::from_secs(8);
 
@@ -71,7 +73,7 @@ pub(crate) struct KeySet {
 struct Attempt {
     at: Instant,
     error: Option<String>,
-    /// The delay before the next attempt if there are still no keys.
+    /// The delay before the next fetch, used only while none of the issuer's public keys are known.
     backoff: Duration,
 }
 
@@ -85,7 +87,8 @@ pub(crate) struct Issuer {
 }
 
 impl Issuer {
-    /// Creates an issuer. If `earlier` has an entry with the same `iss`, its keys are reused until the first fetch.
+    /// Creates an issuer. `earlier` holds the issuers from the previous version of the auth file. If one of them has
+    /// the same `iss`, the new issuer uses that one's public keys until it has fetched its own.
     pub(crate) fn new(name: &str, config: &file::Issuer, earlier: &[Arc<Self>]) -> Self {
         let same = earlier.iter().find(|earlier| earlier.config.issuer == config.issuer);
         let empty = || Arc::new(KeySet { issuer: config.issuer.clone(), ..KeySet::default() });
@@ -98,7 +101,7 @@ impl Issuer {
         !self.known.load().keys.is_empty()
     }
 
-    /// Returns the error for this issuer's JWTs while its keys have not been fetched.
+    /// Returns the error with which this issuer's JWTs are rejected until the issuer's public keys have been fetched.
     pub(crate) fn unavailable(&self) -> Rejection {
         let text = format!("the keys of `[issuer.{}]` are not fetched yet; the server's log has the cause", self.name);
         Rejection { kind: RejectionKind::Unavailable, text, retry_after: Some(FIRST_RETRY) }
@@ -131,7 +134,8 @@ impl Issuer {
         })
     }
 
-    /// Fetches the keys. Returns true if they have changed. On failure the old ones stay.
+    /// Fetches the issuer's public keys, and returns true if they have changed. If the fetch fails, the previous keys
+    /// stay in use.
     pub(crate) async fn refresh(&self) -> bool {
         self.saw_unknown_key.store(false, Ordering::Relaxed);
         let fetched = self.fetch().await;

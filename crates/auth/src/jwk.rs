@@ -28,7 +28,8 @@ pub(crate) fn parse_set(bytes: &[u8]) -> Result<Vec<Key>, String> {
     Ok(keys)
 }
 
-/// A public key. The key decides which algorithms are allowed, not the JWT.
+/// An issuer's public key. The allowed signature algorithms are derived from the key, so a JWT cannot choose a
+/// different one.
 pub(crate) struct Key {
     jwk: Value,
     pub(crate) decoding: DecodingKey,
@@ -68,7 +69,8 @@ impl Key {
 }
 
 fn is_for_signatures(jwk: &Value) -> bool {
-    // Be lenient with `key_ops`: some issuers copy `sign` from the private key, or write an empty list for "unset".
+    // Accept a public key whose `key_ops` is empty or lists `sign`, although it should list `verify`. Some issuers copy
+    // `sign` from the private key, and others write an empty list to mean "unset".
     let allows = |all: &Vec<Value>| all.is_empty() || all.iter().any(|name| name == "verify" || name == "sign");
     (jwk["use"].is_null() || jwk["use"] == "sig")
         && (jwk["key_ops"].is_null() || jwk["key_ops"].as_array().is_some_and(allows))

@@ -1,5 +1,5 @@
-//! The compact form of a signed JWT (RFC 7515). `jsonwebtoken` only checks the signature, because its parser rejects
-//! the algorithm name `Ed25519`.
+//! Parses the compact form of a signed JWT (RFC 7515). The `jsonwebtoken` crate is used only to check the signature,
+//! because its own parser rejects the algorithm name `Ed25519`.
 
 use crate::jwk::Key;
 use base64::Engine as _;
@@ -31,7 +31,8 @@ impl<'a> Jws<'a> {
         let (message, signature) = std::str::from_utf8(jwt).ok()?.rsplit_once('.')?;
         let (header, claims) = message.split_once('.')?;
         let header: Header = decode(header)?;
-        // `b64: true` (RFC 7797) only restates the default.
+        // The only supported header extension is `b64: true` (RFC 7797). It says that the payload is base64url-encoded,
+        // which is the default anyway.
         let is_supported = match &header.crit {
             Some(critical) => critical == &["b64"] && header.b64 == Some(true),
             None => header.b64 != Some(false),

@@ -16,7 +16,8 @@ use std::time::Duration;
 
 const MAX_CACHED_TOKENS: usize = 16_384;
 
-/// The global limit on signature checks. With RSA it amounts to about a tenth of a CPU core.
+/// The maximum number of JWT signature checks per second, across all clients. This many RSA checks use about a tenth of
+/// a CPU core.
 const SIGNATURES_PER_SECOND: NonZeroU32 = NonZeroU32::new(2000).expect("not zero");
 
 /// The limit on failed signature checks per client address, so that forged tokens cannot exhaust the global limit.
@@ -44,7 +45,8 @@ pub(crate) struct Verified {
 pub(crate) struct Verifier {
     cache: quick_cache::sync::Cache<Hash, Arc<Verified>>,
     signatures: DefaultDirectRateLimiter,
-    /// For each client address: a Unix time in seconds, and the number of failures during that second.
+    /// For each client address: a Unix time in seconds, and the number of failed JWT signature checks during that
+    /// second.
     failures: quick_cache::sync::Cache<Option<IpAddr>, (u64, u32)>,
 }
 
@@ -128,7 +130,8 @@ impl Verifier {
                 let text = "too many new JWTs are being verified".to_owned();
                 return Err(Rejection::quota(text, Duration::from_secs(1)));
             }
-            // Each signature check counts towards the client address's failure limit, unless the JWT is accepted.
+            // Count this signature check as a failure of the client's address in advance. The increased count is stored
+            // only if the JWT is rejected in the end.
             failures += 1;
             if jwt.is_signed_by(key, algorithm) {
                 result = check_claims(&jwt.claims, &issuer.config.audience, now);

@@ -9,10 +9,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::{Duration, Instant};
 
-/// The capacity of the account cache. An evicted user's usage restarts from zero.
+/// The maximum number of usage accounts (per-user counters) in the cache. If a user's account is evicted, that user's
+/// recorded usage restarts from zero.
 const MAX_ACCOUNTS: usize = 16_384;
 
-/// The burst allowance: a user may use this much time's worth of a rate limit at once.
+/// The burst allowance. A user may consume at once as much as a rate limit allows over this duration.
 const BURST: Duration = Duration::from_secs(1);
 
 /// A user's limits. `None` means unlimited.
@@ -24,7 +25,8 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    /// Combines the limits of two entries that match one user, taking the higher value of each limit.
+    /// Combines the limits of two auth file entries that both match the same user, taking the higher value of each
+    /// limit.
     pub(crate) fn wider(self, other: Self) -> Self {
         fn wider<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
             Some(one?.max(other?))
@@ -45,7 +47,8 @@ pub(crate) struct Accounts {
 
 /// The number of requests in flight, and the number of users with at least one request in flight.
 struct Load {
-    /// Half of `auth.maximum_in_flight`. Fair shares are enforced once this many requests are in flight.
+    /// Half of `auth.maximum_in_flight`. Once this many requests are in flight, each active user is limited to an equal
+    /// share of this number.
     half: usize,
     requests: AtomicUsize,
     callers: AtomicUsize,
@@ -111,8 +114,9 @@ impl Account {
             .map_err(|not| over("requests_per_second", max.get().into(), not.wait_time_from(limiter.clock().now())))
     }
 
-    /// Acquires an in-flight permit. Once half of the capacity is in use, each user is limited to an equal share of
-    /// that half. The other half stays available for users below their share.
+    /// Acquires a permit for one in-flight request. Once half of `auth.maximum_in_flight` is in use, each active user
+    /// is limited to an equal share of that half. The other half stays available for users that have not reached their
+    /// share.
     pub(crate) fn acquire_request(self: &Arc<Self>) -> Result<RequestPermit, Rejection> {
         let load = &self.load;
         let (own, all) = (self.in_flight.fetch_add(1, Relaxed), load.requests.fetch_add(1, Relaxed));

@@ -56,7 +56,8 @@ impl AdminOperation {
     }
 }
 
-/// The keys that a scan examines. All of them need read permission, because the cursor may reveal any of them.
+/// The range of keys that a scan examines. The user needs read permission for the whole range, because the cursor that
+/// a scan returns can reveal any key in it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Keys<'a> {
     /// All keys.
@@ -74,13 +75,13 @@ impl<'a> From<Option<(&'a [u8], &'a [u8])>> for Keys<'a> {
 /// A permission that a request requires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Permission<'a> {
-    /// No permission. Used for health checks and the static admin page.
+    /// Requires no permission. Used for health checks and the static admin page.
     Public,
     /// Granted to every authenticated user.
     Authenticated,
     /// Permission to read a key.
     Read(&'a [u8]),
-    /// Permission to write a key, which also reveals its version.
+    /// Permission to write a key. The reply to a write also reveals the key's version to the user.
     Write(&'a [u8]),
     /// Permission to read every key in a range.
     List(Keys<'a>),

@@ -54,7 +54,8 @@ impl Policy {
             std::str::from_utf8(&bytes).map_err(|error| located((error.valid_up_to(), "it is not UTF-8".into())))?;
         let policy = Self::parse(text).map_err(located)?;
         if policy.entries.is_empty() {
-            // Reject an empty file, because an editor that saves in place truncates the file briefly.
+            // Reject a file that defines no users. An editor that saves in place briefly leaves the file empty, and
+            // loading it at that moment would lock out all users.
             return Err(FileError::new(
                 setting,
                 path,
@@ -164,8 +165,8 @@ impl Policy {
         self.entries.values().map(describe).collect()
     }
 
-    /// Finds the expiry of each user's longest-lasting token, and returns the earliest of these as a Unix time. Returns
-    /// `None` if there are no tokens.
+    /// Returns the earliest Unix time at which all the tokens of some user will have expired. Users without tokens are
+    /// ignored. Returns `None` if there are no tokens at all.
     #[must_use]
     pub fn earliest_token_expiry(&self) -> Option<u64> {
         let mut ends = HashMap::<&str, u64>::new();
@@ -191,7 +192,8 @@ impl Policy {
     }
 }
 
-/// Matches one top-level claim. `scope` and `scp` match as a whole, or as a space-separated list (RFC 8693, 4.2).
+/// Returns true if the JWT's top-level claim `name` matches `wanted`. The claims `scope` and `scp` are compared both as
+/// a whole string and as a space-separated list of values (RFC 8693, 4.2).
 fn has_claim(claims: &Map<String, Value>, name: &str, wanted: &Value) -> bool {
     let claim = claims.get(name);
     let scopes = claim.and_then(Value::as_str).filter(|_| matches!(name, "scope" | "scp"));

@@ -19,7 +19,8 @@ impl RejectionKind {
     /// All kinds, in discriminant order.
     pub const ALL: [Self; 4] = [Self::Unauthenticated, Self::Forbidden, Self::Quota, Self::Unavailable];
 
-    /// Returns the name used in problem types, metrics and the audit log.
+    /// Returns the name of this kind of rejection, as used in the `type` of HTTP error responses, in metrics and in the
+    /// audit log.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

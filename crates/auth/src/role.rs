@@ -60,7 +60,8 @@ impl Role {
         Self { name, read: all.clone(), write: all, status: true, metrics: true, orders: AdminOperation::ALL.to_vec() }
     }
 
-    /// Returns the built-in role that a program's certificate grants on the peer port.
+    /// Returns the built-in role of a node, gateway or admin server that authenticates with its certificate on the peer
+    /// port.
     pub(crate) fn for_program(program: Program) -> Self {
         let all = Self { name: format!("the certificate of {}s", program.label()), ..Self::everything() };
         match program {

@@ -249,7 +249,8 @@ async fn issuer_without_keys_is_retried_and_reported_unavailable() {
     fixture.after(8).await;
     assert!(fixture.reads(&jwt("test")) && fixture.auth.issuers_ready().is_ok());
 
-    // Replace the issuer with one that fails. The server stays ready, and streams of the removed issuer's users end.
+    // Replace the issuer with one whose keys cannot be fetched. The server must stay ready. A user of the removed
+    // issuer must lose its permissions, which would end that user's open streams.
     let open = fixture.caller(&jwt("test"));
     let missing = fixture.file.path().join("missing");
     let text = format!("[who.a]\n[issuer.new]\nkubernetes = true\naudience = \"a\"\naccount = {missing:?}");

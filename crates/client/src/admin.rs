@@ -57,11 +57,11 @@ impl Client {
         self.send_to_leader(group, request, timeout).await
     }
 
-    /// Like [`Client::merge`], but only if the neighbour is `loser` with range version `loser_version`. A dry run only
-    /// plans the merge, and does not check `loser`.
+    /// Like [`Client::merge`], but merges only if the neighbour to be absorbed is the group `loser` and has the range
+    /// version `loser_version`. A dry run only plans the merge, and does not check `loser`.
     ///
-    /// Call this only if the leader's status has a `version` field. Older nodes lack that field, and close the
-    /// connection on this request.
+    /// Call this only if the leader's status has a `version` field. Nodes of older releases lack that field, and close
+    /// the connection when they receive this request.
     pub async fn merge_with(
         &self,
         group: GroupId,
@@ -71,7 +71,7 @@ impl Client {
     ) -> Result<String, AdminError> {
         let ReshapeOptions { range_version, dry_run, timeout } = options;
         if dry_run {
-            // `MergeWith` has no dry run on the wire.
+            // The `MergeWith` message has no dry-run flag, so send a dry run as a plain merge.
             return self.merge(group, side, options).await;
         }
         let request = AdminRequest::MergeWith { group, from: side, range_version, loser, loser_version };
@@ -185,7 +185,8 @@ impl Client {
         self.send_to_node(base, AdminRequest::RecoverBeside { group, order }, timeout).await
     }
 
-    /// Fences the nodes in `condemned` before an unsafe recovery: `node` permanently ignores their messages.
+    /// Tells `node` to fence the nodes in `condemned`, which means that `node` permanently ignores their messages. This
+    /// step precedes an unsafe recovery.
     pub async fn condemn(
         &self,
         node: NodeId,

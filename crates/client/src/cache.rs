@@ -15,8 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The maximum number of cached groups. Groups with a superseded range are evicted first, then random groups. An
-/// evicted group is rediscovered on demand.
+/// The maximum number of cached groups. Eviction first removes groups whose range overlaps another group's newer range,
+/// and then random groups. An evicted group is rediscovered on demand.
 pub const MAX_GROUPS: usize = routing::MAX_CLIENT_ROUTES;
 /// Random eviction frees an extra `1 / EVICTION_DIVISOR` of the capacity, so that not every insertion triggers an
 /// eviction.
@@ -53,12 +53,14 @@ impl RingView {
         self.groups.get(&group)
     }
 
-    /// Returns all cached groups, including those whose range is superseded.
+    /// Returns all cached groups, including those that are not used for routing because their range overlaps another
+    /// group's newer range.
     pub fn groups(&self) -> impl Iterator<Item = &Arc<Descriptor>> {
         self.groups.values()
     }
 
-    /// Returns the groups whose range is not superseded, in ring order.
+    /// Returns the groups that are used for routing, in ring order. A group is left out if its range is superseded,
+    /// which means that it overlaps another group's newer range.
     #[must_use]
     pub fn routes(&self) -> &[Arc<Descriptor>] {
         &self.routes
@@ -180,12 +182,13 @@ impl RingCache {
         });
     }
 
-    /// Evicts cached groups that have no leader and whose range supersedes the range of group `led`. Keeps the groups
-    /// in `known_to_leader`, which are the descriptors that the leader of `led` reported.
+    /// Evicts the cached leaderless groups that hide `led`, a group that has a leader. A group hides `led` if their
+    /// ranges overlap and the cache routes requests to that group instead. Groups in `known_to_leader`, the descriptors
+    /// that the leader of `led` reported, are kept.
     ///
-    /// A permanently lost group can have a higher range version than its replacement, if the unsafe recovery did not
-    /// know that version. The lost group would then hide its replacement in the cache. A live group that is evicted by
-    /// mistake is rediscovered.
+    /// This is needed after an unsafe recovery. A permanently lost group can have a higher range version than its
+    /// replacement, if the recovery did not know that version. The cache would then keep routing to the lost group. A
+    /// live group that is evicted by mistake is rediscovered.
     pub(crate) fn evict_shadowing_routes(&self, led: GroupId, known_to_leader: &[Descriptor]) {
         let view = Arc::clone(&self.view.load());
         let is_hidden =
@@ -365,7 +368,8 @@ mod tests {
         let cache = RingCache::default();
         let leader = |cache: &RingCache| cache.view().group(GroupId(1)).and_then(|known| known.leader);
         cache.learn(&[descriptor(1, (0, 0), 1)]);
-        // A follower promised node 2 a higher ballot, and node 2 did not win.
+        // This descriptor comes from a follower that promised a higher ballot to node 2. Node 2 did not win that
+        // election.
         let mut promised = descriptor(1, (0, 0), 1);
         promised.ballot = Ballot { node: NodeId(2), ..ballot(7) };
         promised.leader = None;

@@ -26,7 +26,8 @@ use tokio::time::Instant;
 /// The retry delay that is suggested for a request rejected by load shedding.
 pub(crate) const SHED_RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// A read that cannot wait this long for a shared request sends its own request immediately.
+/// Concurrent reads of one key can share a request. If a read's timeout does not allow it to wait this long for the
+/// shared request, the read sends its own request immediately.
 const MIN_SHARED_WAIT: Duration = Duration::from_millis(500);
 
 /// The interval between discovery attempts in [`Client::ready`].
@@ -76,8 +77,9 @@ impl Client {
         // Discovery has already started and may have opened a TCP connection to this node. The in-process connection
         // replaces it.
         self.shared.nodes.prefer(&connection);
-        // Make discovery query the local node. It may be the only source of routes, and its advertised address may be
-        // reachable only from other hosts.
+        // Add the local node to the address book, so that discovery queries it over the in-process connection. The
+        // local node could be the only source of routes, and its advertised address might be reachable only from other
+        // hosts.
         let identity = connection.identity();
         self.shared.nodes.learn_advertised_address(identity.node, &identity.peer_address);
     }
@@ -96,7 +98,8 @@ impl Client {
         self.shared.reads.set_zone(zone);
     }
 
-    /// Returns a clone that sends all linearizable reads to the leader, even in a hot group or from another zone.
+    /// Returns a clone that sends all linearizable reads to the leader, even if the group is heavily loaded or the
+    /// leader is outside the client's zone.
     #[must_use]
     pub fn with_leader_reads(&self) -> Self {
         Self { member_reads: false, ..self.clone() }
@@ -108,13 +111,15 @@ impl Client {
         let known = async {
             while self.shared.cache.view().routes().is_empty() {
                 self.shared.search_ring();
-                // A search times out without notification, so restart it periodically.
+                // The background search for the cluster's groups does not notify this task when it times out. Wake up
+                // periodically to start the search again.
                 drop(tokio::time::timeout(DISCOVERY_INTERVAL, route_changes.changed()).await);
             }
         };
         let seed = self.shared.config.seeds.first().map_or("", String::as_str);
         let mut last = format!("{seed} has not answered yet");
-        // Query the first seed concurrently, to have an error message ready at the timeout.
+        // While waiting for a route, also query the first seed directly. If the wait times out, the result of this
+        // query explains the failure in the error message.
         let probe = async {
             loop {
                 last = match self.shared.describe_address(seed).await {
@@ -148,7 +153,8 @@ impl Client {
 
     /// Performs a linearizable read that may share a request with other reads. See [`crate::shared_reads`].
     pub(crate) async fn get_shared(&self, key: &Key, deadline: Instant) -> Result<ReadReply, ReadError> {
-        // Keep half of the time for an unshared request, which also yields a specific error if the read fails.
+        // Wait for the shared request for at most half of the remaining time. The other half lets this read send its
+        // own request, which also produces a specific error if the read fails.
         let max_wait = deadline.saturating_duration_since(Instant::now()) / 2;
         let request = async { Box::pin(self.get_unshared(key, Consistency::Linearizable, deadline)).await };
         if max_wait < MIN_SHARED_WAIT {
@@ -198,7 +204,8 @@ impl Client {
         self.execute(operation, options.idempotency, options.timeout).await?.batch_written()
     }
 
-    /// Executes a write operation and returns its recorded outcome. A failed condition is returned as `Ok`.
+    /// Executes a write operation and returns the outcome that the group recorded for it. A failed condition is such an
+    /// outcome, so it is returned as `Ok`.
     pub async fn execute(
         &self,
         operation: Operation,
@@ -223,7 +230,8 @@ impl Client {
                 // Wait for at most three quarters of the remaining time, because a write that is sent just before its
                 // deadline would end with an unknown outcome.
                 let max_wait = deadline.saturating_duration_since(Instant::now()) / 4 * 3;
-                // Writes that wait for one slow group must not exhaust the client's limit on requests in flight.
+                // Do not wait at all if the client has used half of its limit on requests in flight. Waiting writes
+                // count towards that limit, so writes to one slow group could otherwise exhaust it.
                 let max_wait = if shared.in_flight.is_half_full() { Duration::ZERO } else { max_wait };
                 let permit = tokio::time::timeout(max_wait, shared.write_windows.reserve(group, bytes));
                 permit.await.map_err(|_| overloaded())?
@@ -282,7 +290,7 @@ impl Client {
         self.shared.in_flight.count()
     }
 
-    /// Returns the number of lanes in use, which equals the number of writes in flight.
+    /// Returns the number of lanes (deduplication slots) in use. Each write in flight holds one lane.
     #[must_use]
     pub fn lanes_in_use(&self) -> usize {
         self.shared.lanes.in_use()
@@ -300,7 +308,8 @@ impl Client {
         Arc::clone(&self.shared.connections)
     }
 
-    /// Counts a read and admits it, unless the limit on requests in flight is reached.
+    /// Counts a read in the metrics and acquires an in-flight permit for it. Fails if the client has reached its limit
+    /// on requests in flight.
     pub(crate) fn admit_read(&self) -> Result<InFlightPermit, ReadError> {
         self.shared.metrics.reads.add();
         self.shared.in_flight.admit().ok_or_else(|| {

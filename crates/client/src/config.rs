@@ -14,7 +14,8 @@ pub struct ClientConfig {
     /// The maximum number of writes in flight. Each write holds a lane (a deduplication slot), and groups store a
     /// record for every lane that was used.
     pub lanes: u32,
-    /// The maximum number of reads and writes that are in flight or waiting for a lane. Further requests are rejected.
+    /// The maximum number of reads and writes in flight, including writes that are waiting for a lane (a deduplication
+    /// slot). Further requests are rejected.
     pub max_in_flight: usize,
     /// How long to wait for a reply before asking the group's other members for the current leader.
     pub patience: Duration,

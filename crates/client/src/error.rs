@@ -21,7 +21,7 @@ pub enum Reason {
         /// The suggested delay before a retry.
         retry_after: Duration,
     },
-    /// The key's range is temporarily sealed by a group operation, such as a merge.
+    /// The key's range is temporarily sealed (not served) while a group operation, such as a merge, is in progress.
     #[error("the key's range is temporarily sealed by a group operation")]
     Sealed {
         /// The suggested delay before a retry.
@@ -122,7 +122,8 @@ pub enum StartError {
 /// An admin operation failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AdminError {
-    /// The operation was not executed. An aborted membership change may leave its new members as learners.
+    /// The operation was not executed. However, if a membership change was aborted, the nodes that it was adding can
+    /// remain in the group as learners.
     #[error("{reason}")]
     Refused {
         /// The cause of the failure.

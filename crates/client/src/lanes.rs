@@ -17,14 +17,15 @@ struct Lane {
     sequence: u64,
 }
 
-/// The pool of lanes for one client ID.
+/// The pool of lanes (deduplication slots, one per write in flight) for one client ID.
 #[derive(Debug)]
 pub(crate) struct Lanes {
     session: ClientId,
     count: u32,
     free: Mutex<Vec<Lane>>,
     permits: Arc<Semaphore>,
-    /// The highest revision seen in any reply. Each new write carries this revision.
+    /// The highest group revision seen in any reply. Each new write carries this revision, so that a group can tell
+    /// whether it might already have evicted the write's deduplication record.
     stamp: AtomicU64,
 }
 
@@ -86,7 +87,8 @@ fn next_sequence(last: u64) -> u64 {
     last.saturating_add(1).max(u64::try_from(time.as_nanos()).unwrap_or_default())
 }
 
-/// A lane that is held by one write. Dropping this guard frees the lane. The sequence number is never reused.
+/// A lane (deduplication slot) that one write holds. Dropping this guard frees the lane. The next write on the lane
+/// gets a new sequence number.
 #[derive(Debug)]
 pub(crate) struct OpenLane {
     lanes: Arc<Lanes>,
@@ -106,9 +108,9 @@ impl OpenLane {
         }
     }
 
-    /// Gives the write a new sequence number and the revision `stamp`, which the group requested. Call this only if the
-    /// write was definitely not applied. `stamp` may be lower than a revision seen from another group, because
-    /// revisions follow each group's own clock.
+    /// Gives the write a new sequence number and the revision `stamp`, which the group supplied when it rejected the
+    /// write. Call this only if the write was definitely not applied. `stamp` can be lower than a revision seen from
+    /// another group, because each group derives its revisions from its own clock.
     pub(crate) fn renew(&mut self, stamp: Version) {
         self.lane.sequence = next_sequence(self.lane.sequence);
         self.stamp = stamp;
@@ -117,7 +119,8 @@ impl OpenLane {
 
 impl Drop for OpenLane {
     fn drop(&mut self) {
-        // The permit is dropped after this, so the next holder of a permit always finds a free lane.
+        // Return the lane to the free list before this guard's semaphore permit is dropped. The write that acquires the
+        // permit next is then sure to find a free lane.
         self.lanes.free.lock().push(self.lane);
     }
 }

@@ -22,9 +22,9 @@ const MAX_TOKENS: i64 = 1_000_000;
 
 /// After a group has had no leader for this long, the client no longer expects an election to succeed soon.
 const LEADERLESS_THRESHOLD: Duration = Duration::from_secs(3);
-/// A group stops counting as leaderless if no request has failed for this long, because the group may have had a leader
-/// meanwhile. An attempt to reach a dead node takes seconds to fail. This value must be longer, or the record would
-/// expire between two failures.
+/// The record that a group is leaderless expires if no request to the group has failed for this long, because the group
+/// could have had a leader meanwhile. This value must exceed the several seconds that an attempt to reach a dead node
+/// takes to fail. Otherwise the record would expire between two consecutive failures.
 const LEADERLESS_EXPIRY: Duration = Duration::from_secs(10);
 /// The maximum number of leaderless groups that are tracked.
 const MAX_LEADERLESS: usize = 4096;
@@ -109,7 +109,8 @@ impl Drop for InFlightPermit {
     }
 }
 
-/// A token bucket for retries after rejections for overload. Redirects and lost connections cost no tokens.
+/// A token bucket that limits how often the client retries requests that a node rejected because of overload. Retries
+/// after redirects and lost connections cost no tokens.
 #[derive(Debug)]
 pub(crate) struct RetryBudget(AtomicI64);
 

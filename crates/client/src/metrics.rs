@@ -11,7 +11,8 @@ macro_rules! counters {
         #[derive(Default, Debug)]
         pub struct ClientMetrics {
             $(#[doc = $doc] pub(crate) $name: Counter,)*
-            /// A histogram of completed requests by number of attempts. The last bucket counts the overflow.
+            /// A histogram of completed requests by number of attempts ("hops"). The last bucket counts requests with
+            /// more than `MOST_HOPS` attempts.
             hops: [Counter; MOST_HOPS + 2],
             /// The total number of attempts of completed requests.
             all_hops: Counter,

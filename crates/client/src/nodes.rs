@@ -1,8 +1,8 @@
 //! The addresses of nodes and the open connections to them.
 //!
-//! A node is identified by its ID. Addresses are only hints, and the handshake reveals which node actually answers. An
-//! address that reached the wrong node is skipped for [`WRONG_ADDRESS_EXPIRY`], or until the expected node advertises
-//! it itself.
+//! A node is identified by its ID. Addresses are only hints, and the handshake reveals which node actually answers. If
+//! a different node answers than expected, the address is not used for the expected node until [`WRONG_ADDRESS_EXPIRY`]
+//! has passed, or until that node itself advertises the address.
 
 use arc_swap::ArcSwap;
 use futures::StreamExt as _;
@@ -20,8 +20,8 @@ const MAX_ADDRESSES: usize = 4;
 /// The maximum number of known nodes. Further nodes are ignored.
 const MAX_NODES: usize = 1 << 16;
 
-/// The delay before a node's next address is tried in parallel. The first address may drop all packets or be slow to
-/// resolve.
+/// How long a connection attempt runs alone before the node's next address is tried in parallel. The client does not
+/// wait for the first attempt to fail, because its address could drop all packets or be slow to resolve.
 const HEAD_START: Duration = Duration::from_millis(250);
 
 /// How long an address is skipped after it reached the wrong node.
@@ -135,7 +135,8 @@ impl Nodes {
         connections.keys().for_each(|node| self.drop_closed(*node));
         let mut book = self.book.lock();
         let is_isolated = book.last_contact.is_none_or(|last_contact| last_contact.elapsed() >= CLUSTER_SWITCH_TIMEOUT);
-        // Ignore nodes that are waiting to bootstrap: they have no cluster ID and may form a different cluster.
+        // An open connection keeps the client in its current cluster only if the node has reported a cluster ID. A node
+        // that is waiting to bootstrap has no cluster ID, and could form a different cluster.
         let belongs = |(node, connection): (&NodeId, &Connection)| {
             connection.identity().cluster.is_some() || book.confirmed.contains(node)
         };
@@ -146,8 +147,9 @@ impl Nodes {
         leaves
     }
 
-    /// Returns true if the cluster ID that a node now reports is compatible with the client's, and otherwise drops the
-    /// connection. The check is needed because the node may have had no cluster ID at the handshake.
+    /// Checks the cluster ID that a connected node reports. Returns true if the ID is compatible with the client's
+    /// cluster ID, and otherwise drops the connection. The check at the handshake is not enough, because the node might
+    /// not have had a cluster ID then.
     pub(crate) fn confirm(&self, node: NodeId, cluster: Option<ClusterId>) -> bool {
         let mut book = self.book.lock();
         let same = book.same_cluster(cluster);
@@ -223,7 +225,8 @@ impl Nodes {
     }
 
     fn record_wrong_address(&self, node: NodeId, address: &Arc<str>) {
-        // A stale DNS record may have led to the other node: the next attempt must resolve the name again.
+        // This address could have reached the wrong node because of a stale DNS record, so make the next attempt
+        // resolve the host name again.
         self.pool.forget(address);
         let mut book = self.book.lock();
         if let Some(addresses) = book.addresses.get_mut(&node) {

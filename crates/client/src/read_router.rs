@@ -1,5 +1,8 @@
 //! Chooses the voter that serves a linearizable read.
 //!
+//! The candidates depend on whether the client has a zone, and on whether the group is *hot*, which means that its
+//! recent replies reported a high load.
+//!
 //! | client | group | candidates |
 //! | --- | --- | --- |
 //! | no zone | not hot | the leader |
@@ -8,8 +11,9 @@
 //! | zone | hot | the zone's voters |
 //!
 //! The zone is ignored if it has no usable voter or if the leader serves lease reads. Every second, the router picks a
-//! preferred candidate at random. Another candidate is used only if it has fewer full batches of reads in flight. A
-//! lightly loaded client thus batches its reads into one frame, and many such clients still spread evenly.
+//! preferred candidate at random. Another candidate is used only if it has fewer reads in flight, counted in whole
+//! batches of `BATCH` reads. A lightly loaded client therefore sends its reads to one voter, so they can share a
+//! network frame. The random choice still spreads many such clients evenly over the voters.
 //!
 //! The router is pure: the caller supplies the time and the randomness.
 
@@ -23,18 +27,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a group counts as hot after the last reply that reported it as hot.
+/// How long the client treats a group as hot (loaded enough to spread its reads over the voters) after the last reply
+/// that reported the group as hot.
 const HOT_DURATION: Duration = Duration::from_secs(2);
 
 /// How long a follower gets no reads after a rejection or timeout.
 const AVOID_DURATION: Duration = Duration::from_secs(1);
 
-/// The number of reads in a full batch. Voters are compared by their number of full batches in flight, so that a few
-/// reads are not spread over several network frames. A frame's system calls cost a node far more than one read.
+/// The unit in which the router compares the load of voters: each voter's number of reads in flight is divided by this
+/// value and rounded down. A few concurrent reads therefore go to the same voter and can share a network frame. The
+/// system calls for one frame cost a node far more than one read does.
 const BATCH: usize = 16;
 
-/// The maximum size of each table. A full table is cleared. This is safe because the entries are only hints, and later
-/// replies fill the table again.
+/// The maximum number of entries in each of the router's maps and sets. A collection that reaches this size is cleared.
+/// This is safe because the entries are only hints, which later replies restore.
 const MAX_ENTRIES: usize = 1 << 16;
 
 /// The state from which the voter for a read is chosen.
@@ -42,18 +48,21 @@ const MAX_ENTRIES: usize = 1 << 16;
 pub(crate) struct ReadRouter {
     zone: Option<String>,
     zones: BTreeMap<NodeId, String>,
-    /// The number of reads routed by zone. [`is_leader_sample`] uses this count to send an occasional read to the
-    /// leader, so that the leader learns which keys are read.
+    /// The number of reads whose voter was chosen by the client's zone. [`is_leader_sample`] uses this count to send an
+    /// occasional read to the leader instead. The leader needs a sample of the keys that are read in order to choose
+    /// split points.
     zone_reads: u32,
-    /// Open reads per node, across groups. Nodes without open reads have no entry.
+    /// The number of reads in flight at each node, summed over all groups. A node without reads in flight has no entry.
     open: BTreeMap<NodeId, usize>,
     /// Hot groups, and when each mark expires.
     hot: BTreeMap<GroupId, Instant>,
     /// Groups whose leader serves lease reads. Tracked only if the client has a zone.
     leased: BTreeSet<GroupId>,
-    /// Members to avoid, in one group or in all (`None`), and until when.
+    /// The nodes that temporarily get no follower reads, each with the time at which that ends. An entry applies to one
+    /// group, or to all groups if its group is `None`.
     avoided: BTreeMap<(NodeId, Option<GroupId>), Instant>,
-    /// The index of the preferred candidate, modulo the number of candidates.
+    /// A random number that selects the preferred voter for reads. The voter's index among the eligible voters is this
+    /// number modulo their count.
     preferred: u16,
     /// The next time to remove expired entries and to pick a new `preferred`.
     sweep_at: Option<Instant>,
@@ -113,12 +122,12 @@ impl ReadRouter {
         [candidates[first], candidates[second]].into_iter().min_by_key(batches)
     }
 
-    /// Counts a read as open at a node.
+    /// Increments the number of reads in flight at `node`.
     pub(crate) fn open(&mut self, node: NodeId) {
         *self.open.entry(node).or_default() += 1;
     }
 
-    /// Decrements the node's count of open reads, undoing [`Self::open`].
+    /// Decrements the number of reads in flight at `node`, undoing [`Self::open`].
     pub(crate) fn close(&mut self, node: NodeId) {
         match self.open.get_mut(&node) {
             Some(count) if *count > 1 => *count -= 1,
@@ -126,8 +135,9 @@ impl ReadRouter {
         }
     }
 
-    /// Records the hints in a node's reply to a read. A node that timed out and now answers was only slow, and is no
-    /// longer avoided.
+    /// Records two hints from a node's reply to a read: whether the group is hot, and whether its leader serves lease
+    /// reads. If the node was being avoided after a timeout, the reply shows that it was only slow, so it gets reads
+    /// again.
     pub(crate) fn on_reply(&mut self, node: NodeId, group: GroupId, source: ReadSource, now: Instant) {
         self.avoided.remove(&(node, None));
         if source.is_hot() {
@@ -146,8 +156,8 @@ impl ReadRouter {
         }
     }
 
-    /// Avoids a member for [`AVOID_DURATION`]: in one group after a rejection, or in all groups (`None`) after a
-    /// timeout.
+    /// Stops sending follower reads to `node` for [`AVOID_DURATION`]. After a rejection, pass the affected `group`.
+    /// After a timeout, pass `None`, which applies to all groups.
     pub(crate) fn avoid(&mut self, node: NodeId, group: Option<GroupId>, now: Instant) {
         insert_bounded(&mut self.avoided, (node, group), now + AVOID_DURATION);
     }

@@ -1,4 +1,5 @@
-//! Shares one [`ReadRouter`] between a client's requests. Reads take no lock while the router is idle.
+//! Shares one [`ReadRouter`] between a client's requests. While the client has no zone and no group is hot, all reads
+//! go to leaders and do not take the router's lock.
 
 use crate::read_router::ReadRouter;
 use parking_lot::Mutex;
@@ -15,7 +16,7 @@ pub(crate) struct ReadRouting {
     active: AtomicBool,
 }
 
-/// A read that counts as open at a node until this value is dropped.
+/// A guard that counts one read as in flight at `node`, until the guard is dropped.
 #[derive(Debug)]
 pub(crate) struct OpenRead<'a> {
     routing: &'a ReadRouting,
@@ -45,7 +46,7 @@ impl ReadRouting {
         }
     }
 
-    /// Chooses a voter and counts the read as open there.
+    /// Chooses the voter for a read, and counts the read as in flight at that voter.
     pub(crate) fn begin(&self, route: &Descriptor) -> Option<OpenRead<'_>> {
         let (now, mut rng) = (Instant::now(), rand::rng());
         let node = self.update(|router| router.choose(route, now, &mut rng).inspect(|node| router.open(*node)))?;

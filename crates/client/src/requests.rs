@@ -48,7 +48,7 @@ impl Default for WriteOptions {
 pub struct Served {
     /// The group's ID.
     pub group: GroupId,
-    /// The group's epoch at the time of the request.
+    /// The versions of the group's membership and key range at the time of the request.
     pub epoch: Epoch,
 }
 

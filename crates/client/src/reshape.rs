@@ -35,11 +35,11 @@ pub struct MembersOptions {
 /// The range transfer that moves a boundary to a requested position.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Shift {
-    /// The target group, which grows and receives the request.
+    /// The group that gains the key range. The repartition request is sent to this group.
     pub gainer: GroupId,
     /// The source group, which shrinks.
     pub loser: GroupId,
-    /// Whether the source group is the predecessor or the successor of the target group.
+    /// Whether the group that gives up the key range precedes or follows `gainer` on the ring.
     pub from: Side,
     /// The cached range version of the target.
     pub range_version: RangeVersion,

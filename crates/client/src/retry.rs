@@ -42,11 +42,13 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The number of backoffs (about a second) after which a request whose key has no known owner may be shed.
+/// A request whose key has no known owner group must back off this many times (about a second in total) before the
+/// client may fail it early to shed load.
 const BACKOFFS_BEFORE_SHEDDING: u32 = 8;
 
-/// The maximum number of times that the hedge delay is extended for a node that replies to other requests. Without
-/// extensions, overload would cause leader probes and duplicate attempts, which add to the overload.
+/// The maximum number of times that a request extends its hedge delay (the wait for a reply before it looks for another
+/// leader) because the node is still replying to other requests. Without extensions, an overloaded leader would trigger
+/// leader searches and duplicate attempts, which add to the overload.
 const MAX_EXTENSIONS: u32 = 9;
 
 /// The key, position or group by which a request is routed.
@@ -92,7 +94,7 @@ struct OpenCall {
     target: Target,
 }
 
-/// The open attempts of a request. Most requests have only one, which is stored inline.
+/// The attempts of a request that are waiting for a reply. Most requests have only one, which is stored inline.
 type OpenCalls = SmallVec<[OpenCall; 1]>;
 
 enum Event {
@@ -130,7 +132,8 @@ pub(crate) struct RetryLoop<'a, W> {
     route_changes: Option<watch::Receiver<u64>>,
     resend_at: Option<Instant>,
     hedge_at: Option<Instant>,
-    /// Set when no more attempts may be sent. The request fails with this reason unless an open attempt succeeds.
+    /// Set when no more attempts may be sent. The request fails with this reason, unless an attempt that is already in
+    /// flight succeeds.
     stop_reason: Option<Reason>,
     last_error: Option<Reason>,
     reconnected: bool,
@@ -250,7 +253,8 @@ impl<'a, W: Work> RetryLoop<'a, W> {
         }
     }
 
-    /// Sends an attempt to the best known target, or starts a search if there is none.
+    /// Sends an attempt to the node that the routing cache suggests. If the cache has no such node, starts a search for
+    /// one.
     fn send(&mut self) {
         self.resend_at = None;
         if self.stop_reason.is_some() || !self.work.may_retry() {
@@ -327,7 +331,9 @@ impl<'a, W: Work> RetryLoop<'a, W> {
                 self.work.sent();
                 self.work.on_sent_over(connection);
                 self.open.push(OpenCall { call, target });
-                // With a short timeout, search for the leader early enough to use the result.
+                // If no reply arrives by `hedge_at`, the request searches for the current leader. Cap the hedge delay
+                // at half of the remaining time, so that a request with a short timeout can still use the search
+                // result.
                 let long_poll_duration = self.work.long_poll_duration();
                 self.hedge_at = Some(now + long_poll_duration + self.shared.config.patience.min(left / 2));
                 if !long_poll_duration.is_zero() {
@@ -386,7 +392,8 @@ impl<'a, W: Work> RetryLoop<'a, W> {
         let now = Instant::now();
         if now >= self.deadline {
             if !self.open.is_empty() && self.member.is_none() && self.work.long_poll_duration().is_zero() {
-                // The search is too late for this request, but helps later requests.
+                // The request has timed out without a reply, so the cached leader could be stale. Search for the
+                // current leader for the benefit of later requests.
                 self.search();
             }
             let reason = match self.work.give_up() {
@@ -401,8 +408,8 @@ impl<'a, W: Work> RetryLoop<'a, W> {
         if self.hedge_at.is_some_and(|moment| moment <= now) {
             self.hedge_at = Some(now + self.shared.config.patience);
             if self.extend_hedge_delay(now) {
-                // Even while the hedge delay is extended, a leader change in the routing cache triggers a second
-                // attempt.
+                // The node is busy but alive, so keep waiting for its reply. Also watch the routing cache, and send a
+                // second attempt if the cache names a new leader.
                 self.watch_routes();
                 if self.choice == ReplicaChoice::Leader {
                     self.on_route_changed();
@@ -421,13 +428,15 @@ impl<'a, W: Work> RetryLoop<'a, W> {
         NextStep::Retry
     }
 
-    /// Returns true if the node with the only open attempt is busy but alive, and the request has time to wait for it.
+    /// Decides whether to keep waiting for a reply instead of searching for another leader. Returns true if exactly one
+    /// attempt is in flight, its node is still replying to other requests, and the request has time to wait.
     fn extend_hedge_delay(&mut self, now: Instant) -> bool {
         let [open] = &mut self.open[..] else { return false };
         let has_time = self.extensions < MAX_EXTENSIONS && now + 3 * self.shared.config.patience < self.deadline;
         let extends = has_time && self.work.long_poll_duration().is_zero() && open.call.take_progress();
-        // After one hedge delay without replies, never extend again. The request now searches for the leader, and the
-        // node's replies to that search would be mistaken for progress on other requests.
+        // Once the node has sent no replies for a whole hedge delay, this request never extends the delay again. The
+        // request now searches for the leader, and the node's replies to that search would be mistaken for progress on
+        // other requests.
         self.extensions = if extends { self.extensions + 1 } else { MAX_EXTENSIONS };
         extends
     }
@@ -454,18 +463,21 @@ impl<'a, W: Work> RetryLoop<'a, W> {
         }
     }
 
-    /// Backs off or sheds the request when no target is reachable. The request is shed only if the client is short of
-    /// capacity, no leader has been found for a long time, and no attempt can have been applied.
+    /// Handles a request that has no reachable node to go to. The request normally backs off. It is shed (failed early)
+    /// only if the client has used at least half of its request capacity, no leader has been found for a long time, and
+    /// no attempt can have been applied.
     fn shed_or_back_off(&mut self) {
         if self.choice != ReplicaChoice::Leader {
-            // Never shed a stale read, because another member may be able to serve it.
+            // Never shed a read that accepts stale data. It needs no leader, so another member might be able to serve
+            // it.
             return self.back_off(Duration::ZERO);
         }
         let view = self.shared.cache.view();
         let group = self.route(&view).map(|route| route.group);
         drop(view);
-        // If no owner is cached, use the number of backoffs instead of the time without a leader. A search finds an
-        // existing owner within milliseconds, so many backoffs indicate a lasting outage.
+        // Decide whether the outage is prolonged. If the key's group is cached, check how long that group has had no
+        // leader. Otherwise count this request's backoffs: a search normally finds the group within milliseconds, so
+        // many backoffs indicate a lasting outage.
         let is_prolonged = group
             .map_or(self.backoffs > BACKOFFS_BEFORE_SHEDDING, |group| self.shared.leaderless.record_no_leader(group));
         let is_half_full = self.shared.in_flight.is_half_full() || self.shared.lanes.is_half_full();

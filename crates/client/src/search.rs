@@ -26,7 +26,7 @@ const MAX_ROUND_INTERVAL: Duration = Duration::from_millis(25);
 /// The number of randomly chosen nodes or seeds that are queried per round.
 const SAMPLE_SIZE: usize = 8;
 
-/// The subject of a search. At most one search runs per topic.
+/// The information that a background search looks for. At most one search runs per topic.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Topic {
     /// The leader of this group.
@@ -37,7 +37,7 @@ pub(crate) enum Topic {
     Node(NodeId),
     /// The owner of a position that no cached route covers.
     Position(Position),
-    /// The present owner of a position that the cache assigns to this group.
+    /// The group that now owns a ring position which the possibly stale cache assigns to the given group.
     Range(GroupId),
 }
 
@@ -104,10 +104,11 @@ impl Shared {
         self.begin_search(Topic::Ring, None);
     }
 
-    /// Starts a walk along the ring to a position's owner, or a search for the ring if no route is known yet.
+    /// Starts a ring walk, which queries one group after another until it finds the owner of `position`. If no route is
+    /// cached yet, starts a search for any of the ring's groups instead.
     ///
-    /// All positions of one cached route share a walk. Otherwise every request to a group that has moved or lost its
-    /// leader would start its own, and overload the nodes just when they are busiest.
+    /// All positions within one cached group's range share a walk. Otherwise every request to a group that has moved or
+    /// lost its leader would start its own walk, and these walks would overload the nodes just when they are busiest.
     pub(crate) fn search_owner(self: &Arc<Self>, position: &Position) {
         let known = !self.cache.view().routes().is_empty();
         let Some(goal) = Boundary::new(position.clone()).filter(|_| known) else { return self.search_ring() };
@@ -158,7 +159,8 @@ struct Search {
 impl Search {
     async fn run(mut self) {
         let end = Instant::now() + SEARCH_TIMEOUT;
-        // Slow replies do not delay the next round. A node with an outstanding query is not queried again.
+        // The search queries nodes in rounds, and starts the next round without waiting for slow replies. A node that
+        // has not answered its previous query is not queried again.
         let mut queries: FuturesUnordered<BoxFuture<'static, (Recipient, Option<Description>)>> =
             FuturesUnordered::new();
         let mut outstanding = HashSet::new();
@@ -198,7 +200,8 @@ impl Search {
         {
             recipient.extend(known.configuration.members.iter().map(|member| Recipient::Node(member.node)));
         }
-        // Also query other nodes, in case the cached members know no leader or have all been replaced.
+        // Also query a sample of all known nodes and seeds, in case the group's cached members know no leader or have
+        // all been replaced.
         if recipient.is_empty() || round >= 4 {
             recipient.extend(sample(&shared.nodes.known()).into_iter().map(Recipient::Node));
             let seeds: Vec<Arc<str>> = shared.config.seeds.iter().map(|seed| Arc::from(seed.as_str())).collect();
@@ -207,11 +210,13 @@ impl Search {
         recipient
     }
 
-    /// Marks the search as done if `description` answers it. The caller has already cached the description.
+    /// Marks the search as done if a node's reply, `description`, has the information that the search looks for. The
+    /// caller has already added the reply to the routing cache.
     fn on_description(&mut self, description: &Description) {
         match self.topic {
             Topic::Group(group) => {
-                // If the suspect confirms that it leads, it was only slow and the search can stop.
+                // `suspect` is the cached leader whose apparent failure started this search. If that node reports that
+                // it still leads the group, it was only slow, and the search can stop.
                 let leads = |role| matches!(role, ReplicaRole::Leader);
                 let replica = description.node.replicas.iter().find(|replica| replica.group == group);
                 self.is_done |= self.suspect.is_some_and(|suspect| suspect.node == description.node.node)
@@ -246,8 +251,8 @@ fn sample<T: Clone>(from: &[T]) -> Vec<T> {
     from.choose_multiple(&mut rand::rng(), SAMPLE_SIZE).cloned().collect()
 }
 
-/// The refresh interval grows by one base interval for every `GROUPS_PER_INTERVAL` groups. Refreshes cost more on a
-/// large ring, because every reply lists all known groups.
+/// The interval between refreshes of the routing cache grows by `ClientConfig::refresh` for every `GROUPS_PER_INTERVAL`
+/// groups. Refreshes cost more on a large ring, because every reply lists all known groups.
 const GROUPS_PER_INTERVAL: usize = 256;
 
 /// The maximum factor by which the refresh interval grows.

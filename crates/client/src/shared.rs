@@ -21,7 +21,8 @@ use std::time::Duration;
 /// The timeout for a describe or locate request, and the minimum timeout for connecting before such a request.
 pub(crate) const DESCRIBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The value of the wire field `hops`, which nodes do not read. The client follows redirects itself.
+/// The value that the client sends in the `hops` field of a request. Nodes ignore that field: the client follows
+/// redirects itself instead of having its requests forwarded.
 pub(crate) const NO_FORWARDING: u8 = u8::MAX;
 
 /// The state shared by all clones of a client.
@@ -74,7 +75,8 @@ impl Shared {
         }
     }
 
-    /// Caches descriptors. Addresses are stored first, so that requests woken by the cache change can connect.
+    /// Adds group descriptors to the routing cache. The members' addresses are stored first, because the cache update
+    /// wakes waiting requests, which need those addresses to connect.
     pub(crate) fn learn(&self, descriptors: &[Descriptor]) {
         for member in descriptors.iter().flat_map(|descriptor| &descriptor.configuration.members) {
             self.nodes.learn_address(member.node, &member.address);
@@ -98,7 +100,8 @@ impl Shared {
         }
     }
 
-    /// Records the revision from a successful reply, and refreshes the group's route if the reply has a newer epoch.
+    /// Records the revision (`stamp`) from a successful reply. Also refreshes the group's cached route if the reply's
+    /// `epoch` has a newer configuration version or range version than the cache.
     pub(crate) fn learn_epoch(self: &Arc<Self>, node: NodeId, group: GroupId, epoch: Epoch, stamp: Version) {
         self.lanes.observe_revision(stamp);
         let view = self.cache.view();
@@ -117,7 +120,7 @@ impl Shared {
         let shared = Arc::clone(self);
         tokio::spawn(async move {
             let _guard = guard;
-            // Errors can be ignored, because the next reply triggers another refresh.
+            // Errors can be ignored. If the cached route stays stale, the group's next reply triggers another refresh.
             drop(shared.describe_node(node).await);
         });
     }
@@ -141,7 +144,8 @@ impl Shared {
             self.describe(&connection).await
         };
         match ask().await {
-            // Adopt the cluster at the seeds, as a newly started client would.
+            // The seed now belongs to a different cluster, and the previous cluster has been unreachable for a while.
+            // Switch to the seed's cluster, which is the one that a newly started client would use.
             Err(NodeError::WrongCluster { .. }) if self.nodes.leave_cluster() => {
                 tracing::warn!(
                     address,

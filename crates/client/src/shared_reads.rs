@@ -1,8 +1,9 @@
 //! Lets concurrent linearizable reads of one key share a request and its value.
 //!
-//! A read may use only a request that began after the read did: an earlier one can miss a write that was acknowledged
-//! in between. So one request per key is in flight, and all reads that arrive meanwhile share the next. That can double
-//! a read's latency, so it applies only to long polls and to keys whose value was large at their last read.
+//! A read may use only a request that began after the read did, because an earlier request can miss a write that was
+//! acknowledged in between. Each key therefore has one request in flight, and all reads that arrive meanwhile share the
+//! next request. Waiting for the next request can double a read's latency, so sharing is used only for long polls and
+//! for keys whose value was large at their last read.
 
 use crate::error::ReadError;
 use crate::requests::ReadReply;
@@ -14,8 +15,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Reads are shared if the value has at least this many bytes. Transferring such a value takes longer than a round trip
-/// within a zone.
+/// Concurrent reads of a key share a request if the key's value has at least this many bytes. Transferring such a value
+/// takes longer than a round trip within a zone, so the saved transfers justify the wait.
 const LARGE_BYTES: usize = 32 << 10;
 
 /// The maximum number of keys that are tracked as having a large value.
@@ -60,7 +61,8 @@ impl SharedReads {
         self.large[hash as usize % LARGE_KEYS].load(Ordering::Relaxed) == hash
     }
 
-    /// Remembers whether the key's value is large, if that differs from `was_large`.
+    /// Records whether the value in `reply` is large. `was_large` is the previous record for this key, and the table is
+    /// written only if the two differ.
     pub(crate) fn note_size(&self, key: &Key, was_large: bool, reply: &ReadReply) {
         let is_large = reply.found.as_ref().is_some_and(|found| found.value.len() >= LARGE_BYTES);
         if is_large != was_large {
@@ -69,9 +71,9 @@ impl SharedReads {
         }
     }
 
-    /// Returns the reply to a request that began after this call, either another read's request or `request`. `request`
-    /// must not start before it is polled. Errors are not shared. After `max_wait`, the read stops waiting and sends
-    /// `request`.
+    /// Performs a read that can share the reply to another read's request, provided that the other request began after
+    /// this call. If no such reply is available, or after waiting for `max_wait`, the read sends its own `request`.
+    /// Only successful replies are shared. The `request` future must not send anything before it is polled.
     pub(crate) async fn read(
         &self,
         key: &Key,

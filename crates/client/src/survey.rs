@@ -26,8 +26,9 @@ pub struct Survey {
     pub unreached: BTreeMap<NodeId, String>,
     /// The error for each seed that did not reply and is not the address of a known node.
     pub silent_seeds: BTreeMap<String, String>,
-    /// The other nodes' reports about each node. For an unreachable node, no other information is available. If reports
-    /// differ, the worst state is kept, because gossip will eventually inform all nodes of a failure.
+    /// The gossip entry of each node, as reported by other nodes. This is the only information about an unreachable
+    /// node. If the reports differ, the least healthy state is kept, because news of a failure might not have reached
+    /// all nodes yet.
     pub hearsay: BTreeMap<NodeId, NodeInfo>,
     /// True if the poll timed out before all nodes were queried.
     pub incomplete: bool,
@@ -43,7 +44,8 @@ enum Recipient {
 pub(crate) async fn survey(shared: &Arc<Shared>, limit: Duration) -> Survey {
     let deadline = Instant::now() + limit;
     let mut survey = Survey::default();
-    // Query seeds and group members first. Many other nodes may be gone, and each of those costs a timeout.
+    // Query the seeds and group members before the other known nodes. Many of those other nodes might no longer exist,
+    // and each query to such a node has to time out.
     let mut waiting: VecDeque<Recipient> = shared.config.seeds.iter().cloned().map(Recipient::Seed).collect();
     waiting.extend(shared.cache.view().members().map(|member| Recipient::Node(member.node)));
     waiting.extend(shared.nodes.known().into_iter().map(Recipient::Node));
@@ -139,8 +141,9 @@ impl Survey {
         self.descriptions.insert(description.node.node, description);
     }
 
-    /// Records a timeout for unanswered queries, and removes the errors of nodes and seeds that replied to another
-    /// query.
+    /// Finalizes the poll's errors. Records a timeout for each queried node that has neither a reply nor an error. A
+    /// node can be queried both by ID and as a seed, so also removes the error of one query if the other query
+    /// succeeded.
     fn reconcile_errors(&mut self, queried: &BTreeSet<NodeId>) {
         let addresses: BTreeSet<_> =
             self.descriptions.values().map(|description| description.node.peer_address.as_str()).collect();

@@ -75,14 +75,16 @@ impl Trace {
         }
     }
 
-    /// Records a node's reply and its timings. Returns the unwrapped reply.
+    /// Records the arrival of a node's reply, and the timings that the node attached to it. Returns the reply without
+    /// those timings.
     pub(crate) fn record_reply(&self, node: NodeId, reply: ReplyBody) -> ReplyBody {
         let (times, body) = match reply {
             ReplyBody::Timed { reply } => (Some(reply.times), reply.body),
             body => (None, body),
         };
         let mut attempts = self.inner.attempts.lock();
-        // A request has at most one open attempt per node.
+        // A request has at most one attempt in flight per node, so this reply belongs to the node's latest unanswered
+        // attempt.
         if let Some(attempt) = attempts.kept.iter_mut().rfind(|attempt| attempt.node == node && attempt.took.is_none())
         {
             attempt.took = Some(self.inner.begun.elapsed().saturating_sub(attempt.sent_after));

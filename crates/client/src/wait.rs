@@ -1,7 +1,8 @@
 //! Long polls: reads and writes that wait for a condition on a key ([`scatter_core::wait`]).
 //!
-//! The leader notifies the client when the condition may hold, and the client then sends an ordinary read or write.
-//! Dropping the future leaves the wait queue. After that, only an attempt that was already sent can be applied.
+//! The leader notifies the client when the condition might hold, and the client then sends an ordinary read or write.
+//! Dropping a long poll's future removes it from the leader's wait queue. After that, a write can be applied only if an
+//! attempt was already sent.
 
 use crate::attempts::Certainty;
 use crate::client::{Client, SHED_RETRY_AFTER};
@@ -32,7 +33,8 @@ impl Client {
         timeout: Option<Duration>,
     ) -> Result<ReadReply, ReadError> {
         let mut poll = PollLoop::new(self, key, wait, timeout).map_err(|reason| ReadError { reason })?;
-        // Read from the leader: it sends the notification, so it has already applied the change.
+        // Read from the leader rather than a follower. The leader sends the notification that the key has changed, so
+        // the leader has already applied that change.
         let leader = self.with_leader_reads();
         loop {
             let is_last = poll.is_expired();
@@ -52,8 +54,9 @@ impl Client {
         }
     }
 
-    /// Sets a key once the condition in `options` holds. Waiters on the same key are served in FIFO order. After
-    /// `wait`, a final attempt is made, and the timeout counts from then.
+    /// Sets a key once the condition in `options` holds. Writes that wait for the same key are served in FIFO order.
+    /// When `wait` has elapsed, the client makes a final attempt. The timeout in `options` counts from the end of
+    /// `wait`.
     pub async fn put_when(
         &self,
         key: Key,
@@ -67,13 +70,14 @@ impl Client {
             .written()
     }
 
-    /// Like [`Client::put_when`], but accepts a put or a delete and returns the recorded outcome.
+    /// Like [`Client::put_when`], but accepts a put or a delete and returns the outcome that the group recorded.
     ///
-    /// With an idempotency key the write is tried only once, because its outcome is recorded. The condition then fails
-    /// if another write intervenes between the notification and this write.
+    /// With an idempotency key the write is tried only once, because a second attempt would just return the recorded
+    /// outcome of the first. The write can therefore fail its condition if another write changes the key after the
+    /// leader has notified this client.
     ///
-    /// `stop` ends the wait early but does not cancel a write in flight. Unlike dropping the future, it leaves the
-    /// outcome known.
+    /// The `stop` future ends the wait early, but does not cancel a write in flight. The caller therefore still learns
+    /// the write's outcome, which it would not if it dropped this call's future.
     pub async fn execute_when(
         &self,
         operation: Operation,
@@ -161,7 +165,8 @@ impl<'a> PollLoop<'a> {
 
     /// Returns true if the long poll should continue despite this failure. In that case, sleeps for a backoff first.
     async fn retry_after_failure(&mut self, reason: &Reason) -> bool {
-        // Overload is transient: one change wakes many waiters, which all read at once.
+        // A rejection for overload does not end the long poll. Brief overload is expected, because one change to a key
+        // wakes many long polls, which all read at once.
         let is_final = matches!(reason, Reason::DiskFull | Reason::Unavailable(_));
         if is_final || !reason.is_retryable() || self.is_expired() {
             return false;
@@ -179,15 +184,16 @@ impl<'a> PollLoop<'a> {
     async fn until(&mut self, until: &Until) -> Result<(), Reason> {
         while let Some(ask) = self.waiting.next_poll(until, self.now()) {
             let (sent, max_wait) = (Instant::now(), Duration::from_millis(ask.patience_ms.into()));
-            // An unresponsive leader must not delay the final attempt.
+            // Stop waiting for the leader's notification when the long poll expires, so that an unresponsive leader
+            // cannot delay the final read or write.
             let deadline = sent + (max_wait + self.timeout).min(self.waiting.remaining(self.now()));
             let (client, work) = (self.client, WaitWork { ask, queued_at: &mut self.queued_at });
             let retry =
                 RetryLoop::new(&client.shared, RoutingKey::Key(self.key), ReplicaChoice::Leader, deadline, work);
             match retry.run().await {
                 Ok(woken) if self.waiting.on_wakeup(woken) => {
-                    // Back off if notifications arrive in quick succession. A new leader sends them that way until it
-                    // has caught up.
+                    // Back off if the leader's notifications arrive in quick succession. A new leader keeps sending
+                    // notifications until it has caught up, which would otherwise cause a busy loop.
                     match self.woken.replace(Instant::now()) {
                         Some(before) if before.elapsed() < SHED_RETRY_AFTER && self.quick_retries > 1 => {
                             self.pause().await
@@ -210,7 +216,8 @@ impl<'a> PollLoop<'a> {
 
 impl Drop for PollLoop<'_> {
     fn drop(&mut self) {
-        // Leaving is best effort: if the message is lost, the queue entry expires.
+        // Ask the node to remove this long poll from its wait queue. The message is not retried, because the queue
+        // entry expires anyway.
         if let Some(connection) = self.queued_at.take() {
             leave(&connection, self.waiting.waiter());
         }
@@ -250,7 +257,8 @@ impl Work for WaitWork<'_> {
         match ended {
             AttemptResult::NotSent | AttemptResult::Lost | AttemptResult::Refused(_) => NextStep::Retry,
             AttemptResult::Reply(ReplyBody::Woken { woken }) => {
-                // Only writers stay in the wait queue after a reply.
+                // The leader removes a waiting read (`Until::Differs`) from its wait queue when it replies. A waiting
+                // write stays in the queue, so `queued_at` is kept only for writes.
                 self.queued_at.take_if(|_| matches!(self.ask.until, Until::Differs { .. }));
                 NextStep::Done(woken)
             }

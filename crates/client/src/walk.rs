@@ -92,7 +92,8 @@ mod tests {
 
     #[tokio::test]
     async fn positions_of_one_cached_route_share_a_walk() {
-        // The test never yields, so no walk runs or ends, and the seed is never dialled.
+        // The test never yields to the runtime, so the background lookups (ring walks) that it starts never run or
+        // finish. The client therefore never connects to this seed.
         let config = crate::ClientConfig { seeds: vec!["127.0.0.1:1".to_owned()], ..crate::ClientConfig::default() };
         let client = crate::Client::start(config).expect("a client");
         client.shared.cache.learn(&[descriptor(1, 0, 10), descriptor(2, 10, 20)]);

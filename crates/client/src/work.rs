@@ -23,9 +23,10 @@ pub(crate) enum AttemptResult {
 pub(crate) enum NextStep<T> {
     /// Another attempt may be sent.
     Retry,
-    /// The write has a new sequence number and revision, and may be sent again immediately.
+    /// The write was not applied, and has been given a new deduplication ID (sequence number and revision). It may be
+    /// sent again immediately.
     Renewed,
-    /// No more attempts may be sent, but an open attempt may still succeed.
+    /// No more attempts may be sent, but an attempt that is already in flight can still succeed.
     Wait(Reason),
     Done(T),
     Failed(Failure),
@@ -97,7 +98,8 @@ impl Work for ReadWork {
     }
 }
 
-/// A write and its lane. The command is encoded once per sequence number and reused for retries.
+/// A write, together with the lane (deduplication slot) that it holds. The command is encoded once per sequence number,
+/// and retries reuse the encoded bytes.
 pub(crate) struct WriteWork {
     command: Command,
     body: ClientBody,
@@ -170,13 +172,14 @@ impl Work for WriteWork {
 
 /// An admin operation for a group's leader.
 ///
-/// Admin operations have no lane and are not deduplicated. Once an attempt may have arrived, a retry is allowed only
-/// for a dry run, or if an expected range or configuration version prevents a second execution.
+/// Unlike writes, admin operations are not deduplicated. Once an attempt might have reached the leader, a retry is
+/// allowed in only two cases: the operation is a dry run, or it carries an expected range or configuration version,
+/// which prevents a second execution.
 pub(crate) struct AdminWork {
     request: AdminRequest,
     is_dry_run: bool,
     checks_version: bool,
-    /// The number of attempts that may have been executed.
+    /// The number of attempts that were sent and have no definite answer, so the leader might have executed them.
     unanswered: u32,
 }
 

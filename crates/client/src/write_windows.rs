@@ -1,7 +1,8 @@
-//! Limits the bytes of large writes that a client has in flight to one group.
+//! Limits the bytes of large writes that a client has in flight to one group. This per-group limit is called a window.
 //!
-//! The connection, the leader's queue and the log are all first in, first out. Large writes therefore wait in the
-//! client, where small ones can overtake them.
+//! The connection, the leader's queue and the log are all first in, first out, so a small write cannot overtake large
+//! writes that have been sent. Large writes beyond the window therefore wait in the client, where small writes can
+//! overtake them.
 
 use parking_lot::Mutex;
 use scatter_core::command::{Operation, Write};
@@ -10,13 +11,15 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Writes up to this size bypass the windows.
+/// Writes up to this size do not count towards the per-group limit on bytes in flight, and never wait for it.
 const SMALL_WRITE_BYTES: usize = 16 << 10;
 
-/// The size of a window. A larger write occupies the whole window.
+/// The maximum number of bytes of large writes in flight to one group. A single write above this size is allowed, but
+/// uses up the whole limit.
 const WINDOW_BYTES: usize = 4 << 20;
 
-/// The windows of the groups that have large writes in flight or waiting.
+/// For each group that has large writes in flight or waiting: the semaphore ("window") that limits their bytes in
+/// flight.
 #[derive(Debug, Default)]
 pub(crate) struct WriteWindows(Mutex<HashMap<Option<GroupId>, Weak<Semaphore>>>);
 

@@ -111,7 +111,8 @@ async fn many_requests_share_lanes_and_each_is_applied_once() {
     assert!(group.applied.iter().all(|(lane, _)| lane.lane < 4));
 }
 
-/// Without shedding, writes to a group that has lost its majority would occupy all lanes.
+/// The client must fail writes to a group that has lost its majority early. Otherwise they would occupy all of the
+/// client's lanes (deduplication slots), and block writes to other groups.
 #[tokio::test]
 async fn sheds_writes_to_leaderless_group() {
     let cluster = Cluster::start(3).await;
@@ -123,7 +124,8 @@ async fn sheds_writes_to_leaderless_group() {
     for _ in 1..20 {
         assert_eq!(writes.next().await, Some(Err(WriteError::NotApplied { reason: Reason::NoLeader })));
     }
-    // The last write is not shed, because enough lanes are free again.
+    // The client keeps retrying the last write, because failing the other writes has freed enough lanes (deduplication
+    // slots).
     cluster.elect(2);
     writes.next().await.expect("one is left").expect("written at the new leader");
 }
@@ -297,7 +299,8 @@ async fn fails_over_from_frozen_leader() {
 #[tokio::test]
 async fn short_timeouts_trigger_leader_search() {
     let cluster = Cluster::start(3).await;
-    // With a long hedge delay and refresh interval, only request deadlines can trigger a leader search.
+    // `patience` and `refresh` are so long that the client searches for a new leader only when a request reaches its
+    // deadline.
     let patient = ClientConfig { patience: LONG_TIMEOUT, refresh: LONG_TIMEOUT, ..config(vec![cluster.address(2)]) };
     let client = Client::connect(patient).await.expect("a ring");
     put(&client, "a").await.expect("written");

@@ -120,8 +120,8 @@ async fn falls_back_to_leader_when_follower_is_down() {
     assert_eq!(readers(&cluster, &patient, 5).await, [LEADER]);
 }
 
-/// Starts a read that gets no reply, and lets three hedge delays pass while the same node replies to other reads. The
-/// blocking task keeps tokio's paused clock from auto-advancing.
+/// Starts a read that gets no reply, and advances time by three times `patience` while the same node replies to other
+/// reads. A blocking task runs meanwhile, to keep tokio's paused clock from auto-advancing.
 async fn delay_read_while_busy(cluster: &Cluster, client: &Client, patience: Duration) {
     cluster.group.lock().holds_slow = true;
     let (_keep, blocked) = std::sync::mpsc::channel::<()>();

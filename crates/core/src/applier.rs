@@ -1,14 +1,17 @@
 //! The applier: owns all state machines of a node, and applies decided entries and the core's other tasks to them.
 //!
-//! The I/O layer runs the applier on its own thread, in the order of the effects; the simulator runs the same code. The
-//! applier produces inputs for the [`crate::Node`] and outcomes for clients.
+//! The I/O layer runs the applier on its own thread, and passes it work in the order in which the node emitted that
+//! work. The simulator runs the same code. The applier produces inputs for the [`crate::Node`] and outcomes for
+//! clients.
 //!
-//! An entry that involves two local state machines is applied to both in one batch. In a range transfer, the target
-//! group stalls until the local replica of the source group has applied the seal. Later entries queue here until the
-//! source catches up or a snapshot replaces the target's state.
+//! An entry that involves two local state machines is applied to both in one batch. A range transfer moves a key range
+//! from a source group to a target group. The target stalls (stops applying entries) until the source's replica on this
+//! node has applied the seal, the entry with which the source stops serving the range. The target's later entries queue
+//! here until the source catches up or a snapshot replaces the target's state.
 //!
-//! After a store error the caller retries the same work until it succeeds, with the same result as without the error.
-//! Each step changes the store first and memory second, and follow-up work is recorded before it starts.
+//! After a store error, the caller retries the same work until it succeeds. Two rules make the result the same as
+//! without the error: each step changes the store before it changes memory, and follow-up work is recorded before it
+//! starts.
 
 mod counts;
 mod output;
@@ -48,21 +51,25 @@ pub struct Applier<S: Store> {
     limits: Limits,
     machines: BTreeMap<GroupId, StateMachine<S>>,
     read_gates: BTreeMap<GroupId, Arc<ReadGate>>,
-    /// Groups that had a log but no state machine at startup, and still have none. A split's child that was not flushed
-    /// before a crash is created again when its parent's log is replayed.
+    /// Groups that had a log but no state machine at startup, and still have no state machine. This happens if a split
+    /// created the group and the node crashed before flushing the group's state. Replaying the parent group's log then
+    /// creates the state machine again.
     awaiting_creation: BTreeSet<GroupId>,
-    /// The groups whose local replica will import no more data from range transfers. Each waiver names the replica's
-    /// incarnation, so that it does not apply to a later replica of the same group.
+    /// The groups whose local replica will not import (take over) any more data from the source groups of range
+    /// transfers. Each entry holds the replica's incarnation, so that the entry does not apply to a later replica of
+    /// the same group.
     imports_waived: BTreeMap<GroupId, Incarnation>,
     queues: BTreeMap<GroupId, Queue>,
-    /// True if any state machine was stalled after the last apply.
+    /// True if, after the last apply, any state machine was stalled: its next entry had to wait for another group's
+    /// state machine on this node.
     any_stalled: bool,
     /// The output produced before a store error, kept for the retry.
     unfinished: ApplyOutput,
-    /// The group whose task has been executed, but whose follow-up work is still pending after a store error.
+    /// Set to a group if its task succeeded, but a store error interrupted the follow-up work (removing obsolete state
+    /// machines and applying queued entries). The retry then skips the task and repeats only the follow-up work.
     pending_follow_up: Option<GroupId>,
     removals: Removals,
-    /// The replicas that had been merged away at startup.
+    /// The replicas whose groups were found at startup to have been merged into another group.
     merged: Vec<(ReplicaName, MergeTarget)>,
     sources: Sources<S::View>,
     sinks: Sinks<S>,
@@ -90,8 +97,9 @@ impl<S: Store> Applier<S> {
         }
         let next_tablet = highest_tablet(&store)?.next();
         let merged = merged_replicas(&store)?;
-        // A group that was merged away is never created again. It must not count as awaiting creation, or other groups
-        // would retain data for it.
+        // A group that was merged into another group also has no state machine, but will never get one again. Leave it
+        // out of `awaiting_creation`. Otherwise, groups that once transferred a range to it would keep that range's
+        // data for it.
         let is_merged = |group: &GroupId| {
             merged.iter().any(|(name, _)| name.group == *group).or_bug(Bug::MergedAwaitsCreation, || false)
         };
@@ -116,7 +124,8 @@ impl<S: Store> Applier<S> {
             next_tablet,
         };
         applier.mark_durable();
-        // A replica may have been removed before its partial snapshot was deleted.
+        // The previous process could have removed a replica, and then stopped before deleting the replica's partly
+        // received snapshot. Abandon such snapshots now.
         applier.sinks.abandon_orphans(replicas);
         let targets: BTreeSet<GroupId> = applier.machines.values().flat_map(StateMachine::retained_for).collect();
         for target in targets {
@@ -135,15 +144,16 @@ impl<S: Store> Applier<S> {
         StateMachines { live, merged: self.merged.clone() }
     }
 
-    /// Registers a replica's read gate, which the applier then keeps up to date.
+    /// Registers a replica's read gate, the shared state that tells reader threads whether they may serve reads. The
+    /// applier then keeps the gate up to date.
     pub fn attach(&mut self, group: GroupId, gate: Arc<ReadGate>) {
         if let Some(machine) = self.machines.get(&group) {
             gate.set_applied(machine.state().applied);
         }
         let former = self.read_gates.insert(group, Arc::clone(&gate)).filter(|former| !Arc::ptr_eq(former, &gate));
         if let Some(former) = former {
-            // Close the old gate, because no other code does. It belongs to an earlier incarnation of the replica,
-            // whose data will be deleted.
+            // Close the read gate that was just replaced, so that it admits no more reads. That gate belongs to an
+            // earlier incarnation of the replica, whose data will be deleted, and no other code closes it.
             former.begin_move();
         }
     }
@@ -154,13 +164,14 @@ impl<S: Store> Applier<S> {
         self.machines.get(&group).map(StateMachine::state)
     }
 
-    /// Returns the tablets that hold a group's data.
+    /// Returns the tablets (numbered key spaces in the node's store) that hold a group's data.
     #[must_use]
     pub fn tablets(&self, group: GroupId) -> Option<&TabletMap> {
         self.machines.get(&group).map(StateMachine::tablets)
     }
 
-    /// Returns the part of a group's tablet map that may be read, which excludes any sealed range.
+    /// Returns the part of a group's tablet map (the locations of its data in the store) that may be read. The result
+    /// excludes any range that the group has sealed (stopped serving) for a transfer to another group.
     #[must_use]
     pub fn readable_tablets(&self, group: GroupId) -> Option<TabletMap> {
         self.machines.get(&group).map(StateMachine::readable_tablets)
@@ -178,8 +189,8 @@ impl<S: Store> Applier<S> {
         self.machines.iter().map(|(group, machine)| (*group, machine.state().applied)).collect()
     }
 
-    /// Reopens the read gate of a group in [`ApplyOutput::moved`], after the I/O layer has published its new tablet
-    /// map.
+    /// Lets reader threads serve a group in [`ApplyOutput::moved`] again, by reopening its read gate. The I/O layer
+    /// calls this after it has given those threads the group's new tablet map (the locations of its data in the store).
     pub fn on_tablets_published(&self, group: GroupId) {
         if let Some(gate) = self.read_gates.get(&group) {
             if let Some(machine) = self.machines.get(&group) {
@@ -212,7 +223,8 @@ impl<S: Store> Applier<S> {
         }
     }
 
-    /// Closes a group's read gate until its new tablet map is published.
+    /// Closes a group's read gate, because the location of its data in the store is about to change. Reader threads
+    /// cannot serve the group until its new tablet map has been published to them.
     fn begin_move(&self, group: GroupId) {
         if let Some(gate) = self.read_gates.get(&group) {
             gate.begin_move();
@@ -220,7 +232,7 @@ impl<S: Store> Applier<S> {
     }
 }
 
-/// Returns the source replica and the merge target of an `Input::Merged`.
+/// For an `Input::Merged`, returns the replica of the absorbed group, and the group that absorbed it.
 fn merger_of(input: &Input) -> Option<(ReplicaName, MergeTarget)> {
     match input {
         Input::Merged { source, into, at } => Some((*source, MergeTarget { into: *into, at: *at })),

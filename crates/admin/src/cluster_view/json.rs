@@ -52,7 +52,7 @@ pub struct Group {
     pub keys: u64,
     pub bytes: u64,
     pub ops_per_second: u64,
-    /// A human-readable description of the pending group operation.
+    /// A human-readable description of the group's unfinished merge or repartition, if there is one.
     pub pending: Option<String>,
     /// The pending group operation in structured form.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -67,7 +67,7 @@ pub struct Operation {
     pub id: String,
     /// `merge` or `repartition`.
     pub kind: &'static str,
-    /// True if this group is the target of the transfer.
+    /// True if this group gains the key range that is being transferred, and false if it gives the range away.
     pub gains: bool,
     /// The other group in the transfer.
     pub other: String,
@@ -153,7 +153,7 @@ pub struct Replica {
     pub ballot: String,
     pub decided: u64,
     pub applied: u64,
-    /// The version of the group's range that the replica has applied.
+    /// The version of the group's key range, as of the last log entry that this replica has applied.
     pub range_version: u64,
     #[serde(flatten)]
     pub load: ReplicaLoad,
@@ -183,8 +183,8 @@ pub struct Lookup {
     pub group: Option<String>,
     pub leader: Option<String>,
     pub members: Vec<Member>,
-    /// The worst-case number of nodes that a client with an empty cache contacts to reach the owner's leader. `None` if
-    /// the owner is unknown.
+    /// The worst-case number of nodes that a client with an empty routing cache contacts to reach the leader of the
+    /// key's group. `None` if that group is unknown.
     pub hops: Option<u32>,
 }
 

@@ -37,7 +37,8 @@ impl ClusterView {
         let (mut hops, mut node, mut search) = (1, start, Search::new(position.clone()));
         while Some(node) != leader {
             let Some(description) = self.survey.descriptions.get(&node) else { break };
-            // Skip the starting node, because `search` does not know that it was already contacted.
+            // Never choose the starting node as the next hop. It already counts as the first hop, but `search` has no
+            // record of that and could suggest it again.
             let Some(next) = std::iter::from_fn(|| next_hop(description, &mut search)).find(|next| *next != start)
             else {
                 break;
@@ -49,7 +50,7 @@ impl ClusterView {
     }
 }
 
-/// Returns the node that `search` would contact next, given the descriptors of one node.
+/// Returns the node that `search` would contact next, based on the group descriptors in one node's poll reply.
 fn next_hop(description: &Description, search: &mut Search) -> Option<NodeId> {
     let mut descriptors: Vec<&Descriptor> = description.descriptors.iter().collect();
     descriptors.sort_by_key(|descriptor| std::cmp::Reverse(hint_rank(search.position(), descriptor)));

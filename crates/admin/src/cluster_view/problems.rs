@@ -74,8 +74,9 @@ impl ClusterView {
                 continue;
             }
             if !alone && range.contains(&next.range.start) {
-                // During a range transfer both groups may briefly claim the range. This is safe because the source
-                // group has sealed the range and no longer serves it.
+                // While a key range moves between two groups, the descriptors of both groups can briefly include it.
+                // This overlap is safe, because the group that gives the range away has already sealed it (stopped
+                // serving it).
                 if self.has_pending_operation(descriptor.group) || self.has_pending_operation(next.group) {
                     continue;
                 }

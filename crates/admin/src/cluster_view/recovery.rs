@@ -1,4 +1,5 @@
-//! Queries for planning an unsafe recovery: surviving replicas and competing range claims.
+//! Queries for planning the unsafe recovery of a group that has lost its majority. They find the group's surviving
+//! replicas, and other groups that have owned parts of its key range.
 
 use crate::cluster_view::ClusterView;
 use scatter_core::group::Descriptor;
@@ -9,7 +10,8 @@ use scatter_wire::{ReplicaInfo, ReplicaRole};
 use std::sync::Arc;
 
 impl ClusterView {
-    /// Returns the descriptor of a current group, or of a superseded group that still has a replica.
+    /// Returns the descriptor of `group` if the group can be recovered. That is the case for a current group, and for a
+    /// group whose range other groups have taken over but which still has a replica.
     #[must_use]
     pub fn recoverable_descriptor(&self, group: GroupId) -> Option<&Arc<Descriptor>> {
         let left = self.replicas(group).any(|(_, replica)| replica.role != ReplicaRole::Merged);
@@ -38,13 +40,14 @@ impl ClusterView {
     /// range at a given range version.
     ///
     /// `range` and `known` are the group's range and range version according to the surviving replica. The result has a
-    /// claim for `group` itself if a newer range is known, and a claim for every other group that overlaps `range` or
-    /// `local_ranges`. `local_ranges` holds the ranges of all replicas on the survivor's node. These ranges matter
-    /// because `group` may turn out to have taken them over.
+    /// claim for `group` itself if this view has a range version newer than `known`. It also has a claim for every
+    /// other group that overlaps `range` or `local_ranges`. `local_ranges` holds the ranges of all replicas on the
+    /// survivor's node. They are included because the recovery can reveal that one of those ranges was transferred to
+    /// `group`.
     ///
     /// # Errors
-    /// Returns the ID of a group that must be recovered first. Such a group owned part of `range` more recently, has no
-    /// majority without the `lost` nodes, and still has data.
+    /// Returns the ID of another group that must be recovered first. That group owned part of `range` more recently
+    /// than the surviving replica did, has no majority without the `lost` nodes, and still has data.
     pub fn recovery_claims(
         &self,
         group: GroupId,
@@ -54,7 +57,7 @@ impl ClusterView {
     ) -> Result<Vec<Claim>, GroupId> {
         let own = self.routing.group(group).filter(|newest| newest.range_version > known);
         let mut claims: Vec<Claim> = own.map(|newest| Claim::of(newest.link(), true)).into_iter().collect();
-        // Skip another group if `group` has since taken over its whole range.
+        // Skip the group `other` if `group`, at a later range version, owns all of `other`'s range.
         let was_taken = |other: &Descriptor| {
             own.is_some_and(|own| own.range_version > other.range_version && own.range.encloses(&other.range))
         };
@@ -69,8 +72,9 @@ impl ClusterView {
             if overlaps || local_ranges.iter().any(|local_ranges| other.range.overlaps(local_ranges)) {
                 claims.push(Claim::of(other.link(), lives));
             }
-            // Recover `other` first only if one of its surviving replicas has a newer range version than `known`. If a
-            // newer descriptor were enough, two groups that exchanged ranges could each wait for the other's recovery.
+            // `other` must be recovered before `group` only if a surviving replica of `other` has a range version newer
+            // than `known`. Checking only the version in `other`'s descriptor could deadlock: two groups that exchanged
+            // ranges could each wait for the other's recovery.
             let has_data = || {
                 let had_later = |replica: &ReplicaInfo| replica.applied > Slot(0) && replica.range_version > known;
                 self.replicas(other.group)

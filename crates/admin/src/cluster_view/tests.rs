@@ -128,8 +128,8 @@ fn adjacent_groups_cover_the_ring() {
     assert_eq!(order, ["", "64", "c8"]);
 }
 
-/// Plans a recovery of group 1, and returns the group ID and range version of each claim that is marked as live. The
-/// only survivor, node 3, has range 0..200 at version 5.
+/// Plans a recovery of group 1, whose only survivor, node 3, has range 0..200 at version 5. Returns the group ID and
+/// range version of each resulting claim (record of range ownership) whose `lives` flag is set.
 fn recovery_claims(reachable: &[u64], descriptors: &[Descriptor]) -> Result<Vec<(u64, u64)>, GroupId> {
     let range = KeyRange { start: position(0), end: position(200) };
     let view = view(reachable, descriptors);
@@ -160,8 +160,8 @@ fn recovery_claims_include_later_owners() {
     assert_eq!(recovery_claims(&[3], &[own(7, 200), merged]), Ok(vec![(1, 7)]));
 }
 
-/// Both groups have lost their majority. Node 3 has the old ranges, while node 9 knows that each group later took over
-/// part of the other group's range.
+/// Both groups have lost their majority. Node 3's replicas still have the groups' old ranges. Node 9 has newer
+/// descriptors, in which each group has taken over part of the other group's range.
 #[test]
 fn groups_that_swapped_ranges_do_not_block_each_others_recovery() {
     let members = [1, 2, 3];
@@ -256,8 +256,8 @@ fn hides_dead_nodes_that_were_replaced() {
         for id in [1, 2, 3] {
             survey.descriptions.insert(NodeId(id), description(id, &descriptors));
         }
-        // Nodes 7 to 9 are former IDs of node 3, which lost its disk. Node 8 is still a member. Node 6 had a different
-        // address.
+        // Nodes 7 to 9 had the same address as node 3: they are the IDs that this machine used before it lost its disk.
+        // Node 8 is still a member of a group. Node 6 had a different address.
         for (id, address) in [(6, 6), (7, 3), (8, 3), (9, 3)] {
             let peer_address = format!("127.0.0.1:{address}");
             let info =

@@ -25,7 +25,7 @@ pub(super) fn check_available(view: &ClusterView, descriptor: &Descriptor) -> Re
     Err(unavailable(why))
 }
 
-/// The size limit in a leader's status document.
+/// The part of a leader's status document that gives the minimum number of voters per group.
 #[derive(Deserialize)]
 struct SizeLimit {
     min_size: Option<usize>,

@@ -63,7 +63,7 @@ fn with_result(mut plan: Value, reply: String) -> Value {
     if let Some(child) = reply.get("child") {
         plan["child"] = child.clone();
     }
-    // If the request named no transferee, report the node that the leader chose.
+    // If a leadership transfer request did not name the new leader, report the node that the old leader chose.
     if let Some(to) = reply.get("to").filter(|_| plan["to"].is_null()) {
         plan["to"] = to.clone();
     }

@@ -125,7 +125,8 @@ fn members_after(
         return Err(malformed(format!("node {both} appears in both `add` and `remove`")));
     }
     let members = &descriptor.configuration;
-    // Adding an existing learner is allowed, so that a failed change that left the learner behind can be retried.
+    // `add` may name a node that is already a learner. A failed membership change can leave its new member behind as a
+    // learner, and the operator must be able to retry that change.
     let is_voter = |node: &NodeId| members.member(*node).is_some_and(|member| member.role == Role::Voter);
     if let Some(known) = add.iter().find(|node| is_voter(node)) {
         return Err(conflict(format!("node {known} is already a member of group {group}")));
@@ -168,7 +169,8 @@ async fn check_size_after_change(
     )))
 }
 
-/// Checks that a node can accept a replica or leadership. With an unreachable node, the operation would time out.
+/// Checks that a node can accept a replica or leadership. An unreachable node is rejected here, because the operation
+/// would otherwise time out.
 fn check_node_usable(view: &ClusterView, node: NodeId) -> Result<(), Problem> {
     let why = match view.state(node) {
         Some(NodeState::Alive | NodeState::Joining) => return Ok(()),

@@ -37,7 +37,8 @@ enum Drain {
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct EmptyBody {}
 
-/// Drains a node. Leadership moves immediately, and policies move the replicas when other nodes have capacity.
+/// Drains a node. The node hands over the leadership of its groups immediately. The automatic policies move its
+/// replicas later, when other nodes have capacity.
 pub(crate) async fn drain(
     State(admin): State<Arc<Admin>>,
     Path(id): Path<String>,
@@ -126,7 +127,8 @@ pub(crate) async fn remove(
         let text = format!("node {node} is unreachable, but gossip has not declared it dead yet: retry later");
         return Err(retryable_conflict(text));
     }
-    // For each group, choose the eligible node with the fewest replicas, counting the replacements planned so far.
+    // For each group, choose the eligible node with the fewest replicas as the replacement. A node's count includes the
+    // replicas that earlier iterations of this loop assigned to it.
     let mut changes: Vec<Replacement> = Vec::new();
     for group in &groups {
         let given = |node: &NodeId| {
@@ -196,7 +198,8 @@ const fn is_refused(error: &AdminError) -> bool {
     matches!(error, AdminError::Refused { .. })
 }
 
-/// Rejects a drain that could never finish because a group has more voters than there would be usable nodes.
+/// Rejects a drain that could never finish. That is the case if one of the node's groups has more voters than there are
+/// other nodes that are alive and not draining.
 fn check_drain_can_finish(view: &ClusterView, node: NodeId, groups: &[&Arc<Descriptor>]) -> Result<(), Problem> {
     let left = view.node_ids().into_iter().filter(|other| *other != node);
     let left = left.filter(|other| view.state(*other) == Some(NodeState::Alive)).count();

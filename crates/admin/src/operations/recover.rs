@@ -1,7 +1,7 @@
 //! Unsafe recovery: replaces a group that has permanently lost its majority with a new group of the surviving voters.
 //!
-//! 1. Plan the recovery: determine the survivors, the nodes to fence and the possible data loss. A dry run stops here.
-//! 2. Instruct all reachable nodes to fence the lost voters. Every survivor must confirm.
+//! 1. Plan the recovery: determine the survivors, the lost voters and the possible data loss. A dry run stops here.
+//! 2. Instruct all reachable nodes to fence the lost voters (ban their node IDs). Every survivor must confirm.
 //! 3. Instruct the *base*, the survivor with the highest decided slot, to create the new group.
 //!
 //! The recovery is recorded in the admin server's history and in the group's replicated state.
@@ -27,7 +27,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The time that nodes get to appear in gossip after a restart of the whole cluster.
+/// How long after a restart of the whole cluster a node without a gossip entry is assumed to be still starting. During
+/// this time, a recovery does not treat such a node as lost.
 const STARTUP_GRACE: Duration = Duration::from_secs(60);
 
 /// The retry delay while the base (the survivor that creates the new group) is fetching missing log entries.
@@ -55,20 +56,24 @@ struct Plan {
     fenced: Vec<NodeId>,
     /// The survivor with the highest decided slot.
     base: NodeId,
-    /// The reachable nodes, which all receive the fencing request.
+    /// The reachable nodes. Each of them is told to fence (ban) the lost voters.
     reachable_nodes: Vec<NodeId>,
-    /// The known owners of the key ranges in and around the group's range.
+    /// Records of which groups have owned key ranges that overlap this group's range, or the range of another replica
+    /// on the `base` node.
     claims: Vec<Claim>,
     /// The version of the newest known configuration. `voters` comes from that configuration.
     configuration_version: ConfigurationVersion,
     voters: Vec<NodeId>,
     /// The voter or learner with the highest decided slot.
     ahead: Option<(ReplicaName, Slot)>,
-    /// The uptime of the `base` node, if reported.
+    /// The uptime of `base`, the surviving node that creates the new group. `None` if that node did not report its
+    /// uptime.
     base_uptime: Option<Duration>,
-    /// True if the `base` node's release supports [`RecoveryOrder`]. Older releases accept only a list of survivors.
+    /// True if the `base` node's release accepts a [`RecoveryOrder`], the request that carries `claims`. Older releases
+    /// accept only a list of survivors.
     supports_claims: bool,
-    /// The claims of live groups that overlap the range of the `base` replica, at the same or a later range version.
+    /// The subset of `claims` that competes with the surviving replica on the `base` node. Each of these claims belongs
+    /// to a live group, overlaps that replica's range, and has the same or a later range version.
     newer_claims: Vec<Claim>,
 }
 
@@ -158,8 +163,8 @@ fn plan(view: &ClusterView, group: GroupId, named: Option<BTreeSet<NodeId>>) -> 
     })
 }
 
-/// Rejects the recovery while a node to be fenced may still be alive. A fenced node loses its ID, and with it the
-/// replicas of all its other groups.
+/// Rejects the recovery if a node that it would fence (ban from the cluster) could still be alive. A fenced node can
+/// never use its ID again, so it also loses its replicas of all other groups.
 fn check_safe_to_fence(view: &ClusterView, plan: &Plan) -> Result<(), Problem> {
     if let Some(node) = plan.fenced.iter().find(|node| view.is_alive_in_gossip(**node)) {
         return Err(retryable_conflict(format!(
@@ -181,13 +186,15 @@ fn check_safe_to_fence(view: &ClusterView, plan: &Plan) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Fetches the status of the node `plan.base`, and adds the claims that affect its replica's range to the plan.
+/// Fetches the status of `plan.base`, the surviving node that will create the new group. Then adds to the plan the
+/// claims (records of range ownership) that affect the range of that node's replica.
 async fn query_base(admin: &Admin, view: &ClusterView, plan: &mut Plan) -> Result<(), Problem> {
     let status = NodeStatus::fetch(&admin.client, plan.base, admin.poll_timeout).await;
     let status = status.ok_or_else(|| retryable_conflict(format!("node {} is unreachable", plan.base)))?;
     plan.supports_claims = status.version.is_some();
     plan.base_uptime = status.up_ms.map(Duration::from_millis);
-    // A replica without a range has no data, so the base will reject the recovery.
+    // If the replica on `plan.base` has no range, it has no data either. That node will reject the recovery, so there
+    // is nothing more to plan.
     let Some((range, version)) = status.range(plan.group) else { return Ok(()) };
     let claims =
         view.recovery_claims(plan.group, (&range, version), &status.ranges(), &plan.fenced).map_err(|owner| {
@@ -229,7 +236,7 @@ fn plan_json(view: &ClusterView, plan: &Plan, dry_run: bool) -> Value {
     })
 }
 
-/// Returns a claim as an element of the response's `owned_since` list.
+/// Converts a claim (a group and a key range that it has owned) to an element of the response's `owned_since` list.
 fn claim_json(claim: &Claim) -> Value {
     json!({ "group": claim.group.to_string(), "range": range_json(&claim.range) })
 }
@@ -251,14 +258,16 @@ impl Plan {
 
 async fn fence_and_recover(client: &Client, plan: Plan, timeout: Duration) -> Result<String, AdminError> {
     if plan.supports_claims {
-        // Check with the base first, so that no node is fenced for a recovery that the base would reject.
+        // Before fencing any node, ask `plan.base`, which will create the new group, whether it accepts the recovery.
+        // Otherwise nodes could be fenced for a recovery that is then rejected.
         let until = Instant::now() + timeout / 2;
         let ask = || {
             let request = plan.request(Some(plan.fenced.clone()));
             client.recover_beside(plan.base, plan.group, request, Some(FENCE_TIMEOUT.min(timeout)))
         };
         while let Err(refused) = ask().await {
-            // `Sealed` means that the base is still fetching missing entries.
+            // In this reply, `Sealed` means that the node `plan.base` is still fetching missing log entries, so try
+            // again.
             let waits = matches!(&refused, AdminError::Refused { reason: Reason::Sealed { .. } });
             if !waits || Instant::now() >= until {
                 return Err(refused);

@@ -19,7 +19,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long to wait for both groups to apply a range transfer after the target group has reported success.
+/// How long to wait for both groups to apply a range transfer, after the group that gains the range has reported
+/// success.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The initial delay between two checks of the groups. The delay doubles up to `MAX_SETTLE_PAUSE`.
@@ -43,7 +44,8 @@ pub(crate) struct SplitBody {
 pub(crate) struct MergeBody {
     side: Option<SideName>,
     range_version: Option<u64>,
-    /// The expected source group, as returned by a dry run. Checked only together with `loser_version`.
+    /// The group that is expected to lose its range in the merge, as returned by a dry run. This field is checked only
+    /// if `loser_version` is also set.
     loser: Option<String>,
     loser_version: Option<u64>,
 }
@@ -200,12 +202,13 @@ async fn prepare(
 /// The groups whose ranges an operation changes, with their previous range versions.
 struct AffectedGroups {
     groups: Vec<(GroupId, RangeVersion)>,
-    /// The members of the target group, which host both groups after the operation.
+    /// The member nodes of the group that gains the range. After the operation, these nodes host the replicas of both
+    /// groups.
     hosts: BTreeSet<NodeId>,
 }
 
 impl AffectedGroups {
-    /// Records the current range versions of `groups`. The first element must be the target group.
+    /// Records the current range versions of `groups`. The first element must be the group that gains the range.
     fn new(view: &ClusterView, groups: &[GroupId]) -> Self {
         let known = || groups.iter().filter_map(|group| view.descriptor(*group));
         let members = known().take(1).flat_map(|known| &known.configuration.members);
@@ -215,9 +218,9 @@ impl AffectedGroups {
         }
     }
 
-    /// Waits until the leaders of all affected groups have applied the operation. The source group learns the outcome
-    /// slightly later than the requester, and would reject another operation until then. A timeout is only logged,
-    /// because the operation has already committed.
+    /// Waits until the leaders of all affected groups have applied the operation. The group that gives up a range
+    /// learns the outcome slightly later than this server does, and would reject the operator's next operation until
+    /// then. If the wait times out, the timeout is only logged, because the operation has already committed.
     async fn settle(&self, client: &Client, dry_run: bool) {
         if dry_run {
             return;

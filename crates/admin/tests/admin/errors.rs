@@ -30,8 +30,8 @@ async fn permanent_conflicts_are_not_retryable() {
     *admin.cluster.neighbour.lock() = Some(Neighbour { pending_polls: 0, all_vote: false });
     rejected(&split, r#"{"at":"f8"}"#).await;
     rejected(&repartition, r#"{"boundary":""}"#).await;
-    // The neighbour has three voters and this group has two, so a transfer would leave the moved data with fewer
-    // copies.
+    // The neighbouring group has three voters and this group has two. Moving a key range from the neighbour to this
+    // group would therefore leave that range with fewer copies.
     admin.cluster.demote_to_learner(NodeId(3));
     *admin.cluster.neighbour.lock() = Some(Neighbour { pending_polls: 0, all_vote: true });
     for (path, body) in [(&merge, "{}"), (&repartition, r#"{"boundary":"f8"}"#)] {
@@ -40,7 +40,7 @@ async fn permanent_conflicts_are_not_retryable() {
         assert!(problem["detail"].as_str().is_some_and(|text| text.contains("min_size")), "{problem}");
     }
     *admin.cluster.neighbour.lock() = Some(Neighbour { pending_polls: 0, all_vote: false });
-    // The request expects a different range version of the neighbour.
+    // The request's `loser_version` differs from the neighbouring group's actual range version.
     rejected(&merge, r#"{"loser":"0000000000000abd","loser_version":77}"#).await;
     assert!(admin.cluster.group.lock().admin_requests.is_empty());
 
@@ -50,7 +50,7 @@ async fn permanent_conflicts_are_not_retryable() {
         rejected(&format!("/v1/nodes/{}/{what}", id(3)), "").await;
     }
 
-    // The group is merged away before the split request reaches it.
+    // The group is merged into another group before the split request reaches it.
     admin.cluster.group.lock().merge_target = Some(scatter_core::types::GroupId(0xdef));
     let (status, problem) = admin.post(&split, r#"{"at":"80"}"#).await;
     assert_eq!((status, &problem["retryable"]), (StatusCode::CONFLICT, &json!(false)), "{problem}");

@@ -24,7 +24,7 @@ async fn drain_requires_enough_remaining_nodes() {
     assert_eq!(admin.post(&path, "{}").await.0, StatusCode::OK);
     let state = |nodes: &Value| nodes["nodes"][1]["state"].clone();
     assert_eq!(state(&admin.get("/v1/nodes").await.1), "draining");
-    // A second drain would leave two nodes for three replicas.
+    // Draining a second node would leave only two nodes to host the group's three replicas.
     let (status, problem) = admin.post(&format!("/v1/nodes/{}/drain", id(3)), "").await;
     assert_eq!((status, &problem["type"]), (StatusCode::CONFLICT, &urn("conflict")), "{problem}");
     // A draining node must not become leader.

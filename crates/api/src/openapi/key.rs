@@ -133,7 +133,8 @@ fn write_replies(more: Vec<Reply>) -> Value {
         optional_headers: &[],
     });
     for reply in &mut all {
-        // An error for a decided write also names the group that decided it.
+        // A 500 or 504 error can be the result of a write that a group committed to its log. The response then has
+        // headers that identify the group.
         if matches!(reply.status, 500 | 504) {
             reply.optional_headers = GROUP_HEADERS;
         }

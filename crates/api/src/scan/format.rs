@@ -22,8 +22,8 @@ impl Format {
         }
     }
 
-    /// Returns the format with the highest `q` value in `Accept`. JSON loses ties, and is the default if no supported
-    /// format is listed.
+    /// Returns the format with the highest `q` value in `Accept`. If JSON and another format have the same `q` value,
+    /// the other format wins. Returns JSON if no supported format is listed.
     pub(super) fn accepted(headers: &HeaderMap) -> Self {
         let values = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
         let named = values.flat_map(|value| value.split(',')).filter_map(|range| {

@@ -8,7 +8,8 @@ use std::sync::LazyLock;
 /// The approximate number of bytes by which a JSON row is larger than the same row in [`Rows`].
 const ROW_OVERHEAD_BYTES: usize = 80;
 
-/// The length of the prefix that is checked first. It is enough to recognize most binary values.
+/// The number of leading bytes of a key or value that get a quick check for invalid UTF-8, before the rest is examined.
+/// This many bytes are enough to recognize most binary values.
 const PREFIX_CHECK_BYTES: usize = 32;
 
 /// A standard base64 encoder that uses SIMD instructions where available.

@@ -1,7 +1,8 @@
-//! Member reads (follower reads): sends the first attempt of a linearizable read to a follower.
+//! Follower reads: sends the first attempt of a linearizable read to a follower.
 //!
-//! A read makes at most one such attempt. If the attempt fails, the read continues like any request to the leader. The
-//! failure says nothing about the leader, so it starts no search, costs no backoff and spends no retry budget.
+//! A read makes at most one such attempt. If the attempt fails, the read continues like any request to the leader. A
+//! follower's failure says nothing about the leader, so the client does not search for a new leader, back off or spend
+//! its retry budget.
 
 use super::{RetryLoop, Target};
 use crate::work::Work;
@@ -33,22 +34,24 @@ impl<W: Work> RetryLoop<'_, W> {
         true
     }
 
-    /// Sends the read to the leader, unless the read has already fallen back. The open attempt at the follower may
-    /// still succeed. Later reads avoid that follower for a while: in the group `avoid_in`, or in all groups if it is
-    /// `None`.
+    /// Sends a read that first went to a follower to the leader, unless that has already been done. The attempt at the
+    /// follower is not cancelled and can still succeed. For a while, later reads of the group `avoid_in` avoid that
+    /// follower. If `avoid_in` is `None`, the reads of all groups avoid it.
     pub(super) fn fall_back_to_leader(&mut self, avoid_in: Option<GroupId>) {
         let Some(member) = self.member.take() else { return };
         self.shared.reads.avoid(member.node, avoid_in);
         self.shared.metrics.member_fallbacks.add();
-        // A handshake with a distant follower can outlast the hedge delay. Finish it in the background for later reads.
+        // Connecting to a distant follower can take longer than a read waits before it falls back to the leader. Finish
+        // connecting in the background, so that later reads can use the connection.
         if let Some((_, dial)) = self.connecting.take() {
             tokio::spawn(dial);
         }
         self.send();
     }
 
-    /// Caches the routes in a follower's rejection, and falls back to the leader. A report that the group has no leader
-    /// is ignored, because a restarted or partitioned follower does not know the leader.
+    /// Handles a follower's rejection of a read: caches the group descriptors that came with it, and sends the read to
+    /// the leader. The descriptor of the follower's own group is ignored if it names no leader, because a restarted or
+    /// partitioned follower can be unaware of a working leader.
     pub(super) fn on_member_rejected(&mut self, member: Target, mut descriptors: Vec<Descriptor>) {
         descriptors.retain(|descriptor| descriptor.group != member.group || descriptor.leader.is_some());
         self.shared.learn(&descriptors);

@@ -1,4 +1,5 @@
-//! Handles the result of an attempt: caches the hints in the reply and decides when to retry.
+//! Handles the result of one attempt of a request: caches the routing information in the reply, and decides when to
+//! retry.
 
 use super::{ReplicaChoice, RetryLoop, RetryTiming, RoutingKey, Target};
 use crate::error::Reason;
@@ -12,10 +13,11 @@ use std::time::Duration;
 /// The number of redirects that a request follows immediately. Further redirects wait for a backoff.
 const MAX_REDIRECTS: u32 = 8;
 
-/// The maximum number of retries after rejections for overload.
+/// The maximum number of times that one request is retried after a node has rejected it because of overload.
 const MAX_OVERLOAD_RETRIES: u32 = 3;
 
-/// The maximum number of times that a write is restarted with a new sequence number and revision.
+/// The maximum number of times that a write is restarted with a new deduplication ID (sequence number and revision),
+/// after the group has rejected its revision as too old or too new.
 const MAX_RENEWALS: u32 = 8;
 
 impl<W: Work> RetryLoop<'_, W> {
@@ -111,7 +113,8 @@ impl<W: Work> RetryLoop<'_, W> {
     fn on_rejected(&mut self, target: Target, refusal: &Refusal, retry_after: Duration) -> RetryTiming {
         match refusal {
             Refusal::NotLeader | Refusal::NoLeader => {
-                // A follower that cannot bound its staleness rejects a bounded read, so try the leader.
+                // A follower rejects a bounded-staleness read if it cannot guarantee that its data is fresh enough, so
+                // send the next attempt to the leader.
                 if self.choice == ReplicaChoice::AnyMemberFirst {
                     self.choice = ReplicaChoice::Leader;
                 }

@@ -10,7 +10,8 @@ use scatter_core::group::Descriptor;
 use scatter_core::types::GroupId;
 use std::sync::Arc;
 
-/// The number of backoffs after which a request also searches for the key's owner, not just the group's leader.
+/// After this many backoffs, a request stops assuming that the cached group still owns its key. The request then
+/// searches for the key's owner group as well as for the cached group's leader.
 const BACKOFFS_BEFORE_OWNER_SEARCH: u32 = 4;
 
 impl<W: Work> RetryLoop<'_, W> {
@@ -38,7 +39,7 @@ impl<W: Work> RetryLoop<'_, W> {
         }
     }
 
-    /// Returns true if the cache has a target that this request has not tried yet.
+    /// Returns true if the routing cache suggests a node that this request has not tried yet.
     pub(super) fn has_untried_target(&mut self) -> bool {
         if self.choice != ReplicaChoice::Leader {
             return self.open.is_empty() && self.connecting.is_none() && self.target().is_some();
@@ -61,7 +62,7 @@ impl<W: Work> RetryLoop<'_, W> {
         (owner.group != group && owner.range.encloses(&known.range)).then_some(owner.group)
     }
 
-    /// Starts a background search for the leader or owner that this request needs.
+    /// Starts a background search for the leader of the request's group, or for the group that owns the request's key.
     pub(super) fn search(&mut self) {
         let view = self.shared.cache.view();
         match self.route(&view).map(|route| (route.group, route.leader, route.ballot)) {

@@ -38,7 +38,8 @@ pub(crate) fn range(range: &Value) -> String {
     format!("{}..{}", cell(&range["start"]), cell(&range["end"]))
 }
 
-/// Copies the field `name` from a dry run's plan into the request, so that the request fails if the group has changed.
+/// Copies the field `name`, such as a group's range version, from a dry run's plan into the real request. The server
+/// treats the field as a precondition, so the request fails if the group has changed since the dry run.
 pub(crate) fn pin_from_plan(mut body: Value, plan: &Value, name: &str) -> Value {
     // An older admin server omits the field.
     if let Some(version) = plan.get(name) {

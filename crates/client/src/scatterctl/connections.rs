@@ -35,8 +35,8 @@ impl Connections {
         self.remote(Server::Admin)
     }
 
-    /// Returns an admin client with default timeouts, and the value of `--timeout`. Commands that poll apply that value
-    /// to the whole command.
+    /// Returns a client for the admin server and, separately, the value of `--timeout`. The client uses the default
+    /// timeout for each request, because a command that polls applies `--timeout` to its total running time.
     pub(crate) fn admin_for_polling(&self) -> Result<(Remote, Option<Duration>), Failure> {
         let each = Self { timeout: None, ..self.clone() };
         Ok((each.admin()?, self.timeout))
@@ -64,8 +64,9 @@ impl Connections {
         Remote::new(server, address, &server_credentials, self.timeout)
     }
 
-    /// Returns the explicitly configured servers, or both if neither is configured. This keeps a token for a configured
-    /// server from being sent to an unknown listener on a default port.
+    /// Returns the servers (gateway, admin server) whose URL the user has set, or both if neither URL is set. If only
+    /// one URL is set, the other server is left out, so that the user's token is not sent to an unknown program on that
+    /// server's default port.
     pub(crate) fn named_servers(&self) -> Vec<Server> {
         let both = [Server::Gateway, Server::Admin];
         let named: Vec<_> = both.into_iter().filter(|server| self.url(*server).is_some()).collect();

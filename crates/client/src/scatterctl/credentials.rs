@@ -1,4 +1,5 @@
-//! Client credentials and trusted root CAs. Tokens are never passed as arguments, which other users could see.
+//! Client credentials and trusted root CAs. Tokens are never passed as command-line arguments, because other users of
+//! the host can see those arguments.
 
 use crate::address::Address;
 use crate::error::{Exit, Failure};

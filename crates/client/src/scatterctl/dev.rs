@@ -30,7 +30,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The polling interval when only manually restarted processes remain.
+/// The interval for checking whether the cluster is still running, once all child processes have exited and only nodes
+/// that the user restarted by hand remain.
 const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn dev(output: &Output, arguments: Dev) -> Result<(), Failure> {
@@ -70,7 +71,7 @@ pub(crate) async fn dev(output: &Output, arguments: Dev) -> Result<(), Failure> 
     ended.and(stopped)
 }
 
-/// Replaces this process with one node, using `exec`.
+/// Replaces the `scatterctl` process with the server process of node `number`, using `exec`.
 fn exec_node(dir: &ClusterDir, arguments: &Dev, number: u16) -> Result<(), Failure> {
     let layout = Layout::load(dir, arguments.ports)?;
     let name = layout::node_name(number);
@@ -208,7 +209,8 @@ impl Cluster<'_> {
         Ok(&self.members[first..])
     }
 
-    /// Adds nodes on request and reports processes that exit, until none is left.
+    /// Supervises the cluster until no process is left running. Starts the nodes that `scatterctl dev --add` requests,
+    /// and reports each process that exits.
     async fn watch(&mut self, arguments: &Dev) -> Result<(), Failure> {
         loop {
             while let Some((name, how)) = self.running.iter_mut().find_map(ChildProcess::exit_status) {

@@ -21,7 +21,7 @@ const LOW_DISK_DIVISOR: u64 = 10;
 /// Clock skew between two nodes is reported if it exceeds this value.
 const MAX_CLOCK_SKEW_MS: i64 = 1000;
 
-/// The minimum number of voters per group, if no node reports its setting.
+/// The minimum number of voters per group that `doctor` assumes if no node reports its `policy.min_size` setting.
 const DEFAULT_MIN_VOTERS: u64 = 3;
 
 /// How long a starting or restarting node can be unreachable, including the delay from DNS caches.
@@ -162,7 +162,7 @@ fn check_readiness(nodes: &[Value], findings: &mut Findings) {
     }
 }
 
-/// Adds each node's reason why the cluster has no groups yet.
+/// Handles a cluster that has no groups yet: adds the explanation that each node reports to the findings.
 fn check_bootstrap(nodes: &[Value], findings: &mut Findings) {
     for node in nodes {
         if let (id, Some(problem)) = (cell(&node["id"]), node["problem"].as_str()) {
@@ -227,7 +227,8 @@ fn check_clocks(nodes: &[Value], findings: &mut Findings) {
     }
 }
 
-/// Reports groups that have too few voters and no spare node. The admin server reports other under-replicated groups.
+/// Reports groups that have too few voters when no spare node could join them. If a spare node exists, the admin server
+/// already reports the group as under-replicated.
 fn check_group_sizes(groups: &[Value], nodes: &[Value], findings: &mut Findings) {
     let wanted = nodes.iter().filter_map(|node| node["min_size"].as_u64()).max().unwrap_or(DEFAULT_MIN_VOTERS);
     for group in groups {

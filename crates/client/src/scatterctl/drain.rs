@@ -14,7 +14,8 @@ use tokio::time::Instant;
 /// The default timeout for `--wait`.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// How long to retry before the cluster counts as unreachable, because DNS or a load balancer may fail briefly.
+/// How long failed requests are retried before the cluster counts as unreachable. The retries bridge brief failures of
+/// DNS or a load balancer.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The interval between polls of the nodes' states.
@@ -114,18 +115,19 @@ fn current_pods() -> Result<Option<u64>, Failure> {
     text.parse().map(Some).map_err(invalid)
 }
 
-/// Returns true if `--if-reachable` ignores this failure to list the nodes. Any failure is ignored if the Helm chart
-/// expects to remove no pod. If `removes_pods` is unknown, only an unavailable cluster is ignored.
+/// Returns true if, with `--if-reachable`, the command skips the drain after this failure to list the nodes.
+/// `removes_pods` says whether the Helm chart expects to remove pods. If it is false, any failure is ignored, and if it
+/// is true, none is. If it is `None` (unknown), the failure is ignored only if the cluster is unavailable.
 ///
-/// The command lists the nodes even if it expects to remove no pod, because `kubectl scale` may have added pods without
-/// the chart's knowledge.
+/// The command tries to list the nodes even if `removes_pods` is false, because `kubectl scale` could have added pods
+/// without the chart's knowledge.
 fn may_skip(removes_pods: Option<bool>, failure: &Failure) -> bool {
     removes_pods.map_or(failure.exit == Exit::Unavailable, |removes| !removes)
 }
 
 /// Prints the nodes and a summary of their status.
 fn print_nodes(output: &Output, nodes: &[DrainTarget], what: &str) -> Result<(), Failure> {
-    // Omit nodes that are already empty and stopped.
+    // Omit nodes that are unreachable and no longer belong to any group.
     let nodes: Vec<&DrainTarget> = nodes.iter().filter(|node| node.is_reachable() || !node.is_empty()).collect();
     if output.is_json() {
         let shown = nodes
@@ -210,8 +212,8 @@ impl DrainTarget {
         !matches!(self.state.as_str(), "unreachable" | "dead")
     }
 
-    /// Returns true if the node can be removed safely. An unreachable node qualifies if it is not a member of any
-    /// group.
+    /// Returns true if the node holds nothing that the cluster needs, so it can be removed safely. An unreachable node
+    /// qualifies if it is not a member of any group.
     fn is_empty(&self) -> bool {
         match self.state.as_str() {
             "drained" | "joining" => true,

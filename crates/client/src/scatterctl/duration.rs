@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The maximum duration other than a time to live: about 49 days.
+/// The maximum value of a duration argument: about 49 days. A time to live has its own, higher limit.
 const MAX_DURATION_MS: u64 = u32::MAX as u64;
 
 /// The maximum time to live that the data API accepts: 100 years.

@@ -42,7 +42,8 @@ impl Output {
         }
     }
 
-    /// Writes a value unchanged to a file or pipe. A terminal gets it escaped, with a final line feed.
+    /// Writes a stored value to standard output. If the output is a file or pipe, the value is unchanged. On a
+    /// terminal, the value is escaped and ends with a line feed.
     pub(crate) fn value(&self, bytes: &[u8]) -> Result<(), Failure> {
         if bytes.is_empty() || !io::stdout().is_terminal() {
             return self.raw(bytes);

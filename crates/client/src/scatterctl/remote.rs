@@ -168,7 +168,8 @@ impl Remote {
         }
         if error.is_connect() {
             let text = format!("cannot reach the {name} at {url}: {cause}; {}", self.hint());
-            // A TLS mismatch is a usage error, because a retry cannot fix it.
+            // Report a usage error if the server's certificate is not trusted or the server does not speak TLS, because
+            // a retry cannot fix either problem.
             return Failure::new(if client::is_mismatch(error) { Exit::Usage } else { Exit::Unavailable }, text);
         }
         self.no_response_error(format!("no response from the {name} at {url}: {cause}"), effect, Exit::Unavailable)
@@ -209,7 +210,7 @@ fn is_key(url: &reqwest::Url) -> bool {
     url.path().contains("/v1/kv/")
 }
 
-/// Returns the root cause of an error. The outer errors only describe library layers.
+/// Returns the innermost cause of an error. The errors that wrap it only say which layer of the HTTP library failed.
 fn cause(error: &reqwest::Error) -> String {
     client::cause(error, "the file of --authority or $SCATTER_AUTHORITY")
 }

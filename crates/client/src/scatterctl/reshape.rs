@@ -48,8 +48,8 @@ async fn reshape(
         }
         confirm(&format!("Plan: {}.", describe(&plan)))?;
         body = pin_from_plan(body, &plan, "range_version");
-        // For a merge, also send the source group's ID and range version from the confirmed plan, so that the merge
-        // fails if they have changed.
+        // For a merge, also send the ID and range version of the group that will be absorbed, taken from the plan that
+        // the user confirmed. The merge then fails if either value has changed since the plan was made.
         if path.ends_with("/merge") {
             body = pin_from_plan(pin_from_plan(body, &plan, "loser"), &plan, "loser_version");
         }

@@ -1,7 +1,7 @@
 //! Checks that an HTTP response comes from Scatter, and maps errors to exit codes.
 //!
-//! A proxy, load balancer, captive portal or unrelated server may respond instead. The status code alone therefore says
-//! nothing about a key.
+//! A proxy, load balancer, captive portal or unrelated server can respond in Scatter's place. The status code alone
+//! therefore cannot be trusted: for example, a 404 does not prove that a key is missing.
 
 use crate::error::{Exit, Failure};
 use crate::server::{Effect, Server};
@@ -16,10 +16,11 @@ const PROBLEM: &str = "application/problem+json";
 /// The prefix of every Scatter problem type.
 const PROBLEM_TYPE_PREFIX: &str = "urn:scatter:problem:";
 
-/// The problem type, without the prefix, for an unknown route.
+/// The `type` of the error that a Scatter server returns for an unknown URL path, without `PROBLEM_TYPE_PREFIX`.
 const UNKNOWN_PATH: &str = "unknown-path";
 
-/// The prefix of the headers that every successful key request returns.
+/// The name prefix of Scatter's own response headers. Every successful response to a request for a key has such
+/// headers.
 const HEADER_PREFIX: &str = "scatter-";
 
 /// A fully received HTTP response.
@@ -30,7 +31,7 @@ pub(crate) struct HttpResponse {
     pub(crate) body: Bytes,
 }
 
-/// The fields of a problem document that `scatterctl` uses.
+/// The fields that `scatterctl` reads from an error body (`application/problem+json`).
 #[derive(Deserialize, Default)]
 #[serde(default)]
 pub(crate) struct Problem {
@@ -85,7 +86,8 @@ pub(crate) fn foreign_exit(status: StatusCode, effect: Effect) -> Exit {
         (StatusCode::PROXY_AUTHENTICATION_REQUIRED | StatusCode::NETWORK_AUTHENTICATION_REQUIRED, _) => {
             Exit::Unavailable
         }
-        // The write may have been forwarded, and Scatter's response lost or replaced.
+        // The outcome is unknown, because a proxy could have forwarded the write to Scatter and then lost or replaced
+        // Scatter's response.
         (_, Effect::Write) => Exit::Unknown,
         (
             StatusCode::TOO_MANY_REQUESTS
@@ -104,7 +106,8 @@ impl Problem {
         serde_json::from_slice(body).ok().filter(|problem: &Self| problem.kind.starts_with(PROBLEM_TYPE_PREFIX))
     }
 
-    /// Returns true if the server lacks the route, which suggests that it is a different Scatter program.
+    /// Returns true if the server does not know the request's path. This suggests that the URL points to the wrong
+    /// Scatter program, such as a gateway instead of the admin server.
     pub(crate) fn is_unknown_path(&self) -> bool {
         self.kind.strip_prefix(PROBLEM_TYPE_PREFIX) == Some(UNKNOWN_PATH)
     }

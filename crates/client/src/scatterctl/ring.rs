@@ -22,7 +22,8 @@ pub(crate) async fn ring(remote: &Remote, output: &Output, arguments: Ring) -> R
             print_stderr("nothing is wrong");
         }
     }
-    // Ignore unprotected ports, because scripts also use `--check` to wait for clusters without TLS.
+    // Warnings about unprotected ports do not make `--check` fail. Scripts use `--check` to wait until a cluster is
+    // healthy, and that must also work for a cluster without TLS.
     let count = problems.iter().filter(|problem| problem["kind"] != "unprotected").count();
     if arguments.check && count > 0 {
         let things = if count == 1 { "1 problem".to_owned() } else { format!("{count} problems") };
@@ -136,7 +137,8 @@ pub(crate) async fn operations(remote: &Remote, output: &Output) -> Result<(), F
 /// Formats the nodes that an operation adds, removes, makes leader or drains.
 fn nodes_of(entry: &Value) -> String {
     let detail = &entry["detail"];
-    // A policy decision nests its fields under `action`. Its `node` is the deciding node, which is not shown.
+    // In the history entry of a policy decision, the affected nodes are nested under `action`. The top-level `node`
+    // field of such an entry is the node that made the decision, so it is not shown.
     let (action, own) =
         if detail["action"].is_object() { (&detail["action"], &Value::Null) } else { (detail, &detail["node"]) };
     let all = |name: &str, sign: &str| {

@@ -33,7 +33,7 @@ impl Server {
     }
 }
 
-/// Whether a request changes state, which determines if a failure can leave its outcome unknown.
+/// Whether a request changes state. Only a request that changes state can fail with an unknown outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Effect {
     Read,

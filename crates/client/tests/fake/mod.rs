@@ -74,16 +74,17 @@ pub(crate) struct Group {
     pub(crate) admin_requests: Vec<AdminRequest>,
     /// Rejections for the next admin operations, one per attempt.
     pub(crate) rejections: VecDeque<Refusal>,
-    /// If set, the group appears merged into this target once an admin operation has arrived.
+    /// If set, then after the first admin operation arrives, nodes report that the fake group has been merged into the
+    /// group with this ID.
     pub(crate) merge_target: Option<GroupId>,
     pub(crate) reads_by: Vec<NodeId>,
     /// True if followers also serve bounded-staleness reads.
     pub(crate) followers_serve_bounded: bool,
     /// How the leader serves linearizable reads. `None` means lease reads.
     pub(crate) leader_source: Option<ReadSource>,
-    /// Nodes that know no leader and reject member reads.
+    /// Nodes that behave as if partitioned from the leader: they know no leader and reject follower reads.
     pub(crate) partitioned: BTreeSet<NodeId>,
-    /// The node that received each member read.
+    /// The node that received each follower read.
     pub(crate) member_reads: Vec<NodeId>,
     /// While true, reads of the key `slow` get no reply.
     pub(crate) holds_slow: bool,
@@ -93,7 +94,8 @@ pub(crate) struct Group {
 pub(crate) struct Neighbour {
     /// After a range transfer is requested, this many replies to `Describe` still show the operation as pending.
     pub(crate) pending_polls: u32,
-    /// True if all members are voters, including those that are learners in the main group.
+    /// True if every member is a voter in this neighbouring group, even a member that is only a learner in the fake
+    /// cluster's main group.
     pub(crate) all_vote: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Recounts the keys and bytes of groups in small slices, interleaved with applying entries.
+//! Recounts the keys and bytes of a group, whose counters become estimates when its key range changes. A recount scans
+//! the data in small steps ("slices"), so that entries can be applied in between.
 
 use crate::codec::Encode;
 use crate::group::{Recount, StateMachine};
@@ -9,12 +10,14 @@ use crate::types::GroupId;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The maximum number of concurrent recounts, each of which pins a view. Other groups wait.
+/// The maximum number of groups whose keys are recounted at the same time. Each recount holds a snapshot of the store
+/// open. Further groups wait for their turn.
 const MAX_RECOUNTS: usize = 4;
 
-/// The maximum number of records in one slice. It bounds the delay for applying entries.
+/// The maximum number of records that a recount scans in one step. The limit bounds how long a recount delays the
+/// applying of entries.
 const SLICE_RECORDS: usize = 1_000;
-/// The size limit of one slice, in bytes.
+/// The limit on the bytes that a recount scans in one step.
 const SLICE_BYTES: usize = 1 << 20;
 
 struct Count<V: Read> {
@@ -36,7 +39,8 @@ impl<V: Read> Recounts<V> {
         Self { active: BTreeMap::new(), next: (nonce << 16).max(1), idle_timeout }
     }
 
-    /// Drops the recounts that have been idle for too long, because a pinned view keeps overwritten data on disk.
+    /// Drops the recounts that have been idle for too long. Each recount holds a view (a snapshot of the store), which
+    /// keeps overwritten data on disk.
     pub(super) fn release_idle_views(&mut self, now: Instant) {
         let idle_timeout = self.idle_timeout;
         self.active.retain(|_, count| now.since(count.last_used) <= idle_timeout);

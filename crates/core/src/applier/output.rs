@@ -16,7 +16,8 @@ pub struct RequestOutcome {
     pub group: GroupId,
     /// The slot of the command's entry.
     pub slot: Slot,
-    /// The outcome, or `None` if a snapshot replaced the entry on this replica. A retry then gets the recorded outcome.
+    /// The outcome, or `None` if this replica installed a snapshot that covers the entry instead of applying the entry.
+    /// In that case, the client retries and gets the outcome that the group recorded for deduplication.
     pub outcome: Option<Outcome>,
 }
 
@@ -42,8 +43,8 @@ pub struct ApplyOutput {
     pub outcomes: Vec<RequestOutcome>,
     /// Every entry that was applied, for observers such as the wait queues.
     pub entries: Vec<AppliedEntry>,
-    /// The groups whose tablet maps changed. The caller must publish each new map to the reader threads and then call
-    /// [`Applier::on_tablets_published`].
+    /// The groups whose tablet maps (the locations of their data in the store) changed. The caller must publish each
+    /// new map to the reader threads and then call [`Applier::on_tablets_published`].
     pub moved: Vec<GroupId>,
     /// True if `inputs` only reports applied slots.
     pub is_progress_only: bool,

@@ -1,4 +1,5 @@
-//! Queues decided entries per group, and applies them until the state machine stalls.
+//! Queues decided entries per group and applies them in order. A group's state machine stalls if its next entry has to
+//! wait for another state machine on this node.
 
 use super::Applier;
 use super::output::{AppliedEntry, ApplyOutput, RequestOutcome, report};
@@ -17,7 +18,8 @@ pub(super) struct Queue {
     /// The total size of `entries`, in bytes.
     bytes: usize,
     waiting: BTreeMap<Slot, Vec<RequestId>>,
-    /// The last slot whose requests were added to `waiting`. It keeps a retried call from answering a request twice.
+    /// The last slot whose client requests were added to `waiting`. When `apply` is retried after a store error,
+    /// requests up to this slot are not added again, so no request is answered twice.
     registered_through: Slot,
     /// The slot at which the state machine is stalled, as last reported to the node.
     pub(super) stalled: Option<Slot>,
@@ -38,8 +40,9 @@ impl<S: Store> Applier<S> {
         let mut output = std::mem::take(&mut self.unfinished);
         let result = self.resume_removals(&mut output).and_then(|()| self.drain_queues(apply.group, &mut output));
         let mut output = self.finish_output(output, result)?;
-        // Put the `Applied` inputs first. The node then logs how far each group has applied before another replica,
-        // such as a split's child, acts on the results.
+        // Put the `Applied` inputs first, so that the node writes each group's applied slot to its log before it
+        // handles the other inputs. Those inputs can make another replica, such as one that a split has just created,
+        // act on the applied entries.
         output.inputs.sort_by_key(|input| !matches!(input, Input::Applied { .. }));
         output.is_progress_only = output.inputs.iter().all(|input| matches!(input, Input::Applied { .. }));
         Ok(output)
@@ -105,7 +108,8 @@ impl<S: Store> Applier<S> {
             }
             output.inputs.push(Input::Applied { group, report: report(machine) });
         }
-        // After a store error, a stalled state machine stays marked as stalled so that it is retried.
+        // On a store error, return before updating `queue.stalled`. A state machine that was waiting for another one
+        // then stays marked as stalled, so the applier tries it again.
         result?;
         let Some(queue) = self.queues.get_mut(&group) else { return Ok(()) };
         let next = queue.entries.front().map(|(slot, _)| *slot);

@@ -17,11 +17,13 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) struct Removals {
     /// The state machines to remove, each with the group that replaced it.
     merged: BTreeMap<GroupId, MergeTarget>,
-    /// The state machines to remove once local target groups have imported the ranges that they retain.
+    /// The state machines whose removal is postponed, because they still hold the data of a range that they transferred
+    /// to another group. Each is removed once that group's replica on this node has imported the data.
     deferred: BTreeSet<ReplicaName>,
     /// True if a store error interrupted the removals.
     is_interrupted: bool,
-    /// True if replaying the logs after a crash might leave a state machine with a range retained for a target group.
+    /// True if replaying the logs after a crash might leave a state machine with a retained range. A retained range is
+    /// transferred data that the source group keeps until the target group's replica on this node has imported it.
     may_retain: bool,
     /// True if the store must be flushed before a removal is reported.
     must_flush: bool,
@@ -33,12 +35,14 @@ impl<S: Store> Applier<S> {
         self.removals.merged.insert(group, merger);
     }
 
-    /// Requests a flush before a merge or recovery is reported, if replaying its entry after a crash could stall.
+    /// Requests a flush of the store before a merge or recovery is reported to the node, if replaying its log entry
+    /// after a crash could stall.
     ///
-    /// Such an entry removes a group, so it waits while that group retains a range for a local target group. A replay
-    /// can retain a range that the first run did not, for two reasons. The restarted node has forgotten which targets
-    /// need no import. It also mistakes a replica without a state machine for a split's child that is about to be
-    /// created. The flush makes the entry's effects durable, so the entry is never replayed.
+    /// Such an entry removes a group. The entry therefore waits while that group retains a range, that is, keeps
+    /// transferred data for a target group on this node to import. A replay can retain a range that the first run did
+    /// not, for two reasons. First, the restarted node has forgotten which target groups need no import. Second, it
+    /// assumes that a replica without a state machine is about to be recreated by a split, and keeps data for that
+    /// replica. The flush makes the entry's effects durable, so the entry is never replayed.
     pub(super) fn flush_before_removal(&mut self) {
         self.removals.must_flush |= self
             .removals
@@ -47,15 +51,17 @@ impl<S: Store> Applier<S> {
             .or_bug(Bug::MergeUnflushed, || false);
     }
 
-    /// Requests a flush if the target of a merge was stalled. The target replica may have been tombstoned during the
-    /// stall, and the source's log is then deleted at once. Groups that split off the source can no longer be recreated
-    /// from that log, so they must be durable first.
+    /// Requests a flush of the store if `target`, the group that absorbs another group in a merge, had to wait before
+    /// it could apply the merge. The local replica of `target` could have been removed during that wait, in which case
+    /// the absorbed group's log is deleted immediately. Groups that earlier split off the absorbed group could then not
+    /// be recreated from that log after a crash, so their state must be durable first.
     pub(super) fn flush_if_target_stalled(&mut self, target: GroupId) {
         let was_stalled = self.queues.get(&target).is_some_and(|queue| queue.stalled.is_some());
         self.removals.must_flush |= was_stalled.or_bug(Bug::LateMergeUnflushed, || false);
     }
 
-    /// Records that a transfer's outcome is being applied. A replay of that entry may retain a range for the target.
+    /// Records that the entry with a range transfer's outcome is being applied. If that entry is replayed after a
+    /// crash, the source group might keep the transferred data for the target group to import.
     pub(super) fn mark_may_retain(&mut self) {
         self.removals.may_retain = true;
     }
@@ -72,7 +78,8 @@ impl<S: Store> Applier<S> {
         if self.removals.is_interrupted { self.run_removals(output) } else { Ok(()) }
     }
 
-    /// Removes the state machines that are no longer needed, including those kept only for their retained ranges.
+    /// Removes the state machines that are no longer needed. This includes state machines that were kept only until
+    /// another group had imported a transferred range from them.
     pub(super) fn run_removals(&mut self, output: &mut ApplyOutput) -> Result<(), StoreError> {
         self.removals.is_interrupted = true;
         self.sinks.delete_abandoned(&self.store)?;
@@ -98,8 +105,8 @@ impl<S: Store> Applier<S> {
         Ok(())
     }
 
-    /// Removes the local state machines of groups that were merged into `target`. They are left over if the target
-    /// learned of the merge from a snapshot.
+    /// Removes the local state machines of groups that were merged into `target`. Applying the merge entry normally
+    /// removes them, so they are left over if `target` skipped that entry by installing a snapshot.
     fn remove_absorbed(&mut self, target: GroupId, output: &mut ApplyOutput) -> Result<(), StoreError> {
         let absorbed = self.state(target).map(|state| state.absorbed.clone()).unwrap_or_default();
         for (source, at) in absorbed {
@@ -120,8 +127,9 @@ impl<S: Store> Applier<S> {
                 output.inputs.push(Input::Merged { source, into: merger.into, at: merger.at });
             }
             if !self.machines.contains_key(&merger.into) {
-                // If this node has no replica of the merge target, the removed group's log is deleted at once. Flush
-                // first, because groups that split off it can then no longer be recreated from that log.
+                // If this node has no replica of the group that absorbed the removed group, the removed group's log is
+                // deleted immediately. Groups that earlier split off the removed group could then not be recreated from
+                // that log after a crash, so flush their state first.
                 self.store.flush()?;
             }
             self.removals.merged.remove(&group);
@@ -129,10 +137,11 @@ impl<S: Store> Applier<S> {
         Ok(())
     }
 
-    /// Destroys a state machine, or defers this while it retains a range for a local target group. Safe to retry.
+    /// Destroys a state machine. The destruction is postponed while the state machine holds a transferred range that
+    /// the receiving group's replica on this node has not imported yet. Safe to retry.
     pub(super) fn destroy(&mut self, replica: ReplicaName) -> Result<(), StoreError> {
         match self.machines.get(&replica.group) {
-            // The state machine belongs to a later incarnation.
+            // Keep the state machine, because it belongs to a newer replica of the same group on this node.
             Some(machine) if machine.name() != replica => {}
             Some(machine) if self.has_unimported_range(machine) => {
                 self.removals.deferred.insert(replica);
@@ -166,8 +175,9 @@ impl<S: Store> Applier<S> {
         self.counts.forget(group);
     }
 
-    /// Returns true if a group's state machine no longer needs to import transferred ranges. This is also true if its
-    /// replica was removed, and it remains only so that other groups can import from it.
+    /// Returns true if `group`'s state machine no longer needs the data of ranges that were transferred to it. One such
+    /// case is a state machine whose replica was removed, and which is kept only so that other groups can import data
+    /// from it.
     #[must_use]
     pub fn needs_no_imports(&self, group: GroupId) -> bool {
         match self.machines.get(&group).map(StateMachine::name) {
@@ -178,10 +188,11 @@ impl<S: Store> Applier<S> {
         }
     }
 
-    /// Returns true if `machine` retains a range that a local target group has not imported yet.
+    /// Returns true if `machine` still holds the data of a range that it transferred to a target group, and that
+    /// group's replica on this node has not imported the data yet.
     ///
-    /// After a crash each group replays its log independently. A target may therefore reach the entry that commits its
-    /// transfer only after the source, or another target, has applied later entries.
+    /// This can happen because each group replays its log independently after a crash. The source group, or the target
+    /// of another transfer, can apply later entries before this target group reaches the transfer's commit entry.
     pub(super) fn has_unimported_range(&self, machine: &StateMachine<S>) -> bool {
         let is_needed = |target| !self.needs_no_imports(target).or_bug(Bug::ObsoleteTargetBlocksMerge, || false);
         machine
@@ -189,14 +200,15 @@ impl<S: Store> Applier<S> {
             .or_bug(Bug::SourceEndsBeforeImport, || false)
     }
 
-    /// Returns the applied slot of a local target group, or slot 0 if its state machine is still to be recreated.
+    /// Returns the slot that `target`, the receiving group of a range transfer, has applied on this node. Returns slot
+    /// 0 if log replay has yet to recreate the group's state machine.
     pub(super) fn target_applied(&self, target: GroupId) -> Option<Slot> {
         let awaiting_creation = self.awaiting_creation.contains(&target).then_some(Slot(0));
         self.state(target).map(|state| state.applied).or(awaiting_creation)
     }
 
-    /// Discards the ranges retained for `target` that it no longer needs. Called when `target` has been removed or has
-    /// installed a snapshot.
+    /// Discards the data that other groups have kept for `target` after transferring ranges to it, if `target` no
+    /// longer needs that data. Called when `target` has been removed or has installed a snapshot.
     pub(super) fn discard_retained(&mut self, target: GroupId) -> Result<(), StoreError> {
         let applied = self.target_applied(target);
         self.machines.values_mut().try_for_each(|machine| machine.discard_retained(target, applied))

@@ -32,7 +32,8 @@ impl<S: Store> Applier<S> {
                 colocated.may_create_child = child.map_or(Ok(false), |child| self.may_create_child(child))?;
             }
             EntryKind::Recover => {
-                // Recovery removes this state machine, so local target groups must first import the ranges it retains.
+                // A recovery removes this state machine. If the state machine still holds ranges that it transferred to
+                // other groups, wait until their replicas on this node have imported the data.
                 if self.machines.get(&group).is_some_and(|machine| self.has_unimported_range(machine)) {
                     return Ok(false);
                 }
@@ -43,7 +44,9 @@ impl<S: Store> Applier<S> {
             EntryKind::TransferDecide => {
                 if let Some(TransferSource { source: group, seal, merge }) = transfer_source(&state, entry) {
                     let ready = self.machines.get(&group).is_some_and(|source| {
-                        // A merge removes the source, so other target groups must first import the ranges it retains.
+                        // A merge removes the source group's state machine. If that state machine still holds ranges
+                        // that it transferred to other groups earlier, their replicas on this node must import the data
+                        // first.
                         let has_unimported_range = merge && self.has_unimported_range(source);
                         let can_export = |pending: &Pending| source.can_export(pending.operation(), seal);
                         !has_unimported_range && state.pending.as_ref().is_some_and(can_export)
@@ -66,7 +69,7 @@ impl<S: Store> Applier<S> {
             }
         }
         colocated.source = source.as_mut();
-        // Close the read gate before the data moves.
+        // Stop reader threads from serving this group before the entry changes where the group's data is stored.
         self.begin_move(group);
         let Some(machine) = self.machines.get_mut(&group) else { return Ok(true) };
         let result = machine.apply_colocated(slot, entry, &mut colocated);
@@ -81,7 +84,9 @@ impl<S: Store> Applier<S> {
         Ok(true)
     }
 
-    /// Updates the applier after an entry: puts back or removes the source state machine, and registers a new child.
+    /// Updates the applier's set of state machines after an entry that changed key ranges. `source` is the state
+    /// machine of a transfer's source group, which was taken out of the set to apply the entry. It is put back unless a
+    /// merge removed it. `created`, the state machine of a new group, is added to the set.
     #[expect(clippy::too_many_arguments, reason = "a single caller passes the results of one entry")]
     fn update_colocated(
         &mut self,
@@ -106,7 +111,8 @@ impl<S: Store> Applier<S> {
         if let Some(created) = created {
             let child = created.name();
             let leader = first_leader(entry);
-            // A partial snapshot of the child is now obsolete.
+            // The entry has created the new group's state locally, so abandon any snapshot of that group that is still
+            // being received.
             self.sinks.drop_sink(child.group);
             output.inputs.push(Input::ChildCreated { child, leader, report: report(&created) });
             output.moved.push(child.group);
@@ -123,8 +129,8 @@ impl<S: Store> Applier<S> {
         }
     }
 
-    /// Returns true if a split may create `child` on this node. It must not overwrite existing state of the child, or
-    /// recreate a child that was merged away.
+    /// Returns true if a split may create the state machine of its new group, `child`, on this node. The split must not
+    /// overwrite existing state of `child`, or recreate `child` after it has been merged into another group.
     fn may_create_child(&self, child: GroupId) -> Result<bool, StoreError> {
         let awaited = self.sinks.name(child).is_none_or(|name| name.incarnation == Incarnation(1));
         let has_existed = self.machines.contains_key(&child) || has_merge_marker(&self.store, child)?;
@@ -132,17 +138,18 @@ impl<S: Store> Applier<S> {
     }
 }
 
-/// The source of the range transfer that a decision entry commits.
+/// The group that gives up a key range in the range transfer that a `TransferDecide` entry commits.
 struct TransferSource {
     source: GroupId,
-    /// The slot of the seal, which the source must have applied.
+    /// The slot of the seal, the entry in the source group's log with which that group stopped serving the range. The
+    /// source group's local replica must apply this slot before the data can move.
     seal: Slot,
-    /// True if the transfer is a merge, which removes the source.
+    /// True if the transfer is a merge, which removes the group that gives up its range.
     merge: bool,
 }
 
-/// Returns the source of the transfer that a `TransferDecide` entry commits. Returns `None` if the entry is an abort or
-/// does not match the pending operation in `state`.
+/// Returns the source group of the range transfer that a `TransferDecide` entry commits. Returns `None` if the entry
+/// aborts the transfer or does not match the pending operation in `state`.
 fn transfer_source(state: &GroupState, entry: &Entry) -> Option<TransferSource> {
     let decide = Decide::from_all(entry.body.clone()).ok()?;
     match &state.pending {

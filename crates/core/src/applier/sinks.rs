@@ -16,7 +16,7 @@ const MAX_BUFFERING_SINKS: usize = 4;
 /// All incoming snapshots.
 pub(super) struct Sinks<S: Store> {
     active: BTreeMap<GroupId, SnapshotSink<S>>,
-    /// Chunks that wait for the bulk load of earlier chunks to finish.
+    /// Snapshot chunks that were received but not stored yet, because the store is still bulk-loading earlier chunks.
     deferred: BTreeMap<GroupId, (ReplicaName, u64, Chunk)>,
     holding: BufferLimits,
     /// Groups whose snapshot is complete but not yet durably installed.
@@ -75,7 +75,8 @@ impl<S: Store> Sinks<S> {
         Ok(())
     }
 
-    /// Removes and returns a group's sink. After a failed installation, reopens the sink from the store.
+    /// Removes and returns a group's sink, the writer that stores its incoming snapshot. If a failed installation has
+    /// already consumed the sink, reopens the sink from the store.
     fn take(&mut self, store: &S, group: GroupId) -> Result<Option<SnapshotSink<S>>, StoreError> {
         match self.active.remove(&group) {
             Some(sink) => Ok(Some(sink)),
@@ -89,14 +90,16 @@ impl<S: Store> Sinks<S> {
     }
 
     fn begin(&mut self, store: S, name: ReplicaName, tablet: TabletId) -> Result<(), StoreError> {
-        // Dropping an earlier sink waits for its bulk load, which must finish before its data is deleted.
+        // Drop the writer of the group's previous incoming snapshot first. Dropping it waits for its bulk load into the
+        // store, which must finish before that snapshot's data is deleted.
         self.active.remove(&name.group);
         self.abandoned.remove(&name.group);
         self.active.insert(name.group, SnapshotSink::begin(store, name, tablet)?);
         Ok(())
     }
 
-    /// Returns the buffer limits for a group's sink. The sink may not buffer if too many other sinks do.
+    /// Returns how much data a group's incoming snapshot may buffer in memory. It may buffer nothing if too many other
+    /// incoming snapshots are already buffering.
     fn buffer_limits(&self, group: GroupId) -> BufferLimits {
         let others = self.active.iter().filter(|(of, sink)| **of != group && sink.is_buffering()).count();
         let max_bytes = if others < MAX_BUFFERING_SINKS { self.holding.max_bytes } else { 0 };
@@ -141,12 +144,14 @@ impl<S: Store> Applier<S> {
         self.sinks.deferred.get(&group).map(|(_, snapshot, _)| (group, *snapshot))
     }
 
-    /// Abandons a snapshot after the store has rejected one of its chunks.
+    /// Abandons an incoming snapshot after the store has failed to write one of its chunks.
     ///
-    /// Unlike a decided entry, a chunk is not retried until the store accepts it. Retrying would block the applier, and
-    /// with it any queued task that cancels the snapshot. Other groups also need the snapshot's disk space.
+    /// A decided entry is retried until the store accepts it, but a chunk is not. Retrying would block the applier, and
+    /// with it any queued task that cancels the snapshot. Abandoning the snapshot also frees disk space that other
+    /// groups need.
     ///
-    /// Returns `None` and keeps the snapshot if all of its chunks are stored, or if only the follow-up work failed.
+    /// Returns `None` and keeps the snapshot if all of its chunks are stored, or if the error occurred only in the work
+    /// that follows storing the chunk.
     pub fn abandon_snapshot(&mut self, group: GroupId, snapshot: u64) -> Option<ApplyOutput> {
         if self.pending_follow_up.is_some() || self.sinks.installing.contains(&group) {
             return None;
@@ -205,7 +210,8 @@ impl<S: Store> Applier<S> {
         }
         let holding = self.sinks.buffer_limits(group);
         if self.sinks.must_wait(group, chunk) {
-            // Deferring the chunk applies backpressure to the fetch without blocking other work.
+            // Keep the chunk and store it later. The node gets no confirmation until then, which slows down the
+            // snapshot download without blocking the applier's other work.
             self.sinks.deferred.insert(group, (name, snapshot, chunk.clone()));
             return Ok(None);
         }
@@ -242,7 +248,7 @@ impl<S: Store> Applier<S> {
     /// Installs a complete snapshot in place of the group's state machine. Returns false if the snapshot is invalid or
     /// stale. A retry after an error resumes from the state in the store.
     fn install_snapshot(&mut self, group: GroupId, output: &mut ApplyOutput) -> Result<bool, StoreError> {
-        // Close the read gate before the old tablets are dropped.
+        // Stop reader threads from serving this group before the snapshot replaces the group's old data.
         self.begin_move(group);
         if let Some(sink) = self.sinks.take(&self.store, group)? {
             match sink.finish() {
@@ -254,7 +260,8 @@ impl<S: Store> Applier<S> {
                 Err(_) => {
                     self.sinks.installing.remove(&group);
                     self.sinks.abandoned.insert(group);
-                    // Reopen the read gate on the existing data.
+                    // The snapshot was not installed, so reads must resume on the existing data. Listing the group in
+                    // `moved` makes the caller reopen its read gate.
                     output.moved.push(group);
                     return Ok(false);
                 }
@@ -269,10 +276,12 @@ impl<S: Store> Applier<S> {
         Ok(true)
     }
 
-    /// Returns true if a local target group has yet to import the range that `operation` transfers.
+    /// Returns true if the target group of the range transfer `operation` has a replica on this node that has yet to
+    /// import the range's data.
     ///
-    /// Until then, the source replica must not install a snapshot that omits this range. Doing so would delete the
-    /// local copy of the sealed data, and the same could happen on every node that still has a copy.
+    /// Until that import, the source group's replica must not install a snapshot that omits the range. Doing so would
+    /// delete this node's copy of the data. If the same happened on every node that still has a copy, the data would be
+    /// lost.
     fn awaits_import(&self, operation: OperationId) -> bool {
         self.state(operation.coordinator).is_some_and(|target| {
             let is_pending = target.pending.as_ref().is_some_and(|pending| pending.operation() == operation);

@@ -1,7 +1,8 @@
 //! `scatterctl dev --add`: adds nodes to a running local cluster.
 //!
-//! The command writes a request file into the cluster's directory. The process that runs the cluster starts the nodes
-//! and writes a reply file. The new nodes thus share its port offset, security and environment, and stop with it.
+//! The command writes a request file into the cluster's directory. The original `scatterctl dev` process, which runs
+//! the cluster, starts the nodes and writes a reply file. The new nodes therefore get that process's port offset,
+//! security settings and environment, and stop when that process stops.
 
 use super::cluster_dir::{ClusterDir, RUN_LOCK};
 use super::layout::Member;
@@ -17,7 +18,7 @@ use tokio::time::Instant;
 const REQUEST: &str = "add.request";
 const REPLY: &str = "add.reply";
 
-/// How long the running cluster may take to reply.
+/// How long `scatterctl dev --add` waits for a reply from the process that runs the cluster.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Asks the running cluster for `count` more nodes, and waits until they are ready.

@@ -15,24 +15,27 @@ const ZONES: [&str; 3] = ["a", "b", "c"];
 /// The maximum number of initial members that bootstrap the cluster. Further nodes join afterwards.
 const MAX_INITIAL_MEMBERS: u16 = 3;
 
-/// The file that stores the number of initial members, which must not change when a later run has more nodes.
+/// The file that stores how many nodes bootstrapped the cluster. That number must stay the same, even if a later run
+/// starts more nodes.
 const INITIAL_MEMBERS_FILE: &str = "founders";
 
 /// The memory budget of each node (1 GiB).
 const MEMORY_BYTES: &str = "1073741824";
 
-/// The host's cores are divided among at least this many nodes, so that the default cluster can grow by three nodes
-/// without a restart.
+/// Each node's CPU share is computed as if the cluster had at least this many nodes. The default three-node cluster can
+/// then grow by three nodes, without restarting the existing nodes to reduce their shares.
 const PLANNED_NODES: u16 = 6;
 
 /// The part of each core, in millicores, that is divided among the nodes. The rest is for the gateway, a load generator
 /// and other programs.
 const MILLICORES_PER_CORE: usize = 375;
 
-/// The largest CPU share of a node. With more, the default `scatterctl bench` would not make a node busy.
+/// The largest CPU share of a node. A node measures its load relative to its share, so with a larger share, a default
+/// run of `scatterctl bench` would not make any node count as busy.
 const MAX_MILLICORES: usize = 500;
 
-/// The smallest CPU share of a node. With less, an idle node could count as busy.
+/// The smallest CPU share of a node. A node measures its load relative to its share, so with a smaller share, even an
+/// idle node could count as busy.
 const MIN_MILLICORES: usize = 100;
 
 /// The number of nodes, the number of initial members and the port offset.

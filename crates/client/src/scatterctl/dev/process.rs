@@ -58,7 +58,8 @@ fn describe(status: ExitStatus) -> String {
 /// other programs do not count.
 pub(super) fn running_pid(dir: &ClusterDir, name: &str) -> Option<u32> {
     let pid = dir.pid(name)?;
-    // Use `stat`, not `exe`: an exiting process loses its `exe` link but holds its files until its last thread exits.
+    // Read `/proc/PID/stat` rather than `/proc/PID/exe`. An exiting process loses its `exe` link early, but must count
+    // as running until its last thread exits, because it keeps its files open until then.
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let (program, rest) = stat.split_once('(')?.1.rsplit_once(") ")?;
     let threads: u32 = rest.split(' ').nth(THREADS_FIELD)?.parse().ok()?;

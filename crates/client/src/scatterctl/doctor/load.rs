@@ -1,4 +1,5 @@
-//! Notes about load: saturated nodes, the reasons why other nodes idle, and hot keys.
+//! The informational notes that `scatterctl doctor` prints about load: saturated nodes, the reasons why idle nodes
+//! cannot take over their load, and hot keys.
 //!
 //! A saturated cluster still works, so these notes do not change the exit code.
 
@@ -16,7 +17,8 @@ pub(super) fn notes(nodes: &[Value], health: &[Value]) -> Findings {
     let mut notes = Findings::default();
     let running = nodes.iter().filter(|node| node["state"] != "dead" && node["state"] != "unreachable");
     let (saturated, others): (Vec<&Value>, Vec<&Value>) = running.partition(|node| node["load"]["saturated"] == true);
-    // Exclude nodes whose bottleneck is a hot spot, because spare capacity elsewhere cannot help them.
+    // Do not count a node as overloaded if its bottleneck is a single hot key or partition. Spare capacity on other
+    // nodes cannot relieve such a node.
     let mut overloaded = Vec::new();
     for node in saturated {
         if !note_hot_spot(node, &mut notes) {

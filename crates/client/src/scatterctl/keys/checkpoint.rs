@@ -13,7 +13,8 @@ pub(super) const PRIVATE: u32 = 0o600;
 /// A checkpoint. The data file has been processed up to `offset`.
 #[derive(Serialize, Deserialize, Clone, Default, Debug)]
 pub(super) struct Checkpoint {
-    /// Identifies the job, so that a different job on the same file does not resume from this checkpoint.
+    /// A string that identifies the export or import job. It keeps a different job on the same data file from resuming
+    /// from this checkpoint.
     pub(super) work: String,
     pub(super) offset: u64,
     /// The number of keys before `offset`.
@@ -22,8 +23,8 @@ pub(super) struct Checkpoint {
     pub(super) existing: u64,
     /// For an export: the cursor of the next page, or `None` if the scan is complete.
     pub(super) cursor: Option<String>,
-    /// For an export: true if the first and last lines get the marks by which `import` detects truncation. Exports
-    /// started by an earlier release have no marks.
+    /// For an export: true if the first and last lines are marked with extra spaces, which `import` uses to detect
+    /// truncation. An export that an earlier release started has no such marks.
     #[serde(default)]
     pub(super) has_marks: bool,
 }
@@ -35,7 +36,8 @@ pub(super) fn with_suffix(file: &Path, ending: &str) -> PathBuf {
     name.into()
 }
 
-/// Creates a private temporary file. A leftover is removed first: it may be a link, or open in another process.
+/// Creates a temporary file that only its owner can access. An existing file at `path` is removed rather than reused,
+/// because it could be a link or be open in another process.
 pub(super) fn create_private(path: &Path) -> io::Result<File> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

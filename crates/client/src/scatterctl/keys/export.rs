@@ -23,7 +23,8 @@ pub(crate) async fn export(remote: &Remote, output: &Output, export: Export) -> 
         return output.done(&json!({ "file": file.to_string_lossy(), "exported": keys }), &message);
     }
     let Some(keys) = to_standard_output(pages, output).await? else { return Ok(()) };
-    // The user may have passed a file name as the prefix, because `import` takes a file in that position.
+    // If the prefix matched no key, suggest `--file`. The user might have meant the argument as a file name, because
+    // the positional argument of `import` is a file.
     let mistaken = export.prefix.filter(|_| keys == 0).map(|prefix| printable(prefix.as_bytes()));
     let hint = mistaken.map(|prefix| format!(": no key starts with `{prefix}`; use --file to name an output file"));
     output::print_stderr(&format!("exported {}{}", key_count(keys), hint.unwrap_or_default()));
@@ -36,7 +37,8 @@ async fn to_standard_output(mut pages: Pages<'_>, output: &Output) -> Result<Opt
     // On a terminal, the progress bar would overwrite the unfinished last line of the output.
     let bar = if is_terminal { ProgressBar::hidden() } else { progress("exporting", None) };
     let mark_incomplete = |_: &Failure| match (is_terminal, bar.position()) {
-        // Write invalid JSON, because empty output would look like a complete export of no keys.
+        // The export failed before its first key. Write an unfinished JSON line, because empty output would look like a
+        // successful export of zero keys.
         (false, 0) => drop(output.raw(framing::LINE_START)),
         (true, 1..) => drop(output.raw(b"\n")),
         _ => {}
@@ -62,8 +64,8 @@ async fn into_file(mut pages: Pages<'_>, file: &Path, work: String, resumes: boo
     checkpoint.has_marks |= checkpoint.keys == 0;
     let mut out = PartialFile::open(&target, resumes)?;
     checkpoint.write(&checkpoint_path).map_err(io_error("write", &checkpoint_path))?;
-    // The last line in the file still lacks its `LINE_END`. The checkpoint's offset counts those bytes anyway, for
-    // compatibility with earlier releases.
+    // The partial file's last line is written without its `LINE_END`. For compatibility with earlier releases, the
+    // checkpoint's offset includes those missing bytes, so subtract them to get the file length.
     let stdout_error = framing::LINE_END.len() as u64;
     let mut length = checkpoint.offset.saturating_sub(stdout_error);
     out.truncate(length)?;

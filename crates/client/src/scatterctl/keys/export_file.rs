@@ -35,7 +35,8 @@ impl PartialFile {
             let existing = File::options().append(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(&path);
             if resumes {
                 let file = lock(existing?, &path)?;
-                // Earlier releases made the file world-readable. Ignore errors: some file systems have no modes.
+                // Make the partial file private, because earlier releases created it world-readable. Ignore errors,
+                // because some file systems do not support permissions.
                 let _ = file.set_permissions(Permissions::from_mode(PRIVATE));
                 return Ok(file);
             }

@@ -1,10 +1,11 @@
 //! Marks the first and last line of an export, so that `import` can detect truncation.
 //!
-//! The marks are spaces before the closing brace. Released versions of `import` reject any extra field or line, but all
-//! JSON parsers ignore white space.
+//! The marks are spaces before the closing brace. Spaces are used because all JSON parsers ignore them, whereas earlier
+//! releases of `import` would reject an extra field or line.
 //!
-//! A line's closing brace is withheld until the next row or the end of the scan is known. An export that fails or is
-//! killed between two pages therefore ends in invalid JSON, which also stops readers that ignore the marks.
+//! A line's closing brace is written only once the next row has arrived or the scan has ended. An export that fails or
+//! is killed between two pages therefore ends in invalid JSON, so even a reader that ignores the marks reports an
+//! error.
 
 use super::Row;
 
@@ -37,7 +38,9 @@ pub(super) fn ending(written: u64) -> Vec<u8> {
     if written == 0 { Vec::new() } else { [LAST_MARK, LINE_END].concat() }
 }
 
-/// Counts the marks of first and last lines. Their order is ignored, so exports may be concatenated and sorted.
+/// The number of input lines that are marked as the first or the last line of an export. The input is truncated if it
+/// has more first lines than last lines. The order of the lines does not matter, so exports may be concatenated and
+/// sorted.
 #[derive(Default)]
 pub(super) struct Marks {
     first: u64,
@@ -45,7 +48,7 @@ pub(super) struct Marks {
 }
 
 impl Marks {
-    /// Counts the mark in `line`, if any. The line must be valid and trimmed.
+    /// Counts `line` if it is marked as the first or the last line of an export. The line must be valid and trimmed.
     pub(super) fn note(&mut self, line: &str) {
         let open = line.strip_suffix('}').unwrap_or(line);
         let count = match &open.as_bytes()[open.trim_ascii_end().len()..] {
@@ -53,7 +56,8 @@ impl Marks {
             LAST_MARK => &mut self.last,
             _ => return,
         };
-        // Count only lines in the export format, because a hand-written line may contain the same spaces.
+        // Count the mark only if the line has the format that `export` writes. A hand-written line could have the same
+        // spaces before its closing brace by chance.
         *count += u64::from(line.as_bytes().starts_with(LINE_START) && line.contains(r#","modified":"#));
     }
 

@@ -24,7 +24,8 @@ const TORN_LINE: &str =
 const NO_LAST_LINE: &str =
     "the export was cut off: its last line is missing (if lines were removed on purpose, pass --allow-incomplete)";
 
-/// The JSON format of a line. Unknown fields are rejected, because a misspelt `ttl_ms` would keep a key from expiring.
+/// The JSON format of a line. Unknown fields are rejected. Otherwise a misspelt `ttl_ms` would be ignored, and the key
+/// would never expire.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Line {

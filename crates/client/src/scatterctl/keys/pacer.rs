@@ -14,18 +14,19 @@ use tokio::sync::Semaphore;
 
 /// The minimum backoff before each retry while the cluster is unavailable, in milliseconds.
 const BACKOFF_MS: [u64; 5] = [100, 300, 600, 1_000, 2_000];
-/// The maximum number of retries of one request after a 429. With Scatter's `Retry-After` they last at least 10
-/// minutes.
+/// The maximum number of retries of one request that is rejected with 429. With the `Retry-After` delay that Scatter
+/// sends, this many retries take at least 10 minutes.
 const MAX_THROTTLED_RETRIES: usize = 600;
-/// The pause after a 429 without `Retry-After`, and the bounds on that header.
+/// The pause after a 429 response that has no `Retry-After` header. If the header is present, its value is clamped
+/// between `MIN_PAUSE` and `MAX_PAUSE`.
 const DEFAULT_PAUSE: Duration = Duration::from_secs(1);
 const MIN_PAUSE: Duration = Duration::from_millis(20);
 const MAX_PAUSE: Duration = Duration::from_secs(3600);
-/// The number of served requests after which the concurrency window grows by one.
+/// The limit on concurrent requests grows by one each time this many requests have been served.
 const GROWTH_INTERVAL: u64 = 16;
 
-/// Sends requests within a concurrency window. Each rejection shrinks the window by one, so that requests do not starve
-/// each other under a rate limit.
+/// Sends requests, and limits how many are in flight at once. Each rejection lowers that limit (`window`) by one, so
+/// that requests do not starve each other under the server's rate limit.
 pub(super) struct Pacer<'a> {
     pub(super) remote: &'a Remote,
     permits: Semaphore,
@@ -40,8 +41,8 @@ impl<'a> Pacer<'a> {
         Self { remote, permits, window, served: Cell::new(0), has_warned: Cell::new(false) }
     }
 
-    /// Sends a request until it is served or its retries are used up. A write of unknown outcome is not retried,
-    /// because that could undo another client's later write.
+    /// Sends a request until it is served or its retries are used up. A write with an unknown outcome is not retried.
+    /// If the write was in fact applied, a retry could overwrite another client's later write.
     pub(super) async fn send(
         &self,
         request: impl Fn() -> RequestBuilder,
@@ -69,7 +70,8 @@ impl<'a> Pacer<'a> {
             let pause = if is_throttled {
                 throttled.next().map(|_| server_delay.unwrap_or(DEFAULT_PAUSE))
             } else if effect == Effect::Read && server_delay.is_none() && self.served.get() == 0 {
-                // Do not retry the first read, so that a wrong address is reported immediately.
+                // No request has been served yet, so the server's address could be wrong. Report the failed read
+                // immediately instead of retrying it.
                 None
             } else {
                 backoff.next().map(|pause| pause.max(server_delay.unwrap_or_default()))
@@ -78,8 +80,8 @@ impl<'a> Pacer<'a> {
             if (is_throttled || server_delay.is_some()) && !self.has_warned.replace(true) {
                 output::print_stderr(&format!("waiting to retry: {}", failure.text));
             }
-            // Shrink the window by discarding this request's permit. If it is the only permit left, hold it through the
-            // pause instead, so that no other request is sent meanwhile.
+            // Lower the limit on concurrent requests by discarding this request's semaphore permit. If the limit is
+            // already one, hold the permit until the retry instead, so that no other request is sent meanwhile.
             if let Some(permit) = permit.take_if(|_| self.window.get() > 1) {
                 permit.forget();
                 self.window.update(|window| window - 1);

@@ -47,8 +47,8 @@ pub(crate) async fn scan(remote: &Remote, output: &Output, scan: Scan) -> Result
     listing.end(pages.cursor.as_deref())?;
     match (failure, pages.cursor) {
         (Some(failure), Some(cursor)) => {
-            // Print the notice only below a table. JSON output already shows the cursor, and in `--keys-only` output
-            // the notice would look like a key.
+            // Print the "incomplete" notice only below a table. JSON output already shows that it is incomplete by
+            // including a cursor, and in `--keys-only` output the notice would look like a key.
             if !output.is_json() && !scan.keys_only {
                 output.line("(incomplete: the scan failed here)")?;
             }

@@ -105,8 +105,9 @@ pub(crate) fn certs(output: &Output, command: CertsCommand) -> Result<(), Failur
     }
 }
 
-/// Backs up a certificate before it is replaced, so that it can still be revoked. Returns the names for the new
-/// certificate.
+/// Backs up a certificate before it is replaced, so that it can still be revoked. Returns the subject names for the new
+/// certificate. These are the old certificate's names if `keeps_hosts` is set and the first name is unchanged, and
+/// `names` otherwise.
 fn replace(path: &Path, names: Vec<String>, keeps_hosts: bool) -> Result<Vec<String>, Failure> {
     let old = Summary::read(path)?.swap_remove(0);
     if old.is_authority {
