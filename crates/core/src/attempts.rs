@@ -49,9 +49,11 @@ pub enum Certainty {
 pub enum Step {
     /// Retry with an identical request.
     Again,
-    /// No attempt was applied. Start over with the lane's next sequence number and a new stamp.
+    /// No attempt was applied. Send the write as a new operation, with `stamp` and the next sequence number of the
+    /// client's deduplication lane.
     Renew {
-        /// A revision that the group has offered to accept.
+        /// The revision to send with the new operation. The group suggested this revision when it rejected the previous
+        /// one.
         stamp: Version,
     },
     /// Stop retrying, but wait: an attempt in flight may still return the outcome.
@@ -67,9 +69,11 @@ pub enum Step {
 pub struct Attempts {
     /// The number of attempts in flight.
     open: u32,
-    /// True if an attempt was lost and may be applied at any time.
+    /// True if the outcome of some attempt is unknown. The group could have applied that attempt, or could still apply
+    /// it.
     lost: bool,
-    /// The stamp that the group offered when it rejected the current stamp.
+    /// The replacement revision that the group suggested when it rejected the write's stamp (the revision sent with
+    /// each attempt).
     fresh_stamp: Option<Version>,
     /// True if retries are useless, because the group cannot determine the outcome or cannot decode the command.
     retry_is_useless: bool,
@@ -126,7 +130,7 @@ impl Attempts {
         }
     }
 
-    /// Returns the certainty to report if the caller stops waiting now.
+    /// Returns whether the write must be reported as not applied or as unknown if the caller stops waiting now.
     #[must_use]
     pub fn give_up(&self) -> Certainty {
         let lost = self.lost.or_bug(Bug::NotAppliedAfterTimeout, || false);
@@ -158,8 +162,8 @@ mod tests {
     const WRITTEN: Outcome = Outcome::Written { version: Version(7), created: true };
     const STAMP: Version = Version(9);
 
-    /// Explores every interleaving of sends, arrivals, losses and replies up to `depth`. Checks each verdict against
-    /// the model, including attempts that may still be applied.
+    /// Explores every interleaving of sends, arrivals, losses and replies up to `depth`. Checks each result that
+    /// `Attempts` reports against the model. The check takes into account attempts that the group could still apply.
     fn explore(model: &Model, depth: u32, verdicts: &mut Verdicts) {
         verdicts.check_give_up(model);
         if depth == 0 {
@@ -172,7 +176,8 @@ mod tests {
             explore(&next, depth - 1, verdicts);
         }
         if !model.lane_forgotten {
-            // The group may evict the lane at any time. It then has no record of an applied write.
+            // The group can evict the client's deduplication lane at any time. The group then no longer knows whether
+            // it applied the write.
             explore(&Model { lane_forgotten: true, ..model.clone() }, depth - 1, verdicts);
         }
         for (index, attempt) in model.outstanding.iter().enumerate() {

@@ -32,12 +32,12 @@ use std::time::Duration;
 /// The interval between handshakes with founders and seeds during bootstrap.
 const DIAL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The time for which a reply proves during bootstrap that its sender is alive. A live node replies again before this
-/// time is over.
+/// During bootstrap, a node counts as alive for this long after its last reply. A live node replies again within this
+/// time.
 const REPLY_LIFETIME: Duration = DIAL_INTERVAL.saturating_mul(10);
 
-/// The interval between handshakes while a local group lacks its leader or a member. The handshakes exchange current
-/// addresses, in case nodes have moved.
+/// The interval between handshakes while a local replica has no contact with its leader or with a member of its group.
+/// The handshakes exchange current addresses, in case a node's address has changed.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The settings for bootstrapping or joining a cluster.
@@ -65,19 +65,22 @@ struct Answer {
 pub(crate) struct Bootstrap {
     pub(crate) origin: BootstrapConfig,
     answered: BTreeMap<String, Answer>,
-    /// The time at which each founder last confirmed this node's binding.
+    /// The time at which each founder last confirmed that it holds the same binding (cluster id and founder ids) as
+    /// this node.
     bound: BTreeMap<NodeId, Instant>,
-    /// True once this node's binding is fsynced, and may be sent.
+    /// True once this node has fsynced its binding (cluster id and founder ids). The node sends the binding to other
+    /// founders only after that.
     pub(crate) is_bound_on_disk: bool,
     dial_at: Instant,
-    /// True once a node of the same cluster has replied since the start. A node without replicas needs this contact in
-    /// order to join gossip.
+    /// True once a node of the same cluster has answered a handshake from this process. The handshake announces this
+    /// node to the cluster. A node without replicas needs this contact in order to join gossip.
     announced: bool,
-    /// True once any node has replied since the start.
+    /// True once any other node has answered a handshake from this process.
     has_reply: bool,
     /// A message that explains why bootstrap cannot proceed.
     problem: Option<String>,
-    /// The message to show while a bound founder's address is served by a different node.
+    /// The error message to show while the node that answers at a founder's address is not the node listed in this
+    /// node's binding.
     replaced: Option<String>,
 }
 
@@ -104,14 +107,15 @@ impl Bootstrap {
         answer.last = now;
     }
 
-    /// Returns the reply from `address`, unless it has expired.
+    /// Returns the handshake reply from `address` if it is younger than `REPLY_LIFETIME`, which means that its sender
+    /// counts as alive.
     fn living(&self, address: &str, now: Instant) -> Option<Answer> {
         self.answered.get(address).copied().filter(|answer| now.since(answer.last) < REPLY_LIFETIME)
     }
 
-    /// Returns the nodes at all other founder and seed addresses; `None` unless each node has replied since the last of
-    /// them was discovered. A node with only an older reply may be dead, and a binding that includes a dead node could
-    /// never complete.
+    /// Returns the nodes at all other founder and seed addresses, or `None` if any of them may be dead. Each node must
+    /// have replied in or after the handshake round in which the last node was discovered. Bootstrap could never
+    /// complete if the binding listed a dead node.
     fn all_living(&self, now: Instant) -> Option<Vec<(NodeId, String)>> {
         let others = self.others().into_iter();
         let all = others.map(|address| Some((self.living(&address, now)?, address))).collect::<Option<Vec<_>>>()?;
@@ -149,8 +153,8 @@ impl Node {
         !is_named && record.cluster.is_none() && record.binding.is_none()
     }
 
-    /// Returns the seed addresses while none has replied and this node needs one. A node needs a seed to join a
-    /// cluster, and to find its cluster after a restart without replicas.
+    /// Returns the seed addresses if this node needs a reply from a seed and has not received any. A node needs a seed
+    /// to join a cluster. A node that restarts without replicas also needs a seed to find its cluster again.
     #[must_use]
     pub fn seeds_awaited(&self) -> Vec<String> {
         let founds = self.bootstrap.origin.founders.contains(&self.bootstrap.origin.address);
@@ -186,8 +190,9 @@ impl Node {
         !self.bootstrap.announced || !self.index.isolated.is_empty()
     }
 
-    /// Returns true if a replica needs peer discovery: it lacks a leader, a member, a first snapshot or a confirmation
-    /// of its removal.
+    /// Returns true if a replica needs peer discovery. This applies to a leader with an unresponsive peer, and to a
+    /// replica that has no leader or no first snapshot. It also applies to a retired replica that still waits for its
+    /// removal to be confirmed.
     pub(crate) fn is_isolated(&self, replica: &Replica) -> bool {
         let silent = |since: Instant| self.now.instant.since(since) > DISCOVERY_INTERVAL;
         match &replica.role {
@@ -243,7 +248,8 @@ impl Node {
         }
         if let Some(cluster) = cluster {
             match &self.record.binding {
-                // The cluster exists, so some founder has already seen all founders bound.
+                // The cluster in this node's binding already exists, so some founder has verified that all founders
+                // hold that binding.
                 Some(binding) if binding.cluster == cluster => self.create_cluster(effects),
                 Some(binding) => {
                     let ours = addresses(binding);
@@ -283,8 +289,8 @@ impl Node {
             Role::Candidate(_) | Role::Retired(_) => true,
             // A learner never campaigns, so without this query it would never learn that it was removed.
             Role::Follower(_) => replica.state.configuration.is_none() || !replica.state.is_voter(),
-            // The leader found an undecided configuration in phase 1, and that configuration's members may have been
-            // replaced since.
+            // A leader asks only while it waits for an undecided configuration that it adopted in Paxos phase 1. The
+            // members of that configuration may have been replaced in the meantime.
             Role::Leader(leader) => leader.awaits_adopted_configuration().or_bug(Bug::AdopterSkipsQuery, || false),
             Role::Merged(_) => replica.state.configuration.is_none(),
         };
@@ -358,7 +364,8 @@ impl Node {
             self.bind_to(binding.clone(), effects);
         }
         if self.record.binding == Some(binding) {
-            // `Bind` is sent only after an fsync, so it also confirms the sender's binding.
+            // A founder sends `Bind` only after it has fsynced the binding, so the message also counts as that
+            // founder's confirmation.
             self.bootstrap.bound.insert(from, self.now.instant);
         }
         self.after_sync.push_back((self.next_write, AfterSync::Bound(from)));
@@ -374,7 +381,8 @@ impl Node {
     pub(crate) fn on_bound(&mut self, from: NodeId, binding: &Binding, effects: &mut Effects) {
         let Some(own) = &self.record.binding else { return };
         if own != binding {
-            // Keep an earlier message about an existing cluster, which is more useful.
+            // Do not overwrite an earlier error message. A report that a cluster already exists is more useful than
+            // this report of conflicting bindings.
             let theirs = addresses(binding);
             let other = own.founders.iter().find(|founder| !binding.founders.contains(founder));
             self.bootstrap.problem.get_or_insert_with(|| match other {
@@ -387,8 +395,8 @@ impl Node {
         self.try_create_cluster(effects);
     }
 
-    /// Creates the cluster once all founders are bound and a majority is alive. Without a live majority, the cluster
-    /// would be unusable and would block a new bootstrap.
+    /// Creates the cluster once all founders have confirmed the binding and a majority of them is alive. Without a live
+    /// majority, the cluster would be unusable, and its existence would block a new bootstrap.
     fn try_create_cluster(&mut self, effects: &mut Effects) {
         let Some(binding) = &self.record.binding else { return };
         let (now, founders) = (self.now.instant, binding.founders.len());

@@ -54,7 +54,7 @@ pub enum Write {
         key: Key,
         /// The new value.
         value: Bytes,
-        /// The time to live, in milliseconds of log time.
+        /// The time to live in milliseconds, measured by the group's replicated clock (log time).
         ttl_ms: Option<u64>,
     },
     /// Removes a key. An absent key is not an error.
@@ -75,7 +75,7 @@ pub enum Operation {
         key: Key,
         /// The new value.
         value: Bytes,
-        /// The time to live, in milliseconds of log time.
+        /// The time to live in milliseconds, measured by the group's replicated clock (log time).
         ttl_ms: Option<u64>,
         /// The precondition.
         condition: Condition,
@@ -186,7 +186,8 @@ impl Command {
     }
 }
 
-/// The result of a command. The lane records the outcome of an executed command, and a retry gets the same outcome.
+/// The result of a command. The group records the outcome of an executed command in the client's lane (its
+/// deduplication slot), so that a retry gets the same outcome.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
     /// A put was applied.
@@ -201,7 +202,7 @@ pub enum Outcome {
         /// The version of the delete itself.
         version: Version,
     },
-    /// A delete found no key, and its condition allowed that. Recorded in the lane.
+    /// The key to delete did not exist, and the delete's condition did not require it to exist. Recorded in the lane.
     NotFound,
     /// A batch was applied.
     BatchWritten {
@@ -220,9 +221,10 @@ pub enum Outcome {
     /// The operation may or may not have been applied, because the lane no longer has the outcome for this sequence
     /// number. Not recorded in the lane.
     Unknown,
-    /// The group cannot rule out a duplicate, because it has evicted lanes that are at least as recent as the client's
-    /// revision. *This attempt* was not applied. If it was the first attempt, the client starts over with `stamp`. If
-    /// an earlier attempt was lost, the outcome is unknown. Not recorded in the lane.
+    /// The group cannot tell whether this attempt is a duplicate. It has evicted a deduplication lane whose revision is
+    /// at least the revision that the client sent. *This attempt* was not applied. If it was the first attempt, the
+    /// client starts over with `stamp` as its revision. If an earlier attempt was lost, the outcome is unknown. Not
+    /// recorded in the lane.
     Forgotten {
         /// A revision that the group would accept.
         stamp: Version,

@@ -9,14 +9,16 @@ pub enum ReadMode {
     /// A lease, which needs no message per read. It is safe only while clock rates drift less than
     /// [`Config::drift_ppm`], and no hypervisor pauses a host together with its clock.
     Lease,
-    /// A ReadIndex round that concurrent reads share. This default does not depend on clocks.
+    /// The leader confirms its leadership with a ReadIndex round, which concurrent reads share. This mode is the
+    /// default and does not depend on clocks.
     Quorum,
 }
 
 /// The protocol's settings.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The lease length: a follower promises no other ballot for this long after a grant.
+    /// The lease length. After a follower grants a lease to its leader, the follower refuses to promise any other
+    /// ballot for this long.
     pub lease: Duration,
     /// The longest lease that this node grants.
     pub lease_limit: Duration,
@@ -36,8 +38,8 @@ pub struct Config {
     pub candidate_timeout: Duration,
     /// A leader stops sending heartbeats if its own fsync takes longer than this.
     pub disk_stall: Duration,
-    /// The time after proposing a large batch for which a leader holds back a smaller batch to collect more commands.
-    /// Zero disables the wait.
+    /// After proposing a large batch, a leader delays a smaller next batch for up to this long, in order to collect
+    /// more commands. Zero disables the delay.
     pub linger: Duration,
     /// The limit on a leader's undecided entries.
     pub pipeline_entries: u64,
@@ -61,7 +63,8 @@ pub struct Config {
     pub log_retain_bytes: usize,
     /// The size of a snapshot chunk.
     pub snapshot_chunk_bytes: usize,
-    /// The time without progress after which a snapshot transfer is abandoned and stops pinning the log.
+    /// A snapshot transfer is abandoned if it makes no progress for this long. The transfer then no longer prevents log
+    /// truncation.
     pub snapshot_timeout: Duration,
     /// The time without a leader after which a replica asks whether it is still a member.
     pub membership_timeout: Duration,
@@ -73,15 +76,18 @@ pub struct Config {
     pub group_resend: Duration,
     /// The interval between neighbour probes.
     pub probe_interval: Duration,
-    /// The time that a range transfer waits for the source's vote before it aborts.
+    /// The target group of a range transfer aborts the transfer if the source group has not voted within this time. The
+    /// source group votes when it seals (stops serving) the range.
     pub seal_timeout: Duration,
     /// The time for which an admin operation is retried.
     pub admin_timeout: Duration,
     /// The highest feature level that this release supports.
     pub feature_level: FeatureLevel,
-    /// The limit on replicas of this node. Children of splits are exempt, because their data may exist only here.
+    /// The maximum number of replicas on this node. A replica created by a split is exempt, because this node may hold
+    /// the only copy of its data.
     pub max_replicas: usize,
-    /// The limit on new replicas that wait for their first snapshot. Children of splits are exempt.
+    /// The maximum number of new replicas on this node that wait for their first snapshot. A replica created by a split
+    /// is exempt.
     pub max_incoming: usize,
 }
 

@@ -27,7 +27,8 @@ pub struct PeerRecord {
 
 codec_struct!(PeerRecord { node, boot, nonce, fenced });
 
-/// The initial members' agreement on the new cluster. A node never changes its binding.
+/// A binding: the initial members' agreement on the id and the founders of a new cluster. A node never changes its
+/// binding.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Binding {
     /// The cluster id, chosen by the founder that proposed the binding.
@@ -58,23 +59,26 @@ pub struct NodeRecord {
     pub cluster: Option<ClusterId>,
     /// The bootstrap binding, if the node is an initial member.
     pub binding: Option<Binding>,
-    /// The longest lease ever granted, in nanoseconds. After a restart, the node promises nothing for this long.
+    /// The longest lease that this node has ever granted, in nanoseconds. After a restart, the node makes no Paxos
+    /// promise for this long, because such a lease could still be valid.
     pub longest_lease_nanos: u64,
-    /// True if a peer has rejected the node as rolled back, cloned or fenced. The id is never used again.
+    /// True if the node has given up its node id, because a peer rejected it as rolled back, cloned or fenced. That
+    /// node id is never used again.
     pub given_up: bool,
 }
 
 codec_struct!(NodeRecord { node, boot, nonces, cluster, binding, longest_lease_nanos, given_up });
 
-/// The number of low bits that hold the per-process counter in a number that must be unique across restarts, such as a
-/// ReadIndex request number. The higher bits hold the boot counter.
+/// The bit position of the boot counter in numbers that must be unique across restarts, such as ReadIndex request
+/// numbers. The bits below this position hold a per-process counter.
 pub(crate) const BOOT_BITS: u32 = 44;
 
 /// The value of `BOOT_BITS` in releases that support only feature level 1.
 pub(crate) const FIRST_BOOT_BITS: u32 = 32;
 
 impl NodeRecord {
-    /// Returns the base for this process's unique numbers, which is above all numbers of earlier boots.
+    /// Returns the starting value for counters that must be unique across restarts. The value is above all numbers that
+    /// earlier boots used.
     #[must_use]
     pub const fn numbers_after(&self) -> u64 {
         self.boot << BOOT_BITS
@@ -86,7 +90,8 @@ impl NodeRecord {
 pub struct HardState {
     /// The highest promised ballot.
     pub promised: Ballot,
-    /// Every slot up to this one is decided, and the log holds its decided entry unless truncated.
+    /// Every slot up to this one is decided. The log holds the decided entry of each such slot, unless that slot was
+    /// truncated.
     pub decided: Slot,
     /// Unused; kept for compatibility of the format.
     pub led_round: u64,
@@ -113,7 +118,7 @@ pub enum Write {
         replica: ReplicaName,
         /// The slot after which the log starts.
         after: Slot,
-        /// The peer to ask for the replica's first state.
+        /// The peer that invited this replica into the group. The replica asks this peer for its initial state.
         inviter: Option<ReplicaName>,
     },
     /// Replaces a replica's hard state.
@@ -134,29 +139,34 @@ pub enum Write {
         /// The accepted entries.
         entries: Vec<Entry>,
     },
-    /// Discards the entries up to `through`, which the data store has flushed.
+    /// Discards the log entries up to `through`. The data store has already flushed the effects of these entries to
+    /// disk.
     Truncate {
         /// The group's id.
         group: GroupId,
         /// The last discarded slot.
         through: Slot,
     },
-    /// Deletes a replica's log, and permanently forbids this and earlier incarnations on the node.
+    /// Deletes a replica's log. The node will never again create a replica of this group with the same or an earlier
+    /// incarnation number.
     Tombstone {
         /// The deleted replica.
         replica: ReplicaName,
-        /// The highest forbidden incarnation, derived from the configuration that removed the replica.
+        /// The highest incarnation of the replica that this node must never create again. It is derived from the
+        /// configuration that removed the replica.
         removed_by: Incarnation,
         /// The merge that ended the group, if any.
         merged: Option<MergeTarget>,
-        /// The replica's newest configuration, for answering other removed replicas.
+        /// The newest configuration that the replica knew. The node keeps it to answer membership queries from other
+        /// removed replicas.
         configuration: Option<Configuration>,
     },
 }
 
 impl Write {
-    /// Returns true if this kind of record may always use the disk reserve. Client commands and hard states need
-    /// explicit permission ([`crate::effects::Effects::uses_reserve`]).
+    /// Returns true if this kind of record may always use the disk reserve, the space set aside for when the disk is
+    /// full. Client commands and hard states may use the reserve only if their batch sets
+    /// [`crate::effects::Effects::uses_reserve`].
     #[must_use]
     pub fn uses_reserve(&self) -> bool {
         match self {
@@ -200,7 +210,7 @@ codec_enum!(Write {
 pub struct MergeTarget {
     /// The merge target.
     pub into: GroupId,
-    /// The slot of the merge in the target's log.
+    /// The slot at which the merge was decided, in the log of the group that took over the range.
     pub at: Slot,
 }
 
@@ -211,7 +221,8 @@ codec_struct!(MergeTarget { into, at });
 pub struct Tombstone {
     /// The deleted replica.
     pub replica: ReplicaName,
-    /// The highest forbidden incarnation, derived from the configuration that removed the replica.
+    /// The highest incarnation of the replica that this node must never create again. It is derived from the
+    /// configuration that removed the replica.
     pub removed_by: Incarnation,
     /// The merge that ended the group, if any.
     pub merged: Option<MergeTarget>,
@@ -278,14 +289,14 @@ impl FromIterator<Tombstone> for Tombstones {
 pub struct RecoveredReplica {
     /// The replica's name.
     pub replica: ReplicaName,
-    /// The peer to ask for the replica's first state.
+    /// The peer that invited this replica into the group. The replica asks this peer for its initial state.
     pub inviter: Option<ReplicaName>,
     /// The last persisted hard state.
     pub hard_state: HardState,
     /// The last truncated slot.
     pub truncated: Slot,
     /// The accepted entries in slot order, each with its latest ballot. Applied entries may be omitted, except the last
-    /// one, whose presence shows that the log on disk holds all the others.
+    /// applied entry. Its presence shows that the omitted entries are still in the log on disk.
     pub entries: Vec<(Slot, Ballot, Entry)>,
 }
 

@@ -41,7 +41,8 @@ pub enum Refused {
     DiskFull,
     /// The admin operation is invalid in the group's current state.
     Invalid(String),
-    /// The admin operation was abandoned; its decided steps remain. A retry would probably fail too.
+    /// The admin operation was abandoned. Steps that were already decided are not rolled back. A retry would probably
+    /// fail too.
     GivenUp(String),
     /// The admin operation has a temporary obstacle, and may be retried at once.
     Later(String),
@@ -96,11 +97,12 @@ pub enum ApplierTask {
         /// The leader's estimate of log time.
         due: LogTime,
     },
-    /// Counts one slice of the group's data. The reply is `Counted`.
+    /// Counts the keys and bytes in the next part of the group's data, as one step of a recount. The reply is
+    /// `Counted`.
     Count {
         /// The group's id.
         group: GroupId,
-        /// The id of the running count; zero starts a new one.
+        /// The id of the recount to continue, or zero to start a new recount.
         count: u64,
     },
     /// Reads a snapshot chunk. The reply is `SnapshotRead`.
@@ -116,8 +118,9 @@ pub enum ApplierTask {
         /// The desired chunk size.
         bytes: usize,
     },
-    /// Stores a snapshot chunk in a new tablet. The reply is `SnapshotStored`, or `Installed` once the last chunk is
-    /// active and flushed. A reply may wait until the store has loaded earlier chunks.
+    /// Stores a snapshot chunk in a new tablet. The reply is `SnapshotStored`. For the last chunk, the reply is
+    /// `Installed`, sent once the snapshot has been activated and flushed. A reply can be delayed until the store has
+    /// loaded earlier chunks.
     StoreSnapshot {
         /// The receiving replica.
         replica: ReplicaName,
@@ -128,7 +131,8 @@ pub enum ApplierTask {
         /// The encoded chunk.
         chunk: Bytes,
     },
-    /// Reports that a replica will import no more data, so that other replicas stop waiting for it.
+    /// Reports that a replica is obsolete and will no longer import transferred ranges. Other replicas on this node
+    /// then stop waiting for those imports.
     Obsolete {
         /// The replica's name.
         replica: ReplicaName,
@@ -176,7 +180,8 @@ pub struct Effects {
     pub writes: Vec<Write>,
     /// The batch's id; `None` if there are no writes.
     pub write: Option<WriteId>,
-    /// True if the batch may use the disk reserve regardless of [`Write::uses_reserve`].
+    /// True if the batch may use the space reserved for a full disk, even if [`Write::uses_reserve`] is false for its
+    /// records.
     pub uses_reserve: bool,
     /// Messages that may be sent at once.
     pub messages: Vec<Outgoing>,
@@ -190,7 +195,8 @@ pub struct Effects {
     pub log_reads: Vec<LogRead>,
     /// Addresses to contact with a handshake. Each reply becomes an input.
     pub dials: Vec<String>,
-    /// True if a replica is isolated, so that the I/O layer should also contact other live nodes, one at a time.
+    /// True if a replica has lost contact with its peers. The I/O layer should then also send handshakes to live nodes
+    /// that are not in `dials`, one node at a time.
     pub discover_peers: bool,
     /// True if the node has abandoned its id and must exit.
     pub give_up: bool,

@@ -12,7 +12,8 @@ pub const MAX_ENTRY_BYTES: usize = 16 << 20;
 /// The type of an entry's body.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EntryKind {
-    /// An empty entry, such as a new leader's barrier or an update of log time.
+    /// An empty entry. For example, a new leader proposes one to mark the start of its leadership (its barrier). A
+    /// leader also proposes one to advance log time.
     Noop,
     /// Client commands, each a byte string ([`crate::command::Command`]), applied in order.
     Commands,
@@ -22,19 +23,21 @@ pub enum EntryKind {
     Expire,
     /// Raises the group's [`crate::types::FeatureLevel`].
     FeatureLevel,
-    /// Updates the links to ring neighbours (a list of [`crate::group::Link`]).
+    /// Updates the group's records of its neighbouring groups on the ring (a list of [`crate::group::Link`]).
     Links,
     /// The upper part of the range goes to a new group ([`crate::ops::Split`]).
     Split,
     /// The target group starts a range transfer ([`crate::ops::TransferBegin`]).
     TransferBegin,
-    /// The source group seals the range and votes ([`crate::ops::TransferPrepare`]).
+    /// The source group of a range transfer seals (stops serving) the range and votes on the transfer
+    /// ([`crate::ops::TransferPrepare`]).
     TransferPrepare,
     /// The target group commits or aborts the transfer ([`crate::ops::TransferDecide`]).
     TransferDecide,
     /// The source group applies the outcome ([`crate::ops::TransferResolve`]).
     TransferResolve,
-    /// Removes a finished operation from the outbox ([`crate::ops::OperationId`]).
+    /// Removes a finished operation ([`crate::ops::OperationId`]) from the outbox, the list of results that the group
+    /// must still deliver to other groups.
     Settle,
     /// Corrects estimated counters ([`crate::group::Correction`]).
     Correct,
@@ -66,8 +69,8 @@ impl EntryKind {
         matches!(self, Self::Configuration | Self::Recover)
     }
 
-    /// Returns true if the entry changes the members or the served range. The leader closes the read gate before such
-    /// an entry, and proposes nothing further until it is decided.
+    /// Returns true if the entry changes the members or the served range. Before proposing such an entry, the leader
+    /// pauses reads by closing the read gate. The leader proposes nothing further until the entry is decided.
     #[must_use]
     pub const fn is_structural(self) -> bool {
         self.changes_members() || self.moves_positions()
@@ -90,19 +93,21 @@ impl EntryKind {
         }
     }
 
-    /// Returns true if the entry may use the disk reserve. Internal entries may, so that a full group can be repaired.
+    /// Returns true if the entry may use the space reserved for a full disk. All entries except client commands may, so
+    /// that a group whose disks are full can still be repaired.
     #[must_use]
     pub const fn uses_reserve(self) -> bool {
         !matches!(self, Self::Commands)
     }
 }
 
-/// The free space of a node's disk, in ascending order.
+/// The level of free space on a node's disk. The variants are ordered from least to most free space.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub enum DiskSpace {
     /// The disk accepts only internal entries ([`EntryKind::uses_reserve`]).
     Reserve,
-    /// The disk also accepts deletes, so that users can free space.
+    /// The disk accepts internal entries, and client commands that only delete keys. Users can therefore still free
+    /// space.
     Removals,
     /// The disk accepts all entries.
     #[default]

@@ -42,11 +42,12 @@ const MIN_SET_SIZE: usize = 2;
 /// The number of heartbeat intervals between two searches for idle groups.
 const SCAN_HEARTBEATS: u32 = 10;
 
-/// The number of heartbeat intervals for which an acknowledgement suppresses a group's own heartbeat.
+/// The number of heartbeat intervals for which a leader omits its group's own heartbeat to a peer, after that peer has
+/// acknowledged a coalesced node heartbeat.
 const SUPPRESSED_HEARTBEATS: u32 = 3;
 
-/// Returns the time for which an acknowledgement suppresses a group's own heartbeat. If node heartbeats stop, the
-/// group's own must resume before the election timeout.
+/// Returns how long a leader omits its group's own heartbeat to a peer, after that peer has acknowledged a coalesced
+/// node heartbeat. If node heartbeats stop, the group's own heartbeats must resume before the election timeout.
 fn suppression_time(config: &Config) -> Duration {
     let most = (config.election_min / 2).or_bug(Bug::HeartbeatsSuppressedTooLong, || Duration::MAX);
     (config.heartbeat * SUPPRESSED_HEARTBEATS).min(most)
@@ -93,14 +94,15 @@ struct OutgoingSet {
     /// The peer's latest freshness request.
     freshness_request: u64,
     asked_at: Instant,
-    /// The newest send time that the peer has echoed.
+    /// The send time of the periodic node heartbeat that the peer acknowledged most recently.
     echoed: Instant,
     reads: ReadRounds,
 }
 
 impl OutgoingSet {
-    /// Returns the number of the freshness request that the next heartbeat may answer; zero for none. Without leases,
-    /// the peer must first have acknowledged a heartbeat that was sent after the request arrived.
+    /// Returns the number of the freshness request that the next heartbeat may answer, or zero for none. A follower
+    /// sends such a request to learn how stale its data can be. Without leases, the request is answered only after the
+    /// peer has acknowledged a heartbeat that was sent after the request arrived.
     fn freshness_reply(&self, config: &Config) -> u64 {
         let may = config.read_mode == ReadMode::Lease || self.echoed > self.asked_at;
         if may { self.freshness_request } else { 0 }
@@ -113,9 +115,11 @@ struct IncomingSet {
     proposal: u64,
     generation: u64,
     groups: Vec<HeartbeatGroup>,
-    /// The open freshness request, and the time of its creation.
+    /// The number and creation time of this node's unanswered freshness request, which asks the peer to confirm that
+    /// the local replicas are up to date.
     asked: (u64, Instant),
-    /// The time at which all groups were last found to follow the peer; `None` after any local promise.
+    /// The last time at which this node verified that all groups in the set follow the peer. It is reset to `None`
+    /// whenever any local replica promises a ballot.
     checked_at: Option<Instant>,
 }
 
@@ -124,9 +128,9 @@ struct IncomingSet {
 pub(crate) struct Heartbeats {
     outgoing: BTreeMap<NodeId, OutgoingSet>,
     incoming: BTreeMap<NodeId, IncomingSet>,
-    /// The peers for which groups wait to start a batched ReadIndex round.
+    /// The peers for which at least one group is waiting to send a batched ReadIndex round.
     awaited: BTreeSet<NodeId>,
-    /// The count of unique numbers that this process has issued.
+    /// The counter from which `Heartbeats::number` derives unique numbers, such as the generations of heartbeat sets.
     numbers: u64,
     scan_at: Instant,
 }
@@ -215,8 +219,9 @@ impl Node {
         if self.answer_read_round(now, from, heartbeat, effects) {
             return;
         }
-        // A lease that is longer than the persisted maximum may be granted only after an fsync. Node heartbeats are
-        // answered at once, so only a group's own heartbeat can obtain such a lease.
+        // Before granting a lease longer than `lease_on_disk`, this node must fsync the new length. A node heartbeat is
+        // answered without waiting for an fsync, so a leader can obtain such a lease only through its group's own
+        // heartbeat.
         let leased = heartbeat.lease_nanos <= self.lease_on_disk.min(nanos(self.config.lease_limit));
         let known = self.heartbeats.incoming.get(&from).is_some_and(|held| held.generation == heartbeat.generation);
         let held = if known { self.heartbeats.incoming.remove(&from) } else { None };
@@ -406,8 +411,9 @@ impl Replica {
         named && self.state.promised == member.ballot && durable && follower.leader == Some(leader)
     }
 
-    /// Handles a node heartbeat like an empty `Accept`. `fresh` is the time of the freshness request that it answers.
-    /// Returns false if the heartbeat is not valid for this replica.
+    /// Handles a node heartbeat like an empty `Accept`. If the heartbeat confirms that this replica is up to date,
+    /// `fresh` is the time at which this node asked for that confirmation. Returns false if the heartbeat is not valid
+    /// for this replica.
     fn on_node_heartbeat(
         &mut self,
         from: NodeId,
@@ -422,8 +428,9 @@ impl Replica {
         let leader = ReplicaName { node: from, incarnation: member.ballot.incarnation, ..self.state.name };
         self.follow(leader, cx);
         if let Some(at) = fresh {
-            // The leader relies on the applied slot that this replica reported earlier. A restart may have lost that
-            // progress, so the data counts as fresh only once the decided entries are applied.
+            // The leader judged this replica to be up to date from the applied slot that the replica reported earlier.
+            // A restart since then could have lowered the applied slot. The data therefore counts as fresh only once
+            // all entries known to be decided are applied.
             self.state.freshness.note(self.state.leader_decided.max(self.state.decided), at);
             self.state.publish_freshness();
             if planted::on(Bug::FreshBeforeReplay) {
@@ -475,9 +482,10 @@ impl Leading<'_> {
         if let Some(peer) = self.leader.peers.get_mut(&from).filter(|peer| peer.is_same_boot(ack.generation)) {
             peer.coalesced_until = cx.now.instant.after(suppression_time(cx.config));
         }
-        // A group whose keys have a TTL needs its own timer ticks.
+        // Do not postpone the leader's timer if the group has keys with a TTL, because expiry needs regular ticks.
         let expires = self.state.report.as_ref().is_some_and(|report| report.next_expiry.is_some());
-        // A group with unapplied entries needs ticks too, to detect a hung state machine.
+        // Do not postpone the leader's timer if the group has unapplied entries, because ticks detect a hung state
+        // machine.
         let decided = self.state.decided == self.state.cursor.through && self.state.applied >= self.state.applying;
         let are_redundant =
             self.leader.peers.values().all(|peer| peer.is_heartbeat_redundant(self.state.decided, cx.now.instant));

@@ -28,8 +28,8 @@ pub struct ApplyReport {
     pub next_expiry: Option<LogTime>,
     /// The group's feature level.
     pub feature_level: FeatureLevel,
-    /// The group state as of the last change of its configuration, range, links, pending operation or outbox. Counters
-    /// that change with every entry are stale here.
+    /// The group state as of the last change to its configuration, range, neighbour links, pending operation or outbox.
+    /// The counters in this copy can be outdated, because they change with every entry.
     pub state: Arc<GroupState>,
     /// True if the counters of keys and bytes are exact.
     pub has_exact_counts: bool,
@@ -57,8 +57,9 @@ pub enum Input {
         /// True if disk space is low.
         is_low: bool,
     },
-    /// The backlog of entries for stalled state machines went over its limit, or fell back. While it is over the limit,
-    /// stalled replicas accept no new values. Other replicas still do, because their progress can end a stall.
+    /// The backlog of entries queued for stalled state machines has crossed its limit, in either direction. While the
+    /// backlog is over the limit, stalled replicas accept no new values. Other replicas still accept values, because a
+    /// stalled replica can be waiting for their progress.
     Congested {
         /// True if the backlog is over its limit.
         congested: bool,
@@ -77,7 +78,7 @@ pub enum Input {
         /// The encoded command.
         command: Bytes,
     },
-    /// A client requests a linearizable read that no lease covers.
+    /// A client requests a linearizable read that could not be served under the leader's lease.
     Read {
         /// The id for the reply.
         request: RequestId,
@@ -103,8 +104,8 @@ pub enum Input {
         request: RequestId,
         /// The addressed group.
         group: GroupId,
-        /// The number of client reads. A follower reports it to the leader for load statistics
-        /// ([`Node::member_reads`](crate::node::Node::member_reads)).
+        /// The number of client reads that this input stands for. A follower reports the number to the leader for load
+        /// statistics ([`Node::member_reads`](crate::node::Node::member_reads)).
         reads: u32,
     },
     /// A state machine has applied entries.
@@ -121,7 +122,8 @@ pub enum Input {
         /// The state machine's new status.
         report: ApplyReport,
     },
-    /// A state machine is stalled: it must import a range that the local source replica has not sealed yet.
+    /// A state machine is stalled at a range transfer's commit entry. It must take the range's data from the source
+    /// group's replica on this node, but that replica has not sealed (frozen) the range yet.
     Stalled {
         /// The group's id.
         group: GroupId,
@@ -139,11 +141,11 @@ pub enum Input {
     },
     /// A local state machine was merged into another group's.
     Merged {
-        /// The source replica, which no longer has a state machine.
+        /// The local replica of the group that was merged away. It no longer has a state machine.
         source: ReplicaName,
         /// The merge target.
         into: GroupId,
-        /// The slot of the merge in the target's log.
+        /// The slot at which the merge was decided, in the log of the group that took over the range.
         at: Slot,
     },
     /// The data store is durable up to this slot.
@@ -162,11 +164,11 @@ pub enum Input {
         /// A lower bound for the next TTL deadline.
         next_expiry: Option<LogTime>,
     },
-    /// A state machine has counted one slice of its data.
+    /// A state machine has finished one step of a recount of its keys and bytes.
     Counted {
         /// The group's id.
         group: GroupId,
-        /// The id with which to continue the count; zero if the count was cancelled.
+        /// The id to pass in the next `Count` task to continue the recount; zero if the recount was cancelled.
         count: u64,
         /// After the last slice: an encoded [`crate::group::Correction`].
         correction: Option<Bytes>,
@@ -188,7 +190,8 @@ pub enum Input {
         snapshot: u64,
         /// The start of the next chunk; `None` if the chunk was rejected and the transfer must restart.
         cursor: Option<Bytes>,
-        /// The local group that caused the rejection, because it still needs data that the snapshot would discard.
+        /// Set if the chunk was rejected because another group on this node still needs data that the snapshot would
+        /// discard. Names that group.
         awaits: Option<GroupId>,
     },
     /// Entries read back from the log on disk.
@@ -228,13 +231,14 @@ pub enum Input {
     Reshape {
         /// The id for the reply.
         request: RequestId,
-        /// The group to split, or the target of the range transfer.
+        /// The group to split, or the group that receives the range in a range transfer.
         group: GroupId,
         /// The requested operation.
         operation: AdminOperation,
         /// The range version that the group must have, if given.
         range_version: Option<RangeVersion>,
-        /// The expected source group and its range version, if given.
+        /// The group that the requester expects to give up the range, and that group's expected range version, if
+        /// given.
         source: Option<(GroupId, RangeVersion)>,
     },
     /// An operator requests the unsafe recovery of a group that has lost its majority ([`crate::ops::recovery`]).
@@ -243,7 +247,8 @@ pub enum Input {
         request: RequestId,
         /// The group's id.
         group: GroupId,
-        /// The survivors, and the operator's view of the ring.
+        /// The recovery request, with the surviving voters and the operator's knowledge of which groups own which
+        /// ranges.
         order: RecoveryOrder,
     },
     /// An operator permanently fences nodes before a recovery.
@@ -253,12 +258,13 @@ pub enum Input {
         /// The nodes to fence.
         nodes: Vec<NodeId>,
     },
-    /// Routing hints for a group that [`Node::seeking_neighbours`](crate::node::Node::seeking_neighbours) returned.
+    /// Routing hints for a group whose leader cannot reach another group.
+    /// [`Node::seeking_neighbours`](crate::node::Node::seeking_neighbours) lists the groups that need hints.
     RoutingHints {
         /// The group that this node leads.
         group: GroupId,
-        /// Groups that may be ring neighbours of `group`, or may know where the unresponsive source group of a range
-        /// transfer has gone.
+        /// Groups for the leader of `group` to contact. Each is a possible ring neighbour, or might know how to reach
+        /// the unresponsive source group of a range transfer.
         links: Vec<Link>,
     },
     /// A node has replied to a handshake that the core requested.

@@ -21,7 +21,8 @@ pub const WIRE_VERSION: u16 = 1;
 pub struct Ticket {
     /// The ballot whose leases are released.
     pub ballot: Ballot,
-    /// The leader's last send time. Only grants for messages up to this time are released.
+    /// The send time of the former leader's last message. The ticket releases only the leases that were granted in
+    /// reply to messages sent up to this time.
     pub sent_at: Instant,
 }
 
@@ -32,7 +33,7 @@ codec_struct!(Ticket { ballot, sent_at });
 pub enum Refusal {
     /// A higher ballot was promised, or the candidate is too far behind.
     Promised,
-    /// Another ballot may still hold a lease, or its leader is still active.
+    /// The leader of another ballot could still hold a lease from this voter, or the voter still has an active leader.
     Lease,
     /// The voter knows a newer configuration, so the candidate must catch up.
     Configuration,
@@ -42,7 +43,7 @@ pub enum Refusal {
 
 codec_enum!(Refusal { 1 => Promised, 2 => Lease, 3 => Configuration, 4 => NoCapacity });
 
-/// One accepted entry as a promise reports it.
+/// An entry that a voter has accepted, as reported in its `Promise` message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AcceptedEntry {
     /// The entry's slot.
@@ -83,7 +84,7 @@ pub enum Message {
         configuration: ConfigurationVersion,
         /// The candidate's decided slot.
         decided: Slot,
-        /// The previous leader's release of its leases, if any.
+        /// Proof that the previous leader has released its leases, if the candidate has such proof.
         ticket: Option<Ticket>,
     },
     /// The reply to a pre-vote.
@@ -105,7 +106,7 @@ pub enum Message {
         configuration: ConfigurationVersion,
         /// The candidate's decided slot. The field is sent but not read.
         decided: Slot,
-        /// The previous leader's release of its leases, if any.
+        /// Proof that the previous leader has released its leases, if the candidate has such proof.
         ticket: Option<Ticket>,
     },
     /// Phase 1b: a promise, sent after its fsync.
@@ -144,10 +145,11 @@ pub enum Message {
         entries: Vec<Entry>,
         /// Every slot up to here is decided.
         decided: Slot,
-        /// The freshness request that this message answers; zero for none. `decided` covers every write acknowledged
-        /// before that request.
+        /// The number of the follower's freshness request (for bounded-staleness reads) that this message answers; zero
+        /// for none. Every write acknowledged before that request was sent is at or below the slot `decided`.
         freshness_reply: u64,
-        /// The slot up to which a follower with a full disk must use its reserve; zero for none.
+        /// A follower with a full disk must still accept entries up to this slot, using its reserved disk space. Zero
+        /// means that there are no such entries.
         use_reserve_through: Slot,
     },
     /// Phase 2b: a cumulative acknowledgement. Every entry up to `through` is fsynced, and is either decided or
@@ -155,7 +157,8 @@ pub enum Message {
     Accepted {
         /// The leader's ballot.
         ballot: Ballot,
-        /// The send time of the last `Accept`. It confirms ReadIndex rounds, and is the start of a lease.
+        /// The send time of the last `Accept`, echoed back to the leader. The leader uses it to tell which ReadIndex
+        /// rounds this reply confirms, and as the start time of the granted lease.
         sent_at: Instant,
         /// The granted lease, in nanoseconds; zero for none.
         lease_nanos: u64,
@@ -202,8 +205,9 @@ pub enum Message {
     SnapshotChunk {
         /// The chunk and its position in the snapshot.
         piece: SnapshotPiece,
-        /// The group's children, each with the slot of its split. A receiver that has not applied a split must obtain
-        /// the child's data before it installs the snapshot.
+        /// The groups that were split off this group, each with the slot of its split. The snapshot does not contain
+        /// their data. A receiver that has not applied a split must therefore obtain that child group's data before it
+        /// installs the snapshot.
         children: Vec<(GroupId, Slot)>,
     },
     /// Instructs the target of a leadership transfer to campaign at once (Raft's TimeoutNow).
@@ -221,7 +225,8 @@ pub enum Message {
         /// The newest configuration that the sender has applied.
         configuration: Configuration,
     },
-    /// Reports that the group was merged. The sender no longer votes, but serves its log up to the seal.
+    /// Reports that the group was merged into another group. The sender no longer votes, but still serves its log up to
+    /// the entry that sealed (froze) the range for the merge.
     Merged {
         /// The sender's decided slot.
         decided: Slot,
@@ -235,7 +240,8 @@ pub enum Message {
         /// The number of client reads since the previous request.
         reads: u32,
     },
-    /// The reply to a ReadIndex request, and to all earlier requests of the same process.
+    /// The reply to a ReadIndex request. It also answers all earlier requests that the follower has sent since its last
+    /// restart.
     ReadIndexReply {
         /// The leader's ballot.
         ballot: Ballot,
@@ -288,7 +294,7 @@ pub enum PeerMessage {
         /// The message.
         envelope: Envelope,
     },
-    /// Asks an initial member to adopt a bootstrap binding.
+    /// Asks an initial member to adopt a bootstrap binding: the id of the new cluster and the node ids of its founders.
     Bind {
         /// The sender's fsynced binding.
         binding: Binding,
@@ -303,13 +309,13 @@ pub enum PeerMessage {
         /// The message.
         envelope: GroupEnvelope,
     },
-    /// Notifies a replica that its group's merge is complete.
+    /// Notifies a replica that its group no longer exists, because its merge into another group is complete.
     Gone {
         /// The recipient.
         to: ReplicaName,
         /// The merge target.
         into: GroupId,
-        /// The slot of the merge in the target's log.
+        /// The slot at which the merge was decided, in the log of the group that took over the range.
         at: Slot,
     },
     /// Proposes a set of groups whose heartbeats are coalesced ([`crate::heartbeats`]).
@@ -336,10 +342,12 @@ pub enum PeerMessage {
         sent_at: Instant,
         /// The requested lease, in nanoseconds; zero for none.
         lease_nanos: u64,
-        /// The freshness request that this message answers; zero for none. The receiver has applied every write
-        /// acknowledged before that request.
+        /// The number of the receiver's freshness request (for bounded-staleness reads) that this message answers; zero
+        /// for none. The answer confirms that the receiver has applied every write acknowledged before that request was
+        /// sent.
         freshness_reply: u64,
-        /// The groups for which the freshness reply does not hold.
+        /// The groups that `freshness_reply` does not cover, because the sender cannot confirm that the receiver's
+        /// replica is up to date.
         except: Vec<GroupId>,
     },
     /// Acknowledges a coalesced heartbeat for every group in the set.
@@ -400,13 +408,15 @@ pub struct Hello {
     pub cluster: Option<ClusterId>,
     /// The sender's id.
     pub from: NodeId,
-    /// The expected recipient, if known. This detects an address that another node has reused.
+    /// The node that the sender expects to reach, if known. A mismatch shows that a different node now uses the
+    /// address.
     pub to: Option<NodeId>,
     /// The sender's boot counter.
     pub boot: u64,
     /// A random number chosen at this boot.
     pub nonce: u64,
-    /// The nonces of earlier boots, newest first. A restored disk lacks the nonces of the boots that it missed.
+    /// The nonces of the sender's earlier boots, newest first. A disk restored from a backup lacks the nonces of the
+    /// boots after that backup, which lets peers detect the rollback.
     pub earlier: Vec<u64>,
 }
 
@@ -436,7 +446,8 @@ pub enum HelloError {
     /// The sender expected a different node at this address.
     #[error("a different node listens at this address")]
     OtherNode,
-    /// A later boot of the sender is known, so its disk was rolled back or cloned. The sender abandons its id.
+    /// The receiver has seen a boot of the sender that the sender does not remember, so the sender's disk was rolled
+    /// back or cloned. The sender must stop using its node id.
     #[error("a later boot of this node was seen: its disk was rolled back or cloned")]
     RolledBack,
     /// The receiver has abandoned its own id.

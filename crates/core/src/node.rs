@@ -106,8 +106,8 @@ pub struct StateMachines {
 /// The longest chain of merges that is followed to find the current owner of a group's range.
 const MAX_MERGERS: usize = 64;
 
-/// The limit on rounds of messages between this node's own leaders in one batch. The limit is high enough for every
-/// exchange that does not have to wait for a log entry.
+/// The maximum number of rounds in which one `flush` delivers messages between group leaders on this node. The limit
+/// lets every exchange finish, unless the exchange has to wait for a log entry.
 const MAX_LOOPS: usize = 8;
 
 /// A write batch that waits for its fsync.
@@ -153,7 +153,7 @@ pub struct Node {
     probing: Probing,
     pub(crate) index: Index,
     pub(crate) heartbeats: Heartbeats,
-    /// The groups that need their state machine's next report promptly.
+    /// The groups that are waiting for entries to be applied, so their next `Input::Applied` must not be delayed.
     awaiting_apply: BTreeSet<GroupId>,
     /// The merged groups whose logs this node still keeps for lagging members.
     merged: BTreeSet<GroupId>,
@@ -199,12 +199,14 @@ impl Node {
         }
     }
 
-    /// Enables or disables far links. They are needed only on a ring that is too large for gossip.
+    /// Enables or disables far links, which are routing shortcuts to distant groups on the ring. They are needed only
+    /// if the ring is too large for gossip.
     pub fn seek_far_links(&mut self, on: bool) {
         self.probing.far = on;
     }
 
-    /// Sets the feature level that all nodes support. No group exceeds it, because any node may become a member.
+    /// Sets the highest feature level that all nodes support. No group raises its level beyond this one, because any
+    /// node could later become a member of the group.
     pub fn note_cluster_level(&mut self, level: FeatureLevel) {
         self.cluster_level = level;
     }
@@ -233,12 +235,14 @@ impl Node {
         }
         match input {
             Input::Tick => self.on_tick(now, effects),
-            // The connection predates the fencing; the I/O layer closes it.
+            // Ignore a message from a fenced node. Its connection was opened before the node was fenced, and the I/O
+            // layer will close it.
             Input::Message { from, .. } if self.is_fenced(from) => {}
             Input::Message { from, message } => self.on_message(now, from, message, effects),
             Input::Synced { write } => self.on_synced(now, write, effects),
             Input::DiskSpace { disk_space } => {
-                // Earlier writes of this batch were accepted while there was space, so they may use the reserve.
+                // The writes already in this batch were accepted before free space dropped, so they may use the space
+                // reserved for a full disk.
                 effects.uses_reserve |= disk_space < self.disk_space && !effects.writes.is_empty();
                 if disk_space < self.disk_space && disk_space == DiskSpace::Reserve {
                     self.unblock_outstanding(effects);
@@ -381,7 +385,8 @@ impl Node {
         }
         self.flush_touched(now, effects);
         self.send_read_rounds(now, effects);
-        // Drop local messages that exceed the round limit; their senders retry.
+        // Drop the messages to this node itself that are still undelivered after `MAX_LOOPS` rounds. Their senders will
+        // retry.
         let own = self.record.node;
         effects.messages.retain(|outgoing| outgoing.to != own);
         if !effects.writes.is_empty() && effects.write.is_none() {
@@ -421,8 +426,8 @@ impl Node {
         std::mem::take(&mut self.index.changed)
     }
 
-    /// If `report` shows that the source group of a range transfer has applied its seal, wakes the target group's
-    /// leader on this node.
+    /// Wakes the leader of a range transfer's target group on this node, if `report` shows that the source group has
+    /// sealed (frozen) the range.
     fn wake_target(&mut self, report: &ApplyReport) {
         if let Some(Pending::Source { target, .. }) = &report.state.pending
             && let Some(replica) = self.replicas.get_mut(&target.group)
@@ -467,7 +472,8 @@ impl Node {
         let Some(mut replica) = self.replicas.remove(&group) else { return false };
         self.touched.insert(group);
         if replica.state.tombstoned {
-            // The tombstone must be the replica's last record in the log.
+            // Do not run `act` on a tombstoned replica. `act` could write to the log, where the tombstone must remain
+            // the replica's last record.
             self.replicas.insert(group, replica);
             return false;
         }
@@ -514,7 +520,8 @@ impl Node {
         let due: BTreeSet<GroupId> =
             self.index.deadlines.iter().take_while(|(at, _)| *at <= now.instant).map(|(_, group)| *group).collect();
         for group in due {
-            // Node heartbeats postpone deadlines without updating the index, so the index is corrected here.
+            // A coalesced node heartbeat postpones a replica's timer without updating the node's index of deadlines.
+            // Correct the index if the timer is not actually due.
             let deadline = self.replicas.get(&group).and_then(|replica| replica.deadline());
             if deadline.is_some_and(|at| at > now.instant) {
                 self.index.set_deadline(group, deadline);

@@ -1,4 +1,5 @@
-//! Outgoing snapshots. Each is pinned once and then read in chunks, optionally outside the applier's thread.
+//! Outgoing snapshots. Each snapshot pins one point-in-time view of the store. The view is then read in chunks,
+//! optionally outside the applier's thread.
 
 use crate::group::{Chunk, SnapshotSource};
 use crate::input::Input;
@@ -20,8 +21,8 @@ const MAX_PINNED: usize = 4;
 const MAX_WAITING: usize = 4096;
 
 /// A pinned snapshot may be evicted once it has been unused for `idle_timeout / EVICTION_DIVISOR`. A receiver retries a
-/// lost request sooner, after a quarter of the timeout, so it keeps its snapshot. If snapshots in use were evicted, no
-/// transfer might ever finish.
+/// lost request after only a quarter of `idle_timeout`, so one lost request does not cause an eviction. Snapshots in
+/// use are not evicted, because competing transfers could otherwise keep interrupting each other forever.
 const EVICTION_DIVISOR: u32 = 2;
 
 /// A pinned snapshot, shared with the threads that read it.
@@ -33,7 +34,7 @@ struct Shared<V: Read> {
 
 struct Reader<V: Read> {
     source: SnapshotSource<V>,
-    /// The chunk that was read ahead, with the cursor that will request it.
+    /// The chunk that was read ahead, paired with the cursor that the receiver will send to request that chunk.
     prefetched: Option<(Bytes, Chunk)>,
 }
 
@@ -53,7 +54,8 @@ pub(super) struct Sources<V: Read> {
 }
 
 impl<V: Read> Sources<V> {
-    /// Creates an empty set. `nonce` makes snapshot IDs unique to this boot.
+    /// Creates an empty set of outgoing snapshots. Snapshot IDs are derived from `nonce`, so that they differ from the
+    /// IDs used before a restart.
     pub(super) fn new(nonce: u64, idle_timeout: Duration) -> Self {
         Self { pinned: BTreeMap::new(), waiting: VecDeque::new(), next: (nonce << 16).max(1), idle_timeout }
     }
@@ -92,7 +94,7 @@ impl<V: Read> Sources<V> {
         false
     }
 
-    /// Pins a snapshot for an admitted receiver, and returns the snapshot's ID.
+    /// Pins a snapshot and returns its ID. Call this after `admits` has returned true for the receiver.
     pub(super) fn pin(&mut self, group: GroupId, source: SnapshotSource<V>, now: Instant) -> u64 {
         let oldest = self.pinned.iter().min_by_key(|(_, source)| source.last_used).map(|(number, _)| *number);
         if let Some(oldest) = oldest.filter(|_| self.pinned.len() >= MAX_PINNED) {
@@ -135,7 +137,8 @@ pub struct ChunkRead<V: Read> {
 }
 
 impl<V: Read> ChunkRead<V> {
-    /// Reads the chunk and returns it as an input for the node. The snapshot ID is zero if the snapshot is gone.
+    /// Reads the chunk and returns it as an input for the node. The input has snapshot ID zero if the requested
+    /// snapshot is not pinned.
     pub fn read(&self) -> Result<Input, StoreError> {
         let cursor = self.cursor.clone();
         let mut piece =

@@ -52,8 +52,8 @@ impl<S: Store> Applier<S> {
         }
     }
 
-    /// Runs `work`, then the follow-up work for the group that it returns. A retry after an error skips `work` if it
-    /// has already succeeded.
+    /// Runs `work`, which returns the group that it affected. Then runs the replica removals and queued entries that
+    /// `work` may have unblocked. If only this follow-up fails, a retry does not run `work` again.
     pub(super) fn run_with_follow_up(
         &mut self,
         work: impl FnOnce(&mut Self, &mut ApplyOutput) -> Result<GroupId, StoreError>,
@@ -72,8 +72,8 @@ impl<S: Store> Applier<S> {
         self.finish_output(output, result)
     }
 
-    /// Records that a replica will import no more data. State machines that were waiting for its imports can then
-    /// resume.
+    /// Records that `replica` will no longer import the data of transferred ranges from other state machines on this
+    /// node. State machines that were waiting for such an import can then resume.
     fn waive_imports(&mut self, replica: ReplicaName, output: &mut ApplyOutput) -> GroupId {
         let ReplicaName { group, incarnation, .. } = replica;
         if self.target_applied(group).is_some() && self.imports_waived.insert(group, incarnation) != Some(incarnation) {
@@ -142,7 +142,8 @@ impl<S: Store> Applier<S> {
         }
     }
 
-    /// Releases idle views, because a pinned view keeps overwritten data on disk.
+    /// Releases the store views of idle snapshots and idle recounts, because a pinned view keeps overwritten data on
+    /// disk.
     fn release_idle_views(&mut self, now: Instant) {
         self.sources.release_idle_views(now);
         self.counts.release_idle_views(now);

@@ -66,7 +66,7 @@ pub(super) struct ApplyContext<'a, S: Store> {
     pub(super) lanes: &'a mut Lanes,
     pub(super) scratch: &'a mut Scratch,
     pub(super) batch: S::Batch,
-    /// The leader's hybrid clock in the entry being applied.
+    /// The reading of the leader's hybrid clock that is recorded in the entry being applied.
     pub(super) clock: Version,
     /// The earliest expiry deadline that this batch set.
     pub(super) earliest: Option<LogTime>,
@@ -143,9 +143,9 @@ impl<S: Store> ApplyContext<'_, S> {
         if let Some(answer) = self.deduplicate(lane) {
             return Ok(answer);
         }
-        // Raise the group's revision to the one that the client sent, so that the lane is recorded with a higher
-        // revision. Evicting the lane then lifts the eviction watermark above the client's revision, and a retry is
-        // rejected instead of applied twice.
+        // Raise the group's revision to at least the client's revision, so that the client's deduplication lane is
+        // recorded with a revision above the client's. If the lane is later evicted, `evicted_revision` therefore
+        // exceeds the client's revision. A retry is then rejected instead of applied twice.
         self.state.revision = self.state.revision.max(lane.revision);
         let version = self.next_version();
         let outcome = self.execute_idempotent(&command, version)?;
@@ -171,8 +171,9 @@ impl<S: Store> ApplyContext<'_, S> {
                 return Some(Outcome::Unknown);
             }
         }
-        // Check the eviction watermark even for a known lane. The lane may have been evicted here and then restored in
-        // an older state by a range transfer. A higher sequence number may therefore still be a retry.
+        // Check `evicted_revision` even if the deduplication table has this lane. This group may have evicted the lane,
+        // and then received an older copy of it in a range transfer. An attempt with a higher sequence number than that
+        // copy can therefore still be a retry.
         let trusts_lane = known.is_some() && !self.state.has_apply_fixes().or_bug(Bug::KnownLaneTrusted, || false);
         if attempt.revision <= self.state.evicted_revision && !trusts_lane {
             return Some(Outcome::Forgotten { stamp: acceptable });
@@ -207,7 +208,8 @@ impl<S: Store> ApplyContext<'_, S> {
         self.state.relink(&links);
     }
 
-    /// Applies an entry of a group operation to the group state. The caller makes the resulting changes to the data.
+    /// Applies an entry of a group operation, such as a split or a range transfer, to the group state. The caller makes
+    /// the resulting changes to the stored data.
     fn apply_group_operation(&mut self, slot: Slot, entry: &Entry) {
         self.save_state();
         let body = entry.body.clone();
@@ -267,7 +269,8 @@ impl<S: Store> ApplyContext<'_, S> {
         }
     }
 
-    /// Folds an entry and its results into the fingerprint. The fingerprint does not depend on how entries are batched.
+    /// Hashes an entry and its results into the fingerprint, the running hash by which replicas can be compared. The
+    /// fingerprint does not depend on how entries are batched.
     fn update_fingerprint(&mut self, entry: &Entry, outcomes: &[Outcome]) {
         let out = &mut self.scratch.outcomes;
         out.clear();

@@ -87,12 +87,13 @@ impl<S: Store> ApplyContext<'_, S> {
     }
 }
 
-/// An incremental recount of a group's range in a pinned view.
+/// A recount of the keys, bytes and idempotency records in a group's range. It scans a point-in-time view of the store
+/// in several steps.
 #[derive(Debug)]
 pub struct Recount<V: Read> {
     view: V,
     tablets: TabletMap,
-    /// The difference so far. It starts as the negated counters, and every record found is added.
+    /// The totals counted so far, minus the group's counters at the start of the recount.
     difference: Correction,
     section: Keyspace,
     cursor: Option<Vec<u8>>,

@@ -29,14 +29,16 @@ use crate::time::LogTime;
 use crate::types::Version;
 use bytes::Bytes;
 
-/// The number of index entries outside this replica's unsealed range that one scan skips before it stops.
+/// The number of deadline index entries that one scan skips before it stops. A scan skips keys that are outside this
+/// replica's range or are sealed (frozen) for a range transfer.
 pub(super) const MAX_SKIPPED: usize = 4_000;
 
-/// The number of skipped index entries that one sweep checks for orphans.
+/// The number of deadline index entries that one sweep checks. A sweep takes entries that expiry scans skipped, and
+/// deletes those that belong to no replica.
 const SWEEP_BATCH: usize = 500;
 
-/// The maximum number of consecutive sweeps that the backoff omits. Sweeps back off because each reads the metadata of
-/// all replicas, and few find orphaned index entries.
+/// The maximum number of sweeps omitted in a row. A sweep deletes deadline index entries that belong to no replica.
+/// Sweeps back off because each one reads the metadata of all replicas, and most find nothing to delete.
 const MAX_SWEEP_BACKOFF: u32 = 1 << 12;
 
 impl<S: Store> ApplyContext<'_, S> {
@@ -70,10 +72,11 @@ impl<S: Store> ApplyContext<'_, S> {
 #[derive(Default, Debug)]
 struct DeadlineScan {
     due: Vec<Expiry>,
-    /// A lower bound on the deadlines of the items that are neither in `due` nor sealed. `None` if there are no such
-    /// items.
+    /// A lower bound on the deadlines of the items that are not in `due`. Items sealed (frozen) for a range transfer do
+    /// not count. `None` if no items remain.
     next: Option<LogTime>,
-    /// The earliest deadline in the sealed range. Sealed items do not expire until the range transfer is resolved.
+    /// The earliest deadline in the range that is sealed (frozen) for a range transfer. Items in that range do not
+    /// expire until the transfer commits or aborts.
     sealed_deadline: Option<LogTime>,
 }
 
@@ -99,7 +102,8 @@ impl<S: Store> StateMachine<S> {
         if self.skipped.len() >= SWEEP_BATCH {
             let skipped = std::mem::take(&mut self.skipped);
             if self.sweep_backoff.is_due() {
-                // A failed sweep, as on a full disk, is harmless: later scans skip the same entries again.
+                // A sweep can fail, for example on a full disk. This is harmless: the orphaned index entries remain,
+                // and later scans skip them again.
                 let removed = self.sweep(skipped).unwrap_or(false);
                 self.sweep_backoff.record_result(removed);
             }
@@ -115,8 +119,9 @@ impl<S: Store> StateMachine<S> {
         Ok(())
     }
 
-    /// Scans both deadline indexes of every tablet for up to `limit` items that are due by `until`. The scan starts at
-    /// `next_expiry`, so it does not iterate over deleted entries.
+    /// Scans the deadline indexes of keys and of idempotency records, in every tablet, for up to `limit` items that are
+    /// due by `until`. The scan starts at `next_expiry`, so it does not iterate over the deleted entries before that
+    /// time.
     fn scan_deadlines(&mut self, until: LogTime, limit: usize) -> Result<DeadlineScan, StoreError> {
         let mut scan = DeadlineScan::default();
         let mut skipped = std::mem::take(&mut self.skipped);
@@ -131,8 +136,9 @@ impl<S: Store> StateMachine<S> {
     }
 
     /// Scans one deadline index, which other replicas may share. To bound its cost, the scan stops after skipping
-    /// [`MAX_SKIPPED`] entries of other ranges. The next scan resumes at the deadline where this scan stopped. It could
-    /// not resume among entries with equal deadlines, so a scan never stops skipping in the middle of them.
+    /// [`MAX_SKIPPED`] entries of other ranges. The next scan resumes at the deadline where this scan stopped. A
+    /// deadline cannot identify one entry among several with that deadline, so the scan keeps skipping past the limit
+    /// until the deadline changes.
     fn scan_index(
         &self,
         space: Keyspace,
@@ -221,7 +227,8 @@ impl SweepBackoff {
     }
 }
 
-/// Parses the key suffix of a deadline index entry. The returned deadline is as stored, without the clock offset.
+/// Parses the key suffix of a deadline index entry. Returns the stored deadline, which still needs the tablet's clock
+/// offset to become the group's log time.
 pub(super) fn parse(space: Keyspace, suffix: &[u8]) -> Option<(LogTime, Position, Expiry)> {
     let ((deadline, version), due) = layout::parse_deadline(suffix)?;
     if space == Keyspace::Deadlines {

@@ -36,7 +36,8 @@ const MAX_EVICTED: usize = 16;
 pub(super) struct Record {
     /// The version of the operation that created the record. It identifies the record in an [`super::Expiry`].
     pub(super) version: Version,
-    /// The expiry time. The stored value excludes the tablet's clock offset; the in-memory value is in log time.
+    /// The expiry time. In memory, it is in the group's log time. On disk, the tablet's clock offset is subtracted from
+    /// it.
     pub(super) deadline: LogTime,
     /// The digest of the request.
     pub(super) digest: u128,
@@ -170,7 +171,8 @@ impl<S: Store> ApplyContext<'_, S> {
         let outcome = self.execute(&command.operation, version)?;
         self.insert_record(at, idempotency, version, &outcome);
         if self.state.pending.as_ref().and_then(Pending::sealed).is_some() {
-            // Do not evict: the oldest record may be in the sealed range, which the target must receive unchanged.
+            // Do not evict while a range is sealed (frozen) for a range transfer. The oldest record may be in that
+            // range, which the transfer's target group must receive unchanged.
             return Ok(outcome);
         }
         // While the record count is an estimate, evict at most one record, because the estimate may be far too high.
@@ -235,8 +237,9 @@ impl<S: Store> ApplyContext<'_, S> {
         self.batch.put(&located.index_key(deadline, version), &[]);
         *self.idempotency_records = self.idempotency_records.wrapping_add(1);
         self.earliest = self.earliest.into_iter().chain([deadline]).min();
-        // Keep `idempotency_front` a lower bound. Records imported from another group can have slightly later deadlines
-        // than a new record, so the new record may be the first to evict.
+        // `idempotency_front` must remain a lower bound on the deadline and version of every record. Records received
+        // from another group can have slightly later deadlines than this new record, so the new record can come first
+        // in eviction order.
         *self.idempotency_front = (*self.idempotency_front).min((deadline, version));
         self.scratch.idempotency.created.insert(located.age(deadline, version), located.location);
         self.scratch.idempotency.records.insert(located.at, Some(Record { deadline, ..record }));
@@ -264,7 +267,8 @@ impl<S: Store> ApplyContext<'_, S> {
         };
         let at = layout::data_key(location.tablet, Keyspace::Idempotency, &suffix);
         self.delete_record(RecordLocation { at, location }, deadline, version);
-        // The next search starts here and avoids the deleted index entries.
+        // The next search for the oldest record starts at the evicted record, so it does not iterate over earlier,
+        // deleted index entries.
         *self.idempotency_front = (deadline, version);
         Ok(true)
     }

@@ -24,7 +24,8 @@ const FORMAT_WITH_DEADLINE: u8 = 2;
 /// The header length of a [`FORMAT`] record, in bytes.
 const HEADER_BYTES: usize = 17;
 
-/// The byte budget per key in the cache of recent writes. With longer keys, the cache holds fewer of them.
+/// The assumed average key length, which sets the byte limit of the cache of recent writes. If keys are longer, the
+/// cache holds fewer keys.
 const RECENT_KEY_BYTES: usize = 64;
 
 /// The header of a value record. Its times are as stored, without the tablet's clock offset.
@@ -83,8 +84,8 @@ pub(super) struct KeyMeta {
 }
 
 impl KeyMeta {
-    /// Builds the metadata from a record's summary. Returns `None` if the record has a deadline, because a summary does
-    /// not include the deadline.
+    /// Builds the metadata from the store's summary of a value record (its first bytes and its length). Returns `None`
+    /// if the record has a deadline, because a summary does not include the deadline.
     fn from_summary(key: &Key, summary: Summary) -> Option<Self> {
         let [format, version @ ..] = summary.head;
         if (format != FORMAT).or_bug(Bug::SummaryDropsDeadline, || false) {
@@ -126,12 +127,14 @@ impl RecentWrites {
         }
     }
 
-    /// Empties the cache. A range change needs this, because other state machines write the transferred keys.
+    /// Empties the cache. Call this when the group's range changes: another state machine writes the transferred keys,
+    /// so their cached metadata would become stale.
     pub(super) fn clear(&mut self) {
         *self = Self::default();
     }
 
-    /// Drops the older half if the younger half is full. All cached writes must be in the store.
+    /// Drops the older half of the cache if the younger half is full. Call this only after all cached writes have
+    /// reached the store.
     pub(super) fn rotate(&mut self, limits: &Limits) {
         if self.younger.len() * 2 > limits.recent_keys || self.bytes * 2 > limits.recent_keys * RECENT_KEY_BYTES {
             self.older = std::mem::take(&mut self.younger);
@@ -183,7 +186,8 @@ fn holds(condition: Condition, current: Option<&KeyMeta>) -> bool {
 }
 
 impl<S: Store> StateMachine<S> {
-    /// Returns a key's version: `Some(None)` if the key is absent, and `None` if it is sealed or in another group.
+    /// Returns a key's version, or `Some(None)` if the key is absent. Returns `None` if the key belongs to another
+    /// group or is sealed (frozen) for a range transfer.
     pub fn version_of(&self, key: &Key) -> Result<Option<Option<Version>>, StoreError> {
         let (position, served) = (key.position(), self.readable_tablets());
         let Some(piece) = served.find(&position.0) else { return Ok(None) };
@@ -197,8 +201,8 @@ impl<S: Store> StateMachine<S> {
 }
 
 impl<S: Store> ApplyContext<'_, S> {
-    /// Puts the store key and tablet of `key` into `scratch`, where later calls use it as the *located key*. Returns
-    /// false if the key is sealed or outside the group's range.
+    /// Puts the store key and tablet of `key` into `scratch`. Later calls such as `put` and `delete` act on this
+    /// *located key*. Returns false if the key is outside the group's range or is sealed (frozen) for a range transfer.
     pub(super) fn locate(&mut self, key: &Key) -> Result<bool, StoreError> {
         let at = &mut self.scratch.key;
         layout::begin(at, TabletId(0), Keyspace::Values);

@@ -20,8 +20,8 @@ use std::collections::{BTreeMap, VecDeque};
 const FORMAT: u8 = 1;
 /// The approximate memory size of a lane in bytes, excluding its outcome's heap data.
 const LANE_BYTES: usize = 128;
-/// The base number of lanes that a compaction rewrites in each log record. It rewrites one more lane for each ordinary
-/// change in that record.
+/// The base number of lanes that a running compaction copies into each new record of the lane log. If the record
+/// already holds N lane changes, the compaction copies up to `COMPACTION_STEP + N` lanes.
 const COMPACTION_STEP: usize = 32;
 /// The maximum number of obsolete records that one batch deletes.
 const DELETE_STEP: usize = 64;
@@ -83,7 +83,7 @@ struct Node {
 struct Compaction {
     /// The slot of the compaction's first record.
     first: Slot,
-    /// The index of the next list node to write.
+    /// The index in `Lanes::nodes` of the next lane that the compaction will rewrite.
     next: usize,
     /// The number of changes in the log when the compaction started.
     before: usize,
@@ -210,8 +210,8 @@ impl Lanes {
         self.unsaved.clear();
         self.unsaved_count = 0;
         if let Some(compaction) = self.compaction.take_if(|compaction| compaction.next == self.nodes.len()) {
-            // The compaction has finished. Every lane has been rewritten or removed since its first record, so all
-            // earlier records are obsolete.
+            // The compaction has finished. Every lane has been rewritten or removed since the compaction started, so
+            // all records before `compaction.first` are obsolete.
             self.obsolete_below = compaction.first;
             self.recorded -= compaction.before;
         }
@@ -327,7 +327,8 @@ impl Lanes {
                 all.insert(lane.key, lane);
             }
         }
-        // Rebuild the LRU order from the revisions. They come from two clocks, but all replicas agree on them.
+        // Rebuild the LRU order by sorting the lanes by revision. The revisions come from the clocks of two groups, so
+        // the order is approximate, but every replica computes the same order.
         let (unsaved, unsaved_count) = (std::mem::take(&mut self.unsaved), self.unsaved_count);
         let (records, recorded, obsolete_below) =
             (std::mem::take(&mut self.records), self.recorded, self.obsolete_below);
@@ -418,7 +419,7 @@ impl Lanes {
     }
 }
 
-/// Appends a change that sets `lane` to a record.
+/// Appends the state of `lane` to `out`, a record of the lane log. Replaying this change inserts or replaces the lane.
 pub(super) fn append(lane: &Lane, out: &mut BytesMut) {
     out.put_u8(1);
     lane.encode(out);
@@ -539,7 +540,8 @@ mod tests {
         assert_eq!((order(&own), evicted), (order(&theirs)[2..].to_vec(), Some(Version(11))));
     }
 
-    /// A source group sends all its lanes in one vote. At the first feature level they must also fit in one entry.
+    /// The source group of a range transfer sends its whole deduplication table in its vote message. At feature level
+    /// 1, the table must also fit in one log entry.
     #[test]
     fn maximum_lanes_fit_in_one_entry() {
         let limits = Limits::default();

@@ -33,7 +33,7 @@ const INCOMING: u8 = b'S';
 const MERGED: u8 = b'M';
 const HIGHEST_TABLET: u8 = b'N';
 
-/// The length of a data key's prefix, in bytes: the letter, the tablet ID and the keyspace.
+/// The length of a data key's prefix, in bytes: the tag byte `T`, the tablet ID and the keyspace byte.
 pub(super) const KEYSPACE_PREFIX: usize = 10;
 
 /// The keyspaces of a tablet.
@@ -45,7 +45,7 @@ pub(super) enum Keyspace {
     IdempotencyDeadlines = 4,
 }
 
-/// The kinds of record that a replica keeps under its group.
+/// The kinds of record that are stored for each replica, under a key prefix that contains its group ID.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ReplicaRecord {
     ReplicaMeta = 0,
@@ -114,7 +114,7 @@ pub(super) fn replica_span(group: GroupId) -> (Vec<u8>, Vec<u8>) {
     (numbered(REPLICA, group.0), after(REPLICA, group.0))
 }
 
-/// Returns the key of one record in a replica's lane log.
+/// Returns the key of one record in a replica's lane log, the on-disk change log of its deduplication table.
 pub(super) fn lanes_record(group: GroupId, slot: Slot, part: u32) -> Vec<u8> {
     let mut key = replica_record(group, ReplicaRecord::Lanes);
     key.put_u64(slot.0);
@@ -137,7 +137,7 @@ pub(super) fn lanes_span(group: GroupId) -> (Vec<u8>, Vec<u8>) {
     (start, end)
 }
 
-/// Returns the key of a replica's merge marker.
+/// Returns the key of a replica's merge marker, the record that remains after its group was merged into another group.
 pub(super) fn merge_marker(group: GroupId) -> Vec<u8> {
     numbered(MERGED, group.0)
 }
@@ -162,7 +162,7 @@ pub(super) fn incoming_record(group: GroupId) -> Vec<u8> {
     key
 }
 
-/// Returns the key of one part of an incoming snapshot's lanes.
+/// Returns the key of one part of an incoming snapshot's deduplication table (its lanes).
 pub(super) fn incoming_lanes(group: GroupId, part: u32) -> Vec<u8> {
     let mut key = numbered(INCOMING, group.0);
     key.push(1);
@@ -229,8 +229,9 @@ pub(super) fn each_incoming(
     each_first(read, INCOMING, |number, value| visit(GroupId(number), value))
 }
 
-/// Builds the key of a deadline index entry. The version makes the key unique within a group. The item's suffix `due`
-/// makes it unique across groups, because groups that share a tablet may assign the same versions.
+/// Builds the key of a deadline index entry. `due` is the key suffix of the expiring item. The version makes the index
+/// key unique within a group. `due` makes it unique across groups, because groups that share a tablet may assign the
+/// same versions.
 pub(super) fn deadline_key(tablet: TabletId, space: Keyspace, at: (LogTime, Version), due: &[u8]) -> Vec<u8> {
     let mut key = Vec::with_capacity(KEYSPACE_PREFIX + 16 + due.len());
     begin(&mut key, tablet, space);
@@ -247,8 +248,8 @@ pub(super) fn parse_deadline(rest: &[u8]) -> Option<((LogTime, Version), &[u8])>
     Some(((LogTime(u64::from_be_bytes(*deadline)), Version(u64::from_be_bytes(*version))), due))
 }
 
-/// Appends a position in an order-preserving encoding that more bytes may follow. A zero byte becomes `00 ff`, and the
-/// terminator is `00 01`.
+/// Appends a position in an encoding that preserves the order of positions even if more bytes are appended after it. A
+/// zero byte becomes `00 ff`, and the terminator is `00 01`.
 pub(super) fn put_ordered(position: &[u8], out: &mut Vec<u8>) {
     put_ordered_open(position, out);
     out.extend_from_slice(&[0, 1]);

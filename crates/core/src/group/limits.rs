@@ -6,20 +6,23 @@
 pub struct Limits {
     /// The maximum number of lanes in a group.
     pub max_lanes: usize,
-    /// The maximum memory size of the lanes, in bytes. The encoded lanes, which are smaller, must fit in one log entry
-    /// of a range transfer.
+    /// The maximum memory size of a group's deduplication table (its lanes), in bytes. The encoded table is smaller
+    /// than this size, and must fit in one log entry of a range transfer.
     pub max_lane_bytes: usize,
     /// How far a client's revision may be ahead of the group's revision, in microseconds.
     pub max_revision_ahead_micros: u64,
     /// The lifetime of an idempotency record, in microseconds of log time.
     pub idempotency_ttl_micros: u64,
-    /// The maximum number of idempotency records in a group. It can be exceeded after a merge or during a seal.
+    /// The maximum number of idempotency records in a group. It can be exceeded after a merge. It can also be exceeded
+    /// while a range is sealed (frozen) for a range transfer, because eviction then pauses.
     pub max_idempotency_records: u64,
-    /// The lane log is compacted when it holds more than `4 * lanes + lane_log_slack` changes. This limit is local.
+    /// The on-disk log of deduplication lanes is compacted when it holds more than `4 * lanes + lane_log_slack`
+    /// changes. This limit is local: it may differ between replicas.
     pub lane_log_slack: usize,
-    /// The number of recently written keys whose version and size are cached. This limit is local.
+    /// The number of recently written keys whose version and size are cached. This limit is local: it may differ
+    /// between replicas.
     pub recent_keys: usize,
-    /// The buffer sizes for an incoming snapshot. These limits are local.
+    /// The buffer sizes for an incoming snapshot. These limits are local: they may differ between replicas.
     pub snapshot_buffer: BufferLimits,
 }
 
@@ -38,7 +41,8 @@ impl Default for Limits {
     }
 }
 
-/// The limits for buffering a snapshot's values before a bulk load, in bytes of chunks.
+/// The limits for buffering a snapshot's values before a bulk load. The buffer's size is measured as the total bytes of
+/// the chunks that the values came from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BufferLimits {
     /// The size at which the buffer is written to the store. Zero disables buffering.

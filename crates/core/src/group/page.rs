@@ -34,7 +34,8 @@ pub fn read_page(
     while let Some(left) = rest.as_ref().filter(|left| !left.is_empty()) {
         let edge = left.edge();
         let Some(piece) = tablets.find(&edge.0) else { break };
-        // A piece that wraps around the ring has two spans. The scan reaches the other span in a separate step.
+        // A piece's range consists of two spans if it wraps around the end of the ring. Read only the span that
+        // contains the scan's next position. The other span is read when the scan reaches it.
         let holds_edge =
             |(from, to): &(Position, Option<Position>)| *from <= edge && to.as_ref().is_none_or(|to| edge < *to);
         let (spans, others): (Vec<_>, Vec<_>) = piece.range.spans().into_iter().partition(holds_edge);

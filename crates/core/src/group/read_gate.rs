@@ -51,8 +51,9 @@ impl ReadPermit {
     }
 }
 
-/// A replica's read gate, shared by any number of readers. The event loop publishes the lease and the floor. The
-/// applier publishes the applied slot, and closes the gate while data moves.
+/// A replica's read gate, which tells any number of reader threads whether they may read. The event loop publishes the
+/// lease and the floor (the read index). The applier publishes the applied slot, and closes the gate while it replaces
+/// or deletes the replica's data.
 #[derive(Debug)]
 pub struct ReadGate {
     generation: AtomicU64,
@@ -77,8 +78,9 @@ impl Default for ReadGate {
 }
 
 impl ReadGate {
-    /// Returns a gate that admits no reader, as a placeholder until a replica's real gate is known. The applier closes
-    /// only the real gate when data moves, so it could not stop a reader that a placeholder had admitted.
+    /// Returns a gate that rejects every read, as a placeholder until a replica's real gate is known. An open
+    /// placeholder would be unsafe: the applier closes only the real gate before it replaces data, so readers of the
+    /// placeholder would not notice the replacement.
     #[must_use]
     pub fn closed() -> Self {
         let gate = Self::default();
@@ -93,27 +95,28 @@ impl ReadGate {
         ReadPermit { generation, deadline: Instant(self.deadline.load(Ordering::SeqCst)) }
     }
 
-    /// Returns true if the applied slot has reached the floor (step 3).
+    /// Returns true if the applied slot has reached the floor, which is the read index (step 3 of a lease read).
     #[must_use]
     pub fn has_applied_floor(&self) -> bool {
         let floor = self.floor.load(Ordering::SeqCst);
         self.applied.load(Ordering::SeqCst) >= floor
     }
 
-    /// Returns true if the generation is unchanged, so the read's result may be returned (step 5).
+    /// Returns true if the gate has not been revoked since it issued `permit`, so the read's result may be returned
+    /// (step 5 of a lease read).
     #[must_use]
     pub fn confirms(&self, permit: ReadPermit) -> bool {
         (self.generation.load(Ordering::SeqCst) == permit.generation).or_bug(Bug::GenerationNotChecked, || true)
     }
 
-    /// Performs steps 1 to 3, and returns a permit if the read may proceed.
+    /// Returns a permit if the lease is valid and the read index is applied (steps 1 to 3 of a lease read).
     #[must_use]
     pub fn admit(&self, clock: impl FnOnce() -> Instant) -> Option<ReadPermit> {
         let permit = self.permit();
         (permit.deadline != Instant(0) && permit.is_lease_valid(clock()) && self.has_applied_floor()).then_some(permit)
     }
 
-    /// Revokes the lease. New lease reads are rejected, and reads in progress fail at step 5.
+    /// Revokes the lease. New lease reads are rejected, and reads in progress fail their final check in `confirms`.
     pub fn revoke(&self) {
         self.deadline.store(0, Ordering::SeqCst);
         self.generation.fetch_add(1, Ordering::SeqCst);
@@ -130,14 +133,16 @@ impl ReadGate {
         self.moving.store(0, Ordering::SeqCst);
     }
 
-    /// Performs step 1 for a read that needs no lease. Returns `None` while the data is moving.
+    /// Returns a permit for a read that needs no lease. Returns `None` while the replica's data is being replaced or
+    /// deleted.
     #[must_use]
     pub fn permit_without_lease(&self) -> Option<ReadPermit> {
         let permit = self.permit();
         (self.moving.load(Ordering::SeqCst) == 0).then_some(permit)
     }
 
-    /// Allows lease reads until `deadline`, once `floor` is applied. The floor must be stored before the deadline.
+    /// Allows lease reads until `deadline`, once the read index `floor` is applied. `floor` must be stored first, so
+    /// that a reader that sees the new deadline also sees the new floor.
     pub fn publish(&self, floor: Slot, deadline: Instant) {
         self.floor.store(floor.0, Ordering::SeqCst);
         self.deadline.store(deadline.0, Ordering::SeqCst);
@@ -155,13 +160,14 @@ impl ReadGate {
         self.deadline.load(Ordering::SeqCst) == 0
     }
 
-    /// Raises the floor. The event loop calls this before it reveals the slots up to `floor` as decided.
+    /// Raises the read index of lease reads to `floor`. The event loop calls this before any message or reply reveals
+    /// that the slots up to `floor` are decided.
     pub fn raise_floor(&self, floor: Slot) {
         self.floor.store(floor.0, Ordering::SeqCst);
     }
 
-    /// Returns the replica's freshness on the local boot clock: a new view contains every write that any leader
-    /// acknowledged before this time. Returns `None` until freshness is first confirmed. See [`crate::paxos`].
+    /// Returns a time T on the local boot clock such that a new view of the store contains every write that any leader
+    /// acknowledged before T. Returns `None` until such a time is first confirmed. See [`crate::paxos`].
     #[must_use]
     pub fn fresh(&self) -> Option<Instant> {
         Some(Instant(self.fresh.load(Ordering::SeqCst))).filter(|at| *at != Instant(0))

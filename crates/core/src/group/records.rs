@@ -14,11 +14,12 @@ use bytes::Bytes;
 /// The format byte of the records in this module.
 const FORMAT: u8 = 2;
 
-/// A range that the source group has transferred, and retains until the local replica of the target imports it.
+/// A range that this group has transferred to another group. This replica keeps the range's data until the other
+/// group's replica on the same node imports it (takes it over).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct RetainedRange {
     pub(super) operation: OperationId,
-    /// The slot in the target's log that commits the transfer.
+    /// The slot of the range transfer's commit entry in the target group's log.
     pub(super) committed: Slot,
     pub(super) tablets: TabletMap,
 }
@@ -31,10 +32,11 @@ codec_struct!(RetainedRange { operation, committed, tablets });
 pub(super) struct ReplicaMeta {
     pub(super) name: ReplicaName,
     pub(super) tablets: TabletMap,
-    /// Ranges that this group has transferred, but that the local replica of the target has not imported yet.
+    /// Ranges that this group has transferred away, but whose data the target group's replica on this node has not
+    /// taken over yet.
     pub(super) retained: Vec<RetainedRange>,
-    /// The range transfer whose sealed range the target replica on this node has already imported. The target may since
-    /// have changed that data.
+    /// The range transfer for which this replica has exported its sealed (frozen) range, meaning that the target
+    /// group's replica on this node has imported the range. The target group could have changed that data since.
     pub(super) exported: Option<OperationId>,
     pub(super) state: GroupState,
 }
@@ -46,7 +48,8 @@ impl ReplicaMeta {
         Self::from_all(unversioned(bytes, FORMAT, "a replica's metadata")?).map_err(undecodable("a replica's metadata"))
     }
 
-    /// Returns all tablet pieces that the replica references, including retained pieces, in no particular order.
+    /// Returns all tablet pieces that the replica references, in no particular order. They include the pieces of
+    /// transferred ranges that another local replica has yet to import.
     pub(super) fn pieces(&self) -> TabletMap {
         let retained = self.retained.iter().flat_map(|retained| &retained.tablets.0);
         TabletMap(self.tablets.0.iter().chain(retained).cloned().collect())

@@ -111,8 +111,9 @@ pub(super) fn references(read: &impl Read, except: &dyn Fn(GroupId) -> bool) -> 
     Ok(pieces)
 }
 
-/// Drops the parts of `released` that are no longer referenced. `changing` lists the groups whose records the same
-/// batch replaces, each with its new pieces, or `None` if the batch deletes the replica.
+/// Drops the parts of `released` that are no longer referenced. `changing` lists the groups whose metadata `batch` also
+/// changes. Each group is paired with the tablet pieces that it references after the batch, or with `None` if the batch
+/// deletes its replica.
 pub(super) fn release<S: Store>(
     store: &S,
     batch: &mut S::Batch,

@@ -32,14 +32,15 @@ use xxhash_rust::xxh3::xxh3_64;
 pub struct Colocated<'a, S: Store> {
     /// Input: the source of a range transfer into this group.
     pub source: Option<&'a mut StateMachine<S>>,
-    /// Input: true if a child may be created, because this node has no state of it yet.
+    /// Input: true if a split or recovery may create the child group's state machine, because this node has no state
+    /// for that group yet.
     pub may_create_child: bool,
     /// Input, for a range transfer out of this group: the applied slot of the target replica on this node, if there is
     /// one.
     pub target: Option<Slot>,
     /// Output: the child that the entry created.
     pub created: Option<StateMachine<S>>,
-    /// Output: true if a merge removed the source.
+    /// Output: true if the entry committed a merge, which removed the source group's state machine from the store.
     pub source_removed: bool,
 }
 
@@ -58,7 +59,8 @@ pub(super) struct TabletChange<S: Store> {
     created: Option<StateMachine<S>>,
     /// True if a merge removes the source.
     removes_source: bool,
-    /// The operation whose range was imported from the source.
+    /// The range transfer whose range this state machine has just imported. From the source group's point of view, the
+    /// range is now exported.
     exported: Option<OperationId>,
 }
 
@@ -79,7 +81,8 @@ impl<S: Store> StateMachine<S> {
         self.apply_with(&[(slot, entry.clone())], colocated)
     }
 
-    /// Returns the pieces that may be read: the group's range without any sealed part.
+    /// Returns the tablet pieces that may be read: the group's range, without any part that is sealed (frozen) for a
+    /// range transfer.
     pub fn readable_tablets(&self) -> TabletMap {
         match self.state().pending.as_ref().and_then(Pending::sealed).or_bug(Bug::SealedRead, || None) {
             Some(sealed) => self.tablets().cut(sealed).1,
@@ -87,7 +90,9 @@ impl<S: Store> StateMachine<S> {
         }
     }
 
-    /// Returns true if a local target can import the range of `operation`, because it is sealed or retained here.
+    /// Returns true if this replica can hand the range of the transfer `operation` to the target group's replica on
+    /// this node. Either this replica has sealed (frozen) the range and not yet handed it over, or it has kept the
+    /// range's data after the transfer committed.
     pub fn can_export(&self, operation: OperationId, seal: Slot) -> bool {
         let is_pending = self.state().pending.as_ref().is_some_and(|pending| pending.operation() == operation);
         let is_sealed = is_pending && self.pending_exported().is_none() && self.state().applied >= seal;
@@ -149,7 +154,8 @@ impl<S: Store> StateMachine<S> {
             machine.set_next_expiry(self.earliest_expiry());
             created = Some(machine);
         } else {
-            // The child gets its data from a snapshot, or has no replica on this node.
+            // Release the child's part of the data. This node either gets the child's data from a snapshot or has no
+            // replica of the child.
             self.release_except(&inside, &outside, batch)?;
         }
         Ok(TabletChange { tablets: outside, retained: None, created, removes_source: false, exported: None })
@@ -194,8 +200,8 @@ impl<S: Store> StateMachine<S> {
         }
         self.set_idempotency_records(self.idempotency_records().wrapping_add(sealed_range.idempotency_records));
         let theirs = match &retained {
-            // The source no longer tracks the deadlines in a retained range, so the next expiry scan must start at time
-            // zero.
+            // The source group has already given up this range and no longer tracks its deadlines. The earliest
+            // deadline is therefore unknown, and the next expiry scan must start at time zero.
             Some(_) => Some(LogTime(0)),
             None => source.earliest_expiry().map(|next| LogTime(next.0.saturating_add_signed(offset_micros))),
         };
@@ -210,8 +216,9 @@ impl<S: Store> StateMachine<S> {
             batch.put(&layout::merge_marker(transfer.source), &merge_marker(source.name(), merger));
         } else {
             let mut meta = source.meta();
-            // Set `exported` only when importing the currently sealed range. A retained range belongs to an older
-            // transfer, and `exported` may already record that another local target has imported the sealed range.
+            // The source replica's `exported` field records that the range of its pending transfer has been imported. A
+            // retained range belongs to an older transfer, so importing it must not overwrite the field. Another target
+            // group on this node may already have set the field for the pending transfer.
             if retained.is_none() {
                 meta.exported = Some(operation);
             }
@@ -227,7 +234,8 @@ impl<S: Store> StateMachine<S> {
         })
     }
 
-    /// Releases the `released` pieces. The state machine keeps the `kept` pieces and its retained ranges.
+    /// Drops the data of the `released` tablet pieces, unless it is still referenced. This state machine still
+    /// references the `kept` pieces, and the transferred ranges that it keeps for other local replicas to import.
     fn release_except(&self, released: &TabletMap, kept: &TabletMap, batch: &mut S::Batch) -> Result<(), StoreError> {
         let meta = ReplicaMeta { tablets: kept.clone(), ..self.meta() };
         release(self.store(), batch, released, &[(self.name().group, Some(&meta.pieces()))])
@@ -253,21 +261,23 @@ impl<S: Store> StateMachine<S> {
         Ok(TabletChange { tablets: outside, retained, created: None, removes_source: false, exported: None })
     }
 
-    /// Returns the target groups for which a range is retained.
+    /// Returns the target groups of committed range transfers whose data this replica still keeps for them to import.
     #[must_use]
     pub fn retained_for(&self) -> Vec<GroupId> {
         self.retained().iter().map(|retained| retained.operation.coordinator).collect()
     }
 
-    /// Returns true if a local target has yet to import a retained range. `applied` gives each target's applied slot.
+    /// Returns true if this replica keeps a transferred range that the target group's replica on this node has yet to
+    /// import. `applied` returns the applied slot of a group's local replica.
     pub(crate) fn has_unimported_range(&self, applied: impl Fn(GroupId) -> Option<Slot>) -> bool {
         self.retained()
             .iter()
             .any(|retained| applied(retained.operation.coordinator).is_some_and(|applied| applied < retained.committed))
     }
 
-    /// Releases the ranges retained for `target` that it no longer needs. `applied` is the target's applied slot, or
-    /// `None` if this node has no replica of it.
+    /// Releases the transferred ranges that this replica kept for the group `target`, if `target` no longer needs to
+    /// import them. `applied` is the applied slot of this node's replica of `target`, or `None` if there is no such
+    /// replica.
     pub(crate) fn discard_retained(&mut self, target: GroupId, applied: Option<Slot>) -> Result<(), StoreError> {
         let needed = |retained: &RetainedRange| {
             retained.operation.coordinator != target || applied.is_some_and(|applied| applied < retained.committed)

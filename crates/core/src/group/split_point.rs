@@ -50,7 +50,8 @@ pub fn find_split_point(
     Ok(last)
 }
 
-/// Returns the first key after half of the bytes, according to the store's size estimates.
+/// Returns the position of the first key in the second half of the data, measured in bytes by the store's size
+/// estimates.
 fn middle_by_estimates(read: &impl Read, tablets: &TabletMap) -> Result<Option<Position>, StoreError> {
     let spans = layout::ring_spans(tablets, Keyspace::Values);
     let sizes: Option<Vec<u64>> = spans.iter().map(|(start, end, _)| read.size_between(start, end)).collect();
@@ -76,7 +77,8 @@ fn middle_by_estimates(read: &impl Read, tablets: &TabletMap) -> Result<Option<P
 /// search over the store's size estimates, eight key bytes at a time.
 fn key_at_offset(read: &impl Read, start: &[u8], end: &[u8], wanted: u64) -> Vec<u8> {
     let mut found = start[..layout::KEYSPACE_PREFIX].to_vec();
-    // Keys of one partition share the eight hash bytes and often a longer prefix, so one search is not enough.
+    // Each binary search determines the next eight bytes of the key. Several searches are needed, because the keys of
+    // one partition share the eight hash bytes and often a longer prefix.
     for _ in 0..SEARCH_PREFIX_BYTES / 8 {
         let before = |next: u64| {
             let mut key = found.clone();
@@ -94,7 +96,7 @@ fn key_at_offset(read: &impl Read, start: &[u8], end: &[u8], wanted: u64) -> Vec
     found
 }
 
-/// Returns the middle of a range by partition hash.
+/// Returns the position halfway between the partition hashes of the range's start and end.
 fn middle_by_hash(range: &KeyRange) -> Option<Position> {
     let hash = |position: &Position| {
         let mut first = [0; 8];
@@ -103,7 +105,8 @@ fn middle_by_hash(range: &KeyRange) -> Option<Position> {
         u64::from_be_bytes(first)
     };
     let (start, end) = (hash(&range.start), hash(&range.end));
-    // A range within one partition has no hash between its ends, and therefore no middle.
+    // If the range lies within one partition, both ends have the same hash. The width is then zero, and the result is
+    // `None`.
     let width = end.wrapping_sub(start);
     let half = if range.is_whole() { 1 << 63 } else { width / 2 };
     (half > 0).then(|| Position(Bytes::copy_from_slice(&start.wrapping_add(half).to_be_bytes())))

@@ -1,7 +1,7 @@
 //! A group's replicated metadata: its members, key range, neighbours and pending operation.
 //!
-//! The configuration, the range and the links have separate versions, so that a membership change or an update about a
-//! neighbour does not abort a range change.
+//! The configuration, the range and the links (the records of the two ring neighbours) each have their own version. A
+//! membership change or an update about a neighbour therefore does not abort a range change.
 
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::ops::{Import, OutboxItem, Pending, RecoveryRecord};
@@ -169,7 +169,8 @@ pub struct Links {
 
 codec_struct!(Links { version, predecessor, successor });
 
-/// An item whose TTL has expired. It includes the version, so that a later write is not deleted.
+/// A key or idempotency record whose TTL has expired. Each variant includes the item's version, so that the item is not
+/// deleted if it was overwritten in the meantime.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Expiry {
     /// A key.
@@ -194,7 +195,8 @@ pub enum Expiry {
 
 codec_enum!(Expiry { 1 => Key { key, version }, 2 => Idempotency { key, method, idempotency_key, version } });
 
-/// A group's replicated state, except for its data and lanes. Replicas at the same slot have the same state.
+/// A group's replicated state, except for its key-value data and its deduplication table. Replicas at the same slot
+/// have the same state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GroupState {
     /// The cluster.
@@ -227,13 +229,16 @@ pub struct GroupState {
     /// The slot through which `transfers_in` has been pruned. A transfer that began at or before this slot may have
     /// committed even if it is not listed.
     pub transfers_pruned_through: Slot,
-    /// The last [`crate::ops::MAX_RECOVERED`] groups that this group was recovered from, oldest first.
+    /// The last [`crate::ops::MAX_RECOVERED`] lost groups that this group replaced through unsafe recovery, oldest
+    /// first.
     pub recovered: Vec<RecoveryRecord>,
-    /// The slot of the last range change. A replica that has not applied this slot may lack data.
+    /// The slot of the last range change. A replica that has not applied this slot may not have the data of the whole
+    /// current range.
     pub range_changed_at: Slot,
     /// The group's revision: the version of the last operation applied.
     pub revision: Version,
-    /// The lane eviction watermark: the highest revision that any evicted lane could have used.
+    /// The lane eviction watermark: an upper bound on the revisions of all lanes evicted from the deduplication table.
+    /// A write whose client revision is at or below the watermark could be an undetectable retry.
     pub evicted_revision: Version,
     /// The replicated clock.
     pub log_time: LogTime,
@@ -274,8 +279,9 @@ codec_struct!(GroupState {
 });
 
 impl GroupState {
-    /// Returns true if the outbox still holds the request to tombstone `merged`, which was merged into this group at
-    /// slot `merged_at`. In that case a member may still need to import the merged group's data.
+    /// Returns true if the outbox still holds the request to tombstone the replicas of group `merged`, which was merged
+    /// into this group at slot `merged_at`. While the request is in the outbox, a member of this group may still need
+    /// to import the data of `merged`.
     #[must_use]
     pub fn has_pending_tombstone(&self, merged: GroupId, merged_at: Slot) -> bool {
         self.outbox.iter().any(
@@ -348,7 +354,8 @@ pub struct Descriptor {
     pub range: KeyRange,
     /// The leader, if the sender knows it.
     pub leader: Option<NodeId>,
-    /// The ballot that `leader` refers to. A higher ballot is more recent.
+    /// The ballot for which `leader` was reported. A descriptor with a higher ballot has more recent information about
+    /// the leader.
     pub ballot: Ballot,
 }
 

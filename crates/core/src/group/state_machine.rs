@@ -62,13 +62,16 @@ pub struct StateMachine<S: Store> {
     fingerprint: u64,
     lanes: Lanes,
     next_expiry: Option<LogTime>,
-    /// The earliest deadline that was skipped because its item is sealed.
+    /// The earliest deadline that expiry scans skipped because its item is in a range that is sealed (frozen) for a
+    /// range transfer.
     sealed_expiry: Option<LogTime>,
-    /// Skipped deadline index entries that do not belong to this replica and may be orphaned.
+    /// The deadline index entries that expiry scans skipped because they do not belong to this replica. A later sweep
+    /// deletes those that belong to no replica.
     pub(super) skipped: Vec<Vec<u8>>,
     pub(super) sweep_backoff: expiry::SweepBackoff,
     scratch: Scratch,
-    /// True after a store error, while memory may be ahead of the store.
+    /// True from a store error until the state machine is reloaded. During that time, the in-memory state can contain
+    /// changes that never reached the store.
     stale: bool,
 }
 
@@ -190,12 +193,13 @@ impl<S: Store> StateMachine<S> {
         self.sealed_expiry = self.sealed_expiry.into_iter().chain(held).min();
     }
 
-    /// Like [`Self::next_expiry`], but includes the deadlines in a sealed range.
+    /// Like [`Self::next_expiry`], but includes the deadlines in a range that is sealed (frozen) for a range transfer.
     pub(super) fn earliest_expiry(&self) -> Option<LogTime> {
         self.next_expiry.into_iter().chain(self.sealed_expiry).min()
     }
 
-    /// Resumes expiry for a range that is no longer sealed.
+    /// Resumes the expiry of items that were sealed (frozen) for a range transfer, if that transfer is no longer
+    /// pending.
     fn resume_sealed_expiry(&mut self) {
         if self.state.pending.as_ref().and_then(Pending::sealed).is_none() {
             self.next_expiry = self.earliest_expiry();
@@ -236,7 +240,8 @@ impl<S: Store> StateMachine<S> {
                 self.idempotency_records = apply_state.idempotency_records;
                 self.fingerprint = apply_state.fingerprint;
                 self.stale = true;
-                // Lanes and caches can be rolled back only by reloading them. If that fails too, the next call retries.
+                // The deduplication table and the caches can be rolled back only by reloading the state machine from
+                // the store. If the reload also fails, the next call retries it.
                 let _ = self.reload_if_stale();
                 return Err(error);
             }
@@ -366,7 +371,8 @@ impl<S: Store> StateMachine<S> {
         ReplicaMeta { name: self.name, tablets, retained, exported: self.pending_exported(), state }
     }
 
-    /// Returns the pending operation if the local target has already imported its sealed range.
+    /// Returns the pending range transfer if this replica has exported its range, meaning that the target group's
+    /// replica on this node has already imported the range.
     pub(super) fn pending_exported(&self) -> Option<OperationId> {
         self.exported
             .filter(|exported| self.state.pending.as_ref().is_some_and(|pending| pending.operation() == *exported))

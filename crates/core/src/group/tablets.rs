@@ -22,7 +22,8 @@ use bytes::{Bytes, BytesMut};
 /// The cap on deadlines (the year 148,000). It keeps a clock offset from wrapping a distant deadline into the past.
 pub(super) const MAX_DEADLINE: LogTime = LogTime(1 << 62);
 
-/// A tablet, with the clock offset of a piece in it.
+/// The location of a part of a replica's range: its tablet, and the offset that converts its stored timestamps to the
+/// group's log time.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) struct Location {
     pub(super) tablet: TabletId,
@@ -158,7 +159,8 @@ impl TabletMap {
         (arranged(inside), arranged(outside))
     }
 
-    /// Joins the pieces of two adjacent ranges. If the ranges meet at both ends, `other` comes last.
+    /// Joins the pieces of two adjacent ranges. If the two ranges together cover the whole ring, the pieces of `other`
+    /// come last.
     #[must_use]
     pub fn join(self, other: Self) -> Self {
         let (Some(ours), Some(theirs)) = (self.0.last(), other.0.first()) else {
@@ -300,7 +302,8 @@ mod tests {
             let (moving, staying) = if upper { (&upper_part, &lower_part) } else { (&lower_part, &upper_part) };
             let (inside, outside) = map.cut(moving);
             prop_assert!(inside.covers(moving) && outside.covers(staying));
-            // Two halves of the whole ring meet at both ends, so the upper half must be the argument of `join`.
+            // When two halves form the whole ring, `join` puts its argument last. The upper half must therefore be the
+            // argument.
             let joined = if whole.is_whole() && !upper { inside.join(outside) } else { outside.join(inside) };
             prop_assert!(joined.covers(&whole));
             prop_assert_eq!(joined.0, coalesced(map.0));

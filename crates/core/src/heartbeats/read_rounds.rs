@@ -28,7 +28,8 @@ use crate::time::{Instant, Now};
 use crate::types::{FeatureLevel, NodeId};
 use std::collections::BTreeSet;
 
-/// The batched rounds with one peer. Both collections are subsets of the heartbeat set.
+/// The state of the batched ReadIndex rounds with one peer. `next` and `open` contain only groups of that peer's
+/// heartbeat set.
 #[derive(Debug, Default)]
 pub(super) struct ReadRounds {
     /// The groups that wait for the next round.
@@ -50,7 +51,8 @@ pub(super) fn periodic_send_time(now: Instant) -> Instant {
 }
 
 impl Heartbeats {
-    /// Records that a local replica has promised a ballot. The next heartbeat of each set must check all groups again.
+    /// Records that a local replica has promised a ballot. At the next heartbeat of each incoming set, this node must
+    /// check again that all groups in the set still follow the sender.
     pub(crate) fn on_promise(&mut self) {
         if !planted::on(Bug::ReadRoundIgnoresPromise) {
             self.incoming.values_mut().for_each(|held| held.checked_at = None);
@@ -59,8 +61,8 @@ impl Heartbeats {
 }
 
 impl Node {
-    /// Starts a round with each peer for which groups wait. Skips a peer whose previous round is still in flight and
-    /// has not timed out.
+    /// Starts a batched ReadIndex round with each peer from which a group needs a confirmation. Skips a peer whose
+    /// previous round is still in flight and has not timed out.
     pub(crate) fn send_read_rounds(&mut self, now: Now, effects: &mut Effects) {
         let mut waiting = std::mem::take(&mut self.heartbeats.awaited);
         waiting.retain(|node| {
@@ -99,8 +101,9 @@ impl Node {
         self.heartbeats.awaited = waiting;
     }
 
-    /// Acknowledges a round without visiting the groups, if they were checked recently and none has promised since.
-    /// Returns true on success.
+    /// Acknowledges a batched ReadIndex round without delivering it to each group. This requires a recent check that
+    /// all groups in the set follow the sender, and that no local replica has promised a ballot since that check.
+    /// Returns true if the round was acknowledged.
     pub(super) fn answer_read_round(
         &self,
         now: Now,
@@ -112,8 +115,9 @@ impl Node {
         let Some(held) = self.heartbeats.incoming.get(&from).filter(|held| held.generation == generation) else {
             return false;
         };
-        // Older releases also use odd send times for periodic heartbeats, which then look like read rounds. Requiring a
-        // recent check ensures that such heartbeats still reach the groups and reset their election timeouts.
+        // An odd send time marks a ReadIndex round, but older releases also use odd send times for periodic heartbeats.
+        // Those heartbeats must still reach the groups to reset their election timeouts. The groups are therefore
+        // skipped only if a heartbeat reached them recently.
         let is_checked = held.checked_at.is_some_and(|at| now.instant.since(at) < self.config.heartbeat / 2);
         let answers = is_checked && is_read_round(sent_at) && lease_nanos == 0 && freshness_reply == 0;
         if answers {
@@ -150,8 +154,8 @@ impl Leading<'_> {
     /// Adds this group to the next batched round with `node`. Returns false if it must send its own heartbeat.
     pub(crate) fn join_read_round(&self, node: NodeId, cx: &mut Context<'_>) -> bool {
         let Some(peer) = self.leader.peers.get(&node) else { return false };
-        // Batch only with a nearby peer that supports member reads. An older release would visit the whole heartbeat
-        // set for each round, and a distant peer would reply after the round's timeout.
+        // Batch only with a nearby peer whose release supports follower reads. An older release would process every
+        // group in the heartbeat set for each round, and a distant peer would reply after the round's timeout.
         let is_cheap = peer.level >= FeatureLevel::MEMBER_READS && peer.round_trip < widen_timeout(cx.config);
         if !is_cheap || cx.config.read_mode != ReadMode::Quorum || self.is_busy_with(&[Activity::LeaderTransfer]) {
             return false;

@@ -51,8 +51,8 @@ impl Node {
         }
     }
 
-    /// Delivers a message between groups. A message for a merged group goes to its merge target. If the group has left
-    /// this node, the reply names its last known members.
+    /// Delivers a message between groups. A message for a merged group goes to the group that absorbed it. If this
+    /// node's replica of the recipient was deleted, the node replies with the recipient's last known members.
     fn on_group_envelope(&mut self, now: Now, from: NodeId, envelope: GroupEnvelope, effects: &mut Effects) {
         let GroupEnvelope { from: group, to, message } = envelope;
         let target = self.merge_target_of(to);
@@ -60,9 +60,9 @@ impl Node {
         if let GroupMessage::Resolve { operation, .. } = &message
             && target != to
         {
-            // The addressed group has been merged or recovered. Neither is possible with a pending operation, so the
-            // group must have learned the outcome before. Acknowledge on its behalf, because the coordinator may be
-            // unable to find the merge target.
+            // The addressed group has been merged into another group or replaced by a recovery. Neither can happen
+            // while an operation is pending, so the group must already have learned the outcome that this `Resolve`
+            // carries. Acknowledge on its behalf, because the sender may be unable to find the group that replaced it.
             let message = GroupMessage::Resolved { operation: *operation };
             let message = PeerMessage::Group { envelope: GroupEnvelope { from: to, to: group, message } };
             effects.messages.push(Outgoing { to: from, address: None, bulk: false, message });
@@ -77,7 +77,8 @@ impl Node {
         }
         let gone = self.tombstones.get(target);
         if let Some(configuration) = gone.and_then(|gone| gone.configuration.clone()).filter(|_| asks) {
-            // Reply under the requested group id, because the sender tracks members by that id.
+            // Reply as the group that the sender addressed, even if that group has been merged into `target`. The
+            // sender tracks members by the addressed group's id.
             let message = GroupMessage::Moved { configuration };
             let message = PeerMessage::Group { envelope: GroupEnvelope { from: to, to: group, message } };
             effects.messages.push(Outgoing { to: from, address: None, bulk: false, message });
@@ -92,7 +93,8 @@ impl Node {
         match self.replicas.get(&to.group) {
             Some(replica) if (replica.state.name == to).or_bug(Bug::IncarnationIgnored, || true) => {}
             Some(replica) if replica.state.name.incarnation < to.incarnation => {
-                // The message is for a later incarnation, so the local replica was removed and must find that out.
+                // The message is for a later incarnation, so the group has removed the local replica and added this
+                // node again. Query the sender, so that the local replica learns of its removal.
                 self.with_replica(now, to.group, effects, |replica, cx| replica.state.ask_membership_of(from, cx));
                 return;
             }

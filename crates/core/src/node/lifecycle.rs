@@ -37,8 +37,8 @@ impl Node {
             }
             // The replica limit does not apply, because this node may have the only copy of the child's data.
             None if !self.is_tombstoned(child) => {
-                // Record a peer that can supply the child's state. The peer is needed if a crash loses that state and
-                // the local parent can no longer replay the split.
+                // Record a peer that can supply the child group's state. The peer is needed if a crash loses that state
+                // and this node's replica of the parent group can no longer replay the split.
                 let inviter = another_member(child, Some(leader), &report.state.configuration);
                 effects.writes.push(Write::Create { replica: child, after: Slot(1), inviter });
                 let mut replica = Replica::empty(child, Slot(1), &mut self.context(now, effects));
@@ -62,7 +62,8 @@ impl Node {
         if self.replicas.get(&source.group).is_some_and(|replica| replica.state.name == source) {
             self.with_replica(now, source.group, effects, |replica, cx| replica.on_merged(merger, cx));
             self.merged.insert(source.group);
-            // The local target replica may have been tombstoned during the import.
+            // This node's replica of the merge's target group may have been tombstoned during the import. In that case
+            // the merged replica has nothing left to wait for, and is tombstoned now.
             self.settle_merged(now, None, effects);
             if planted::on(Bug::TombstonedAtOnce) {
                 self.with_replica(now, source.group, effects, |replica, cx| replica.on_settled(merger, cx));
@@ -72,8 +73,9 @@ impl Node {
         }
     }
 
-    /// Tombstones the replicas that were merged into the given target group, once all voters have imported their data
-    /// and the local store has flushed it.
+    /// Tombstones the local replicas of groups that were merged into `target`. This happens only once all voters of
+    /// `target` have imported the merged data, and the local store has flushed the import. A merged replica is also
+    /// tombstoned if the group that absorbed it has no replica on this node.
     pub(super) fn settle_merged(&mut self, now: Now, target: Option<GroupId>, effects: &mut Effects) {
         let mut settled = Vec::new();
         for group in &self.merged {
@@ -89,9 +91,10 @@ impl Node {
         }
         for (group, merger) in settled {
             self.merged.remove(&group);
-            // A node that was left out of a recovery cannot know whether the survivors hold the data, so its tombstone
-            // must not report the group as merged. A former member of the recovered group does know, because only a
-            // majority that held the data could have removed it.
+            // An unsafe recovery is recorded as a merge of the lost group into a new group. A node that was left out of
+            // the new group cannot know whether the survivors hold the data, so its tombstone must not report the lost
+            // group as merged. A former member of the new group does know, because only a majority that held the data
+            // could have removed that member.
             let has_part = self.replicas.contains_key(&merger.into) || self.tombstones.get(merger.into).is_some();
             let left_out = is_recovery(merger) && !has_part;
             self.with_replica(now, group, effects, |replica, cx| {
@@ -100,11 +103,12 @@ impl Node {
         }
     }
 
-    /// Handles a report that a local replica's group was merged, and that all voters have imported its data. The
-    /// replica stays only if the local target replica still needs it.
+    /// Handles a report that the group of the local replica `to` was merged into a target group, and that all voters of
+    /// the target group have imported the data. `to` is kept only if the target group's replica on this node still
+    /// needs it.
     pub(super) fn on_gone(&mut self, now: Now, to: ReplicaName, merger: MergeTarget, effects: &mut Effects) {
-        // Do not wait for a local target replica that is not yet, or no longer, a member. The merge itself did not wait
-        // for such a replica either.
+        // Do not keep `to` for a local replica of the merge's target group that is not yet, or no longer, a member of
+        // that group. The merge itself did not wait for such a replica either.
         let awaited = |target: &Replica| !target.state.is_excluded() && !matches!(target.role, Role::Retired(_));
         let waits =
             self.replicas.get(&merger.into).is_some_and(|target| awaited(target) && target.state.flushed < merger.at);
@@ -151,8 +155,9 @@ impl Node {
         merge_target
     }
 
-    /// Searches the state of the local groups for the merge target of `group`; `None` if `group` has a local replica.
-    /// The search needs no tombstone, so it also works on a node that joined after the merge or recovery.
+    /// Returns the local group whose replicated state records that it absorbed `group`. Returns `None` if `group` still
+    /// has a local replica. The search needs no tombstone, so it also works on a node that joined after the merge or
+    /// recovery.
     pub(super) fn absorber_of(&self, group: GroupId) -> Option<MergeTarget> {
         if self.replicas.contains_key(&group) {
             return None;
@@ -164,8 +169,9 @@ impl Node {
         })
     }
 
-    /// Creates an empty replica, which asks `inviter` for its state. The caller checks the replica limits; they do not
-    /// apply to a child that its local parent waits for.
+    /// Creates an empty replica, which asks `inviter` for its state. The caller checks the node's replica limits. The
+    /// limits do not apply to the child group of a split if the parent group's replica on this node is waiting for that
+    /// child.
     pub(super) fn invite(&mut self, now: Now, name: ReplicaName, inviter: ReplicaName, effects: &mut Effects) {
         if let Some(waiting) = self.replicas.get_mut(&name.group) {
             // The previous inviter may not know the group, so try the new one.
@@ -179,7 +185,8 @@ impl Node {
         if !self.may_host(name) {
             return;
         }
-        // Slot 1 stands for the creation of the group, and is in no log.
+        // The log of a group's initial member starts after slot 1. Slot 1 stands for the creation of the group and has
+        // no log entry.
         let after = Slot(u64::from(name.incarnation == Incarnation(1)));
         effects.writes.push(Write::Create { replica: name, after, inviter: Some(inviter) });
         let mut replica = Replica::empty(name, after, &mut self.context(now, effects));
@@ -209,8 +216,8 @@ impl Node {
 
     /// Returns the number of replicas that wait for their first snapshot.
     ///
-    /// A replica without contact to a leader for a whole membership timeout does not count, because its change was
-    /// abandoned. A learner that already has its state does not count either.
+    /// A replica that has not heard from a leader for `change_timeout` does not count, because the membership change
+    /// that added it was abandoned. A learner that already has its state does not count either.
     #[must_use]
     pub fn incoming(&self) -> usize {
         self.replicas.values().filter(|replica| self.is_incoming(replica)).count()
@@ -242,7 +249,8 @@ impl Node {
     fn has_settled(&self, source: GroupId, merger: MergeTarget) -> bool {
         let target = self.replicas.get(&merger.into).filter(|target| target.state.flushed >= merger.at);
         target.and_then(|target| target.state.report.as_ref()).is_some_and(|report| {
-            // After a recovery, the survivors' old replicas may hold the only copies of the data.
+            // Return false if `source` was replaced by an unsafe recovery, because its surviving replicas may hold the
+            // only copies of the data.
             let recovered = report.state.recovered.iter().any(|recovered| recovered.group == source);
             !recovered && !report.state.has_pending_tombstone(source, merger.at)
         })
@@ -251,8 +259,9 @@ impl Node {
     /// Notifies a remote replica that its group's merge is complete.
     pub(super) fn send_gone(&self, to: ReplicaName, effects: &mut Effects) {
         let merger = self.tombstones.get(to.group).and_then(|gone| gone.merged);
-        // All nodes with a tombstone of the merged group may have left the cluster, so members that joined the target
-        // group later reply too.
+        // If this node has no tombstone of the merged group, look up the merge in the state of the group that absorbed
+        // it. Members that joined after the merge must reply too, because all nodes with a tombstone may have left the
+        // cluster.
         let merger = merger.or_else(|| self.absorber_of(to.group).filter(|merger| self.has_settled(to.group, *merger)));
         let merger = merger.or_bug(Bug::GoneNotSent, || None);
         if let Some(MergeTarget { into, at }) = merger {
@@ -261,8 +270,9 @@ impl Node {
         }
     }
 
-    /// Sends `Merged` on behalf of a merged replica that no longer exists. The message is sent even before all voters
-    /// have imported the data, because the import on the requester's node may depend on this reply.
+    /// Sends `Merged` to `to` on behalf of `gone`, a replica of a merged group that no longer exists on this node.
+    /// Unlike `Gone`, the message is sent even before all voters of the absorbing group have imported the data. The
+    /// import on the node of `to` may depend on this reply.
     pub(super) fn send_merged(&self, to: ReplicaName, gone: ReplicaName, effects: &mut Effects) {
         let merger = self.tombstones.get(gone.group).and_then(|tombstone| tombstone.merged);
         if merger.or_else(|| self.absorber_of(gone.group)).is_some().or_bug(Bug::MergedNotSent, || false) {
@@ -272,7 +282,8 @@ impl Node {
         }
     }
 
-    /// Answers a membership query with the configuration from a tombstone. The requester may know no other peer.
+    /// Answers a membership query for a deleted replica with the configuration stored in its tombstone. The answer is
+    /// needed because the requester might know no other member to ask.
     pub(super) fn send_last_membership(&self, to: ReplicaName, gone: ReplicaName, effects: &mut Effects) {
         let last = self.tombstones.get(gone.group);
         if let Some(Tombstone { replica, configuration: Some(configuration), .. }) = last {

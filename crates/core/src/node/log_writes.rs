@@ -45,8 +45,9 @@ impl Node {
         }
     }
 
-    /// Lets the outstanding batches use the disk reserve, by appending a record that may always use it. Without this, a
-    /// batch that hit the full disk would block the log for all groups until space is freed.
+    /// Lets the batches that await their fsync use the space reserved for a full disk. It does so by queuing the node
+    /// record behind them, because that record may always use the reserve. Otherwise a batch that hit the full disk
+    /// would block the log for all groups until space is freed.
     pub(super) fn unblock_outstanding(&mut self, effects: &mut Effects) {
         let bytes: usize = self.outstanding.iter().map(|batch| batch.bytes).sum();
         if bytes > 0 && crate::paxos::disk_space::fits_reserve(bytes).or_bug(Bug::FullDiskBlocksLog, || false) {

@@ -82,7 +82,8 @@ impl Node {
         }
     }
 
-    /// Fences the nodes that a recovery of this group has excluded. Later members learn of the fencing this way.
+    /// Fences the nodes that the group state in `report` lists as excluded by an unsafe recovery. A node that joins the
+    /// group after the recovery learns of the fenced nodes this way.
     pub(super) fn fence_lost_voters(&mut self, report: &ApplyReport, effects: &mut Effects) {
         for recovered in &report.state.recovered {
             self.fence(&recovered.fenced, effects);

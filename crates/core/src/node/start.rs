@@ -85,9 +85,9 @@ impl Node {
         Ok((node, effects))
     }
 
-    /// Recreates the replica, or deletes the data, of each state machine that has no replica in the log. Such a state
-    /// machine remains after a crash between a split and its `Create` record, or between a tombstone and the deletion
-    /// of the data.
+    /// Handles each state machine that has no replica in the log, by recreating the replica or deleting the data. Two
+    /// kinds of crash leave such a state machine: one after a split is applied but before the child's `Create` record
+    /// is written, and one after a tombstone is written but before the data is deleted.
     fn recover_orphans(
         &mut self,
         replicas: &[RecoveredReplica],
@@ -109,7 +109,8 @@ impl Node {
                 effects.tasks.push(ApplierTask::Destroy { replica: *name });
             }
         }
-        // Delete the data of earlier incarnations, in case the crash lost the first deletion.
+        // Delete the data of earlier incarnations of the local replicas again, in case a crash undid the original
+        // deletion.
         let another = |name: &ReplicaName| {
             replicas.iter().any(|replica| replica.replica.group == name.group && replica.replica != *name)
         };

@@ -114,7 +114,7 @@ impl Node {
         self.replicas.get(&group).map(|replica| replica.neighbour_loads(now, span)).unwrap_or_default()
     }
 
-    /// Returns the far links of a group that this node leads.
+    /// Returns the far links (routing shortcuts to distant groups on the ring) of a group that this node leads.
     #[must_use]
     pub fn far_links(&self, group: GroupId) -> Option<&FarLinks> {
         Some(self.replicas.get(&group)?.as_leader()?.operations.probes.far_links())
@@ -126,8 +126,9 @@ impl Node {
         self.probing.counts
     }
 
-    /// Returns the groups led here whose neighbour or source group has repeatedly failed to reply. All its known
-    /// members may have left. The caller should pass the result of [`Node::hints`] back as [`Input::RoutingHints`].
+    /// Returns the groups that this node leads and that repeatedly get no reply from a ring neighbour or from the
+    /// source group of a range transfer. All known members of the unresponsive group may have left it. For each
+    /// returned group, the caller should pass the result of [`Node::hints`] back as [`Input::RoutingHints`].
     pub fn seeking_neighbours(&self) -> impl Iterator<Item = GroupId> + '_ {
         let seeks = |replica: &Replica| {
             replica.as_leader().is_some_and(|leader| {
@@ -138,7 +139,8 @@ impl Node {
         self.replicas.values().filter(move |replica| seeks(replica)).map(|replica| replica.state.name.group)
     }
 
-    /// Selects the routes that are adjacent to `group`, or that cover the last known range of a silent source group.
+    /// Selects the routes to groups that are adjacent to `group` on the ring. If the source group of a range transfer
+    /// does not respond, also selects the routes to that group and to the groups at both ends of its last known range.
     #[must_use]
     pub fn hints(&self, group: GroupId, routes: &RoutingTable) -> Vec<Link> {
         let Some((replica, report)) = self.replicas.get(&group).and_then(|it| Some((it, it.state.report.as_ref()?)))
@@ -192,8 +194,8 @@ impl Node {
         self.replicas.get(&group).is_some_and(|replica| !replica.state.member_reads.is_empty())
     }
 
-    /// Returns the number of member reads that were reported while the local replica led. The count never decreases
-    /// while the replica exists in this process.
+    /// Returns the number of follower reads that followers reported to the local replica while it was the leader. The
+    /// count never decreases while the replica exists in this process.
     #[must_use]
     pub fn member_reads(&self, group: GroupId) -> u64 {
         self.replicas.get(&group).map_or(0, |replica| replica.state.reported_reads)

@@ -64,7 +64,7 @@ pub(crate) struct Inspection {
 /// The stage of an admin operation.
 #[derive(Clone, Debug)]
 enum AdminStage {
-    /// The split that creates this child is proposed.
+    /// The `Split` entry has been proposed. The field is the id of the child group that it will create.
     Splitting(GroupId),
     /// The neighbour is being inspected and aligned.
     Preparing,
@@ -84,22 +84,24 @@ pub(crate) struct AdminTask {
     /// The end of the current backoff.
     pause_until: Instant,
     pauses: u32,
-    /// The intended source group. The operation fails if another group becomes the neighbour.
+    /// The neighbour from which the range is to be taken. The operation fails if another group becomes the neighbour on
+    /// that side.
     neighbour: Option<GroupId>,
     /// The range version that the requester expects the source group to have, if given.
     neighbour_version: Option<RangeVersion>,
     inspected: Option<Inspection>,
-    /// The current obstacle, for the error message after a timeout.
+    /// The reason why the operation cannot proceed yet. It goes into the error message if the operation times out.
     reason: String,
 }
 
 impl AdminTask {
-    /// Returns the reply to the operator if this leader steps down. The reply for a proposed operation is `Lost`,
-    /// because the next leader may still finish it. An automatic retry could then take a second range, from a different
-    /// neighbour.
+    /// Returns the reply to the operator if this leader steps down. An operation that was already proposed gets `Lost`
+    /// (outcome unknown), because the next leader may still finish it. A retryable error would be unsafe: an automatic
+    /// retry could take a second range, from a different neighbour.
     pub(crate) fn reply_on_step_down(self) -> (RequestId, Reply) {
         let reply = match self.stage {
-            // Do not redirect the request: at the next leader, a different group might be the neighbour.
+            // Do not redirect the request to the next leader. A different group might be the neighbour by then, and the
+            // range would be taken from the wrong group.
             AdminStage::Preparing if self.neighbour.is_some() => Reply::Refused(Refused::Invalid(
                 "the leader changed before the operation began: request it again".to_owned(),
             )),
@@ -109,8 +111,9 @@ impl AdminTask {
         (self.request, reply)
     }
 
-    /// Returns true if this operation of `own` gives way to an operation of `other`. When two groups prepare transfers
-    /// from each other, the lower id goes first; otherwise both would wait indefinitely.
+    /// Returns true if this operation, which belongs to group `own`, must give way to an operation of group `other`.
+    /// When two groups each prepare to take a range from the other, the group with the lower id goes first. Otherwise
+    /// both would wait indefinitely.
     pub(crate) fn yields(&self, own: GroupId, other: GroupId) -> bool {
         matches!(self.stage, AdminStage::Preparing) && other < own
     }
@@ -199,11 +202,12 @@ impl Leading<'_> {
     /// Returns a temporary rejection of a split if a majority has not yet applied the range changes that the split
     /// depends on.
     ///
-    /// A member that has not imported the last range transfer can accept the split but cannot create the child. The
-    /// child might then exist on one node only.
+    /// A member that has not imported the data of the last range transfer can accept the `Split` entry, but cannot
+    /// create the child group. The child might then exist on one node only.
     ///
-    /// A split can also evict the oldest child from the group's list of children. A member that installs a snapshot
-    /// first obtains only the listed children, so a majority must hold a child before it is evicted.
+    /// A split can also evict the oldest child from the group's bounded list of children. Before a lagging member
+    /// installs a snapshot, it obtains the data of the listed children, but not of evicted ones. A majority must
+    /// therefore have created a child before that child is evicted.
     fn split_too_early(&self, state: &GroupState, order: &AdminOperation, cx: &Context<'_>) -> Option<Refused> {
         let AdminOperation::Split { .. } = order else { return None };
         let gained = state.transfers_in.last().or_bug(Bug::SplitBeforeImport, || None).map(|gain| gain.at);
@@ -240,7 +244,8 @@ impl Leading<'_> {
                 if self.is_in_flight(EntryKind::Split) {
                     return;
                 }
-                // Check the list of children, because the child may no longer be a neighbour by now.
+                // The split succeeded if the child is in the list of children. The successor link would not show this
+                // reliably, because the child may no longer be a neighbour.
                 let created = state.children.iter().any(|(created, _)| *created == child);
                 let created = created.or_bug(Bug::SplitCheckedByLink, || state.links.successor.group == child);
                 let why = || Reply::Refused(Refused::Invalid("the group has changed meanwhile".to_owned()));
@@ -271,7 +276,7 @@ impl Leading<'_> {
         }
     }
 
-    /// Replies once the two-phase commit has committed, or retries after an abort.
+    /// Replies to the requester once the range transfer has committed. Schedules a retry if the transfer was aborted.
     fn conclude_admin_task(&mut self, state: &GroupState, operation: OperationId, cx: &mut Context<'_>) {
         if state.pending.as_ref().is_some_and(|pending| pending.operation() == operation) {
             return;
@@ -312,7 +317,8 @@ impl Leading<'_> {
         }
     }
 
-    /// Inspects and aligns the neighbour, and then proposes `TransferBegin`.
+    /// Queries the neighbour's state, and asks the neighbour to adopt this group's members and leader if they differ.
+    /// Once they match, proposes `TransferBegin`.
     fn prepare_transfer(&mut self, state: &GroupState, order: &AdminTask, due: bool, cx: &mut Context<'_>) {
         let AdminOperation::Transfer { from, boundary } = &order.operation else { return };
         let neighbour = match from {
@@ -322,7 +328,8 @@ impl Leading<'_> {
         let meant = order.neighbour.unwrap_or(neighbour.group);
         if meant != neighbour.group {
             let why = "another group has become the neighbour".to_owned();
-            // The error must not be retryable: the requester has to look at the ring again.
+            // Fail with an error that is not retried automatically. The requester must check the new ring layout before
+            // it asks again.
             return self.end_admin_task(Reply::Refused(Refused::Invalid(why)), cx);
         }
         if let Some(order) = &mut self.leader.operations.admin_task {
@@ -335,7 +342,8 @@ impl Leading<'_> {
             }
             return;
         };
-        // Check this first: a neighbour that awaits the outcome of a transfer still reports its old range.
+        // Check `busy` before checking the range. A neighbour that awaits the outcome of an earlier transfer still
+        // reports the range that it had before that transfer.
         if inspected.busy {
             return self.back_off("the neighbour is busy with another operation", cx);
         }
@@ -348,9 +356,10 @@ impl Leading<'_> {
             Ok(begin) => begin,
             Err(why) => return self.end_admin_task(Reply::Refused(Refused::Invalid(why.to_owned())), cx),
         };
-        // A repartition needs all members to be healthy, because the source stays sealed until every voter has imported
-        // the range. The import can take a long time at a member that needs a snapshot or has a full disk. At a member
-        // that has not applied an earlier split, this group's replica and the child's replica could deadlock.
+        // A repartition needs all members to be healthy, because the source group keeps the range sealed (frozen) until
+        // every voter has imported the range's data. The import can take a long time at a member that needs a snapshot
+        // or has a full disk. At a member that has not applied an earlier split, the replicas of this group and of that
+        // split's child could deadlock.
         let timeout = cx.config.election_max;
         let (reshaped, truncated) = (state.range_changed_at, self.state.log.truncated());
         let falls_behind = |peer: &Peer| {
@@ -367,7 +376,8 @@ impl Leading<'_> {
         let aligned = super::transitions::same_voters(&state.configuration.members, &inspected.link.members);
         let together = inspected.leader == self.state.name.node;
         if (!aligned || !together).or_bug(Bug::UnalignedTransfer, || false) {
-            // The next inspection shows whether the neighbour has aligned itself.
+            // Ask the neighbour to adopt this group's members and leader. Its reply to the next `Inspect` shows whether
+            // it has done so.
             let members = state.configuration.members.iter().map(|member| (member.node, member.address.clone()));
             let align = GroupMessage::Align { members: members.collect(), leader: self.state.name.node };
             let link = inspected.link.clone();

@@ -29,7 +29,8 @@ pub struct Claim {
     pub range_version: RangeVersion,
     /// The claimed range.
     pub range: KeyRange,
-    /// True if the group is believed to have a live majority. A lost group's claim does not protect its range.
+    /// True if the group is believed to have a live majority. If false, this claim does not stop a recovery from taking
+    /// the claimed range.
     pub lives: bool,
 }
 
@@ -48,15 +49,18 @@ impl Claim {
 pub struct RecoveryOrder {
     /// The nodes of the surviving voters, including the node that receives the request.
     pub survivors: Vec<NodeId>,
-    /// The known range claims, at most [`MAX_CLAIMS`]. A live group with a newer claim keeps its range.
+    /// The known statements of which group owned which range, at most [`MAX_CLAIMS`]. The recovery does not take a
+    /// range from a live group whose claim is newer than the survivors' state.
     pub claims: Vec<Claim>,
     /// The version of the group's newest known configuration.
     pub configuration_version: ConfigurationVersion,
-    /// The voters of that configuration, except nodes that report having left. Only these can be treated as lost.
+    /// The voters of the configuration with version `configuration_version`, except nodes that report having left the
+    /// group. The recovery can treat only the listed nodes as lost.
     pub voters: Vec<NodeId>,
-    /// The reachable replica, voter or learner, with the highest decided slot.
+    /// The reachable replica with the highest decided slot, and that slot. The replica can be a voter or a learner.
     pub ahead: Option<(ReplicaName, Slot)>,
-    /// If set, the request is a dry run that assumes that these nodes are fenced.
+    /// If set, the request is a dry run. It only asks whether the recovery could proceed if the listed nodes were
+    /// fenced.
     pub asks_for: Option<Vec<NodeId>>,
 }
 
@@ -85,8 +89,9 @@ pub(super) fn decode_kept(from: &mut Bytes) -> Result<Option<KeptRange>, DecodeE
     if from.is_empty() { Ok(None) } else { KeptRange::decode(from).map(Some) }
 }
 
-/// The margin by which a recovered range's version exceeds the versions of all claims. Routing caches prefer the
-/// highest version. They may still hold a version that another lost group assigned and that no claim reports.
+/// The margin by which a recovered range's version exceeds all range versions reported for that range. Routing caches
+/// prefer the highest version, so the new version must also exceed any unreported version that they hold. Another lost
+/// group could have assigned such a version.
 const VERSION_MARGIN: u64 = 1000;
 
 /// The part of a group's range that no other live group claims.
@@ -98,8 +103,9 @@ pub(super) enum Unclaimed {
     Parts(Position),
 }
 
-/// Returns the part of a group's range that no other live group claims, or an error if nothing remains. A newer,
-/// smaller claim by the group itself does not shrink the range, because the group that took the rest may be lost too.
+/// Returns the part of `range` that no other live group claims to own, or an error if nothing remains. If `group`
+/// itself claims a smaller range at a newer version, the result does not shrink. The group that took the rest of the
+/// range may be lost too.
 pub(super) fn unclaimed_range(
     group: GroupId,
     (range, known): (&KeyRange, RangeVersion),
@@ -110,7 +116,8 @@ pub(super) fn unclaimed_range(
     let mut newest = own.into_iter().map(|own| own.range_version).fold(known, RangeVersion::max);
     let (mut left, mut taker) = (TabletMap::single(range.clone(), TabletId(0)), None);
     for claim in others.into_iter().filter(|claim| claim.range.overlaps(range)) {
-        // A lost group's claim takes no range away. Its version still counts, because routing caches may hold it.
+        // A claim by a group that has lost its majority does not shrink the recovered range. The recovered range's
+        // version must still exceed that claim's version, because routing caches may hold the claim.
         newest = newest.max(claim.range_version);
         let (inside, outside) = left.cut(&claim.range);
         if claim.lives && !inside.0.is_empty() {

@@ -18,8 +18,9 @@ pub(super) const LANES: u8 = 1;
 pub(super) const VALUES: u8 = 2;
 pub(super) const IDEMPOTENCY: u8 = 3;
 
-/// Identifies a snapshot. Two snapshots with the same ID can still differ in whether they omit a sealed range. A
-/// receiver must therefore fetch all chunks from the same pinned view.
+/// Identifies a snapshot. Two snapshots with the same ID can differ: one can include a range that is sealed (frozen)
+/// for a range transfer, while the other omits it. A receiver must therefore fetch all chunks from the same pinned
+/// view.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SnapshotId {
     /// The group.
@@ -35,7 +36,7 @@ codec_struct!(SnapshotId { group, applied, fingerprint });
 /// A snapshot's metadata, which is sent in the first chunk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotHeader {
-    /// The group state, including the applied slot and the lane eviction watermark.
+    /// The group state, including the applied slot and the highest revision of any evicted deduplication lane.
     pub state: GroupState,
     /// The number of lanes in the snapshot.
     pub lanes: u64,
@@ -43,14 +44,15 @@ pub struct SnapshotHeader {
     pub idempotency_records: u64,
     /// The fingerprint at the applied slot.
     pub fingerprint: u64,
-    /// True if the sealed range is omitted, because the target replica on the sender's node has already imported it.
+    /// True if the snapshot omits the range that is sealed (frozen) for a range transfer. The range is omitted once the
+    /// target group's replica on the sender's node has taken over its data.
     pub omits_sealed: bool,
 }
 
 codec_struct!(SnapshotHeader { state, lanes, idempotency_records, fingerprint, omits_sealed });
 
 impl SnapshotHeader {
-    /// Returns the operation whose sealed range the snapshot omits, if any.
+    /// Returns the pending range transfer if the snapshot omits the range that is being transferred.
     #[must_use]
     pub fn omitted_operation(&self) -> Option<OperationId> {
         self.state.pending.as_ref().map(Pending::operation).filter(|_| self.omits_sealed)

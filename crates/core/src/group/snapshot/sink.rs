@@ -94,13 +94,14 @@ fn runs(buffered: &[(Vec<u8>, Bytes)]) -> impl Iterator<Item = &[(Vec<u8>, Bytes
 pub struct SnapshotSink<S: Store> {
     store: S,
     progress: Progress,
-    /// The values, with their store keys, that `progress` counts but the store does not have yet.
+    /// The received values that have not been passed to the store yet, each with its store key. `progress` already
+    /// counts them.
     buffered: Vec<(Vec<u8>, Bytes)>,
     /// The size of the chunks whose values are buffered, in bytes.
     buffered_bytes: usize,
     /// The bulk load in progress.
     loading: Option<PendingLoad>,
-    /// True if the allocation of the tablet ID has been flushed.
+    /// True if the record that allocates the new tablet's ID has been flushed to disk.
     durable: bool,
 }
 
@@ -150,7 +151,8 @@ impl<S: Store> SnapshotSink<S> {
         self.progress.name
     }
 
-    /// Returns the operation whose sealed range the snapshot omits. Always `None` before the first chunk.
+    /// Returns the pending range transfer if the snapshot omits the range that is being transferred. Always returns
+    /// `None` before the first chunk.
     pub fn omitted_operation(&self) -> Option<OperationId> {
         self.progress.header.as_ref().and_then(SnapshotHeader::omitted_operation)
     }
@@ -213,8 +215,8 @@ impl<S: Store> SnapshotSink<S> {
         next.done = chunk.done;
         let must_write = self.must_write(0, chunk.done, limits);
         let is_worth_a_load = self.buffered_bytes >= limits.min_load_bytes && !self.buffered.is_empty();
-        // A background load lets the next chunk arrive in the meantime. The last chunk has no successor, so it is
-        // loaded synchronously.
+        // Bulk-load in the background, so that the next chunk can be received during the load. No chunk follows the
+        // last one, so the last load is synchronous.
         let loads_in_background = is_worth_a_load && !chunk.done;
         if must_write {
             // Only one load runs at a time, because the progress must be saved in order after each load.
@@ -254,8 +256,8 @@ impl<S: Store> SnapshotSink<S> {
         loading.any(BulkLoad::is_running) && self.must_write(chunk.items.len(), chunk.done, limits)
     }
 
-    /// Flushes the allocation of the tablet ID. Otherwise a crash could keep bulk-loaded data but lose the allocation,
-    /// and the ID would be reused.
+    /// Flushes the record that allocates the new tablet's ID. Without the flush, bulk-loaded data could survive a crash
+    /// while that record is lost, and the ID would be reused.
     fn flush_tablet_id(&mut self) -> Result<(), StoreError> {
         if !self.durable {
             self.store.flush()?;
@@ -302,8 +304,8 @@ impl<S: Store> SnapshotSink<S> {
         let (name, tablet) = (*name, *tablet);
         let progress = &self.progress;
         let expected = (header.state.keys, header.state.bytes, header.idempotency_records);
-        // Estimated counters need not match the received data. They are adopted as they are, because all replicas must
-        // continue from the same values.
+        // If the header's counters are estimates, they need not match the received data. This replica adopts the
+        // estimates unchanged, because all replicas must have identical counters.
         let fits = !header.state.has_exact_counts
             || header.omits_sealed
             || (progress.keys, progress.bytes, progress.idempotency_records) == expected;
@@ -316,13 +318,15 @@ impl<S: Store> SnapshotSink<S> {
             if old.name == name && old.state.applied >= header.state.applied {
                 return Err(SnapshotError::Stale(old.state.applied));
             }
-            // Keep the retained ranges, because local target groups still need them after this snapshot.
+            // Keep the data of ranges that this group has already transferred away. The target groups' replicas on this
+            // node still need to import that data after the snapshot is installed.
             let pieces = old.pieces();
             if old.name == name {
                 retained = old.retained;
             }
             let kept = TabletMap(retained.iter().flat_map(|retained| &retained.tablets.0).cloned().collect());
-            // The progress record is still in the store, so the new tablet counts as referenced.
+            // This call cannot drop the new tablet, because the snapshot's progress record is still in the store and
+            // references it.
             release(&self.store, &mut batch, &pieces, &[(name.group, Some(&kept))])?;
         }
         for (start, end) in [layout::replica_span(name.group), layout::incoming_span(name.group)] {
@@ -346,7 +350,8 @@ impl<S: Store> SnapshotSink<S> {
         self.store.write(batch)?;
         let mut machine = StateMachine::from_records(self.store, meta, &apply_state, lanes);
         if machine.find_next_expiry().is_err() {
-            // The snapshot is already installed, so this error must not fail the call. Zero is a safe lower bound.
+            // The snapshot is already installed, so a failed search for the next expiry must not fail the call. Time
+            // zero is a safe lower bound on the next expiry.
             machine.set_next_expiry(Some(LogTime(0)));
         }
         Ok(machine)
@@ -354,7 +359,8 @@ impl<S: Store> SnapshotSink<S> {
 
     /// Abandons the snapshot and deletes all received data.
     pub fn abandon(mut self) -> Result<(), StoreError> {
-        // Dropping the handle waits for the load, which must not write after the deletion.
+        // Dropping `loading` waits for the background bulk load to finish. The load could otherwise write into the
+        // tablet after the tablet is deleted.
         self.loading = None;
         let mut batch = S::Batch::default();
         clear(&self.store, &mut batch, self.progress.name.group)?;

@@ -13,7 +13,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 /// The maximum capacity reserved up front for a chunk's items, in bytes.
 const MAX_RESERVED_BYTES: usize = 1 << 20;
 
-/// Extra capacity for the item that fills a chunk, in bytes.
+/// The extra buffer capacity reserved for the last item of a chunk, in bytes.
 const LAST_ITEM_BYTES: usize = 64 << 10;
 
 /// The capacity reserved for a chunk's metadata, in bytes. Usually only the first chunk needs more.
@@ -24,8 +24,8 @@ pub struct SnapshotSource<V: Read> {
     view: V,
     header: SnapshotHeader,
     tablets: TabletMap,
-    /// The lanes. They are loaded only when the first chunk is read, so that pinning a snapshot does not block the
-    /// applier.
+    /// The group's deduplication table. It is not loaded until the first chunk is read, so that pinning a snapshot does
+    /// not block the applier.
     lanes: Option<Lanes>,
 }
 
@@ -57,7 +57,8 @@ struct ChunkBuilder {
 }
 
 impl ChunkBuilder {
-    /// Adds an item, or returns false if it does not fit. The first item always fits.
+    /// Adds an item, or returns false if it would exceed the chunk's size limit. The first item of a chunk is added
+    /// regardless of its size.
     fn add(&mut self, section: u8, cursor: &[u8], item: &[&[u8]]) -> bool {
         let bytes = 1 + item.iter().map(|part| part.len() + 4).sum::<usize>();
         if !self.items.is_empty() && self.items.len() + bytes > self.max_bytes {

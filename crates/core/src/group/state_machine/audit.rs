@@ -23,7 +23,8 @@ impl<S: Store> StateMachine<S> {
         }
         hash.update(&out);
         let mut audit = Audit::default();
-        // Skip the sealed range, because the target group may already have changed it on some nodes.
+        // Skip the range that is sealed (frozen) for a range transfer. On some nodes, the transfer's target group may
+        // already have taken over that data and changed it.
         let sealed = self.state.pending.as_ref().and_then(Pending::sealed);
         let tablets = sealed.map_or_else(|| self.tablets.clone(), |sealed| self.tablets.cut(sealed).1);
         for space in [Keyspace::Values, Keyspace::Idempotency] {
@@ -60,7 +61,8 @@ impl<S: Store> StateMachine<S> {
     }
 }
 
-/// Cross-checks data, indexes and counters. Sets are compared by sums of hashes, because their scan orders differ.
+/// Cross-checks data, indexes and counters. The data and its index are scanned in different orders, so they are
+/// compared by the sums of their items' hashes.
 #[derive(Default, Debug)]
 struct Audit {
     keys: u64,

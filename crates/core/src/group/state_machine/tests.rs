@@ -239,7 +239,7 @@ fn replacing_tablets_resets_caches() {
     assert_eq!(empty.next_expiry(), full.next_expiry().map(moved));
 }
 
-/// Turns a replica's counters into estimates with the given errors.
+/// Marks a replica's counters as estimates, and offsets them by the given amounts.
 fn skew_counters(machine: &mut StateMachine<MapStore>, keys: i64, bytes: i64, records: i64) {
     let state = &mut machine.state;
     state.has_exact_counts = false;
@@ -286,7 +286,8 @@ proptest! {
             }
         };
         during.for_each(|step| step_on(&mut machine, step));
-        // A snapshot carries the estimates, so the same correction is valid for its receiver.
+        // A snapshot includes the estimated counters, so the correction computed for the sender is also valid for the
+        // receiver.
         let mut sink = SnapshotSink::begin(MapStore::new(), name(1), TabletId(1)).unwrap();
         let mut source = machine.snapshot();
         while !sink.is_done() {
@@ -296,7 +297,8 @@ proptest! {
         for machine in [&mut machine, &mut copy] {
             correct(machine, &correction);
             prop_assert!(machine.state.has_exact_counts);
-            // The audit now checks the counters, and the correction survives reopening.
+            // The counters are exact again, so `full_fingerprint` checks them against the data. The corrected counters
+            // also survive reopening.
             machine.full_fingerprint().unwrap();
             let again = StateMachine::open(machine.store.clone(), GroupId(1)).unwrap().unwrap();
             prop_assert_eq!(again.state(), machine.state());
@@ -403,7 +405,8 @@ fn foreign_index_entries_are_skipped_in_bounded_steps() {
     low.full_fingerprint().unwrap();
     // Skipped index entries that belong to another replica are kept.
     assert_eq!(high.full_fingerprint().unwrap(), before);
-    // If many foreign entries precede the next deadline, the lookup returns only a lower bound.
+    // If many index entries of the other replica precede this replica's next deadline, the lookup finds only a lower
+    // bound on that deadline.
     low.set_next_expiry(Some(LogTime(0)));
     low.find_next_expiry().unwrap();
     assert!(low.next_expiry().is_some_and(|next| LogTime(0) < next && next < last));

@@ -219,7 +219,8 @@ fn commit(
     colocated.source_removed
 }
 
-/// Applies at the source the outcome "committed at slot `committed`". `target` is the local target's applied slot.
+/// Applies the `TransferResolve` entry that tells the source group that the transfer committed at slot `committed`.
+/// `target` is the applied slot of the target group's replica on this node.
 fn resolve(source: &mut StateMachine<MapStore>, operation: OperationId, committed: Slot, target: Option<Slot>) {
     let body = Resolve { operation, committed: Some(committed) }.to_bytes();
     apply_colocated(source, EntryKind::TransferResolve, 0, body, &mut Colocated { target, ..Colocated::none() })
@@ -284,7 +285,8 @@ fn split_shares_tablets_without_copying() {
             .map(|(i, o)| (*i, o.clone()))
             .collect();
         assert_retries_deduplicated(machine, 1, "first", &own);
-        // A key in the other half is rejected, even though the lane still has its outcome.
+        // A retried write to a key in the other half of the split is rejected, even though this group's deduplication
+        // table still has the write's outcome.
         let foreign = (0..KEYS).find(|index| !own.contains_key(index)).unwrap();
         let stamp = machine.state().revision;
         assert_eq!(run(machine, &command(foreign, 1, "first", stamp)), Outcome::NotOwner);
@@ -504,8 +506,8 @@ fn range_is_retained_for_lagging_target() {
     }
 }
 
-/// The source transfers two ranges before the local target applies the first transfer. The target imports both in
-/// order.
+/// The source group transfers two ranges away before the target group's replica on the same node applies the first
+/// transfer. That replica then imports both ranges in order.
 #[test]
 fn two_retained_ranges_are_imported_in_order() {
     let Pair { store, low: mut target, high: mut source, .. } = pair();
@@ -550,7 +552,8 @@ fn two_retained_ranges_are_imported_in_order() {
     assert!(store.is_empty());
 }
 
-/// One target imports the sealed range. Then a lagging target imports a range that was retained for it earlier.
+/// A source group transfers ranges to two target groups. The target of the newer transfer imports its range first. The
+/// lagging target of the older transfer imports afterwards, which must not erase the record of the first import.
 #[test]
 fn importing_older_range_keeps_export_marker() {
     let Pair { store, low: mut first, high: mut source, .. } = pair();
@@ -574,7 +577,8 @@ fn importing_older_range_keeps_export_marker() {
     commit(&mut first, &mut source, retained);
     assert!(source.retained().is_empty());
 
-    // The second target may change the sealed range, so the source must not offer it again, even after a restart.
+    // `second` has imported the sealed range and can now change it. The source group must therefore neither export that
+    // range again nor include it in a snapshot, even after a restart.
     let again = StateMachine::open(store, GroupId(SOURCE)).unwrap().unwrap();
     for source in [&source, &again] {
         assert_eq!(source.snapshot().header().omitted_operation(), Some(operation));
@@ -612,7 +616,8 @@ fn merge_evicts_oldest_lanes_of_both_groups() {
     assert_eq!(again.state().evicted_revision, low.state().evicted_revision);
 }
 
-/// The sealed range is transferred as it was at the seal, whatever the source applies before it learns the outcome.
+/// The target group receives the range exactly as it was when the source group sealed (froze) it. Entries that the
+/// source group applies before it learns the transfer's outcome must not change the range.
 #[test]
 fn no_idempotency_eviction_during_seal() {
     let Pair { store, low: mut target, high: mut source, .. } = pair();
@@ -745,7 +750,8 @@ fn failed_discard_can_be_retried() {
     audit(&source);
 }
 
-/// If the target learned of a merge from a snapshot, the local source is removed without an import.
+/// If the target group's replica learns of a merge from a snapshot, it already has the data. The source group's replica
+/// on the same node is then removed without being imported.
 #[test]
 fn merged_source_is_removed_without_import() {
     let Pair { store, low, high, .. } = pair();
