@@ -89,7 +89,7 @@ bugs! {
     TombstoneForgotten => "tombstone-forgotten",
     /// Snapshots omit the deduplication lanes.
     LanesNotInSnapshot => "lanes-not-in-the-snapshot",
-    /// Lane updates are not stored together with the applied slot.
+    /// Changes to lanes (clients' write deduplication records) are not stored together with the applied slot.
     LanesNotCheckpointed => "lanes-not-checkpointed",
     /// The log is truncated up to the applied slot instead of the flushed slot.
     TruncatedTooFar => "truncated-too-far",
@@ -121,18 +121,20 @@ bugs! {
     ProposesPastConfiguration => "proposes-past-configuration",
     /// A removed replica deletes its data without waiting for the new voters' confirmation.
     RemovedDeletesAtOnce => "removed-deletes-at-once",
-    /// Messages reveal a decided slot before the read gate makes reads wait for that slot.
+    /// A leader announces a slot as decided before it makes lease reads wait until that slot is applied.
     FloorNotRaised => "floor-not-raised",
     /// The read gate stays open while a configuration entry is undecided.
     GateNotClosed => "gate-not-closed",
-    /// A reader does not recheck the read gate's generation after reading.
+    /// A reader does not check whether the read gate, which permits lease reads, was closed during its read.
     GenerationNotChecked => "generation-not-checked",
-    /// A reader does not recheck the tablet map after passing the read gate.
+    /// After the read gate has permitted a read, the reader does not recheck the tablet map, which says where the key
+    /// range is stored.
     TabletsNotChecked => "tablets-not-checked",
-    /// A leader keeps renewing its lease after a leadership transfer, and voters let its ticket release the newer
-    /// grants.
+    /// A leader keeps renewing its lease after a leadership transfer. Voters treat the transfer as releasing even the
+    /// leases that they granted after it.
     LeaseRenewedAfterTransfer => "lease-renewed-after-transfer",
-    /// Evicting a lane does not raise the group's `evicted_revision`, so a retry may be applied twice.
+    /// Evicting a lane (a client's write deduplication record) does not raise the group's `evicted_revision`, so a
+    /// retry may be applied twice.
     LaneEvictedSilently => "lane-evicted-silently",
     /// Two writes in one entry get the same version.
     SharedVersion => "shared-version",
@@ -144,11 +146,14 @@ bugs! {
     RollbackAccepted => "rollback-accepted",
     /// The handshake accepts a rolled-back peer once restarts have raised its boot counter above the known value.
     BootHistoryIgnored => "boot-history-ignored",
-    /// An initial member replaces its bootstrap binding with a later one.
+    /// An initial member that has promised to bootstrap one cluster replaces that promise (its binding) with a later
+    /// one.
     BootstrapRebinds => "bootstrap-rebinds",
-    /// An initial member announces its bootstrap binding before the fsync.
+    /// An initial member announces its binding, the promise to bootstrap one particular cluster, before it has fsynced
+    /// it.
     BoundBeforeSync => "bound-before-sync",
-    /// The first group is created when only a majority of the initial members is bound.
+    /// The first group is created when only a majority of the initial members, instead of all, have promised to
+    /// bootstrap this cluster.
     BootstrapBeforeAllBound => "bootstrap-before-all-bound",
     /// A client reports a write as not applied although an earlier attempt has an unknown outcome.
     NotAppliedAfterTimeout => "not-applied-after-timeout",
@@ -156,19 +161,20 @@ bugs! {
     RecipientNotChecked => "recipient-not-checked",
     /// Requests for different keys share one namespace of idempotency keys.
     IdempotencyNotScoped => "idempotency-not-scoped",
-    /// A lane applies a command with an old sequence number as if it were new.
+    /// Write deduplication treats a command with an old sequence number as new, so the command is applied.
     LowerSequenceApplied => "lower-sequence-applied",
     /// An expiry entry deletes a key without checking its version and deadline.
     ExpiryUnchecked => "expiry-unchecked",
-    /// A new leader adds time that an earlier leader lost in a restart, which shortens the TTLs of keys written since.
+    /// A new leader advances log time by an interval that went unrecorded when an earlier leader restarted. This
+    /// shortens the TTLs of keys written after that interval.
     DroppedTimeCounted => "dropped-time-counted",
-    /// A key with a TTL is treated as having none when it is looked up through its record's summary.
+    /// A key's TTL is overlooked when its metadata is built from the stored record's summary, which omits the deadline.
     SummaryDropsDeadline => "summary-drops-deadline",
     /// A candidate becomes leader without fetching the decided entries that it lacks.
     CandidateSkipsCatchUp => "candidate-skips-catch-up",
     /// An acceptor makes a promise to a candidate with an outdated configuration.
     StaleConfigurationPromised => "stale-configuration-promised",
-    /// Entries that are accepted despite a full disk may not use the log's reserve.
+    /// Entries that are accepted despite a full disk are not allowed to use the disk reserve (emergency log space).
     ReserveNotUsed => "reserve-not-used",
     /// Log writes that are outstanding when the disk fills up wait for free space instead of using the reserve.
     FullDiskBlocksLog => "full-disk-blocks-log",
@@ -179,8 +185,8 @@ bugs! {
     /// A follower acknowledges a lease before the lease's duration is fsynced, if another local replica has started
     /// that write.
     LeaseAckedBeforeSync => "lease-acked-before-sync",
-    /// A heartbeat set uses its proposal number as its id, so a duplicate proposal creates a different set with the
-    /// same id.
+    /// A heartbeat set (the groups that share one heartbeat between two nodes) takes its id from the message that
+    /// proposed it. A duplicate of that message can then create a different set with the same id.
     HeartbeatSetIdReused => "heartbeat-set-id-reused",
     /// A leader that has adopted a configuration requests leases, although voters may have granted one to a newer
     /// leader.
@@ -191,7 +197,7 @@ bugs! {
     FreshBeforeReplay => "fresh-before-replay",
     /// A member notifies a removed replica before it has persisted the removal as decided.
     RemovalSentBeforeSync => "removal-sent-before-sync",
-    /// A membership change succeeds before a majority of the new voters has persisted the decision.
+    /// A membership change is reported as successful before a majority of the new voters has persisted the decision.
     ChangeDoneEarly => "change-done-early",
     /// Voters support a candidate that is far behind, which blocks other candidates while it catches up.
     LaggardElected => "laggard-elected",
@@ -221,7 +227,7 @@ bugs! {
     OutageNotCounted => "outage-not-counted",
     /// A leader proposes a configuration while earlier entries are undecided.
     ConfigurationAfterUndecided => "configuration-after-undecided",
-    /// A leadership transfer succeeds before the successor is elected.
+    /// A leadership transfer is reported as successful before the new leader is elected.
     LeaderTransferDoneEarly => "leader-transfer-done-early",
     /// A leader proposes a configuration on the assumption that members with full disks can catch up. Other groups may
     /// have used up their reserves.
@@ -258,7 +264,7 @@ bugs! {
     TicketForgotten => "ticket-forgotten",
     /// A deposed leader does not release its long polls.
     DeposedKeepsWaiters => "deposed-keeps-waiters",
-    /// A member read joins a ReadIndex request that was sent before the read arrived.
+    /// A follower read joins a ReadIndex request that was sent before the read arrived.
     ReadJoinsSentRequest => "read-joins-sent-request",
     /// A ReadIndex request confirms the leader for reads that arrived after the request was sent.
     ReadIndexConfirmsOthers => "read-index-confirms-others",
@@ -283,7 +289,7 @@ bugs! {
     ReadIndexBelowLevel => "read-index-below-level",
     /// A member reads a moved key from its new group, using the read index of the old group.
     ReadIndexServesOtherGroup => "read-index-serves-other-group",
-    /// A replica that can no longer serve member reads drops the waiting reads without a reply.
+    /// A replica that can no longer serve follower reads drops the waiting reads without a reply.
     MemberReadsDropped => "member-reads-dropped",
     /// The reply to a batched ReadIndex round confirms every group in the heartbeat set.
     ReadRoundConfirmsAll => "read-round-confirms-all",
@@ -307,7 +313,7 @@ bugs! {
     GoneNotSent => "gone-not-sent",
     /// A new leader ignores the outbox items of operations that earlier leaders began.
     OutboxNotInherited => "outbox-not-inherited",
-    /// A new leader delivers an earlier leader's commit as an abort.
+    /// A new leader tells the source group that a range transfer was aborted, although an earlier leader committed it.
     DecisionLostAtLeaderChange => "decision-lost-at-leader-change",
     /// A target answers an outcome query with an abort although the transfer has committed.
     AbortAfterCommit => "abort-after-commit",
@@ -317,15 +323,17 @@ bugs! {
     NoRecordIsAbort => "no-record-is-abort",
     /// A member's vote for a configuration counts before the member has applied the last split or range transfer.
     VoteWithoutDataCounts => "vote-without-data-counts",
-    /// A leader does not close the read gate when it proposes a split or a seal.
+    /// A leader does not stop lease reads when it proposes a split, or the entry that seals (freezes) a range for a
+    /// transfer.
     GateOpenWhileMoving => "gate-open-while-moving",
-    /// A leader does not close the read gate when it proposes a seal. Splits are unaffected.
+    /// A leader does not stop lease reads when it proposes the entry that seals (freezes) a range for a transfer.
+    /// Splits are unaffected.
     GateOpenWhileSealing => "gate-open-while-sealing",
     /// Messages for a merged group are not forwarded to its merge target.
     MergeTargetUnknown => "merge-target-unknown",
     /// A member's removal waits without a timeout until the neighbours know a remaining member.
     RemovalNeverTimesOut => "removal-never-times-out",
-    /// A parent's replica is deleted before the store has flushed its child.
+    /// After a split, the parent group's replica is deleted before the child group's state is flushed to disk.
     ParentDeletedUnflushed => "parent-deleted-unflushed",
     /// A child's first leader reuses ballot 1 after a restart.
     FirstBallotLedAgain => "first-ballot-led-again",
@@ -337,7 +345,8 @@ bugs! {
     DeletedBeforeReplay => "deleted-before-replay",
     /// Entries are applied without the fixes of [`crate::types::FeatureLevel::APPLY_FIXES`].
     LevelFixesIgnored => "level-fixes-ignored",
-    /// A repartition's commit entry carries all of the source's lanes, and so may exceed the disk reserve.
+    /// A repartition's commit entry carries all of the source group's lanes (write deduplication records), and so can
+    /// exceed the disk reserve.
     CommitWithAllLanes => "commit-with-all-lanes",
     /// No key of a group expires while a part of its range is sealed.
     SealStopsExpiry => "seal-stops-expiry",
@@ -347,16 +356,18 @@ bugs! {
     SealIgnored => "seal-ignored",
     /// A group keeps serving reads from a sealed range.
     SealedRead => "sealed-read",
-    /// A split does not copy the parent's lanes to the child.
+    /// A split does not copy the parent group's lanes (write deduplication records) to the child group.
     LanesNotSplit => "lanes-not-split",
-    /// A target imports the source's keys without its lanes.
+    /// A range transfer moves the source group's keys without its lanes (write deduplication records).
     LanesNotImported => "lanes-not-imported",
-    /// A target imports from the local source replica before that replica has applied the seal.
+    /// A transfer's target replica takes the data from the source replica on its node before that replica has applied
+    /// the entry that freezes the range.
     ImportBeforeSeal => "import-before-seal",
     /// A split overwrites a child replica that already exists on the node.
     ChildOverwritten => "child-overwritten",
-    /// A member reports an import and releases its source replica while a crash could still undo the import. It also
-    /// delays persisting the decided slots. These safeguards overlap, so the bug disables them together.
+    /// A member reports an incoming range transfer as applied while a crash could still undo it. It also allows its
+    /// replica of the source group to be deleted at that point, and delays persisting the decided slots. The safeguards
+    /// against these errors overlap, so the bug disables them together.
     ImportNotDurable => "import-not-durable",
     /// A source's snapshot includes the target's later writes to the transferred range.
     TargetWritesInSnapshot => "target-writes-in-snapshot",
@@ -374,7 +385,8 @@ bugs! {
     FencingIgnored => "fencing-ignored",
     /// A replica that has lost contact with its group queries only the seeds.
     DiscoveryOnlySeeds => "discovery-only-seeds",
-    /// A child that waits for the replay of its split accepts its removal from a single member's report.
+    /// After a restart, a child group's replica waits for the split that created it to be replayed. In that state, it
+    /// believes a single member's report that it was removed, instead of waiting for a majority.
     ChildRetiresBeforeReplay => "child-retires-before-replay",
     /// A recovery proceeds although some lost voters are not fenced.
     RecoveryWithoutFencing => "recovery-without-fencing",
@@ -382,26 +394,29 @@ bugs! {
     PausedTimerSpins => "paused-timer-spins",
     /// An existing far link is not updated when the ring changes.
     FarLinkKept => "far-link-kept",
-    /// A target removes members that have applied a commit before the source knows the outcome.
+    /// A transfer's target group removes members that have applied the transfer's commit entry, while the source group
+    /// does not know the outcome yet.
     WitnessRemovedEarly => "witness-removed-early",
     /// A target postpones the removal of a dead member until the source knows the transfer's outcome.
     DeadWitnessKept => "dead-witness-kept",
     /// An admin operation ignores the range version that its request expects.
     ExpectedRangeIgnored => "expected-range-ignored",
-    /// A range transfer ignores the neighbour's range version that its request expects.
+    /// A range transfer proceeds although the neighbour's range version differs from the one given in the request.
     ExpectedNeighbourIgnored => "expected-neighbour-ignored",
-    /// A write on a known lane skips the eviction check, although a transfer may have restored an old state of that
-    /// lane.
+    /// A write skips the `evicted_revision` check if the group has its lane (deduplication record). That lane may be
+    /// outdated, because a range transfer can restore an old copy of an evicted lane.
     KnownLaneTrusted => "known-lane-trusted",
     /// A repartition halves a negative size estimate as an unsigned number.
     HalvedAsUnsigned => "halved-as-unsigned",
-    /// The log time offset between two groups is not rounded, so adjacent pieces of a tablet never coalesce.
+    /// A range transfer does not round the offset between the two groups' log times. Adjacent ranges in a tablet then
+    /// have different offsets, and can never be joined.
     OffsetsExact => "offsets-exact",
-    /// A recovered group tracks its evicted transfer records with slots from the lost group's log.
+    /// When a recovered group evicts the record of a transfer from before the recovery, it raises
+    /// `transfers_pruned_through` to a slot of the lost group's log.
     EvictionUsesOldSlots => "eviction-uses-old-slots",
-    /// A recovered group splits before its neighbours have acknowledged its link.
+    /// A recovered group splits before its ring neighbours have acknowledged its range and members.
     RecoveredSplitsEarly => "recovered-splits-early",
-    /// A recovered group is merged before its neighbours have acknowledged its link.
+    /// A recovered group is merged before its ring neighbours have acknowledged its range and members.
     RecoveredMergesEarly => "recovered-merges-early",
     /// The TTLs of transferred keys ignore the time that has passed since the seal.
     SealPausesTtl => "seal-pauses-ttl",
@@ -419,13 +434,15 @@ bugs! {
     SplitBeforeImport => "split-before-import",
     /// The backlog of one stalled state machine throttles all replicas of its node.
     CongestionThrottlesAll => "congestion-throttles-all",
-    /// A parent's snapshot waits for a child group that has removed this node.
+    /// A replica that missed a split delays installing a snapshot until this node has the child group's data, although
+    /// the child group has removed this node.
     LostChildAwaited => "lost-child-awaited",
     /// A node without a replica of a merged group does not report the merge until all members have applied it.
     MergedNotSent => "merged-not-sent",
     /// Two obsolete replicas are never deleted if each has a pending transfer from the other.
     ObsoleteReplicasDeadlock => "obsolete-replicas-deadlock",
-    /// A source replica is deleted once its target has been merged, although that merge is not flushed.
+    /// A transfer's source replica is deleted as soon as the target group has itself been merged into another group,
+    /// although that merge is not flushed yet.
     SourceDeletedUnflushed => "source-deleted-unflushed",
     /// An initial member without state installs a snapshot from after a split, without fetching the child.
     EmptyReplicaSkipsChild => "empty-replica-skips-child",
@@ -433,17 +450,23 @@ bugs! {
     SplitReportedBeforeSync => "split-reported-before-sync",
     /// A group evicts the record of its oldest child before a majority has applied that split.
     ChildForgottenEarly => "child-forgotten-early",
-    /// A source's snapshot waits for a local target replica whose removal is confirmed.
+    /// A transfer's source replica delays installing a snapshot until the local target replica has imported the range,
+    /// although that replica's removal is confirmed.
     RemovedTargetAwaited => "removed-target-awaited",
-    /// A source's snapshot waits for a local target replica whose group has been merged.
+    /// A transfer's source replica delays installing a snapshot until the local target replica has imported the range,
+    /// although the target group has been merged into another.
     MergedTargetAwaited => "merged-target-awaited",
-    /// A source's snapshot waits for a tombstoned target whose state machine is kept only for a third group.
+    /// A transfer's source replica delays installing a snapshot until the local target replica has imported the range,
+    /// although that replica is tombstoned. Its state machine remains only so that a third group can import from it.
     TombstonedTargetAwaited => "tombstoned-target-awaited",
-    /// A new incarnation of a target replica inherits the obsolete mark of the previous incarnation.
+    /// A replica is marked as no longer needing to import transferred ranges, and the mark carries over to the next
+    /// replica of its group on the same node.
     ObsoleteMarkInherited => "obsolete-mark-inherited",
-    /// A source cannot be merged while it keeps a range for an obsolete target replica.
+    /// A replica cannot be merged while it still keeps a transferred range for a local target replica, even if that
+    /// replica no longer needs the range.
     ObsoleteTargetBlocksMerge => "obsolete-target-blocks-merge",
-    /// After a restart, a merged target replica is mistaken for a child that the replay will create.
+    /// After a restart, the replica of a group that was merged away is mistaken for one that a replayed split will
+    /// create. Other groups then keep transferred data for it.
     MergedAwaitsCreation => "merged-awaits-creation",
     /// A merge is reported before it is flushed. After a crash, its replay could stall because the source still keeps a
     /// range for another target.
@@ -502,7 +525,8 @@ bugs! {
     /// A source acknowledges an outcome only when it has no unapplied decided entries, which may never happen under
     /// load.
     BusySourceNeverAcks => "busy-source-never-acks",
-    /// The lanes that a repartition's commit entry omits do not raise `evicted_revision`.
+    /// Lanes (write deduplication records) are left out of a repartition's commit entry without raising
+    /// `evicted_revision`.
     OmittedLanesUntracked => "omitted-lanes-untracked",
 }
 

@@ -18,13 +18,15 @@ use crate::types::{FeatureLevel, GroupId, NodeId, Slot};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The limit on lane data in a commit entry, in bytes. On a full disk, the entry must fit into the shared reserve.
+/// The limit, in bytes, on the lanes (clients' write deduplication records) in a range transfer's commit entry. On a
+/// full disk, the entry must fit into the disk reserve, the emergency log space that all groups of a node share.
 const MAX_COMMIT_LANE_BYTES: usize = 512 << 10;
 
-/// The limit on outcome queries that wait for a ReadIndex round.
+/// The maximum number of queries about range transfer outcomes that can wait for a ReadIndex round at once.
 const MAX_OUTCOME_QUERIES: usize = 64;
 
-/// After this many unacknowledged deliveries of an outcome, the coordinator searches the routes for the source.
+/// After sending a range transfer's outcome this many times without an acknowledgement, the coordinator uses routing
+/// hints to find the current members of the source group.
 const DELIVERIES_BEFORE_SEARCH: u32 = 16;
 
 /// A leader's volatile state for group operations. Losing it does not affect safety.
@@ -34,11 +36,13 @@ pub(crate) struct Operations {
     pub(crate) admin_task: Option<AdminTask>,
     /// The source group's vote on the pending operation.
     pub(crate) vote: Option<(OperationId, Vote)>,
-    /// Configurations of other groups that may be newer than the links.
+    /// Other groups' configurations, learned from `Moved` redirects. They may be newer than the member lists in this
+    /// group's replicated state.
     pub(crate) moved: BTreeMap<GroupId, Configuration>,
     /// The number of outcome messages sent since the outbox last had no outcome to deliver.
     deliveries: u32,
-    /// Nodes from routing hints that may know where a silent source group has gone.
+    /// Nodes taken from routing hints, which also receive a transfer's outcome if its source group does not reply. They
+    /// may know that group's current members.
     hinted: Vec<Member>,
     /// The reason for the last negative vote.
     pub(crate) no_reason: Option<String>,
@@ -48,14 +52,14 @@ pub(crate) struct Operations {
     pub(crate) voting: Option<(OperationId, NodeId)>,
     /// The operation whose `TransferResolve` this leader has proposed, and the node that waits for the reply.
     pub(crate) resolving: Option<(OperationId, NodeId)>,
-    /// Outcome queries about operations that are neither pending nor in the outbox. Each has the leader's last send
-    /// time and decided slot from when the query first arrived.
+    /// Queries about the outcome of operations that are neither pending nor in the outbox. Each value records two
+    /// things as of the query's first arrival: the send time of this leader's latest message, and its decided slot.
     queries: BTreeMap<OperationId, (Instant, Slot)>,
     /// The time at which unanswered messages are resent.
     resend_at: Instant,
     /// True while an operation or an outbox item is unfinished.
     outstanding: bool,
-    /// True if an event may allow the next step before the timer expires.
+    /// True if an event, such as the arrival of a vote, may let an operation advance before `resend_at`.
     pub(crate) woken: bool,
     /// The applied state at the last step, to detect changes.
     seen: Option<Arc<GroupState>>,
@@ -206,7 +210,9 @@ impl Leading<'_> {
         self.leader.queue_internal(EntryKind::TransferDecide, Decide { operation, commit }.to_bytes());
     }
 
-    /// Returns true if the local source replica has applied the seal. An earlier commit would stall the state machine.
+    /// Returns true if this node's replica of the source group has applied the seal, the entry that freezes the moving
+    /// range. Committing the transfer before then would stall this group's state machine, which takes the data from
+    /// that replica.
     fn can_import(
         &self,
         operation: OperationId,
@@ -237,7 +243,8 @@ impl Leading<'_> {
         }
     }
 
-    /// Delivers the outcomes in the outbox, and settles completed merges.
+    /// Sends the transfer outcomes in the outbox to their source groups. Also proposes a `Settle` entry to remove a
+    /// merge from the outbox once every voter has applied that merge.
     fn advance_outbox(&mut self, state: &GroupState, due: bool, cx: &mut Context<'_>) {
         let applied = self.state.durably_applied(cx);
         let members = self.state.configuration.clone();
@@ -247,7 +254,8 @@ impl Leading<'_> {
         let first = Slot(0).or_bug(Bug::OutboxNotInherited, || self.leader.barrier);
         for item in state.outbox.iter().filter(|item| item.operation().slot >= first) {
             match item {
-                // The source must keep the data until all voters have imported it from their local source replicas.
+                // Do not report the committed transfer yet. The source group must keep the data until every voter of
+                // this group has imported it from the source replica on the same node.
                 OutboxItem::Deliver { operation, committed: Some(at), .. }
                     if !all_applied(
                         self.leader,
@@ -280,8 +288,8 @@ impl Leading<'_> {
         }
     }
 
-    /// Adds the members of these groups to the recipients of outcomes. A wrong hint is harmless: only the source, or a
-    /// node that knows its merge target, acknowledges an outcome.
+    /// Makes the members listed in `links` additional recipients of unacknowledged transfer outcomes. A wrong hint is
+    /// harmless: an outcome is acknowledged only by the source group, or by a node that knows which group absorbed it.
     pub(crate) fn add_source_hints(&mut self, links: &[Link]) {
         if self.leader.operations.silent_sources(self.state).next().is_some() {
             self.leader.operations.hinted = links.iter().flat_map(|link| link.members.iter().cloned()).collect();
@@ -304,8 +312,8 @@ impl Leading<'_> {
         }
     }
 
-    /// Answers a sealed source group's query for the outcome of an operation. The caller has checked that the barrier
-    /// is applied.
+    /// Answers a source group that has voted yes and asks for the outcome of the range transfer. The caller has checked
+    /// that this leader has applied its barrier, the first new entry of its ballot.
     pub(crate) fn on_query_outcome(
         &mut self,
         node: NodeId,
@@ -329,7 +337,8 @@ impl Leading<'_> {
             Some(OutboxItem::Deliver { committed: None, .. }) => TransferStatus::Aborted,
             None if pending => TransferStatus::Undecided,
 
-            // The operation is already settled. The sender either lags behind its group or was recovered.
+            // The operation has already finished and left the outbox. Either the sender lags behind its own group, or
+            // that group went through an unsafe recovery.
             None => {
                 let current = self.is_current_for(operation, cx);
                 let status = self.state.infer_status(operation, current);
@@ -376,7 +385,8 @@ impl ReplicaState {
     }
 }
 
-/// Evicts the oldest lanes until the commit fits into an entry. Returns `None` if the lanes cannot be decoded.
+/// Evicts the oldest lanes (clients' write deduplication records) from `sealed_range` until it fits into the range
+/// transfer's commit entry. Returns `None` if the lanes cannot be decoded.
 pub(super) fn fit_for_entry(
     mut sealed_range: SealedRange,
     target: &GroupState,

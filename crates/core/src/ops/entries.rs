@@ -24,7 +24,8 @@ pub const MAX_ABSORBED: usize = 64;
 /// The number of recoveries that a group remembers.
 pub const MAX_RECOVERED: usize = 8;
 
-/// The id of a range transfer. It is unique, because it is used only after its first entry is decided.
+/// The id of a range transfer: the coordinating group and the slot of its `TransferBegin` entry. The id is unique,
+/// because it is used only after that entry is decided.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct OperationId {
     /// The coordinating group.
@@ -52,8 +53,9 @@ pub struct Split {
     pub leader: NodeId,
     /// The range version that the parent must have.
     pub range_version: RangeVersion,
-    /// True if a recovery splits a lost group into parts. Both parts keep the range version, so that other groups'
-    /// claims still count as newer. Older releases do not support this field.
+    /// True if an unsafe recovery splits the group that lost its majority. Both parts then keep the old range version,
+    /// so that any group that has since acquired some of the range still counts as its newer owner. Older releases do
+    /// not support this field.
     pub keeps_version: bool,
 }
 
@@ -92,10 +94,11 @@ pub struct Recover {
     pub survivors: Vec<NodeId>,
     /// The range version that the lost group must have.
     pub range_version: RangeVersion,
-    /// The part of the range to keep; `None` keeps all of it under the next version. Older releases support only
-    /// `None`.
+    /// The part of the lost group's range that the new group keeps. With `None`, it keeps the whole range and
+    /// increments the range version. Older releases support only `None`.
     pub kept: Option<KeptRange>,
-    /// Voters that were removed before the loss, and are therefore not fenced. Requires `kept`.
+    /// Voters that were removed before the group lost its majority. Unlike the lost voters, they are not fenced (banned
+    /// from the cluster). Must be empty if `kept` is `None`.
     pub already_removed: Vec<NodeId>,
 }
 
@@ -169,8 +172,8 @@ pub struct RangeTransfer {
     pub range_version: RangeVersion,
     /// The source's configuration version at its inspection.
     pub configuration_version: ConfigurationVersion,
-    /// The source's operation counter at its inspection. The source rejects a delayed vote request because its counter
-    /// has increased since.
+    /// The source group's operation counter, as reported in its reply to `Inspect`. The source rejects the vote request
+    /// if its counter has increased since then, so a delayed request has no effect.
     pub operations: OperationCounter,
 }
 
@@ -198,20 +201,21 @@ pub struct Prepare {
     pub operation: OperationId,
     /// The description of the transfer.
     pub transfer: RangeTransfer,
-    /// The target's link, which cannot change while the operation is pending.
+    /// The range and members of the transfer's target group. They cannot change while the operation is pending.
     pub target: Link,
 }
 
 codec_struct!(Prepare { operation, transfer, target });
 
-/// The content of a yes vote: the metadata of the moving range at its seal.
+/// The content of a yes vote: the metadata of the moving range at the moment when the source group sealed it (stopped
+/// serving it).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SealedRange {
     /// The slot of the seal.
     pub seal: Slot,
     /// The source's revision: the version of its last write.
     pub revision: Version,
-    /// The highest revision that an evicted lane of the source could have used.
+    /// An upper bound on the revisions of writes whose deduplication records (lanes) the source group has evicted.
     pub evicted_revision: Version,
     /// The source's log time.
     pub log_time: LogTime,
@@ -227,7 +231,8 @@ pub struct SealedRange {
     pub outer: Option<Link>,
     /// For a merge, the groups that were earlier merged into the source.
     pub absorbed: Vec<GroupId>,
-    /// The source's encoded lanes. Empty for a merge, where each member copies them locally.
+    /// The source group's encoded lanes (clients' write deduplication records). Empty for a merge, where each member
+    /// copies them from the source replica on its own node.
     pub lanes: Bytes,
 }
 
@@ -334,8 +339,8 @@ impl Pending {
     }
 }
 
-/// An applied incoming transfer. Until the store is flushed, a crash makes the node repeat the import from its local
-/// source replica.
+/// The record of a range transfer into this group that has been applied. If the node crashes before the data store is
+/// flushed, it must take the data from its replica of the source group again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Import {
     /// The operation's id.
@@ -344,22 +349,23 @@ pub struct Import {
     pub at: Slot,
     /// The source group.
     pub source: GroupId,
-    /// The slot of the seal in the source's log.
+    /// The slot of the `TransferPrepare` entry that sealed (froze) the range, in the source group's log.
     pub seal: Slot,
 }
 
 codec_struct!(Import { operation, at, source, seal });
 
-/// An item in the outbox: work that remains after a decision.
+/// An item in the outbox, the replicated list of work that a coordinator still has to do after it commits or aborts a
+/// range transfer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OutboxItem {
     /// The outcome must be delivered to the source group.
     Deliver {
         /// The operation's id.
         operation: OperationId,
-        /// The source's link at the start of the transfer.
+        /// The source group's range and members at the start of the transfer.
         source: Link,
-        /// The slot of the commit; `None` for an abort.
+        /// The slot of the range transfer's commit entry; `None` if the transfer was aborted.
         committed: Option<Slot>,
     },
     /// The merged source must be tombstoned once every voter has imported its data.

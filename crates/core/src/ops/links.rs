@@ -36,7 +36,8 @@ type LinkUpdate = (GroupId, RangeVersion, ConfigurationVersion);
 /// The progress of link updates. A new leader sends them again.
 #[derive(Debug, Default)]
 pub(crate) struct LinkUpdates {
-    /// The update that the predecessor and the successor should have. `known` holds the acknowledged updates.
+    /// The link update that each neighbour must acknowledge: first the predecessor's, then the successor's. `known`
+    /// holds the update that each of them last acknowledged.
     wanted: [Option<LinkUpdate>; 2],
     known: [Option<LinkUpdate>; 2],
     /// The members of this group that each neighbour has acknowledged.
@@ -72,8 +73,8 @@ fn wanted(state: &GroupState) -> [Option<LinkUpdate>; 2] {
 }
 
 impl Leading<'_> {
-    /// Returns true if both neighbours have acknowledged the current link. A sealed neighbour acknowledges it only
-    /// after learning its operation's outcome.
+    /// Returns true if both neighbours have acknowledged this group's current range and members. A neighbour that is
+    /// the source of a pending range transfer acknowledges them only after it has learned that transfer's outcome.
     fn is_known_to_neighbours(&self, state: &GroupState) -> bool {
         let known = &self.leader.operations.link_updates.known;
         wanted(state).iter().zip(known).all(|(wanted, known)| wanted.is_none() || wanted == known)
@@ -123,7 +124,8 @@ impl Leading<'_> {
         }
     }
 
-    /// Sends this group's link to possible neighbours from routing hints, if the hints are newer than its links.
+    /// Sends this group's range and members to possible neighbours. `links` comes from routing hints; a group in it is
+    /// contacted only if its hint would replace the stored predecessor or successor link.
     pub(crate) fn on_routing_hints(&mut self, links: &[Link], cx: &mut Context<'_>) {
         self.add_source_hints(links);
         let Some(state) = self
@@ -148,7 +150,7 @@ impl Leading<'_> {
         let news = state.is_link_update(&link, false) || state.is_link_update(&link, true);
         let sides = [&state.links.predecessor, &state.links.successor];
         let adjacent = link.range.start == state.range.end || link.range.end == state.range.start;
-        // A link that is not new is either already stored or superseded.
+        // If the received link would not change this group's state, then that link or a newer one is already stored.
         let old = sides.iter().any(|known| known.group == link.group && !is_newer(&link, known));
         let known = (!ends && !news && (adjacent || old)).or_bug(Bug::LinkAckedUnapplied, || true);
         if news && !ends {

@@ -32,7 +32,8 @@ pub enum Vote {
         /// The metadata of the sealed range.
         sealed_range: SealedRange,
     },
-    /// The source is busy, or its versions have changed.
+    /// The source group rejects the transfer, because it is busy or its versions no longer match those in the vote
+    /// request.
     No {
         /// A human-readable reason.
         reason: String,
@@ -130,12 +131,14 @@ pub enum GroupMessage {
     NeighbourAck {
         /// The link that was received.
         of: Link,
-        /// True if that link or a newer one is applied; false if the sender must retry.
+        /// True if the replying group has applied the link in `of` or a newer one; false if the link update must be
+        /// sent again.
         known: bool,
         /// The replying group's own link.
         link: Link,
     },
-    /// Requests a group's load and one of its far links ([`super::neighbour_probes`]).
+    /// Requests a group's load and one of its far links, which are routing shortcuts to groups further along the ring
+    /// ([`super::neighbour_probes`]).
     Probe {
         /// The level of the requested far link.
         level: u8,
@@ -150,7 +153,7 @@ pub enum GroupMessage {
         level: u8,
         /// The replying group.
         own: Descriptor,
-        /// The group's far link at that level, if it has one.
+        /// The replying group's far link (routing shortcut) at `level`, if it has one.
         link: Option<Descriptor>,
         /// The group's load, if known.
         load: Option<GroupLoad>,
@@ -192,7 +195,7 @@ impl GroupMessage {
             | Self::OutcomeReply { .. }
             | Self::NeighbourAck { .. }
             | Self::Moved { .. }
-            // A probe has its own retry, which goes to all members.
+            // A probe needs no redirect: if it gets no reply, its sender repeats it to all members.
             | Self::Probe { .. }
             | Self::ProbeReply { .. } => false,
         }

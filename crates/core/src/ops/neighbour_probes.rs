@@ -28,10 +28,12 @@ use std::time::Duration;
 /// The number of probe intervals for which a load report stays valid.
 const LOAD_VALID_INTERVALS: u32 = 4;
 
-/// The number of phases over which a node spreads its probes. Groups in the same phase share a batch.
+/// The number of time slices into which a node divides the probe interval, to spread out its probes. The probes of
+/// groups in the same slice are sent in one batch.
 const PHASES: u64 = 16;
 
-/// The number of link levels that probes of the successor alone can maintain.
+/// The number of far link levels that stay current if only the successor is probed: the successor itself, and the group
+/// after it.
 const NEAR_LEVELS: usize = 2;
 
 /// A node's settings and counters for neighbour probes.
@@ -61,7 +63,7 @@ struct LoadReport {
 }
 
 impl LoadReport {
-    /// Returns the load if the report is recent and matches the current link.
+    /// Returns the reported load if the report is recent and has the same group and range version as `link`.
     fn current(&self, link: &Link, now: Instant, turn: Duration) -> Option<GroupLoad> {
         let same = self.group == link.group && self.range_version == link.range_version;
         (same && now.since(self.at) <= turn * LOAD_VALID_INTERVALS).then_some(self.load)

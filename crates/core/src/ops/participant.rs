@@ -30,7 +30,8 @@ impl Leading<'_> {
             GroupMessage::Inspected { link, operations, leader, busy } if link.group == from => {
                 self.on_inspected(link, operations, leader, busy);
             }
-            // An alignment request for a merged group does not apply to its merge target.
+            // Obey `Align` only if it is addressed to this group itself, and not to a group that this group has
+            // absorbed.
             GroupMessage::Align { members, leader } if to == self.state.name.group => {
                 self.on_align(from, &members, leader, cx);
             }
@@ -106,10 +107,12 @@ impl Leading<'_> {
         }
 
         if self.is_in_flight(EntryKind::TransferPrepare) {
-            // The seal in flight may belong to this operation. The coordinator retries.
+            // The unapplied `TransferPrepare` entry may belong to this same operation, so do not vote no. The
+            // coordinator repeats its request.
             return;
         }
-        // This group's own admin operation is no obstacle until it has proposed an entry.
+        // An admin operation that this leader is running causes a no vote only once that operation has proposed an
+        // entry.
         let busy = self.is_busy_with(Activity::EXCLUSIVE) || self.is_operation_in_flight();
         let ends = prepare.transfer.merge.or_bug(Bug::RecoveredMergesEarly, || false);
         let refusal = if busy {
@@ -129,15 +132,16 @@ impl Leading<'_> {
         self.leader.queue_internal(EntryKind::TransferPrepare, prepare.to_bytes());
     }
 
-    /// Returns true if a majority has applied this group's last split, and so has created every child. A merge must
-    /// wait for this. A member can accept the merge's seal without having applied the split, and a snapshot of the
-    /// merge target would then delete the child's data on that node.
+    /// Returns true if a majority has applied this group's last split, and so has created every child. This group must
+    /// not be merged into another before then. A member can accept the merge's `TransferPrepare` entry without having
+    /// applied the split. Installing a snapshot of the absorbing group would then delete the child's data on that node.
     fn majority_has_children(&self, state: &GroupState, cx: &Context<'_>) -> bool {
         let last = state.children.last().or_bug(Bug::MergedBeforeChild, || None);
         last.is_none_or(|(_, at)| self.majority_has_applied(&state.configuration, *at, cx))
     }
 
-    /// Returns a yes vote with the current log time, because the TTLs of the moving keys have run on since the seal.
+    /// Returns a yes vote that carries the current log time instead of the time at which the range was sealed. The TTLs
+    /// of the moving keys have kept counting down in between.
     fn vote_yes(&self, sealed_range: &SealedRange, cx: &Context<'_>) -> Vote {
         let now = self.log_time_now(cx).or_bug(Bug::SealPausesTtl, || None);
         let log_time = now.unwrap_or(sealed_range.log_time);
@@ -186,11 +190,13 @@ impl Leading<'_> {
         let Some(state) = self.state.report.as_ref().map(|report| report.state.clone()) else { return };
         let held = state.pending.as_ref().filter(|pending| pending.operation() == operation);
         match held {
-            // A committed merge needs no entry here: each replica ends when its local target imports the data.
+            // A committed merge needs no entry in the source group's log. Each source replica ends when the target
+            // group's replica on the same node takes over its data.
             Some(Pending::Source { transfer, .. }) if transfer.merge && committed.is_some() => return,
             Some(_) => {}
-            // The operation is not pending here, which normally means that its commit is already applied. A deposed
-            // leader may instead have missed the seal, so confirm the leadership before acknowledging.
+            // The transfer is not pending here, which normally means that this group has already applied its outcome.
+            // However, this replica could be a deposed leader that never saw the `TransferPrepare` entry, so confirm
+            // its leadership before acknowledging.
             None if committed.is_some() => {
                 if self.is_current_for(operation, cx) {
                     self.state.send_to_node(

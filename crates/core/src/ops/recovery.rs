@@ -37,7 +37,8 @@ use std::collections::BTreeSet;
 /// A recovery in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Recovery {
-    /// The request to reply to; `None` if the recovery only seals this group for a target that is being recovered.
+    /// The request to reply to. `None` for an auxiliary recovery, which only repeats this group's lost
+    /// `TransferPrepare` entry so that the target group of that range transfer can be recovered.
     request: Option<RequestId>,
     /// The surviving voters, sorted by id.
     survivors: Vec<NodeId>,
@@ -45,20 +46,21 @@ pub(crate) struct Recovery {
     fenced: BTreeSet<NodeId>,
     /// Voters that were removed before the loss, although some survivors missed the removal. They are not fenced.
     already_removed: Vec<NodeId>,
-    /// The ranges that other groups claim, which may be newer than the survivors' state.
+    /// The key ranges that other groups are reported to own. These reports may be newer than the survivors' state.
     claims: Vec<Claim>,
     /// The configuration that has lost its majority.
     lost: ConfigurationVersion,
     /// The id for the next group that the recovery creates.
     child: GroupId,
     deadline: Instant,
-    /// The current obstacle, for the error message after a timeout.
+    /// The reason why the recovery cannot finish yet. It becomes the error message after a timeout.
     reason: String,
 }
 
 /// A committed range transfer from this group that a local target replica has not applied yet.
 enum Awaited {
-    /// The target waits for this seal, at the given slot or later.
+    /// The target group's replica waits for this group to seal (freeze) the range with this `TransferPrepare` entry, at
+    /// the given slot or later.
     Seal(Box<Prepare>, Slot),
     /// The target has not yet applied the start of the transfer.
     Begin(GroupId),
@@ -76,8 +78,8 @@ impl Recovery {
         member.role == MemberRole::Voter && !self.survivors.contains(&member.node)
     }
 
-    /// Returns true if the survivors replace the majority of `configuration`. A newer configuration may have a live
-    /// majority of its own.
+    /// Returns true if the survivors may act as the quorum of `configuration`. They must not if it is newer than the
+    /// configuration that lost its majority, because a newer one may have a live majority.
     pub(crate) fn replaces_majority_of(&self, configuration: &Configuration) -> bool {
         configuration.version <= self.lost
     }
@@ -100,7 +102,8 @@ impl Recovery {
                     // The group that this entry creates would have no live majority either.
                     return false;
                 }
-                // Newer claims may exceed the range version that the entry assigns.
+                // Other groups may have reported higher range versions since the entry was proposed. Adopt it only if
+                // it still keeps the right range, with a high enough version.
                 found.kept.map_or_else(
                     || kept.range == state.range,
                     |found| found.range == kept.range && found.range_version >= kept.range_version,
@@ -195,11 +198,11 @@ impl Replica {
         self.campaign(cx);
     }
 
-    /// Starts an auxiliary recovery that seals this group again as the source of a range transfer. This is needed if
-    /// only lost members had the original seal, and the local target replica is stalled on that seal during its own
-    /// recovery.
+    /// Starts an auxiliary recovery whose only purpose is to repeat this group's seal: the `TransferPrepare` entry that
+    /// froze a range for transfer to another group. This is needed if only lost members had the original entry, and the
+    /// receiving group's replica on this node cannot finish its own recovery without it.
     fn reseal_for_target(&mut self, cx: &mut Context<'_>) {
-        // A group with a leader has a majority, and seals itself normally.
+        // A group with a leader has a majority, so it can decide the `TransferPrepare` entry without a recovery.
         let no_recovery = cx.local_replicas.values().all(|target| target.state.recovery.is_none());
         if no_recovery || !matches!(self.role, Role::Candidate(_)) {
             return;
@@ -290,8 +293,9 @@ impl Leading<'_> {
         }
         match awaited {
             Some(Awaited::Seal(prepare, seal)) => {
-                // Seal again only for a target that is being recovered too, because the local source data may be too
-                // old. A target with a live majority gets the data from a snapshot instead.
+                // Repeat the `TransferPrepare` entry only if the transfer's target group is being recovered too,
+                // because this replica's data may be too old. If the target group has a live majority, its local
+                // replica gets the data from a snapshot instead.
                 let target = prepare.target.group;
                 if cx.local_replicas.get(&target).is_some_and(|target| target.state.recovery.is_some()) {
                     self.seal_again(&prepare, seal);
@@ -307,7 +311,8 @@ impl Leading<'_> {
                 return None;
             }
             None if recovery.request.is_none() => {
-                // Keep leading until the target is recovered, so that the other survivors receive the seal.
+                // Keep leading until the transfer's target group is recovered, so that the other survivors receive the
+                // repeated `TransferPrepare` entry.
                 if cx.local_replicas.values().all(|target| target.state.recovery.is_none()) {
                     self.state.recovery = None;
                     return Some(StepDown::Plain);
@@ -347,8 +352,8 @@ impl Leading<'_> {
         None
     }
 
-    /// Repeats the lost seal of a committed transfer. No-ops pad the log up to the original slot, because the target's
-    /// replicas wait until the source has applied that slot.
+    /// Proposes the lost `TransferPrepare` entry (the seal) of a committed range transfer again. No-ops pad the log up
+    /// to the entry's original slot, because the target group's replicas wait until this group has applied that slot.
     fn seal_again(&mut self, prepare: &Prepare, seal: Slot) {
         let refusal = self.state.report.as_ref().and_then(|report| report.state.prepare_refusal(prepare));
         if let (Some(why), Some(recovery)) = (refusal, &mut self.state.recovery) {
@@ -372,9 +377,10 @@ impl ReplicaState {
         let begun = || Begin::from_all(self.log.get(operation.slot)?.1.body.clone()).ok().map(|begin| begin.transfer);
         let pending = report.state.pending.as_ref().filter(|pending| pending.operation() == operation);
         let Some(transfer) = pending.map(|pending| pending.transfer().clone()).or_else(begun) else { return true };
-        // A sealed source has the same members as this group and cannot change them, so it would have lost its majority
-        // too. The transfer was therefore aborted if the source is alive and owns the moving range, or if another live
-        // group owns that range under a newer version.
+        // After voting yes, the source group has the same members as this group and cannot change them. If it were
+        // still waiting for the outcome, it would have lost its majority too. The transfer was therefore aborted if the
+        // source group is alive and owns the moving range, or if another live group owns that range under a newer
+        // version.
         let later = |claim: &Claim| claim.group != report.state.group && claim.range_version > transfer.range_version;
         let owns = |claim: &Claim| claim.group == transfer.source || later(claim);
         !recovery.claims.iter().any(|claim| claim.lives && claim.range.overlaps(&transfer.moving) && owns(claim))
@@ -397,7 +403,9 @@ impl ReplicaState {
                 if let Some(Pending::Target { operation: open, transfer, .. }) = &known.pending
                     && *open == operation
                 {
-                    // Use the local versions: the lost entries may have raised them, and only the range matters.
+                    // Replace the versions that the transfer expects with this replica's own, so that the repeated
+                    // entry is valid. They can differ because lost entries may have raised them. Only the key range has
+                    // to match.
                     let transfer = RangeTransfer {
                         range_version: state.range_version,
                         configuration_version: state.configuration.version,
@@ -465,7 +473,8 @@ impl ReplicaState {
     }
 }
 
-/// Returns true if a group ended by recovery. A real merge is never at slot 1 of its target.
+/// Returns true if a group ended by recovery rather than by a merge. A recovery is recorded as a merge at slot 1 of the
+/// new group, and a real merge never has that slot.
 pub(crate) fn is_recovery(merger: MergeTarget) -> bool {
     merger.at == Slot(1)
 }

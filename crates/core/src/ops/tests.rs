@@ -379,7 +379,8 @@ fn yes_vote_describes_the_moving_range() {
     }
     assert_eq!((part.keys, part.bytes, part.idempotency_records), (8, 80, 3));
     assert_eq!((part.outer, part.absorbed.len(), &part.lanes[..]), (None, 0, &b"lanes"[..]));
-    // The vote for a merge carries no lanes, because each member has them locally.
+    // The vote for a merge carries no lanes (write deduplication records), because each member has them on its own
+    // node.
     assert_eq!((all.keys, all.bytes, all.idempotency_records), (16, 160, 6));
     assert_eq!(
         (all.outer, all.absorbed, &all.lanes[..]),
@@ -460,7 +461,7 @@ fn last_two_groups_link_to_each_other() {
     take(&mut target, &mut source, moving);
     assert_eq!(named(&target.links.predecessor), named(&third.link()));
     assert_eq!(named(&target.links.successor), named(&third.link()));
-    // The third group accepts the target's link on both sides.
+    // The third group accepts the merge's target group as both its predecessor and its successor.
     assert!(third.is_link_update(&target.link(), false) && third.is_link_update(&target.link(), true));
 }
 
@@ -495,7 +496,8 @@ fn shift(boundaries: &[u8], first_gains: bool, moving: KeyRange, ranges: [KeyRan
     assert_eq!((grown.range_changed_at, shrunk.range_changed_at), (Slot(6), Slot(8)));
     assert!(matches!(&grown.outbox[..], [OutboxItem::Deliver { committed: Some(Slot(6)), .. }]));
     assert_eq!((shrunk.outbox.len(), shrunk.absorbed.len(), grown.absorbed.len()), (0, 0, 0));
-    // The source has counted the vote and the outcome, and keeps its own revision.
+    // The source group has incremented its operation counter twice, for the vote and for the outcome. Its revision is
+    // unchanged.
     assert_eq!((shrunk.operations, grown.operations), (OperationCounter(2), OperationCounter(0)));
     assert_eq!((grown.revision, grown.feature_level), (Version(200), FeatureLevel(2)));
     assert_eq!(shrunk.revision, Version(100 * shrunk.group.0));
@@ -548,13 +550,14 @@ fn a_decision_on_another_operation_does_nothing() {
         assert_eq!(target.decide(&Decide { operation: other, commit }, Slot(6)), None);
         assert_eq!(target, before.0);
     }
-    // The source increments its counter, and stays sealed.
+    // The outcome of a different operation increments the source group's operation counter, but leaves its transfer
+    // pending.
     assert_eq!(source.resolve(&Resolve { operation: other, committed: None }, Slot(8)), None);
     assert_eq!((source.operations, &source.pending), (OperationCounter(2), &before.1.pending));
     // A decision entry has no effect at the source.
     assert_eq!(source.decide(&Decide { operation, commit: None }, Slot(9)), None);
     assert_eq!(source.pending, before.1.pending);
-    // A group that was merged does not end itself.
+    // The outcome of a committed merge does not end the source group; the target group's replicas do that.
     assert_eq!(source.resolve(&Resolve { operation, committed: Some(Slot(6)) }, Slot(10)), None);
     assert_eq!((source.range, source.pending), (before.1.range, before.1.pending));
 }
@@ -601,7 +604,8 @@ fn transfer_does_not_refresh_the_opposite_link() {
             assert_eq!(second.links.predecessor, old);
             assert!(second.is_link_update(&first.link(), false), "the real predecessor is accepted");
         } else {
-            // The same rule applies to a source whose outdated predecessor link names the target.
+            // A transfer must not refresh the source group's outdated predecessor link either, even if that link names
+            // the target group.
             second.links.predecessor.group = third.group;
             take(&mut third, &mut second, range(50, 100));
             assert_eq!(second.links.predecessor, Link { group: third.group, ..old });
@@ -651,7 +655,8 @@ fn link_update_must_be_newer_and_adjacent() {
     assert_eq!(news(&second, &link), (true, false));
     link.range_version.0 -= 1;
     assert_eq!(news(&second, &link), (false, false), "the range is an older one");
-    // A different group needs a higher range version; its configuration version is irrelevant.
+    // A link to a different group replaces the stored link only if it has a higher range version. Its configuration
+    // version is irrelevant.
     let other = |range_version: u64, end: u8| Link {
         group: GroupId(77),
         range_version: RangeVersion(range_version),

@@ -18,7 +18,8 @@ use bytes::Bytes;
 /// Offsets between the log times of two groups are rounded if they are smaller than this.
 const CLOCK_STEP_MICROS: i64 = 1_000_000;
 
-/// The largest offset that is attributed to the duration of a transfer, and so rounded down to zero.
+/// The largest offset between two groups' log times that is rounded down to zero. An offset this small is assumed to be
+/// just the time that the range transfer took.
 pub(crate) const TRANSFER_MICROS: i64 = 250_000;
 
 /// Rounds the offset between two groups' log times, which is added to imported TTL deadlines.
@@ -98,7 +99,7 @@ pub fn remainder(range: &KeyRange, moving: &KeyRange) -> Option<KeyRange> {
 }
 
 impl GroupState {
-    /// Returns the link that neighbours should have for this group.
+    /// Returns this group's current range, members and versions, in the form in which its ring neighbours store them.
     #[must_use]
     pub fn link(&self) -> Link {
         Link::of(self.group, &self.configuration, self.range_version, &self.range)
@@ -335,8 +336,8 @@ impl GroupState {
         }
     }
 
-    /// Applies a `TransferPrepare` entry, and returns true if it seals the range. `lanes` encodes the group's lanes for
-    /// a repartition.
+    /// Applies a `TransferPrepare` entry, and returns true if it seals (stops serving) the moving range. For a
+    /// repartition, `lanes` supplies the group's encoded write deduplication records.
     pub fn prepare(
         &mut self,
         prepare: &Prepare,
@@ -432,8 +433,8 @@ impl GroupState {
         Some(RangeChange::Gained { operation, transfer, sealed_range: sealed_range.clone(), offset_micros })
     }
 
-    /// Updates the links after a commit. The new neighbour is the shrunken source, or after a merge the group beyond
-    /// it.
+    /// Updates the neighbour links after this group has gained a range. After a repartition, the neighbour on that side
+    /// is still the source group, with a smaller range. After a merge, it is the source group's other neighbour.
     fn relink_after_gain(&mut self, transfer: &RangeTransfer, source: &Link, sealed_range: &SealedRange, after: bool) {
         self.links.version = self.links.version.next();
         let next = match &sealed_range.outer {
@@ -467,7 +468,8 @@ impl GroupState {
         }
     }
 
-    /// Applies a `TransferResolve` entry, and returns the range to drop after a commit.
+    /// Applies a `TransferResolve` entry. If the range transfer was committed, returns the range that this group must
+    /// drop.
     pub fn resolve(&mut self, resolve: &Resolve, slot: Slot) -> Option<RangeChange> {
         self.operations = self.operations.next();
         let Some(Pending::Source { operation, transfer, target, .. }) = &self.pending else {
@@ -482,7 +484,8 @@ impl GroupState {
             return None;
         };
         if transfer.merge {
-            // The target's replicas end a merged group; the group never ends itself.
+            // This entry does not end a merged group. Each of its replicas ends when the target group's replica on the
+            // same node takes over the data.
             return None;
         }
         let range = remainder(&self.range, &transfer.moving)?;
@@ -524,8 +527,8 @@ impl GroupState {
         let adjacent = |link: &Link| {
             if successor { link.range.start == self.range.end } else { link.range.end == self.range.start }
         };
-        // A stored link that is not adjacent, or names this group itself, was inherited from an outdated group. Its
-        // version is meaningless for this side.
+        // A stored link that is not adjacent, or names this group itself, was inherited from a group with outdated
+        // links. An adjacent group's link therefore replaces it, regardless of version.
         let right = adjacent(known) && known.group != self.group;
         adjacent(link) && link.group != self.group && (!right || is_newer(link, known))
     }
@@ -549,8 +552,9 @@ impl GroupState {
     }
 }
 
-/// Returns true if `link` is newer than `known` on the same side. Versions of different groups are comparable, because
-/// the range version of a position's owner only increases.
+/// Returns true if `link` is newer than `known`, where both describe the predecessor or both the successor. Range
+/// versions of different groups are comparable here, because the version increases whenever a ring position changes
+/// owner.
 #[must_use]
 pub fn is_newer(link: &Link, known: &Link) -> bool {
     if link.group == known.group {

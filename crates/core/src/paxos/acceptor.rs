@@ -32,7 +32,7 @@ pub(crate) struct Cursor {
 /// A write whose fsync triggers an action.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Unsynced {
-    /// The entries of a ballot, up to a slot.
+    /// Marks the entries accepted in this ballot as durable, up to this slot.
     Stream(Ballot, Slot),
     /// A promise to a candidate.
     Promise(ReplicaName, Ballot),
@@ -63,7 +63,8 @@ pub(crate) struct Acknowledgement {
     pub(crate) resend_from: Option<Slot>,
     /// True if the reply can be sent; false while it waits for an fsync.
     pub(crate) due: bool,
-    /// True if the lease is longer than the persisted maximum, so that the reply must not mention it yet.
+    /// True if the granted lease is longer than the longest lease duration recorded on disk. The reply must not report
+    /// the grant until the new duration is fsynced.
     pub(crate) lease_unsynced: bool,
 }
 
@@ -160,7 +161,8 @@ impl Replica {
             return;
         }
         if accept.ballot > self.state.promised && self.state.has_missed_configuration(from, accept.decided) {
-            // Former members that missed their removal can elect each other. Send them the configuration.
+            // The sender has missed a membership change; former members that missed their removal can still elect one
+            // of themselves. Send it the current configuration instead of following it.
             return self.on_ask_membership(from, ConfigurationVersion(0), cx);
         }
         if self.state.too_new {
@@ -220,7 +222,8 @@ impl Replica {
             Unsynced::Created => self.state.on_disk = true,
             Unsynced::Decided(slot) => self.state.decided_on_disk = self.state.decided_on_disk.max(slot),
             Unsynced::Lease => {
-                // An even longer lease may have been granted since.
+                // An even longer lease may have been granted while this fsync ran. That grant must wait for its own
+                // fsync.
                 let waits = self.state.unsynced.iter().any(|(_, later)| matches!(later, Unsynced::Lease));
                 if let Some(ack) = &mut self.state.pending_ack {
                     ack.lease_unsynced &=
@@ -290,8 +293,8 @@ impl ReplicaState {
         self.log.above(slot).map(|(slot, ballot, entry)| AcceptedEntry { slot, ballot, entry: entry.clone() }).collect()
     }
 
-    /// Returns true if a leader with this decided slot has certainly missed a membership change. Returns false in
-    /// doubtful cases, because a valid leader may need this replica for its quorum.
+    /// Returns true if `leader`, whose decided slot is `decided`, has certainly missed a membership change. Returns
+    /// false in doubtful cases, because a valid leader may need this replica for its quorum.
     fn has_missed_configuration(&self, leader: ReplicaName, decided: Slot) -> bool {
         let known = self.configuration.as_ref();
         let is_removed = known.is_some_and(|known| known.version.0 >= leader.incarnation.0 && !known.has(leader));

@@ -121,8 +121,9 @@ impl Replica {
 }
 
 impl ReplicaState {
-    /// Requests the state from `from` if this replica has no state machine. The leader may not notice the need: a child
-    /// can acknowledge entries and then lose its unflushed state machine in a crash.
+    /// Requests the group's state from `from` if this replica has no state machine. The leader may not notice that it
+    /// is missing: a replica created by a split can acknowledge entries and then lose its unflushed state machine in a
+    /// crash.
     pub(crate) fn ask_for_state(&mut self, from: ReplicaName, cx: &mut Context<'_>) {
         if self.report.is_none() && self.fetch.is_none() && cx.now.instant >= self.state_asked_at {
             self.state_asked_at = cx.now.instant.after(cx.config.group_resend);

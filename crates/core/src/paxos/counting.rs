@@ -19,12 +19,13 @@ pub(crate) enum Count {
     Counting,
     /// The correction is queued for proposal.
     Queued,
-    /// The correction is proposed at this slot. If a range change invalidates it, the count restarts.
+    /// The entry that corrects the counters has been proposed at this slot. If a change of the key range invalidates
+    /// that entry, the count restarts.
     Proposed(Slot),
 }
 
 impl Leading<'_> {
-    /// Starts a recount if the counters are estimates and the leader is not busy.
+    /// Starts a recount of the group's keys and bytes if their counters are only estimates and the leader is not busy.
     pub(crate) fn request_count(&mut self, cx: &mut Context<'_>) {
         let unlocked = |state: &crate::group::GroupState| state.pending.is_none();
         let estimated =
@@ -44,7 +45,8 @@ impl Leading<'_> {
         }
     }
 
-    /// Proposes the correction, or requests the next slice.
+    /// Proposes the entry that corrects the key and byte counters if the recount is complete. Otherwise asks the
+    /// applier to count the next slice of keys.
     pub(crate) fn on_counted(&mut self, count: u64, correction: Option<Bytes>, cx: &mut Context<'_>) {
         let group = self.state.name.group;
         if self.leader.count != Count::Counting {

@@ -2,7 +2,8 @@
 //!
 //! Each acknowledgement reports the member's free space. The leader rejects a write with `DiskFull` if no quorum has
 //! space for it. A write that was already proposed stays in the log, where it can block an entry that is still allowed,
-//! such as a delete. The leader then instructs full members to write both entries into their disk reserve.
+//! such as a delete. The leader then instructs members with full disks to write both entries into their disk reserve,
+//! which is log space preallocated for emergencies.
 
 use crate::effects::{Refused, Reply};
 use crate::entry::{DiskSpace, Entry};
@@ -18,12 +19,12 @@ use std::time::Duration;
 /// The largest backlog of decided entries that a member may write into its disk reserve, in bytes.
 const MAX_RESERVE_BACKLOG: usize = 1 << 20;
 
-/// The most bytes that all replicas of a node may write into the disk reserve. An exhausted reserve would block the
-/// promises of every group.
+/// The maximum total bytes that a node's replicas may write into the disk reserve (preallocated emergency log space).
+/// If the reserve ran out, no replica on the node could persist a Paxos promise.
 const MAX_RESERVE_BYTES: usize = 1 << 20;
 
-/// The size limit for a single entry while the reserve is unused, in bytes. The log needs the rest of the reserve for
-/// its own records.
+/// The size limit, in bytes, for a single entry written into an otherwise unused disk reserve. Such an entry may exceed
+/// `MAX_RESERVE_BYTES`. The log needs the rest of the reserve for its own records.
 const MAX_RESERVE_ENTRY_BYTES: usize = 7 << 18;
 
 /// The time after which a leader steps down if full disks keep rejecting an entry that blocks the log.
@@ -34,7 +35,7 @@ pub(crate) const fn fits_reserve(bytes: usize) -> bool {
     bytes <= MAX_RESERVE_BYTES
 }
 
-/// Returns true if the decided entries that a full member lacks will probably fit into its disk reserve.
+/// Returns true if a member with a full disk can probably fit its missing decided entries into its disk reserve.
 pub(super) fn backlog_fits_reserve(peer: &Peer, log: &Log, decided: Slot) -> bool {
     let in_memory = peer.through >= decided || log.get(peer.through.next()).is_some();
     let lacks = log.above(peer.through).take_while(|(slot, _, _)| *slot <= decided);
@@ -72,7 +73,7 @@ impl Leading<'_> {
             if node == own {
                 return cx.disk_space;
             }
-            // A member that does not reply counts as full.
+            // A member that does not reply is treated as having a full disk.
             let peer = self.leader.peers.get(&node);
             let peer = peer.filter(|peer| !has_quorum || cx.now.instant.since(peer.replied_at) <= window);
             peer.map_or(DiskSpace::Reserve, |peer| peer.disk_space)
@@ -96,9 +97,9 @@ impl Leading<'_> {
     /// Returns the slot up to which a member with a full disk must write missing entries into its disk reserve; zero
     /// for none.
     ///
-    /// The reserve is used only if an entry that the disk rejects precedes one that it still accepts, such as a delete.
-    /// The reserve is not used for a large backlog. A member with less space than the quorum uses its reserve only for
-    /// a change of the members or the key range.
+    /// The reserve is used only if an entry that is not allowed on a full disk blocks a later entry that is allowed,
+    /// such as a delete. The reserve is not used for a large backlog. If a quorum has more free space than this member,
+    /// the member uses its reserve only for a change of the members or the key range.
     pub(super) fn reserve_slot_for(&self, node: NodeId, cx: &Context<'_>) -> Slot {
         self.reserve_slot_with(node, Slot(0), &[], cx)
     }
@@ -107,7 +108,8 @@ impl Leading<'_> {
     /// disk for this member.
     pub(super) fn reserve_slot_with(&self, node: NodeId, first: Slot, read: &[Entry], cx: &Context<'_>) -> Slot {
         let Some(peer) = self.leader.peers.get(&node) else { return Slot(0) };
-        // The new configuration may need members that the current one does not.
+        // During a membership change, consider this member's own free space too. The new configuration's quorum may
+        // need this member even if the current quorum does not.
         let is_configuration_open = self.leader.structural.is_some_and(|structural| structural.members);
         let is_awaited = self.leader.change.as_ref().is_some_and(|change| change.needs_reserve_of(node));
         let disk_space = if is_configuration_open || is_awaited {
@@ -127,7 +129,8 @@ impl Leading<'_> {
         let last_read = Slot(peer.through.0 + read.len() as u64);
         let in_memory = self.state.log.above(last_read).map(|(slot, _, entry)| (slot, entry));
         for (slot, entry) in (next.0..).map(Slot).zip(read).chain(in_memory) {
-            // Undecided entries do not count: the pipeline already bounds them, and the whole group waits for them.
+            // Undecided entries do not count towards `MAX_RESERVE_BACKLOG`. The limit on proposals in flight already
+            // bounds their size, and the whole group waits for them.
             bytes += if slot <= self.state.decided { entry.weight() } else { 0 };
             // A disk read may end before the cached entries begin. The next read closes the gap.
             let follows = slot == next || !read.is_empty();

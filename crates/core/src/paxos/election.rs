@@ -36,7 +36,8 @@ const MAX_CANDIDATE_LAG: u64 = 256;
 /// A member with a hung state machine campaigns on average once per this many election timeouts.
 const HUNG_CAMPAIGN_ODDS: u64 = 16;
 
-/// The minimum interval, in quorum timeouts, at which a leader with a live quorum reacts to a higher ballot.
+/// A leader that still hears from a quorum reacts to reports of a higher ballot at most once per this many quorum
+/// timeouts.
 const PREEMPTION_TIMEOUTS: u32 = 2;
 
 /// The limit of the exponential backoff of election timeouts, in doublings.
@@ -197,12 +198,14 @@ impl Replica {
             cx.now.instant.after(if self.state.removal.is_some() { timeout / 3 } else { timeout });
         let waits = match &self.role {
             Role::Follower(_) | Role::Candidate(_) => true,
-            // A merged replica normally learns from the local target replica that all voters have imported its data. If
-            // that replica is not a member of the target group, the merged replica must ask its peers.
+            // This replica's group was absorbed by another group. That group's replica on this node normally reports
+            // when all voters have imported the data. If that replica is not a member of its group, this replica must
+            // ask its own peers instead.
             Role::Merged(merger) => {
                 cx.local_replicas.get(&merger.into).is_some_and(|target| target.state.is_excluded())
             }
-            // The adopted configuration may have been decided long ago, by members that have all left since.
+            // A leader asks too while a configuration entry that it found in phase 1 appears undecided. That entry may
+            // have been decided long ago, by members that have all left since.
             Role::Leader(leader) => leader.awaits_adopted_configuration().or_bug(Bug::AdopterSkipsQuery, || false),
             Role::Retired(_) => false,
         };
@@ -210,7 +213,8 @@ impl Replica {
             return;
         }
         match self.state.inviter {
-            // Without a configuration, the only known peers are the inviter and the owner of the promised ballot.
+            // Without a configuration, this replica knows only two peers: the one that asked this node to create it,
+            // and the owner of the promised ballot.
             Some(inviter) if self.state.configuration.is_none() => {
                 self.state.ask_membership_of(inviter, cx);
                 self.state.ask_successors(cx);
@@ -219,7 +223,8 @@ impl Replica {
                 if self.state.promised > Ballot::default() && promised != inviter {
                     self.state.ask_membership_of(promised, cx);
                 }
-                // Both peers may be dead. A member of another local group may know that this group has ended.
+                // The inviter and the owner of the promised ballot may both be dead. Also ask a random member of
+                // another group on this node, which may know that this group has ended.
                 let near: Vec<NodeId> =
                     cx.local_replicas.values().flat_map(|local| local.state.others()).map(|other| other.node).collect();
                 if let Some(most) = near.len().checked_sub(1) {

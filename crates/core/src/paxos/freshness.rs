@@ -20,7 +20,8 @@ use crate::time::Instant;
 use crate::types::Slot;
 use std::collections::VecDeque;
 
-/// The limit on open requests, and on replies that wait for the state machine.
+/// The limit on a follower's unanswered freshness requests. It also limits the stored replies whose decided slot is not
+/// applied yet.
 const MAX_OPEN_REQUESTS: usize = 16;
 
 /// A replica's evidence about the age of its data.
@@ -34,8 +35,8 @@ pub(crate) struct Freshness {
 }
 
 impl Freshness {
-    /// Returns the request number for the next acknowledgement. New numbers are rate-limited, because each costs the
-    /// leader a lease check.
+    /// Returns the number of the freshness request to attach to the next `Accepted` message. New numbers are
+    /// rate-limited, because each costs the leader a lease check.
     pub(crate) fn next_request(&mut self, cx: &Context<'_>) -> u64 {
         let now = cx.now.instant;
         if let Some((ask, at)) = self.requests.back()
@@ -43,7 +44,8 @@ impl Freshness {
         {
             return *ask;
         }
-        // On a slow link, a new request would evict one whose reply is still in flight.
+        // Repeat the last request if the queue is full. On a slow network, a new request would evict one whose reply is
+        // still in flight.
         if self.requests.len() >= MAX_OPEN_REQUESTS
             && let Some((ask, at)) = self.requests.back()
             && now.since(*at) < cx.config.election_max * 2
@@ -76,7 +78,8 @@ impl Freshness {
         }
     }
 
-    /// Returns the latest time before which all acknowledged writes are applied, if that time has advanced.
+    /// Returns the latest known time T such that every write acknowledged before T is applied. Returns `None` if T has
+    /// not advanced since the last call.
     pub(crate) fn take_applied(&mut self, applied: Slot) -> Option<Instant> {
         let mut newest = None;
         while let Some((slot, at)) = self.confirmed.front().copied()
@@ -113,7 +116,8 @@ impl Leading<'_> {
         settled && leads()
     }
 
-    /// Returns the member's freshness request that the next message may answer; zero for none.
+    /// Returns the number of the member's waiting freshness request, and marks it as answered by the next message.
+    /// Returns zero if no request waits, or if this leader cannot confirm it yet.
     pub(crate) fn take_freshness_reply(&mut self, node: crate::types::NodeId, cx: &Context<'_>) -> u64 {
         let waiting = self.leader.peers.get(&node).filter(|peer| peer.freshness_request != peer.freshness_reply);
         if waiting.is_none_or(|peer| !self.can_confirm_freshness(peer.freshness_requested_at, cx)) {
@@ -127,7 +131,8 @@ impl Leading<'_> {
 }
 
 impl ReplicaState {
-    /// Publishes the freshness of the applied data in the read gate.
+    /// Publishes the time as of which the applied data is known to be current. Other threads get it from the read gate
+    /// to serve bounded-staleness reads.
     pub(crate) fn publish_freshness(&mut self) {
         if let Some(at) = self.freshness.take_applied(self.applied) {
             self.read_gate.set_fresh(at);

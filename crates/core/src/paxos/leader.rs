@@ -84,7 +84,7 @@ pub(crate) struct Leader {
     pub(crate) leases: bool,
     pub(super) queue: VecDeque<(RequestId, Bytes)>,
     pub(super) queue_bytes: usize,
-    /// The free disk space that a quorum has.
+    /// The highest level of free disk space that every member of some quorum has.
     pub(super) disk_space: DiskSpace,
     /// The disk space against which the queued commands were last checked.
     pub(super) queue_disk_space: DiskSpace,
@@ -102,7 +102,8 @@ pub(crate) struct Leader {
     pub(crate) lease_after: Instant,
     pub(crate) heartbeat_at: Instant,
     pub(crate) rounds: Rounds,
-    /// The instant up to which entries have advanced log time.
+    /// The local instant up to which proposed entries have added elapsed time to log time (the group's replicated
+    /// clock).
     clocked_at: Option<Instant>,
     /// For each unapplied slot, the total log time that this ballot has added up to that slot, in microseconds.
     advances: VecDeque<(Slot, u64)>,
@@ -114,7 +115,8 @@ pub(crate) struct Leader {
     expiry_asked: bool,
     pub(crate) count: Count,
     pub(crate) change: Option<MembershipChange>,
-    /// A replica whose addition was never decided, and the time of its last membership query.
+    /// A replica that was created for a configuration entry that was never decided, and the time at which it last asked
+    /// whether it is a member.
     pub(super) never_added: Option<(ReplicaName, Instant)>,
     pub(crate) leader_transfer: Option<LeaderTransfer>,
     /// The time at which the leader's own state machine last applied an entry.
@@ -184,7 +186,8 @@ impl Leader {
         others.into_iter().flatten().fold(self.heartbeat_at, Instant::min)
     }
 
-    /// Returns true if a read or an activity waits for the state machine.
+    /// Returns true if a read, or leader work such as a membership change, waits for the state machine to apply
+    /// entries.
     pub(crate) fn waits_for_apply(&self, state: &ReplicaState) -> bool {
         self.is_busy_with(
             state,
@@ -274,7 +277,8 @@ impl Leader {
 }
 
 impl Replica {
-    /// Closes the read gate and fails the waiting requests. The outcome of a proposed command is unknown.
+    /// Stops lease reads on other threads by closing the read gate, and fails the waiting requests. Commands that were
+    /// already proposed are reported as having an unknown outcome.
     pub(crate) fn end_leadership(&mut self, leader: Leader, cx: &mut Context<'_>) {
         self.state.read_gate.revoke();
         let refused = self.refused_not_leader();
@@ -299,7 +303,8 @@ impl Replica {
         }
     }
 
-    /// Updates a leader after its state machine has advanced, which may allow it to decide a configuration.
+    /// Updates a leader after its state machine has applied entries. A pending configuration entry may now become
+    /// decided, because the leader must first apply all entries before it.
     pub(crate) fn after_apply(&mut self, cx: &mut Context<'_>) {
         let Some(mut leading) = self.leading() else { return };
         leading.on_applied(cx);
@@ -330,8 +335,9 @@ impl Replica {
         leading.transfer_if_stalled(cx);
         leading.propose_level(cx);
         leading.request_count(cx);
-        // A member's vote for a configuration counts only once it has durably applied the last range change. A local
-        // flush can therefore complete the quorum without any new message.
+        // A member's acknowledgement of a configuration entry counts only once the member has durably applied the last
+        // split or range transfer. A flush of the leader's own store can therefore complete the quorum without any new
+        // message.
         if leading.leader.structural.is_some_and(|structural| structural.members) {
             self.try_decide(cx);
         }
@@ -342,7 +348,8 @@ impl Replica {
 }
 
 impl Leading<'_> {
-    /// Proposes the barrier after an election, unless an adopted configuration must be decided first.
+    /// Proposes the barrier, a new leader's initial no-op, unless a configuration entry found in phase 1 must be
+    /// decided first.
     pub(crate) fn propose_barrier(&mut self, cx: &mut Context<'_>) {
         self.state.read_gate.revoke();
         if self.leader.structural.is_none() {

@@ -53,8 +53,8 @@ impl Leading<'_> {
         if own {
             cx.reply(request, Reply::Done);
         } else if !votes || self.is_busy_with(Activity::EXCLUSIVE) {
-            // An admin operation is no obstacle: a stopping node cannot wait for it. The next leader finishes the
-            // operation if it has reached the log.
+            // A running split, merge or repartition does not block a leadership transfer, because a node that is
+            // shutting down cannot wait for it. The next leader finishes that operation if it has reached the log.
             let why =
                 if votes { "the group is busy with another change" } else { "the node is not a voter of the group" };
             cx.reply(request, Reply::Refused(Refused::Invalid(why.to_owned())));

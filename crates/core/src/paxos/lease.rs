@@ -43,7 +43,8 @@ impl Leading<'_> {
         quorum.value(granted_until).unwrap_or_default()
     }
 
-    /// Returns the newest send time that a majority has echoed. This replica was still the leader at that time.
+    /// Returns the latest time T such that a majority has replied to messages sent at or after T. This replica was
+    /// still the leader at T.
     pub(crate) fn confirmed_at(&self) -> Instant {
         let pending =
             self.leader.structural.as_ref().and_then(|structural| self.state.proposed_configuration(structural.slot));
@@ -57,7 +58,8 @@ impl Leading<'_> {
         Quorum::majority(configuration).joint(pending.as_ref()).value(echoed).unwrap_or_default()
     }
 
-    /// Grants the leader's own share of the lease.
+    /// Renews the lease grant that the leader gives itself. As one of the voters, it too must promise no other ballot
+    /// during the lease.
     pub(crate) fn renew_own_grant(&mut self, cx: &Context<'_>) {
         if cx.config.read_mode == ReadMode::Quorum || !self.leader.leases || cx.disk_stalled {
             return;

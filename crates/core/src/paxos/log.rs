@@ -19,7 +19,8 @@ pub struct Log {
     bytes: usize,
     /// The last slot that was truncated from the disk.
     truncated: Slot,
-    /// The last slot and the size of each run of entries written since the process started.
+    /// The entries written since the process started, summarized in consecutive stretches of about `STRETCH_BYTES`.
+    /// Each element holds a stretch's last slot and its size in bytes.
     stretches: VecDeque<(Slot, usize)>,
 }
 
@@ -45,7 +46,8 @@ impl Log {
         let old = self.entries.insert(slot, (ballot, entry)).map_or(0, |(_, old)| old.weight());
         self.bytes = self.bytes + weight - old;
         match self.stretches.back_mut() {
-            // A replaced entry is near the end of the log, so it is charged to the last run.
+            // If the entry replaces another, add the size difference to the last stretch. This is accurate enough,
+            // because only entries near the end of the log are replaced.
             Some((last, bytes)) if slot <= *last || *bytes < STRETCH_BYTES => {
                 *last = slot.max(*last);
                 *bytes = (*bytes + weight).saturating_sub(old);

@@ -1,4 +1,4 @@
-//! Member reads: linearizable reads at a follower. The leader's side is in `leader/read_index.rs`.
+//! Follower reads: linearizable reads at a follower. The leader's side is in `leader/read_index.rs`.
 //!
 //! ```text
 //! reads     follower                                 leader
@@ -30,7 +30,8 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(5);
 #[derive(Clone, Copy, Debug)]
 struct WaitingRead {
     request: RequestId,
-    /// The first request sent after the read arrived. The reply to it, or to a later request, serves the read.
+    /// The number of the first ReadIndex request sent after this read arrived. The reply to that request, or to a later
+    /// one, supplies the read index.
     number: u64,
     expires_at: Instant,
 }
@@ -96,7 +97,8 @@ impl MemberReads {
         if open == 0 || self.asked != Some(leader) {
             return Some(cx.now.instant);
         }
-        // Without new reads, another request is only a retransmission.
+        // If no read has arrived since the last request, the next request is only a retransmission, so it waits for a
+        // full heartbeat interval.
         let wait = if newest.number > last { REQUEST_INTERVAL } else { cx.config.heartbeat };
         (open < MAX_OPEN_READ_REQUESTS as u64).then(|| self.asked_at.after(wait))
     }
@@ -106,7 +108,8 @@ impl Replica {
     /// See [`crate::Input::MemberRead`].
     pub(crate) fn on_member_read(&mut self, request: RequestId, reads: u32, cx: &mut Context<'_>) {
         if self.leader_to_ask().is_none() {
-            // A leader serves the read itself, and any other replica rejects it.
+            // This replica cannot serve a follower read. If it is the leader, it serves the read directly; otherwise it
+            // rejects the read.
             return self.serve_as_leader(request, cx, |leading, cx| leading.on_read(request, cx));
         }
         let waiting = &mut self.state.member_reads;
@@ -121,7 +124,7 @@ impl Replica {
         waiting.unreported = waiting.unreported.saturating_add(reads);
     }
 
-    /// Returns the leader of the promised ballot, if this replica may serve member reads.
+    /// Returns the leader of the promised ballot, if this replica may serve follower reads.
     fn leader_to_ask(&self) -> Option<(ReplicaName, Ballot)> {
         let Role::Follower(follower) = &self.role else { return None };
         let level = self.state.report.as_ref()?.feature_level;

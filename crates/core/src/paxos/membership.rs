@@ -64,11 +64,12 @@ pub(crate) struct MembershipChange {
     asked: Option<Instant>,
     /// The time of the last no-op entry that tested the members' disks.
     probed: Option<Instant>,
-    /// A node that has rejected its new replica.
+    /// A node that is being added but has refused to host a replica of this group.
     rejected_by: Option<NodeId>,
     /// True while writes are paused so that all entries before the next configuration get decided.
     pauses_writes: bool,
-    /// Members with full disks that a quorum needs. They must catch up by using their disk reserve.
+    /// Members whose disks are full, but without which the change has no quorum. They must catch up by writing into
+    /// their disk reserve.
     needed: Vec<NodeId>,
     stage: ChangeStage,
 }
@@ -148,8 +149,8 @@ impl MembershipChange {
         }
     }
 
-    /// Returns a new learner that has stopped replying. Waiting for it would keep the other new members' nodes busy,
-    /// and so block other groups' changes.
+    /// Returns a new learner that has stopped replying. The change must not keep waiting for it. A node receives only a
+    /// limited number of new replicas at once, so this change's other learners would block other groups' changes.
     fn silent_learner(&self, peers: &BTreeMap<NodeId, Peer>, cx: &Context<'_>) -> Option<NodeId> {
         let timeout = (cx.config.change_timeout / 4).max(cx.config.election_max * 2);
         let is_silent = |peer: &Peer| cx.now.instant.since(peer.replied_at) > timeout;
@@ -184,7 +185,7 @@ impl MembershipChange {
 }
 
 impl Context<'_> {
-    /// Returns the time for which a written or applied entry proves that a member's disk works.
+    /// Returns how long a member's disk is assumed to work after the member has written or applied an entry.
     pub(super) fn health_window(&self) -> Duration {
         self.config.election_max * 4
     }
@@ -195,7 +196,8 @@ impl Context<'_> {
 }
 
 impl Replica {
-    /// Completes a structural entry once it is decided. A new configuration can end this replica's leadership.
+    /// Runs the follow-up work once an entry that changes the members or the key range is decided. A new configuration
+    /// can end this replica's leadership.
     pub(crate) fn after_structural(&mut self, cx: &mut Context<'_>) {
         let Some(mut leading) = self.leading() else { return };
         let Some(structural) = leading.finish_structural(cx).filter(|structural| structural.members) else { return };
@@ -278,9 +280,9 @@ impl Leading<'_> {
         }
     }
 
-    /// Cleans up a replica whose addition was never decided. That replica cannot distinguish a lost addition from a
-    /// delayed one. The leader therefore proposes the current members under a new version, which proves to the replica
-    /// that it is not a member.
+    /// Cleans up a replica that was created for a configuration entry that was never decided. That replica cannot tell
+    /// whether the entry is lost or only delayed. The leader therefore proposes the current members under a new
+    /// version, which proves to the replica that it is not a member.
     pub(super) fn on_never_added(&mut self, from: ReplicaName, cx: &mut Context<'_>) {
         let must_show = self.rule_out(from, cx);
         if must_show && self.leader.disk_space == DiskSpace::Enough {
@@ -289,7 +291,8 @@ impl Leading<'_> {
         }
     }
 
-    /// Continues the clean-up of a replica that was never added, once the members have acknowledged a no-op.
+    /// Retries `rule_out` for a replica whose addition to the group was never decided. The retry can succeed once the
+    /// members have acknowledged a no-op, which shows that their disks work.
     pub(crate) fn advance_ruling_out(&mut self, cx: &mut Context<'_>) {
         self.leader.never_added.take_if(|(_, asked)| !cx.is_recent(Some(*asked)));
         if let Some((from, _)) = self.leader.never_added {
@@ -322,7 +325,8 @@ impl ReplicaState {
         let (_, entry) = self.log.get(slot)?;
         match entry.kind {
             EntryKind::Configuration => Configuration::from_all(entry.body.clone()).ok(),
-            // A recovery needs no second quorum: the current one already consists of the survivors.
+            // A `Recover` entry needs no joint quorum, so return the current configuration. During a recovery, its
+            // quorum already consists of the survivors.
             EntryKind::Recover => self.configuration.clone(),
             EntryKind::Noop
             | EntryKind::Commands

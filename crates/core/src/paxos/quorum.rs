@@ -69,7 +69,9 @@ impl<'a> Quorum<'a> {
         self.combine(|member| counts(member.node), majority) == Some(true)
     }
 
-    /// Applies the joint and recovery rules to the value of a plain majority.
+    /// Computes the value that this quorum has reached, given `majority`, which computes it for a simple majority of
+    /// one configuration. A joint quorum takes the lower value of its two configurations. An unsafe recovery counts the
+    /// survivors as `recovering` describes.
     fn combine<T: Ord>(
         &self,
         of: impl Fn(&Member) -> T,
@@ -113,7 +115,8 @@ mod tests {
         Configuration { version: ConfigurationVersion(1), members: voters.iter().chain(learners).map(member).collect() }
     }
 
-    /// Checks both ways of counting, with each node's id as its progress.
+    /// Asserts that `Quorum::value` and `Quorum::is_met` agree that the quorum has reached `id`. Each node's id serves
+    /// as its progress.
     fn assert_reaches(quorum: Quorum<'_>, id: u8) {
         let reached = NodeId(id.into());
         assert_eq!(quorum.value(|member| member.node), Some(reached));

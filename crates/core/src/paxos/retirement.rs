@@ -68,7 +68,8 @@ impl Replica {
         }
         let is_overdue = cx.now.instant.since(retired.since) >= cx.config.change_timeout * 2;
         if is_overdue.or_bug(Bug::RetiredNeverTimesOut, || false) {
-            // The configuration is decided, but hung stores may prevent a confirmation.
+            // Report an unknown outcome to the operator. The removal is decided, but the remaining members may never
+            // confirm it if their data stores hang.
             cx.reply_to(retired.request.take(), Reply::Lost);
         }
         // Poll more often while an operator waits for the reply.
@@ -92,7 +93,8 @@ impl Replica {
         if !configuration.has(from) && !confirmed {
             return;
         }
-        // A member that is up to date needs no reply. A removed replica waits for one.
+        // Reply only if the sender has an older configuration or is not a member. A removed replica needs the reply as
+        // confirmation, even if it already knows this version.
         if configuration.version > version || !configuration.has(from) {
             self.state.send(from, Message::Membership { configuration }, cx);
         }
@@ -120,7 +122,8 @@ impl Replica {
         let retired = matches!(self.role, Role::Retired(_));
         let Some(report) = &self.state.report else { return false };
         let known = if retired { self.state.configuration.as_ref() } else { Some(&report.state.configuration) };
-        // The recipient may delete its data, so the configuration must be persisted as decided.
+        // This message can make the recipient delete its data. An active member therefore sends it only after it has
+        // persisted the configuration as decided.
         let is_durable = self.state.is_configuration_durable().or_bug(Bug::RemovalSentBeforeSync, || true);
         if let Some(known) = known.filter(|known| retired || is_durable && !known.has(from)) {
             let configuration = known.clone();
@@ -139,8 +142,8 @@ impl Replica {
             let adopted = self.as_leader().is_some_and(Leader::awaits_adopted_configuration);
             if !self.state.is_removed_by(&configuration) {
                 if adopted && version > known.next() {
-                    // The group has moved past the adopted configuration. Followers must not wait for this leader to
-                    // catch up.
+                    // The group already has a newer configuration than the one that this leader found in phase 1. Step
+                    // down, so that followers need not wait for this leader to catch up.
                     self.step_down_for(cx.config.election_max * 2, cx);
                 }
                 self.state.catch_up_with(from, &configuration, cx);
@@ -197,7 +200,8 @@ impl Replica {
     /// Deletes the replica, now that no other node needs its data.
     fn dismiss(&mut self, cx: &mut Context<'_>) {
         self.state.dismissed = true;
-        // Local state machines that were built from this log must be durable first.
+        // Keep the replica while another group on this node would need it after a crash, to repeat a split or a range
+        // transfer that is not flushed yet.
         if !self.state.is_needed_here(cx) {
             self.write_tombstone(None, cx);
         }
@@ -221,7 +225,8 @@ impl Replica {
         }
     }
 
-    /// Enters the merged role after the local target replica has imported this replica's data.
+    /// Enters the merged role. Another group has absorbed this group, and its replica on this node has taken over the
+    /// data.
     pub(crate) fn on_merged(&mut self, merger: MergeTarget, cx: &mut Context<'_>) {
         self.state.read_gate.revoke();
         self.state.persist_decided(cx);
@@ -379,7 +384,8 @@ impl ReplicaState {
         }
     }
 
-    /// Handles a peer's report that the group was merged, and fetches the missing entries up to the seal from it.
+    /// Handles a peer's report that this group was merged into another. Requests any missing decided entries from that
+    /// peer, up to the entry that sealed (froze) the range for the merge.
     pub(crate) fn on_merged_away(&mut self, from: ReplicaName, decided: Slot, cx: &mut Context<'_>) {
         self.reported_merged = true;
         if decided > self.decided {

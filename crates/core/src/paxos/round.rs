@@ -31,7 +31,8 @@ pub(crate) struct Rounds {
     pub(crate) wanted: bool,
     /// True if a read waits for a new round.
     pub(crate) wanted_by_reads: bool,
-    /// The last send time before the current round. The round ends when a majority has echoed a later time.
+    /// The send time of the leader's last message before the current round. The round ends when a majority has replied
+    /// to a later message.
     before: Instant,
     began: Instant,
     /// The time at which the current round widens to all members.

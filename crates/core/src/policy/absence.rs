@@ -15,7 +15,8 @@ use std::time::Duration;
 /// The maximum time counted between two observations. A longer gap means that this process was suspended.
 const MAX_STEP: Duration = Duration::from_secs(2);
 
-/// The time that a member has to appear at another address after a new node has taken its address.
+/// After a new node has taken a member's address, the member is not replaced for this long, in case it reappears at
+/// another address.
 const SUCCESSOR_GRACE: Duration = Duration::from_secs(5);
 
 /// After this node restarts, it waits at least `replace_dead_after / RESTART_GRACE_DIVISOR` before an absent member is
@@ -37,7 +38,7 @@ pub type AbsenceRecords = BTreeMap<NodeId, Absence>;
 #[derive(Clone, Copy, Default, Debug)]
 struct Tracked {
     absence: Absence,
-    /// The part of the duration that this process has counted.
+    /// The part of `absence.duration` that was counted since this process started.
     observed: Duration,
 }
 
@@ -67,12 +68,13 @@ impl Absences {
         records.filter(|(_, absence)| *absence != Absence::default()).collect()
     }
 
-    /// Counts the time since the last call. `members` comes from [`crate::Node::members`].
+    /// Adds the time since the last call to each absent member's duration. `members` comes from
+    /// [`crate::Node::members`].
     pub fn observe<'a>(&mut self, now: Instant, members: impl Iterator<Item = (&'a Member, bool)>, hints: &[NodeHint]) {
         let step = self.observed_at.replace(now).map_or(Duration::ZERO, |before| now.since(before).min(MAX_STEP));
         let by_id: BTreeMap<NodeId, &NodeHint> = hints.iter().map(|hint| (hint.node, hint)).collect();
-        // Only a node in its first boot can be a member's successor. This excludes existing nodes that swapped
-        // addresses, because they restarted to do so.
+        // A member's successor is a new node that has taken over its address. Only nodes in their first boot qualify.
+        // This excludes existing nodes that swapped addresses, because they restarted to do so.
         let mut new_nodes: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
         for hint in hints.iter().filter(|hint| hint.is_first_boot && hint.health == Health::Alive) {
             new_nodes.entry(&hint.address).or_default().push(hint.node);
@@ -110,8 +112,8 @@ impl Absences {
         let limit = settings.replace_dead_after;
         let is_alive = |node: &NodeId| hints.iter().any(|hint| hint.node == *node && hint.health == Health::Alive);
         let lost = self.members.iter().filter_map(|(node, &Tracked { absence, observed })| {
-            // A successor counts only while it is alive. An operator may have stopped it in order to mount the member's
-            // original disk.
+            // The new node at the member's address justifies replacing the member only while that node is alive. An
+            // operator may have stopped it in order to mount the member's original disk.
             let successor = absence.successor.filter(|node| observed >= SUCCESSOR_GRACE && is_alive(node));
             let is_overdue = absence.duration >= limit && observed >= limit / RESTART_GRACE_DIVISOR;
             (successor.is_some() || is_overdue).then_some((*node, Absence { successor, ..absence }))

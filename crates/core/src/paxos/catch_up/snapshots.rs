@@ -71,15 +71,17 @@ impl Replica {
             && let Some(peer) = leading.leader.peers.get_mut(&from.node).filter(|peer| peer.name == from)
         {
             if (FeatureLevel::FIRST..level).contains(&peer.level) {
-                // An older release would install the snapshot and then fail to start, so abandon the membership change.
+                // The requester runs a release that does not support the group's feature level. It would install the
+                // snapshot and then fail to start, so abandon the membership change that adds it.
                 leading.on_replica_rejected(from.node);
                 return;
             }
             peer.progress.on_pull(snapshot, cursor.as_ref(), cx.now.instant);
         }
         if snapshot == 0 {
-            // Retain the log after the snapshot's slot, so that the receiver can continue from there. Keep an earlier
-            // pin, because the reply to an earlier request may still arrive.
+            // Keep the log after the snapshot's slot from being truncated, so that the receiver can continue from
+            // there. If the log is already pinned at a lower slot for this receiver, keep that slot, because the reply
+            // to its earlier request may still arrive.
             let slot =
                 self.state.pins.get(&from).map_or(self.state.applied, |(earlier, _)| self.state.applied.min(*earlier));
             self.state.pins.insert(from, (slot, cx.now.instant.after(cx.config.snapshot_timeout)));
@@ -98,7 +100,8 @@ impl Replica {
     /// Sends a snapshot chunk that the applier has read.
     pub(crate) fn on_snapshot_read(&mut self, to: ReplicaName, piece: SnapshotPiece, cx: &mut Context<'_>) {
         if piece.snapshot != 0 {
-            // Restore the pin, which the reply to another request may have removed.
+            // Pin the log again, so that the entries after the snapshot are not truncated. Answering another request
+            // from this receiver may have removed the pin.
             self.state.pins.insert(to, (piece.slot, cx.now.instant.after(cx.config.snapshot_timeout)));
         } else {
             // No snapshot is available now, so the log need not be retained.
@@ -111,7 +114,8 @@ impl Replica {
             }
         }
         let state = self.state.report.as_ref().map(|report| report.state.clone());
-        // A child that was merged back is part of the snapshot.
+        // List the groups split off from this one, whose data the snapshot lacks. Omit any that were merged back,
+        // because the snapshot contains their data.
         let away = |state: &GroupState, child: GroupId| state.absorbed.iter().all(|(group, _)| *group != child);
         let children =
             state.map(|state| state.children.iter().filter(|(child, _)| away(&state, *child)).copied().collect());
@@ -144,7 +148,8 @@ impl Replica {
     fn install(&mut self, report: ApplyReport, durable: bool, cx: &mut Context<'_>) {
         self.state.fetch = None;
         self.state.awaits = None;
-        // Compare with the applied slot: a stalled replica needs the snapshot even if its log has caught up.
+        // Compare the snapshot with the applied slot, not the decided slot. A replica whose state machine is stalled
+        // needs the snapshot even if its log has caught up.
         if self.state.report.is_some() && report.applied <= self.state.applied {
             return;
         }
@@ -189,7 +194,8 @@ impl Replica {
             self.advance_decided(decided, cx);
             self.state.resume_stream(cx);
         }
-        // The snapshot may contain the leader's barrier, and no later entry may come to trigger this update.
+        // The snapshot may cover the first new entry of this leader's ballot (the barrier). Update the leader now,
+        // because there may be no later entry whose application would do so.
         self.after_apply(cx);
         // The snapshot may contain the configuration that this leader adopted.
         self.after_structural(cx);
@@ -202,7 +208,8 @@ impl Replica {
 
 impl ReplicaState {
     fn begin_fetch(&mut self, from: ReplicaName, cx: &mut Context<'_>) {
-        // Wait for replay: a snapshot would discard data that a local child or target group may still need.
+        // After a restart, fetch no snapshot until the log is replayed. The snapshot would discard data that another
+        // replica on this node may still need, to repeat a split or a range transfer from this group.
         if self.awaits_replay(cx).or_bug(Bug::FetchesBeforeReplay, || false) || cx.now.instant < self.fetch_at {
             return;
         }
@@ -317,20 +324,23 @@ impl ReplicaState {
         (self.reported_merged || is_removed) && self.report.is_none() && never_held
     }
 
-    /// Reports the obsolete local replicas to the applier. Without the report, this replica could wait indefinitely for
-    /// an obsolete replica to import its data.
+    /// Tells the applier which replicas on this node no longer need to import transferred ranges (see `is_obsolete`).
+    /// Otherwise this replica could wait indefinitely for one of them to import a range that this group gave up.
     fn report_obsolete_replicas(&self, cx: &mut Context<'_>) {
-        // A replaying replica must still repeat its imports, because peers rely on them.
+        // Report nothing while the log is being replayed after a restart. The replay must repeat earlier imports of
+        // transferred ranges, because peers rely on this node having that data.
         if !self.awaits_replay(cx) {
             let spent = cx.local_replicas.values().filter(|target| target.state.is_obsolete());
             cx.effects.tasks.extend(spent.map(|target| ApplierTask::Obsolete { replica: target.state.name }));
         }
     }
 
-    /// Returns true if no peer relies on this replica to import more data, because its removal is confirmed or its
-    /// group was merged. Before a removal is confirmed, a majority has finished the group's imports. Before a merge,
-    /// every voter has. A recovery is also reported as a merge but gives no such guarantee, so a replica that holds a
-    /// `Recover` entry is still needed.
+    /// Returns true if no peer relies on this replica to import the data of any more range transfers. That holds in two
+    /// cases. If its removal is confirmed, a majority has already finished the group's imports. If its group was merged
+    /// into another, every voter has finished them.
+    ///
+    /// An unsafe recovery is also reported as a merge but gives no such guarantee, so a replica that holds a `Recover`
+    /// entry is still needed.
     fn is_obsolete(&self) -> bool {
         let last = self.log.last().and_then(|slot| self.log.get(slot));
         let survives = last.is_some_and(|(_, entry)| entry.kind == EntryKind::Recover);

@@ -19,7 +19,7 @@ use std::time::Duration;
 pub(crate) struct Promises {
     /// The decided slot of each voter that has promised.
     from: BTreeMap<NodeId, Slot>,
-    /// The highest ballot and its entry for each slot.
+    /// For each slot, the reported entry that was accepted in the highest ballot, with that ballot.
     accepted: BTreeMap<Slot, (Ballot, Entry)>,
     /// The highest reported decided slot, and the voter that reported it.
     pub(super) decided: (Slot, Option<ReplicaName>),
@@ -183,7 +183,8 @@ impl Replica {
             let adopted = entries.iter().filter(|entry| !cx.disk_space.admits(entry)).map(Entry::weight);
             *cx.reserve_used += adopted.sum::<usize>();
             self.state.append(ballot, first, entries, cx);
-            // Keep the time that no entry accounts for yet, so that the next entry adds it to log time.
+            // Appending the adopted entries must not reset `last_entry_at` to now. No entry has recorded the time since
+            // `entered_at`, so the next entry must still add it to log time (the group's replicated clock).
             self.state.last_entry_at = entered_at;
         }
         self.state.failed_elections = 0;
@@ -217,11 +218,11 @@ impl ReplicaState {
         proposed.is_ok_and(|proposed| current.is_some_and(|current| proposed.version == current.next()))
     }
 
-    /// Returns the local instant up to which elapsed time has been added to log time, assuming that `entries` are
-    /// stored directly after the decided slot.
+    /// Returns the local instant T such that the time elapsed before T is already included in log time (the group's
+    /// replicated clock). Assumes that `entries` are stored directly after the decided slot.
     ///
-    /// Time without a leader must count towards log time too. The result is therefore the arrival time of this
-    /// replica's last entry, plus the time that the entries new to this replica add.
+    /// Time without a leader must count towards log time too, so T is usually in the past. It is the arrival time of
+    /// this replica's last entry, plus the clock advances of those `entries` that the replica did not have yet.
     pub(crate) fn log_time_accounted_until(&self, entries: &[Entry], cx: &Context<'_>) -> Instant {
         let own = self.log.above(self.decided).map(|(_, _, entry)| entry);
         let had = own.zip(entries).take_while(|(own, entry)| own == entry).count();
@@ -232,8 +233,9 @@ impl ReplicaState {
         }
         let lacked = &entries[had..];
         if lacked.iter().any(Entry::may_set_deadline).or_bug(Bug::DroppedTimeCounted, || false) {
-            // Add no earlier time if a new entry may set a TTL. Restarts and replaced barriers leave some time
-            // unrecorded, and adding that time after the entry would shorten its TTL.
+            // If an entry that this replica lacked may set a TTL, count elapsed time only from now. Some earlier time
+            // may be missing from log time, because of a restart or because a leader's first entry was replaced. Adding
+            // that time after the entry would shorten its TTL.
             return cx.now.instant;
         }
         let advanced = lacked.iter().fold(0_u64, |sum, entry| sum.saturating_add(entry.clock.advance_micros));

@@ -1,7 +1,8 @@
-//! The activities that can occupy a leader, and the one check for them.
+//! The activities that can keep a leader from starting other work, such as a membership change.
 //!
-//! Each caller of [`Leader::is_busy_with`] names the activities that it waits for. New work waits for
-//! [`Activity::EXCLUSIVE`]; a caller that starts work with a shorter list gives its reason.
+//! [`Leader::is_busy_with`] is the only check for these activities, and each caller lists the ones that it must wait
+//! for. New work normally waits for all of [`Activity::EXCLUSIVE`]. A caller that waits for fewer explains why in a
+//! comment.
 
 use super::{Leader, Leading};
 use crate::policy::Busy;

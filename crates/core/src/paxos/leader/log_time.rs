@@ -1,4 +1,5 @@
-//! The leader's part of log time, the group's replicated clock, and of TTL expiry.
+//! Advances log time (the group's replicated clock) at the leader, and proposes the deletion of keys whose TTL has
+//! expired.
 
 use super::{COMMAND_OVERHEAD, Leader};
 use crate::effects::ApplierTask;
@@ -15,10 +16,11 @@ use std::time::Duration;
 /// The upper limit for wall clock readings: the end of the year 9999, in microseconds.
 const MAX_WALL_MICROS: u64 = 253_402_300_799_000_000;
 
-/// Log time is slewed toward the wall clock by at most one part in this many.
+/// To approach the wall clock, log time runs faster or slower than real time by at most the fraction `1 / SLEW`.
 const SLEW: u64 = 20;
 
-/// The slew limit while keys have a TTL. It bounds the relative error of a TTL.
+/// Replaces `SLEW` while any key has a TTL. Adjusting log time then lengthens or shortens a TTL by at most one part in
+/// this many.
 const SLEW_WITH_DEADLINES: u64 = 2_000;
 
 /// The most log time that an entry adds while earlier entries are undecided. After a leader change, such an entry can
@@ -60,8 +62,9 @@ impl Leader {
     pub(super) fn clock(&mut self, slot: Slot, behind_undecided: bool, cx: &Context<'_>) -> EntryClock {
         let mut advance_micros = 0;
         if behind_undecided && self.has_large_advance(cx) {
-            // A large advance must not follow undecided entries, but the barrier cannot wait until they are decided.
-            // The barrier therefore adds no time, and a later no-op adds it instead.
+            // An entry must not add a large amount to log time while earlier entries are undecided. A new leader's
+            // first entry (the barrier) cannot wait until they are decided. The barrier therefore adds no time, and a
+            // later no-op adds it instead.
             self.queue_internal(EntryKind::Noop, Bytes::new());
         } else {
             (advance_micros, _) = self.advance(cx);

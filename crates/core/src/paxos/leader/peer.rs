@@ -21,10 +21,11 @@ pub(crate) struct Peer {
     /// The last slot that the member has acknowledged as fsynced (Raft's match index).
     pub(crate) through: Slot,
     pub(crate) applied: Slot,
-    /// The newest send time that the member has echoed.
+    /// The send time, on the leader's clock, of the newest message that the member has replied to.
     pub(crate) echoed: Instant,
     pub(crate) granted_until: Instant,
-    /// The time until which node heartbeats replace the group's own heartbeat ([`crate::heartbeats`]).
+    /// The time until which the leader omits this group's heartbeats to the member, because one heartbeat between the
+    /// two nodes covers many groups ([`crate::heartbeats`]).
     pub(crate) coalesced_until: Instant,
     pub(crate) replied_at: Instant,
     /// The time at which the member last acknowledged a new entry of this ballot.
@@ -34,7 +35,8 @@ pub(crate) struct Peer {
     pub(crate) level: FeatureLevel,
     /// The free disk space that the member last reported.
     pub(crate) disk_space: DiskSpace,
-    /// The member's boot counter, taken from its freshness request numbers.
+    /// The member's boot counter, which increases with each restart. It is taken from the high bits of the member's
+    /// freshness request numbers.
     pub(super) boot: u64,
     /// The number of the member's current freshness request.
     pub(crate) freshness_request: u64,
@@ -103,12 +105,13 @@ impl Peer {
         self.level > FeatureLevel(0)
     }
 
-    /// Extracts the boot counter from a number that the member has issued.
+    /// Extracts the member's boot counter from the high bits of one of its request numbers.
     pub(super) fn boot_of(&self, number: u64) -> u64 {
         number >> if self.level <= FeatureLevel::FIRST { FIRST_BOOT_BITS } else { BOOT_BITS }
     }
 
-    /// Returns true if `number` comes from the same process as the member's last progress report.
+    /// Returns true if the member has not restarted between issuing the request number `number` and sending its last
+    /// progress report.
     pub(crate) fn is_same_boot(&self, number: u64) -> bool {
         (self.boot == self.boot_of(number)).or_bug(Bug::FreshBeforeReplay, || true)
     }
@@ -132,7 +135,8 @@ impl Peer {
         slot <= use_reserve_through || self.disk_space.admits(entry)
     }
 
-    /// Returns the time since which the member has rejected an entry for its reserve, if it still lacks that entry.
+    /// Returns the time at which the member first rejected an entry that did not fit into its disk reserve. Returns
+    /// `None` unless the member still lacks that entry.
     pub(in crate::paxos) fn refuses_since(&self) -> Option<Instant> {
         let (slot, since) = self.refused;
         (slot > self.through).then_some(since)

@@ -19,8 +19,8 @@ const MIN_SHARING_REPLICAS: usize = 7;
 /// Bytes of an entry that are reserved for overhead.
 const ENTRY_MARGIN: usize = 64 << 10;
 
-/// The limit on the total bytes of undecided entries; a single entry may exceed it. A promise must carry these entries,
-/// and those of an earlier leader, in one network frame.
+/// The limit on the total bytes of undecided entries; a single entry may exceed it. In the next election, a voter's
+/// `Promise` message must fit these entries, and any undecided entries of an earlier leader, into one network frame.
 const MAX_UNDECIDED_BYTES: usize = MAX_ENTRY_BYTES - ENTRY_MARGIN;
 
 impl Leading<'_> {
@@ -103,7 +103,8 @@ impl Leading<'_> {
         }
     }
 
-    /// Proposes an internal entry. The read gate closes first if the entry changes the key range.
+    /// Proposes an entry other than client commands. If the entry changes the key range, first closes the read gate,
+    /// which stops lease reads on other threads.
     fn propose_internal(&mut self, kind: EntryKind, body: Bytes, cx: &mut Context<'_>) {
         let withdraws = kind
             .is_structural()
@@ -155,8 +156,9 @@ impl Leading<'_> {
         } else if !self.leader.level_proposed
             && !self.is_busy_with(&[Activity::StructuralEntry, Activity::MembershipChange])
         {
-            // Other activities need not delay the entry, because only a new member could lower the supported level. A
-            // recovery may even need the higher level.
+            // The `FeatureLevel` entry need not wait for other work, such as a leadership transfer or an unsafe
+            // recovery. Only a new member could lower the supported level, and a recovery may even need the higher
+            // level.
             self.leader.level_proposed = true;
             self.leader.queue_internal(EntryKind::FeatureLevel, crate::codec::Encode::to_bytes(&least));
         }

@@ -1,8 +1,8 @@
-//! The leader's side of member reads ([`crate::paxos::member_reads`]): answers ReadIndex requests from followers.
+//! The leader's side of follower reads ([`crate::paxos::member_reads`]): answers ReadIndex requests from followers.
 //!
-//! A request proves that its sender had promised no higher ballot after the request's reads arrived. The sender
-//! therefore counts towards the quorum for those reads, and for no others. With three voters, the sender and the leader
-//! are already a majority.
+//! A follower sends a request after some client reads have arrived. The request proves that the follower had still
+//! promised no higher ballot at that point. The follower therefore counts towards the quorum for those reads, and for
+//! no others. With three voters, that follower and the leader are already a majority.
 
 use super::{Leader, Peer};
 use crate::group::Configuration;
@@ -19,7 +19,7 @@ use crate::types::{Ballot, NodeId, ReplicaName, Slot};
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PendingReadIndex {
     number: u64,
-    /// Other voters confirm the request by echoing a send time later than this one.
+    /// A voter confirms the leadership for this request by replying to a message that the leader sent after this time.
     after: Instant,
     /// The decided slot when the request arrived.
     decided: Slot,
@@ -75,7 +75,8 @@ impl Leading<'_> {
         if !self.leader.has_read_requests() {
             return;
         }
-        // Wait for the barrier: until it is decided, other leaders may have decided slots that this one lacks.
+        // Wait for the barrier, the first new entry of this ballot. Until it is decided, other leaders may have decided
+        // slots that this leader lacks.
         let is_adopted = self.leader.awaits_adopted_configuration();
         let bug = if is_adopted { Bug::ReadIndexAfterAdoption } else { Bug::ReadIndexBeforeBarrier };
         let barrier = self.leader.barrier.or_bug(bug, || Slot(0));

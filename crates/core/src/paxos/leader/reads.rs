@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PendingRead {
     pub(super) request: RequestId,
-    /// Without a lease, a majority must echo a send time later than this one.
+    /// Without a lease, the read waits until a majority has replied to a message sent after this time.
     after: Instant,
     /// The read index: the slot that must be applied first.
     pub(super) index: Slot,
@@ -56,7 +56,9 @@ impl Leading<'_> {
         let barrier = self.leader.barrier;
         let mut kept = VecDeque::new();
         for mut read in std::mem::take(&mut self.leader.reads) {
-            // An adopted configuration postpones the barrier, so its slot was unknown when the read arrived.
+            // The read arrived before this leader could propose its first new entry (the barrier), because a
+            // configuration entry from phase 1 had to be decided first. Use the barrier's slot as the read index once
+            // it is known.
             if read.index == Slot(u64::MAX) {
                 read.index = barrier;
             }

@@ -42,8 +42,8 @@ impl Replica {
 }
 
 impl Leading<'_> {
-    /// Sends a member its missing entries, or a heartbeat if one is due. Coalesced heartbeats replace a periodic
-    /// heartbeat, but not the heartbeat of a ReadIndex round.
+    /// Sends a member its missing entries, or a heartbeat if one is due. A periodic heartbeat is skipped if the shared
+    /// heartbeat between the two nodes covers this group. The heartbeat of a ReadIndex round is not skipped.
     pub(super) fn stream_to(&mut self, node: NodeId, heartbeat: bool, round: bool, cx: &mut Context<'_>) {
         let (last, truncated) = (self.state.cursor.through, self.state.log.truncated());
         let use_reserve_through = self.reserve_slot_for(node, cx);
@@ -77,7 +77,8 @@ impl Leading<'_> {
             self.send_accept(name, first, entries, cx);
             sent = true;
         }
-        // Reads get a separate heartbeat, because the reply to entries waits for an fsync.
+        // If reads wait for this round, send an empty `Accept` even if entries were just sent. The member acknowledges
+        // entries only after an fsync, which would delay the reads.
         let read_for = round && self.leader.has_readers();
         if heartbeat && !sent || read_for {
             let Some(peer) = self.leader.peers.get(&node) else { return };
@@ -94,7 +95,8 @@ impl Leading<'_> {
         self.send_accept_with_reserve(to, first, entries, use_reserve_through, cx);
     }
 
-    /// Sends an `Accept` with an explicit slot up to which a full member must use its disk reserve.
+    /// Sends an `Accept`. If the member's disk is full, it must write the entries up to `use_reserve_through` into its
+    /// disk reserve.
     fn send_accept_with_reserve(
         &mut self,
         to: ReplicaName,
@@ -188,7 +190,7 @@ impl Leading<'_> {
             && accepted.sent_at > peer.rewound
         {
             if want == peer.reserve_from {
-                // The member's reserve is used up, possibly by other groups.
+                // The member's disk reserve (emergency log space) is used up, possibly by other groups on its node.
                 peer.reserve_from = Slot(0);
                 peer.retry_at = cx.now.instant.after(FULL_DISK_RETRY_DELAY);
                 if peer.refused.0 != want {

@@ -36,7 +36,9 @@ impl Leading<'_> {
                 let before = Slot(structural.slot.0 - 1);
                 let next = self.state.proposed_configuration(structural.slot);
                 let held = |next| self.tally_with_data(quorum.joint(Some(next)), cx) >= structural.slot;
-                // The leader knows the last range change only after it has applied all earlier entries.
+                // Only members that have applied the last split or range transfer count towards a configuration's
+                // quorum. The leader knows which one was last only after it has applied every entry before the
+                // configuration.
                 let knows = (self.state.applied >= before).or_bug(Bug::VoteWithoutDataCounts, || true);
                 let both = knows && next.as_ref().is_some_and(held);
                 if both { structural.slot } else { tally.min(before) }
@@ -62,7 +64,8 @@ impl Leading<'_> {
         self.tally_of(quorum, Slot(0), self.state.applied)
     }
 
-    /// Like [`Self::tally`], but counts only members that hold the whole key range, so that a removal loses no data.
+    /// Like [`Self::tally`], but counts only members that have applied the last split or range transfer. They hold the
+    /// data of the whole key range, so removing other members loses no data.
     fn tally_with_data(&self, quorum: Quorum<'_>, cx: &Context<'_>) -> Slot {
         self.tally_of(quorum, self.state.last_range_change(), self.state.durably_applied(cx))
     }

@@ -95,7 +95,8 @@ impl Leading<'_> {
         }
     }
 
-    /// Takes the next step towards the given members and leader, in preparation for a range transfer.
+    /// Takes the next step in moving this group onto the nodes in `members`, with `leader` as its leader. A range
+    /// transfer requires both groups to have the same members and leader.
     pub(crate) fn align(&mut self, members: &[(NodeId, String)], leader: NodeId, cx: &mut Context<'_>) {
         let Some(configuration) = self.state.configuration.clone() else { return };
         let votes = |node: NodeId| configuration.member(node).is_some_and(|member| member.role == MemberRole::Voter);
@@ -221,9 +222,9 @@ impl Leading<'_> {
         Some(why.to_owned())
     }
 
-    /// Returns true if the change removes a witness: a live member that has applied a range transfer's commit, while
-    /// the source group does not know the outcome yet. If this group lost its majority now, a recovery would need a
-    /// witness to report the commit to the source.
+    /// Returns true if the change removes a witness. A witness is a live member that has applied the commit entry of a
+    /// range transfer whose source group does not know the outcome yet. If this group lost its majority now, a recovery
+    /// would need a witness to tell the source group that the transfer committed.
     fn removes_witness(&self, change: &MembershipChange, cx: &Context<'_>) -> bool {
         let Some(at) = self.undelivered_commit().or_bug(Bug::WitnessRemovedEarly, || None) else { return false };
         change.remove.iter().any(|node| match self.leader.peers.get(node) {

@@ -53,13 +53,13 @@ impl Leading<'_> {
     }
 }
 
-/// The leader's evidence about the members of the final configuration.
+/// The data from which the leader judges whether the members of the final configuration are ready to decide it.
 struct Readiness<'a> {
     state: &'a ReplicaState,
     peers: &'a BTreeMap<NodeId, Peer>,
     next: &'a Configuration,
     added: &'a [(NodeId, String)],
-    /// Only replies to messages sent after this time count.
+    /// A member counts as reachable only if it has replied to a message sent after this time.
     asked: Instant,
     caught_up: Slot,
     cx: &'a Context<'a>,
