@@ -1,7 +1,8 @@
 //! The readiness check behind a node's `/readyz`. The node and the simulator both call [`unready`].
 //!
-//! The check covers only groups of which the node is a member. A replica that was removed, or whose group was merged
-//! away, never has a leader again. It may still have to stay until another group has replaced a dead member.
+//! The check covers only groups of which the node is a member. It ignores a replica that was removed, or whose group
+//! was merged into another, because such a replica never has a leader again. The node can hold such a replica for a
+//! long time, for example until another group has replaced a dead member.
 
 mod catching_up;
 
@@ -18,7 +19,8 @@ const MAX_LISTED_GROUPS: usize = 5;
 /// A replica's own view of whether it belongs to its group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Membership {
-    /// The replica was invited, but knows no configuration that includes it. The change may have been abandoned.
+    /// The replica was created to join the group, but knows no configuration that includes it. The membership change
+    /// that would add it may have been abandoned.
     Invited,
     /// The replica is a voter or a learner.
     Member,
@@ -28,7 +30,8 @@ pub enum Membership {
 
 impl Membership {
     pub(crate) fn of(replica: &Replica) -> Self {
-        // One peer's report is not enough to delete data, but it is reliable: peers report only decided changes.
+        // A single peer's report of a removal or merge is trusted here, because peers report only decided changes.
+        // Deleting the replica's data needs more than one such report.
         let is_reported_removed =
             replica.state.reported_merged || replica.state.dismissed || replica.state.removal.is_some();
         if is_reported_removed || matches!(replica.role, Role::Retired(_) | Role::Merged(_)) {

@@ -40,9 +40,11 @@ pub(crate) enum Role {
     Candidate(Candidate),
     /// Has won an election, and proposes entries.
     Leader(Box<Leader>),
-    /// Was removed from the group. Serves catch-up until a majority of the new members has applied the removal.
+    /// The replica was removed from the group. It still helps lagging members to catch up, until a majority of the new
+    /// configuration has applied the removal.
     Retired(Retired),
-    /// Belongs to a group that was merged. Serves catch-up until all voters of the target have imported the data.
+    /// The replica's group was merged into another group. The replica still helps lagging members to catch up, until
+    /// all voters of the surviving group have taken over the data.
     Merged(MergeTarget),
 }
 
@@ -328,7 +330,8 @@ impl Replica {
         self.flush_member_reads(cx);
         self.state.flush_hard_state(cx);
         self.state.flush_ack(cx);
-        // Before any message reveals a slot as decided, reads on other threads must start waiting for that slot.
+        // Reads that run on other threads must wait until the newly decided slots are applied. Tell them so before any
+        // outgoing message reveals that these slots are decided.
         if !planted::on(Bug::FloorNotRaised) {
             self.state.read_gate.raise_floor(self.state.decided);
         }

@@ -144,7 +144,7 @@ impl Scan {
     }
 
     /// Encodes a cursor for `rest`, the remainder of this scan after a page. A cursor consists of a version byte, a
-    /// position, and a checksum over both and over this scan.
+    /// position and a checksum. The checksum covers the version byte, the position and the parameters of this scan.
     #[must_use]
     pub fn cursor(&self, rest: &Self) -> Vec<u8> {
         let at = if self.reverse { rest.to.clone().unwrap_or_default() } else { rest.from.clone() };

@@ -48,7 +48,7 @@ pub struct Summary {
     pub length: usize,
 }
 
-/// Read access to the live store or to a pinned view of it.
+/// Read access to the live store or to a point-in-time view of it.
 pub trait Read {
     /// Returns the value at `key`.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
@@ -62,8 +62,8 @@ pub trait Read {
         Ok(())
     }
 
-    /// Returns a summary of the value at `key` if the store has one in memory. Only the key's writer may call this.
-    /// `None` does not mean that the key is absent.
+    /// Returns the length and first bytes of the value at `key`, if the store has them in memory. Only the code that
+    /// writes this key may call this method. `None` does not mean that the key is absent.
     fn cached_summary(&self, key: &[u8]) -> Option<Summary> {
         let _ = key;
         None
@@ -79,7 +79,7 @@ pub trait Read {
     fn scan(&self, start: &[u8], end: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit) -> Result<(), StoreError>;
 }
 
-/// A pinned view that serves client scans in either direction.
+/// A point-in-time view of the store that serves client scans in either direction.
 pub trait RangeScan {
     /// Visits the pairs with `start <= key < end` until the visitor stops, in descending order if `reverse` is set.
     fn scan_range(
@@ -108,13 +108,14 @@ pub trait Batch {
 
 /// A handle to an asynchronous [`Store::load`].
 pub enum BulkLoad {
-    /// The load runs in the background. Dropping the handle waits for it, so the load cannot undo a later deletion.
+    /// The bulk load runs in the background. Dropping the handle blocks until the load has finished. Otherwise the load
+    /// could bring back keys that the caller deletes afterwards.
     Background(BackgroundLoad),
     /// The load runs only when the caller waits for it.
     Lazy(WaitForLoad),
 }
 
-/// A function that blocks until a load has finished.
+/// A function that blocks until a bulk load has finished.
 type WaitForLoad = Box<dyn FnOnce() -> Result<(), StoreError> + Send>;
 
 /// A bulk load that runs in the background.
@@ -175,8 +176,9 @@ pub trait Store: Read + Clone + Send + 'static {
     /// Writes a batch atomically. The batch is visible to every later read, but durable only after [`Store::flush`].
     fn write(&self, batch: Self::Batch) -> Result<(), StoreError>;
 
-    /// Bulk-loads pairs in ascending key order, like an SST ingestion. Their key span must never have held other pairs.
-    /// The load is atomic and visible to every later read. It may become durable before earlier batches do.
+    /// Bulk-loads key-value pairs in ascending key order, like an SST ingestion. The store must never have held other
+    /// pairs between the first and the last of these keys. The load is atomic and visible to every later read. It may
+    /// become durable before earlier batches do.
     fn load(&self, pairs: &[(Vec<u8>, Bytes)]) -> Result<(), StoreError>;
 
     /// Like [`Store::load`], but may run in the background. The caller must wait on the handle before it uses the data.
@@ -184,7 +186,7 @@ pub trait Store: Read + Clone + Send + 'static {
         BulkLoad::lazy(self.clone(), pairs)
     }
 
-    /// Pins a view of the store's current contents.
+    /// Returns a point-in-time view of the store's current contents, which later writes do not change.
     fn view(&self) -> Self::View;
 
     /// Makes everything written so far durable. This can be slow.

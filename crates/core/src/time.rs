@@ -3,7 +3,7 @@
 //! There are three separate clocks:
 //!
 //! - [`Instant`] is the node's monotonic boot clock, which keeps running during suspend. Leases and timeouts use it.
-//! - [`Wall`] is the node's wall clock. Versions follow it, but safety never depends on it.
+//! - [`Wall`] is the node's wall clock. Key versions are derived from it, but safety never depends on it.
 //! - [`LogTime`] is a replicated clock that advances only through log entries. TTL expiry uses it.
 
 use std::time::Duration;

@@ -66,7 +66,8 @@ id! {
     ClusterId(u128), "32"
 }
 id! {
-    /// The ID of a client instance, which owns a set of numbered lanes for deduplication.
+    /// The ID of a client instance. Each client owns a set of numbered lanes: sequences of writes within which a group
+    /// detects duplicates by sequence number.
     ClientId(u128), "32"
 }
 number! {
@@ -86,16 +87,17 @@ number! {
     RangeVersion(u64)
 }
 number! {
-    /// A version that increases whenever a group's links to its ring neighbours change.
+    /// A version that increases whenever a group updates its record of its predecessor or successor on the ring.
     LinksVersion(u64)
 }
 number! {
-    /// Counts the group operations a group has voted on or seen aborted.
+    /// Counts the operations between groups (merges and repartitions) that a group has voted on or seen aborted.
     OperationCounter(u64)
 }
 number! {
-    /// The revision of one operation, from the leader's hybrid clock: microseconds since the Unix epoch, raised where
-    /// needed to increase with every operation of a group. The `ETag` of a key is the version of its last write.
+    /// The revision of one operation, from the leader's hybrid clock. It is the time in microseconds since the Unix
+    /// epoch, raised if necessary to exceed the group's previous revision. The `ETag` of a key is the version of its
+    /// last write.
     Version(u64)
 }
 number! {
@@ -112,12 +114,13 @@ impl FeatureLevel {
     pub const FIRST: Self = Self(1);
     /// Fixes how entries are applied:
     ///
-    /// - A write on a known lane can get `Outcome::Forgotten`, like a write on an unknown lane.
-    /// - Negative counter estimates are halved as signed numbers.
+    /// - A write can get `Outcome::Forgotten` even if the group still has deduplication state for its lane. Before this
+    ///   level, only a write without such state could.
+    /// - A negative estimate of a group's size is halved as a signed number when the group's range shrinks.
     /// - `GroupState::transfers_pruned_through` covers only the group's own operations.
-    /// - Two groups' clocks that differ only slightly are treated as equal.
+    /// - In a range transfer, the two groups' replicated clocks are treated as equal if they differ only slightly.
     pub const APPLY_FIXES: Self = Self(2);
-    /// Adds member reads: every voter serves linearizable reads after a ReadIndex request to the leader.
+    /// Adds follower reads: every voter serves linearizable reads after a ReadIndex request to the leader.
     pub const MEMBER_READS: Self = Self(3);
 }
 
@@ -130,7 +133,8 @@ number! {
     WriteId(u64)
 }
 
-/// A replica's full identity. A replica never answers for another incarnation, even on the same node.
+/// A replica's full identity. A node that is removed from a group and added again hosts a new incarnation. A replica
+/// never answers in place of another incarnation, even one on the same node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ReplicaName {
     /// The replica's group.

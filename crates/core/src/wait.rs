@@ -62,7 +62,8 @@ impl Until {
     }
 }
 
-/// A poll that the leader answers when the waiting request may succeed.
+/// One poll of a waiting read or write. The leader holds it until that read or write has a chance to succeed, or until
+/// the poll times out.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Ask {
     /// The waiter's ID, chosen at random by the client. All polls of one request use the same ID.
@@ -71,7 +72,8 @@ pub struct Ask {
     pub key: Key,
     /// The state to wait for.
     pub until: Until,
-    /// The waiter's position in the wait queue, from an earlier [`Wakeup`] of any leader.
+    /// The waiter's position in the wait queue, copied from an earlier [`Wakeup`]. It stays valid across leader
+    /// changes.
     pub ticket: Option<Version>,
     /// The time in milliseconds after which the leader replies in any case. It is capped at [`MAX_POLL_TIMEOUT`].
     pub patience_ms: u32,
@@ -120,7 +122,8 @@ impl LongPoll {
     }
 
     /// Returns the next poll, or `None` after the deadline. A writer's first poll has a zero timeout, so that the
-    /// writer gets its ticket at once and keeps its position if the leader fails.
+    /// writer learns its ticket (its position in the wait queue) at once. With the ticket, it keeps that position if
+    /// the leader fails.
     #[must_use]
     pub fn next_poll(&self, until: &Until, now: Instant) -> Option<Ask> {
         let left = Some(self.remaining(now)).filter(|left| !left.is_zero())?;

@@ -152,8 +152,8 @@ fn change_times_out_on_stalled_learner() {
     assert!(cluster.replies.get(&request).is_some_and(given_up), "{:?}", cluster.replies.get(&request));
 }
 
-/// A group operation of which the group has no record counts as aborted. A leader without a lease must confirm its
-/// leadership before it reports the abort, because a newer leader may know the operation.
+/// If a group is asked for the outcome of a range transfer of which it has no record, it reports the transfer as
+/// aborted. A leader without a lease must first confirm its leadership, because a newer leader may know the transfer.
 #[test]
 fn unknown_operation_is_reported_aborted_after_quorum_check() {
     let mut cluster = Cluster::empty();
@@ -252,7 +252,8 @@ fn undecided_entries_fit_one_promise() {
     assert!(cluster.leader().is_some(), "a connected majority must elect a leader");
 }
 
-/// A membership change must time out even if the new leader never applies its barrier entry. Here all stores hang.
+/// A membership change must time out even if the new leader never applies the first entry of its term (the barrier). In
+/// this test no entry is applied, because the stores of all nodes hang.
 #[test]
 fn change_times_out_before_barrier() {
     let mut cluster = Cluster::bootstrap("ABC");
@@ -316,8 +317,8 @@ fn merge_checks_expected_neighbour() {
     assert_eq!(merge(&mut cluster, (source, version)), Some(Reply::Done));
 }
 
-/// Only the latest snapshot of a transfer may prevent log truncation. If older snapshots did so too, the log would grow
-/// without limit while the transfer keeps restarting.
+/// Only the latest snapshot sent to a member may prevent log truncation. If older snapshots did so too, the log would
+/// grow without limit while that member keeps restarting its download.
 #[test]
 fn only_latest_snapshot_pins_log() {
     let (mut cluster, leader) = with_slow_snapshot();
@@ -344,7 +345,7 @@ fn only_latest_snapshot_pins_log() {
     let second = pull(&mut cluster, 0);
     assert!(second > first);
     assert_eq!(kept_from(&mut cluster), second);
-    // Snapshot 7 does not exist, so the request pins no log entries.
+    // Snapshot 7 does not exist, so a request for it does not prevent log truncation.
     pull(&mut cluster, 7);
     assert!(kept_from(&mut cluster) > second);
 }

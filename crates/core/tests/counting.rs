@@ -80,7 +80,7 @@ fn count_ignores_concurrent_writes() {
     let state = applier.state(GROUP).unwrap();
     assert_eq!((state.has_exact_counts, state.keys), (true, u64::from(3_000 + slices - 1)));
     applier.machine(GROUP).unwrap().full_fingerprint().unwrap();
-    // The counters are exact now, so no new count starts.
+    // The key and byte counters are now exact, so the request starts no new recount.
     assert_eq!(count(&mut applier, GROUP, 0, 0), (0, None));
 }
 
@@ -92,7 +92,7 @@ fn abandoned_count_is_released() {
     assert_eq!(count(&mut applier, GROUP, first + 1, 1), (0, None));
     assert_eq!(count(&mut applier, GROUP, first, 9), (first, None));
     assert_eq!(count(&mut applier, GROUP, first, 20), (0, None));
-    // A new count replaces the running count of the same group.
+    // Starting a recount cancels any recount of the same group that is still running.
     let (second, _) = count(&mut applier, GROUP, 0, 21);
     let (third, _) = count(&mut applier, GROUP, 0, 21);
     assert_eq!(count(&mut applier, GROUP, second, 21), (0, None));

@@ -60,8 +60,8 @@ fn delete_forces_blocking_write_into_reserve() {
     assert!(written(&cluster, large));
 }
 
-/// An undecided write is too large for the log's reserve. The leader abandons it so that deletes can proceed, and
-/// reports an unknown outcome to the client.
+/// An undecided write is too large for the space that the log reserves for use on a full disk. The leader abandons the
+/// write so that deletes can proceed, and reports an unknown outcome to the client.
 #[test]
 fn oversized_write_is_abandoned_for_delete() {
     let mut cluster = Cluster::bootstrap("ABC");
@@ -89,8 +89,8 @@ fn oversized_write_is_abandoned_for_delete() {
     assert!(matches!(outcome, Some(Outcome::Deleted { .. })), "{outcome:?}");
 }
 
-/// Two of five voters have accepted an oversized write, so the next leader may adopt it. A delete must still be
-/// decided.
+/// Two of five voters have accepted a write for which the others have no disk space, so the next leader might propose
+/// it again. A delete must still be decided.
 #[test]
 fn write_accepted_by_minority_does_not_block_delete() {
     let mut cluster = Cluster::bootstrap("ABCDE");
@@ -123,7 +123,8 @@ fn groups_share_one_reserve() {
     cluster.run(1);
     cluster.input(full, Input::DiskSpace { disk_space: DiskSpace::Reserve });
     cluster.run(30);
-    // Queue a membership change after each write. A write that blocks a membership change may use the reserve.
+    // Queue a membership change after each write. A write that blocks a membership change is allowed to use the log's
+    // reserved disk space.
     for group in [group, child] {
         cluster.change_in(leader, group, "", &lost.to_string());
     }
@@ -161,7 +162,8 @@ fn configuration_is_not_proposed_if_backlog_exceeds_reserve() {
     assert!(matches!(reply, Some(Reply::Refused(_))), "{reply:?}");
 }
 
-/// The backlog of a member with a full disk includes the entries that the leader has evicted from its log cache.
+/// When the leader computes how much a member with a full disk must write to catch up, it must also count the entries
+/// that it has evicted from its log cache.
 #[test]
 fn backlog_includes_evicted_entries() {
     let mut cluster = Cluster::empty();
@@ -188,7 +190,8 @@ fn backlog_includes_evicted_entries() {
     assert!(written(&cluster, put), "a majority has free space: {:?}", cluster.replies.get(&put));
 }
 
-/// Neither follower has space for a large write. One follower still accepts deletes, and the other is full.
+/// Neither follower has disk space for a large write. One follower still has space for deletes, and the other's disk is
+/// completely full.
 #[test]
 fn oversized_write_is_abandoned_with_mixed_disk_levels() {
     let mut cluster = Cluster::bootstrap("ABC");

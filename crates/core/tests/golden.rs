@@ -54,7 +54,7 @@
 //! hint A G [G ..]                 gives the first group routing hints about the others
 //! trace all, trace changes        includes or omits repeated messages
 //! neighbours A [G]                prints the known neighbour loads and far links
-//! reported A [G]                  prints the number of member reads reported to A
+//! reported A [G]                  prints the number of follower reads reported to A
 //! status                          prints the state of every replica
 //! ```
 //!

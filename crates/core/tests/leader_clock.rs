@@ -135,7 +135,8 @@ fn unsealed_keys_expire_during_stuck_transfer() {
     let moves = (0..).map(|index| format!("m{index}"));
     let moves = moves.into_iter().find(|name| (0x80..0xc0).contains(&key(name).position().0[0])).unwrap();
     put_short(&mut cluster, leader, source, &moves);
-    // This member is still up when the repartition starts, and crashes before it imports the range.
+    // This member is still up when the repartition starts, and crashes before it applies the entry that adds the range
+    // to its group.
     let down = "CBA".chars().find(|node| *node != leader).unwrap();
     cluster.hold_apply(down, true);
     repartition(&mut cluster, leader);
@@ -182,8 +183,9 @@ fn ttl_keeps_running_during_undecided_transfer() {
     assert!(!exists(&mut cluster, next, target, &moves), "the key has outlived its TTL of 60 s");
 }
 
-/// A member of the target group that has imported the range must stay until the source group knows the transfer's
-/// outcome. Without such a member, an unsafe recovery of the target could not report the outcome to the source.
+/// A member of a range transfer's target group that has received the range must not be removed until the source group
+/// knows the transfer's outcome. Without such a member, an unsafe recovery of the target group could not report the
+/// outcome to the source group.
 #[test]
 fn member_removal_waits_until_source_knows_outcome() {
     let (mut cluster, leader, source, _) = two_groups();
@@ -212,9 +214,9 @@ fn member_removal_waits_until_source_knows_outcome() {
     assert!(!votes(&mut cluster, other), "{:?}", cluster.replies.get(&change));
 }
 
-/// Writes must resume while a member's removal waits for the source group of a range transfer. The removal is requested
-/// before the leader learns that the member has imported the range. When the leader learns this, the membership change
-/// has already paused writes to wait for undecided entries.
+/// Writes must resume while a member's removal waits for the source group of a range transfer to learn the transfer's
+/// outcome. In this test, the removal first pauses writes until all earlier entries are decided. Only then does the
+/// leader learn that the member has received the transferred range, so that the removal must wait.
 #[test]
 fn writes_continue_while_change_waits_for_source() {
     let (mut cluster, leader, _, _) = two_groups();
@@ -228,7 +230,8 @@ fn writes_continue_while_change_waits_for_source() {
     while !taken(&mut cluster) {
         cluster.run(1);
     }
-    // One follower has the commit, but its acknowledgement is delayed. The other follower crashes.
+    // One follower has the range transfer's commit entry, but its acknowledgement is delayed. The other follower
+    // crashes.
     cluster.crash(down);
     let held = Rule { from: other, to: leader, group: Some(target), kind: None, fate: Fate::Held };
     cluster.network.rules.push(held);
@@ -344,9 +347,9 @@ fn outage_counts_with_entry_only_on_former_leader() {
     assert!(!exists(&mut cluster, next, group, "k"), "the key has outlived its TTL of 60 s");
 }
 
-/// An outage must count only once towards a TTL, even if the barrier entries of two leaders both record it. The first
-/// leader after the outage cannot replicate its barrier. That barrier stays in its log, at a slot after the second
-/// leader's barrier.
+/// An outage must count only once towards a TTL, even if two leaders both record its duration in their barrier (the
+/// first entry of a leader's term). The first leader after the outage cannot replicate its barrier. That barrier stays
+/// in its log, at a slot after the second leader's barrier.
 #[test]
 fn outage_counts_once_with_two_barriers() {
     let (mut cluster, first, group) = bootstrap(ReadMode::Lease);
@@ -399,8 +402,9 @@ fn time_lost_in_restart_does_not_shorten_new_ttl() {
     assert!(!exists(&mut cluster, absent, group, "k"));
 }
 
-/// A leader's barrier entry records the duration of an outage, and is then replaced by an earlier leader's
-/// configuration entry. The write after the barrier survives, and the outage must not shorten its TTL.
+/// A leader records the duration of an outage in its barrier (the first entry of its term). An earlier leader's
+/// configuration entry then replaces the barrier in that slot. The write that followed the barrier stays in the log,
+/// and the outage must not shorten that write's TTL.
 #[test]
 fn replaced_barrier_does_not_shorten_new_ttl() {
     let (mut cluster, first, group) = bootstrap(ReadMode::Quorum);

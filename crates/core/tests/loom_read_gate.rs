@@ -29,9 +29,10 @@ const DEADLINE: Instant = Instant(10);
 enum Reader {
     /// Follows all five steps.
     Correct,
-    /// Skips step 3, which checks that the floor is applied.
+    /// Skips step 3 of a lease read, which checks that the applied slot has reached the read index (the floor).
     IgnoresFloor,
-    /// Skips step 5, which checks that the generation is unchanged.
+    /// Skips step 5 of a lease read, which checks the gate's generation to detect that the data was replaced or given
+    /// away during the read.
     SkipsGenerationCheck,
     /// Uses a clock reading from before the read began.
     ReadsClockEarly,
@@ -47,7 +48,7 @@ struct World {
 }
 
 impl World {
-    /// Returns a leader that holds a lease, has applied all entries, and has an open read gate.
+    /// Returns a leader that holds a lease and has applied all entries, so that its `ReadGate` permits reads.
     fn leading() -> Arc<Self> {
         let world = Self {
             gate: ReadGate::default(),
@@ -75,8 +76,8 @@ impl World {
         (reader == Reader::SkipsGenerationCheck || self.gate.confirms(permit)).then_some(value)
     }
 
-    /// Checks that a read does not return destroyed data. The result must also be at least as new as every value that
-    /// was revealed before the read began.
+    /// Checks that a read does not return data of a deleted replica. The result must also be at least as new as every
+    /// value that a client or another node could have known before the read began.
     fn read_and_check(&self, reader: Reader) {
         let early = self.now();
         let revealed = self.revealed.load(Ordering::SeqCst);
@@ -86,7 +87,8 @@ impl World {
         }
     }
 
-    /// Applies an entry in the applier's order: first the store, then the applied slot.
+    /// Applies an entry in the same order as the real applier: it writes to the store, and then publishes the applied
+    /// slot.
     fn apply(&self, slot: u64) {
         self.data.store(slot, Ordering::Release);
         self.gate.set_applied(Slot(slot));
@@ -100,7 +102,7 @@ fn explore(preemptions: Option<usize>, body: impl Fn() + Send + Sync + 'static) 
     model.check(body);
 }
 
-/// Races a read against the event loop, which reveals a slot before it is applied.
+/// Races a read against the event loop, which announces a slot as decided before that slot is applied.
 fn reveal(reader: Reader, floor_first: bool) {
     explore(None, move || {
         let world = World::leading();
@@ -232,7 +234,7 @@ fn sequential_reads_are_monotonic() {
         });
         let second = world.clone();
         let reading_next = thread::spawn(move || second.read_and_check(Reader::Correct));
-        // The event loop raises the floor before it passes entries to the applier.
+        // The event loop raises the read index (the floor) before it passes entries to the applier.
         world.gate.raise_floor(Slot(NEW));
         world.apply(NEW);
         world.gate.publish(Slot(NEW), DEADLINE);
@@ -241,7 +243,7 @@ fn sequential_reads_are_monotonic() {
     });
 }
 
-/// Two readers must both see the revealed value while the applier runs on its own thread.
+/// Two readers must both see a write that was already announced as decided, while the applier runs on its own thread.
 #[test]
 fn concurrent_readers_see_revealed_value() {
     explore(Some(3), || {

@@ -16,7 +16,7 @@ use scatter_core::ring::Position;
 use scatter_core::types::GroupId;
 use std::collections::BTreeMap;
 
-/// An operation on a group while the node is down.
+/// An operation on a group, performed while the node that will later run the recovery is down.
 #[derive(Clone, Debug)]
 enum Step {
     Split(u8),

@@ -102,13 +102,14 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![3 => ops, 2 => laggard]
 }
 
-/// A range transfer that is not settled yet.
+/// A range transfer that has begun, but whose final step (`Settle`) has not happened yet.
 #[derive(Clone, Debug)]
 struct OpenTransfer {
     operation: OperationId,
     range_transfer: RangeTransfer,
     surrender: SealedRange,
-    /// `None` while undecided, `Some(None)` after an abort, and otherwise the slot of the commit.
+    /// `None` while the transfer is undecided, `Some(None)` if it was aborted, and otherwise the slot of the entry that
+    /// committed it.
     outcome: Option<Option<Slot>>,
     resolved: bool,
 }
@@ -239,7 +240,7 @@ impl World {
         self.append(group, EntryKind::FeatureLevel, 0, FeatureLevel::APPLY_FIXES.to_bytes());
     }
 
-    /// Writes a key with the given deduplication lane.
+    /// Writes a key. `lane` holds the client ID and sequence number by which the group detects duplicates.
     fn write_laned(&mut self, group: GroupId, index: u32, value: &str, lane: LaneUse) {
         let (key, value) = (key(index), Bytes::copy_from_slice(value.as_bytes()));
         let operation = Operation::Put { key, value, ttl_ms: None, condition: Condition::Always };
@@ -267,7 +268,7 @@ impl World {
         }
     }
 
-    /// Begins a range transfer and seals the source, if both groups allow it.
+    /// Begins a range transfer and freezes (seals) the range in the source group, if both groups allow the transfer.
     fn begin(&mut self, group: GroupId, successor: bool, boundary: Option<u8>) {
         let own = self.state(group).clone();
         let adjacent = |other: &GroupState| {
@@ -403,8 +404,8 @@ impl World {
         }
     }
 
-    /// Fetches a snapshot of a lagging group, or only its first chunk. Returns false if the snapshot is rejected
-    /// because it omits data that a local target group needs.
+    /// Fetches a group's snapshot to the lagging node, or only its first chunk. Returns false if the node rejects the
+    /// snapshot because it omits a range that another group on that node has yet to take over.
     fn snapshot(&mut self, group: GroupId, whole: bool) -> bool {
         let to = self.behind.machine(group).map_or(name(group, 1), |machine| machine.name());
         let here = self.behind.state(group).map(|state| state.applied);
@@ -596,9 +597,10 @@ fn malformed_entries_leave_range_unchanged() {
     world.destroy_all();
 }
 
-/// After a range transfer, the source and target groups share the transferred data on the node that sends a snapshot. A
-/// snapshot of the source group must omit the target's later writes. A target replica that imported those writes from
-/// the snapshot would diverge permanently.
+/// After a range transfer, the source and target groups share one stored copy of the transferred range on the node that
+/// sends a snapshot. A snapshot of the source group must omit the target group's later writes to that range. Otherwise
+/// the receiving node's replica of the target group would get those writes too early when it applies the transfer, and
+/// diverge permanently.
 #[test]
 fn source_snapshot_omits_target_writes() {
     let mut world = World::new();
@@ -609,7 +611,7 @@ fn source_snapshot_omits_target_writes() {
     world.begin(target, true, Some(0xc0));
     world.deliver_all();
     world.check();
-    // The lagging node loses its source replica, and so needs a snapshot.
+    // The lagging node loses its replica of the transfer's source group, and so needs a snapshot.
     world.lose(source);
     world.decide(true);
     world.write(target, &all, 0);
@@ -623,8 +625,8 @@ fn source_snapshot_omits_target_writes() {
     world.heal();
 }
 
-/// Size estimates can become negative after a split. Halving them as unsigned numbers would give huge values, and the
-/// target would evict idempotency records that it needs.
+/// Size estimates can become negative after a split. If a repartition halved them as unsigned numbers, they would
+/// become huge. The group that receives the range would then evict idempotency records that it still needs.
 #[test]
 fn repartition_halves_negative_estimate_as_signed() {
     let mut world = World::new();
@@ -642,9 +644,10 @@ fn repartition_halves_negative_estimate_as_signed() {
     assert!(world.state(target).estimated_bytes() < 1 << 30, "{} bytes", world.state(target).estimated_bytes());
 }
 
-/// The target group has evicted a client's deduplication lane, and a merge brings in the source group's older state of
-/// that lane. A delayed duplicate of the client's later write must not be applied again. Feature level 1 keeps this
-/// bug, so that replicas of old and new releases behave alike.
+/// A delayed duplicate of a write must not be applied again after a merge. In this test, the surviving group has
+/// evicted the client's deduplication state (its lane). The merge then brings in the other group's copy of that state,
+/// which predates the write. At feature level 1 the duplicate is still applied, so that replicas of old and new
+/// releases behave alike.
 #[test]
 fn duplicate_write_is_not_reapplied_after_merge() {
     for (level, holds) in [(FeatureLevel::FIRST, "second"), (FeatureLevel::APPLY_FIXES, "later")] {
@@ -662,12 +665,13 @@ fn duplicate_write_is_not_reapplied_after_merge() {
             sequence,
             revision: Version(stamp),
         };
-        // Advance the source's revision, so that client 1's lane counts as the most recently used.
+        // Advance the source group's revision, so that client 1's deduplication state (its lane) there counts as the
+        // most recently used.
         world.write_laned(source, high, "ahead", lane(99, 1, 1 << 40));
         world.write_laned(source, high, "first", lane(1, 1, 10));
         let duplicate = lane(1, 2, 20);
         world.write_laned(target, low, "second", duplicate);
-        // Other clients evict client 1's lane from the target.
+        // Writes by other clients evict client 1's deduplication state from the target group of the merge.
         for session in 2..10 {
             world.write_laned(target, low, "later", lane(session, 1, 30));
         }

@@ -66,7 +66,7 @@ fn run(machine: &mut StateMachine<MapStore>, commands: &[Command]) -> Vec<Outcom
     apply(machine, EntryKind::Commands, 0, commands.to_bytes())
 }
 
-/// Writes some keys, lanes and an idempotency record.
+/// Writes some keys, per-client deduplication state (lanes), and an idempotency record.
 fn fill(machine: &mut StateMachine<MapStore>) {
     for index in 0..20u32 {
         let mut command = put(&format!("k{index}"), &[7; 30], index.is_multiple_of(3).then_some(5));
@@ -149,7 +149,7 @@ fn sink_requires_complete_snapshot_of_its_group() {
     assert_eq!(store.written(), before, "a rejected chunk changed the store");
     assert!(matches!(sink.finish(), Err(SnapshotError::Incomplete)));
     assert!(StateMachine::open(store.clone(), GroupId(1)).unwrap().is_none());
-    // A new attempt deletes the data of the first attempt.
+    // Restarting the snapshot download deletes the data that the first attempt stored.
     let mut sink = SnapshotSink::begin(store.clone(), name(1), TabletId(4)).unwrap();
     for chunk in &new {
         sink.add(chunk).unwrap();
@@ -480,7 +480,7 @@ fn active_snapshot_is_not_evicted_by_waiters() {
     assert_ne!(read(5, 0, None, idle).0, 0, "the idle snapshot of group 1 is evicted");
     assert_eq!(read(6, 0, None, idle).0, 0);
     assert_eq!(read(1, begun[0].0, begun[0].1.clone(), idle).0, 0);
-    // Group 5's transfer becomes idle, while groups 6 and 1 keep requesting a snapshot.
+    // The receiver of group 5's snapshot stops requesting chunks, while groups 6 and 1 keep asking to open a snapshot.
     let (soon, late) = (Duration::from_millis(1_900), Duration::from_millis(2_800));
     for (group, (snapshot, after)) in (1..).zip(&begun).skip(1) {
         assert_eq!(read(group, *snapshot, after.clone(), soon).0, *snapshot);

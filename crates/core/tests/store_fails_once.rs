@@ -36,7 +36,7 @@ const SURVIVORS: GroupId = GroupId(4);
 const OUTDATED: GroupId = GroupId(5);
 const GROUPS: [GroupId; 5] = [FIRST, CHILD, SECOND_CHILD, SURVIVORS, OUTDATED];
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
-/// A retry limit above the number of failures in any plan.
+/// The retry limit. It exceeds the number of store failures that any test injects.
 const MAX_ATTEMPTS: usize = 1_000;
 
 /// A failure schedule as pairs of (successful calls, failing calls). All later calls succeed.
@@ -280,7 +280,7 @@ impl World {
         );
     }
 
-    /// Transfers the source's key range to the first group, either completely or up to `end`.
+    /// Transfers the key range of group `source` to the group `FIRST`, either completely or up to `end`.
     fn transfer(&mut self, source: GroupId, end: Option<u8>) {
         let (own, other) = (self.state(FIRST).clone(), self.state(source).clone());
         let end = end.map_or(other.range.end.clone(), |end| Position(Bytes::copy_from_slice(&[end])));
@@ -452,7 +452,8 @@ fn any_call_may_fail_once_or_twice() {
     }
 }
 
-/// The read gate closes before a snapshot is installed. It must reopen if the snapshot turns out to be stale.
+/// A replica's `ReadGate` stops reads before a snapshot is installed. It must allow them again if the snapshot turns
+/// out to be stale.
 #[test]
 fn stale_snapshot_reopens_read_gate() {
     let mut world = World::new(Plan::new());

@@ -53,7 +53,7 @@ enum Step {
     Prepare {
         operation: usize,
     },
-    /// Decides an operation. It commits if `commit` is set and the source voted yes.
+    /// Decides a range transfer. It commits if `commit` is set and the group that gives up the range voted yes.
     Decide {
         operation: usize,
         commit: bool,
@@ -62,7 +62,8 @@ enum Step {
     Resolve {
         operation: usize,
     },
-    /// Removes an acknowledged outcome from the coordinator's outbox.
+    /// Removes a transfer's outcome from the coordinating group's outbox, once the other group has acknowledged that
+    /// outcome.
     Settle {
         operation: usize,
     },
@@ -70,7 +71,8 @@ enum Step {
     Finish {
         operation: usize,
     },
-    /// Sends a group's link to both neighbours. `lost` drops the message to one side.
+    /// Sends a group's `Link`, which describes its range and members, to both neighbours. `lost` drops the message to
+    /// one of them.
     SendLinks {
         group: usize,
         lost: Option<bool>,
@@ -109,10 +111,12 @@ struct Operation {
     id: OperationId,
     prepare: Prepare,
     vote: Option<Option<SealedRange>>,
-    /// `None` while undecided, `Some(None)` after an abort, and otherwise the slot of the commit.
+    /// `None` while the transfer is undecided, `Some(None)` if it was aborted, and otherwise the slot of the entry that
+    /// committed it.
     outcome: Option<Option<Slot>>,
     acknowledged: bool,
-    /// The states of target and source before the operation.
+    /// The states before the transfer of the group that gains the range and of the group that gives it up, in that
+    /// order.
     before: (GroupState, GroupState),
     source_id: GroupId,
 }
@@ -269,7 +273,7 @@ impl Ring {
     fn prepare(&mut self, index: usize) {
         let Some(index) = self.operation(index) else { return };
         let Operation { prepare, source_id, outcome, acknowledged, .. } = self.operations[index].clone();
-        // A message for a merged group reaches its merge target.
+        // A message for a group that was merged away goes to the group that absorbed it.
         let receiver = self.merge_target(source_id);
         let held = self.groups[&receiver].pending.clone();
         if let Some(Pending::Source { operation, sealed_range, .. }) =
@@ -350,8 +354,9 @@ impl Ring {
         let receiver = self.merge_target(source_id);
         let (state, slot) = self.slot(receiver);
         let held = state.pending.as_ref().is_some_and(|pending| pending.operation() == id);
-        // Skip a commit if the operation is no longer pending, because it is a duplicate. Always apply an abort, which
-        // increments the operation counter in either case.
+        // Skip a "committed" outcome if the transfer is no longer pending, because the message is then a duplicate.
+        // Always apply an "aborted" outcome, which increments the operation counter even if the transfer is not
+        // pending.
         if held || committed.is_none() {
             let (operations, unchanged) = (state.operations, state.clone());
             let lost = state.resolve(&Resolve { operation: id, committed }, slot);
@@ -378,7 +383,7 @@ impl Ring {
         }
     }
 
-    /// Exchanges links between a group and one neighbour.
+    /// Makes a group and one neighbour send each other their current range and members (a `Link`).
     fn exchange_links(&mut self, group: GroupId, successor: bool) {
         let state = &self.groups[&group];
         let to = if successor { &state.links.successor } else { &state.links.predecessor }.group;
@@ -396,7 +401,8 @@ impl Ring {
         self.apply_link(group, &answer);
     }
 
-    /// Applies a link. Checks that the predicted update happens, and that a duplicate would change nothing.
+    /// Applies a neighbour's `Link` to a group. Checks that `is_link_update` correctly predicts whether the group's
+    /// state changes, and that applying the same `Link` again would change nothing.
     fn apply_link(&mut self, group: GroupId, link: &Link) {
         let state = &self.groups[&group];
         let is_update = state.is_link_update(link, false) || state.is_link_update(link, true);

@@ -28,23 +28,24 @@ const PLAN_INTERVAL: Duration = Duration::from_secs(1);
 /// of load.
 const URGENT_DAMPING: Duration = Duration::from_secs(4);
 
-/// How long rates and gossip take to reflect a finished plan.
+/// How long after a plan ends until the measured request rates and the gossiped loads show its effect.
 const SETTLE: Duration = Duration::from_secs(6);
 
-/// Leaders that saw the same imbalance start within this time of each other, and need not wait for one another.
+/// Leaders that saw the same imbalance start their plans within this time of each other. A leader that is already
+/// timing an imbalance therefore ignores other nodes' moves for this long.
 const START_SKEW: Duration = Duration::from_secs(3);
 
 /// The number of consecutive plans that may split groups without backoff. Each further plan doubles the pause before
 /// the next.
 const QUICK_PLANS: u32 = 3;
 
-/// The number of damping periods that a placement must last under load before it counts as accepted. From then on, an
-/// imbalance must exceed the thresholds by the factor [`ACCEPTED_MARGIN`]. Without this margin, noise would eventually
-/// push a borderline imbalance over a threshold.
+/// The number of damping periods for which the placement of replicas must stay unchanged under load before the balancer
+/// accepts it as good enough. From then on, a new plan needs an imbalance that exceeds the thresholds by the factor
+/// [`ACCEPTED_MARGIN`]. Without this margin, noise would eventually push a borderline imbalance over a threshold.
 const ACCEPTED_AFTER_DAMPINGS: u32 = 3;
 const ACCEPTED_MARGIN: f64 = 1.3;
 
-/// An assignment is dropped if it could not take a step for this long.
+/// A planned move is abandoned if its next step has been unable to start for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum number of retries of a rejected or failed step.
@@ -121,7 +122,8 @@ pub(super) struct Step {
 #[derive(Debug)]
 struct ActiveAssignment {
     assignment: Assignment,
-    /// The group that carries out a step, and whether that step is the last.
+    /// The group that is executing a step of this assignment, if any. The flag is true for the final step, which moves
+    /// the load, and false for a split that prepares it.
     running: Option<(GroupId, bool)>,
     /// The earliest time for the next step.
     due: Instant,
@@ -143,18 +145,21 @@ pub(super) struct Round<'a> {
 pub(super) struct Balancer {
     open: Vec<ActiveAssignment>,
     plan_at: Instant,
-    /// The time since which every round has found a plan.
+    /// The start of the current imbalance: every planning round since this time has found load to move.
     held_since: Option<Instant>,
     /// The time since which every round has found an urgent plan.
     urgent_since: Option<Instant>,
-    /// The time since which another node's moves have made the hints unreliable.
+    /// The time since which some other node in the plan has been moving or receiving load. That node's gossiped load is
+    /// unreliable meanwhile.
     disturbed_since: Option<Instant>,
     /// The number of nodes that could take load in the last round.
     node_count: usize,
     settled_at: Instant,
     /// The last time at which the set of nodes changed, a plan ended or the node had little load.
     changed_at: Instant,
-    /// The number of plans that split a group or failed since the cluster last changed or was stable.
+    /// The number of recent plans that split a group, plus the number of recent assignments that failed. It determines
+    /// the backoff between plans, and is reset when the number of usable nodes changes or no plan has run for
+    /// `merge_damping`.
     streak: u32,
     blocked: Option<Blocked>,
 }
@@ -241,7 +246,8 @@ impl Balancer {
         self.open.len()
     }
 
-    /// Returns true if the imbalance has lasted for its damping time while no other move distorted the hints.
+    /// Returns true if the imbalance has lasted for its damping time. Moves by other nodes in the plan can restart that
+    /// time, because they make the gossiped loads unreliable.
     fn has_held(&mut self, round: &Round<'_>, assignments: &[Assignment]) -> bool {
         let Round { now, own, nodes, settings, .. } = *round;
         let is_unsettled = |node: NodeId| {
@@ -265,7 +271,8 @@ impl Balancer {
         held_for >= settings.damping || self.urgent_since.is_some_and(|since| now.since(since) >= URGENT_DAMPING)
     }
 
-    /// Returns the steps that can start now. `idle_owner` returns the owner of a position if it is led here and idle.
+    /// Returns the steps of the plan that can start now. `idle_owner` returns the group that owns a ring position, if
+    /// this node leads that group and the group is running no operation.
     pub(super) fn steps(
         &mut self,
         now: Instant,

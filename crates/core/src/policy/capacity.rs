@@ -18,7 +18,8 @@ use std::collections::BTreeMap;
 /// Below this load a measurement says little about capacity: fixed costs dominate.
 const TRUSTED_FROM_PERMILLE: u32 = 500;
 
-/// A node's measured load may exceed the predicted one by this factor before it lowers the node's capacity.
+/// A node's measured load may exceed the load predicted from its work by this factor. Beyond that, the estimate of the
+/// node's capacity is lowered.
 const SLACK: f64 = 1.15;
 
 /// The maximum factor by which measurements may raise the assumed cost of leading.
@@ -32,7 +33,7 @@ pub const MAX_MEMBER_SETS: usize = 2048;
 pub(super) struct Estimate<'a> {
     pub(super) hint: &'a NodeHint,
     pub(super) usage: Usage,
-    /// The work at which the node is fully loaded.
+    /// The amount of work (weighted requests per second) that would fully load the node.
     pub(super) capacity: f64,
     /// The work that the node would have if it and its `partners` shared the leadership work in proportion to their
     /// capacities. Replica placement uses this value, so that no replica is moved for an imbalance that a cheaper

@@ -84,8 +84,9 @@ impl Damping {
         now.since(held.since) >= held.wait
     }
 
-    /// Records that a random decision was made from the hint that `node` reported at `reported_at`. Returns false if
-    /// the previous decision used the same hint.
+    /// Limits a group to one random draw per gossip report when it decides whether to transfer leadership to `node`.
+    /// Records that the report from `reported_at` was used, and returns false if the previous draw already used that
+    /// report.
     pub(super) fn is_first_draw(&mut self, node: NodeId, reported_at: Instant) -> bool {
         self.drawn_for.replace((node, reported_at)) != Some((node, reported_at))
     }

@@ -43,7 +43,8 @@ codec_struct!(GroupLoad { keys, bytes, operations_per_second });
 pub enum Busy {
     /// The group has a pending group operation.
     PendingOperation,
-    /// The group's members are being aligned with a neighbour's before a range transfer.
+    /// Replicas are being moved so that this group and a neighbour are on the same nodes, as a range transfer between
+    /// them requires.
     Aligning,
     /// A membership change is in progress, or a configuration is not yet decided.
     ChangingMembers,
@@ -51,10 +52,11 @@ pub enum Busy {
     TransferringLeadership,
 }
 
-/// A ring neighbour, according to the link and the latest report from its leader.
+/// An adjacent group on the ring, as known from this group's stored record of it (the link) and from its leader's
+/// latest report.
 #[derive(Clone, Copy, Debug)]
 pub struct Neighbour<'a> {
-    /// The neighbour; the group itself on a ring of one.
+    /// The neighbour's ID. If the ring has only one group, that group is its own neighbour.
     pub group: GroupId,
     /// The neighbour's members.
     pub members: &'a [Member],
@@ -111,7 +113,7 @@ impl<'a> GroupFacts<'a> {
 /// The known round-trip times between nodes.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct RoundTrips {
-    /// The times by pair of nodes, with the smaller ID first.
+    /// The round-trip time for each pair of nodes. The smaller node ID comes first in the key.
     between: BTreeMap<(NodeId, NodeId), Duration>,
 }
 

@@ -19,8 +19,9 @@ use crate::rng::Rng;
 /// The minimum ratio of a neighbour's load to this group's load for moving their boundary.
 const UNEQUAL_RATIO: u64 = 4;
 
-/// The share of a node's work below which a group may be merged even on a loaded node. The balancer splits off no
-/// subrange this small, so such a merge does not undo one of its splits.
+/// A group that causes less than this share of its leader node's work, in thousandths, may be merged even if the node
+/// is under load. The balancer never splits off a subrange this small, so such a merge does not undo one of the
+/// balancer's splits.
 const MINOR_WORK_PERMILLE: u64 = 25;
 
 /// Returns the load policy's proposals, most urgent first.
@@ -81,8 +82,9 @@ fn split(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, r
     Some(Proposal { action: Action::Split { by }, reason: Reason::Hot { by, value, threshold } })
 }
 
-/// Proposes a merge with the successor if both groups are cold. The merged group keeps this group's members, so there
-/// must be enough of them.
+/// Proposes a merge with the successor if the two groups together are below the merge thresholds. The merged group
+/// keeps this group's members. This group must therefore have the minimum size, or at least as many voters as the
+/// successor.
 fn merge(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, rng: &mut Rng) -> Option<Proposal> {
     let Situation { group, nodes, settings, now, .. } = *situation;
     let large_enough = |theirs: usize| roster.size() >= settings.min_size.min(theirs);
@@ -131,7 +133,8 @@ fn repartition(
         });
         let mut load = neighbour.and_then(|neighbour| neighbour.load).unwrap_or_default();
         if !neighbour.is_some_and(|neighbour| neighbour.led_here) {
-            // This node has no sample of the neighbour's operations, so it cannot choose a boundary by them.
+            // Compare by data size only. Choosing a boundary by request rate needs a sample of the neighbour's
+            // requests, which only the node that leads the neighbour has.
             load.operations_per_second = 0;
         }
         let (theirs, by) = permille(situation, load);

@@ -74,8 +74,9 @@ use roster::Roster;
 /// Returns the proposals for a group, most urgent first. The caller executes at most one, and reports it with
 /// [`Damping::started`], [`Damping::ended`] and [`Budget::take`].
 ///
-/// A busy group proposes nothing, and its damping timers are reset because the operation will change its load. As an
-/// exception, dead members are replaced during the alignment for a range transfer, which might otherwise never finish.
+/// A group that is already running an operation proposes nothing, and its damping timers are reset because the
+/// operation will change its load. There is one exception. Before a range transfer, the two groups are moved onto the
+/// same nodes. Dead members are still replaced during that phase, because it might otherwise never finish.
 #[must_use]
 pub fn decide(situation: &Situation<'_>, memory: &mut Damping, rng: &mut Rng) -> Vec<Proposal> {
     let Situation { group, settings, budget, now, .. } = *situation;
@@ -97,11 +98,12 @@ pub fn decide(situation: &Situation<'_>, memory: &mut Damping, rng: &mut Rng) ->
     if settings.switches.resilience {
         proposals.extend(resilience::repair(situation, &roster, rng));
     }
-    // A repair excludes all other proposals, because it changes their inputs.
+    // If a repair can start, propose nothing else. The repair changes the members or the leader, on which the other
+    // proposals would be based.
     let repairing = proposals.iter().any(|proposal| proposal.action.is_actionable());
-    // Make no optional changes while gossip knows nothing about a voter. A change could pass leadership to a new member
-    // or to a node of release 53e02bc. That leader would count the voter's absence from zero, which delays its
-    // replacement.
+    // Make no optional changes while gossip knows nothing about one of the voters. A change could pass leadership to a
+    // new member or to a node that runs the older release 53e02bc. Neither knows how long the voter has been absent, so
+    // the wait before replacing the voter would start again.
     let stays = roster.has_unknown_voter();
     if repairing
         || stays

@@ -38,7 +38,7 @@ pub struct Usage {
     pub work: u64,
     /// The part of `work` that leadership transfers would move to other nodes.
     pub leadership_work: u64,
-    /// True if the node is moving load, so that its measurements and its peers' are about to change.
+    /// True if the node is moving load to other nodes, so that the measurements of all these nodes are about to change.
     pub unsettled: bool,
 }
 
@@ -72,8 +72,8 @@ pub struct NodeHint {
     pub operations_per_second: u64,
     /// The size of the user data in all the node's replicas, in bytes.
     pub bytes: u64,
-    /// The number of hosted replicas. It includes replicas that are catching up, and excludes replicas that the node's
-    /// own leaders are moving away.
+    /// The number of replicas on the node. It includes replicas that are catching up. It excludes a replica if the node
+    /// leads that replica's group and is already moving the replica to another node.
     pub replicas: u32,
     /// The number of new replicas that are still catching up.
     pub incoming: u32,
@@ -204,8 +204,8 @@ impl Nodes {
         self.median_lifetime
     }
 
-    /// Applies the expected effect of this node's own action to the hints, ahead of gossip. Otherwise all groups led
-    /// here would pick the same idle node and overload it.
+    /// Updates the local hints with the expected effect of an action that this node starts, without waiting for gossip
+    /// to report it. Otherwise all groups that this node leads would pick the same idle node and overload it.
     pub fn anticipate(&mut self, leader: NodeId, action: &Action, bytes: u64) {
         let mut change = |node, change: &dyn Fn(&mut NodeHint)| {
             if let Some(index) = self.index(node) {

@@ -9,7 +9,8 @@ use super::roster::Roster;
 use super::{Settings, Side, Situation};
 use crate::rng::Rng;
 
-/// The load difference between two candidates above which load matters more than the replica count.
+/// If the loads of two candidate nodes differ by more than this, in thousandths, the less loaded node is chosen
+/// regardless of replica counts.
 const BUSIER_PERMILLE: u32 = 200;
 
 /// The constraints for placing one replica.
@@ -90,7 +91,8 @@ pub(super) fn pick<'a>(
     Some(better(one, other))
 }
 
-/// Picks up to `wanted` nodes. Each choice treats the earlier choices as members.
+/// Picks up to `wanted` nodes for new replicas, one at a time. Nodes that were already picked count as members of the
+/// group when the next node is picked.
 pub(super) fn pick_many<'a>(
     situation: &Situation<'a>,
     roster: &Roster<'_>,

@@ -28,12 +28,14 @@ use std::collections::BTreeMap;
 /// Replicas move only from a node whose utilization exceeds the cluster's mean by this factor.
 const OVERLOAD_FACTOR: f64 = 1.1;
 
-/// Other members are replaced in the same move if their utilization exceeds the mean by this factor.
+/// When a move replaces an overloaded member, it can also replace other members of the group. Their utilization must
+/// exceed the mean by this lower factor.
 const COMPANION_OVERLOAD_FACTOR: f64 = 1.02;
 
-/// One move can replace several members. Each further member must have at least this fraction of the first member's
-/// excess work. Its replacement must have at least this fraction of the first replacement's headroom. A smaller pair is
-/// left out, because it would limit how much load the whole move can carry.
+/// One move can replace several members, starting with the member that has the most excess work. Each further member
+/// must have at least this fraction of that excess. Likewise, each further replacement node must have at least this
+/// fraction of the first replacement node's headroom. Nodes below these limits are left out, because they would limit
+/// how much load the whole move can carry.
 const MIN_PAIR_SHARE: f64 = 0.33;
 
 /// The minimum work of a subrange that is split off, as a fraction of the node's work. This bounds the number of
@@ -48,7 +50,8 @@ const MAX_TARGET_SETS: usize = 4;
 pub(super) struct Movable {
     pub(super) group: GroupId,
     pub(super) range: KeyRange,
-    /// All members; they are voters, usable, and report their usage.
+    /// All members of the group. A group is movable only if every member is a voter whose node is alive, is not
+    /// draining, and reports its usage.
     pub(super) voters: Vec<NodeId>,
     /// The other voters that could lead without clearly higher latency.
     pub(super) near: Vec<NodeId>,
@@ -56,7 +59,8 @@ pub(super) struct Movable {
     pub(super) bytes: u64,
 }
 
-/// A range, and the action that applies to it once it is a group of its own.
+/// One planned move: a key range, and the action that moves its load. If the range is only part of a group, it is first
+/// split off as a separate group.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct Assignment {
     pub(super) range: KeyRange,
@@ -87,7 +91,8 @@ pub(super) struct Planner<'a> {
 #[derive(Default, Debug)]
 pub(super) struct Plan {
     pub(super) assignments: Vec<Assignment>,
-    /// A group that should be split, but whose sample has no suitable boundary.
+    /// A group that should be split, but whose sampled requests show no split point that would divide the load as
+    /// needed.
     pub(super) indivisible: Option<GroupId>,
 }
 
@@ -102,7 +107,7 @@ enum Kind {
 struct Quotas {
     excess: BTreeMap<NodeId, f64>,
     headroom: BTreeMap<NodeId, f64>,
-    /// The headroom of each node that all leaders together may fill.
+    /// The work that each node can take from all leaders together. `headroom` is this leader's share of it.
     total_headroom: BTreeMap<NodeId, f64>,
 }
 
@@ -110,7 +115,7 @@ struct Quotas {
 struct Route<'a> {
     /// Pairs of a node that loses work and the node that gains it.
     pairs: Vec<(&'a Estimate<'a>, &'a Estimate<'a>)>,
-    /// The work that would shift within each pair of nodes if the whole group moved.
+    /// The work that the first node of each pair would pass to the second node if the whole group moved.
     cost: f64,
     excess: f64,
     headroom: f64,
@@ -120,7 +125,7 @@ struct Route<'a> {
 }
 
 impl Route<'_> {
-    /// Returns the fraction of the group that would even out the load.
+    /// Returns the fraction of the group's work that must move to even out the load of the nodes in `pairs`.
     fn wanted(&self) -> f64 {
         self.excess.min(self.headroom) / self.cost
     }
@@ -160,7 +165,8 @@ impl<'a> Planner<'a> {
             }
         }
         let placed = |estimate: &Estimate<'_>| estimate.placed_work;
-        // An underused node that is already a member of every group here cannot take any of them, so it is ignored.
+        // Ignore an underused node that is already a member of every movable group, because no replica of these groups
+        // can move to it.
         let mean = level(self.nodes.values(), placed);
         let hosts_all = |node: NodeId| self.groups.iter().all(|group| group.voters.contains(&node));
         let counted = || self.nodes.values().filter(|node| node.fill() > mean || !hosts_all(node.hint.node));
@@ -172,9 +178,10 @@ impl<'a> Planner<'a> {
         // load to only a few member sets, so in a large cluster it cannot reach the cluster's mean.
         let sources = own_work.keys().map(|node| &self.nodes[node]).filter(|source| source.fill() > cluster_level);
         let level = cluster_level.max(level(sources.chain(targets.iter().copied()), placed));
-        // If there are too few target nodes for a whole new member set, members are replaced individually. Each leader
-        // then moves all the excess work of its own node, and leaves nodes that lead other groups to do the same. This
-        // needs fewer splits than if every leader moved a share of every node's excess.
+        // If too few nodes can take load to replace all members of a group, members are replaced individually. This
+        // leader then moves all the excess work of its own node. It moves no work off nodes that lead other groups,
+        // because those nodes shed their own excess. This needs fewer splits than if every leader moved a share of
+        // every node's excess.
         let replaces_sets = targets.len() >= self.settings.target_size;
         let excess = own_work.iter().filter_map(|(node, work)| {
             let source = &self.nodes[node];
@@ -194,13 +201,13 @@ impl<'a> Planner<'a> {
         Quotas::new(excess, headroom.collect())
     }
 
-    /// Chooses the nodes that this plan may fill.
+    /// Chooses the nodes to which this plan may move replicas.
     fn targets(&self, emptier: impl Iterator<Item = &'a Estimate<'a>>, rng: &mut Rng) -> Vec<&'a Estimate<'a>> {
         let mut targets: Vec<&Estimate<'_>> = emptier.filter(|to| has_capacity(self.settings, to.hint, 0)).collect();
         let size = self.settings.target_size;
         if targets.len() > MAX_TARGET_SETS * size {
-            // Take a random window of the sorted nodes, aligned to the group size. Different leaders then choose
-            // different windows, but divide the nodes into the same member sets.
+            // Take a random slice of the sorted nodes, starting at a multiple of the group size. Different leaders then
+            // choose different slices, but agree on which nodes together form a member set.
             targets.sort_by_key(|to| rank(to));
             let first = random_below(rng, targets.len().div_ceil(size) - MAX_TARGET_SETS + 1) * size;
             targets = targets.into_iter().skip(first).take(MAX_TARGET_SETS * size).collect();
@@ -219,7 +226,7 @@ impl<'a> Planner<'a> {
         Quotas::new(BTreeMap::from([(self.own, above(own))]), headroom.collect())
     }
 
-    /// Adds assignments until the quotas are used up.
+    /// Adds moves to `plan` until `quotas` allows no more work to be moved, or the plan reaches its size limit.
     fn fill(&self, kind: Kind, mut quotas: Quotas, plan: &mut Plan) {
         let min_piece = self.margin * MIN_PIECE * self.nodes.get(&self.own).map_or(0.0, Estimate::work);
         let mut open: Vec<(&Movable, Option<Pieces>)> = self.groups.iter().map(|group| (group, None)).collect();
@@ -232,7 +239,8 @@ impl<'a> Planner<'a> {
                 let is_large = route.excess.min(route.headroom) >= min_piece;
                 is_large && route.wanted() < 1.0 && route.busy && self.may_split(kind, open[*index].0)
             });
-            // A whole group is preferred, unless it is so light that moving it hardly helps.
+            // Prefer moving a whole group to splitting one, unless the whole group has less than a third of the work
+            // that should move.
             let whole = whole.filter(|(_, route)| cut.is_none() || route.wanted() <= 3.0);
             let Some((index, route)) = whole.or(cut) else { return };
             let (group, pieces) = &mut open[*index];
@@ -288,14 +296,16 @@ impl<'a> Planner<'a> {
         };
         let measured_gap = from_load.saturating_sub(pairs.iter().map(|(_, to)| to.hint.load_permille).max()?);
         let busy = from_load >= BUSY_PERMILLE;
-        // Measured load stops at 100 %, so it understates how much more work a saturated node has. Accept a smaller
-        // measured gap if the estimated utilizations differ by the full gap.
+        // Measured load cannot exceed 100 %, so it understates the difference between a saturated node and other nodes.
+        // A measured difference of a quarter of `gap` is therefore enough if the utilizations estimated from request
+        // rates differ by at least `gap`.
         let hidden = kind == Kind::Replicas
             && busy
             && measured_gap >= gap / 4
             && pairs.iter().all(|(from, to)| (from.fill() - to.fill()) * 1000.0 >= f64::from(gap));
-        // An urgent move needs 1.5 times the usual load gap. Its damping time is so short that noise alone could keep a
-        // borderline gap above the usual threshold.
+        // A move is urgent only if the nodes' loads differ by 1.5 times the usual threshold. An urgent move starts
+        // after a very short damping time, and noise alone could keep a borderline difference above the usual threshold
+        // for that long.
         let urgent = busy && measured_gap >= gap.saturating_mul(3) / 2;
         (measured_gap >= gap || hidden).then(|| Route { pairs, cost, excess: mean(&excess), headroom, busy, urgent })
     }

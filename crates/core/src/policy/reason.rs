@@ -22,11 +22,12 @@ pub enum Reason {
     LeaderDraining { node: NodeId },
     /// A learner is left over from a failed membership change.
     LeftoverLearner { node: NodeId },
-    /// Several members share a zone, although a better zone is available.
+    /// Several members share a zone, although one of them could move to a zone with fewer members.
     ZoneShared { zone: String },
     /// The group has too many members.
     Surplus { size: usize, target: usize },
-    /// With one group per node, the two halves of a split still share members, and each half must give up some of them.
+    /// The two groups that resulted from a split still share members, although each node should host only one group.
+    /// Each group must remove the members that the other keeps.
     Twin { neighbour: GroupId },
     /// A member's node hosts more replicas than the limit allows.
     Shared { node: NodeId, replicas: u32, limit: u32 },

@@ -52,7 +52,8 @@ pub(super) fn improve(
         .or_else(|| merge_thin(situation, roster, memory, rng))
 }
 
-/// Returns the loss probability for `size` voters, from the observed node lifetime or else the configured lifetime.
+/// Returns the probability that a group of `size` voters loses its majority before a repair finishes. It uses the
+/// observed median node lifetime, or the configured one if no node has died.
 fn loss(situation: &Situation<'_>, size: usize) -> Loss {
     let Situation { group, nodes, settings, .. } = *situation;
     let catch_up = Duration::from_secs(group.load.bytes / CATCH_UP_BYTES_PER_SECOND);
@@ -108,7 +109,8 @@ fn grow(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Option
         return Some(blocked(Reason::NoCandidate { wanted }));
     }
     let reason = Reason::BelowTarget { size, target, loss: loss(situation, size) };
-    // If the change is rejected while members are unresponsive, try again with fewer new members.
+    // `roster.change` can reject the change while some members are unresponsive. In that case, try again with fewer new
+    // members.
     loop {
         let action = roster.change(situation, &added, Vec::new());
         if action.is_ok() || added.len() == 1 {
@@ -207,7 +209,8 @@ fn shed(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, rn
     Some(Proposal { action, reason: Reason::Surplus { size, target } })
 }
 
-/// With one group per node, proposes to remove a spare member that also serves another group.
+/// Proposes to remove a member whose node also hosts another group, if this group is above its minimum size. This
+/// applies when each node should host only one group.
 fn release(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, rng: &mut Rng) -> Option<Proposal> {
     let Situation { own, group, settings, now, .. } = *situation;
     let members = roster.voters.iter().filter_map(|voter| voter.hint);
@@ -268,7 +271,8 @@ fn is_below(situation: &Situation<'_>, side: Side) -> bool {
     }
 }
 
-/// With one group per node, proposes to add an idle node, or to split if the group is full.
+/// Proposes to add a node that hosts no replica, or to split the group if it already has the maximum number of members.
+/// This applies only when each node should host one group.
 fn split_at_maximum(
     situation: &Situation<'_>,
     roster: &Roster<'_>,
@@ -301,13 +305,14 @@ fn merge_thin(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Dampi
     let minimum = settings.min_size;
     let thin = group.neighbour(Side::Successor).filter(|successor| {
         let theirs: Vec<NodeId> = successor.voters().collect();
-        // A merge helps only if this group is large enough, or if it frees nodes that can then join this group.
+        // The merged group keeps this group's members. A merge therefore helps only if this group has the minimum size,
+        // or if the merge frees nodes of the successor that can then join this group.
         let frees = theirs.iter().any(|node| !roster.has(*node) && situation.hint(*node).is_some_and(NodeHint::usable));
         theirs.len() < minimum
             && successor.has_live_majority(nodes)
             && (roster.size() >= minimum || (roster.size() >= theirs.len() && frees))
     });
-    // Growing the successor is better than a merge while any node is available.
+    // Do not merge if a node could join the undersized successor instead.
     let fillable = thin.is_some() && nodes.hints().iter().any(|hint| may_host(situation, roster, hint, true));
     // A merge first moves the successor's replicas to this group's nodes, so all of these nodes must be alive.
     let alive = roster.voters.iter().all(Voter::is_alive);

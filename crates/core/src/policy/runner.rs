@@ -37,7 +37,8 @@ pub enum Boundary {
     Middle(GroupId),
 }
 
-/// An operation for the caller to carry out. The versions guard against changes since the decision.
+/// An operation for the caller to carry out. A version field makes the operation fail if the group's members or range
+/// have changed since the policy decided.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "the fields are those of the core's inputs of the same names")]
 pub enum Command {
@@ -170,7 +171,8 @@ impl Runner {
         }
     }
 
-    /// Keeps state for exactly the groups that are led here.
+    /// Creates policy state for the groups that this node has started to lead, and drops it for those that it no longer
+    /// leads.
     fn track(&mut self, now: Instant, groups: Vec<GroupId>) {
         let mut before = std::mem::take(&mut self.led);
         for group in groups {
@@ -265,7 +267,7 @@ impl Runner {
         }
     }
 
-    /// Plans for the node's load, and starts the next steps of the plan.
+    /// Computes a plan for moving load off this node if one is due, and starts the next steps of the current plan.
     fn balance<H: Host>(&mut self, poll: &mut Poll<'_, H>) {
         let (now, host) = (poll.now, poll.host);
         if let Some(own) = poll.nodes.get(host.id()).filter(|_| self.balancer.is_due(now)) {
@@ -348,7 +350,8 @@ struct Poll<'a, H> {
     decisions: Vec<Decision>,
 }
 
-/// Returns the command for a proposal, or `None` if it has no action or the sample offers no suitable boundary.
+/// Returns the command for a proposal. Returns `None` if the proposal has no action, or if it needs a new range
+/// boundary and the sampled requests show no suitable one.
 fn command(proposal: &Proposal, state: &LedGroup, at: Option<Position>, host: &impl Host) -> Option<Command> {
     let Descriptor { group, range, range_version, configuration, .. } = &state.descriptor;
     let cut = |boundary, from| Command::Cut { boundary, from, range_version: *range_version };
@@ -363,7 +366,8 @@ fn command(proposal: &Proposal, state: &LedGroup, at: Option<Position>, host: &i
         Action::Split { by: Measure::Operations } => {
             let boundary = match at.or_else(|| host.sample(*group).fair_quantile(range, 500)) {
                 Some(at) => Boundary::At(at),
-                // A full group must split to admit more nodes, even if its load cannot be divided.
+                // A group with the maximum number of members must split so that more nodes can join, even if its load
+                // cannot be divided.
                 None if matches!(proposal.reason, Reason::AtMaximum { .. }) => Boundary::Middle(*group),
                 None => return None,
             };

@@ -19,7 +19,7 @@ pub const fn is_leader_sample(number: u32) -> bool {
     number.wrapping_mul(0x9e37_79b9) < u32::MAX / 128
 }
 
-/// The minimum number of samples in a range for cutting subranges or reporting a hot spot.
+/// A range needs at least this many samples before they are used to divide it into subranges or to report a hot spot.
 const MIN_SAMPLES: usize = 32;
 
 /// The factor by which a subrange's load may exceed the wanted load. A hot key can make a closer match impossible.
@@ -35,8 +35,8 @@ pub enum HotSpot {
     Partition { share_permille: u32 },
 }
 
-/// The cap on the count of positions seen. It makes old samples decay, so that the sample reflects the last few
-/// thousand operations.
+/// The cap on `seen`, the count of positions offered to the sampler. With the cap, new positions keep replacing old
+/// samples at a steady rate, so the sample reflects the last few thousand operations.
 const HORIZON: u64 = 8 * SAMPLES as u64;
 
 /// A reservoir sample of positions (Vitter's algorithm R, 1985). A sample of accesses gives the median of the load, and
@@ -87,7 +87,8 @@ impl Sampler {
     /// Returns the boundary strictly inside `range` that has about `permille` thousandths of the load before it.
     /// Returns `None` if no boundary has load on both sides, as when a single key has all the load.
     ///
-    /// The boundary is the shortest position between two adjacent samples, so it rarely divides a partition.
+    /// The boundary is the shortest byte string that separates two adjacent samples. It therefore rarely divides a
+    /// partition, whose keys all share a prefix.
     #[must_use]
     pub fn quantile(&self, range: &KeyRange, permille: u16) -> Option<Position> {
         self.cut(range, permille, 0)
@@ -156,8 +157,8 @@ pub(super) struct Pieces {
 }
 
 impl Pieces {
-    /// Cuts off a subrange with about the `wanted` fraction of the original load, and at least `min`. Returns the
-    /// subrange's range and its actual fraction. The remaining range always keeps some load.
+    /// Cuts off a subrange whose share of the original range's load is close to `wanted` and at least `min`. Returns
+    /// the subrange and its actual share. The remaining range always keeps some load.
     pub(super) fn take(&mut self, wanted: f64, min: f64) -> Option<(KeyRange, f64)> {
         if self.total < MIN_SAMPLES {
             return None;
@@ -183,10 +184,11 @@ impl Pieces {
     }
 }
 
-/// Returns the shortest position in `(left, right]`, in ring order.
+/// Returns the position with the fewest bytes in the ring interval `(left, right]`.
 fn shortest_between(left: &Position, right: &Position) -> Position {
     if left > right {
-        // The interval wraps around the ring, so it contains the empty first position.
+        // The interval wraps around the ring, so it contains the ring's first position. That position is the empty byte
+        // string, so none is shorter.
         return Position::first();
     }
     let common = left.0.iter().zip(right.0.iter()).take_while(|(left, right)| left == right).count();

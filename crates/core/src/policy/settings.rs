@@ -15,11 +15,12 @@ pub struct Switches {
     pub merge: bool,
     /// Move range boundaries to shift load from busy groups to idle neighbours.
     pub repartition: bool,
-    /// Move replicas from fuller nodes to emptier nodes.
+    /// Move replicas to nodes that have less load, less data or fewer replicas.
     pub migrate: bool,
     /// Spread leaders over the nodes.
     pub leaders: bool,
-    /// Share a busy group's load among its voters: each leads a part of the range, and all serve reads.
+    /// Share a busy group's load among its voters in two ways: split the group so that each voter can lead one of the
+    /// resulting groups, and let followers serve reads.
     pub share: bool,
     /// Move leadership to members with short round trips.
     pub latency: bool,
@@ -69,8 +70,8 @@ pub struct Settings {
     /// How long a member must be dead before it is replaced. Set this above the time that a node needs to restart, or
     /// every restart causes its replicas to be copied to other nodes.
     pub replace_dead_after: Duration,
-    /// The median node lifetime to assume until a node has died. It is used only in the explanations shown to
-    /// operators, and affects no decision.
+    /// The median node lifetime to assume while no node has died, so that there is no observed value. It is used only
+    /// in the explanations shown to operators, and affects no decision.
     pub median_lifetime: Duration,
     /// The disk space that must stay free after placing a replica, in bytes.
     pub reserved_disk_bytes: u64,
@@ -90,7 +91,8 @@ pub struct Settings {
     pub load_gap_permille: u32,
     /// How long a condition must hold before a policy acts on it.
     pub damping: Duration,
-    /// How long two neighbours must be cold, or a successor must have too few members, before they merge.
+    /// How long the reason for a merge must persist before the merge starts. The reason is either that two neighbours
+    /// together are below the merge thresholds, or that a group's successor has too few members.
     pub merge_damping: Duration,
     /// The pause after an operation on a group. Repairs ignore it.
     pub cool_down: Duration,
@@ -176,7 +178,8 @@ impl Settings {
         limits.into_iter().find(|(_, limit)| *limit == 0).map_or(Ok(()), |(name, _)| Err(SettingsError::Zero(name)))
     }
 
-    /// Returns the size at which a group splits if each node hosts one group. It is large enough for two groups.
+    /// Returns the number of members at which a group splits if each node hosts one group. These members are enough to
+    /// form two groups of the minimum size.
     #[must_use]
     pub fn full_size(&self) -> usize {
         self.max_size.max(2 * self.min_size).min(crate::group::state::MAX_MEMBERS)

@@ -19,7 +19,8 @@ use super::roster::{Roster, Voter};
 use super::{Action, Proposal, Reason, Settings, Situation};
 use crate::rng::Rng;
 
-/// The maximum load to which these rules fill a node. It leaves a margin below [`BUSY_PERMILLE`].
+/// The rules in this module move no load to a node if that would raise its utilization above this value, in
+/// thousandths. The value leaves a margin below [`BUSY_PERMILLE`].
 const WARM_PERMILLE: u32 = 600;
 
 /// The disk space use at which a node starts to shed data to emptier disks.
@@ -62,13 +63,15 @@ impl Data {
         })
     }
 
-    /// Returns true if this node has more data than `other`, by over a fifth and by more than a small group.
+    /// Returns true if this node has clearly more data than `other`. The difference must exceed both a fifth of this
+    /// node's data and `merge_bytes`, the size of a small group.
     fn is_heavier(self, other: Self, settings: &Settings) -> bool {
         self.bytes.saturating_sub(other.bytes) > (self.bytes / 5).max(settings.merge_bytes)
     }
 }
 
-/// Returns true if moving `bytes` would leave the disk of `to` full enough for the replica to move back to `from`.
+/// Returns true if moving a replica of `bytes` bytes would make the disk of `to` so full that the disk space rule would
+/// move the replica back to `from`.
 pub(super) fn would_fill(settings: &Settings, from: &NodeHint, to: &NodeHint, bytes: u64) -> bool {
     let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
     Data::of(to, bytes).is_filling(Data::of(from, -bytes), settings)
@@ -113,8 +116,8 @@ pub(super) fn migrate<'a>(
     rng: &mut Rng,
 ) -> Option<Proposal> {
     let Situation { own, nodes, settings, now, .. } = *situation;
-    // A node that leads no group cannot move its own replicas away, so the leaders of its groups do that. Each acts
-    // with probability `1 / replicas`, so about one acts at a time.
+    // Only a leader can move a replica, so a node that leads no group relies on the leaders of its groups to move its
+    // replicas away. Each of these leaders acts with probability `1 / replicas`, so about one acts at a time.
     let others = roster.voters.iter().filter(|voter| voter.node() != own.node && voter.is_alive());
     let non_leading = others.filter_map(|voter| voter.hint).filter(|hint| hint.leaders == 0);
     let fullest = non_leading.max_by_key(|hint| (hint.replicas, hint.node));
@@ -125,8 +128,8 @@ pub(super) fn migrate<'a>(
     let is_uneven = fuller(from.replicas, nodes.fewest_replicas()?)
         || data.is_heavier(emptiest, settings)
         || data.is_filling(emptiest, settings);
-    // With one group per node there is nothing to even out. A replica then moves only if its node is over the limit,
-    // because a second group has borrowed the node.
+    // If each node should host only one group, there is nothing to even out. A replica then moves only if its node
+    // hosts a second group. That happens when a group with too few members has added the node for lack of idle nodes.
     let holds = from.replicas > settings.max_replicas_per_node || is_uneven && !settings.one_group_per_node();
     if !memory.has_held(Condition::Uneven, holds, settings.damping, now, rng) {
         return None;
@@ -170,16 +173,17 @@ pub(super) fn spread_leaders(
     let best = able
         .filter_map(|voter: &Voter<'_>| voter.hint)
         .filter(|to| to.leaders + 2 <= own.leaders && keeps_load_even(situation, own, to))
-        // Skip distant members, because the latency policy would move leadership away from them again.
+        // Skip members with a clearly longer round trip to a majority, because the latency policy would move leadership
+        // away from them again.
         .filter(|to| !settings.switches.latency || latency::is_near(situation, roster, to.node))
         .min_by_key(|to| (to.leaders, to.node));
     if !memory.has_held(Condition::TopHeavy, best.is_some(), settings.damping, now, rng) {
         return None;
     }
     let to = best?;
-    // Many leaders see the same hint about `to`, and would overload it if they all acted. Each therefore acts at
-    // random, at most once per hint. The probability is chosen so that `to` gains, on average, as many leaderships as
-    // it lacks.
+    // Many leaders see the same gossip report about `to`, and would overload that node if they all transferred
+    // leadership to it. Each leader therefore makes a random draw, at most once per report. The probability is chosen
+    // so that `to` is expected to gain half of the difference between its leader count and this node's.
     let (lacks, givers) = (own.leaders.abs_diff(to.leaders).div_ceil(2), to.replicas.saturating_sub(to.leaders));
     let drawn = random_below(rng, usize::try_from(givers).unwrap_or(1)) < usize::try_from(lacks).unwrap_or(1);
     if !memory.is_first_draw(to.node, to.reported_at) || !drawn {

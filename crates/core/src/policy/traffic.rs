@@ -17,7 +17,8 @@ const LEADER_WRITE_WORK: u64 = 30;
 const READ_WORK: u64 = 40;
 /// The work of reading one row of a scan.
 const ROW_WORK: u64 = 10;
-/// The number of written bytes per unit of work. The leader pays 50 % more for sending them.
+/// The number of written bytes that count as one unit of work. At the leader they count 50 % more, because it also
+/// sends them to the followers.
 const BYTES_PER_WORK: u64 = 16;
 
 /// The shortest interval over which rates are measured.
@@ -34,7 +35,7 @@ pub struct Traffic {
     pub reads: u64,
     /// Rows in the pages of scans that this replica answered. Each page also counts as a read.
     pub rows: u64,
-    /// At the leader: reads that the other voters answered.
+    /// The number of follower reads that the other voters have reported. Only the leader counts these.
     pub member_reads: u64,
 }
 

@@ -1,5 +1,6 @@
-//! Tracks whether the node has caught up since its start. A rolling restart waits for this before it stops the next
-//! node, because groups may need that node for their majority while this one is behind.
+//! Tracks whether the node has caught up since its start. A rolling restart waits until the restarted node has caught
+//! up before it stops the next node. Otherwise a group that includes both nodes could be left without a working
+//! majority.
 
 use super::Membership;
 use crate::message::{Message, PeerMessage};
@@ -13,8 +14,9 @@ use std::time::Duration;
 /// ignored, because the node can serve its other groups.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a leader's messages may raise the catch-up target. The first message may be stale, because it may have been
-/// queued while this node was down.
+/// For this long after a leader's first message, its later messages can raise the slot that the replica must apply to
+/// be caught up. The decided slot in the first message may be stale, because that message may have been queued while
+/// this node was down.
 const TARGET_WINDOW: Duration = Duration::from_millis(250);
 
 /// The slot that a replica must apply to be caught up, and the time at which its leader was first seen.

@@ -29,10 +29,11 @@ pub(crate) struct Context<'a> {
     pub(crate) disk_space: DiskSpace,
     /// True if disk space is low, so that logs retain few entries for lagging members.
     pub(crate) low_disk_space: bool,
-    /// Bytes that this node's replicas have written into the log's disk reserve.
+    /// The number of bytes that this node's replicas have used of the space that is set aside for essential log writes
+    /// on a full disk.
     pub(crate) reserve_used: &'a mut usize,
     pub(crate) record: &'a mut NodeRecord,
-    /// The longest granted lease that is recorded on disk, in nanoseconds.
+    /// The duration of the longest lease that this node has granted to any leader, as recorded on disk, in nanoseconds.
     pub(crate) lease_on_disk: u64,
     /// The highest feature level that all known nodes support.
     pub(crate) cluster_level: FeatureLevel,
@@ -65,7 +66,8 @@ impl Context<'_> {
         self.effects.replies.push((request, reply));
     }
 
-    /// Replies if there is a request. Work that another group's leader has started has none.
+    /// Sends `reply` if a client request is waiting for it. `request` is `None` if the operation was started by another
+    /// group's leader.
     pub(crate) fn reply_to(&mut self, request: Option<RequestId>, reply: Reply) {
         if let Some(request) = request {
             self.reply(request, reply);

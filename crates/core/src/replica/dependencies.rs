@@ -1,7 +1,9 @@
 //! Dependencies between the replicas of one node after a split, merge or repartition.
 //!
-//! The data store is flushed lazily. After a crash, a child or target group is rebuilt from the log and data of its
-//! local parent or source group. That replica must stay until the result is durable.
+//! Each of these operations passes a key range from one group (the parent or source) to another (the child or target).
+//! The data store is flushed lazily, so a crash can undo the operation on this node. The receiving replica is then
+//! rebuilt from the log and data of the local replica that gave up the range. The giving replica must therefore stay
+//! until the result of the operation is durable.
 
 use super::{Context, Replica, ReplicaState};
 use crate::ops::{Import, MAX_TRANSFERS_IN, Pending};
@@ -9,14 +11,16 @@ use crate::planted::{self, Bug, OrBug};
 use crate::types::{GroupId, Slot};
 
 impl ReplicaState {
-    /// Returns true if a local child or target group could not be rebuilt after a crash without this replica. Also
-    /// returns true during replay, when the dependencies are unknown.
+    /// Returns true if another replica on this node needs this replica to recover from a crash, because it takes a key
+    /// range from this group by a split or transfer. Also returns true while logs are replayed after a restart, because
+    /// such dependencies are not yet known then.
     pub(crate) fn is_needed_here(&self, cx: &Context<'_>) -> bool {
         let reshaped = self.report.as_ref().map(|report| report.state.range_changed_at).unwrap_or_default();
         let has_unflushed_child = (self.flushed < reshaped).or_bug(Bug::ParentDeletedUnflushed, || false);
         let imports =
             |target: &Replica| target.may_import_from(self.name.group, cx).or_bug(Bug::ImportNotDurable, || false);
-        // Entries that are being applied may also create a child or give up a range.
+        // Keep the replica while it applies entries, because one of them could split the group or transfer a range to
+        // another group.
         let works = self.report.is_some() && self.stalled.is_none() && self.applied < self.applying;
         let works = works.or_bug(Bug::DeletedBeforeReplay, || false);
         has_unflushed_child
@@ -27,8 +31,9 @@ impl ReplicaState {
 
     /// Returns the last applied slot whose effects this node could restore after a crash without help from peers.
     ///
-    /// An unflushed range transfer counts only if it can be repeated from the local source replica, which must have
-    /// persisted its seal as decided.
+    /// An incoming range transfer that is not yet flushed can be restored only by repeating it from the local replica
+    /// of the source group. That replica must have recorded on disk that its seal, the entry that froze the range, is
+    /// decided.
     pub(crate) fn durably_applied(&self, cx: &Context<'_>) -> Slot {
         let Some(report) = &self.report else { return Slot(0) };
         let gained = &report.state.transfers_in;
@@ -49,7 +54,8 @@ impl ReplicaState {
         // otherwise be undecided again, and need votes from old voters that are gone.
         let known = self.is_configuration_durable().or_bug(Bug::ChangeDoneEarly, || true);
         let applied = if known { self.applied } else { self.applied.min(Slot(self.configuration_slot.0 - 1)) };
-        // A split counts only once it survives a crash, because later repartitions rely on it.
+        // Do not report a split as applied until it would survive a crash, because later repartitions rely on the
+        // split.
         let durable = self.decided_on_disk.max(self.flushed).max(Slot(1));
         let is_unsure = (report.state.range_changed_at > durable).or_bug(Bug::SplitReportedBeforeSync, || false);
         let applied = if is_unsure { applied.min(durable) } else { applied };
@@ -60,8 +66,9 @@ impl ReplicaState {
         }
     }
 
-    /// Returns true while the state machine replays entries decided before the restart. Returns false for a stalled or
-    /// missing state machine: it waits for another replica, and `awaits_replay` checks that replica separately.
+    /// Returns true while the state machine replays entries decided before the restart. Returns false if the state
+    /// machine is stalled or missing. In that case this replica is waiting for data from another replica, which
+    /// `awaits_replay` checks separately.
     fn is_replaying(&self) -> bool {
         let moves = self.report.is_some() && self.stalled.is_none();
         moves && (self.applied < self.replays_through).or_bug(Bug::DeletedBeforeReplay, || false)
@@ -74,11 +81,13 @@ impl ReplicaState {
 }
 
 impl Replica {
-    /// Returns true if this replica may still import data from the given source group, possibly again after a crash.
+    /// Returns true if this replica might still need the local data of group `source`, either to complete a range
+    /// transfer or to repeat one after a crash.
     fn may_import_from(&self, source: GroupId, cx: &Context<'_>) -> bool {
         if let Some(merger) = self.merged_into().or_bug(Bug::SourceDeletedUnflushed, || None) {
-            // A merged replica has no state machine, so the groups that it imported from are unknown. Assume that it
-            // needs `source` until its merge target is flushed, because until then a crash could require rebuilding it.
+            // This replica's group was merged into another, so it has no state machine to tell which groups it received
+            // ranges from. Assume that it needs `source` until the surviving group has flushed the merge. Until then, a
+            // crash could require rebuilding this replica.
             return cx.local_replicas.get(&merger.into).is_some_and(|merge_target| {
                 merge_target.state.report.is_some() && merge_target.state.flushed < merger.at
             });
@@ -89,7 +98,8 @@ impl Replica {
             state.transfers_in.len() >= MAX_TRANSFERS_IN && state.transfers_in.first().is_some_and(is_in_memory);
         let took = state.transfers_in.iter().any(|gain| gain.source == source && is_in_memory(gain));
         let takes = matches!(&state.pending, Some(Pending::Target { source: link, .. }) if link.group == source);
-        // Two obsolete replicas, each with a pending transfer from the other, must not keep each other alive.
+        // Ignore a pending transfer if this replica is only waiting to be deleted. Otherwise two such replicas, each
+        // with a pending transfer from the other, would block each other's deletion forever.
         let is_over = self.state.dismissed
             && (self.state.applied >= self.state.decided).or_bug(Bug::ObsoleteReplicasDeadlock, || false);
         forgot || took || takes && !is_over

@@ -28,7 +28,8 @@ impl Replica {
 impl ReplicaState {
     /// Persists a new promise at once. A new decided slot is usually piggybacked on other writes.
     pub(super) fn flush_hard_state(&mut self, cx: &mut Context<'_>) {
-        // The persisted slot never decreases, even while a child waits for its parent to replay the split.
+        // The persisted decided slot must never decrease. `self.decided` can be below it after a restart, while a group
+        // created by a split waits for its parent group to replay that split.
         let known = self.hard_state.decided.or_bug(Bug::DecidedSlotDecreases, || Slot(0));
         let decided = self.decided.max(known);
         let state = HardState { promised: self.promised, decided, led_round: self.hard_state.led_round };
@@ -36,18 +37,20 @@ impl ReplicaState {
         let piggybacks = !cx.effects.writes.is_empty() && state.decided > self.hard_state.decided;
         let lags = state.decided.0 > self.hard_state.decided.0 + 64;
         let awaited = cx.effects.writes.is_empty() && self.waits_for(cx.write);
-        // Other members wait until the new configuration is persisted as decided.
+        // Persist the decided slot at once if it covers a new configuration, because other members are waiting for
+        // that.
         let configured = self.hard_state.decided < self.configuration_slot && self.configuration_slot <= state.decided;
-        // A seal, range transfer or split must be persisted as decided, so that this node can repeat it after a crash.
-        // Peers may no longer have the data.
+        // Persist the decided slot at once if it covers a split, a range transfer, or a seal (the entry that freezes a
+        // range for a transfer). This node must be able to reapply such an entry by itself after a crash, because peers
+        // may no longer have the data.
         let seal = self.report.as_ref().and_then(|report| report.state.pending.as_ref()).and_then(Pending::seal);
         let reshaped = self.report.as_ref().map(|report| report.state.range_changed_at);
         let moved = |slot: Slot| {
             self.hard_state.decided < slot && (slot <= state.decided).or_bug(Bug::ImportNotDurable, || false)
         };
         let sealed = seal.into_iter().chain(reshaped).any(moved);
-        // The persisted decided slot must keep up with the store. After a restart, log entries above that slot cannot
-        // be trusted to be the decided ones.
+        // The persisted decided slot must not stay below the slot that the store has flushed. After a restart, log
+        // entries above the persisted decided slot may differ from the entries that were decided.
         let flushed = self.hard_state.decided < self.flushed;
         let is_idle = std::mem::take(&mut self.became_idle) && self.hard_state.decided < state.decided;
         let needed = promised || awaited || configured || flushed || sealed || is_idle;
@@ -80,8 +83,9 @@ impl ReplicaState {
         }
     }
 
-    /// Persists the length of the longest lease ever granted. Returns true if the grant must wait for an fsync, which
-    /// another local replica may have started.
+    /// Persists `nanos` if it is the longest lease that this node has ever granted. Returns true if no lease this long
+    /// is on disk yet, so that the grant must wait for an fsync. The write to wait for may have been issued by another
+    /// replica on this node.
     pub(crate) fn persist_lease_length(nanos: u64, cx: &mut Context<'_>) -> bool {
         let longer = nanos > cx.record.longest_lease_nanos;
         if longer {

@@ -22,7 +22,8 @@ impl Replica {
             name,
             log: Log::new(after),
             promised: Ballot::ZERO,
-            // Round 1 is reserved for the leader that a split appoints; elections use higher rounds.
+            // Elections start above round 1. That round is reserved for the first leader of a group created by a split,
+            // which is appointed without an election.
             seen_round: 1,
             failed_elections: 0,
             ballots_without_decision: 0,

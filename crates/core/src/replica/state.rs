@@ -29,7 +29,8 @@ pub(crate) struct ReplicaState {
     pub(crate) promised: Ballot,
     /// The highest round that any member has reported. The next campaign uses a higher round.
     pub(crate) seen_round: u64,
-    /// The number of consecutive promises that produced no leader.
+    /// The number of consecutive ballots that this replica has promised without seeing a leader elected. It determines
+    /// the election backoff.
     pub(crate) failed_elections: u32,
     /// The number of ballots promised since this replica last saw a slot decided.
     pub(crate) ballots_without_decision: u32,
@@ -57,7 +58,8 @@ pub(crate) struct ReplicaState {
     pub(crate) apply_progress_at: Instant,
     /// The time at which a higher ballot last preempted this replica as leader, and the decided slot then.
     pub(crate) preempted_at: Option<(Instant, Slot)>,
-    /// This replica's configuration version when a peer first mentioned a newer one, and the time of that message.
+    /// Set when a peer mentions a newer configuration than this replica knows. It holds the replica's own configuration
+    /// version at that moment, and the time of the first such message.
     pub(crate) outdated: Option<(crate::types::ConfigurationVersion, Instant)>,
     /// The newest decided configuration; `None` until a new replica has its first snapshot.
     pub(crate) configuration: Option<Configuration>,
@@ -79,9 +81,11 @@ pub(crate) struct ReplicaState {
     /// The leadership transfer for which this replica has stepped down, until a new leader is known.
     pub(crate) outgoing_transfer: Option<LeaderTransfer>,
     pub(crate) fetch: Option<Fetch>,
-    /// A local group that must import this replica's data before a snapshot may replace that data.
+    /// A group on this node that is receiving a key range from this replica. No snapshot may replace this replica's
+    /// data until that group has taken over the range.
     pub(crate) awaits: Option<GroupId>,
-    /// Reports that this replica was removed, while they come from less than a majority.
+    /// The peers' reports that this replica was removed from the group. They are collected here until a majority has
+    /// confirmed the removal.
     pub(crate) removal: Option<Removal>,
     /// True if the replica rejected a snapshot because this release does not support its feature level.
     pub(crate) too_new: bool,
@@ -95,24 +99,27 @@ pub(crate) struct ReplicaState {
     pub(crate) read_gate: Arc<ReadGate>,
     pub(crate) freshness: Freshness,
     pub(crate) member_reads: MemberReads,
-    /// The number of member reads that followers have reported while this replica led.
+    /// The number of follower reads that were reported to this replica while it was the leader.
     pub(crate) reported_reads: u64,
-    /// True once the replica's creation is fsynced. That record also ends any earlier local replica of the group.
+    /// True once the log record that creates this replica is fsynced. That record also supersedes any earlier replica
+    /// of the group on this node.
     pub(crate) on_disk: bool,
-    /// The peer to ask for the first state: usually the sender of the message that created this replica.
+    /// The peer from which a new replica requests its initial state. It is usually the sender of the message that
+    /// created this replica.
     pub(crate) inviter: Option<ReplicaName>,
-    /// The earliest time at which a replica without a state machine requests one again.
+    /// The earliest time at which a replica that has no state machine yet may ask a peer for the group's state again.
     pub(crate) state_asked_at: Instant,
     /// The earliest time for the next snapshot request, after a snapshot did not fit on the disk.
     pub(crate) fetch_at: Instant,
-    /// The time of the next membership query. Messages from a leader postpone it.
+    /// The time at which this replica next asks its peers whether it is still a member. Messages from a leader postpone
+    /// it.
     pub(crate) membership_query_at: Instant,
-    /// The slot at which the state machine is stalled for lack of a source group's data, and the time to request a
-    /// snapshot instead.
+    /// Set while the state machine cannot apply a range transfer, because this node lacks the source group's data. It
+    /// holds the slot at which applying stopped, and the time at which to stop waiting and request a snapshot.
     pub(crate) stalled: Option<(Slot, Instant)>,
     /// The unsafe recovery that this replica runs.
     pub(crate) recovery: Option<Recovery>,
-    /// The merge target to record in this replica's tombstone.
+    /// The group into which this replica's group was merged, to be recorded in the replica's tombstone.
     pub(crate) merger: Option<MergeTarget>,
     /// Set when the replica is tombstoned: the node drops it.
     pub(crate) tombstoned: bool,

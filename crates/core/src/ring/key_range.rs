@@ -39,7 +39,8 @@ impl KeyRange {
     /// Like [`KeyRange::contains`], but takes the raw bytes of a position.
     #[must_use]
     pub fn contains_bytes(&self, position: &[u8]) -> bool {
-        // Fast path for common ranges: an empty boundary is the first position and needs no comparison.
+        // Fast path for common ranges: a boundary that is the empty byte string is the point where the ring wraps, so
+        // `position` need not be compared with it.
         if self.end.0.is_empty() {
             self.start.0.is_empty() || *self.start.0 <= *position
         } else if self.start < self.end {

@@ -24,7 +24,7 @@ pub struct Row<'a> {
     pub key: &'a [u8],
     /// The version of the key's last write.
     pub version: Version,
-    /// The group's log time at the last write.
+    /// The time of the key's last write, by the group's replicated clock.
     pub modified: LogTime,
     /// The length of the value, in bytes.
     pub bytes: u32,
@@ -172,8 +172,8 @@ impl RowsBuilder {
         self.count >= rows || self.content_bytes() >= bytes
     }
 
-    /// Returns the rows. Shrinks the buffer if more than half of it is unused, because the memory limits of queues do
-    /// not count unused capacity.
+    /// Returns the rows. Shrinks the buffer if more than half of it is unused. The queues that will hold the rows count
+    /// only used bytes, so unused capacity would escape their memory limits.
     #[must_use]
     pub fn finish(mut self) -> Rows {
         if self.packed.capacity() > 2 * self.packed.len() {

@@ -35,9 +35,9 @@ pub enum Fault {
 struct Shared {
     /// The versions of each key, oldest first, as batch number and value. `None` is a deletion.
     keys: BTreeMap<Bytes, Vec<(u64, Option<Bytes>)>>,
-    /// The number of the last batch. The numbers of undone batches are not reused.
+    /// The sequence number of the last batch written. If a simulated crash undoes a batch, its number is not reused.
     written: u64,
-    /// The number of pinned views, by the last batch that they see.
+    /// Maps a batch number to the number of open views that see the store as of that batch.
     pins: BTreeMap<u64, usize>,
     /// An undo record for each batch since the last flush, oldest first.
     undo: VecDeque<Undo>,
@@ -164,7 +164,7 @@ impl Shared {
             Some(last) if last.0 == batch => last.1 = value,
             _ => versions.push((batch, value)),
         }
-        // The newest version at or below the oldest pin is still visible; older versions are not.
+        // Keep the version that the oldest open view sees, and all newer ones. No view can see an older version.
         let seen = versions.iter().rposition(|(written, _)| *written <= oldest).unwrap_or(0);
         versions.drain(..seen);
         if versions.len() == 1 && versions[0].1.is_none() {
@@ -332,7 +332,8 @@ impl Read for MapStore {
         Ok(shared.get(key, shared.written))
     }
 
-    /// Returns a summary only after every second batch, to mimic a real index that covers only some values.
+    /// Alternates with each batch written between returning a summary and returning `None`. This mimics the real store,
+    /// which has summaries of only some values.
     fn cached_summary(&self, key: &[u8]) -> Option<Summary> {
         let shared = lock(&self.shared);
         shared.check_read().ok()?;

@@ -21,13 +21,14 @@ use std::time::Duration;
 /// The maximum number of waiters on one node.
 pub const MAX_WAITERS: usize = 1 << 16;
 
-/// How long a writer keeps its queue position, and its turn to write, after a reply.
+/// How long a writer keeps its queue position after its poll is answered. If the answer told it to write, the other
+/// writers wait for it for at most this long.
 const WRITER_GRACE: Duration = Duration::from_millis(500);
 
 /// The reason why a request cannot wait on this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum WaitError {
-    /// The group does not serve the key, because the key is sealed or belongs to another group.
+    /// The group does not serve the key, because the key is frozen for a range transfer or belongs to another group.
     NotServed,
     /// The node already has [`MAX_WAITERS`] waiters.
     Full,
@@ -114,7 +115,8 @@ impl<W> WaitQueues<W> {
         let earlier = self.remove(waiter);
         let kept = earlier.as_ref().map(|entry| entry.ticket).or(ticket).or_bug(Bug::TicketForgotten, || None);
         let stamp = applier.state(group).map(|state| state.revision).unwrap_or_default();
-        // Tickets follow the wall clock, so that a later leader issues higher tickets even if nothing was written.
+        // A new ticket (queue position) is at least the wall-clock time. A later leader then issues higher tickets even
+        // if no write has advanced the group's revision.
         let ticket = kept.unwrap_or(Version(self.last_ticket.0.saturating_add(1).max(stamp.0).max(now.wall.0)));
         self.last_ticket = self.last_ticket.max(ticket);
         if is_recorded || !until.writes() && until.is_met(current) {
@@ -188,7 +190,8 @@ impl<W> WaitQueues<W> {
         }
     }
 
-    /// Releases all waiters of a group that this node no longer leads. Their next poll is redirected.
+    /// Answers and removes all waiters of a group that this node no longer leads. Their next poll is redirected to the
+    /// new leader.
     pub fn on_deposed(&mut self, group: GroupId) {
         let keys: Vec<Key> = self.queues.get(&group).into_iter().flat_map(BTreeMap::keys).cloned().collect();
         if !planted::on(Bug::DeposedKeepsWaiters) {
@@ -226,8 +229,9 @@ impl<W> WaitQueues<W> {
         self.wake_next_writer(group, key, now);
     }
 
-    /// Wakes the first writer whose condition holds, unless a writer is already active. If that writer is between two
-    /// polls, the others wait for it. Removes the queue if it is empty.
+    /// Wakes the first writer whose condition holds, unless a previously woken writer still has its turn. If the first
+    /// such writer has no poll pending, the writers behind it wait for it to poll again. Removes the queue if it is
+    /// empty.
     fn wake_next_writer(&mut self, group: GroupId, key: &Key, now: Instant) {
         let Some(queues) = self.queues.get_mut(&group) else { return };
         let Some(queue) = queues.get_mut(key) else { return };

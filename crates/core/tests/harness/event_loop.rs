@@ -17,7 +17,8 @@ impl Cluster {
             self.deliver();
             self.complete_syncs();
             let letters: Vec<char> = self.hosts.keys().copied().collect();
-            // The applier replies at once, so one iteration may produce inputs for another.
+            // Repeat until all nodes are idle. The applier replies at once, so one iteration of a node's event loop can
+            // produce inputs for the next iteration.
             while letters.iter().filter(|letter| self.step_node(**letter)).count() > 0 {}
         }
     }

@@ -66,10 +66,11 @@ pub(crate) struct Network {
     connected: BTreeSet<(char, char, (u64, u64))>,
     /// True if the trace includes repeated messages, such as unchanged heartbeats.
     pub(crate) trace_all: bool,
-    /// The last `Accept` on each route, for detecting repeats. The next field holds the last `Accepted`.
+    /// The last `Accept` for each sender, receiver and group, used to leave repeated messages out of the trace. `acks`
+    /// does the same for `Accepted`.
     heartbeats: BTreeMap<Route, (Ballot, Slot)>,
     acks: BTreeMap<Route, (Ballot, Slot, DiskSpace)>,
-    /// The configuration version in the last `Moved` redirect on each route.
+    /// The configuration version in the last `Moved` redirect for each sender, receiver and group.
     redirects: BTreeMap<Route, ConfigurationVersion>,
     /// The sets of coalesced heartbeats that have already appeared in the trace.
     node_heartbeats: BTreeSet<(char, char, u64)>,
@@ -177,7 +178,8 @@ impl Network {
         messages
     }
 
-    /// Clears the repeat detection for a crashed node, so that its next messages are traced.
+    /// Forgets the last messages to and from a crashed node, so that its next messages are not left out of the trace as
+    /// repeats.
     pub(crate) fn forget(&mut self, letter: char) {
         self.heartbeats.retain(|(from, to, _), _| *from != letter && *to != letter);
         self.acks.retain(|(from, to, _), _| *from != letter && *to != letter);

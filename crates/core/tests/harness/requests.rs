@@ -44,7 +44,8 @@ impl Cluster {
         request
     }
 
-    /// Reads a key directly if the read gate is open, and through the event loop otherwise.
+    /// Reads a key directly from the store if the replica's `ReadGate` permits a lease read, and through the event loop
+    /// otherwise.
     pub(crate) fn read(&mut self, letter: char, group: GroupId, key: &str) {
         let now = self.clock(letter).instant;
         let request = self.request(format!("read {key}"));
@@ -130,7 +131,7 @@ impl Cluster {
         let request = self.request(label);
         let newest = self.links().into_iter().filter(|link| link.group == group);
         let newest = newest.max_by_key(|link| link.configuration_version);
-        // A running node without a replica has left the group.
+        // If a node is running but has no replica of the group, treat it as having left the group.
         let left = |node: NodeId| {
             let letter = render::letter(node);
             self.hosts.get(&letter).is_some_and(|host| host.process.is_some())
@@ -167,7 +168,7 @@ impl Cluster {
         self.input(letter, Input::RoutingHints { group, links });
     }
 
-    /// Returns the key range claims of all groups that running nodes know.
+    /// Returns the key range that each group is believed to own, for all groups that the running nodes know.
     fn claims(&self) -> Vec<Claim> {
         let runs = |node: NodeId| self.hosts.iter().any(|(letter, host)| id(*letter) == node && host.process.is_some());
         let has_majority = |link: &Link| {
@@ -186,7 +187,7 @@ impl Cluster {
         states.flat_map(links).collect()
     }
 
-    /// Instructs a node to fence the given nodes permanently.
+    /// Instructs a node to fence the given nodes, that is, to reject them permanently.
     pub(crate) fn fence(&mut self, letter: char, label: &str, nodes: Vec<NodeId>) -> RequestId {
         let request = self.request(label);
         self.input(letter, Input::Fence { request, nodes });

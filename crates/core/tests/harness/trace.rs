@@ -17,7 +17,7 @@ impl Cluster {
         self.record(letter, format!("{before}{what}"));
     }
 
-    /// Traces the neighbour loads and far links that a leader knows.
+    /// Traces the loads of the neighbouring groups as a leader knows them, and that leader's finger table (far links).
     pub(crate) fn record_neighbours(&mut self, letter: char, group: GroupId) {
         let now = self.clock(letter).instant;
         let node = &self.hosts[&letter].process.as_ref().unwrap().node;

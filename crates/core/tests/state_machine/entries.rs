@@ -145,7 +145,7 @@ impl Model {
         }
     }
 
-    /// Returns a link to the other group as the successor or the predecessor.
+    /// Returns a `Link` that describes the group `OTHER` as this group's successor or predecessor on the ring.
     fn neighbour(&self, is_successor: bool) -> Link {
         let (start, end) = (self.range.end.clone(), self.range.start.clone());
         let (start, end) = if self.range.is_whole() {

@@ -1,8 +1,8 @@
 //! Model-based property test of a group's state machine.
 //!
 //! Random entries are applied to the state machine and to a simple model, with store failures, crashes and snapshots in
-//! between. The state machine is reopened and compared after every step. Children and neighbours have no local
-//! replicas.
+//! between. After every step, the state machine is reopened and compared with the model. The test runs no state
+//! machines for neighbouring groups or for groups created by splits.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

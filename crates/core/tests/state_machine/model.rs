@@ -23,7 +23,7 @@ pub(crate) struct Stored {
 type RecordName = (Vec<u8>, u8, Vec<u8>);
 type Record = (Version, LogTime, u128, Outcome);
 
-/// The group's pending operation, and the key range that it has sealed.
+/// The group's pending range transfer, and the key range that the group has frozen (sealed) for it, if any.
 #[derive(Clone, Debug)]
 pub(crate) struct PendingTransfer {
     pub(crate) operation: OperationId,

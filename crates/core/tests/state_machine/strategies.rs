@@ -29,7 +29,8 @@ pub(crate) enum OperationSpec {
 
 #[derive(Clone, Debug)]
 pub(crate) struct CommandSpec {
-    /// The client id, and the sequence number relative to the lane's last one.
+    /// The client id, and the command's sequence number as an offset from the last one that the group recorded for that
+    /// client.
     pub(crate) lane: Option<(u8, i64)>,
     /// The revision that the command carries, as a base and an offset. The base is the group's current revision (true)
     /// or its `evicted_revision` (false).
@@ -57,11 +58,13 @@ pub(crate) enum EntrySpec {
     Configuration(u64),
     FeatureLevel(u16),
     Links(Vec<LinkSpec>),
-    /// The split position, and whether the range version is current.
+    /// A split. The fields are the split position, and whether the entry carries the group's current range version.
     Split(u8, bool),
-    /// The new boundary, whether the target is the successor, and whether the operation counter is current.
+    /// A neighbour's request to take over part of this group's range. The fields are the new boundary, whether that
+    /// neighbour is the successor, and whether the entry carries the group's current operation counter.
     Prepare(u8, bool, bool),
-    /// Whether the transfer committed, and whether the entry names the pending operation.
+    /// The outcome of a range transfer out of this group. The fields say whether the transfer committed, and whether
+    /// the entry names the group's pending transfer.
     Resolve(bool, bool),
     /// Begins a merge with the successor (true) or the predecessor (false).
     Begin(bool),

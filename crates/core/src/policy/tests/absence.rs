@@ -1,4 +1,5 @@
-//! The replacement of member 3 across restarts, leader changes and lost disks. Node 4 is a spare.
+//! Tests that an absent member (node 3) is replaced at the right time despite restarts, leader changes and lost disks.
+//! Node 4 is available as its replacement.
 
 use super::fixture::Fixture;
 use crate::policy::{Absences, Damping, Health};

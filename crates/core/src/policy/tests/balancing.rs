@@ -21,7 +21,7 @@ const FOLLOWER_WRITE: f64 = 10.0;
 const LEADER_WRITE: f64 = 12.0;
 const READ: f64 = 5.0;
 
-/// The maximum age of the hints about other nodes, in polls.
+/// The maximum age of a node's gossiped view of the other nodes, counted in calls to `Runner::poll`.
 const HINT_AGE: usize = 5;
 
 struct Node {
@@ -47,7 +47,7 @@ struct Group {
 struct Cluster {
     nodes: BTreeMap<NodeId, Node>,
     groups: Vec<Group>,
-    /// The positions of the requests, which are all equally frequent.
+    /// The ring positions that clients access. Each entry is requested equally often.
     requests: Vec<Position>,
     writes: f64,
     leader_write: f64,
@@ -176,7 +176,8 @@ impl Cluster {
         (end - before(&group.range.start)) as f64 / self.requests.len() as f64
     }
 
-    /// Returns the writes, reads and member reads at one replica, per request to the cluster.
+    /// Returns the writes, reads and follower reads that one replica counts, on average, for each request to the
+    /// cluster.
     fn traffic(&self, group: &Group, node: NodeId) -> [f64; 3] {
         let (writes, reads) = (self.share(group) * self.writes, self.share(group) * (1.0 - self.writes));
         let own = reads / group.members.len() as f64;

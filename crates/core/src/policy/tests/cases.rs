@@ -169,7 +169,8 @@ fn leftover_learner_is_removed() {
     fixture.members.push(member(4));
     fixture.members[3].role = Role::Learner;
     assert_eq!(fixture.change(1), Some((vec![], vec![4], "leftover_learner")));
-    // The learner is also removed if it is dead, if its node is draining, and while a repair has no candidate.
+    // The leftover learner is also removed in three other cases: it is dead, its node is draining, or the group needs a
+    // repair for which no node is available.
     fixture.kill(4);
     assert_eq!(fixture.change(1), Some((vec![], vec![4], "leftover_learner")));
     *fixture.node(4) = super::fixture::hint(4);
@@ -277,7 +278,7 @@ fn dead_member_blocks_merge() {
     fixture.successor.1 = [1, 2, 4].map(member).to_vec();
     fixture.load = GroupLoad { keys: 10, bytes: 1 << 20, operations_per_second: 5 };
     fixture.successor.2 = fixture.load;
-    // No node is available to replace a dead member.
+    // Put node 4 at its replica limit, so that no node can replace member 3 when it dies below.
     fixture.node(4).replicas = fixture.settings.max_replicas_per_node;
     assert_eq!(fixture.first(1), Some((Action::Merge { successor: GroupId(2) }, "cold")));
     fixture.kill(3);
@@ -405,7 +406,8 @@ fn leader_transfers_match_deficit() {
     fixture.node(2).leaders = 9;
     fixture.node(3).leaders = 1;
     fixture.node(3).replicas = 41;
-    // Node 3 is four leaders short, and is a follower in forty groups.
+    // Node 3 should gain four leaderships to draw level with node 1. It is a follower in forty groups, so each group's
+    // leader should transfer to it with probability 1/10.
     let moved = (0..4000).filter(|seed| fixture.first(*seed).is_some()).count();
     assert!((300..500).contains(&moved), "{moved}");
 }

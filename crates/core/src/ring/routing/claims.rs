@@ -11,7 +11,8 @@ use crate::types::{Ballot, GroupId, RangeVersion};
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
-/// The priority of a claim. The greater rank wins.
+/// The priority of a group's descriptor. If the key ranges of two descriptors overlap, routing uses the one with the
+/// greater rank.
 pub(super) type Rank = (RangeVersion, GroupId);
 
 pub(super) fn rank(descriptor: &Descriptor) -> Rank {
@@ -30,7 +31,8 @@ pub fn merge_descriptors(known: &Descriptor, received: &Descriptor) -> Option<De
             .leader
             .is_none_or(|leader| configuration.member(leader).is_some() || configuration.members.is_empty())
     };
-    // Only the node that owns a ballot can lead in it, so a descriptor that names this node is preferred.
+    // A ballot contains the ID of the only node that can lead in it. At equal ballots, prefer the descriptor that names
+    // that node as the leader.
     let leader_owns_ballot = |descriptor: &Descriptor| descriptor.leader == Some(descriptor.ballot.node);
     let better = received.leader.is_some()
         && (known.leader.is_none() || (leader_owns_ballot(received) && !leader_owns_ballot(known)));
@@ -56,8 +58,8 @@ pub fn merge_descriptors(known: &Descriptor, received: &Descriptor) -> Option<De
     Some(merged)
 }
 
-/// Returns the active claims in ring order. Claims are considered by descending range version, and a claim becomes
-/// active unless it overlaps an active claim.
+/// Selects the descriptors to route by (the active claims), and returns them in ring order. Descriptors are considered
+/// by descending range version. Each is selected unless its key range overlaps one that was already selected.
 pub fn active_claims<T: Borrow<Descriptor>>(claims: impl IntoIterator<Item = T>) -> Vec<T> {
     let mut claims: Vec<T> = claims.into_iter().collect();
     claims.sort_by_key(|claim| std::cmp::Reverse(rank(claim.borrow())));
@@ -67,7 +69,7 @@ pub fn active_claims<T: Borrow<Descriptor>>(claims: impl IntoIterator<Item = T>)
         let start = range.start.clone();
         let before = active.range(..=&start).next_back().or_else(|| active.last_key_value());
         let covered = before.is_some_and(|(_, route)| route.borrow().range.contains(&start));
-        // The next active range must not start inside the claim.
+        // This range also overlaps an already selected range if the next selected range on the ring starts inside it.
         let next = active.range(&start..).next().or_else(|| active.first_key_value());
         let covers = next.is_some_and(|(next, _)| range.contains(next));
         if !covered && !covers {

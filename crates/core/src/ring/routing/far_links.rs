@@ -15,15 +15,17 @@ use crate::ring::{KeyRange, Position};
 use crate::types::GroupId;
 use std::sync::Arc;
 
-/// The maximum number of levels, enough for 2^40 groups.
+/// The maximum number of entries (levels) in a group's finger table. Each level doubles the distance, so this is enough
+/// for 2^40 groups.
 pub const MAX_LEVELS: usize = 40;
 
-/// A request for one of another group's far links.
+/// A request for one entry of another group's finger table (its far links).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LinkQuery {
     /// The group to query.
     pub target: Arc<Descriptor>,
-    /// The requested level. The reply becomes the requester's link at `level + 1`.
+    /// The index of the requested finger table entry. The requester stores the returned group at index `level + 1` of
+    /// its own table.
     pub level: usize,
 }
 
@@ -32,7 +34,8 @@ pub struct LinkQuery {
 pub enum Hop<'a> {
     /// This group owns the position.
     Here,
-    /// The given group owns the position or starts closer before it.
+    /// Forward to the given group. It either owns the position or lies between the current group and the position on
+    /// the ring.
     Forward(&'a Arc<Descriptor>),
     /// No group is known between this group and the position, not even a successor.
     NoRoute,
@@ -46,10 +49,12 @@ fn newest(known: Option<&Arc<Descriptor>>, received: Arc<Descriptor>) -> Arc<Des
     }
 }
 
-/// One group's far links. They are hints in the leader's memory, so a new leader rebuilds them.
+/// One group's finger table: descriptors of the groups about 1, 2, 4, 8 … groups ahead on the ring. The table exists
+/// only in the leader's memory as a routing hint, so a new leader rebuilds it.
 #[derive(Clone, Default, Debug)]
 pub struct FarLinks {
-    /// The link at each level. A dropped link is `None` until its level is refreshed.
+    /// Entry `i` describes the group about `2^i` groups ahead. An entry that was dropped is `None` until it is
+    /// refreshed.
     levels: Vec<Option<Arc<Descriptor>>>,
     /// The level to query next.
     cursor: usize,
@@ -67,7 +72,8 @@ impl FarLinks {
         }
     }
 
-    /// Updates the link at `level` from the descriptor that the linked group reported about itself.
+    /// Updates the finger table entry at `level`. `own` is the descriptor that the group in that entry reported about
+    /// itself, not the descriptor of the group that keeps this table.
     pub fn update(&mut self, level: usize, own: &Descriptor) {
         if let Some(Some(known)) = self.levels.get_mut(level)
             && known.group == own.group
@@ -108,11 +114,12 @@ impl FarLinks {
         None
     }
 
-    /// Handles the reply to a query about `level`. `link` is the queried group's link at that level, if it has one. It
-    /// normally becomes this group's link at `level + 1`.
+    /// Handles the reply to a query about `level`. `link` is the entry at that level of the queried group's finger
+    /// table, if there is one. It normally becomes this group's entry at `level + 1`.
     ///
-    /// If `link` reaches or passes this group, it has gone all the way around the ring, and the levels above `level`
-    /// are dropped. A link to this group is recognized by its ID too, because its range may be outdated.
+    /// If `link` points to this group or beyond it, the table already spans the whole ring, and the levels above
+    /// `level` are dropped. A link to this group is recognized by group ID as well as by range, because the range in
+    /// `link` may be outdated.
     pub fn on_reply(&mut self, group: GroupId, own: &KeyRange, level: usize, link: Option<Arc<Descriptor>>) {
         let (Some(from), Some(link)) = (self.level(level), link) else { return };
         let steps = |position| distance_from(&own.start, position);
@@ -137,8 +144,9 @@ impl FarLinks {
         }
     }
 
-    /// Returns the link that starts closest before `position`, for a group that owns `own`. Each hop gets strictly
-    /// closer as long as the links' range starts are current. Callers that cannot rely on this use [`super::Search`].
+    /// Returns the next hop toward `position` from the group that owns the range `own`. The hop is the linked group
+    /// whose range start most closely precedes `position`. Each hop gets strictly closer only if the range starts in
+    /// the links are up to date. Callers whose links can be stale use [`super::Search`] instead.
     #[must_use]
     pub fn next_hop(&self, own: &KeyRange, position: &Position) -> Hop<'_> {
         if own.contains(position) {

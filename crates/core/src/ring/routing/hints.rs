@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 /// The maximum number of descriptors in a lookup reply.
 pub const MAX_HINTS: usize = 8;
 
-/// The number of hosted groups that a lookup reply considers on each side of a position. The reply also considers this
-/// many cached routes before the position.
+/// A node builds a lookup reply from this many of its own groups on each side of the requested position. It also
+/// considers this many groups from its routing table that precede the position.
 pub const HINTS_PER_SIDE: usize = 2;
 
 /// Returns a node's lookup reply for `position`: at most [`MAX_HINTS`] descriptors, the likeliest owner first.
@@ -29,8 +29,9 @@ pub fn best_hints<T: Borrow<Descriptor>>(
     hints
 }
 
-/// Returns a sort key that is greatest for the likeliest owner of `position`. Groups that claim the position rank
-/// highest, by range version. The other groups rank by how close before the position they start.
+/// Returns a sort key that is greatest for the likeliest owner of `position`. Descriptors whose range contains the
+/// position rank highest, ordered by range version. The others rank by how closely their range start precedes the
+/// position.
 #[must_use]
 pub fn hint_rank<'a>(position: &Position, hint: &'a Descriptor) -> (Option<RangeVersion>, (bool, &'a Position)) {
     (hint.range.contains(position).then_some(hint.range_version), closeness(position, &hint.range.start))

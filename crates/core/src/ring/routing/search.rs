@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 /// The maximum number of nodes that one search asks.
 pub const MAX_HOPS: usize = 64;
 
-/// The maximum number of groups before the position that are considered at each hop.
+/// At each hop, a search picks a node from at most this many groups: those that most closely precede the position on
+/// the ring.
 pub const MAX_CANDIDATES: usize = 16;
 
 /// The search for the owner of a position.
@@ -44,7 +45,8 @@ impl Search {
 
     /// Picks the next node and counts it as asked. Returns `None` when no candidate is left or [`MAX_HOPS`] is reached.
     ///
-    /// `routes` are the caller's active routes, beginning with the route that starts closest before the position.
+    /// `routes` are the descriptors that the caller currently routes by. They begin with the group whose range start
+    /// most closely precedes the position.
     pub fn next_node<'a>(&mut self, routes: impl IntoIterator<Item = &'a Descriptor>) -> Option<NodeId> {
         if self.hops() >= MAX_HOPS {
             return None;
@@ -55,8 +57,8 @@ impl Search {
         Some(node)
     }
 
-    /// Returns true if `answer` ends the search by naming a leader for `owner`. `owner` is the caller's best route
-    /// after adding the answer.
+    /// Returns true if the search is finished: `owner` contains the position, and `answer` names a leader for that
+    /// group. `owner` is the likeliest owner in the caller's routing cache after `answer` was added to the cache.
     #[must_use]
     pub fn is_resolved_by(&self, answer: &[Descriptor], owner: &Descriptor) -> bool {
         owner.range.contains(&self.position)
@@ -64,7 +66,8 @@ impl Search {
     }
 }
 
-/// Returns a group's nodes in the order to ask them: the leader, which alone has far links, then voters, then learners.
+/// Returns a group's nodes in the order to ask them: the leader, then voters, then learners. The leader comes first
+/// because only it has the group's finger table (far links).
 fn contacts(group: &Descriptor) -> impl Iterator<Item = NodeId> {
     let with_role = move |role| group.configuration.members.iter().filter(move |member| member.role == role);
     group.leader.into_iter().chain(with_role(Role::Voter).chain(with_role(Role::Learner)).map(|member| member.node))

@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// The maximum number of shadowed claims. They are kept because their members may still help to find the owner, and
-/// because they become active again if the overlapping claim is removed.
+/// The maximum number of shadowed descriptors, whose key range is overlapped by a descriptor of higher rank. They are
+/// kept because their groups' members may still help to find the owner. They are also used for routing again if the
+/// overlapping descriptor is removed.
 pub const MAX_SHADOWED: usize = 256;
 
 #[derive(Clone, Debug)]
@@ -21,15 +22,17 @@ struct Entry {
 
 /// A bounded LRU cache of descriptors, indexed by group and by range start.
 ///
-/// The active claims always equal the result of [`super::active_claims`], but each update costs only a few lookups.
+/// The table always routes by the descriptors that [`super::active_claims`] would select from the cache. It maintains
+/// that selection incrementally, so each update costs only a few lookups.
 #[derive(Clone, Debug)]
 pub struct RoutingTable {
     limit: usize,
     tick: u64,
     groups: BTreeMap<GroupId, Entry>,
-    /// The active claims, by range start. They never overlap.
+    /// The descriptors that are used for routing (the active claims), by range start. Their key ranges never overlap.
     routes: BTreeMap<Position, Arc<Descriptor>>,
-    /// The claims that are overlapped by an active claim of higher rank.
+    /// The descriptors that are not used for routing, because a descriptor of higher rank in `routes` overlaps their
+    /// key range.
     shadowed: BTreeSet<Rank>,
     lru: BTreeMap<u64, GroupId>,
 }
@@ -86,7 +89,8 @@ impl RoutingTable {
         self.groups.get(&group).map(|entry| &entry.descriptor)
     }
 
-    /// Returns all cached descriptors, both active and shadowed.
+    /// Returns all cached descriptors, including those that are not used for routing because another descriptor
+    /// overlaps them.
     pub fn groups(&self) -> impl Iterator<Item = &Arc<Descriptor>> {
         self.groups.values().map(|entry| &entry.descriptor)
     }
@@ -126,8 +130,9 @@ impl RoutingTable {
         }
     }
 
-    /// Caches `node` as the leader of `group` on the node's own report, unless a leader is already cached. A higher
-    /// cached ballot does not prevent this, because that ballot's candidate may never have won its election.
+    /// Caches `node` as the leader of `group`, unless a leader is already cached. Called when the node itself reports
+    /// that it leads. The report is accepted even if the cached ballot is higher than the node's, because the candidate
+    /// of the cached ballot may never have won its election.
     pub fn set_leader_if_unknown(&mut self, group: GroupId, node: NodeId) {
         if let Some(known) = self.group(group).filter(|known| known.leader.is_none()) {
             let updated = Descriptor { leader: Some(node), ..Descriptor::clone(known) };
@@ -184,11 +189,11 @@ impl RoutingTable {
         true
     }
 
-    /// Activates every shadowed claim unless an active claim of higher rank overlaps it.
+    /// Moves every descriptor from `shadowed` to `routes`, unless a route of higher rank overlaps its key range.
     ///
-    /// One pass in descending rank is enough. When a claim is visited, all higher claims are already settled.
-    /// Activating it may displace a lower claim and thereby free others, but those rank lower still and are visited
-    /// later.
+    /// One pass in descending rank is enough. When a descriptor is visited, the outcome for all higher ranks is final.
+    /// The descriptor may displace a lower route, which may in turn have shadowed other descriptors. Those rank lower
+    /// still, so they are visited later.
     fn activate_shadowed(&mut self) {
         let waiting: Vec<Rank> = self.shadowed.iter().rev().copied().collect();
         for rank_of_claim in waiting {
@@ -215,7 +220,8 @@ impl RoutingTable {
             let inside = self.routes.range::<Position, _>((Bound::Included(&from), to));
             found.extend(inside.map(|(_, route)| Arc::clone(route)));
         }
-        // The route that covers the start of `range` is found twice if it wraps or has the same start.
+        // Remove a duplicate. The route that contains the start of `range` was found twice if its own start also lies
+        // in `range`, because it wraps around the ring or starts at the same position.
         found.sort_by_key(|route| route.group);
         found.dedup_by_key(|route| route.group);
         found

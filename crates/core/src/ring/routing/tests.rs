@@ -139,7 +139,7 @@ fn table_finds_only_adjacent_routes() {
 fn stale_link_to_own_group_is_ignored() {
     let groups = ring(&[0, 10_000, 20_000, 30_000], 1);
     let (mut links, _) = fill(&groups);
-    // The first group has given up the start of its range, but the group opposite still has the old descriptor.
+    // Group 0 has given up the start of its range, but group 2 still replies with group 0's old descriptor.
     let own = descriptor(0, 5_000, 10_000, 2);
     links[0].on_reply(own.group, &own.range, 1, Some(Arc::clone(&groups[0])));
     assert_eq!(links[0].links().map(|link| link.group.0).collect::<Vec<_>>(), [1, 2]);
@@ -363,7 +363,8 @@ fn hinted(goal: u16, hosted: Vec<Descriptor>, routes: Vec<Descriptor>) -> Vec<u6
 
 #[test]
 fn hints_rank_newest_claim_first_then_by_distance() {
-    // Group 2 was merged into group 1, but its local replica lags. Group 2 starts closer before the position.
+    // Group 2 was merged into group 1, but this node's replica of group 2 does not know that yet. Group 1 must rank
+    // first, although group 2's range starts nearer to the position.
     let hosted =
         vec![descriptor(2, 40, 60, 1), descriptor(4, 60, 10, 1), descriptor(1, 20, 60, 2), descriptor(3, 10, 20, 1)];
     assert_eq!(hinted(50, hosted, Vec::new()), [1, 2, 3, 4]);
