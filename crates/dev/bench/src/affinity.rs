@@ -30,7 +30,7 @@ impl CpuSet {
 
     /// Pins the calling thread to these CPUs.
     pub fn pin_thread(&self) -> io::Result<()> {
-        // SAFETY: a zeroed set is valid. The numbers come from a `cpu_set_t`, so they are in range.
+        // SAFETY: a zeroed set is valid. The CPU numbers come from a `cpu_set_t`, so they are in range.
         let result = unsafe {
             let mut set: libc::cpu_set_t = std::mem::zeroed();
             self.0.iter().for_each(|number| libc::CPU_SET(*number, &mut set));

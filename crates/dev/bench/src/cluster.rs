@@ -188,7 +188,8 @@ pub struct Cluster {
 pub struct Setup {
     /// Settings of the nodes, each as `key=value`.
     pub settings: Vec<String>,
-    /// Settings of all programs, in which [`PROGRAM`] stands for `node`, `gateway` or `admin`.
+    /// Settings that apply to all Scatter programs. The placeholder [`PROGRAM`] in a setting is replaced by `node`,
+    /// `gateway` or `admin`.
     pub common_settings: Vec<String>,
     /// True if an admin server is started too.
     pub admin: bool,
@@ -236,8 +237,8 @@ impl Cluster {
         Ok((cluster, spare))
     }
 
-    /// Starts etcd with a storage quota above the default 2 GiB, and with the snapshot count of etcd 3.6 to save
-    /// memory.
+    /// Starts etcd with a storage quota above the default 2 GiB. To save memory, `--snapshot-count` is set to the
+    /// default of etcd 3.6.
     pub fn start_large_etcd(programs: &Programs, dir: &Path) -> Result<Self, ClusterError> {
         std::fs::create_dir_all(dir).map_err(io_error(format!("creating {}", dir.display())))?;
         let more = ["--quota-backend-bytes=68719476736", "--snapshot-count=10000"];

@@ -15,10 +15,10 @@ use crate::process;
 use crate::report::{Case, MemoryUsage, Route, Run};
 use crate::workload::{Op, Workload};
 
-/// Name of the generated section in the benchmarks page.
+/// Name of the section of the benchmarks page that this subcommand generates.
 pub const SECTION: &str = "compare";
 
-/// Idle time before the first memory reading, and after the keys are written.
+/// Length of two pauses: one before the first memory reading, and one after the keys are written.
 const SETTLE: Duration = Duration::from_secs(3);
 /// Connections used to write the initial keys.
 const FILL_CONNECTIONS: usize = 32;
@@ -80,7 +80,7 @@ pub fn compare(settings: &Settings, programs: &Programs, dir: &Path) -> Result<M
     let runs = rounds(settings, &clusters)?;
     record_peaks(&mut memory, &clusters)?;
     let mut gaps = Vec::new();
-    // The read mode does not affect failover, so the lease variant is skipped.
+    // The read mode does not affect failover, so the Scatter cluster with lease reads is skipped.
     for cluster in clusters.iter_mut().filter(|cluster| matches!(cluster.system, System::Etcd | System::Scatter)) {
         for loss in [LeaderFault::Kill, LeaderFault::Stop] {
             gaps.extend(gap::trials(cluster, loss, settings.gap_trials)?);

@@ -320,8 +320,8 @@ mod tests {
 
     #[test]
     fn unknown_response_fields_are_skipped() {
-        // Header with cluster 1, member 5, revision 9, term 2; one pair with create revision, version and value;
-        // count 1.
+        // The encoded response has a header (cluster 1, member 5, revision 9, term 2), one key-value pair with a create
+        // revision and a version, and a count of 1.
         let bytes = b"\x0a\x08\x08\x01\x10\x05\x18\x09\x20\x02\x12\x0a\x0a\x01k\x10\x03\x20\x01\x2a\x01v\x20\x01";
         let response = RangeResponse::decode(bytes.as_slice()).unwrap();
         assert_eq!(response.kvs, [KeyValue { value: Bytes::from_static(b"v") }]);

@@ -47,7 +47,7 @@ pub fn serve(listen: SocketAddr) -> std::io::Result<()> {
         .with_state(shards);
     tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(async {
         let listener = TcpListener::bind(listen).await?.tap_io(|stream| {
-            // This fails only if the connection is already closed.
+            // `set_nodelay` fails only if the connection is already closed.
             let _ = stream.set_nodelay(true);
         });
         axum::serve(listener, app).await

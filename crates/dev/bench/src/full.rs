@@ -68,7 +68,8 @@ pub fn measure(options: &FullOptions, programs: &Programs, dir: &Path) -> Result
     Ok(text + &tables::costs_table([tables::costs(&full)?, peer_costs]))
 }
 
-/// Measures each case on `contenders` and appends the runs to `compared`. Returns the runs of the baseline cluster.
+/// Measures each case on `contenders` and appends the runs to `compared`. Returns the runs of `fresh`, the nearly empty
+/// Scatter cluster that serves as the baseline.
 fn run_cases(
     options: &FullOptions,
     contenders: &mut [&mut Contender],

@@ -15,7 +15,7 @@ use crate::error::BoxError;
 use report::Measurements;
 pub use setup::{Part, Settings};
 
-/// Runs the selected parts, each with its own clusters in `dir`.
+/// Runs the selected parts of the benchmark, each with its own clusters in `dir`.
 pub fn measure(settings: &Settings, programs: &Programs, dir: &Path) -> Result<Measurements, BoxError> {
     let mut findings = Measurements::default();
     for part in &settings.parts {

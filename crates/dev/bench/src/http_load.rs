@@ -229,7 +229,8 @@ impl<'a> Worker<'a> {
                     if let Some(head) = self.reader.advance(count)? {
                         return Ok(Some(head));
                     }
-                    // A short read has drained the socket, so further data raises a new event.
+                    // A read that does not fill the buffer has drained the socket. It is safe to stop reading, because
+                    // further data raises a new readiness event.
                     if count < capacity {
                         return Ok(None);
                     }

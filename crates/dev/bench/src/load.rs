@@ -18,7 +18,7 @@ pub const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(5);
 /// Time limit for writing every key once.
 const FILL_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The servers to load, and their protocol. Workers are assigned to endpoints round-robin.
+/// The servers that receive the load, and their protocol. Workers are assigned to endpoints round-robin.
 #[derive(Clone, Debug)]
 pub enum Target {
     /// Scatter's REST interface, one keep-alive connection per worker.
@@ -29,7 +29,7 @@ pub enum Target {
     Client {
         /// Peer addresses of some nodes.
         seeds: Vec<SocketAddr>,
-        /// Number of clients that the workers of each thread share.
+        /// Number of client library instances per thread. The thread's workers share these instances.
         clients: usize,
     },
     /// etcd's native gRPC interface.
@@ -60,7 +60,8 @@ pub enum Length {
 pub struct Plan {
     /// The servers to load.
     pub target: Target,
-    /// Number of workers. Each has one request in flight at a time.
+    /// Number of workers, which for HTTP is also the number of connections. Each worker has one request in flight at a
+    /// time.
     pub connections: usize,
     /// Number of load generator threads.
     pub threads: usize,
@@ -103,7 +104,8 @@ impl Shared {
     }
 }
 
-/// A failure of the load generator itself. Failed requests are counted instead.
+/// A failure of the load generator itself. A failed request is not such an error, and is only counted in the
+/// statistics.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     /// A system call failed.

@@ -133,8 +133,8 @@ fn programs(etcd: &Path, scatter: Option<&Path>) -> Result<Programs, BoxError> {
     Ok(Programs { etcd: etcd.to_owned(), scatter: scatter.map_or(beside, Path::to_owned), bench })
 }
 
-/// Creates a temporary directory for data and logs. It defaults to the binaries' file system, because `/tmp` may be in
-/// memory.
+/// Creates a temporary directory for data and logs. By default, the directory is created next to this program, because
+/// `/tmp` might be an in-memory file system.
 fn work_dir(programs: &Programs, wanted: Option<&Path>) -> Result<tempfile::TempDir, BoxError> {
     let beside = programs.bench.parent().ok_or("the executable has no parent directory")?;
     let parent = wanted.unwrap_or(beside);

@@ -11,7 +11,7 @@ use crate::workload::Op;
 
 /// Upper bound of the histograms. Longer latencies are clamped.
 const MAX_LATENCY_NS: u64 = 120_000_000_000;
-/// Maximum number of recorded request timings. This covers several minutes at the highest rates.
+/// Maximum number of recorded request timings. The limit suffices for several minutes at the highest request rates.
 const MAX_TIMINGS: usize = 20_000_000;
 
 /// The reason why a request failed.
@@ -84,7 +84,8 @@ pub struct Tally {
 }
 
 fn histogram() -> Histogram<u64> {
-    // Three significant digits from 1 µs to 2 minutes. These constant bounds are always valid.
+    // The histogram keeps three significant digits for latencies from 1 µs to 2 minutes. These constant bounds are
+    // always valid.
     match Histogram::new_with_bounds(1_000, MAX_LATENCY_NS, 3) {
         Ok(histogram) => histogram,
         Err(error) => unreachable!("constant bounds: {error}"),

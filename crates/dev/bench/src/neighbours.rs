@@ -21,7 +21,7 @@ use crate::{interrupt, probe, process};
 use connection::Connection;
 use loads::Neighbour;
 
-/// Name of the generated section in the benchmarks page.
+/// Name of the section of the benchmarks page that this subcommand generates.
 pub const SECTION: &str = "neighbours";
 
 /// The steady client's pause after each reply.
@@ -44,7 +44,7 @@ pub struct NeighbourOptions {
     pub tables: TableOptions,
 }
 
-/// Measures the chosen neighbours, and returns the table.
+/// Measures the steady client beside each of the chosen noisy neighbours, and returns the results as a Markdown table.
 pub fn measure(options: &NeighbourOptions, programs: &Programs, dir: &Path) -> Result<String, BoxError> {
     rlimit::increase_nofile_limit(u64::MAX)?;
     let mut table = "\n| neighbour | p99 alone, ms | p99 with neighbour, ms | failed | elections \
@@ -64,7 +64,8 @@ fn row(cluster: &Cluster, neighbour: Neighbour, duration: Duration) -> Result<St
     let gateway = cluster.gateway.as_ref().ok_or("there is no gateway")?;
     let own = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     own.block_on(neighbour.prepare(gateway.endpoint))?;
-    // This unmeasured run gives flushes and compactions of the prepared values time to finish.
+    // This unmeasured run gives flushes and compactions of the values that were written for the noisy neighbour time to
+    // finish.
     own.block_on(steady(gateway.endpoint, duration / 2))?;
     let (alone, failed_alone) = own.block_on(steady(gateway.endpoint, duration))?;
     let ballots =

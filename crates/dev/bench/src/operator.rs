@@ -52,7 +52,8 @@ pub enum AdminError {
 pub struct Group {
     /// Group ID.
     pub id: String,
-    /// Start and end of the key range, as 8-byte prefixes. If the range wraps around, 2^64 is added to the end.
+    /// Start and end of the key range, each as the first 8 bytes of its ring position. If the range wraps around, 2^64
+    /// is added to the end.
     pub span: (u128, u128),
     /// Node ID of the leader. Empty if the group has no leader.
     pub leader: String,
@@ -116,14 +117,14 @@ impl AdminClient {
         }
     }
 
-    /// Splits a single group into `count` groups of equal size. Each of `nodes` leads an equal share of adjacent
-    /// groups.
+    /// Splits a single group into `count` groups of equal size. Each of `nodes` then leads an equal share of the
+    /// groups, and those groups are adjacent on the ring.
     pub fn split_evenly(&self, count: usize, nodes: &[String]) -> Result<(), AdminError> {
         let runs = nodes.len().min(count);
         let boundary = |part: usize, parts: usize| RING_SIZE * part as u128 / parts as u128;
         let starts: Vec<u128> = (0..count).map(|part| boundary(part, count)).collect();
-        // First create one group per node and place the leaders. A child of a later split is led by the same node as
-        // its parent.
+        // First create one group per node and make each node the leader of its group. A child of a later split is led
+        // by the same node as its parent.
         let firsts: Vec<u128> = (0..runs).map(|run| starts[run * count / runs]).collect();
         self.split_at(&firsts)?;
         for (group, node) in self.wait_stable(runs)?.iter().zip(nodes) {
@@ -134,7 +135,7 @@ impl AdminClient {
         self.split_at(&starts)
     }
 
-    /// Bisects groups until a group begins at each of `starts`.
+    /// Splits groups repeatedly until each ring position in `starts` is the start of a group's range.
     fn split_at(&self, starts: &[u128]) -> Result<(), AdminError> {
         let mut last_progress = Instant::now();
         let mut groups = self.wait_stable(self.count()?)?;
@@ -188,7 +189,8 @@ impl Group {
     }
 }
 
-/// Formats an 8-byte prefix as a position. Trailing zero bytes are removed, because a boundary must not end in one.
+/// Formats an 8-byte number as a hexadecimal ring position. Trailing zero bytes are removed, because a range boundary
+/// must not end in a zero byte.
 fn position(number: u128) -> String {
     let digits = format!("{:016x}", number % RING_SIZE);
     let mut digits = digits.as_str();

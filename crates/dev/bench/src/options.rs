@@ -27,7 +27,7 @@ pub struct TableOptions {
 }
 
 impl TableOptions {
-    /// Returns the command to record with the tables.
+    /// Returns the command line that is printed with the tables to show how they were produced.
     pub fn command(&self) -> String {
         self.made_by.clone().unwrap_or_else(command_line)
     }

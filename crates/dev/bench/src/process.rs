@@ -132,8 +132,8 @@ impl Drop for Server {
 pub fn cpu_time(pid: u32) -> io::Result<Duration> {
     let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
     let pid = libc::pid_t::try_from(pid).map_err(io::Error::other)?;
-    // SAFETY: both calls write only to the given variables. This clock has nanosecond resolution, whereas /proc has 10
-    // ms.
+    // SAFETY: both calls write only to the given variables. The process's CPU clock is used because it has nanosecond
+    // resolution, whereas the times in `/proc` have a resolution of 10 ms.
     let failed = unsafe {
         libc::clock_getcpuclockid(pid, &raw mut clock) != 0 || libc::clock_gettime(clock, &raw mut time) != 0
     };

@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 const ROOT: &str = "/sys/fs/cgroup";
 /// A short period keeps the pauses of a throttled node far below its election timeout.
 const PERIOD_US: u32 = 10_000;
-/// The kernel accepts no smaller quota, so shares under a tenth of a core get a longer period.
+/// The smallest quota that the kernel accepts. A limit below a tenth of a core therefore needs a longer period instead
+/// of a smaller quota.
 const MINIMUM_QUOTA_US: u32 = 1_000;
 
 static NEXT: AtomicU32 = AtomicU32::new(0);
@@ -40,7 +41,7 @@ impl Quota {
         Ok(quota)
     }
 
-    /// Changes the quota. The server may be running.
+    /// Changes the quota. This also works while the server is running.
     pub fn set(&self, percent: u32) -> io::Result<()> {
         let (quota, period) = bandwidth(percent);
         let write =

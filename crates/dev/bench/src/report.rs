@@ -144,8 +144,8 @@ fn rounds_of(runs: &[Run]) -> Vec<usize> {
     rounds
 }
 
-/// Summarises the ratios of `metric` to etcd over all rounds. Each ratio compares the round's fastest run that
-/// satisfies `matches` with etcd's fastest run of the same load.
+/// Divides Scatter's `metric` by etcd's in each round, and summarises these ratios. Each ratio compares the round's
+/// fastest run that satisfies `matches` with etcd's fastest run of the same load.
 ///
 /// The fastest run is used even if `metric` is a latency, so that rate and latency always come from the same route.
 fn ratio(runs: &[Run], metric: Metric, matches: impl Fn(&Case) -> bool) -> Option<Spread> {

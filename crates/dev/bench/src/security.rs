@@ -27,7 +27,8 @@ const AUTH: &str = "auth.mode=on";
 const PEER_TLS: &str = "tls.peers=require";
 const HTTP_TLS: &str = "tls.http=allow";
 
-/// Postpones periodic flushes, which could hit only one of two compared clusters within the measured window.
+/// Postpones periodic flushes. Otherwise one of two compared clusters could flush during the measurement while the
+/// other does not.
 const NO_FLUSH: &str = "storage.flush_interval_ms=600000";
 
 /// Runs all security benchmarks. Returns Markdown tables.

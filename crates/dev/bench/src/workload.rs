@@ -54,7 +54,7 @@ pub enum KeyOrder {
     Random,
     /// Chooses uniformly from the listed keys.
     FromSet(Arc<[u64]>),
-    /// Writes every key once. The counter holds the next unclaimed key.
+    /// Writes every key once. The counter holds the number of the next key that no worker has taken yet.
     EachOnce(AtomicU64),
 }
 
@@ -65,7 +65,8 @@ pub struct OpSource {
 }
 
 impl OpSource {
-    /// Creates a randomly seeded source, so that a run does not repeat the cached keys of the previous run.
+    /// Creates a randomly seeded source of operations. With a fixed seed, a run would repeat the previous run's keys,
+    /// which the servers have cached.
     pub fn new(workload: Workload) -> Self {
         Self { rng: SmallRng::from_rng(&mut rand::rng()), workload }
     }

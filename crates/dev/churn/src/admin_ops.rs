@@ -38,7 +38,8 @@ pub(crate) struct AdminOps<'a> {
     stop: AtomicBool,
 }
 
-/// The time since which a condition has held, for each pair of group ID and node ID.
+/// Records since when a condition, such as being a learner, has held for each group member. The key is the group ID and
+/// the node ID.
 #[derive(Default)]
 struct ConditionTimes(BTreeMap<(String, String), Instant>);
 

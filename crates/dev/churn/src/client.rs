@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 pub(crate) const TIMEOUT_MS: (u64, u64) = (100, 3_000);
 /// One in this many keys is a hot key. Half of the time, a client chooses only among the hot keys.
 const HOT: usize = 8;
-/// Extra time for which a client waits for the gateway's timeout response.
+/// Time that a client waits beyond its request timeout, so that it can receive the gateway's timeout response.
 const GRACE: Duration = Duration::from_secs(2);
 /// Pause after a failed request.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -122,7 +122,8 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// Reads and retires an active key. If there are too many retired keys, also checks and deletes the oldest.
+    /// Reads a key that the clients have finished using, checks its history and retires it. If there are too many
+    /// retired keys, also reads, checks and deletes the oldest of them.
     fn close(&mut self, slot: usize, key: KeyIndex) {
         let histories = &self.shared.histories;
         match self.read_until_answered(key, |client| client.shared.stopped()) {
@@ -135,7 +136,7 @@ impl<'a> Client<'a> {
                     let mut history = retired.operations;
                     history.push(read);
                     histories.check(retired.key, &history);
-                    // The key is never read again, so the outcome does not matter.
+                    // The key is never read again, so the outcome of this delete does not matter.
                     self.send("DELETE", retired.key, &[], &[]).ok();
                 }
                 None => histories.put_back(retired),
@@ -143,7 +144,7 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// Retries a read until it succeeds. Returns `None` if `enough` is true after a failure.
+    /// Retries a read until it succeeds. Gives up and returns `None` if `enough` returns true after a failed attempt.
     pub(crate) fn read_until_answered(&mut self, key: KeyIndex, enough: impl Fn(&Self) -> bool) -> Option<Operation> {
         loop {
             let read = self.try_read(key);
@@ -302,7 +303,7 @@ fn condition(guard: Guard) -> Option<String> {
     }
 }
 
-/// Repeats the value's number up to `bytes` bytes, so that a torn value is detectable.
+/// Builds a body of `bytes` bytes by repeating the value's ID, so that a partly written value is detectable.
 fn body_of(value: ValueId, bytes: usize) -> Vec<u8> {
     let word = format!("{value} ");
     let length = bytes.max(word.len());

@@ -12,7 +12,7 @@ const MAX_DEATHS: usize = 1_000;
 pub(crate) struct DeadVoters {
     /// Times of the most recent deaths, by node ID.
     deaths: BTreeMap<String, Instant>,
-    /// Time of death of each unreplaced voter, by group ID and node ID.
+    /// Time of death of each dead voter that its group has not replaced yet, by group ID and node ID.
     open: BTreeMap<(String, String), Instant>,
     /// Seconds from each voter's death until it was replaced or its group ceased to exist.
     pub replaced: Vec<f64>,
@@ -29,9 +29,10 @@ impl DeadVoters {
         self.deaths.insert(node.to_owned(), Instant::now());
     }
 
-    /// Updates the dead voters from `ring`. Call this about once a second, because the interval limits the precision.
+    /// Updates the dead voters from `ring`. Call this about once a second, because the measured replacement times are
+    /// only as precise as the interval between calls.
     pub(crate) fn observe(&mut self, ring: &Ring) {
-        // A group that is missing from an incomplete view may still exist.
+        // Ignore an incomplete view of the ring, because a group that is missing from it might still exist.
         if !ring.is_complete() {
             return;
         }

@@ -52,7 +52,7 @@ struct NodeState {
     ready: bool,
     began: Instant,
     ends: Option<Instant>,
-    /// Time at which `--mercy` first postponed the kill.
+    /// Time at which `--mercy` first postponed the kill of this node, because the kill was unsafe for the cluster.
     postponed: Option<Instant>,
 }
 
@@ -109,7 +109,7 @@ impl<'a> Fleet<'a> {
         }
         gateway.start();
         gateway.wait_ready();
-        // Use a short timeout for admin operations, because their target nodes may soon be dead.
+        // Use a short timeout for admin operations, because the nodes involved can be killed at any time.
         cluster.start_admin_with(&[("admin.order_ms", "10000"), ("admin.survey_ms", "1000")]);
         let began = Instant::now();
         let state = |id: String| NodeState { id: Some(id), ready: true, began, ends: None, postponed: None };
@@ -183,7 +183,8 @@ impl<'a> Fleet<'a> {
         self.kill_due(timeline);
     }
 
-    /// Records unexpected process exits, which fail the run. Nodes are replaced, and other servers are restarted.
+    /// Records unexpected process exits, which fail the run. A node that has exited is replaced by a new node, and a
+    /// gateway or admin server is restarted.
     pub(crate) fn detect_exits(&mut self) {
         for index in (0..self.states.len()).rev() {
             let Some(exit_report) = exit_report(&mut self.cluster.nodes[index]) else { continue };
@@ -253,7 +254,8 @@ impl<'a> Fleet<'a> {
             return;
         };
         let ring = self.ring();
-        // The last node must survive too, as the seed for the next node.
+        // With `--mercy`, never kill the last running node either, because the next new node needs its address to join
+        // the cluster.
         let postponed = self.options.mercy && (self.states.len() < 2 || !self.is_safe_to_kill(index, ring.as_ref()));
         let state = &mut self.states[index];
         if postponed {

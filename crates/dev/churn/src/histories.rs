@@ -16,7 +16,8 @@ use std::time::Instant;
 /// Maximum number of violations that are reported with their history.
 const MAX_VIOLATIONS: usize = 20;
 
-/// The histories of all active and retired keys.
+/// The histories of all active and retired keys. Clients operate on the active keys, while retired keys only await a
+/// final read.
 #[derive(Debug)]
 pub(crate) struct Histories {
     began: Instant,
@@ -38,7 +39,7 @@ struct ActiveKey {
     left: u32,
     /// Turns in progress.
     in_progress: u32,
-    /// True while a client performs the read that retires the key.
+    /// True while a client closes (retires) the key, by performing the read after which the key's history is checked.
     closing: bool,
     /// Highest version that any client has observed.
     latest: Option<VersionNumber>,
@@ -55,18 +56,18 @@ pub(crate) struct RetiredKey {
 /// The action that a client must take on an active key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Turn {
-    /// Operate on the key. The second field is the highest observed version.
+    /// Operate on the key. The second field is the highest version of the key that any client has observed.
     Use(KeyIndex, Option<VersionNumber>),
-    /// Read the key until a read succeeds, then retire the key.
+    /// Read the key until a read succeeds, then retire the key: check its history and replace it with a new key.
     Close(KeyIndex),
-    /// Skip the key, because other clients are finishing its last turns or retiring it.
+    /// Skip the key, because other clients are finishing the last operations on it or retiring it.
     Wait,
 }
 
 /// Accumulated results of the linearizability checks.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct CheckResults {
-    /// Number of checked histories. A key that is checked twice counts twice.
+    /// Number of checked histories, each of which covers one key. A key that is checked twice counts twice.
     pub keys: u64,
     /// Number of operations in the checked histories.
     pub operations: u64,
@@ -79,7 +80,8 @@ pub(crate) struct CheckResults {
 }
 
 impl Histories {
-    /// Creates `keys` active keys with `turns` turns each. At most `max_retired` retired keys are kept.
+    /// Creates `keys` active keys with `turns` turns each. A turn is one operation, or a read followed by a conditional
+    /// write. At most `max_retired` retired keys are kept.
     pub(crate) fn new(keys: usize, turns: u32, max_retired: usize) -> Self {
         let histories = Self {
             began: Instant::now(),
@@ -119,7 +121,8 @@ impl Histories {
         locked(&self.slots[slot])
     }
 
-    /// Starts a turn on the active key at index `slot`, if that key has turns left.
+    /// Starts a turn (one operation, or a read followed by a conditional write) on the active key at index `slot`, if
+    /// that key has turns left.
     pub(crate) fn begin(&self, slot: usize) -> Turn {
         let mut slot = self.slot(slot);
         if slot.left > 0 {
@@ -134,7 +137,8 @@ impl Histories {
         Turn::Close(slot.key)
     }
 
-    /// Records an operation of a turn in progress.
+    /// Adds an operation to the history of the active key at index `slot`. The client must have started a turn on that
+    /// key with `begin`.
     pub(crate) fn record(&self, slot: usize, operation: Operation) {
         // A failed read does not constrain the history.
         if operation.request.is_read() && operation.response().is_none() {
@@ -164,7 +168,7 @@ impl Histories {
         locked(&self.retired).push_back(RetiredKey { key, operations: rest });
     }
 
-    /// Removes and returns the oldest retired key, if there are too many.
+    /// Removes and returns the oldest retired key, if there are more retired keys than the limit allows.
     pub(crate) fn overdue(&self) -> Option<RetiredKey> {
         let mut retired = locked(&self.retired);
         if retired.len() > self.max_retired { retired.pop_front() } else { None }

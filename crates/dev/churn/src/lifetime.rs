@@ -3,8 +3,9 @@
 use scatter_sim::random::Random;
 use std::time::Duration;
 
-/// Shape of the Weibull distribution. Below 1, the failure rate falls with age, as in peer-to-peer systems. At 0.6, a
-/// tenth of the lifetimes are below 1/20 of the median, and a tenth exceed 7 times the median.
+/// Shape parameter of the Weibull distribution of node lifetimes. With a shape below 1, the failure rate falls with
+/// age, as in peer-to-peer systems. At 0.6, a tenth of the lifetimes are below 1/20 of the median, and a tenth exceed 7
+/// times the median.
 const SHAPE: f64 = 0.6;
 
 /// Draws a Weibull-distributed lifetime with the given median.

@@ -166,7 +166,8 @@ fn churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, random: &mut
         pace: options.pace,
         unexpected: Mutex::default(),
     };
-    // Repairs use a separate instance, because they continue after the random operations stop.
+    // The replacement of dead members uses a separate `AdminOps`, because it continues after the random operations
+    // stop.
     let repairs = AdminOps::new(fleet.operator(), options, events);
     let (seconds, stable_after) = std::thread::scope(|scope| {
         // Stop the scoped threads even if this thread panics. Otherwise the scope would never end.
@@ -262,7 +263,7 @@ fn wait_until_stable(
 ) -> Result<f64, String> {
     let began = Instant::now();
     loop {
-        // Cancel in every iteration, because `tick` schedules a kill for each node that it starts.
+        // Cancel the scheduled kills in every iteration, because `tick` schedules a kill for each node that it starts.
         fleet.cancel_kills();
         fleet.tick(timeline);
         let instability = match fleet.observe() {

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Maximum of `--pace`. A longer pause would delay the exit, because a sleeping client does not notice that the run has
-/// ended.
+/// Upper limit of `--pace`, a client's pause between operations. A longer pause would delay the exit, because a
+/// sleeping client does not notice that the run has ended.
 const MAX_PACE: Duration = Duration::from_secs(1);
 
 /// Kills and replaces the nodes of a real cluster under load, and checks the client histories for linearizability.

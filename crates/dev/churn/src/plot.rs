@@ -14,7 +14,8 @@ const KILL: &str = "#d1495b66";
 const ADMIN_OP: &str = "#2e8b57";
 /// Lower end of the latency axis, as log10 of milliseconds.
 const MIN_LOG_MS: f64 = -1.0;
-/// Maximum number of points per curve. A point that covers several buckets shows their worst value.
+/// Maximum number of points per curve. A point that covers several time buckets shows the worst value among those
+/// buckets.
 const MAX_POINTS: usize = 600;
 
 /// One of several curves of a panel.
@@ -55,13 +56,13 @@ fn availability(figure: &mut Figure, stats: &Statistics) {
     ticks(figure, &panel, panel.y);
     frame(figure, &panel, stats);
     curve(figure, &panel, stats, Bucket::percent, f64::min, COLOURS[0]);
-    // Place the legend low in the panel, away from a healthy curve.
+    // Place the legend low in the panel, because the availability curve of a healthy run stays near the top.
     panel.legend(figure, 4, KILL, "a node is killed");
     panel.legend(figure, 5, ADMIN_OP, "an admin operation succeeds");
 }
 
 fn latencies(figure: &mut Figure, stats: &Statistics) {
-    // Add one decade as space for the legend.
+    // Extend the logarithmic axis by a factor of ten, to leave space for the legend.
     let max = max(stats, LATENCIES[0].of).ceil().max(1.0) + 1.0;
     let panel = panel(stats, 1, "Latency of successful operations (ms)", (MIN_LOG_MS, max));
     let mut power = panel.y.0;
@@ -84,7 +85,7 @@ fn rate(figure: &mut Figure, stats: &Statistics) {
 
 fn counts(figure: &mut Figure, stats: &Statistics) {
     let max = COUNTS.iter().map(|curve| max(stats, curve.of)).fold(0.0, f64::max);
-    // Add 50 % as space for the legend.
+    // Extend the axis by 50 %, to leave space for the legend.
     let panel = panel(stats, 3, "Live nodes and groups", (0.0, round_up(max * 1.5)));
     ticks(figure, &panel, panel.y);
     frame(figure, &panel, stats);
@@ -162,7 +163,7 @@ fn curve(
     panel.curve(figure, &points, colour);
 }
 
-/// Rounds up to an axis limit whose quarters are round numbers too.
+/// Rounds `max` up to an axis limit that divides into four steps with round tick labels.
 fn round_up(max: f64) -> f64 {
     let power = 10_f64.powf(max.max(1.0).log10().floor());
     let fits = [1.0, 2.0, 4.0, 8.0, 10.0].into_iter().map(|step| step * power).find(|up| *up >= max);

@@ -13,9 +13,9 @@ use std::time::Duration;
 
 pub(crate) const SECTION: Section = Section { name: "churn" };
 
-/// Minimum successful operations per second for a conclusive run.
+/// Minimum number of successful operations per second. A run with fewer has tested too little to be conclusive.
 const MIN_RATE: f64 = 10.0;
-/// Minimum percentage of successful operations for a conclusive run.
+/// Minimum percentage of successful operations. A run with a lower percentage has tested too little to be conclusive.
 const MIN_PERCENT: f64 = 50.0;
 
 /// All results of a run.
@@ -29,7 +29,8 @@ pub(crate) struct Results {
     pub checks: CheckResults,
     /// Descriptions of unexpected replies.
     pub unexpected: Vec<String>,
-    /// Seconds until the ring was stable after the churn, or the problem that remained.
+    /// Seconds from the end of the churn until the ring was stable. If the ring did not become stable in time, the
+    /// error describes why.
     pub stable_after: Result<f64, String>,
     /// Number of keys that could not be read at the end.
     pub unread: u64,
@@ -227,7 +228,7 @@ fn command(options: &Options) -> String {
     format!("make churn ARGS=\"{}\"", words.join(" ").replace("000ms", "s"))
 }
 
-/// Returns the generated section of the benchmarks page, without its markers.
+/// Returns the generated section of the benchmarks page, without the HTML comments that mark its start and end.
 pub(crate) fn section(options: &Options, results: &Results) -> String {
     let mut out = String::new();
     let cores = std::thread::available_parallelism().map_or(0, usize::from);

@@ -27,7 +27,7 @@ pub(crate) struct Group {
     pub leader: Option<String>,
     pub voters: Vec<String>,
     pub learners: Vec<String>,
-    /// True if the group has a pending operation.
+    /// True if the group has a pending operation, such as an unfinished merge.
     pub pending: bool,
 }
 
@@ -53,7 +53,8 @@ impl Ring {
         let problems = list(&document["problems"]).iter().map(|problem| text(&problem["kind"])).collect::<Vec<_>>();
         Self {
             groups: list(&document["groups"]).iter().map(group).collect(),
-            // Ignore `unreachable`, because killed nodes are reported with that problem for a long time.
+            // Ignore problems of the kind `unreachable`, because the admin server keeps reporting killed nodes as
+            // unreachable for a long time.
             problems: problems.into_iter().filter(|kind| kind != "unreachable").collect(),
         }
     }
@@ -100,7 +101,7 @@ impl Ring {
         })
     }
 
-    /// Returns the live nodes outside `group`, ordered by ascending replica count.
+    /// Returns the live nodes that are not members of `group`, starting with the node that hosts the fewest replicas.
     pub(crate) fn candidates(&self, group: &Group, alive: &Nodes) -> Vec<String> {
         let mut replicas: BTreeMap<&str, usize> = BTreeMap::new();
         for member in self.groups.iter().flat_map(Group::members) {
@@ -123,8 +124,8 @@ impl Group {
         self.members().any(|member| member == node)
     }
 
-    /// Returns the start and end of the key range, as 8-byte prefixes. If the range wraps around, 2^64 is added to the
-    /// end.
+    /// Returns the start and end of the key range, each as the first 8 bytes of its ring position. If the range wraps
+    /// around, 2^64 is added to the end.
     pub(crate) fn span(&self) -> (u128, u128) {
         let (start, end) = (number(&self.start), number(&self.end));
         (start, if end > start { end } else { end + RING_SIZE })
@@ -137,8 +138,8 @@ fn number(position: &str) -> u128 {
     u128::from_str_radix(&digits[..16], 16).unwrap_or(0)
 }
 
-/// Formats an 8-byte prefix, modulo 2^64, as a position. Trailing zero bytes are removed, because a boundary must not
-/// end in one.
+/// Formats `number`, modulo 2^64, as a hexadecimal ring position. Trailing zero bytes are removed, because a range
+/// boundary must not end in a zero byte.
 pub(crate) fn position(number: u128) -> String {
     let digits = format!("{:016x}", number % RING_SIZE);
     let mut digits = digits.as_str();

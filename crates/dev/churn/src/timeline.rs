@@ -10,7 +10,8 @@ const MAX_BUCKETS: u64 = 1200;
 const MAX_MARKS: usize = 20_000;
 /// Upper bound of the histograms. Longer latencies are clamped.
 const MAX_LATENCY_US: u64 = 120_000_000;
-/// Time for which a bucket stays open after its end, so that the requests that started in it can complete.
+/// Time after the end of a bucket's interval before its latency percentiles are computed. The delay lets the requests
+/// that started in the interval complete.
 const CLOSE_DELAY: Duration = Duration::from_secs(10);
 
 /// The kind of an operation.
@@ -27,7 +28,7 @@ pub(crate) enum Outcome {
     Success,
     /// The write was definitely not applied.
     NotApplied,
-    /// No reply arrived, or the reply leaves the outcome open.
+    /// No reply arrived, or the reply does not say whether the operation took effect.
     Unknown,
 }
 
@@ -59,7 +60,8 @@ pub(crate) struct Bucket {
     pub nodes: Option<usize>,
     /// Number of groups at the last sample in the interval.
     pub groups: Option<usize>,
-    /// Raw latencies, kept until the bucket is closed.
+    /// Individual latencies in microseconds. They are kept only while the bucket is open; closing it reduces them to
+    /// percentiles.
     pub open_us: Vec<u32>,
 }
 
@@ -104,7 +106,8 @@ pub(crate) struct Tally {
 
 impl Tally {
     fn new() -> Self {
-        // Three significant digits from 1 µs to 2 minutes. These constant bounds are always valid.
+        // The histogram keeps three significant digits for latencies from 1 µs to 2 minutes. These constant bounds are
+        // always valid.
         let latency_us = Histogram::new_with_bounds(1, MAX_LATENCY_US, 3);
         let latency_us = latency_us.unwrap_or_else(|error| unreachable!("constant bounds: {error}"));
         Self { answered: 0, rejected: 0, unknown: 0, latency_us }
@@ -250,7 +253,7 @@ impl Timeline {
         }
     }
 
-    /// Returns the statistics so far, with all buckets closed.
+    /// Returns the statistics so far, with the latency percentiles of all buckets computed.
     pub(crate) fn finish(&self) -> Statistics {
         let mut stats = self.stats().clone();
         stats.buckets.iter_mut().for_each(Bucket::close);

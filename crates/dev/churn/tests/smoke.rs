@@ -11,7 +11,7 @@ fn short_run_kills_nodes_and_checks_histories() {
         .args(["--duration", "6s", "--median-lifetime", "3s", "--absence", "500ms", "--nodes", "5", "--groups", "2"])
         .args(["--clients", "4", "--keys", "8", "--turns-per-key", "50", "--kept-keys", "5"])
         .args(["--replace", "by-hand", "--replace-dead-after", "500ms", "--order-every", "2s"])
-        // Member reads would add 30 s of waiting for the feature level.
+        // Disable follower reads, because the test would have to wait 30 s for the cluster to enable that feature.
         .args(["--member-reads", "false"])
         .arg("--programs")
         .arg(programs)

@@ -93,10 +93,10 @@ impl Shim {
         member.set_env("WALL_SHIFT", &seconds.to_string());
     }
 
-    /// Sets all of the member's clocks forward by `ahead` and returns their handle. Takes effect at the next start.
+    /// Sets all of the member's clocks forward by `ahead` and returns a handle that controls them. Takes effect at the
+    /// next start.
     ///
-    /// # Panics
-    /// If the control file cannot be created.
+    /// # Panics If the control file cannot be created.
     #[must_use]
     pub fn control_clocks(&self, member: &mut Member, ahead: Duration) -> Clocks {
         let path = self.library.with_file_name(format!("{}.behind", member.name));
@@ -124,12 +124,11 @@ impl Clocks {
         self.paused_at = Some(Instant::now());
     }
 
-    /// Resumes the process, with its clocks at the time of the pause.
+    /// Resumes the process, whose clocks continue from the values that they had when it was paused.
     ///
     /// Peer messages stay blocked until the test unblocks them. This models a migrated VM, whose network recovers last.
     ///
-    /// # Panics
-    /// If the clocks are not paused.
+    /// # Panics If the clocks are not paused.
     pub fn resume(&mut self, process: &Process) {
         self.behind += nanos(self.paused_at.take().expect("the clocks are paused").elapsed());
         self.write_control(true);

@@ -28,7 +28,8 @@ pub const NO_POLICIES: [(&str, &str); 8] = [
 
 /// Settings that enable only the resilience policy, which replaces failed replicas, grows groups and drains nodes.
 pub const RESILIENCE_ONLY: [(&str, &str); 9] = [
-    // This delay gives a test time to restart a node. The policies run at a quarter of the delay, every two seconds.
+    // This delay gives a test time to restart a node. The policies run every two seconds, which is a quarter of this
+    // delay.
     ("policy.replace_dead_after_ms", "8000"),
     ("policy.resilience", "true"),
     ("policy.zones", "false"),
@@ -356,7 +357,7 @@ impl Cluster {
     pub fn prepare_admin(&mut self) -> &mut Member {
         let seeds = self.peers();
         let admin = self.admin.insert(Member::new("scatter-admin", "admin", self.dir.path()));
-        // Do not cache the cluster view: tests query it right after a change.
+        // Disable the admin server's cache of the cluster's state, because tests query that state right after a change.
         admin.set("admin.keep_ms", "0");
         admin.set("cluster.seeds", &seeds);
         admin

@@ -40,7 +40,8 @@ fn find_or_build() -> PathBuf {
     dir
 }
 
-/// Calls `build` once per test run. nextest runs each test in its own process, so a stamp file records the run's ID.
+/// Calls `build` once per test run. nextest runs each test in its own process, so a file records the ID of the run for
+/// which `build` was already called.
 fn once_per_run(dir: &Path, build: impl FnOnce()) {
     let Ok(run) = std::env::var("NEXTEST_RUN_ID") else { return build() };
     let path = dir.join("scatter-e2e-built-for");

@@ -288,8 +288,8 @@ fn run(client: u32, recorder: &Recorder, stop: &AtomicBool, addresses: &[SocketA
             1 | 3 => drop(recorder.get(client, address, key)),
             _ => drop(recorder.put_once(client, address)),
         }
-        // 7 shares no factor with the number of request kinds or the number of addresses, so a client uses every kind
-        // and every address.
+        // The increment 7 shares no factor with the number of request kinds or the number of addresses, so a client
+        // uses every kind and every address.
         step = step.wrapping_add(7);
         std::thread::sleep(PACE);
     }

@@ -60,8 +60,8 @@ fn drained_and_stopped_node_is_unlisted() {
     assert_eq!(operator.try_node_operation(&id, "remove").status, 200);
 }
 
-/// Returns a port offset at which all ports of a two-node cluster are free. Also returns the ports that were reserved
-/// while searching for the offset.
+/// Returns an offset to add to the default ports of a two-node cluster, such that all the resulting ports are free.
+/// Also returns the ports that were reserved while searching for the offset.
 fn free_offset() -> (u16, Vec<Port>) {
     let mut taken = Vec::new();
     loop {
@@ -141,7 +141,7 @@ fn dev_cluster_restarts_with_its_data() {
     let mut second = Process::start("node 2", command, &dir.join("node-2-again.log"));
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 7102 + offset));
     wait::until_true("node 2 is ready again", || http::get(address, "/readyz").is_ok_and(|reply| reply.status == 200));
-    // The manually started node stops together with the rest of the cluster.
+    // Stopping `scatterctl dev` also stops the node that the test started manually.
     running.terminate();
     assert!(running.wait().success() && second.wait().success(), "{}", running.output());
 

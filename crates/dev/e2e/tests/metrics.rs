@@ -82,7 +82,8 @@ fn metrics_reflect_activity() {
     ] {
         wait::until_true(&format!("{series} of both nodes is {sum}"), || sum_over_nodes(series) == sum);
     }
-    // Each node has a control connection. It also has a bulk connection if it served catch-up during bootstrap.
+    // Each node has a control connection. A node also has a bulk connection (for large messages) if it helped the other
+    // node to catch up during bootstrap.
     wait::until_true("each node has one or two peer connections", || {
         cluster.nodes.iter().all(|node| (1.0..=2.0).contains(&value(&scrape(node.http), "scatter_peer_connections")))
     });
@@ -115,6 +116,7 @@ fn series_do_not_grow_with_groups() {
     (2..SPLITS + 2).fold(second, split);
     assert_eq!(operator.settled_with(SPLITS + 2).len(), SPLITS + 2);
     let many = count();
-    // Allow some growth: the series for a status code appears only after the first reply with that code.
+    // Allow the number of metric series to grow slightly: the series for a status code appears only after the first
+    // reply with that code.
     assert!(few.iter().zip(many).all(|(few, many)| many < few + SPLITS / 2), "{few:?}, then {many:?}");
 }

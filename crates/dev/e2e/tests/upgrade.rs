@@ -20,7 +20,7 @@ const CURRENT: Version = programs::path;
 const RELEASED: Version =
     |name| PathBuf::from(std::env::var_os("SCATTER_RELEASED").expect("run `make upgrade-test`")).join(name);
 
-/// A cluster under load through every node and through a gateway of each version.
+/// A cluster that receives client requests through every node, and through one gateway of each of the two versions.
 struct Upgrade {
     workload: Workload,
     cluster: Cluster,
@@ -72,8 +72,8 @@ impl Upgrade {
         self.workload.wait_progress(PROGRESS);
     }
 
-    /// Counts the fixed keys with a scan. Each page is requested from a different server, so that each version reads
-    /// the cursors of the other.
+    /// Uses a scan to count the keys that were written before the upgrade and never changed. Each page is requested
+    /// from a different server, so that each release must read scan cursors that the other release created.
     fn count_fixed_keys(&self, first_address: usize) -> usize {
         let (mut count, mut path) = (0, "/v1/kv?prefix=fixed-".to_owned());
         for &address in self.addresses.iter().cycle().skip(first_address) {
@@ -169,7 +169,8 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     let mut upgrade = Upgrade::start();
     upgrade.send_snapshot_to(CURRENT);
 
-    // One of three voters is upgraded. Each version leads, reshapes the ring and is killed.
+    // One of three voters is upgraded. A node of each version in turn becomes leader, splits and merges groups, and is
+    // killed.
     replace_node(&mut upgrade.cluster.nodes[0], CURRENT);
     for (node, version) in [(0, CURRENT), (1, RELEASED)] {
         upgrade.lead_from(node);
@@ -189,7 +190,7 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     replace_node(&mut upgrade.cluster.nodes[added], CURRENT);
     upgrade.kill_and_start(2, CURRENT);
 
-    // The released gateway and scatterctl keep working after the upgrade.
+    // The gateway and `scatterctl` of the last release keep working after the upgrade.
     upgrade.export_and_import();
     upgrade.wait_for_new_formats();
     upgrade.cluster.nodes.iter_mut().for_each(Member::kill);

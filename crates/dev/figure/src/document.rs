@@ -8,7 +8,7 @@ const DOCUMENT: &str = "reference/benchmarks.md";
 /// The text between `<!-- name:begin -->` and `<!-- name:end -->`, and the plot `docs/figures/name.svg`.
 #[derive(Clone, Copy, Debug)]
 pub struct Section<'a> {
-    /// The name used in the markers and for the plot.
+    /// The name in the section's begin and end markers. It is also the name of the plot's file.
     pub name: &'a str,
 }
 

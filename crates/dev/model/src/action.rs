@@ -39,7 +39,7 @@ pub enum Action {
     Elect(GroupId, NodeIndex),
     /// A removed replica is destroyed.
     DestroyRemoved(GroupId, NodeIndex),
-    /// A replica of a group that was merged away is destroyed.
+    /// A replica of a group that was merged into the other group is destroyed.
     Tombstone(GroupId, NodeIndex),
 }
 
@@ -74,7 +74,8 @@ impl fmt::Debug for Action {
 pub enum ActionSet {
     /// All actions, including faults, admin operations, writes and long-delayed messages.
     All,
-    /// Only actions that need no fault or external request. A message arrives only if its sender still retries it.
+    /// Only the actions that need no fault or external request. Long-delayed messages are excluded: a message arrives
+    /// only while its sender is still resending it.
     ProgressOnly,
 }
 
@@ -109,7 +110,8 @@ pub fn replica_steps(ledger: &Ledger, state: &State, actions: &mut Vec<Action>) 
     }
 }
 
-/// Adds the enabled elections. A leaderless group can always hold an election; deposing a leader consumes budget.
+/// Adds the enabled elections. A leaderless group can always hold an election; deposing a leader counts against the
+/// scenario's limited budget of faults.
 pub fn elections(ledger: &Ledger, state: &State, action_set: ActionSet, actions: &mut Vec<Action>) {
     for group in GroupId::BOTH {
         let members = ledger.decided(group).members;
@@ -117,7 +119,7 @@ pub fn elections(ledger: &Ledger, state: &State, action_set: ActionSet, actions:
         if leader.is_some() && (action_set == ActionSet::ProgressOnly || state.budget.elections == 0) {
             continue;
         }
-        // A group that was merged away has nothing left to decide.
+        // A group that was merged into the other group has nothing left to decide.
         if ledger.merged_away(group).is_some() {
             continue;
         }
@@ -135,7 +137,7 @@ pub fn elections(ledger: &Ledger, state: &State, action_set: ActionSet, actions:
     }
 }
 
-/// Adds the crashes, log truncations and learner joins that the budget allows.
+/// Adds the crashes, log truncations and learner joins that the scenario's remaining budget of such events allows.
 pub fn faults(ledger: &Ledger, state: &State, nodes: usize, actions: &mut Vec<Action>) {
     for node in 0..nodes {
         let leads = |group: &GroupId| {

@@ -13,7 +13,8 @@ pub struct BugCase {
     pub mistake: Mistake,
     /// The smallest scenario that exposes the bug.
     pub scenario: Scenario,
-    /// The expected violation. `None` if the broken rule is only an optimization that avoids snapshots or waiting.
+    /// The expected violation. `None` if the rule that the planted bug breaks is only an optimization that avoids
+    /// snapshots or waiting.
     pub expected: Option<Violation>,
 }
 

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 /// The name of the only checked property. All invariants share one property so that they share one computation of the
-/// ledger. [`violation`] identifies the violated invariant.
+/// `Ledger`, which replays both groups' logs. [`violation`] identifies the violated invariant.
 const ALWAYS: &str = "every invariant holds";
 
 /// The maximum number of steps in the search for a shortest counterexample. This bounds the memory of the breadth-first
@@ -23,13 +23,14 @@ const MAX_BFS_STEPS: usize = 50_000_000;
 /// The `stateright` model of a [`Exploration`].
 struct CheckerModel {
     exploration: Exploration,
-    /// A bit set of the witnesses reached so far. Using the `sometimes` properties of `stateright` instead would be
-    /// slower, because they are recorded again in every matching state.
+    /// A bit set of the witnesses reached so far. A witness is a situation that the scenario must reach. Using the
+    /// `sometimes` properties of `stateright` instead would be slower, because those properties are recorded again in
+    /// every matching state.
     seen: Arc<AtomicU32>,
 }
 
-/// A transition, represented by its successor state so that all successors share one computation of the ledger. The
-/// actions are reconstructed only for counterexamples.
+/// A transition, represented by its successor state. All successors of a state can thus be computed from one `Ledger`,
+/// without replaying the logs for each. The actions are reconstructed only for counterexamples.
 #[derive(Clone, Debug, PartialEq)]
 struct Step(State);
 
@@ -151,7 +152,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// True if no invariant was violated and all expected witnesses were reached.
+    /// True if no invariant was violated and the search reached every situation (witness) that the scenario expects.
     pub fn passed(&self) -> bool {
         self.counterexample.is_none() && self.unseen.is_empty()
     }

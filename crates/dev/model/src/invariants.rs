@@ -21,7 +21,8 @@ pub enum Violation {
     StaleRead,
     /// The two groups disagree on the outcome of an operation.
     TwoOutcomes,
-    /// A group is sealed, but the coordinator has no pending operation or undelivered decision that could unseal it.
+    /// A group has sealed (stopped serving) a range for a transfer, but the coordinating group has no pending operation
+    /// or undelivered decision that could lift the seal.
     OrphanedSeal,
     /// A replica's data does not match its applied slot.
     StoreDiffers,
@@ -68,7 +69,8 @@ pub fn violation(ledger: &Ledger, state: &State) -> Option<Violation> {
     checks.into_iter().find(|(_, holds)| !holds(ledger, state)).map(|(violation, _)| violation)
 }
 
-/// True if exactly one group owns each position. A sealed position belongs to the source group until the commit.
+/// True if exactly one group owns each position. A position that is being transferred belongs to the transfer's source
+/// group until the transfer commits.
 fn ring_is_whole(ledger: &Ledger, _: &State) -> bool {
     Positions::EACH.into_iter().all(|position| {
         let claims = |group: &&GroupId| {
@@ -86,7 +88,7 @@ fn ring_is_whole(ledger: &Ledger, _: &State) -> bool {
 }
 
 /// Returns the data that the group's leader would serve for `position`, or `None` if it would not serve the read. A
-/// leader serves reads only after applying its barrier and all decided entries.
+/// leader serves reads only after applying its barrier (like a new Raft leader's no-op) and all decided entries.
 fn serves(ledger: &Ledger, state: &State, group: GroupId, position: Positions) -> Option<Data> {
     let leader = state.group(group).leader?;
     let own = state.replica(group, usize::from(leader.node));
@@ -141,10 +143,12 @@ fn stores_agree(ledger: &Ledger, state: &State) -> bool {
     GroupId::BOTH.into_iter().all(|group| {
         state.live(group).all(|node| {
             let store = state.replica(group, node).store;
-            // A replica of a merged group is empty once the local target replica has imported its data.
+            // A replica of a merged group is empty once the absorbing group's replica on the same node has taken over
+            // its data.
             let imported = ledger.merged_away(group).is_some() && store.data == Data::NONE;
             let expected_data = ledger.expected_data(group, store.applied);
-            // A source replica may lack the data that the target group has already imported.
+            // A replica of a transfer's source group is allowed to lack the data that the target group has already
+            // taken over.
             let without = |commit: Commit| store.data == expected_data.outside(commit.begin.moves);
             imported
                 || store.data == expected_data

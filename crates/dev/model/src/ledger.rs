@@ -8,10 +8,11 @@ use crate::mistake::Mistake;
 use crate::sets::{Data, Members, Positions};
 use crate::state::{Begin, Entry, Group, GroupId, Kind, LOG_CAPACITY, Operation, Outcome, Slot};
 
-/// The capacity of an outbox. A decision that does not fit is dropped, which the invariants would detect.
+/// The capacity of a group's outbox, which holds the transfer decisions that the group has yet to deliver. A decision
+/// that does not fit is dropped, which the invariants would detect.
 const OUTBOX_CAPACITY: usize = 4;
 
-/// The maximum number of commits per group in one execution.
+/// The maximum number of committed range transfers per group in one execution.
 const MAX_COMMITS: usize = 3;
 
 /// A group's role in its pending operation.
@@ -23,7 +24,7 @@ pub enum PendingOperation {
     Participates(Operation, Slot),
 }
 
-/// A decision that the source group has not acknowledged yet.
+/// A decision to commit or abort a range transfer, which the transfer's source group has not acknowledged yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Decision {
     /// The slot of the operation's `Begin` entry.
@@ -41,16 +42,17 @@ pub struct Commit {
     pub operation: Operation,
     /// The operation's parameters.
     pub begin: Begin,
-    /// The slot of the yes vote in the source group's log.
+    /// The slot of the yes vote in the source group's log. This vote is called the seal, because it stops the source
+    /// group from serving the transferred range.
     pub seal: Slot,
-    /// The slot of the commit in the target group's log.
+    /// The slot of the range transfer's commit entry in the target group's log.
     pub decided: Slot,
 }
 
 /// A group's replicated state.
 #[derive(Clone, Copy, Debug)]
 pub struct StateMachine {
-    /// The positions that the group owns, including sealed positions.
+    /// The positions that the group owns, including those that it has sealed (stopped serving) for a transfer.
     pub range: Positions,
     /// The positions that are sealed for a transfer and therefore not served.
     pub sealed: Positions,
@@ -64,8 +66,9 @@ pub struct StateMachine {
     pub configured: Slot,
     /// The pending operation, if any.
     pub pending: Option<PendingOperation>,
-    /// The number of yes votes and outcomes applied. The group votes yes only if the prepare carries the current count,
-    /// so it rejects a prepare that arrives after its operation has ended.
+    /// The number of yes votes and outcomes of range transfers that the group has applied. The group votes yes only if
+    /// the transfer's prepare message carries the current count, so it rejects a prepare that arrives after its
+    /// operation has ended.
     pub count: u8,
     /// The undelivered decisions.
     pub outbox: [Option<Decision>; OUTBOX_CAPACITY],
@@ -115,11 +118,12 @@ pub struct Rules {
     /// True if every replica step is a separate action. Otherwise steps are combined if no observer could tell them
     /// apart.
     pub single_steps: bool,
-    /// True if the source group learns of a commit only after every member of the target group has imported the data.
+    /// True if the source group of a range transfer learns that the transfer committed only after every member of the
+    /// target group has imported the data.
     pub waits_for_imports: bool,
 }
 
-/// The state derived from the two logs: state machines, commits and expected data.
+/// The state derived from the two logs: state machines, committed range transfers and expected data.
 pub struct Ledger {
     /// The protocol variant.
     pub rules: Rules,
@@ -148,8 +152,9 @@ impl Ledger {
                 ledger.machines[group.index()][usize::from(slot) + 1] = machine;
             }
         }
-        // The target's expected data depends on the source's expected data at the seal. Each pass resolves one more
-        // commit.
+        // After a range transfer, the target group's expected data depends on the data that the source group had when
+        // it voted yes. That data can in turn depend on an earlier transfer, so each pass resolves one more committed
+        // transfer.
         let commits = ledger.commits.iter().flatten().flatten().count();
         for _ in 0..=commits {
             GroupId::BOTH.into_iter().for_each(|group| ledger.compute_expected_data(group));
@@ -195,17 +200,17 @@ impl Ledger {
         }
     }
 
-    /// Returns the commits whose target is `group`, in log order.
+    /// Returns the committed range transfers in which `group` gained positions, in log order.
     pub fn commits(&self, group: GroupId) -> impl DoubleEndedIterator<Item = Commit> + '_ {
         self.commits[group.index()].iter().flatten().copied()
     }
 
-    /// Returns the commit at `slot` in the group's log, if any.
+    /// Returns the range transfer whose commit entry is at `slot` in the group's log, if any.
     pub fn commit_at(&self, group: GroupId, slot: Slot) -> Option<Commit> {
         self.commits(group).find(|commit| commit.decided == slot)
     }
 
-    /// Returns the commit that merged `group` into the other group, if any.
+    /// Returns the committed range transfer that merged `group` into the other group, if any.
     pub fn merged_away(&self, group: GroupId) -> Option<Commit> {
         self.commits(group.other()).find(|commit| commit.begin.kind == Kind::Merge)
     }
@@ -356,7 +361,8 @@ fn initial_machine(groups: &[Group; 2], group: GroupId) -> StateMachine {
     }
 }
 
-/// Returns the range version of both groups after a commit. The version is higher than that of any previous owner.
+/// Returns the range version of both groups after a range transfer commits. The version is higher than that of any
+/// previous owner of their positions.
 fn version_after(begin: &Begin) -> u8 {
     begin.own.version.max(begin.theirs.version) + 1
 }

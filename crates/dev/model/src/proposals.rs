@@ -6,7 +6,7 @@ use crate::mistake::Mistake;
 use crate::sets::{Data, Members, NODES, NodeIndex, Positions};
 use crate::state::{Begin, Entry, GroupId, Kind, Operation, Outcome, Slot, State, Versions};
 
-/// A leader that has applied its barrier and may therefore propose entries.
+/// A leader that has applied its barrier (like a new Raft leader's no-op) and may therefore propose entries.
 struct ActiveLeader<'a> {
     ledger: &'a Ledger,
     state: &'a State,
@@ -19,7 +19,8 @@ struct ActiveLeader<'a> {
 /// Adds an action for each possible proposal and each quorum that can decide it.
 pub fn proposals(ledger: &Ledger, state: &State, action_set: ActionSet, actions: &mut Vec<Action>) {
     for group in GroupId::BOTH {
-        // A group that was merged away rejects all prepares, and no message can change its state.
+        // A group that was merged into the other group votes yes for no further range transfer, and no message can
+        // change its state.
         if ledger.merged_away(group).is_some() {
             continue;
         }
@@ -79,8 +80,8 @@ impl ActiveLeader<'_> {
         }
     }
 
-    /// Proposes a prepare for any operation that the other group has ever begun, because messages can be delayed
-    /// indefinitely.
+    /// Proposes a `Prepare` entry, which is this group's vote, for any range transfer that the other group has ever
+    /// begun, because messages can be delayed indefinitely.
     fn votes(&self, action_set: ActionSet, entries: &mut Vec<Entry>) {
         for operation in self.ledger.began(self.group.other()) {
             let is_sent =
@@ -125,9 +126,10 @@ impl ActiveLeader<'_> {
         }
     }
 
-    /// True if the source group cannot learn of the commit yet, because a member of the coordinator has not imported
-    /// the data. Imports by all members at the time of the commit can suffice, because a message sent before a
-    /// membership change may still arrive.
+    /// True if the source group of the transfer `operation` cannot learn yet that it committed, because a member of the
+    /// coordinating group has not imported the data. With `ActionSet::All`, the wait also ends once all nodes that were
+    /// members when the transfer committed have imported the data. The reason is that a message sent before a
+    /// membership change can still arrive.
     fn waits_for_members(&self, action_set: ActionSet, operation: Operation) -> bool {
         let coordinator = operation.coordinator;
         let all_imported = |members: Members| members.iter().all(|node| self.state.nodes[node].reported_import);
@@ -159,7 +161,8 @@ impl ActiveLeader<'_> {
         })
     }
 
-    /// Proposes to remove acknowledged decisions from the outbox.
+    /// Proposes `Close` entries, which remove acknowledged transfer decisions from the group's outbox of undelivered
+    /// decisions.
     fn closes(&self, entries: &mut Vec<Entry>) {
         for Decision { begin, outcome, .. } in self.machine.outbox() {
             let operation = Operation { coordinator: self.group, begin };

@@ -28,14 +28,15 @@ impl Ledger {
         gained.is_none_or(|commit| replica(nodes, group, node).store.applied > commit.decided)
     }
 
-    /// True if the node has a target replica that has not yet imported the data of `commit`.
+    /// True if the node has a replica of the target group of the transfer `commit`, and that replica has not yet
+    /// imported the transferred data.
     pub fn awaits_import(&self, nodes: &Nodes, node: NodeIndex, commit: &Commit) -> bool {
         let target = replica(nodes, commit.operation.coordinator, node);
         target.is_live() && target.store.applied <= commit.decided
     }
 
-    /// True if `group` was merged away and the node's target replica has imported the data or was destroyed. The source
-    /// replica then stops voting but keeps its log.
+    /// True if `group` was merged into the other group, and the node's replica of that other group has imported the
+    /// data or was destroyed. The node's replica of `group` then stops voting but keeps its log.
     pub fn is_retired(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> bool {
         self.merged_away(group).is_some_and(|commit| {
             let target = replica(nodes, group.other(), node);
@@ -43,8 +44,8 @@ impl Ledger {
         })
     }
 
-    /// Returns the data of `commit` from the node's source replica. Returns `None` if that replica has not applied the
-    /// seal or lacks the data.
+    /// Returns the data that the transfer `commit` moves, read from the node's replica of the source group. Returns
+    /// `None` if that replica has not applied the seal (its group's yes vote) or lacks the data.
     pub fn importable_data(&self, nodes: &Nodes, node: NodeIndex, commit: &Commit) -> Option<Data> {
         let source_group = commit.operation.coordinator.other();
         let colocated = replica(nodes, source_group, node);
@@ -59,14 +60,16 @@ impl Ledger {
         let pending = self.machine(source_group, store.applied).pending;
         if store.applied > commit.seal && pending == Some(PendingOperation::Participates(commit.operation, commit.seal))
         {
-            // A snapshot may have omitted the sealed range.
+            // Check that the data is present, because the replica might have installed a snapshot that omitted the
+            // range being transferred.
             return store.data.holds(moves.initial_data()).then(|| store.data.at(moves));
         }
         let retained = store.retained.at(moves);
         (store.applied > commit.seal && retained.holds(moves.initial_data())).then_some(retained)
     }
 
-    /// Returns the commit at which the replica is stalled because the local source replica cannot supply the data.
+    /// Returns the range transfer whose commit entry the replica must apply next, if the source group's replica on the
+    /// same node cannot supply the transferred data.
     pub fn stalled_at(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> Option<Commit> {
         let own = replica(nodes, group, node);
         let commit = self.commit_at(group, own.store.applied)?;
@@ -98,7 +101,8 @@ impl Ledger {
         }
     }
 
-    /// True if the entry has no effect on a follower's data, membership or ability to supply sealed data.
+    /// True if the entry has no effect on a follower's data, membership or ability to supply the data of a range
+    /// transfer.
     fn is_inert(&self, group: GroupId, slot: Slot) -> bool {
         let (before, after) = (self.machine(group, slot), self.machine(group, (slot + 1).min(self.len(group))));
         match self.entry(group, slot) {
@@ -206,8 +210,9 @@ impl Ledger {
         needed && !self.snapshot_discards_import(nodes, group, node, from)
     }
 
-    /// Returns a committed transfer if the target has already imported its range, but this source replica still has the
-    /// range sealed. The replica's snapshots omit that range, because the target now writes to the shared tablets.
+    /// Returns a committed transfer if the target group has already imported its range, but this source replica still
+    /// has the range sealed. The replica's snapshots omit that range, because the target group now writes to the
+    /// storage (tablets) that the two replicas share.
     pub fn imported_while_sealed(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> Option<Commit> {
         let own = replica(nodes, group, node).store;
         let Some(PendingOperation::Participates(operation, _)) = self.machine(group, own.applied).pending else {
@@ -220,7 +225,8 @@ impl Ledger {
         (commit.begin.kind == Kind::Repartition && (has_taken || came_without)).then_some(commit)
     }
 
-    /// True if the replica is stalled at a commit and log entries from node `from` cannot unblock it.
+    /// True if the replica is stalled at a range transfer's commit entry, and log entries from node `from` cannot
+    /// unblock it.
     fn cannot_import(&self, nodes: &Nodes, group: GroupId, node: NodeIndex, from: NodeIndex) -> bool {
         let Some(commit) = self.stalled_at(nodes, group, node) else { return false };
         let source_group = group.other();
@@ -317,7 +323,8 @@ impl Ledger {
             return self.decided(group).members.iter().any(tombstone) && !self.has_bug(Mistake::LearnersNotNotified);
         }
         if target.presence == Presence::Gone {
-            // The target replica was removed and destroyed, so a majority of the target group has flushed the merge.
+            // The node's replica of the absorbing group was removed and destroyed. That happens only after a majority
+            // of that group has flushed the merge.
             return !self.has_bug(Mistake::RemovedNodeKeepsSource);
         }
         if self.has_bug(Mistake::TombstoneAtDecision) {
@@ -329,7 +336,8 @@ impl Ledger {
         target.is_live() && all_imported && on_disk
     }
 
-    /// Returns the slot of the `Close` entry, with which the target group records that it no longer needs the source.
+    /// Returns the slot of the `Close` entry, with which the transfer's target group records that it no longer needs
+    /// the source group.
     fn closed(&self, commit: Commit) -> Option<Slot> {
         let Commit { operation, .. } = commit;
         let group = operation.coordinator;
@@ -359,8 +367,8 @@ impl Ledger {
             && self.commits(group.other()).any(|commit| target.flushed.applied <= commit.decided)
     }
 
-    /// True if a pending import by the local target replica keeps this replica from installing a snapshot or being
-    /// destroyed.
+    /// True if this replica cannot install a snapshot or be destroyed yet, because the other group's replica on the
+    /// same node still has to import transferred data from it.
     pub fn is_held_back(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> bool {
         let own = replica(nodes, group, node);
         let held_from_snapshot = (0..NODES).any(|from| {

@@ -1,4 +1,4 @@
-//! A filled cluster that is suspended except while it is measured.
+//! A cluster that is filled with the benchmark's keys. Its processes are suspended except while it is measured.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -18,7 +18,8 @@ const CONNECTIONS: usize = 64;
 /// Time allowed for an election after the nodes resume.
 const ELECTION_WAIT: Duration = Duration::from_millis(500);
 const WARM_UP: Duration = Duration::from_secs(1);
-/// CPU time per second below which the nodes count as idle, with no applying, flushing or compacting left.
+/// The nodes count as idle if they use less than this much CPU time per second. They are then assumed to have finished
+/// applying, flushing and compacting.
 const MAX_IDLE_CPU: Duration = Duration::from_millis(150);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Metrics that count the bytes written by RocksDB.
@@ -61,7 +62,7 @@ pub(super) struct Fill {
     pub(super) took: Duration,
     /// Keys written in each full second.
     pub(super) seconds: Vec<u64>,
-    /// Resource usage from the first write until the nodes were idle.
+    /// Resource usage for filling the cluster, from the first write until the nodes were idle.
     pub(super) used: Usage,
 }
 
@@ -192,7 +193,8 @@ pub(super) enum Distribution {
     Zipf,
 }
 
-/// The runs of one case: Scatter's at index 0 and etcd's at index 1, each ordered by round.
+/// The runs of one combination of operation and key distribution. `runs[0]` holds Scatter's runs and `runs[1]` holds
+/// etcd's, each ordered by round.
 pub(super) struct Comparison {
     pub(super) op: Op,
     pub(super) distribution: Distribution,

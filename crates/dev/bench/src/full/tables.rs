@@ -26,7 +26,7 @@ fn cpu(runs: &[Run]) -> f64 {
     runs.iter().map(|run| run.used.cpu_seconds).sum::<f64>() * 1e6 / operations as f64
 }
 
-/// Returns the rate of the slowest second divided by the mean rate.
+/// Returns the operation count of the slowest second, divided by the mean count per second.
 fn slowest(seconds: &[u64]) -> f64 {
     let min = seconds.iter().min().map_or(f64::NAN, |min| *min as f64);
     min * seconds.len() as f64 / seconds.iter().sum::<u64>() as f64
@@ -48,7 +48,8 @@ pub(super) fn cases(compared: &[Comparison]) -> Result<String, BoxError> {
     Ok(format!("\n{}", table.text()))
 }
 
-/// Describes the sustained write load, which is long enough to include its share of compactions.
+/// Describes the results of the sustained write load. That load runs long enough for the results to include the cost of
+/// the compactions that it causes.
 pub(super) fn steady(compared: &[Comparison], fresh: &[Run], run: &Run, pair_bytes: f64) -> Result<String, BoxError> {
     let puts = compared
         .iter()
@@ -74,7 +75,8 @@ pub(super) fn steady(compared: &[Comparison], fresh: &[Run], run: &Run, pair_byt
     ))
 }
 
-/// Describes how the host's speed changed between the measurements of the two systems.
+/// Describes how the host's speed changed between the measurements of the two systems. The arguments are the runs of
+/// the nearly empty baseline cluster during each system's measurement.
 pub(super) fn drift(beside_etcd: &[Run], beside_scatter: &[Run]) -> Result<String, BoxError> {
     Ok(format!(
         "- Host drift: the fresh cluster reached {} PUT/s during etcd's runs and {} during Scatter's.\n",

@@ -32,14 +32,14 @@ pub struct Idle {
 /// Resource usage of one idle node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct IdleNode {
-    /// CPU usage in cores, with one group and with all groups.
+    /// CPU usage in cores, first with a single group and then after the split into many groups.
     pub cores: (f64, f64),
-    /// Resident bytes, with one group and with all groups.
+    /// Resident bytes, first with a single group and then after the split into many groups.
     pub resident: (u64, u64),
 }
 
 impl Idle {
-    /// Returns the resident bytes per additional group, as the maximum over the nodes.
+    /// Returns the resident bytes that each additional group costs, on the node where this cost is highest.
     pub fn bytes_per_group(&self) -> f64 {
         let each =
             |node: &IdleNode| node.resident.1.saturating_sub(node.resident.0) as f64 / (self.groups - 1).max(1) as f64;
@@ -55,7 +55,8 @@ impl Idle {
 /// Measures three idle nodes, first with one group and then with `settings.idle_groups` groups.
 pub fn idle(settings: &Settings, programs: &Programs, dir: &Path) -> Result<Idle, BoxError> {
     eprintln!("idle groups: {}", settings.idle_groups);
-    // The merge policy would merge idle neighbours. All other policies stay on, so their cost is included.
+    // Disable the merge policy, because it would merge adjacent idle groups. All other policies stay on, so their cost
+    // is included.
     let setup = settings.setup(["policy.merge=false".to_owned()], 0);
     let (mut cluster, _) = Cluster::start_with(&setup, programs, dir)?;
     let operator = operator(&cluster)?;
@@ -98,7 +99,7 @@ pub struct Many {
     pub connections: Vec<usize>,
     /// All load runs.
     pub runs: Vec<CostRun>,
-    /// Routing counters of the split cluster's gateway during the runs.
+    /// Routing counters during the runs, from the gateway of the cluster with many groups.
     pub routing: Routing,
 }
 
@@ -126,13 +127,14 @@ pub struct CostRun {
 /// Routing counters of a gateway.
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
 pub struct Routing {
-    /// Requests whose target was in the routing cache.
+    /// Number of requests that the gateway routed from its routing cache, without a lookup.
     pub hits: f64,
     /// Requests that needed a lookup first.
     pub misses: f64,
     /// Total requests.
     pub requests: f64,
-    /// Total hops. A request that goes straight to the right node counts one hop.
+    /// Total number of attempts (hops) over all requests. A request that goes straight to the right node counts as one
+    /// attempt.
     pub attempts: f64,
 }
 
@@ -160,8 +162,8 @@ impl Many {
     }
 }
 
-/// Alternates the load between a cluster with one group and a cluster with many. Policies are off, to keep the layouts
-/// fixed.
+/// Alternates the load between a cluster with one group and a cluster with many. Policies are off, so that the groups
+/// and their leaders stay fixed.
 pub fn many(settings: &Settings, programs: &Programs, dir: &Path) -> Result<Many, BoxError> {
     eprintln!("{} groups against one", settings.many_groups);
     let setup = settings.setup(policies_off(), 0);

@@ -30,7 +30,7 @@ const LOAD_MARGIN: Duration = Duration::from_secs(2);
 const AFTERMATH: Duration = Duration::from_millis(500);
 /// Time limit for a split or merge.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(60);
-/// Pause before disk usage is read. It exceeds the time for which the store keeps writes in memory.
+/// Pause before disk usage is read. The pause exceeds the time for which the store keeps writes in memory.
 const FLUSH_WAIT: Duration = Duration::from_secs(15);
 
 /// Results of the splits and merges.
@@ -51,11 +51,13 @@ pub struct Moves {
 /// Results of one split or merge.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct MoveResult {
-    /// Maximum write latency during the operation, in milliseconds.
+    /// The pause that the split or merge caused, measured as the maximum write latency during the operation, in
+    /// milliseconds.
     pub pause_ms: f64,
     /// Longest time without any completed write, in milliseconds.
     pub silence_ms: f64,
-    /// Maximum write latency before the operation, in milliseconds. It covers a period as long as that of `pause_ms`.
+    /// Maximum write latency before the split or merge, in milliseconds. This is the baseline for `pause_ms`, and is
+    /// measured over an equally long period.
     pub before_ms: f64,
     /// Duration of the admin request, in milliseconds.
     pub order_ms: f64,
@@ -112,7 +114,8 @@ enum Move {
     Merge,
 }
 
-/// Returns the group to split, or the target group of the merge.
+/// Returns the group whose range starts lowest on the ring. This is the group to split, or the group that absorbs its
+/// successor in a merge.
 fn lower_group(operator: &AdminClient, kind: Move) -> Result<Group, BoxError> {
     let groups = operator.wait_stable(if kind == Move::Split { 1 } else { 2 })?;
     let lower = groups.into_iter().min_by_key(|group| group.span.0);

@@ -82,7 +82,8 @@ pub fn replace(settings: &Settings, programs: &Programs, dir: &Path) -> Result<R
     let duration = BASELINE + settings.replace_after + REPLACE_TIMEOUT;
     let length = Length::Timed { warm_up: Duration::ZERO, duration };
     let gateway = cluster.gateway.iter().map(|gateway| gateway.endpoint).collect();
-    // Write small values to separate keys, so that the amount to copy stays nearly constant.
+    // Write small values to separate keys, so that the amount of data that the new replica must copy stays nearly
+    // constant.
     let small = Workload { keys: 10_000, value_bytes: 256, put_percent: 100 };
     let mut plan = plan(gateway, CONNECTIONS, small, length);
     plan.keep_timings = true;

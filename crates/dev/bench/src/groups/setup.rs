@@ -26,7 +26,7 @@ const DEADLINE: Duration = Duration::from_secs(10);
 pub enum Part {
     /// CPU and memory usage of idle groups.
     Idle,
-    /// CPU time per operation with many groups versus one, and the gateway's routing cache.
+    /// Measures CPU time per operation with many groups versus one, and the hits in the gateway's routing cache.
     Many,
     /// Splits and merges under writes.
     Moves,

@@ -22,7 +22,8 @@ impl Connection {
         Ok(Self { socket, buffer: Vec::with_capacity(READ_BYTES) })
     }
 
-    /// Sends a request that declares a body of `length` bytes. Each line of `headers` ends with CRLF.
+    /// Sends a request that declares a body of `length` bytes, even if `body` is shorter. Each line of `headers` ends
+    /// with CRLF.
     pub(super) async fn send(&mut self, line: &str, headers: &str, length: usize, body: &[u8]) -> io::Result<()> {
         let head = format!("{line} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {length}\r\n{headers}\r\n");
         self.socket.write_all_buf(&mut bytes::Buf::chain(head.as_bytes(), body)).await

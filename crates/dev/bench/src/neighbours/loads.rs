@@ -12,7 +12,7 @@ use super::connection::Connection;
 use crate::load::PAUSE_AFTER_FAILURE;
 use crate::workload::Values;
 
-/// The number of large values for neighbours that need more than one.
+/// The number of distinct keys with large values. The noisy neighbours that access several keys choose among these.
 const VALUES: usize = 168;
 
 /// The time between two changes of the value that long polls wait for.
@@ -72,8 +72,8 @@ impl Neighbour {
         Ok(())
     }
 
-    /// Runs the neighbour until the runtime is dropped. Its thread has the lowest priority, because a real neighbour
-    /// would use another host's CPU.
+    /// Runs the noisy neighbour's load until the returned runtime is dropped. Its thread has the lowest priority,
+    /// because a real neighbour would use another host's CPU.
     pub(super) fn start(self, gateway: SocketAddr, counts: &Arc<Counts>) -> io::Result<Runtime> {
         // SAFETY: the call takes no pointer, and on Linux it affects only the calling thread.
         let lower_priority = || _ = unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, 19) };
@@ -91,7 +91,7 @@ impl Neighbour {
         Ok(runtime)
     }
 
-    /// Repeats the request of one connection until it fails.
+    /// Opens one connection, and repeats this noisy neighbour's request on it until a request fails.
     async fn run(self, gateway: SocketAddr, number: usize, counts: &Counts) -> io::Result<()> {
         let (mut connection, mut tag) = (Connection::open(gateway).await?, "\"1\"".to_owned());
         let [get, put] = ["GET", "PUT"].map(|method| format!("{method} /v1/kv/blob/{}", number % VALUES));

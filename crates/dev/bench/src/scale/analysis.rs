@@ -5,11 +5,12 @@ use super::results::{Moves, Phase, Run, Sample, Stage};
 
 /// Minimum idle share of the host's CPUs in a valid run.
 const MINIMUM_IDLE: f64 = 0.1;
-/// Maximum CPU usage in a valid run, in cores. It applies to the generator, and separately to all gateways together.
+/// Maximum CPU usage in a valid run, in cores. The limit applies to the load generator, and separately to all gateways
+/// together.
 const MAXIMUM_CORE: f64 = 0.9;
 /// A period counts as steady only if the rates of its two halves differ by at most this fraction.
 const STEADY_TOLERANCE: f64 = 0.1;
-/// Length of the sliding window that finds the lowest rate, in samples.
+/// Number of consecutive samples that are averaged when searching for the lowest rate of a stage.
 const DIP_WINDOW: usize = 15;
 
 /// Returns the last `count` samples, or all samples if there are fewer.
@@ -31,7 +32,7 @@ pub fn rate(samples: &[Sample]) -> f64 {
     per_second(samples, |sample| sample.done as f64)
 }
 
-/// Returns the total layout changes in the samples.
+/// Returns the total counts of layout changes ("moves"), such as splits and leader changes, in the samples.
 pub fn moves(samples: &[Sample]) -> Moves {
     samples.iter().map(|sample| sample.moves).sum()
 }
@@ -96,17 +97,19 @@ impl Stage {
         self.quotas.len()
     }
 
-    /// Returns the samples of the stage's final window.
+    /// Returns the last `window` samples of the stage, from which its final rate is computed.
     pub fn end(&self) -> &[Sample] {
         tail(&self.samples, self.window)
     }
 
-    /// Returns the reason why the stage is invalid, if any.
+    /// Returns the reason why the stage is invalid, if any. A stage is invalid if something other than the nodes might
+    /// have been the bottleneck.
     pub fn problem(&self) -> Option<String> {
         Headroom::of(self.end()).problem()
     }
 
-    /// Returns the final rate, if the stage is valid.
+    /// Returns the request rate at the end of the stage, or `None` if something other than the nodes might have been
+    /// the bottleneck.
     pub fn rate(&self) -> Option<f64> {
         self.problem().is_none().then(|| rate(self.end()))
     }
@@ -116,8 +119,8 @@ impl Stage {
         self.samples.windows(DIP_WINDOW).map(rate).reduce(f64::min).unwrap_or_else(|| rate(&self.samples))
     }
 
-    /// Returns the seconds until the rate first reaches 90 % of its final value. The mean over the window that starts
-    /// there must reach 90 % too.
+    /// Returns the seconds until the rate first reaches 90 % of its final value. A brief peak does not count: the mean
+    /// rate of the `window` samples from that moment on must reach 90 % too.
     pub fn time_to_90_percent(&self) -> Option<f64> {
         let goal = 0.9 * rate(self.end());
         let holds = |window: &[Sample]| rate(&window[..1]) >= goal && rate(window) >= goal;
@@ -129,14 +132,14 @@ impl Stage {
         self.samples.last().map_or(0, |sample| sample.groups)
     }
 
-    /// Returns the highest node utilization divided by the mean. A `Phase::Hold` stage uses all samples, and other
-    /// stages use their final window.
+    /// Returns the CPU utilization of the busiest node divided by the mean over all nodes. A `Phase::Hold` stage uses
+    /// all its samples, and other stages use their last `window` samples.
     pub fn imbalance(&self) -> f64 {
         let shares = utilization(if self.phase == Phase::Hold { &self.samples } else { self.end() }, &self.quotas);
         shares.iter().copied().fold(0.0, f64::max) * shares.len() as f64 / shares.iter().sum::<f64>()
     }
 
-    /// Returns the nodes' CPU time per operation at the end, in microseconds.
+    /// Returns the nodes' CPU time per operation at the end of the stage, in microseconds.
     pub fn cpu_per_operation(&self) -> f64 {
         1e6 * per_second(self.end(), |sample| sample.node_cpu.iter().sum()) / rate(self.end())
     }

@@ -26,7 +26,7 @@ const VOTERS_TIMEOUT: Duration = Duration::from_secs(120);
 /// Running clusters. Dropping them kills their servers, and removes their cgroups and data.
 pub(super) struct Fleet {
     pub(super) clusters: Vec<Cluster>,
-    /// The nodes of the latest cluster that have not started yet.
+    /// The configured but not yet started nodes of the most recently added cluster.
     pub(super) spare: Vec<Spare>,
     /// The time at which the latest cluster became ready.
     ready: Instant,
@@ -66,7 +66,7 @@ impl Fleet {
         if written == keys { Ok(()) } else { Err(format!("only {written} of {keys} keys could be written").into()) }
     }
 
-    /// Starts etcd and writes `keys` keys, both unthrottled.
+    /// Starts an etcd cluster and writes `keys` keys. Each member has a full core's quota during both steps.
     pub(super) fn add_etcd(&mut self, programs: &Programs, members: usize, keys: u64) -> Result<(), BoxError> {
         let cluster = Cluster::start_etcd_under_quota(programs, &self.next_dir(), members, UNTHROTTLED)?;
         let leader = cluster.nodes[cluster.leader()?].endpoint;
@@ -107,7 +107,7 @@ impl Fleet {
         nodes.filter_map(Member::quota).try_for_each(|quota| quota.set(percent))
     }
 
-    /// Returns the time until the latest cluster is `age` old.
+    /// Returns the remaining time until the most recently started cluster has been ready for `age`.
     pub(super) fn time_until(&self, age: Duration) -> Duration {
         age.saturating_sub(self.ready.elapsed())
     }

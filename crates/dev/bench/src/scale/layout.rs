@@ -134,7 +134,8 @@ struct PollState {
     unreported: Moves,
 }
 
-/// Polls on a separate thread, because a throttled node replies slowly. The thread exits after the watcher is dropped.
+/// Polls the nodes' status on a separate thread, because a throttled node replies slowly. The thread exits after the
+/// watcher is dropped.
 pub(super) struct Watcher {
     polled: Arc<Mutex<PollState>>,
     _stop: Sender<()>,

@@ -89,13 +89,13 @@ impl Bench<'_> {
         if part == Part::Unequal {
             halve(fleet.spare[0].quota())?;
         }
-        // Start the writer of known values only if the workload has writes. In a read-only run, even a few writes would
-        // use a noticeable part of a small CPU quota.
+        // Start the extra writer, whose keys are later read back to detect lost writes, only if the workload has
+        // writes. In a read-only run, even a few writes would use a noticeable part of a small CPU quota.
         let gateway = fleet.clusters[0].gateway.as_ref().filter(|_| work.put_percent() > 0);
         let writer = gateway.map(|gateway| Writer::start(gateway.endpoint));
         let mut recorder = self.recorder(case, &fleet.clusters)?;
-        // The initial rate is measured after the warm-up. Scenarios do not depend on that rate, so they skip the
-        // warm-up.
+        // The initial rate is measured after the warm-up. Scenarios, which test a disturbance rather than throughput,
+        // do not depend on that rate, so they skip the warm-up.
         let warm_up = if part.is_scenario() { Duration::ZERO } else { fleet.time_until(options.warm_up) };
         recorder.stage(&mut fleet.clusters, Phase::Base, self.until_steady(seconds(warm_up)))?;
         for &nodes in &counts[1..] {
@@ -149,7 +149,8 @@ impl Bench<'_> {
         let options = self.options;
         for &members in &options.etcd_members {
             for &work in &options.workloads {
-                // A new cluster each time: an overloaded etcd carries a backlog into the next load.
+                // Start a new cluster for each run, because an overloaded etcd would carry its backlog of requests into
+                // the next run.
                 let case = self.case(Part::Etcd, work, members);
                 let mut fleet = self.fleet(&case.to_string());
                 fleet.add_etcd(self.programs, members, options.keys)?;

@@ -1,4 +1,5 @@
-//! The plots: rate over nodes and rate over time, with one panel for each workload. Invalid stages are left out.
+//! Plots the request rate against the node count and against time, with one panel for each workload. Invalid stages are
+//! left out.
 
 use scatter_figure::{COLOURS, Figure, Panel, with_commas};
 
@@ -10,7 +11,7 @@ const HEIGHT: f64 = 330.0;
 const SCATTER: &str = COLOURS[0];
 const ETCD: &str = COLOURS[1];
 const CONTROL: &str = "#888";
-/// Samples per point of the rate over time.
+/// Number of samples that are averaged into one point in the plot of rate over time.
 const SMOOTHING: usize = 5;
 
 pub(super) struct Plot {

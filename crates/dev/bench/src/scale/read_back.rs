@@ -22,7 +22,7 @@ const READS_IN_FLIGHT: usize = 256;
 /// Writes new keys through a gateway, each with its own name as the value.
 pub(super) struct Writer {
     stop: Sender<()>,
-    /// Returns the acknowledged keys and the number of failed writes.
+    /// The writing thread, which returns the acknowledged keys and the number of failed writes.
     thread: JoinHandle<(Vec<String>, u64)>,
 }
 
@@ -43,7 +43,7 @@ impl Writer {
         Self { stop, thread }
     }
 
-    /// Stops writing, then reads back the written keys and the first `keys` keys of the load. Also returns the number
+    /// Stops writing, then reads back this writer's keys and the first `keys` keys of the load. Also returns the number
     /// of failed writes.
     pub(super) fn verify(self, seeds: &[SocketAddr], keys: u64) -> Result<(ReadBack, u64), BoxError> {
         drop(self.stop);

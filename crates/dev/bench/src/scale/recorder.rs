@@ -20,9 +20,11 @@ const PROGRESS_INTERVAL: usize = 5;
 pub struct StageEnd {
     /// Minimum duration.
     pub min: usize,
-    /// Minimum duration if the layout does not change.
+    /// Minimum duration of the stage as long as no move has been seen. A move is a layout change, such as a split or a
+    /// leader change.
     pub first_move: usize,
-    /// The stage ends once rate and layout have been steady for this long.
+    /// The stage ends once the request rate and the layout (groups, members and leaders) have been steady for this
+    /// long.
     pub calm: usize,
     /// The stage does not end early while there are more groups than this.
     pub groups: usize,
@@ -79,7 +81,8 @@ impl Recorder {
         Ok(recorder)
     }
 
-    /// Records one stage on the same clusters, which may have grown.
+    /// Records one stage of the run. `clusters` are the clusters that the recorder was started with, but they can have
+    /// gained nodes since.
     pub fn stage(&mut self, clusters: &mut [Cluster], phase: Phase, until: StageEnd) -> Result<(), BoxError> {
         self.watcher.follow(scatter_nodes(clusters));
         let nodes = clusters.iter().flat_map(|cluster| &cluster.nodes);

@@ -108,18 +108,18 @@ pub struct Load {
     pub work: Work,
     /// Requests in flight.
     pub connections: u16,
-    /// Each node's quota, in percent of a core.
+    /// Each node's CPU quota, in percent of a core.
     pub quota: u32,
     /// The number of keys.
     pub keys: u64,
-    /// Scatter's generator. etcd always uses gRPC, so an etcd run records the generator of the Scatter run that it is
-    /// compared with.
+    /// The load generator that is used for Scatter. etcd always uses gRPC, so an etcd run records the generator of the
+    /// Scatter run that it is compared with.
     pub generator: Generator,
-    /// Instances of the client library, if that is the generator.
+    /// Number of client library instances. This applies only if the load is generated through the client library.
     pub clients: usize,
 }
 
-/// The identity of a run: a later run of the same case replaces it.
+/// The parameters that identify a run. In the results, a new run replaces any earlier run with the same parameters.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Case {
@@ -156,7 +156,7 @@ pub struct Sample {
     pub gateway_cpu: f64,
     /// The CPU time of this program.
     pub generator_cpu: f64,
-    /// The share of the host that was idle.
+    /// The share of the host's CPU time that was idle.
     pub idle: f64,
     /// The number of groups at the latest poll.
     pub groups: usize,
@@ -172,9 +172,9 @@ pub enum Phase {
     Base,
     /// Nodes have just started.
     Grow,
-    /// A quota has just changed, or the load has just stopped.
+    /// A node's CPU quota has just changed, or the load has just stopped.
     Change,
-    /// The load continues, and the layout should not change.
+    /// The load continues, and the groups, their members and their leaders should not change.
     Hold,
 }
 
@@ -183,11 +183,11 @@ pub enum Phase {
 pub struct Stage {
     /// Purpose of the stage.
     pub phase: Phase,
-    /// Each node's quota, in percent of a core.
+    /// Each node's CPU quota, in percent of a core.
     pub quotas: Vec<u32>,
     /// Number of samples over which rates are averaged.
     pub window: usize,
-    /// True if rate and layout were steady at the end of the stage.
+    /// True if the request rate and the layout (groups, members and leaders) were steady at the end of the stage.
     pub settled: bool,
     /// The samples, in time order.
     pub samples: Vec<Sample>,

@@ -39,7 +39,8 @@ enum Format {
     Json,
 }
 
-/// The measured routes and their table cells. etcd comes first, as the base of the ratios.
+/// The measured request routes, each with its labels in the result table. etcd comes first, because the other routes
+/// are reported relative to it.
 const ROUTES: [(Route, &str); 5] = [
     (Route::Etcd, "etcd, leader | protobuf"),
     (Route::Leader(Format::Protobuf), "scatter, leader | protobuf"),
@@ -145,7 +146,7 @@ struct JsonRow<'a> {
     value_base64: Option<&'a str>,
 }
 
-/// A subset of `scatter.v1.Page`. As for etcd, only the values are decoded.
+/// A subset of `scatter.v1.Page`. Only the values are decoded, just as in the benchmark's etcd client.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Page {
     #[prost(message, repeated, tag = "1")]

@@ -16,14 +16,15 @@ use crate::socket::Credentials;
 use crate::{interrupt, process};
 
 const CONNECTIONS: usize = 64;
-/// The key count is small, because every pair of clusters must be filled.
+/// The key count is small, because every pair of clusters must be filled with the keys before it is measured.
 const KEYS: u64 = 2_000;
 /// The warm-up covers all handshakes and loads the keys into the cache.
 const WARM_UP: Duration = Duration::from_millis(400);
 /// Maximum number of cluster pairs measured in parallel. Each pair needs a CPU, and all pairs share the disk.
 const MAX_PAIRS: usize = 2;
 
-/// Each column's name, its percentage of PUTs, and whether its requests go through the gateway.
+/// The columns of the result table. Each has a name, a percentage of PUTs, and a flag that is true if the requests go
+/// through the gateway.
 const COLUMNS: [(&str, u8, bool); 4] =
     [("GET, leader", 0, false), ("PUT, leader", 100, false), ("GET, gateway", 0, true), ("PUT, gateway", 100, true)];
 
@@ -34,10 +35,11 @@ pub(super) struct Case {
     pub(super) credentials: Credentials,
 }
 
-/// CPU microseconds per request, by column and cluster.
+/// CPU microseconds per request, indexed first by the entry of `COLUMNS` and then by which of the two compared clusters
+/// was measured.
 type Costs = [[f64; 2]; COLUMNS.len()];
 
-/// Compares each of `cases` with `plain`, once per round.
+/// Compares each of `cases` with `plain`, the setup without security, once per round.
 pub(super) fn measure(
     programs: &Programs,
     plain: &Case,
@@ -51,7 +53,7 @@ pub(super) fn measure(
         cpu.pin_thread()?;
         let mut found = Vec::new();
         loop {
-            // Clusters start one after the other, so that they choose different ports.
+            // Hold this lock while the clusters start, so that two threads cannot choose the same free port.
             let mut turns = turns.lock().unwrap_or_else(PoisonError::into_inner);
             let Some((round, case)) = turns.next() else { return Ok(found) };
             let dir = dir.join(format!("{round}-{case}"));

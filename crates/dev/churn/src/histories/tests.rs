@@ -49,7 +49,8 @@ fn a_lost_write_is_a_violation() {
     assert!(checks.violations[0].contains("key 0"), "{:?}", checks.violations);
 }
 
-/// Returns true if a much later read of `found` is consistent with the remainder of the history.
+/// Returns true if a much later read that returns `found` is consistent with the part of `history` that is kept after
+/// the read `last`.
 fn is_sound(history: &[Operation], last: &Operation, found: Option<(VersionNumber, ValueId)>) -> bool {
     let histories = Histories::new(1, 1, 1);
     let mut rest = remaining(history, last);

@@ -7,10 +7,12 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// With these settings, a node delays log writes at an apply backlog of 2 MiB and rejects writes at 32 MiB.
+/// With these settings, a node delays log writes once 2 MiB of entries are waiting to be applied, and rejects writes
+/// once 32 MiB are waiting.
 const LOW_MEMORY: [(&str, &str); 2] = [("node.memory_bytes", "536870912"), ("storage.memtable_bytes", "65536")];
 const VALUE_BYTES: usize = 512 << 10;
-/// Keeps the backlog below the size at which the node rejects writes.
+/// Maximum number of writes in the test. The limit keeps the backlog of unapplied entries below the size at which the
+/// node rejects writes.
 const MAX_WRITES: usize = 40;
 
 /// Blocks the next flush indefinitely by creating an unread FIFO at each possible SST file name. Returns the FIFOs.
@@ -43,7 +45,7 @@ fn slow_follower_store_delays_writes_without_loss() {
         written += 1;
     }
 
-    // Once the leader is killed, only the slow follower's disk has the delayed writes.
+    // Once the leader is killed, only the slow follower's disk has the writes that backpressure delayed.
     cluster.nodes[leader].kill();
     cluster.nodes[slow].kill();
     pipes.iter().for_each(|pipe| std::fs::remove_file(pipe).expect("a pipe"));

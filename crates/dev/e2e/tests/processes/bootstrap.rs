@@ -32,8 +32,8 @@ fn conflicting_member_lists_block_bootstrap() {
         assert_eq!(cluster_id(node), None, "{}", node.output());
         let ready = http::get(node.http, "/readyz").expect("a reply");
         assert_eq!(ready.status, 503, "{}", ready.text());
-        // A node cannot change its list of initial members once it has committed to the list, so wipe its data. No
-        // cluster exists yet, so nothing is lost.
+        // A node cannot change its list of initial members once it has durably promised to bootstrap with that list, so
+        // wipe its data. No cluster exists yet, so nothing is lost.
         node.kill();
         node.set("cluster.founders", &all);
         std::fs::remove_dir_all(&node.data).expect("data to wipe");
@@ -88,8 +88,8 @@ fn node_omitted_by_other_initial_members_joins() {
         node.wait_ready();
     }
     put_with_retries(cluster.nodes[0].http, "a", b"1");
-    // The third node normally discovers the cluster and joins. If its random ID is the smallest, it may already have
-    // committed to its own list of initial members, and must be wiped first.
+    // The third node normally discovers the cluster and joins. If its random ID is the smallest, it might already have
+    // promised to bootstrap with its own list of initial members, and must be wiped first.
     let third = &mut cluster.nodes[2];
     let needs_wipe = wait::until("the third node joins or reports that it must be wiped", || {
         let is_stuck = problem(third).contains("start this node on an empty data directory");
@@ -217,7 +217,7 @@ fn node_reports_that_it_is_not_an_initial_member() {
 fn bootstrap_without_seeds_reports_missing_members() {
     let mut cluster = Cluster::prepare(3, &[]);
     for node in &mut cluster.nodes {
-        // This is the default value, which counts as unset.
+        // This address is the default of `cluster.seeds`, so the node behaves as if no seeds were configured.
         node.set("cluster.seeds", "127.0.0.1:7001");
     }
     for node in &mut cluster.nodes[..2] {

@@ -7,7 +7,7 @@ use scatter_e2e::operator::Operator;
 use scatter_e2e::wait;
 use scatter_e2e::workload::Workload;
 
-/// Number of writes and of reads that must succeed to show progress.
+/// The workload counts as making progress once this many more writes, and as many reads, have succeeded.
 const PROGRESS: u64 = 40;
 
 fn put_with_ttl(to: std::net::SocketAddr, key: &str, ttl: &str) {

@@ -12,11 +12,11 @@ const KEYS: usize = 20;
 const VALUE_BYTES: usize = 70_000;
 const SETTINGS: [(&str, &str); 3] =
     [("storage.flush_interval_ms", "100"), ("storage.memtable_bytes", "65536"), ("storage.maximum_open_files", "20")];
-/// RocksDB checks at most this many tables when it opens a store.
+/// RocksDB checks at most this many SST files when it opens a store.
 const TABLES_CHECKED: u64 = 16;
 /// A key that is written early, so that it ends up in a deep LSM level.
 const OLD_KEY: usize = 5;
-/// Length of the surviving prefix of a torn manifest record.
+/// Number of bytes of a RocksDB manifest record that the test leaves in place to simulate a partly written record.
 const TORN_BYTES: u64 = 3;
 
 /// Returns a cluster with data in its logs and stores, and the index of a follower.
@@ -32,7 +32,8 @@ fn value(number: usize) -> Vec<u8> {
     small_disk::random_bytes(number, VALUE_BYTES)
 }
 
-/// Writes all keys, and waits until the node's store has several levels and more tables than RocksDB checks.
+/// Writes all keys, and waits until the node's store has several LSM levels and more SST files than RocksDB checks at
+/// startup.
 fn fill(node: &Member) {
     for number in 0..KEYS {
         put_with_retries(node.http, &format!("key/{number}"), &value(number));
@@ -86,8 +87,8 @@ fn halve(path: &Path) {
     file.set_len(length / 2).expect("the file is truncated");
 }
 
-/// Kills a follower, corrupts its data and restarts it. The node must set its data aside and take a new ID, and the
-/// cluster must keep serving.
+/// Kills a follower, corrupts its data and restarts it. The node must move the corrupt data out of the way and take a
+/// new ID, and the cluster must keep serving.
 fn expect_reset_after(corrupt: impl FnOnce(&Member)) {
     let (mut cluster, victim) = start_with_data(&[]);
     let before = cluster.nodes[victim].id();
@@ -149,14 +150,15 @@ impl StoreCopy {
                 let kept = tables.join(path.file_name().expect("a name"));
                 kept.exists() || std::fs::hard_link(path, kept).is_ok()
             });
-            // Every change to the set of SST files extends the manifest, so an unchanged length means a consistent
-            // copy.
+            // Every change to the set of SST files extends the manifest, so the copy is consistent if the manifest's
+            // length did not change during the copying.
             (linked && length() == before).then_some(before)
         });
         Self { manifest, length, tables }
     }
 
-    /// Rolls a stopped node's store back to this state, leaving a torn record at the end of the manifest.
+    /// Rolls a stopped node's store back to this saved copy, leaving a partly written record at the end of the
+    /// manifest.
     fn restore(&self, node: &Member) {
         assert_eq!(manifest(node), self.manifest, "the store must still use the same manifest");
         let file = open(&self.manifest);
@@ -178,7 +180,7 @@ fn start_and_roll_back_store(settings: &[(&str, &str)]) -> (Cluster, usize, Stri
     let (mut cluster, victim) = start_with_data(settings);
     let node = &cluster.nodes[victim];
     let (id, old) = (node.id(), StoreCopy::capture(node));
-    // The captured store contains no slot later than `applied`.
+    // The applied slot is read after the store was copied, so the copy `old` contains no later slot.
     let applied = slot(node, "applied");
     (0..KEYS).for_each(|number| drop(put_with_retries(node.http, &format!("later/{number}"), b"1")));
     wait::until_true("the data is flushed", || slot(node, "flushed") >= applied + KEYS as u64);

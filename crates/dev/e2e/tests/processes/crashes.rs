@@ -3,7 +3,7 @@
 use scatter_e2e::cluster::Cluster;
 use scatter_e2e::workload::Workload;
 
-/// Number of writes and of reads that must succeed to show progress.
+/// The workload counts as making progress once this many more writes, and as many reads, have succeeded.
 const PROGRESS: u64 = 40;
 
 #[test]

@@ -46,7 +46,8 @@ fn dns_rebinding_requests_are_rejected() {
             let reply = send(program, request, &format!("{host}:{port}"), &format!("Origin: http://{host}:{port}\r\n"));
             assert_ne!(reply.status, 403, "{}: {}", program.name, reply.text());
         }
-        // Clients other than browsers may use any host name. So may a browser's GET, which changes nothing.
+        // Requests from clients other than browsers are accepted with any host name. A browser's GET is accepted with
+        // any host name too, because it changes nothing.
         assert_ne!(send(program, request, "site.example", "").status, 403);
         assert_eq!(send(program, "GET /readyz", "site.example", "Origin: http://site.example\r\n").status, 200);
     }

@@ -82,8 +82,8 @@ fn full_disk_rejects_writes_serves_reads_and_recovers() {
     let mut acknowledged = fill(http, 0);
     let last = *acknowledged.last().expect("at least one acknowledged write");
     fill_remaining_space(&disk);
-    // Write until the node rejects writes again. A compaction may have freed space, which the test has just used up.
-    // The node does not notice this while it is idle.
+    // Write until the node rejects writes again. A compaction might have freed space after the first rejection. The
+    // test has just filled that space, but an idle node does not notice that its disk is full again.
     acknowledged.extend(fill(http, last + 1));
     let status = node.status();
     expect_all(http, &acknowledged);
@@ -202,7 +202,8 @@ fn full_member_catches_up_when_space_is_freed() {
     cluster.nodes[small].set("node.data_dir", &disk.join("data").display().to_string());
     cluster.start_nodes();
     cluster.wait_ready();
-    // The other two nodes have free space and form a majority, so the full node transfers leadership to one of them.
+    // The other two nodes have free space and form a majority, so the node with the full disk transfers leadership to
+    // one of them.
     let to = cluster.nodes[small].http;
     let mut written = Vec::new();
     wait::until_true("the small disk is full", || {

@@ -7,7 +7,7 @@ use scatter_e2e::small_disk;
 use scatter_e2e::wait;
 use scatter_e2e::workload::Workload;
 
-/// Number of writes and of reads that must succeed to show progress.
+/// The workload counts as making progress once this many more writes, and as many reads, have succeeded.
 const PROGRESS: u64 = 40;
 
 fn start(nodes: usize, settings: &[(&str, &str)]) -> (Cluster, Operator) {
@@ -131,7 +131,7 @@ fn removing_dead_node_replaces_its_replicas() {
         assert!(voters.len() == 3 && voters.contains(&new_node) && !voters.contains(&dead), "{voters:?}");
     }
     expect_conflict(&operator.try_operation(&group, "members", &format!(r#"{{"add":["{dead}"]}}"#)));
-    // The new node votes, so the groups tolerate the loss of another original node.
+    // The new node is now a voter, so the groups tolerate the loss of another original node.
     cluster.nodes[1].kill();
     workload.wait_progress(PROGRESS);
     cluster.nodes[1].start();
@@ -186,7 +186,8 @@ fn returning_node_drops_obsolete_replicas() {
     workload.wait_progress(PROGRESS);
     cluster.nodes[0].kill();
 
-    // While the node is down, split its lower group, move all groups off the node, and merge its upper group away.
+    // While the node is down, split the group that owns the lower half of the ring, move all groups off the node, and
+    // merge the group that owns the upper half into a neighbour.
     let groups = operator.groups();
     let upper = groups.iter().find(|group| group.id != lower).expect("the child").id.clone();
     wait::until_true("the lower group is split", || {
@@ -265,7 +266,7 @@ fn migration_to_full_disk_fails_safely() {
     let change = format!(r#"{{"add":["{id}"],"remove":["{gone}"]}}"#);
     let reply = operator.try_operation(&group, "members", &change);
     assert!(matches!(reply.status, 409 | 503 | 504), "the migration must fail: {} {}", reply.status, reply.text());
-    // The node abandons the snapshot to leave space for other groups. The transfer is retried later.
+    // The node abandons the snapshot to leave space for other groups. The snapshot transfer is retried later.
     cluster.nodes[index].wait_for_log("abandoned an incoming snapshot");
     assert!(cluster.nodes[index].process().exit_status().is_none(), "the node is running");
     let again = operator.try_operation(&group, "members", &change);

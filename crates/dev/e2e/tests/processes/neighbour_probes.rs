@@ -1,4 +1,5 @@
-//! Neighbour probes: far links on a ring that exceeds the gossip table, and merges based on a neighbour's load.
+//! Tests the periodic probes that a leader sends to other groups. Probes maintain far links (routing shortcuts) on a
+//! ring with more groups than the gossip table holds. They also report a neighbour's load, on which merges are based.
 
 use scatter_e2e::cluster::{Cluster, NO_POLICIES, get_with_retries, put_with_retries, text};
 use scatter_e2e::http;
@@ -7,7 +8,8 @@ use scatter_e2e::wait;
 
 const GROUPS: u32 = 24;
 
-/// Far links per group on a ring of this size. They point 1, 2, 4, 8 and 16 groups ahead.
+/// Number of far links (routing shortcuts, like Chord's fingers) per group on a ring of this size. They point 1, 2, 4,
+/// 8 and 16 groups ahead.
 const LEVELS: u32 = 5;
 
 #[test]

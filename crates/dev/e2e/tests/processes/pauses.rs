@@ -65,7 +65,7 @@ fn paused_lease_holder_serves_no_stale_reads() {
 fn leader_with_frozen_clocks_serves_no_stale_reads() {
     let mut cluster = Cluster::prepare(3, &[]);
     let Some(shim) = Shim::build(cluster.dir(), "frozen clocks") else { return };
-    // Each node gets a different offset. This is safe because nodes never compare clocks.
+    // Each node gets a different clock offset. This is safe because nodes never compare clocks.
     let hours = [1, 2, 3].map(|hours| Duration::from_secs(hours * 3600));
     let clocks = cluster.nodes.iter_mut().zip(hours).map(|(node, ahead)| shim.control_clocks(node, ahead)).collect();
     cluster.start_nodes();

@@ -54,7 +54,7 @@ fn garbage_on_peer_port_does_not_disrupt_cluster() {
         let inputs: [&[&[u8]]; 8] = [
             &[&noise],
             &[b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"],
-            // A frame of 4 GiB, and one just over the handshake's limit.
+            // These inputs announce a frame of 4 GiB, and a frame just over the size limit for handshake frames.
             &[MAGIC, VERSIONS, &[255; 4]],
             &[MAGIC, VERSIONS, &[1, 64, 0, 0], &noise],
             // Unsupported future versions, and an inverted version range.

@@ -100,8 +100,8 @@ fn server_at_connection_limit_stays_live() {
     let all = [start_slow_request(node), start_slow_request(node)];
     let rejected = http::get(node.http, "/v1/status").expect("a reply");
     assert!(rejected.status == 503 && rejected.text().contains("http.maximum_connections"), "{}", rejected.text());
-    // The server keeps a few connections over its limit open in order to reply to them. Open more idle connections than
-    // that.
+    // The server accepts a few connections beyond its connection limit, so that it can still reply to them. Open enough
+    // idle connections to exceed this allowance too.
     let silent: Vec<TcpStream> = (0..100).map(|_| TcpStream::connect(node.http).expect("a connection")).collect();
     for _ in 0..10 {
         let live = http::get(node.http, "/livez").expect("a reply");
@@ -128,8 +128,8 @@ fn starting_node_is_live_and_reports_its_phase() {
     let node = &mut cluster.nodes[0];
     put_with_retries(node.http, "a", b"1");
     assert!(node.terminate().success());
-    // Replace CURRENT with a FIFO, so that opening the store blocks until the test writes to it. RocksDB then creates a
-    // new CURRENT file.
+    // Replace RocksDB's `CURRENT` file with a FIFO, so that opening the store blocks until the test writes to the FIFO.
+    // RocksDB then creates a new `CURRENT` file.
     let (file, pipe) = (node.data.join("store/CURRENT"), dir.join("pipe"));
     let bytes = std::fs::read(&file).expect("the file");
     assert!(Command::new("mkfifo").arg(&pipe).status().expect("mkfifo").success());

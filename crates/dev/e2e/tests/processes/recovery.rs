@@ -120,7 +120,8 @@ fn group_recovers_from_single_survivor() {
     let recorded = list.iter().filter(|entry| entry["kind"] == "recover" && entry["state"] == "done");
     assert_eq!(recorded.count(), 2, "{operations:#}");
 
-    // A fenced node exits when it learns that it is fenced. On its next start it has a new ID.
+    // The recovery has fenced (permanently banned) the lost nodes. Such a node exits when it learns of the ban. On its
+    // next start it has a new ID.
     cluster.nodes[0].start();
     assert!(!cluster.nodes[0].wait().success());
     cluster.nodes[0].start();
@@ -172,8 +173,8 @@ fn stale_survivor_does_not_reclaim_moved_range() {
         put_with_retries(cluster.addresses()[3], &format!("key-{key}"), b"after");
     }
 
-    // The other two original nodes then fail permanently. The first group's only survivor missed the split, so it still
-    // claims the whole ring.
+    // The other two original nodes then fail permanently. The first group's only survivor missed the split, so its
+    // replica still believes that the group owns the whole ring.
     for index in lost {
         cluster.nodes[index].kill();
     }

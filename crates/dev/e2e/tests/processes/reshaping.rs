@@ -8,7 +8,7 @@ use scatter_e2e::workload::Workload;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// Number of writes and of reads that must succeed to show progress.
+/// The workload counts as making progress once this many more writes, and as many reads, have succeeded.
 const PROGRESS: u64 = 40;
 
 /// Starts nodes, a gateway and an admin server. The returned addresses are those of the nodes, then the gateway's.
@@ -48,8 +48,8 @@ fn no_request_fails_during_reshaping() {
     assert!(groups.iter().any(|group| group.id == child), "{groups:?}");
     assert!(groups.iter().all(|group| group.range_version == parent.range_version + 1));
 
-    // Split the upper group at an explicit position and transfer its leadership. The later operations must then
-    // colocate the leaders again.
+    // Split the upper group at an explicit position and transfer its leadership. The later operations must then first
+    // move the two groups' leaders back to the same node.
     let upper = groups.iter().find(|group| group.id == child).expect("the group exists");
     operator.run_operation(&child, "split", r#"{"at":"f0"}"#);
     workload.wait_progress(PROGRESS);
@@ -70,7 +70,8 @@ fn no_request_fails_during_reshaping() {
     }
     assert_ne!(upper.start, "70");
 
-    // Move one replica of each group to a different new node. The merges must then align the memberships first.
+    // Move one replica of each group to a different new node. The merges must then first move the two groups onto the
+    // same nodes.
     for (group, new_node) in [&parent.id, &child].into_iter().zip(&new_nodes) {
         let leader = operator.groups().into_iter().find(|known| known.id == *group).expect("the group exists").leader;
         operator.run_operation(group, "members", &format!(r#"{{"add":["{new_node}"],"remove":["{leader}"]}}"#));
@@ -100,8 +101,8 @@ fn leader_crash_during_merge_leaves_ring_intact() {
     let workload = Workload::start(3, &addresses[3..]);
     workload.wait_progress(PROGRESS);
     let parent = only(&operator.settled()).id.clone();
-    // These delays, in milliseconds, kill the leader at different steps of the merge. The target group requests the
-    // source group's vote one tick (100 ms) after the merge starts. The remaining steps take milliseconds.
+    // These delays, in milliseconds, kill the leader at different steps of the merge. The absorbing group requests the
+    // other group's vote on the merge one tick (100 ms) after the merge starts. The remaining steps take milliseconds.
     for delay in [0, 15, 102, 105, 110, 130] {
         if operator.settled().len() == 1 {
             operator.run_operation(&parent, "split", r#"{"at":"80"}"#);
@@ -287,8 +288,8 @@ fn only_one_of_two_conflicting_operations_succeeds() {
         });
         threads.into_iter().map(|thread| thread.join().expect("a reply")).collect()
     };
-    // Both requests specify the range version. Otherwise the slower request could validly split the group a second
-    // time.
+    // Both requests specify the range version that they expect the group to have. Otherwise the slower request could
+    // validly split the group a second time.
     let version = format!(r#"{{"range_version":{}}}"#, seen.range_version);
     let mut statuses = run_concurrently([(group.clone(), "split", version.clone()), (group.clone(), "split", version)]);
     statuses.sort_unstable();
@@ -298,7 +299,8 @@ fn only_one_of_two_conflicting_operations_succeeds() {
     // Each group tries to absorb the other.
     let mut statuses = run_concurrently([(group, "merge", String::new()), (other, "merge", String::new())]);
     statuses.sort_unstable();
-    // The losing request fails because its group has been merged away or is no longer known.
+    // The slower of the two requests fails, because its group has been absorbed by the other group or is no longer
+    // known.
     assert!(matches!(statuses[..], [200, 404 | 409]), "{statuses:?}");
     let _ = operator.settled_with(1);
     for number in 0..20 {

@@ -7,7 +7,7 @@ use scatter_e2e::{http, wait};
 
 #[test]
 fn a_node_measures_its_load_against_its_cpu_limit() {
-    // Any work at all saturates a thousandth of a core.
+    // Set each node's CPU capacity to a thousandth of a core, so that any work makes the node report saturation.
     let cluster = Cluster::start_with(3, &[("node.cpu_millicores", "1")]);
     let (leader, address) = (&cluster.nodes[cluster.leader()], cluster.addresses()[cluster.leader()]);
     let status = wait::until("the leader reports saturation and the hot key", || {

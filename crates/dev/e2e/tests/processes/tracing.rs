@@ -134,7 +134,8 @@ fn gateway_and_node_spans_form_one_trace() {
     assert_eq!(http::metric(gateway, DROPPED), Some(0));
 }
 
-/// Traces every request to a collector that accepts no spans. Checks that the gateway drops them and keeps serving.
+/// Makes a gateway trace every request and export the spans to a collector that accepts none. Checks that the gateway
+/// drops the spans and keeps serving.
 fn expect_dropped_spans(to: SocketAddr) {
     let mut cluster = Cluster::start(1);
     let gateway = cluster.prepare_gateway();
@@ -219,7 +220,8 @@ fn scatterctl_trace_reports_step_times() {
         assert_eq!((&trace["node"], &trace["attempts"]), (&Value::from(&*leader), &Value::from(1)), "{put}");
         let steps = trace["steps"].as_array().expect("steps");
         let took = |name: &str| steps.iter().find(|step| step["step"] == name).and_then(|step| step["ms"].as_f64());
-        // Check the sum of `sync` and `agree`, because `agree` can be zero if the leader's own fsync finishes last.
+        // Check the sum of the trace steps `sync` (the leader's fsync) and `agree` (the remaining wait for a quorum),
+        // because `agree` can be zero if the leader's own fsync finishes last.
         let commit_ms = took("sync").zip(took("agree")).map(|(sync, agree)| sync + agree);
         assert!(commit_ms.is_some_and(|took| took > 0.0), "{put}");
         let sum: f64 = steps.iter().filter_map(|step| step["ms"].as_f64()).sum();

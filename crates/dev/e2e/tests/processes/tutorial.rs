@@ -22,7 +22,7 @@ const MAX_NODES: u16 = 6;
 /// The exit codes with which `scatterctl` reports that it changed nothing: unavailable and conflict.
 const RETRYABLE_EXIT_CODES: [i32; 2] = [6, 7];
 
-/// Maps a page's example IDs and versions to the real values.
+/// Maps the example IDs and versions in a documentation page to the values that the running cluster returned.
 type Bindings = BTreeMap<String, String>;
 
 /// A command and its documented output.
@@ -70,7 +70,8 @@ fn is_timestamp(word: &str) -> bool {
     word.replace(|letter: char| letter.is_ascii_digit(), "0") == "0000-00-00T00:00:00Z"
 }
 
-/// Returns the extended bindings if `actual` matches `expected`.
+/// If `actual` matches `expected`, returns `bindings` together with any new mappings from example IDs and versions to
+/// real values.
 fn match_words(expected: &[&str], actual: &[&str], mut bindings: Bindings) -> Option<Bindings> {
     let Some((&example, expected)) = expected.split_first() else { return actual.is_empty().then_some(bindings) };
     if example == "..." {
@@ -89,7 +90,8 @@ fn default_ports() -> impl Iterator<Item = u16> {
     (1..=MAX_NODES).flat_map(|node| [7000 + node, 7100 + node]).chain([GATEWAY_PORT, ADMIN_PORT])
 }
 
-/// Returns an offset at which all ports of the cluster are free, and locks that cover the gateway and admin ports.
+/// Returns an offset to add to the cluster's default ports, such that all the resulting ports are free. Also returns
+/// port reservations, which include the gateway's and the admin server's ports.
 fn free_offset() -> (u16, Vec<Port>) {
     let mut locks = Vec::new();
     loop {
@@ -157,7 +159,8 @@ impl DevCluster {
             .expect("the shell starts")
     }
 
-    /// Runs a step until its output matches the page, and returns the extended bindings.
+    /// Runs a step's command until its output matches the documentation page. Returns `bindings` together with any new
+    /// mappings from example IDs and versions to real values.
     fn check(&self, step: &Step, bindings: &Bindings) -> Bindings {
         let command = bindings.iter().fold(step.command.clone(), |text, (example, real)| text.replace(example, real));
         let goal = format!("`{command}` prints:\n{}", step.expected);

@@ -114,8 +114,8 @@ fn volume_of_other_user_is_reported_and_unchanged() {
         command.uid(65_532);
     }
     let allow = |mode| std::fs::set_permissions(&log, std::fs::Permissions::from_mode(mode)).expect("the mode is set");
-    // Root ignores file modes, so a test that runs as root starts the node as another user (see above). Otherwise, the
-    // test removes its own write permission.
+    // Root ignores file modes, so a test that runs as root starts the node as another user. A test that does not run as
+    // root removes its own write permission from the log directory instead.
     if !is_root {
         allow(0o500);
     }

@@ -74,8 +74,8 @@ fn wiped_node_replaces_old_member_without_delay() {
 
 #[test]
 fn absence_timer_survives_cluster_restart() {
-    // The replacement delay exceeds the test's timeout. The test therefore fails if a restart resets the time for which
-    // the dead member has been absent.
+    // The delay before a dead member is replaced exceeds the test's timeout. The test therefore fails if a restart
+    // resets the record of how long the dead member has been absent.
     let limit = wait::TIMEOUT + std::time::Duration::from_secs(5);
     let mut cluster = Cluster::start_with(3, &[("policy.replace_dead_after_ms", &limit.as_millis().to_string())]);
     let dead = cluster.nodes[2].id();

@@ -25,7 +25,7 @@ fn every_documented_route_enforces_its_access_rule() {
                 let is_open = ["/", "/livez", "/readyz"].contains(&path.as_str());
                 let needs_only_login = ["/version", "/openapi.json", "/v1/auth"].contains(&path.as_str());
                 let listed = &item[method.to_lowercase()]["responses"];
-                // The status must not reveal whether the key or group exists.
+                // The HTTP status must not reveal whether the key or group exists.
                 let [existing, missing] = [("there", group.as_str()), ("other", "ab")].map(|(key, id)| {
                     let path = path.replace("{key}", key).replace("{id}", id);
                     [&anonymous, &unprivileged].map(|credentials| send(credentials, program, method, &path).status)

@@ -46,7 +46,7 @@ fn service_account_is_verified_with_api_server_keys() {
     let (mut cluster, security) = Cluster::prepare_secure(1);
     let account = Security::create(&cluster.dir().join("account"));
     let key = Ed25519KeyPair::generate().expect("a key");
-    // As on Amazon EKS, the API server does not publish the key of the pod's own token.
+    // As on Amazon EKS, the API server does not publish the key that verifies the pod's own token.
     let own = token(&key, "unpublished", "scatter", "api");
     account.write("token", &own);
     // Start with the wrong root certificate, so that the first attempts to fetch the JWKS fail.

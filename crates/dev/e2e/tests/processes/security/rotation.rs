@@ -30,7 +30,7 @@ fn leaf_and_root_certificates_rotate_under_load() {
         ["node.key", "node.pem", "gateway.key", "gateway.pem", "admin.key", "admin.pem"].into_iter().for_each(install)
     });
     workload.wait_progress(20);
-    // Connections that were verified with the old root are closed and re-established.
+    // Connections that were verified with the old root certificate are closed and re-established.
     reload(&mut cluster, || install("authority.pem"));
     assert!(
         cluster.nodes[0]
