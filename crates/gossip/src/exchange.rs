@@ -30,8 +30,8 @@ const PARTS: usize = 16;
 /// The maximum number of elements in a span that is sent as a list.
 pub(crate) const MAX_LISTED: usize = 32;
 
-/// The maximum number of replies after the first datagram. This is enough to narrow a whole table down to single
-/// elements.
+/// The maximum number of successive replies after the first datagram of an anti-entropy exchange. This is enough to
+/// narrow a mismatch in a whole table down to single elements.
 pub(crate) const MAX_ROUNDS: u8 = 10;
 
 /// The table to which an element belongs.
@@ -39,8 +39,8 @@ pub(crate) const MAX_ROUNDS: u8 = 10;
 pub(crate) enum Kind {
     /// The node table. A higher version is newer.
     Node,
-    /// The group table. Versions are hashes and can only be tested for equality, because each part of a descriptor is
-    /// versioned separately.
+    /// The group table. Each part of a descriptor has its own version, so an entry's version is a hash of those
+    /// versions. Such hashes can be tested for equality, but do not show which entry is newer.
     Group,
 }
 
@@ -92,7 +92,7 @@ impl Digest {
     }
 }
 
-/// A description of the sender's elements in a span.
+/// A digest or a list of the sender's table entries in a range of keys. The receiver compares it with its own entries.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Compare {
     /// A digest of the elements.

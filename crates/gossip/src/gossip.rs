@@ -24,13 +24,15 @@ use std::time::Duration;
 /// The maximum number of queued events. The oldest events are dropped first, which does not affect the node table.
 pub const MAX_EVENTS: usize = 4096;
 
-/// How long a descriptor is kept after a newer range claim has superseded it.
+/// How long a group's descriptor is kept once its key range overlaps that of a descriptor with a higher range version.
 const SUPERSEDED_RETENTION: Duration = Duration::from_secs(60);
 
-/// The maximum number of extra exchanges per period. An extra exchange starts when a peer's reply was truncated.
+/// The maximum number of extra anti-entropy exchanges per period. An extra exchange starts when a peer's reply was
+/// truncated.
 pub(crate) const MAX_BURSTS: u32 = 8;
 
-/// The maximum delay between two rejoins. The backoff resets once the node has not been declared down for this long.
+/// The maximum backoff before this node rejoins after peers have declared it down. The backoff resets once this much
+/// time passes without the node being declared down.
 const MAX_REJOIN_BACKOFF: Duration = Duration::from_secs(30);
 
 /// A datagram to send. Delivery need not be reliable.
@@ -230,7 +232,8 @@ impl Gossip {
         self.nodes.set_own_usage(usage);
     }
 
-    /// Changes this node's peer address, which starts a new generation within the current boot.
+    /// Changes this node's peer address. The node takes a newer gossip identity (a new generation), but keeps its boot
+    /// counter.
     pub fn set_address(&mut self, now: Instant, address: &str) -> Result<(), StartError> {
         check_address(address)?;
         let own = self.nodes.own().identity().clone();
@@ -247,7 +250,8 @@ impl Gossip {
     /// walks.
     pub fn learn_descriptors<'a>(&mut self, now: Instant, received: impl IntoIterator<Item = &'a Descriptor>) {
         for descriptor in received {
-            // An isolated node queues no rumour. Its first exchange with a peer will deliver the descriptor.
+            // A node that knows no live peer queues no rumour. Its first anti-entropy exchange with a peer will deliver
+            // the descriptor.
             if self.groups.learn(descriptor) && !self.isolated {
                 self.add_rumor(now, Kind::Group, descriptor.group.0);
             }
@@ -416,8 +420,8 @@ impl Gossip {
         self.nodes.get(node).is_none_or(|known| known.state() == State::Down)
     }
 
-    /// Frees `count` entries of the node table by evicting the nodes that have been down longest. Returns false if too
-    /// few nodes are down.
+    /// Makes room for `count` more entries in the node table, if necessary by evicting the nodes that have been down
+    /// longest. Returns false if too few nodes are down.
     pub(crate) fn reserve_nodes(&mut self, count: usize) -> bool {
         while self.nodes.len() + count > self.settings.max_nodes {
             let Some(longest) = self.nodes.longest_down().map(|node| node.identity().clone()) else { return false };
@@ -438,7 +442,7 @@ impl Gossip {
         !self.isolated && (self.swim.has_updates() || !self.rumors.is_empty())
     }
 
-    /// Returns how long a down node is still included in exchanges.
+    /// Returns how long after a node goes down its table entry is still sent to peers in anti-entropy exchanges.
     pub(crate) fn down_gossip_window(&self) -> Duration {
         self.settings.forget_after / 2
     }

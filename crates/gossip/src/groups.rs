@@ -20,7 +20,8 @@ struct Entry {
     revision: u64,
     /// True if the descriptor fits in a datagram. Larger descriptors are not gossiped.
     fits: bool,
-    /// When a newer claim was first seen to overlap this group's range. The group has then shrunk or been merged away.
+    /// The time when a descriptor with a higher range version was first seen to overlap this group's range. Such an
+    /// overlap means that this group has shrunk or been merged into another group.
     superseded: Option<Instant>,
 }
 
@@ -40,11 +41,12 @@ pub(crate) struct GroupTable {
     /// The groups, indexed by the revision of their last change.
     changes: BTreeMap<u64, GroupId>,
     revision: u64,
-    /// The claims that were not superseded at the last sweep, indexed by range start.
+    /// The key range and range version of each descriptor that no newer descriptor overlapped at the last `sweep`,
+    /// indexed by range start.
     current_claims: BTreeMap<Position, (KeyRange, RangeVersion)>,
     /// True if a range has changed since the last sweep.
     ranges_changed: bool,
-    /// The number of superseded claims at the last sweep.
+    /// The number of descriptors whose key range was overlapped by a newer descriptor at the last `sweep`.
     superseded_claims: usize,
     /// The cached digest of the whole table.
     digest: Option<Digest>,
@@ -127,7 +129,7 @@ impl GroupTable {
         self.groups.insert(update.group, Entry { descriptor: Arc::new(update), version, revision, fits, superseded });
     }
 
-    /// True if a claim with a higher range version overlaps `claim`.
+    /// True if a descriptor with a higher range version overlaps the key range of `claim`.
     fn is_superseded(&self, claim: &Descriptor) -> bool {
         let start = &claim.range.start;
         let before = self.current_claims.range(..=start).next_back().or_else(|| self.current_claims.last_key_value());
@@ -175,7 +177,8 @@ impl GroupTable {
 
     /// Returns the elements of `span` for an exchange, omitting superseded and oversized descriptors.
     pub(crate) fn elements(&self, span: Span) -> Vec<Element> {
-        // A peer's span may be inverted, and `range` would panic on such bounds.
+        // A peer can send a span whose start is above its end. `BTreeMap::range` would panic on such bounds, so the end
+        // is checked separately.
         let inside = self.groups.range(GroupId(span.from)..).take_while(|(group, _)| group.0 <= span.to);
         let current = inside.filter(|(_, entry)| entry.superseded.is_none() && entry.fits);
         current.map(|(group, entry)| Element { key: group.0, version: entry.version }).collect()

@@ -22,10 +22,11 @@ impl Flags {
     /// The node understands usage reports. Release 53e02bc rejects a datagram that contains a usage report.
     pub const USAGE: Self = Self(1 << 2);
 
-    /// The bits from this position upwards hold the node's feature level, as an offset from the first level.
+    /// The bits from this position upwards hold the node's feature level minus `FeatureLevel::FIRST`.
     const LEVEL_BIT: u32 = 16;
 
-    /// Returns the highest feature level that the node supports. A node that reports no level supports only the first.
+    /// Returns the highest feature level that the node supports. A node that reports no level supports only
+    /// `FeatureLevel::FIRST`.
     #[must_use]
     pub fn level(self) -> FeatureLevel {
         let above = self.0 >> Self::LEVEL_BIT;
@@ -137,7 +138,7 @@ impl Decode for Profile {
 pub struct VersionedProfile {
     /// The node's boot counter when the profile was published.
     pub boot: u64,
-    /// A counter of profile changes within that boot.
+    /// A counter of profile changes since the node last started.
     pub revision: u32,
     /// The published profile.
     pub profile: Profile,

@@ -8,15 +8,16 @@ use std::sync::Arc;
 /// The maximum length of an address, in bytes.
 pub const MAX_ADDRESS_BYTES: usize = 255;
 
-/// One generation of a node. A later generation always replaces an earlier generation in the node table.
+/// The gossip identity of one generation of a node. A new generation begins when the node restarts, changes its address
+/// or rejoins after being declared down. A later generation always replaces an earlier generation in the node table.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Identity {
     /// The node ID.
     pub node: NodeId,
     /// The boot counter, which is stored in the data directory and incremented at every start.
     pub boot: u64,
-    /// The generation within one boot. Incremented when the node rejoins after being declared down, or changes its
-    /// address.
+    /// A counter that orders identities with the same boot counter. Incremented when the node rejoins after being
+    /// declared down, or changes its address.
     pub bump: u32,
     /// The node's peer address, at most [`MAX_ADDRESS_BYTES`] long.
     pub address: Arc<str>,
@@ -87,8 +88,9 @@ impl foca::Identity for Identity {
     type Addr = NodeId;
 
     fn renew(&self) -> Option<Self> {
-        // The engine starts new generations itself, so that it can back off. Without backoff, a node that is declared
-        // down repeatedly (because another process uses its ID, for example) would rejoin in a tight loop.
+        // Do not let `foca` renew the identity. The gossip engine does that itself, after a backoff. Without backoff, a
+        // node that is declared down repeatedly (because another process uses its ID, for example) would rejoin in a
+        // tight loop.
         None
     }
 

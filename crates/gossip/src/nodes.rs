@@ -58,7 +58,7 @@ impl Node {
         (self.state == State::Down).then(|| now.since(self.since))
     }
 
-    /// Returns the node's latest profile, which may be from an earlier generation.
+    /// Returns the node's latest known profile, which may date from before the node last restarted or rejoined.
     #[must_use]
     pub fn profile(&self) -> Option<&Profile> {
         self.published.as_ref().map(|published| &published.profile)
@@ -103,8 +103,8 @@ impl Node {
         }
     }
 
-    /// Returns the version that exchanges compare. The version increases when the node starts a new generation, goes
-    /// down or changes its profile.
+    /// Returns this entry's version, which peers compare during anti-entropy. The version increases when the node
+    /// starts a new generation, goes down or changes its profile.
     fn version(&self) -> u128 {
         let published = self.published.as_ref().filter(|published| published.boot == self.identity.boot);
         let bump = u128::from(self.identity.bump & (u32::MAX >> 1));
@@ -320,7 +320,8 @@ impl NodeTable {
         self.nodes[start..].iter().chain(&self.nodes[..start]).find(fits)
     }
 
-    /// Selects up to `count` load reports to piggyback: the local report, then the freshest reports of a random sample.
+    /// Selects up to `count` load reports to piggyback on a datagram. This node's report comes first, followed by the
+    /// freshest reports from a random sample of nodes.
     pub(crate) fn sample_loads(&self, count: usize, rng: &mut Rng) -> Vec<LoadReport> {
         let own = self.own().load.iter().map(|(report, _)| *report);
         let mut drawn: Vec<(Instant, LoadReport)> = Vec::new();
@@ -338,8 +339,9 @@ impl NodeTable {
         own.chain(drawn.into_iter().map(|(_, report)| report)).take(count).collect()
     }
 
-    /// Returns the elements of `span` for an exchange. Omits nodes that have been down for longer than
-    /// `down_gossip_window`. Otherwise peers would keep re-adding expired nodes to each other's tables.
+    /// Returns the key and version of each entry in `span`, for an anti-entropy exchange. Omits nodes that have been
+    /// down for longer than `down_gossip_window`. If those were included, peers would keep re-adding expired nodes to
+    /// each other's tables.
     pub(crate) fn elements(&self, span: Span, down_gossip_window: Duration, now: Instant) -> Vec<Element> {
         let from = self.nodes.partition_point(|node| node.identity.node.0 < span.from);
         let inside = self.nodes[from..].iter().take_while(|node| node.identity.node.0 <= span.to);

@@ -30,7 +30,7 @@ struct GroupedParts {
     groups: Vec<Descriptor>,
     loads: Vec<LoadReport>,
     usages: Vec<UsageReport>,
-    /// The number of remaining rounds, if the datagram belongs to an exchange.
+    /// If the datagram belongs to an anti-entropy exchange, the number of further rounds of replies that are allowed.
     exchange: Option<u8>,
     compares: Vec<Compare>,
     wants: Vec<(Kind, Vec<u64>)>,
@@ -107,8 +107,8 @@ impl Gossip {
         if preview.src.node != from {
             return Err(Rejected::OtherSender);
         }
-        // Stay silent until the rejoin. Two nodes that consider each other down would otherwise exchange "you are down"
-        // replies in a tight loop.
+        // A node that was declared down ignores SWIM packets until it rejoins. Two nodes that consider each other down
+        // would otherwise exchange "you are down" replies in a tight loop.
         if self.is_dead() {
             return Ok(());
         }
@@ -143,7 +143,8 @@ impl Gossip {
         result
     }
 
-    /// Handles a direct suspicion notice. Refutes the suspicion if it names this node's current generation.
+    /// Handles a peer's message that it suspects this node of having failed. Refutes the suspicion if the message names
+    /// this node's current identity.
     fn refute(&mut self, now: Instant, from: NodeId, identity: Identity, incarnation: u16) {
         let Some(sender) = self.nodes.get(from).map(|node| node.identity().clone()) else { return };
         if identity == *self.identity() && !self.is_dead() {
@@ -226,8 +227,8 @@ impl Gossip {
         self.rumors.count_transmission((kind, key), max_transmissions);
     }
 
-    /// Replies to an exchange datagram. Comparisons and requests go first because they are small, followed by the items
-    /// that the peer lacks.
+    /// Replies to a datagram of an anti-entropy exchange. The reply starts with digests, key lists and requests for
+    /// entries, because they are small. The table entries that the peer lacks come last.
     fn reply(&mut self, now: Instant, peer: &Identity, rounds: u8, compares: &[Compare], wants: &[(Kind, Vec<u64>)]) {
         let left = rounds.min(crate::exchange::MAX_ROUNDS).checked_sub(1);
         let mut reply = Reply::new(left.unwrap_or(0), self.settings.datagram_bytes, MAX_REPLY_DATAGRAMS);

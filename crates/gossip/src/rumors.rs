@@ -3,7 +3,8 @@
 use crate::exchange::Kind;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The maximum number of queued rumours. Exchanges deliver the changes that are dropped from the queue.
+/// The maximum number of queued rumours. A change that is dropped from the queue still reaches peers through
+/// anti-entropy exchanges.
 pub(crate) const MAX_RUMORS: usize = 1024;
 
 /// The table and key of a changed entry.

@@ -16,8 +16,8 @@ pub struct Settings {
     pub probe_timeout: Duration,
     /// The number of peers that are asked to probe indirectly.
     pub indirect_probes: usize,
-    /// The time a suspect has to refute a suspicion in a small cluster. The time grows logarithmically from 16 nodes
-    /// on.
+    /// The time that a suspected node has to refute the suspicion, in a cluster of fewer than 16 nodes. In larger
+    /// clusters, the time grows with the logarithm of the cluster size.
     pub suspect_for: Duration,
     /// How long a down node stays in the node table.
     pub forget_after: Duration,

@@ -224,7 +224,8 @@ fn config(settings: &Settings, nodes: usize) -> Config {
         remove_down_after: None,
         max_packet_size: count(MAX_SWIM_BYTES),
         notify_down_members: true,
-        // The engine replaces these three tasks with exchanges, reconnection attempts and its own gossip rounds.
+        // Disable the three periodic tasks of `foca`. The engine runs its own anti-entropy exchanges, reconnection
+        // attempts and gossip rounds instead.
         periodic_announce: None,
         periodic_announce_to_down_members: None,
         periodic_gossip: None,
@@ -294,8 +295,8 @@ impl Swim {
         }
     }
 
-    /// True if `timer` is the timeout of a suspicion that is no longer open. Such a timer must be dropped: `foca` would
-    /// still notify the member that it is down, which causes a needless rejoin.
+    /// True if `timer` is the timeout of a suspicion that has already ended. Such a timer must be dropped. If it fired,
+    /// `foca` would still tell the member that it was declared down, and the member would rejoin needlessly.
     fn is_stale_suspicion(&self, timer: &Timer<Identity>) -> bool {
         let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = timer else { return false };
         let suspected = |member: &Member<Identity>| {
@@ -307,8 +308,9 @@ impl Swim {
     /// Returns the suspects to notify directly, each with its SWIM incarnation.
     ///
     /// The result includes every member for which this node runs a suspicion timer. It also includes members that have
-    /// been suspect for more than twice the suspicion timeout. In that case the node that ran the timer has failed or
-    /// started a new generation, and probe acks alone would never clear the suspicion.
+    /// been suspect for more than twice the suspicion timeout. A suspicion lasts that long when the peer that ran its
+    /// timer has failed or started a new generation. Probe acks alone would never clear such a suspicion, so the
+    /// suspect must be told to refute it.
     pub(crate) fn suspects(&mut self, now: Instant) -> Vec<(Identity, u16)> {
         let mut suspects: Vec<(Identity, u16)> = Vec::new();
         for timer in self.timers.values() {

@@ -31,13 +31,15 @@ pub(crate) enum Part {
     Group(Descriptor),
     /// A node's load.
     Load(LoadReport),
-    /// Marks the datagram as part of an exchange, and gives the number of remaining rounds.
+    /// Marks the datagram as part of an anti-entropy exchange, and gives the number of further rounds of replies that
+    /// are allowed.
     Exchange(u8),
-    /// A digest or list of the sender's elements in a span.
+    /// A digest or a list of the sender's table entries in a range of keys, for the receiver to compare with its own
+    /// entries.
     Compare(Compare),
     /// The keys of the items that the sender requests.
     Want(Kind, Vec<u64>),
-    /// The reply was truncated, so the receiver should start another exchange.
+    /// The sender truncated its anti-entropy reply, so the receiver should start another exchange to get the rest.
     More,
     /// The sender suspects the member with this identity and SWIM incarnation.
     Suspicion(Identity, u16),

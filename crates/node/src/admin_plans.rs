@@ -15,7 +15,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// The maximum number of keys examined to find a group's midpoint.
+/// The maximum number of keys examined to find a group's midpoint, the position that halves its data.
 const MAX_KEYS: u64 = 200_000;
 
 /// The approximate limit on the bytes read to find a group's midpoint.
@@ -71,8 +71,9 @@ pub fn check_configuration(
     }
 }
 
-/// Returns a rejection if the versions differ. A newer `wanted` version gets a retryable rejection, because the client
-/// may have seen a decided change that this node has not applied yet.
+/// Returns a rejection if the version that the client expects (`wanted`) differs from this replica's version (`own`).
+/// The rejection is retryable if `wanted` is newer, because the client may have seen a decided change that this node
+/// has not applied yet.
 fn version_mismatch<V: Ord + Display>(what: &str, own: V, wanted: V) -> Option<ReplyBody> {
     if wanted > own {
         return Some(ReplyBody::refused(Refusal::Sealed));
@@ -219,7 +220,8 @@ mod tests {
         KeyRange { start: position(start), end: position(end) }
     }
 
-    /// Returns group 1 with the range `own`, predecessor 8 and successor 9.
+    /// Returns a replica of group 1, which owns the range `own`. Its predecessor on the ring is group 8, and its
+    /// successor is group 9.
     fn replica(own: KeyRange, before: KeyRange, after: KeyRange) -> ReplicaView {
         let member =
             Member { node: NodeId(1), incarnation: Incarnation(1), role: Role::Voter, address: "127.0.0.1:1".into() };

@@ -71,9 +71,9 @@ enum Resolution {
     ThisNode(Address),
     /// The name resolves to this node and also to another host.
     SharedName(Address, IpAddr),
-    /// The target is reachable from this local address.
+    /// The initial member or seed is reachable from this local IP address.
     RouteFrom(IpAddr),
-    /// The target is not reachable from any listen address.
+    /// The initial member or seed is not reachable from any address on which this node listens.
     NoRoute(String),
     /// The name does not resolve yet, or there is no route to it yet.
     Unresolved(String),
@@ -128,11 +128,12 @@ pub async fn configure(
 
 /// Returns the peer address to advertise.
 ///
-/// The first choice is this node's entry in `cluster.founders`, because peers know it by that name. The fallbacks are a
-/// specific listen address, and then the local address that routes to the peers.
+/// The first choice is this node's entry in `cluster.founders`, because peers know the node by that name. The second
+/// choice is the listen address, unless that is a wildcard. The last choice is the local IP address from which this
+/// host reaches its peers.
 ///
-/// A possible initial member retries until it finds its own entry or an existing cluster, because the cluster cannot
-/// bootstrap without it.
+/// If the node has no cluster yet and `cluster.founders` is set, the node might be an initial member, without which the
+/// cluster cannot bootstrap. The node therefore retries until it finds either its own entry or an existing cluster.
 async fn detect_peer_address(
     settings: &NodeSettings,
     local: LocalInfo<'_>,
@@ -142,8 +143,8 @@ async fn detect_peer_address(
     let (listen, founders) = (&settings.peer.listen, &settings.cluster.founders);
     let is_everywhere = local.sockets.iter().any(|socket| socket.ip().is_unspecified());
     if !is_everywhere && founders.contains(listen) {
-        // Check that the name does not also resolve to another host. A name with only one address needs no check,
-        // because binding to a remote address would fail.
+        // Check that the host name in `peer.listen` does not also resolve to another host. A name with only one IP
+        // address needs no check: if that address were remote, this node would fail to bind to it.
         let is_plain = local.has_cluster || local.sockets.len() == 1;
         return match remote_ip(local.sockets).filter(|_| !is_plain) {
             Some(other) => Err(AdvertiseError::SharedName { founder: listen.clone(), other }),
@@ -199,7 +200,7 @@ async fn detect_peer_address(
             (Some(own), None) => return Ok(own),
             (None, _) => {}
         }
-        // Start another round only if it has time to complete.
+        // Start another round of name lookups only if it can complete before the time limit.
         let is_last = Instant::now() + RETRY_DELAY * 2 > limit;
         let is_settled = missing.is_empty() || is_last || may_bootstrap && cluster_exists(settings, dialler).await;
         match route {
@@ -336,10 +337,11 @@ fn is_host_relative(address: &Address) -> bool {
     address.host() == "localhost" || address.host().parse().is_ok_and(is_own)
 }
 
-/// Warns if the node has remote peers but listens on or advertises an address that they cannot use.
+/// Warns if the node has remote peers but listens on or advertises an address that those peers cannot use, such as a
+/// loopback address.
 ///
-/// On Debian, the host's own name resolves to such an address. A loopback listener is accepted if `peer.advertise` is
-/// set (`is_configured`), because a proxy may forward to it.
+/// On Debian, the host's own name resolves to a loopback address. Listening on loopback causes no warning if
+/// `peer.advertise` is set (`is_configured`), because a proxy might forward connections to the listener.
 async fn warn_if_unreachable(settings: NodeSettings, sockets: Vec<SocketAddr>, dialler: Dialler, is_configured: bool) {
     let is_loopback_only = !is_configured && sockets.iter().all(|socket| socket.ip().is_loopback());
     let (setting, address) = match &settings.http.advertise {
@@ -383,7 +385,8 @@ mod tests {
     /// The time after which the name `late` resolves.
     const LATE: Duration = Duration::from_secs(100);
 
-    /// Resolves `here` to this host immediately, and `late` after [`LATE`].
+    /// A fake DNS resolver. The name `here` resolves to this host immediately, and the name `late` does so only after
+    /// [`LATE`].
     #[derive(Debug)]
     struct Names(Instant);
 
@@ -434,7 +437,8 @@ mod tests {
             ("[::]:7003", both("127.0.0.1:7003", "127.0.0.1:7100")),
             ("127.0.1.1:7002", both("here:7002", "here:7100")),
             ("127.0.0.1:7001", both("127.0.0.1:7001", "127.0.0.1:7100")),
-            // A node that is not an initial member advertises the address that routes to them.
+            // A node that is not an initial member advertises the local address from which it reaches the initial
+            // members.
             ("0.0.0.0:7009", both("127.0.0.1:7009", "127.0.0.1:7100")),
             ("127.0.0.1:7009", both("127.0.0.1:7009", "127.0.0.1:7100")),
         ] {

@@ -56,15 +56,18 @@ pub enum Job {
     Apply(Vec<Apply>, Vec<(RequestId, GroupId, Waiter)>),
     /// Executes an instruction from the core on a state machine.
     Instruction(ApplierTask),
-    /// Serves a confirmed read. The read gate identifies the replica that permitted the read.
+    /// Serves a read that has passed ReadIndex confirmation. The `ReadGate` identifies the replica that confirmed the
+    /// read, in case that replica has since been removed and re-added.
     Read(GroupId, Arc<ReadGate>, Key, Waiter),
     /// Registers or cancels long polls.
     LongPoll(Box<LongPollJob>),
-    /// Attaches a new replica's read gate to its state machine.
+    /// Attaches a new replica's `ReadGate` to its state machine. The gate tells other threads whether they may read
+    /// from the replica.
     Attach(GroupId, Arc<ReadGate>),
     /// Resumes the snapshot chunks that were waiting for an SST ingestion to finish.
     Ingested,
-    /// Requests each group's applied slot. A flush that starts after the reply makes these slots durable.
+    /// Requests each group's applied slot. A flush of the data store that starts after the reply makes the state up to
+    /// these slots durable.
     AppliedSlots(Sender<Vec<(GroupId, Slot)>>),
 }
 
@@ -75,7 +78,8 @@ pub struct ApplyHandle {
     serving: Arc<ServingState>,
     /// The size of the queued entries; see [`backlog_bytes`].
     unapplied: Arc<AtomicUsize>,
-    /// The size in bytes of the entries that cannot be applied until a neighbouring group's data arrives.
+    /// The size in bytes of the entries that cannot be applied until their group has received the data of a range that
+    /// it takes over from a neighbouring group.
     stalled_bytes: Arc<AtomicUsize>,
     progress: Arc<Progress>,
 }
@@ -92,8 +96,8 @@ impl ApplyHandle {
         })
     }
 
-    /// Queues a job. The queue is unbounded because decided entries cannot be rejected, so the caller must check
-    /// [`Self::lags`].
+    /// Queues a job. The queue is unbounded, because decided entries cannot be rejected. To limit its growth, the
+    /// caller must reject new client writes while [`Self::lags`] returns true.
     pub fn push(&self, job: Job) {
         self.serving.counts.on_job();
         if let Job::Apply(applies, _) = &job {
@@ -103,20 +107,22 @@ impl ApplyHandle {
         let _ = self.jobs.send((Instant::now(), job));
     }
 
-    /// Returns the weighted size of the queued entries, as used by [`Self::lags`].
+    /// Returns the size of the queued entries, as used by [`Self::lags`]. Entries for which local clients are waiting
+    /// count at a quarter of their size.
     #[must_use]
     pub fn unapplied_bytes(&self) -> usize {
         self.unapplied.load(Ordering::Relaxed)
     }
 
-    /// Returns true if more than `limit` bytes are queued. `lagged` is the previous result. If it is true, the
-    /// threshold is half the limit (hysteresis).
+    /// Returns true if more than `limit` bytes are queued. Pass the result of the previous call as `lagged`. If
+    /// `lagged` is true, the threshold is only half of `limit` (hysteresis).
     #[must_use]
     pub fn lags(&self, limit: usize, lagged: bool) -> bool {
         exceeds_limit(&self.unapplied, limit, lagged)
     }
 
-    /// Like [`Self::lags`], but counts the entries that are waiting for a neighbouring group's data.
+    /// Like [`Self::lags`], but counts the entries that cannot be applied until the data of a range transfer arrives
+    /// from a neighbouring group.
     #[must_use]
     pub fn is_congested(&self, limit: usize, was: bool) -> bool {
         exceeds_limit(&self.stalled_bytes, limit, was)
@@ -214,7 +220,8 @@ struct Worker {
     waits: WaitQueues<LongPollWaiter>,
     /// The size of the queued entries; see [`backlog_bytes`].
     unapplied: Arc<AtomicUsize>,
-    /// The size in bytes of the entries that cannot be applied until a neighbouring group's data arrives.
+    /// The size in bytes of the entries that cannot be applied until their group has received the data of a range that
+    /// it takes over from a neighbouring group.
     stalled_bytes: Arc<AtomicUsize>,
     progress: Arc<Progress>,
     failing: bool,
@@ -313,13 +320,13 @@ impl Worker {
             if is_low && self.next_space_check <= Instant::now() {
                 self.check_disk_space();
             }
-            // Update this after every kind of job, because installing a snapshot or destroying a replica can also
-            // release the buffered entries.
+            // Update `stalled_bytes` after every kind of job. Installing a snapshot or destroying a replica can also
+            // release entries that were waiting for the data of a range transfer.
             self.stalled_bytes.store(self.applier.stalled_bytes(), Ordering::Relaxed);
         }
     }
 
-    /// Runs the next slice of a key count if one is due.
+    /// Runs the next step of counting a group's keys, if a step is due.
     fn count_slice(&mut self) {
         let begun = Instant::now();
         if let Some(order) = self.count_scheduler.take_due(begun) {
@@ -346,13 +353,13 @@ impl Worker {
         }
     }
 
-    /// Handles the result of a state machine instruction or a snapshot chunk. Either may also remove other groups'
-    /// state machines.
+    /// Handles the result of executing a state machine instruction or storing a snapshot chunk. Either action can also
+    /// remove other groups' state machines, in which case the requests waiting on those groups fail.
     fn finish_incoming(&mut self, done: ApplyOutput) {
         let refused = |input: &Input| matches!(input, Input::SnapshotStored { cursor: None, .. });
         if done.inputs.iter().any(refused) {
-            // The snapshot was rejected. Refresh the disk space level first, because the core chooses its retry delay
-            // by that level.
+            // The snapshot was rejected. Report the current disk space level before the rejection, because the core
+            // uses that level to choose when to retry the snapshot.
             self.check_disk_space();
         }
         let moved = done.moved.clone();
@@ -442,7 +449,8 @@ impl Worker {
         for run in applies.iter().flat_map(split_into_batches) {
             let begun = Instant::now();
             let done = self.retry_until_done(|applier| applier.apply(&run));
-            // While disk space is low, the only accepted commands are deletes.
+            // While disk space is low, the node accepts only deletes, so assume that any applied entry has deleted
+            // keys.
             self.has_uncompacted_deletes |= self.reported_space < DiskSpace::Enough && !done.entries.is_empty();
             if let Some(stats) = self.stats.get(&run.group) {
                 run.entries.iter().for_each(|(_, entry)| stats.on_applied(entry));

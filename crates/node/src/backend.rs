@@ -1,7 +1,8 @@
 //! The node's backend for the HTTP data API.
 //!
 //! Reads are served from a local replica when possible. All other requests go through the gateway backend, whose
-//! embedded client handles routing, retries and lanes. That client calls the local node without a socket.
+//! embedded client handles routing, retries and the sessions (lanes) that deduplicate writes. That client calls the
+//! local node without a socket.
 
 use crate::service::NodeService;
 use scatter_api::{
@@ -29,7 +30,8 @@ fn local_timeout(deadline: Instant) -> Duration {
 pub struct NodeBackend {
     service: NodeService,
     routed: ClientBackend,
-    /// Sends linearizable reads to the leader after the local voter has failed to serve them.
+    /// Sends linearizable reads to the group's leader. Used after this node's own voting replica has failed to serve a
+    /// read.
     leader: ClientBackend,
 }
 
@@ -80,7 +82,8 @@ impl Backend for NodeBackend {
                 Some(local) => local,
                 None => return routed(request).await,
             },
-            // Keep the local read running: with a distant leader it may still finish first.
+            // Also send the read through the embedded client, but keep the local read running. If the leader is far
+            // away, the local read can still finish first.
             () = self.service.stalled(&key, within, deadline) => tokio::select! {
                 Some(local) = local => local,
                 reply = routed(request) => return reply,
@@ -101,8 +104,8 @@ impl Backend for NodeBackend {
     }
 
     async fn scan(&self, request: Authorized<ScanRequest>) -> Result<ScanReply, Failure> {
-        // A linearizable page is read directly only if this node is a follower. On any other node, the embedded client
-        // chooses the voter that serves the page.
+        // Try the local replica for a linearizable scan only if this node is a voting follower of the scanned group.
+        // Otherwise the embedded client chooses the voter that serves the page.
         if request.consistency == Consistency::Linearizable && !self.service.is_follower_for(&request.scan.edge()) {
             return self.routed.scan(request).await;
         }

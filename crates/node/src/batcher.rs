@@ -7,8 +7,8 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The age at which the next sender delivers a batch itself. A batch gets this old only if the thread that should
-/// deliver it is busy.
+/// Once a batch is this old, the next caller of `send` delivers the batch immediately. A batch gets this old only if
+/// the thread that should deliver it is busy.
 const MAX_BATCH_AGE: Duration = Duration::from_millis(1);
 
 type Deliver<T> = Box<dyn Fn(std::vec::Drain<'_, T>) + Send + Sync>;

@@ -169,8 +169,8 @@ fn open(settings: &NodeSettings, progress: &dyn Fn(&str)) -> Result<BootedNode, 
     // No per-group key cache: the store's key index serves all groups within one memory limit.
     let limits = Limits { recent_keys: 0, ..Limits::default() };
     let applier = Applier::open(store.clone(), limits, &replicas, nonce, config.snapshot_timeout)?;
-    // Reclaim the space of the ranges dropped before the last shutdown. Do this before any tablet is allocated, so that
-    // a new tablet is not mistaken for an unused range.
+    // Reclaim the disk space of data that was dropped before the last shutdown. Find the unused parts of the store's
+    // key space before any new tablet is allocated, or the new tablet could be mistaken for one of them.
     store.reclaim_later(unused_spans(&store)?);
     let boot = Boot {
         fresh_id: NodeId(rand::random::<u64>().max(1)),
@@ -192,8 +192,8 @@ fn open(settings: &NodeSettings, progress: &dyn Fn(&str)) -> Result<BootedNode, 
     Ok(BootedNode { node, effects, log, reader, store, applier, nonce })
 }
 
-/// Returns the last slot that the core does not need in memory. The entries up to it are already reflected in the
-/// replica's state machine or in its merge target.
+/// Returns the slot up to which log entries need not be loaded into memory. Those entries are already reflected in the
+/// replica's state machine, or in that of the group into which the replica was merged.
 fn last_unneeded_slot(replica: &RecoveredReplica, machines: &StateMachines) -> Slot {
     let is_merged = machines.merged.iter().any(|(name, _)| *name == replica.replica);
     if is_merged { replica.hard_state.decided } else { applied(replica, machines).unwrap_or_default() }
@@ -233,8 +233,8 @@ fn persist_boot(log: &mut SegmentLog, node: &mut Node, effects: &mut Effects) ->
     let noted = log.append_reserved(&effects.writes).and_then(|()| log.sync());
     match noted {
         Ok(()) => {}
-        // The log is full, so leave the write to the log thread, which can free space. The node does not talk to peers
-        // until the write is durable.
+        // The log has no space, so leave writing the boot counter to the log thread, which can free space. The node
+        // does not talk to peers until the counter is durable.
         Err(error) if error.is_rejection() => return Ok(()),
         Err(error) => return Err(error),
     }
@@ -270,11 +270,12 @@ fn set_aside(directory: &Path) -> Result<PathBuf, BootError> {
     }
     let drain_marker = directory.join(DRAIN_MARKER);
     match std::fs::remove_file(&drain_marker) {
-        // The drain applied only to the previous node, so the marker must be removed.
+        // Remove the drain marker, because the request to drain applied only to the node ID that is being abandoned.
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed("remove", &drain_marker, error)),
         Ok(()) | Err(_) => {}
     }
-    // The move must be durable before the node uses a new ID, so that the old ID cannot return.
+    // The old data must be durably set aside before the node uses a new ID. Otherwise the node could restart under its
+    // old ID after a crash.
     let sync = |path: &Path| {
         let synced = File::open(path).and_then(|dir| dir.sync_all());
         synced.map_err(|error| failed("sync", path, error))
@@ -406,7 +407,8 @@ mod tests {
             assert_eq!(std::fs::read_to_string(aside.join("log/file")).unwrap(), round.to_string());
             assert_eq!(names(directory), ["set-aside-", &format!("set-aside-{round}"), "set-aside-for-later"]);
         }
-        // After the operator deletes the copy, numbering restarts at 1. A missing store is not an error.
+        // After the operator deletes the set-aside directory, the numbering of these directories restarts at 1. A
+        // missing store is not an error.
         std::fs::remove_dir_all(directory.join("set-aside-11")).unwrap();
         fill(directory, "again");
         std::fs::remove_dir_all(directory.join("store")).unwrap();

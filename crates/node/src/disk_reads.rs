@@ -57,7 +57,8 @@ impl Default for DiskReads {
     fn default() -> Self {
         let shared = Shared::default();
         Self(Batcher::new(move |readings| {
-            // Without a runtime the process is exiting. Dropping the reads notifies their waiters.
+            // If there is no Tokio runtime, the process is exiting. Drop the reads, which notifies the tasks that wait
+            // for them.
             let Ok(runtime) = Handle::try_current() else { return };
             let mut queue = shared.lock();
             let capacity = MAX_WAITING - queue.waiting.len();
@@ -187,7 +188,8 @@ mod tests {
         for _ in 0..20 {
             threads.insert(done.recv().await.expect("a read ends"));
         }
-        // A page fault or a lock may block the thread for a moment.
+        // Allow a few threads: a page fault or a lock can block a reader for a moment, which makes the pool add a
+        // thread.
         assert!(threads.len() <= 5, "{threads:?}");
     }
 

@@ -148,7 +148,7 @@ pub struct Driver {
     write_pacer: WritePacer,
     /// True if the log thread reported an fsync in this iteration.
     synced: bool,
-    /// True if commands or batches are waiting for the write pacer.
+    /// True if client commands or log batches are being delayed by `write_pacer`, so that more of them share one fsync.
     is_paced: bool,
     attached: BTreeSet<GroupId>,
     /// The groups that were added, were removed or changed leader in this iteration.
@@ -161,7 +161,7 @@ pub struct Driver {
     gossip_settings: scatter_gossip::Settings,
     /// The gossip state, or `None` until the node belongs to a cluster.
     gossip: Option<GossipState>,
-    /// The time at which far links are next refreshed in the routing table.
+    /// The time at which the far links (routes to distant groups) are next refreshed in the routing table.
     far_routes_at: Instant,
     policy_runner: PolicyRunner,
     next_policy_run: Instant,
@@ -184,7 +184,8 @@ pub struct Driver {
     /// Limits how often problems with joining the cluster or finding leaders are logged.
     warning_timer: status_view::WarningTimer,
     exit_reason: Option<ExitReason>,
-    /// Set when the node abandons its ID. The process exits once this batch is durable.
+    /// The log write with which the node abandons its ID, if it has done so. The process exits once this write is
+    /// durable.
     last_write: Option<WriteId>,
     /// The event loop's next deadline.
     deadline: Option<Instant>,
@@ -274,11 +275,11 @@ impl Driver {
 
     /// Finishes an event loop iteration and executes its effects.
     ///
-    /// Queued commands are proposed if the next log write is due. They are also proposed after an fsync, because the
-    /// node then sends messages anyway.
+    /// Queued client commands are proposed if the next log write is due. They are also proposed if an fsync completed
+    /// in this iteration, because the node then sends messages to its peers anyway.
     fn finish_iteration(&mut self) {
-        // Take the maximum of the two counts, not their sum. Waiting reads also appear in `pending`, as one request per
-        // batch.
+        // Take the maximum of the pending requests and the waiting reads. Their sum would count some reads twice,
+        // because each batch of waiting reads also appears in `pending` as one request.
         self.peak_requests = self.peak_requests.max(self.pending.len()).max(self.readers.waiting);
         self.submit_reads();
         let due = self.write_pacer.due() <= crate::clock::instant();

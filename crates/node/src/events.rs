@@ -38,7 +38,8 @@ impl Waiter {
         }
     }
 
-    /// Returns true if the client has stopped waiting. A local task drops its receiver at its deadline.
+    /// Returns true if the client has stopped waiting. A task in this process signals that by dropping its end of the
+    /// reply channel at its deadline.
     pub(crate) fn is_expired(&self) -> bool {
         match self {
             Self::Client(responder) => responder.is_expired(),
@@ -74,10 +75,10 @@ impl Waiter {
     }
 }
 
-/// Permission to read, for a batch of local tasks.
+/// Tells a batch of tasks in this process that ReadIndex has confirmed their reads.
 ///
-/// The driver wakes one task, which wakes the others when it drops the grant. Waking a task from its own runtime is
-/// much cheaper than from another thread.
+/// The driver sends the grant to only one task. That task wakes the other tasks when it drops the grant. Waking a task
+/// from its own runtime is much cheaper than waking it from the driver's thread.
 #[derive(Debug, Default)]
 pub struct ReadGrant {
     others: Vec<oneshot::Sender<Self>>,
@@ -87,7 +88,8 @@ impl ReadGrant {
     /// Grants the read to all `readers`.
     pub fn send_to_all(mut readers: Vec<oneshot::Sender<Self>>) {
         if let Some(first) = readers.pop() {
-            // If the first reader is gone, dropping the grant here wakes the others.
+            // If the first reader has stopped waiting, the send fails and returns the `ReadGrant`. Dropping the grant
+            // here then wakes the other readers.
             drop(first.send(Self { others: readers }));
         }
     }
@@ -104,12 +106,13 @@ impl Drop for ReadGrant {
 /// A read that is waiting for ReadIndex confirmation.
 #[derive(Debug)]
 pub enum Reader {
-    /// A local task that reads the store itself once confirmed. If the sender is dropped, the task tries another
-    /// replica.
+    /// A task in this process that reads the store itself once its read is confirmed. If this channel is dropped
+    /// without a reply, the task tries another replica.
     Task(oneshot::Sender<ReadGrant>),
     /// A client that expects the key's value in the reply.
     Client(Key, Waiter),
-    /// A task that reads a scan page once confirmed, or forwards the rejection.
+    /// A task that serves a page of a scan. The task reads the page if the read is confirmed, and otherwise forwards
+    /// the rejection to its client.
     Scan(oneshot::Sender<Result<ReadSource, ReplyBody>>),
 }
 
@@ -202,9 +205,10 @@ pub enum Event {
         group: GroupId,
         /// The operation.
         order: AdminOperation,
-        /// The required range version of the group, if any.
+        /// If set, the operation runs only if the group has this range version.
         range_version: Option<RangeVersion>,
-        /// The required source group and its range version, if any.
+        /// If set, the merge or repartition runs only if the group that gives up the range has this ID and range
+        /// version.
         source: Option<(GroupId, RangeVersion)>,
         /// The recipient of the reply.
         waiter: Waiter,
@@ -213,7 +217,7 @@ pub enum Event {
     Recover {
         /// The group.
         group: GroupId,
-        /// The survivors, and the information gathered from other nodes.
+        /// The group's surviving members, and the information gathered from other nodes for the recovery.
         order: RecoveryOrder,
         /// The recipient of the reply.
         waiter: Waiter,
@@ -250,7 +254,7 @@ pub enum Event {
     StoreSpace(DiskSpace),
     /// Starts a graceful shutdown: the node transfers its leaderships and keeps serving.
     BeginShutdown,
-    /// Finishes a graceful shutdown: the node rejects new writes and exits once the transfers are complete.
+    /// Finishes a graceful shutdown: the node rejects new writes and exits once its leadership transfers are complete.
     FinishShutdown,
     /// A fatal error occurred.
     Fatal(String),
@@ -271,7 +275,7 @@ struct InboxState {
     events: Vec<Event>,
     /// True if the driver has been notified since it last took the events.
     notified: bool,
-    /// True if quiet events must wake the driver too.
+    /// True if even the events added with `extend_quietly` must wake the driver.
     eager: bool,
 }
 
@@ -293,7 +297,8 @@ impl Inbox {
         self.put(more, false);
     }
 
-    /// Adds events for the next iteration. Wakes the driver only if it has called [`Self::set_eager`].
+    /// Adds events for the driver's next iteration. Does not wake the driver, unless the driver has enabled that with
+    /// [`Self::set_eager`].
     pub fn extend_quietly(&self, more: impl IntoIterator<Item = Event>) {
         self.put(more, true);
     }
@@ -312,7 +317,8 @@ impl Inbox {
         }
     }
 
-    /// Sets whether quiet events wake the driver. Returns true if `eager` is set and events are already queued.
+    /// Sets whether events added with `extend_quietly` wake the driver. Returns true if `eager` is true and events are
+    /// already queued.
     pub fn set_eager(&self, eager: bool) -> bool {
         let mut state = self.state.lock();
         state.eager = eager;
@@ -380,7 +386,7 @@ mod tests {
         let inbox = Inbox::new();
         inbox.extend_quietly([Event::FinishShutdown]);
         assert!(!woken(&inbox));
-        // A quiet event does not suppress the wake-up for a later event.
+        // An event that was queued without waking the driver must not keep a later `push` from waking it.
         inbox.push(Event::FinishShutdown);
         assert!(woken(&inbox));
         assert_eq!(inbox.take(Vec::new()).len(), 2);

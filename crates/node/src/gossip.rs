@@ -32,7 +32,7 @@ pub struct LocalStatus {
     pub full: bool,
     /// The number of local replicas that are still catching up.
     pub incoming: u32,
-    /// The number of incoming replicas that have no data yet.
+    /// The number of new local replicas that have not received any of their group's data yet.
     pub joining: u32,
     /// The number of groups that this node leads.
     pub leaders: u32,
@@ -52,16 +52,16 @@ pub struct GossipState {
     started: Instant,
     profile: Profile,
     load_at: Instant,
-    /// The tables from which group descriptors were last published.
+    /// The replica table and the map of leaders from which this node last built the group descriptors that it gossips.
     published: Option<Tables>,
-    /// The last descriptor revision copied into the routing table.
+    /// The revision of gossip's group table up to which descriptors have been copied into the routing table.
     revision: u64,
     /// The highest feature level that all known nodes support, and the time of its last change.
     level: (FeatureLevel, Instant),
 }
 
-/// How long the feature level that all known nodes support must be unchanged before groups use it. A node that has just
-/// started may not yet know the peers that run an older release.
+/// Groups use the feature level common to all known nodes only after that level has been unchanged for this long. The
+/// delay is needed because a node that has just started might not yet know the peers that run an older release.
 const LEVEL_STABLE_TIME: Duration = Duration::from_secs(30);
 
 impl GossipState {
@@ -196,7 +196,8 @@ impl GossipState {
         if now.since(self.level.1) < LEVEL_STABLE_TIME { FeatureLevel::FIRST } else { min }
     }
 
-    /// Returns true if the group table is half full, so that gossip may soon be unable to track all groups.
+    /// Returns true if gossip's group table is at least half full. This is a sign that gossip might soon be unable to
+    /// track all groups.
     #[must_use]
     pub fn is_half_full(&self) -> bool {
         self.gossip.group_count() >= self.max_groups.div_ceil(2)
@@ -220,7 +221,7 @@ impl GossipState {
         self.gossip.member_sets()
     }
 
-    /// Returns true if gossip reports `node` as alive, not full and not draining.
+    /// Returns true if gossip reports that `node` is alive, does not have a full disk and is not draining.
     #[must_use]
     pub fn is_usable(&self, node: NodeId) -> bool {
         self.gossip.node(node).is_some_and(|known| {
@@ -285,7 +286,8 @@ fn load(serving: &ServingState, own: LocalStatus, uptime: Duration) -> Load {
         leaders: own.leaders,
         bytes: sum(|stats| &stats.bytes),
         operations_per_second: sum(|stats| &stats.per_second),
-        // Unknown free space is reported as 1 byte: the node gets no new replicas, but it may still lead.
+        // Report 1 byte if the free space is unknown. The policies then place no new replicas on this node, but still
+        // let it lead groups.
         free_disk_bytes: serving.store.free_bytes().unwrap_or(1),
         uptime_seconds: uptime.as_secs(),
     }

@@ -10,8 +10,8 @@ pub(crate) fn memory_bytes() -> Option<u64> {
 fn memory_within(root: &Path) -> Option<u64> {
     let read = |path: &Path| std::fs::read_to_string(path).ok();
     let host = read(&root.join("proc/meminfo")).as_deref().and_then(total);
-    // Without a limit, a file contains `max` or a huge number. `memory.high` (systemd's `MemoryHigh=`) also counts as a
-    // limit, because the kernel throttles a process that exceeds it.
+    // If a cgroup has no memory limit, its limit file contains `max` or a huge number. `memory.high` (systemd's
+    // `MemoryHigh=`) also counts as a limit, because the kernel throttles a process that exceeds it.
     let files = |dir: PathBuf| ["memory.max", "memory.high", "memory.limit_in_bytes"].map(|name| dir.join(name));
     let limits = cgroup_directories(root, "memory").into_iter().flat_map(files);
     limits.filter_map(|file| read(&file)?.trim().parse().ok()).chain(host).min()
@@ -38,8 +38,8 @@ fn allowed_cores() -> u32 {
     count.and_then(|count| u32::try_from(count).ok()).unwrap_or(1).max(1)
 }
 
-/// Returns the lowest CPU quota of this process's cgroups in millicores. Without a quota, a file contains `max` or
-/// `-1`.
+/// Returns the lowest CPU quota of this process's cgroups in millicores. If a cgroup has no quota, its quota file
+/// contains `max` or `-1`.
 fn cpu_quota_within(root: &Path) -> Option<u32> {
     let quota = |dir: PathBuf| {
         let read = |name: &str| std::fs::read_to_string(dir.join(name)).ok();

@@ -148,7 +148,7 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
     let is_healthy = outcome.is_ok();
     let joined = tokio::task::spawn_blocking(move || {
         let joined = consensus.join();
-        // After a fatal error the disk may have failed, so do not wait for it.
+        // Skip the store's orderly shutdown after a fatal error, because it could hang on a failed disk.
         if is_healthy {
             store.stop_background_work();
         }
@@ -230,7 +230,8 @@ fn readiness(serving: Arc<ServingState>, apply: apply::ApplyHandle) -> Readiness
 type ConsensusHandles =
     (oneshot::Receiver<ExitReason>, std::thread::JoinHandle<()>, Arc<TransportMetrics>, apply::ApplyHandle);
 
-/// Starts the log, apply, drop, flush and consensus threads.
+/// Starts the threads named `log`, `apply`, `drop`, `flush` and `consensus`. The `drop` thread deletes the SST files of
+/// dropped ranges.
 fn start_consensus(
     settings: &NodeSettings,
     config: TransportConfig,

@@ -1,4 +1,5 @@
-//! Divides the node's memory budget among caches and queues. A size setting of 0 means a fixed fraction of the budget.
+//! Divides the node's memory budget among caches and queues. A cache or queue whose size is set to 0 gets a fixed
+//! fraction of the budget.
 
 use crate::host_limits;
 use crate::settings::NodeSettings;
@@ -40,8 +41,8 @@ impl MemoryBudget {
         let memory = Some(settings.node.memory_bytes).filter(|set| *set > 0).or_else(host_limits::memory_bytes);
         let memory = usize::try_from(memory.unwrap_or(ASSUMED_BYTES)).unwrap_or(usize::MAX);
         let or = |set: usize, share: usize| if set > 0 { set } else { share };
-        // Queues stay small: their contents are copied several times, and longer queues only add latency. Each queue
-        // fits the largest value, and a leader's queue fits the largest possible command.
+        // Keep the queues small: their contents are copied several times, and longer queues only add latency. Each
+        // queue can still hold the largest value, and a leader's queue can hold the largest possible command.
         let queue = (memory / 32).clamp(settings.api.maximum_value_bytes.min(32 * MIB) + MIB, 64 * MIB);
         Self {
             total: memory,

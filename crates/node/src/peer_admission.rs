@@ -20,7 +20,8 @@ impl PeerAdmission {
                 HelloError::OtherNode => RefusedReason::OtherNode,
                 HelloError::RolledBack => RefusedReason::RolledBackDisk,
                 HelloError::Fenced => RefusedReason::Fenced,
-                // The problem is local, so the peer may retry with another node.
+                // This node has abandoned its ID or has not yet fsynced its boot counter. The peer is not at fault, and
+                // can retry with another node.
                 HelloError::GivenUp | HelloError::Unrecorded => RefusedReason::Busy,
             };
             Refused::new(reason, error.to_string())

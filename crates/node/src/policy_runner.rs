@@ -36,7 +36,7 @@ pub struct PolicySettings {
     pub capacity: u64,
     /// The node's CPU capacity in thousandths of a core, or 0 to detect it.
     pub cpu_millicores: u32,
-    /// The directory in which the absences of members are persisted.
+    /// The directory of the file that records how long each absent group member has been down.
     pub data_dir: PathBuf,
 }
 
@@ -158,7 +158,7 @@ pub struct GroupCommand {
     pub command: Command,
 }
 
-/// The core's policy runner, with the file that persists member absences.
+/// The core's policy runner, with the file that records how long each absent group member has been down.
 pub struct PolicyRunner {
     /// The policy state.
     pub runner: Runner,
@@ -167,7 +167,7 @@ pub struct PolicyRunner {
 }
 
 impl PolicyRunner {
-    /// Creates a runner and restores the persisted absences.
+    /// Creates a runner, and loads from disk how long each absent group member has been down.
     #[must_use]
     pub fn new(settings: PolicySettings, seed: u64) -> Self {
         let interval = (settings.policy.replace_dead_after / 4).clamp(POLL_INTERVAL, MAX_DECISION_INTERVAL);
@@ -183,7 +183,8 @@ impl PolicyRunner {
         self.capacity
     }
 
-    /// Makes and records the decisions that are due, and returns their commands.
+    /// Runs the policies for the groups that are due for evaluation. Records the decisions, and returns the commands
+    /// that carry them out.
     pub fn poll(
         &mut self,
         host: &LocalHost<'_>,
@@ -239,8 +240,8 @@ pub async fn execute(serving: &Arc<ServingState>, inbox: &Inbox, command: GroupC
     }
     match answer.await {
         Ok(Ok(ReplyBody::Administered { .. })) => (Outcome::Done, "done".to_owned()),
-        // Only a membership change counts as `Rejected`, because the policy can retry it with another node. Other
-        // commands would just fail again.
+        // A refused membership change counts as `Rejected`, because the policy can retry it with another node. Any
+        // other refused command counts as `Failed`, because a retry would fail again.
         Ok(Ok(ReplyBody::Refused { refusal, .. })) if is_change => (Outcome::Rejected, describe(refusal)),
         Ok(Ok(ReplyBody::Refused { refusal, .. })) => (Outcome::Failed, describe(refusal)),
         Ok(Ok(_)) | Ok(Err(_)) | Err(_) => (Outcome::Failed, "no reply".to_owned()),

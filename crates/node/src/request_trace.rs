@@ -114,8 +114,9 @@ fn answer(body: &ReplyBody) -> &'static str {
     }
 }
 
-/// Converts timestamps to consecutive durations. The time of a skipped step is attributed to the next step. For
-/// example, a majority may decide an entry before the local fsync completes.
+/// Converts a request's timestamps to the duration of each step. The time of a skipped step is attributed to the next
+/// step. For example, the `Synced` step can be skipped when a majority decides the entry before the local fsync
+/// completes.
 fn times(arrived: Instant, reached: [Option<Instant>; 3], answered: Instant) -> Times {
     let decided = reached[Step::Decided as usize];
     let mut last = arrived;
@@ -144,7 +145,8 @@ impl UnsyncedTraces {
         self.requests.push((request, group, None));
     }
 
-    /// Assigns `write` to the unassigned commands of each group for which `has` returns true.
+    /// Records `write` as the log write of each traced command that has none yet, if `has` returns true for the
+    /// command's group.
     pub(crate) fn written(&mut self, write: WriteId, has: impl Fn(GroupId) -> bool) {
         for (_, group, place) in &mut self.requests {
             if place.is_none() && has(*group) {

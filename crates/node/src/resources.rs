@@ -17,7 +17,7 @@ const SATURATED_AFTER: Duration = Duration::from_secs(3);
 /// How often the CPU limit is read again: a container's quota can change while it runs.
 const LIMIT_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The size of a log write whose transfer time is about equal to the fixed latency of an fsync.
+/// The size of a log write for which moving the data to the disk takes about as long as the fixed latency of an fsync.
 const LATENCY_BYTES: f64 = (128 << 10) as f64;
 
 /// Accumulates the time for which log writes occupy the disk.
@@ -57,8 +57,8 @@ pub struct DiskCounters {
 /// The node's use of its resources in thousandths, smoothed over a few seconds.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Utilisation {
-    /// The process's use of its CPU limit. If the consensus or apply thread uses a larger share of one core, that share
-    /// is reported instead.
+    /// The share of its CPU limit that the process uses. If the consensus thread or the apply thread uses a larger
+    /// share of a single core, this field holds that larger share instead.
     pub cpu_permille: u32,
     /// The share of time in which the consensus thread waited for a core.
     pub cpu_wait_permille: u32,
@@ -73,7 +73,8 @@ pub struct Utilisation {
 }
 
 impl Utilisation {
-    /// Returns the measured fields of the node's gossiped usage.
+    /// Converts these measurements to the `Usage` that the node gossips. Only the fields that are measured here are
+    /// filled in.
     #[must_use]
     pub fn usage(&self) -> Usage {
         let Self { disk_space_permille, cpu_millicores, .. } = *self;

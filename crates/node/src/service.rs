@@ -1,7 +1,8 @@
 //! Dispatches client requests that arrive on the peer port or from tasks in this process.
 //!
-//! Reads that the read gate permits are served on the calling thread. Writes, admin operations and ReadIndex
-//! confirmations go to the driver. Requests are never forwarded to other nodes: the client gets routing hints instead.
+//! Lease reads and stale reads are served on the calling thread if the replica's `ReadGate` permits them. Writes, admin
+//! operations and ReadIndex confirmations go to the driver. Requests are never forwarded to other nodes: the client
+//! gets routing hints instead.
 
 mod admin;
 mod drain_marker;
@@ -184,8 +185,8 @@ impl NodeService {
         let keys = command.operation.keys();
         let replica = keys.first().and_then(|key| self.serving.find(key));
         match replica.filter(|replica| confirmed && replica.group == group) {
-            // The first key is being transferred to a neighbour, which may already own all keys of the batch. Let the
-            // client retry.
+            // The batch's first key is being transferred to a neighbouring group. That group might already own all keys
+            // of the batch, so return a retryable error instead of rejecting the batch as malformed.
             Some(replica) if keys.first().is_some_and(|key| is_sealed(&replica, key)) => {
                 waiter.answer(ReplyBody::refused(Refusal::Sealed));
             }
@@ -261,7 +262,8 @@ impl NodeService {
     }
 }
 
-/// Returns true if the group is transferring `key` to a neighbour.
+/// Returns true if `key` is sealed, which means that the group has stopped serving it in order to transfer it to a
+/// neighbouring group.
 fn is_sealed(replica: &ReplicaView, key: &Key) -> bool {
     replica.pending.as_ref().is_some_and(|held| !held.is_target && held.moving.contains(&key.position()))
 }

@@ -1,8 +1,8 @@
-//! The state shared between the node's threads, and the store reads that use it without involving the driver.
+//! The state shared between the node's threads, and the store reads that use this state without involving the driver.
 //!
-//! The apply thread publishes the replica table whenever tablets, ranges or members change. The driver publishes the
-//! leaders. A reader loads the current table, and after the read checks the read gate to verify that the table was
-//! still valid.
+//! The apply thread publishes a new table of the local replicas whenever a replica's tablets (storage locations), range
+//! or members change. The driver publishes each group's leader. A reading thread loads the current table and reads the
+//! store. It then checks the replica's `ReadGate` to verify that the table was still valid during the read.
 
 mod deferred;
 mod hints;
@@ -34,7 +34,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// A key's entry, if it exists, and its maximum staleness, if known.
+/// The result of a stale read: the stored value (`None` if the key does not exist), and an upper bound on its staleness
+/// (`None` if unknown).
 pub type StaleRead = (Option<Found>, Option<Duration>);
 
 /// Whether a read may block on disk I/O.
@@ -49,8 +50,9 @@ pub enum ReadDepth {
 /// The reason why a direct read of the store has no result.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The replica may not serve the read, its data is moving, or the key is sealed or out of range. The caller must
-    /// pass the read to the driver, the apply thread or another node.
+    /// The replica is not allowed to serve the read directly, or its data is being moved, or the key is frozen for a
+    /// range transfer or lies outside the group's range. The caller must pass the read to the driver, the apply thread
+    /// or another node.
     #[error("the replica cannot serve the read directly")]
     NotPermitted,
     /// The read needs disk I/O, which the caller did not allow.
@@ -78,9 +80,11 @@ pub struct ReplicaView {
     pub pending: Option<PendingOperation>,
     /// The groups most recently merged into this group.
     pub absorbed: Vec<GroupId>,
-    /// The most recent unsafe recoveries that led to this group.
+    /// The most recent unsafe recoveries in this group's history. An unsafe recovery replaces a group that has
+    /// permanently lost its majority.
     pub recovered: Vec<RecoveryRecord>,
-    /// The tablets that store the readable part of the range.
+    /// The tablets (storage locations in the data store) that hold the part of the group's range that can currently be
+    /// read.
     pub tablets: TabletMap,
     /// The gate that decides whether the replica may serve a read.
     pub gate: Arc<ReadGate>,
@@ -210,8 +214,8 @@ impl ReplicaView {
         self.configuration.voters().any(|voter| voter.node == node)
     }
 
-    /// Returns `source`, marked as hot if this node leads the group and the group has a high read load. The mark tells
-    /// clients to spread their reads over all voters.
+    /// Returns `source`, which tells a client how its read was served. Sets the "hot" flag on it if this node leads the
+    /// group and the group has a high read load. The flag tells clients to spread their reads over all voters.
     #[must_use]
     pub fn marked(&self, source: ReadSource) -> ReadSource {
         source.marked(self.stats.read_hot.load(Ordering::Relaxed))
@@ -229,7 +233,7 @@ impl ReplicaView {
 pub struct Leadership {
     /// The leader, if known.
     pub leader: Option<NodeId>,
-    /// The leader's ballot, or else the highest promised ballot.
+    /// The leader's ballot or, if no leader is known, the highest ballot that the local replica has promised.
     pub ballot: Ballot,
 }
 
@@ -276,13 +280,14 @@ pub struct NodeView {
     pub queues: Queues,
     /// The round-trip time to each connected peer.
     pub round_trips: BTreeMap<NodeId, Duration>,
-    /// True while client writes are rejected because disk space is low or the disk lags.
+    /// True while client writes are rejected. The cause is either low disk space or, despite the field's name, a log or
+    /// data store that cannot keep up.
     pub disk_full: bool,
     /// The number of leader changes since the process started.
     pub leader_changes: u64,
-    /// The total time for which backpressure has held log writes.
+    /// The total time for which log writes were delayed to let the data store catch up.
     pub log_held: Duration,
-    /// The number of far links held by local leaders.
+    /// The number of far links (routes to distant groups) kept by the groups that this node leads.
     pub far_links: usize,
     /// The neighbour probe counters of local leaders.
     pub probes: ProbeCounts,
@@ -304,7 +309,7 @@ pub struct ServingState {
     pub leadership: ArcSwap<BTreeMap<GroupId, Leadership>>,
     /// The latest snapshot of the driver's state.
     pub view: ArcSwap<NodeView>,
-    /// The routing table, filled from gossip and far links.
+    /// The routing table. It is filled from gossip, and from the routes to distant groups that local leaders keep.
     routes: RwLock<RoutingTable>,
     /// The recent policy decisions.
     pub policies: Mutex<DecisionLog>,
@@ -345,7 +350,8 @@ impl ServingState {
         }
     }
 
-    /// Adds far links to the routing table and marks them as recently used, which protects them from eviction.
+    /// Adds far links (routes to distant groups) to the routing table and marks them as recently used, which protects
+    /// them from eviction.
     pub fn keep_routes<'a>(&self, links: impl Iterator<Item = &'a Arc<Descriptor>>) {
         let mut routes = self.routes.write();
         for link in links {
@@ -371,8 +377,9 @@ impl ServingState {
         self.groups.load().group(group).cloned()
     }
 
-    /// Returns true if `replica` is still the published view. Call this after passing the read gate, because the data
-    /// may have moved since the reader loaded the view.
+    /// Returns true if `replica` is still the latest published view of its group. Call this after obtaining a permit
+    /// from the `ReadGate`, because the replica's data might have moved between loading the view and obtaining the
+    /// permit.
     pub(crate) fn is_current(&self, replica: &ReplicaView) -> bool {
         self.groups.load().group(replica.group).is_some_and(|current| std::ptr::eq(&**current, replica))
     }
@@ -402,8 +409,8 @@ impl ServingState {
         self.look_up(replica, key, depth, permit)
     }
 
-    /// Reads the applied state and returns it with its maximum staleness. If `max_age` is set, fails when the staleness
-    /// is higher or unknown.
+    /// Reads `key` from the locally applied state, and returns the result with an upper bound on its staleness. If
+    /// `max_age` is set, fails when that bound is unknown or exceeds `max_age`.
     pub fn read_stale(
         &self,
         replica: &ReplicaView,
@@ -443,7 +450,7 @@ impl ServingState {
                 found
             }
         };
-        // Fail if the key is sealed or the data moved during the read.
+        // Fail if the key is frozen for a range transfer, or if the replica's data was moved during the read.
         found.filter(|_| replica.gate.confirms(permit)).ok_or(ReadError::NotPermitted)
     }
 

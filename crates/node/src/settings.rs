@@ -232,7 +232,8 @@ impl Settings for NodeSettings {
         within("policy.operations_per_node", policy.operations_per_node as u64, 1..=u64::MAX)?;
         within("policy.split_bytes", policy.split_bytes, 1..=u64::MAX)?;
         within("policy.split_operations_per_second", policy.split_operations_per_second, 1..=u64::MAX)?;
-        // A merged group must not qualify for an immediate split.
+        // Limit the merge thresholds to half the split thresholds, so that the result of a merge is not split again
+        // immediately.
         within("policy.merge_bytes", policy.merge_bytes, 0..=policy.split_bytes / 2)?;
         let max = policy.split_operations_per_second / 2;
         within("policy.merge_operations_per_second", policy.merge_operations_per_second, 0..=max)?;

@@ -22,13 +22,13 @@ impl StartupStatus {
         Self(Arc::new(Mutex::new(step.to_owned())))
     }
 
-    /// Updates the description and passes it to the service manager.
+    /// Sets the description of the current startup step, and passes it to the service manager (systemd).
     pub(crate) fn set(&self, step: &str) {
         step.clone_into(&mut self.0.lock());
         scatter_service::notify::set_status(step);
     }
 
-    /// Returns a readiness check that always fails with the current description.
+    /// Returns a readiness check that always fails, with the description of the current startup step as its reason.
     pub(crate) fn readiness(&self) -> Readiness {
         let status = self.clone();
         Arc::new(move || Err(status.0.lock().clone()))

@@ -21,10 +21,11 @@ pub struct Scenario {
     pub hosts: [Members; 2],
     /// The allowed operations and faults.
     pub budget: Budget,
-    /// True if every replica step is a separate action.
+    /// True if a replica catches up, applies and flushes in separate model actions, so that other actions can occur
+    /// between these steps.
     pub single_steps: bool,
-    /// True if the source group learns of a commit only after every member of the target group has imported the data.
-    /// Valid only for scenarios with a single repartition.
+    /// True if the source group of a range transfer learns that the transfer committed only after every member of the
+    /// target group has imported the transferred data. Valid only for scenarios with a single repartition.
     pub waits_for_imports: bool,
     /// The witnesses that the exploration must reach.
     pub expects: &'static [Witness],
@@ -46,7 +47,7 @@ const AB: Members = Members(0b0011);
 const ABD: Members = Members(0b1011);
 const ABCD: Members = Members(0b1111);
 
-/// The base scenario: three nodes that are members of both groups, and an empty budget.
+/// The base scenario: three nodes that are members of both groups, and a budget that allows no operations or faults.
 pub const BASE: Scenario = Scenario {
     name: "",
     about: "",
@@ -62,7 +63,7 @@ pub const BASE: Scenario = Scenario {
 /// A budget that lets group G merge group S into itself.
 pub const MERGE: Budget = Budget { merges: [1, 0], ..NOTHING };
 
-/// A budget that lets group G take over the boundary position of group S.
+/// A budget that allows one repartition, in which group G takes over `Positions::BOUNDARY` from group S.
 pub const REPARTITION: Budget = Budget { repartitions: [1, 0], ..NOTHING };
 
 /// The scenarios that `make model` explores.

@@ -85,7 +85,8 @@ impl Positions {
     pub const NONE: Positions = Positions(0);
     /// The position that group `G` owns initially.
     pub const FIRST: Positions = Positions(1);
-    /// The position of group `S` next to the boundary. A repartition moves this position.
+    /// The ring position of group `S` that borders on the range of group `G`. A repartition moves this position between
+    /// the groups.
     pub const BOUNDARY: Positions = Positions(2);
     /// The position of group `S` that a repartition does not move.
     pub const LAST: Positions = Positions(4);
@@ -142,7 +143,8 @@ impl fmt::Debug for Positions {
     }
 }
 
-/// The [`Data`] bits of each position. The lowest bit is the initial value, and every other bit is one write.
+/// For each ring position, the mask of its [`Data`] bits. The lowest bit of a mask stands for the position's initial
+/// value, and each higher bit stands for one client write.
 const DATA: [u8; 3] = [0b0000_0001, 0b0001_1110, 0b1110_0000];
 const INITIAL_DATA: u8 = 0b0010_0011;
 

@@ -48,7 +48,7 @@ pub enum Kind {
     /// The source group transfers its whole range and ceases to exist.
     #[default]
     Merge,
-    /// The source group transfers the position next to the boundary.
+    /// The source group transfers only the ring position at its boundary with the target group.
     Repartition,
 }
 
@@ -71,7 +71,7 @@ pub struct Operation {
     pub begin: Slot,
 }
 
-/// A group's versions as observed by the coordinator's leader.
+/// A group's range version and configuration version, as observed by the leader that begins a range transfer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Versions {
     /// The range version.
@@ -91,7 +91,8 @@ pub struct Begin {
     pub own: Versions,
     /// The expected versions of the source group.
     pub theirs: Versions,
-    /// The number of yes votes and outcomes that the source group is expected to have applied.
+    /// The number of yes votes and range transfer outcomes that the source group is expected to have applied. The
+    /// source group votes yes only if its own count matches, so a delayed `Prepare` entry has no effect.
     pub count: u8,
 }
 
@@ -101,7 +102,8 @@ pub enum Entry {
     /// An undecided slot.
     #[default]
     Empty,
-    /// A client write. The write is rejected at apply time if the group does not own the position or has sealed it.
+    /// A client write. The write is rejected at apply time if the group does not own the position, or has sealed
+    /// (frozen) the position for a range transfer.
     Write(Data),
     /// The coordinator records a pending operation.
     Begin(Begin),
@@ -113,7 +115,8 @@ pub enum Entry {
         begin: Slot,
         /// The outcome of the operation.
         outcome: Outcome,
-        /// For a commit, the slot of the yes vote in the source group's log.
+        /// If the range transfer commits, the slot at which the source group voted yes in its own log. That vote sealed
+        /// the transferred range against writes.
         seal: Slot,
     },
     /// The source group records the outcome of an operation.
@@ -123,8 +126,8 @@ pub enum Entry {
         /// The outcome of the operation.
         outcome: Outcome,
     },
-    /// The coordinator removes a decision from its outbox. Either the source has acknowledged the decision, or all
-    /// members have imported the merged data.
+    /// The coordinating group removes a range transfer's outcome from its outbox. This happens once the source group
+    /// has acknowledged the outcome or, for a merge, once all members have imported the merged data.
     Close {
         /// The slot of the operation's `Begin` entry.
         begin: Slot,
@@ -193,8 +196,8 @@ impl Log {
 pub struct Leader {
     /// The index of the leader's node.
     pub node: u8,
-    /// The log length at the election. The leader must apply up to this slot before it proposes entries or serves
-    /// reads.
+    /// The length of the log when this leader was elected. The leader must apply that many entries before it proposes
+    /// entries or serves reads.
     pub barrier: Slot,
 }
 
@@ -231,7 +234,8 @@ pub struct Store {
     pub applied: Slot,
     /// The data in the group's range.
     pub data: Data,
-    /// Data that has left the group's range and is retained until the local target replica imports it.
+    /// Data of positions that were transferred to the other group. The data is kept until that group's replica on the
+    /// same node has imported it.
     pub retained: Data,
 }
 
@@ -278,17 +282,18 @@ impl Replica {
 pub struct Node {
     /// The node's replica of each group.
     pub replicas: [Replica; 2],
-    /// True if the node has reported a completed import to the coordinator. The node may have crashed since. For
-    /// repartitions, the flag is set only in scenarios where the coordinator waits for imports.
+    /// True if the node has told the coordinator of a range transfer that it has imported the transferred data. The
+    /// node may have crashed since. For repartitions, the flag is set only in scenarios where the coordinator waits for
+    /// imports.
     pub reported_import: bool,
 }
 
 /// The remaining number of operations and faults of each kind. The budget keeps the state space finite.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Budget {
-    /// The number of merges that each group may still begin as the target.
+    /// For each group, how many more times it may begin to merge the other group into itself.
     pub merges: [u8; 2],
-    /// The number of repartitions that each group may still begin as the target.
+    /// For each group, how many more times it may begin a repartition that takes a position from the other group.
     pub repartitions: [u8; 2],
     /// The number of membership changes left for each group.
     pub changes: [u8; 2],
@@ -300,7 +305,8 @@ pub struct Budget {
     pub elections: u8,
     /// The number of log truncations left.
     pub truncations: u8,
-    /// The number of times that a source group may still log an outcome that it has already logged.
+    /// How many more times the source group of a range transfer may append a duplicate of the transfer's outcome to its
+    /// log.
     pub duplicates: u8,
 }
 

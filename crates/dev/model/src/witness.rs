@@ -18,17 +18,19 @@ pub enum Witness {
     AbortsAfterVote,
     /// A merge has completed, and all source replicas are tombstoned.
     Tombstoned,
-    /// A target replica is stalled at a commit, waiting for the source's data.
+    /// A replica of the target group cannot apply a range transfer's commit entry, because the source group's data is
+    /// not available yet.
     Stalls,
     /// A stalled target replica needs a snapshot to obtain the transferred data.
     NeedsSnapshot,
-    /// A source replica retains transferred data for the local target replica.
+    /// A replica of the source group keeps transferred data, so that the target group's replica on the same node can
+    /// import it.
     RetainsData,
     /// Two operations are committed.
     CommitsTwice,
     /// A group commits an operation after aborting an earlier operation.
     CommitsAfterAbort,
-    /// A log contains a prepare that had no effect when applied.
+    /// A log contains a range transfer's `Prepare` entry that had no effect when applied.
     LatePrepare,
     /// Both groups coordinate an operation at the same time.
     BothBegin,
@@ -38,7 +40,8 @@ pub enum Witness {
     CommitsAfterChange,
     /// A removed replica has been destroyed.
     DestroysRemoved,
-    /// A pending import keeps a source replica from installing a snapshot or being destroyed.
+    /// A replica of the source group cannot install a snapshot or be destroyed yet, because the target group has still
+    /// to import the transferred data from it.
     WaitsForImport,
     /// A log was truncated.
     Truncates,

@@ -63,8 +63,8 @@ fn merge_retry_is_safe() {
     assert_safe(budget, 3, &[Witness::CommitsAfterAbort, Witness::LatePrepare, Witness::Tombstoned]);
 }
 
-/// Three bugs take too long to find by search, so separate tests replay their counterexamples. Two bugs have long
-/// counterexamples and use depth-first search.
+/// This test skips three bugs that take too long to find by search. Separate tests replay their counterexamples. Two of
+/// the remaining bugs have long counterexamples, so this test uses depth-first search for those two.
 #[test]
 fn planted_bugs_are_detected() {
     let replayed = [Mistake::SnapshotPastSeal, Mistake::SnapshotOfTaken, Mistake::SourceDestroyedEarly];
@@ -93,8 +93,8 @@ fn replay(exploration: &Exploration, steps: &[&'static str]) -> Result<Option<Vi
     Ok(violation(&ledger_of(&state), &state))
 }
 
-/// Node A sends snapshots without the transferred data to B and C before they import it, which leaves the only copy on
-/// A.
+/// Nodes B and C have not yet imported the transferred data into the target group. Node A sends them snapshots that
+/// lack this data, which leaves the only copy on A.
 #[test]
 fn snapshot_past_seal_loses_data() {
     let steps = [
@@ -118,8 +118,8 @@ fn snapshot_past_seal_loses_data() {
     assert_eq!(replay(&planted.scenario.with(None), &steps), Err(steps[8]));
 }
 
-/// Node A imports the sealed range, and then sends snapshots without that range to B and C before they import it. The
-/// source group has not yet learned of the commit.
+/// Node A imports the transferred range into the target group. Before B and C have imported the range, A sends them
+/// snapshots that lack it. The source group has not yet learned that the transfer committed.
 #[test]
 fn snapshot_without_sealed_range_loses_data() {
     let steps = [

@@ -23,14 +23,16 @@ const WARM_LOOKUPS: usize = 10;
 #[derive(Clone, Debug)]
 pub(crate) struct Ring {
     pub(crate) groups: usize,
-    /// Rounds until all far links were known. Each group sends one probe per round.
+    /// The number of probe rounds until every group knew all its far links (routes to distant groups). Each group sends
+    /// one probe per round.
     pub(crate) rounds: usize,
     pub(crate) links_per_group: f64,
     /// Hops from a client that knows a single group.
     pub(crate) new_client: Distribution,
-    /// Hops from a node that has the far links of the groups it leads.
+    /// Hops per lookup from a node that knows the far links (routes to distant groups) of the groups that it leads.
     pub(crate) node: Distribution,
-    /// Hops from a node after one group in ten has split, before any link is refreshed.
+    /// Hops per lookup from a node with stale routes: one group in ten has split, and no far link has been refreshed
+    /// yet.
     pub(crate) stale: Distribution,
 }
 
@@ -64,7 +66,8 @@ fn successors(groups: &[Arc<Descriptor>], links: &mut [FarLinks]) {
     }
 }
 
-/// Builds the far links. Each leader sends one probe per round, until no leader learns a new link.
+/// Builds each group's far links (routes to distant groups). Each leader sends one probe per round, until no leader
+/// learns a new link.
 fn fill(groups: &[Arc<Descriptor>]) -> (Vec<FarLinks>, usize) {
     let mut links = vec![FarLinks::default(); groups.len()];
     successors(groups, &mut links);
@@ -209,8 +212,8 @@ fn one_ring(shape: &Shape, count: usize) -> Ring {
     Ring { groups: groups.len(), rounds, links_per_group, new_client, node, stale }
 }
 
-/// Splits one group in ten in the middle, and updates only the successor links. The children are appended, so that
-/// group IDs remain indices.
+/// Splits one group in ten at the middle of its range, and updates only the links from groups to their successors. The
+/// new groups are appended to the list, so that each group's ID still equals its index.
 fn split_some(groups: &[Arc<Descriptor>], links: &mut Vec<FarLinks>) -> Vec<Arc<Descriptor>> {
     let mut truth = groups.to_vec();
     for i in (0..groups.len()).step_by(10) {

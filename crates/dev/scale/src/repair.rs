@@ -28,7 +28,7 @@ use std::time::Duration;
 const TICK: Duration = Duration::from_secs(1);
 /// Time from a node's failure until all other nodes consider it dead.
 pub(crate) const DETECTION: Duration = Duration::from_secs(5);
-/// Interval at which a node gossips its load. The nodes are staggered.
+/// Interval at which a node gossips its load, in ticks. The nodes' reports are spread over the interval.
 pub(crate) const HINT_TICKS: u64 = 60;
 /// Interval at which a leader runs the policies for each group.
 pub(crate) const DECIDE_TICKS: u64 = 5;
@@ -355,7 +355,8 @@ impl Cluster {
     }
 
     /// Adjusts the replica count of the leader's node if `action` removes the leader's own replica. The count excludes
-    /// that replica while the removal is in progress: `goes` is true at the start and false at the end.
+    /// that replica while the removal is in progress. Pass `true` for `goes` when the removal starts, and `false` when
+    /// it ends.
     fn own_departure(&mut self, group: usize, action: &Action, goes: bool) {
         let leader = self.groups[group].leader;
         if let Action::ChangeMembers { remove, .. } = action
@@ -426,7 +427,8 @@ fn will_fail(shape: &Shape) -> Vec<bool> {
     failed
 }
 
-/// Compares the policies' formula for the loss of a majority with a random sample, for several group sizes.
+/// Compares the probability that a group loses its majority, as the policies' formula predicts it, with the share of
+/// randomly placed groups that do. Covers several group sizes.
 fn losses(shape: &Shape) -> Vec<MajorityLoss> {
     let failed = will_fail(shape);
     let lifetime = Duration::from_secs(1_000_000);

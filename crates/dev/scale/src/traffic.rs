@@ -11,7 +11,8 @@ use scatter_core::policy::GroupLoad;
 
 /// Overhead per message: framing, sender and receiver IDs, checksum, and a share of the IP and TCP headers.
 pub(crate) const ENVELOPE_BYTES: f64 = 64.0;
-/// Interval at which each group probes its successor and one far link.
+/// Interval at which each group probes its successor on the ring and one of the distant groups to which it keeps a
+/// route.
 pub(crate) const LINK_INTERVAL_SECONDS: f64 = 10.0;
 /// Interval between changes of a group's members, leader or key range. Each change is sent to both neighbours.
 pub(crate) const CHANGE_INTERVAL_SECONDS: f64 = 600.0;
@@ -66,7 +67,8 @@ pub(crate) fn run(shape: &Shape) -> Traffic {
     let updates = changes * 2.0 * shape.size as f64;
     let links = Flow {
         name: "link updates",
-        // Each change goes to every member of both neighbours, and the two leaders acknowledge it.
+        // Each descriptor change goes to every member of both neighbouring groups, and the leaders of those two groups
+        // acknowledge it.
         messages_per_second: updates + 2.0 * changes,
         bytes_per_second: updates * (ENVELOPE_BYTES + descriptor_bytes) + 2.0 * changes * ENVELOPE_BYTES,
     };

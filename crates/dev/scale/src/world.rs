@@ -87,7 +87,8 @@ pub(crate) fn configuration(members: &[usize]) -> Configuration {
     Configuration { version: ConfigurationVersion(1), members }
 }
 
-/// Builds the groups of a ring, in ring order. A group's ID is its index, and its first drawn member is its leader.
+/// Builds the groups of a ring, in ring order. A group's ID is its index. Members are chosen at random, and the member
+/// chosen first is the leader.
 pub(crate) fn ring(shape: &Shape, groups: usize, size: usize) -> Vec<Arc<Descriptor>> {
     let mut rng = Rng::new(shape.seed);
     let mut starts: Vec<u64> = (0..groups).map(|_| rng.next()).collect();

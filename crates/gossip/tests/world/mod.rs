@@ -246,7 +246,8 @@ impl World {
         self.nodes.iter().filter_map(|sim_node| sim_node.gossip.as_ref().map(|gossip| (sim_node, gossip)))
     }
 
-    /// True if every running node sees exactly the running nodes as alive, each with its current boot and a profile.
+    /// True if every running node considers all running nodes alive, and no others. It must also know the current boot
+    /// counter and a profile of each running node.
     pub fn has_converged(&self) -> bool {
         self.running().all(|(_, gossip)| self.sees_all(gossip))
     }
@@ -262,7 +263,7 @@ impl World {
         self.running().all(|(_, gossip)| gossip.node(id).is_some_and(|node| node.state() == state))
     }
 
-    /// True if every running node sees all nodes across the partition in `state`.
+    /// True if every running node records `state` for all nodes on the other side of the network partition.
     pub fn all_see_on_other_side(&self, state: State) -> bool {
         self.running().all(|(sim_node, gossip)| {
             let others = self.nodes.iter().filter(|other| other.side != sim_node.side);

@@ -10,15 +10,15 @@ use scatter_core::types::GroupId;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// The pause after a slice, as a multiple of the slice's duration.
+/// The pause after each step of counting a group's keys, as a multiple of that step's duration.
 const PAUSE_FACTOR: u32 = 3;
-/// The maximum pause between slices. It must be short, because a count that makes no progress for too long is
-/// abandoned.
+/// The maximum pause between two steps of counting a group's keys. The pause must be short, because a count that makes
+/// no progress for too long is abandoned.
 const MAX_PAUSE: Duration = Duration::from_millis(50);
 /// How long the apply thread is considered busy after it applied an entry.
 const BUSY_PERIOD: Duration = Duration::from_millis(100);
 
-/// The queue of deferred count slices, with at most one slice per group.
+/// Queues the deferred steps ("slices") of counting the keys of groups. Each group has at most one queued step.
 #[derive(Debug)]
 pub(super) struct CountScheduler {
     waiting: VecDeque<ApplierTask>,
@@ -33,8 +33,9 @@ impl CountScheduler {
 
     /// Accepts an instruction and returns the instructions to execute now. The order within each group is preserved.
     pub(super) fn schedule(&mut self, order: ApplierTask) -> impl Iterator<Item = ApplierTask> + use<> {
-        // When a new count starts, discard the queued slice of the previous count. If both counts reported progress,
-        // the leader would continue both, and they would keep cancelling each other.
+        // When a group starts a new key count, discard the queued step of its previous count. If both counts reported
+        // progress, the leader would request further steps for both, and the two counts would keep cancelling each
+        // other.
         let earlier =
             self.take_for_group(order.group()).filter(|_| !matches!(order, ApplierTask::Count { count: 0, .. }));
         if matches!(order, ApplierTask::Count { count: 1.., .. }) {
@@ -48,12 +49,12 @@ impl CountScheduler {
         self.waiting.remove(self.waiting.iter().position(|order| order.group() == group)?)
     }
 
-    /// Returns the time until the next slice is due, or `None` if none is queued.
+    /// Returns the time until the next key-counting step is due, or `None` if no step is queued.
     pub(super) fn due_in(&self) -> Option<Duration> {
         (!self.waiting.is_empty()).then(|| self.due.saturating_duration_since(Instant::now()))
     }
 
-    /// Removes and returns the next slice if it is due.
+    /// Removes and returns the next key-counting step if it is due.
     pub(super) fn take_due(&mut self, now: Instant) -> Option<ApplierTask> {
         self.waiting.pop_front_if(|_| self.due <= now)
     }
@@ -63,7 +64,8 @@ impl CountScheduler {
         self.busy_until = now + BUSY_PERIOD;
     }
 
-    /// Records that a slice ran from `begun` until `now`.
+    /// Records that a key-counting step ran from `begun` until `now`. Delays the next step if the thread has recently
+    /// applied entries.
     pub(super) fn on_counted(&mut self, begun: Instant, now: Instant) {
         if begun < self.busy_until {
             self.due = now + ((now - begun) * PAUSE_FACTOR).min(MAX_PAUSE);

@@ -29,7 +29,8 @@ pub fn start_flusher(
             let flushed = if marks == last { Ok(()) } else { store.flush() };
             store.compact_if_many_tombstones();
             if let Some(error) = store.fatal_error() {
-                // Notify the driver here, because a read that hits a fatal error only records it in the store.
+                // Report the fatal error to the driver from this thread. If a read hit the error, the read only
+                // recorded it in the store and did not notify the driver.
                 return inbox.push(Event::Fatal(fatal_store_message(&error)));
             }
             match flushed {

@@ -13,7 +13,8 @@ use tokio::sync::OwnedSemaphorePermit;
 pub struct LongPollWaiter {
     /// The recipient of the reply.
     pub waiter: Waiter,
-    /// A permit from the node's long poll limit. It is also held while the request is queued.
+    /// Counts this request against the node's limit on concurrent long polls. The permit is also held while the request
+    /// is queued.
     pub permit: OwnedSemaphorePermit,
 }
 
@@ -32,8 +33,8 @@ impl Worker {
     pub(super) fn handle_long_poll(&mut self, job: LongPollJob) {
         let now = crate::clock::now();
         match job {
-            // A leader change right after this check is safe. The driver queues `Deposed` after it publishes the
-            // change, so that job runs later and ends this poll.
+            // Losing leadership right after this check is safe. The driver publishes a leader change first and queues a
+            // `Deposed` job afterwards. `Deposed` therefore runs after this registration and ends the long poll.
             LongPollJob::Register(group, ask, poller) if self.leads(group) => {
                 self.waits.poll(&self.applier, group, ask, poller, now)
             }

@@ -3,7 +3,7 @@
 use parking_lot::Mutex;
 use std::time::{Duration, Instant};
 
-/// A step that takes this long, retries included, makes the node unready.
+/// The node reports itself as not ready once one step of the apply thread has taken this long, including retries.
 pub(super) const STALL_LIMIT: Duration = Duration::from_secs(5);
 
 /// The start of the thread's current step, or `None` while it waits for work.

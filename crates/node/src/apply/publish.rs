@@ -101,8 +101,8 @@ impl Worker {
         self.applier.machine(group).map_or(0, |machine| machine.lanes() as u64)
     }
 
-    /// Updates the metrics of group operations. To avoid double counting, only the leader of the target group counts an
-    /// operation.
+    /// Updates the metrics of splits, merges and repartitions. To avoid double counting, only one node counts each
+    /// operation: the leader of the group that splits or that receives the range.
     fn track_operations(&mut self, inputs: &[Input]) {
         for input in inputs {
             if let Some((group, report)) = machine_report(input) {

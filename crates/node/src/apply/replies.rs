@@ -27,7 +27,8 @@ impl Worker {
                     scatter_wire::Epoch { configuration: state.configuration.version, range: state.range_version };
                 ReplyBody::Outcome { outcome, group, epoch, stamp: state.revision }
             }
-            // The group was merged away right after the command was applied. The new owner knows the outcome.
+            // The group was merged into another group right after the command was applied. The client can learn the
+            // outcome by retrying at that other group.
             (_, None) => refused(Refusal::Unknown),
         });
     }
@@ -57,10 +58,10 @@ impl Worker {
         }
     }
 
-    /// Replies `Unknown` to the waiters of a group whose state machine is gone, for example after a merge.
+    /// Replies `Unknown` to the requests waiting on a group whose state machine is gone, for example after a merge.
     ///
-    /// This node will never apply their commands. A retry on the same lane gets the outcome from the key range's new
-    /// owner.
+    /// This node will never apply the commands of these requests. A client gets the outcome from the key range's new
+    /// owner by retrying on the same lane (the client session that deduplicates writes).
     pub(super) fn fail_orphaned_waiters(&mut self, group: GroupId) {
         if self.waiters.is_empty() || self.applier.machine(group).is_some() {
             return;

@@ -98,7 +98,7 @@ impl Fixture {
         (*operation, transfer.clone())
     }
 
-    /// Returns the entry that seals the source group.
+    /// Returns the merge's prepare entry, which seals the source group so that it accepts no more writes.
     fn seal(&self) -> Entry {
         let target = self.state(TARGET).link();
         let (operation, transfer) = self.pending();
@@ -106,7 +106,8 @@ impl Fixture {
         entry(EntryKind::TransferPrepare, prepare.to_bytes())
     }
 
-    /// Returns the target group's entry that commits the merge. The source group must be sealed.
+    /// Returns the target group's entry that commits the merge. The source group must already have applied the merge's
+    /// prepare entry.
     fn commit(&self) -> Entry {
         let Some(Pending::Source { sealed_range, .. }) = self.state(SOURCE).pending.clone() else {
             panic!("not sealed")
@@ -168,7 +169,7 @@ fn waiters_of_merged_group_get_unknown_outcome() {
     fixture.apply(SOURCE, sealed);
     let behind = fixture.state(SOURCE).applied.next();
     let commit = fixture.commit();
-    // One job contains both the merge commit and a write decided by the source group.
+    // One job contains both the target group's entry that commits the merge and a write decided by the source group.
     let (gains, target_waiter, written) = with_waiter(TARGET, fixture.state(TARGET).applied.next(), vec![commit], 1);
     let (loses, source_state, unknown) = with_waiter(SOURCE, behind, Vec::new(), 2);
     fixture.worker.apply_all(&[gains, loses], vec![target_waiter, source_state], Instant::now());
@@ -191,7 +192,7 @@ fn waiters_of_merged_group_get_unknown_outcome() {
 fn write_behind_stalled_merge_is_answered_on_completion_or_destroy() {
     for completes in [true, false] {
         let mut fixture = Fixture::new();
-        // The source group is sealed on another node, but not yet on this node.
+        // The source group has applied the merge's prepare entry on another node, but not yet on this node.
         let mut ahead = Fixture::new();
         let sealed = ahead.seal();
         ahead.apply(SOURCE, sealed);
@@ -213,7 +214,8 @@ fn write_behind_stalled_merge_is_answered_on_completion_or_destroy() {
 
 #[test]
 fn write_applied_just_before_merge_gets_unknown_outcome() {
-    // On another node, the source group has applied the write and the seal, and the merge is committed.
+    // On another node, the source group has applied the write and the merge's prepare entry, and the merge is
+    // committed.
     let mut ahead = Fixture::new();
     ahead.apply(SOURCE, write(SOURCE));
     let sealed = ahead.seal();
@@ -367,7 +369,7 @@ fn flusher_reports_unchanged_slots_again() {
         let Job::AppliedSlots(answer) = job else { panic!("unexpected job") };
         answer.send(worker.applier.applied_slots()).unwrap();
     }
-    // The flusher exits when its request is dropped.
+    // The flush thread exits when its request for the applied slots is dropped unanswered.
     drop(work.recv().unwrap());
     flusher.join().unwrap();
     let is_flush_report = |event: &&Event| matches!(event, Event::Input(Input::Flushed { group: TARGET, .. }));

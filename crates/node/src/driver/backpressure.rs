@@ -13,13 +13,14 @@ use std::time::Duration;
 
 /// Backpressure starts when the apply backlog exceeds `queue_bytes` divided by this value.
 const UNAPPLIED_DIVISOR: usize = 8;
-/// The held batches may total `queue_bytes` divided by this value. Holding more than `queue_bytes` would make the node
-/// reject writes.
+/// The total size of the batches held back from the log is limited to `queue_bytes` divided by this value. Holding back
+/// more than `queue_bytes` would make the node reject writes.
 const HELD_DIVISOR: usize = 2;
-/// The maximum time for which a batch is held. A leadership transfer may be waiting for the batch.
+/// The maximum time for which a batch is held back from the log. The time is limited because a leadership transfer
+/// might be waiting for the batch to be written.
 const MAX_HOLD: Duration = Duration::from_millis(250);
-/// A batch is also held for no longer than `consensus.disk_stall_ms` divided by this value. The core cannot tell a held
-/// batch from a stalled disk.
+/// A batch is held back from the log for no longer than `consensus.disk_stall_ms` divided by this value. The core could
+/// mistake a longer delay for a stalled disk.
 const STALL_DIVISOR: u32 = 4;
 /// Backpressure is lifted once batches have been held for this long in total while the apply backlog did not shrink.
 /// The store is then probably hung, and waiting would not help.
@@ -41,11 +42,11 @@ pub(super) struct Backlogs {
 pub(super) struct Backpressure {
     queue_bytes: usize,
     max_hold: Duration,
-    /// The time of the last check, if that check held the batches.
+    /// The time of the last call to `holds`, if that call decided to hold batches back from the log.
     held_at: Option<Instant>,
     /// The apply backlog at the last check.
     store_bytes: usize,
-    /// The accumulated hold time since the apply backlog last shrank.
+    /// The total time for which batches have been held back from the log since the apply backlog last shrank.
     held_without_progress: Duration,
     total: Duration,
 }

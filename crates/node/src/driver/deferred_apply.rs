@@ -1,9 +1,9 @@
 //! Defers applying on followers, so that entries are applied in larger batches.
 //!
-//! No local client waits for the commands of a group that another node leads. Applying them together needs one wake-up
-//! of the apply thread and one store batch per group. Commands of different groups are independent and may be
-//! reordered. Other entry kinds may involve several groups, so all deferred entries are applied before them. A group's
-//! entries are not deferred while a member read is waiting for them.
+//! No local client waits for the commands of a group that another node leads. Applying many such commands together
+//! needs only one wake-up of the apply thread, and one store batch per group. Commands of different groups are
+//! independent and may be reordered. An entry of any other kind can involve several groups, so all deferred entries are
+//! applied before such an entry. A group's entries are not deferred while a follower read is waiting for them.
 
 use scatter_core::effects::Apply;
 use scatter_core::entry::EntryKind;
@@ -16,13 +16,13 @@ use std::time::Duration;
 /// The interval between batches while few groups receive writes. It is also the maximum delay of an entry.
 const INTERVAL: Duration = Duration::from_millis(10);
 
-/// The time by which each group in a batch extends the interval until the next batch, up to `MAX_INTERVAL`. Each group
-/// has a fixed cost, however few commands it has: one store write, with a record for the applied slot and one for the
-/// lanes.
+/// Each group in a batch adds this much to the interval until the next batch, up to `MAX_INTERVAL`. The reason is that
+/// each group costs one store write, however few commands it has. That write includes one record for the applied slot
+/// and one for the client sessions (lanes).
 const INTERVAL_PER_GROUP: Duration = Duration::from_micros(2500);
 const MAX_INTERVAL: Duration = Duration::from_millis(50);
 
-/// All deferred entries are released once they exceed this size.
+/// All deferred entries are sent to the apply thread once their total size exceeds this many bytes.
 const MAX_BYTES: usize = 256 << 10;
 
 /// Decided entries that the apply thread has not been given yet.

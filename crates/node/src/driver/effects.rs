@@ -10,7 +10,7 @@ use scatter_wire::{Channel, Frame};
 use std::sync::Arc;
 
 impl Driver {
-    /// Flushes the core, which forms entries and messages, and executes the resulting effects.
+    /// Makes the core turn its buffered inputs into log entries and messages, and executes the resulting effects.
     pub(super) fn execute_effects(&mut self) {
         let now = crate::clock::now();
         self.node.flush(now, &mut self.effects);
@@ -18,7 +18,8 @@ impl Driver {
             self.rearm.notify_one();
         }
         if self.effects.is_empty() {
-            // A leader can step down without producing any effect.
+            // Publish leadership even though the core returned no effects, because a leader can step down without
+            // producing any.
             self.attach_read_gates();
             self.publish_leadership();
             return self.dispatch_decided(Vec::new());
@@ -123,8 +124,8 @@ impl Driver {
         }
     }
 
-    /// Sends the read gates of new replicas to the apply thread. A gate must arrive there before the replica's first
-    /// entries.
+    /// Sends each new replica's `ReadGate`, which decides whether the replica may serve reads, to the apply thread. The
+    /// gate must reach that thread before the replica's first entries.
     fn attach_read_gates(&mut self) {
         self.changed = self.node.take_changed();
         for group in self.changed.clone() {

@@ -38,8 +38,8 @@ impl Driver {
         self.adapt_intake();
     }
 
-    /// Sets how long client requests are held for batching. A stopping node holds none, so that it replies before it
-    /// exits.
+    /// Sets how long the transport delays client requests in order to batch them. A stopping node does not delay
+    /// requests, so that it can reply before it exits.
     pub(super) fn adapt_intake(&mut self) {
         let linger = if self.phase == Phase::Running { self.node.config().linger } else { Duration::ZERO };
         let led_groups = self.leadership.values().filter(|known| known.leader == Some(self.node.id())).count();

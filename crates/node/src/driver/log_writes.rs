@@ -13,7 +13,7 @@ use scatter_core::time::Instant;
 use scatter_core::types::WriteId;
 
 impl Driver {
-    /// Submits the backlog to the log thread in order, until its queue is full.
+    /// Submits the waiting batches to the log thread in order, until that thread's queue is full.
     pub(super) fn submit_backlog(&mut self) {
         let mut entries = 0;
         while let Some(LogBatch { since, bytes, write, writes, may_use_reserve }) = self.backlog.pop_front() {
@@ -66,8 +66,8 @@ impl Driver {
         }
     }
 
-    /// Returns true if log writes must wait for the data store. Nothing is held while disk space is low, because the
-    /// log then receives only writes that free space.
+    /// Returns true if log writes must wait until the data store has applied more entries. Log writes never wait while
+    /// disk space is low, because the log then receives only writes that free space.
     pub(super) fn is_backpressured(&mut self) -> bool {
         let since = self.backlog.front().map(|batch| batch.since);
         let waiting =
@@ -112,12 +112,14 @@ impl Driver {
     /// Reports the current disk space level to the core.
     pub(super) fn report_disk_space(&mut self) {
         self.step(Input::DiskSpace { disk_space: self.disk_space() });
-        // `is_low` ignores whether the store lags, because freeing disk space would not help the store catch up.
+        // Unlike `disk_space`, `is_low` does not treat a backlog of entries as low disk space, because freeing space
+        // would not help the store catch up.
         let is_low = self.log_space.min(self.store_space) < DiskSpace::Enough;
         self.step(Input::LowDiskSpace { is_low });
     }
 
-    /// Returns the effective disk space level for client writes. A lagging store counts as low space.
+    /// Returns the disk space level that determines which client writes are accepted. An apply backlog or log backlog
+    /// over its limit is treated as low disk space.
     pub(super) fn disk_space(&self) -> DiskSpace {
         let lag = if self.is_backlogged { DiskSpace::Removals } else { DiskSpace::Enough };
         self.log_space.min(self.store_space).min(lag)

@@ -14,7 +14,8 @@ use scatter_core::time::Instant;
 use scatter_wire::{Channel, Frame};
 use std::time::Duration;
 
-/// The interval at which far links are refreshed in the routing table, to prevent their eviction.
+/// The interval at which far links (routes to distant groups) are refreshed in the routing table, to prevent their
+/// eviction.
 const FAR_ROUTES_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Driver {
@@ -70,8 +71,8 @@ impl Driver {
             u32::try_from(found).unwrap_or(u32::MAX)
         };
         let own = LocalStatus {
-            // Do not report draining while a shutdown is still transferring leaderships. The policies would move the
-            // replicas off a node that may only be restarting.
+            // A shutdown does not count as draining during its first phase, in which the node transfers its
+            // leaderships. If it did, the policies would move replicas off a node that might only be restarting.
             draining: self.draining || is_failing || self.phase == Phase::Stopping,
             full,
             incoming: u32::try_from(self.node.incoming()).unwrap_or(u32::MAX),
@@ -95,7 +96,8 @@ impl Driver {
         let Some(gossip) = &mut self.gossip else { return };
         self.node.note_cluster_level(gossip.common_level(now));
         let mut hints = gossip.node_hints(self.policy_runner.capacity());
-        // A fenced node counts as dead for all groups, even if gossip reports it alive.
+        // A node that an unsafe recovery has fenced (permanently excluded) counts as dead for all groups, even if
+        // gossip reports it alive.
         for hint in hints.iter_mut().filter(|hint| self.node.is_fenced(hint.node)) {
             hint.health = Health::Dead { since: Instant(0) };
         }
@@ -105,8 +107,9 @@ impl Driver {
         }
     }
 
-    /// Gives routing hints from gossip to each local leader that cannot reach another group. That group is a neighbour,
-    /// or the source of a merge or repartition.
+    /// Gives routing hints from gossip to each local leader that cannot reach a group that it needs to contact. The
+    /// unreachable group is either a neighbour on the ring, or the group that gives up a range in a merge or
+    /// repartition.
     fn suggest_neighbours(&mut self) {
         for group in self.node.seeking_neighbours().collect::<Vec<_>>() {
             let links = self.serving.with_routes(|routes| self.node.hints(group, routes));

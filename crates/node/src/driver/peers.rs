@@ -75,7 +75,8 @@ impl Driver {
         }
     }
 
-    /// Wakes the event loop after all frames of one socket read. Other ready connections run before the loop does.
+    /// Wakes the event loop once all frames from one socket read have been handled. The tasks of other connections that
+    /// are ready run before the event loop does.
     pub fn on_batch_end(&self) {
         self.rearm.notify_one();
     }

@@ -12,7 +12,7 @@
 //! All reads of a group in one iteration form a single request to the core. After confirmation, local tasks read the
 //! store themselves. For clients on the peer port, the driver reads cached values up to [`MAX_ITERATION_BYTES`].
 //!
-//! Member reads take the same path at a voting follower. The core then sends a ReadIndex request to the leader.
+//! Follower reads take the same path at a voting follower. The core then sends a ReadIndex request to the leader.
 
 use super::{Driver, PendingRequest};
 use crate::apply::{ApplyHandle, Job};
@@ -135,8 +135,9 @@ struct Permit {
 }
 
 impl Permit {
-    /// Reads a key and replies. A read that would block goes to a reader thread, and a read whose data is moving goes
-    /// to the apply thread. Returns the number of bytes read.
+    /// Reads a key and replies. A read that would block on the disk is passed to a reader thread. If the replica's data
+    /// is being moved, for example by a range transfer, the read is passed to the apply thread. Returns the number of
+    /// bytes read.
     fn read(
         self,
         serving: &Arc<ServingState>,
@@ -182,8 +183,8 @@ impl Permit {
         move |waiter| _ = self.refreshed(&serving).read(&serving, &apply, depth, key, waiter)
     }
 
-    /// Returns the permit with the replica's current view. The old view may be outdated even if this group is
-    /// unchanged, because a change to any group replaces the views of all groups.
+    /// Returns this permit with the most recently published `ReplicaView` of its replica. The old view can be outdated
+    /// even if this group is unchanged, because a change to any group replaces the views of all groups.
     fn refreshed(self, serving: &ServingState) -> Self {
         let current = serving.group(self.replica.group).filter(|replica| Arc::ptr_eq(&replica.gate, &self.gate));
         Self { replica: current.unwrap_or(self.replica), ..self }

@@ -73,7 +73,8 @@ impl Driver {
             Event::SetDraining { on, waiter } => {
                 tracing::info!(on, "draining state changed");
                 self.draining = on;
-                // Publish before replying, so that no later admin operation places a replica on this node.
+                // Publish the draining state before replying, so that no admin operation issued after the reply places
+                // a replica on a draining node.
                 self.publish_view();
                 waiter.answer(ReplyBody::Administered { json: format!(r#"{{"draining":{on}}}"#) });
             }

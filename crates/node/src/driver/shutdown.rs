@@ -92,8 +92,8 @@ impl Driver {
     /// yet. This node then remains or becomes leader, and a later call retries.
     pub(super) fn transfer_leaderships(&mut self) {
         let now = crate::clock::instant();
-        // Count the retry interval from the end of a transfer attempt. A group accepts no writes during an attempt, so
-        // it needs the whole interval to serve them.
+        // Count the retry interval from the end of a leadership transfer attempt. A group accepts no writes during an
+        // attempt, so the whole interval between attempts must be left for serving writes.
         for (group, transfer) in &mut self.transfers {
             if self.node.busy(*group) == Some(Busy::TransferringLeadership) {
                 transfer.at = now;
@@ -115,10 +115,11 @@ impl Driver {
         }
     }
 
-    /// Returns true once every transferred group has another leader, with a higher ballot than this node had.
+    /// Returns true once every group whose leadership this node transferred has another leader, with a higher ballot
+    /// than this node had.
     ///
-    /// It is not enough that this node has stepped down, because it does so before it sends the transfer message. A
-    /// higher ballot shows that an election has taken place, so the process can exit.
+    /// Stepping down is not enough, because this node steps down before it sends the message that tells the transferee
+    /// to take over. A higher ballot shows that an election has taken place, so the process can exit.
     pub(super) fn transfers_completed(&self) -> bool {
         self.transfers.iter().all(|(group, led)| match self.node.leadership(*group) {
             Some((leader, ballot)) => leader.is_some_and(|leader| leader != self.node.id()) && ballot > led.ballot,

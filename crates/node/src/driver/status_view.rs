@@ -14,8 +14,8 @@ use std::time::Duration;
 /// The refresh interval of the status view on a node with few replicas.
 pub(super) const VIEW_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The number of local replicas that adds one [`VIEW_INTERVAL`] to the refresh interval. A refresh visits every
-/// replica, so it costs more on a node with many replicas.
+/// The status view's refresh interval grows by one [`VIEW_INTERVAL`] per this many local replicas. A refresh visits
+/// every replica, so it costs more on a node with many replicas.
 const REPLICAS_PER_INTERVAL: usize = 512;
 
 /// The maximum refresh interval, as a multiple of [`VIEW_INTERVAL`].
@@ -94,8 +94,8 @@ impl Driver {
         VIEW_INTERVAL * u32::try_from(late).unwrap_or(MAX_INTERVAL_FACTOR).min(MAX_INTERVAL_FACTOR)
     }
 
-    /// Returns a description if the node has no cluster, cannot reach it, or has leaderless groups. Logs the problem if
-    /// it persists.
+    /// Returns a description of the problem if the node belongs to no cluster, cannot reach its cluster, or hosts
+    /// groups without a leader. Logs the problem if it persists.
     fn problem(&mut self, replicas: &[ReplicaStatus]) -> Option<String> {
         let problem = self.node.bootstrap_problem().map(str::to_owned);
         let awaited = describe_awaited(&self.node.bootstrap_awaits(), &self.node.seeds_awaited());

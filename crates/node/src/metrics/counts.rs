@@ -279,7 +279,7 @@ impl NodeCounts {
         committed.increment(SPLIT);
     }
 
-    /// Counts the start of a merge or repartition whose target group this node leads.
+    /// Counts the start of a merge or repartition in which this node leads the group that receives the range.
     pub fn on_operation_began(&self, merge: bool) {
         self.operations[0].increment(usize::from(!merge));
     }
@@ -303,7 +303,7 @@ impl NodeCounts {
         }
     }
 
-    /// Counts a policy action that is due but blocked.
+    /// Counts an action that a policy finds necessary but cannot take at present.
     pub fn on_policy_blocked(&self) {
         self.policies.increment(ACTIONS.len() * OUTCOMES.len());
     }
@@ -351,7 +351,7 @@ impl NodeCounts {
         }
     }
 
-    /// Counts an installed snapshot, if the stored chunk was its last.
+    /// Counts a snapshot as installed if the chunk that was just stored completed that snapshot.
     pub fn on_snapshot_stored(&self, done: &ApplyOutput) {
         let [_, _, installed, _] = &self.snapshots;
         let whole = done.inputs.iter().any(|input| matches!(input, Input::Installed { .. }));

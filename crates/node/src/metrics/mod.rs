@@ -484,7 +484,8 @@ impl LogTimes {
 
 impl LogObserver for LogTimes {
     fn appended(&self, batches: usize, elapsed: Duration) {
-        // While the log is full, its retries append no batches. Keep them out of the histograms.
+        // While the log has no space, the log thread keeps retrying without appending any batch. Keep these empty
+        // attempts out of the histograms.
         if batches > 0 {
             self.append.observe(0, elapsed);
             self.batches.observe(batches);

@@ -14,8 +14,9 @@ impl DrainMarker {
         Self(Mutex::new(path))
     }
 
-    /// Durably creates or removes the marker, and passes the result to `then` while the lock is still held. After
-    /// `Refusal::Unknown`, the change may or may not be durable. After any other error, the marker is unchanged.
+    /// Durably creates or removes the marker file, and passes the result to `then` while the marker's lock is still
+    /// held. `Refusal::Unknown` means that the change might or might not be durable. Any other error means that the
+    /// marker is unchanged.
     pub(super) fn set(&self, marked: bool, then: impl FnOnce(Result<(), Refusal>)) {
         let path = self.0.lock();
         let change = || -> io::Result<(File, Option<File>)> {
@@ -56,7 +57,8 @@ mod tests {
         for marked in [false, true, true, false] {
             assert_eq!((set(&marker, marked), path.exists()), (Ok(()), marked));
         }
-        // A symlink to itself can be removed but not opened.
+        // Make creating the marker fail: a symlink that points to itself cannot be opened. The symlink could be
+        // removed, but the failed call must leave it in place.
         std::os::unix::fs::symlink(&path, &path).expect("a link");
         assert!(matches!(set(&marker, true), Err(Refusal::Unavailable { .. })));
         assert!(path.is_symlink());

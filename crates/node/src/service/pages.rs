@@ -28,8 +28,8 @@ type Reading = Box<dyn FnOnce() + Send>;
 pub(super) struct PageReaders {
     readings: Sender<Reading>,
     capacity: Arc<Semaphore>,
-    /// Limits the pages submitted to the pool to two per thread. Further pages wait here, and are dropped unread if
-    /// their request expires meanwhile.
+    /// Limits the page reads submitted to the pool to two per thread. Further requests wait on this semaphore. If a
+    /// request expires while it waits, its page is never read.
     admission: Semaphore,
 }
 
@@ -125,17 +125,19 @@ impl NodeService {
         }
         let source = self.confirm(group, at).await?;
         waiter.record_step(Step::Decided);
-        // During confirmation the range may have changed, or the replica may have been re-added with older data.
+        // Look up the replica again. During the ReadIndex round, its range might have changed, or it might have been
+        // removed and re-added with older data.
         let is_same = |replica: &Arc<ReplicaView>| Arc::ptr_eq(&replica.gate, &gate) && replica.range.contains(&edge);
         let replica = self.serving.group(group).filter(is_same).ok_or_else(not_owner)?;
-        // `None` means that the page starts in a sealed range, or that the data moved during the read. `Sealed` makes
-        // the client retry shortly.
+        // `None` means that the page starts in a range that is being transferred to another group, or that the
+        // replica's data was moved during the read. `Refusal::Sealed` makes the client retry shortly.
         self.read_page(ReadBasis::Confirmed(source), replica, scan, limits, waiter)
             .await?
             .ok_or_else(|| ReplyBody::refused(Refusal::Sealed))
     }
 
-    /// Waits until a majority has confirmed the group's leader, and this replica may read.
+    /// Waits until a ReadIndex round has confirmed the group's leader and the local replica is allowed to serve the
+    /// read.
     async fn confirm(&self, group: GroupId, at: ReadAt) -> Result<ReadSource, ReplyBody> {
         let (reader, confirmation) = oneshot::channel();
         self.inbox.push(Event::Read { group, at, reader: Reader::Scan(reader) });
@@ -175,8 +177,8 @@ impl NodeService {
 }
 
 impl ServingState {
-    /// Reads a page from a pinned view and returns it with its maximum staleness. The read gate is checked before and
-    /// after the read. The view is released before the reply is sent.
+    /// Reads a page from a snapshot of the store, and returns the page with its maximum staleness. Checks both before
+    /// and after the read that the replica's `ReadGate` permits it. The snapshot is released before the reply is sent.
     fn page(
         &self,
         replica: &ReplicaView,

@@ -67,8 +67,8 @@ impl NodeService {
     }
 
     /// Serves a read from this node's replica: at once, or as soon as a majority has confirmed the leader. Returns
-    /// `None` if the replica cannot serve it, or if its disk takes longer than `within`. The wait for the majority has
-    /// no limit here; see [`Self::stalled`].
+    /// `None` if the replica cannot serve the read, or if reading from disk takes longer than `within`. The wait for
+    /// the majority has no timeout. Callers detect a stuck read with [`Self::stalled`].
     pub async fn read_local(&self, key: &Key, consistency: Consistency, within: Duration) -> Option<LocalRead> {
         let local = self.find_local(key, consistency, within).await?;
         self.serving.on_read(&local.replica, key, local.path);
@@ -89,7 +89,8 @@ impl NodeService {
                     Err(ReadError::Failed(_) | ReadError::NotInMemory) => return None,
                 }
             }
-            // The caller repeats the read through the embedded client, which reports the error.
+            // The store error can be discarded here. The caller repeats the read through the node's embedded client,
+            // which reports the error.
             Err(ReadError::Failed(_)) => return None,
         }
         let (at, source) = if self.serving.leads(self.node(), replica.group) {
@@ -101,8 +102,8 @@ impl NodeService {
         };
         let (reader, grant) = oneshot::channel();
         self.batcher.send(Event::Read { group: replica.group, at, reader: Reader::Task(reader) });
-        // Dropping the grant wakes the other readers of the batch. Drop it now, so that they need not wait for this
-        // read.
+        // Dropping the `ReadGrant` wakes the other tasks whose reads were confirmed together with this read. Drop it
+        // before reading the store, so that those tasks need not wait.
         drop(grant.await.ok()?);
         let found = match self.serving.read_confirmed(&replica, key, ReadDepth::Memory) {
             Err(ReadError::NotInMemory) => {
@@ -197,7 +198,8 @@ impl NodeService {
     }
 }
 
-/// Returns true if a read that a follower could serve should go to the leader; see [`is_leader_sample`].
+/// Returns true for the small sample of reads that go to the leader although a follower could serve them. The leader
+/// uses the sampled keys to choose split points; see [`is_leader_sample`].
 fn is_sample() -> bool {
     static MEMBER_READS: AtomicU32 = AtomicU32::new(1);
     is_leader_sample(MEMBER_READS.fetch_add(1, Ordering::Relaxed))

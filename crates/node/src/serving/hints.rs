@@ -40,8 +40,8 @@ impl ServingState {
         best_hints(position, hosted, self.routes.read().closest_before(position).map(|route| Descriptor::clone(route)))
     }
 
-    /// Returns the descriptors of `group` and its neighbours. For a merged group, uses its merge target if that is
-    /// hosted here.
+    /// Returns the descriptors of `group` and its neighbours. If `group` was merged into a group that this node hosts,
+    /// returns the descriptors of that group and its neighbours instead.
     #[must_use]
     pub fn hints_of(&self, group: GroupId) -> Vec<Descriptor> {
         let groups = self.groups.load();

@@ -17,7 +17,7 @@ pub struct ReplicaStats {
     pub bytes: AtomicU64,
     /// The version of the last operation applied.
     pub revision: AtomicU64,
-    /// The number of lanes in the deduplication table.
+    /// The number of lanes (client sessions) in the table that deduplicates retried writes.
     pub lanes: AtomicU64,
     /// The number and total size of the commands applied since the process started.
     writes: AtomicU64,
@@ -32,7 +32,8 @@ pub struct ReplicaStats {
     pub load_permille: AtomicU64,
     /// True while this node leads the group and the group's reads should be spread over all voters.
     pub read_hot: AtomicBool,
-    /// The log time of the last applied entry, and the local time at which it was applied.
+    /// The group's replicated clock (log time) at the last applied entry, and the local time at which that entry was
+    /// applied.
     clock: Mutex<(LogTime, Instant)>,
     /// The number of write requests received since the process started.
     write_requests: AtomicU64,
@@ -44,7 +45,7 @@ pub struct ReplicaStats {
 const SAMPLE_ONE_IN: u64 = 8;
 
 impl ReplicaStats {
-    /// Records the log time of the last applied entry.
+    /// Records the value of the group's replicated clock (log time) at the last applied entry.
     pub fn set_log_time(&self, log_time: LogTime) {
         let mut clock = self.clock.lock();
         if clock.0 != log_time {
@@ -52,7 +53,8 @@ impl ReplicaStats {
         }
     }
 
-    /// Estimates the log time that an entry would have if it were proposed now.
+    /// Estimates the current value of the group's replicated clock, which is the timestamp that an entry proposed now
+    /// would get.
     #[must_use]
     pub fn log_time(&self) -> LogTime {
         let (log_time, at) = *self.clock.lock();
@@ -93,7 +95,8 @@ impl ReplicaStats {
         }
     }
 
-    /// Returns the request totals since the process started. `member_reads` is the count reported by the other voters.
+    /// Returns the request totals since the process started. `member_reads` is the number of follower reads that the
+    /// group's other voters have reported.
     #[must_use]
     pub fn traffic(&self, member_reads: u64) -> Traffic {
         let [writes, write_bytes, reads, rows] =

@@ -5,7 +5,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{Error, Result};
 use std::path::Path;
 
-/// Open SST files may use the process's file descriptor limit divided by this value.
+/// The maximum number of open SST files is the process's file descriptor limit divided by this value.
 const TABLE_FILES_DIVISOR: u64 = 4;
 
 /// Returns `wanted`, capped to the store's share of the file descriptor limit.
@@ -29,7 +29,8 @@ pub fn are_exhausted(error: &Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM))
 }
 
-/// A reserve of file descriptors. One is released when an essential file cannot be opened otherwise.
+/// Spare file descriptors that are held open. If an essential file cannot be opened for lack of descriptors, one spare
+/// is closed to make room.
 #[derive(Debug)]
 pub struct DescriptorReserve {
     files: Mutex<Vec<File>>,

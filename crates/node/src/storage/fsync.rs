@@ -176,7 +176,8 @@ impl LogHandle {
             return Err(SubmitError::Stopped);
         }
         let over = queue.waiting.len() >= settings.max_batches || queue.bytes + bytes > settings.max_bytes;
-        // Ignore the queue limits while the log is full. They could keep out the truncation that would free space.
+        // Ignore the queue limits while the log has no disk space. Enforcing the limits could reject the very
+        // truncation that would free space.
         if over && !queue.waiting.is_empty() && queue.space != Space::Full {
             return Err(SubmitError::Full(writes));
         }
@@ -246,11 +247,13 @@ struct Worker<L, O, T> {
     shared: Arc<Shared>,
     /// The batches taken from the queue but not yet appended.
     batches: VecDeque<QueuedBatch>,
-    /// The number of `batches` that may use the reserve.
+    /// The number of batches in `batches` that are allowed to use the space that the log reserves for when the disk is
+    /// full.
     reserved: usize,
     /// True if the last append or fsync must be retried for lack of space.
     blocked: bool,
-    /// The slot through which each group was truncated ahead of the queue.
+    /// For each group, the slot through which its log was truncated early. When the log is full, queued truncations are
+    /// written ahead of the other queued batches, to free space.
     truncated_ahead: BTreeMap<GroupId, Slot>,
     /// The last appended batch, if it has not been fsynced yet.
     unsynced: Option<WriteId>,
@@ -368,12 +371,13 @@ impl<L: Log, O: LogObserver, T: FnMut(LogEvent)> Worker<L, O, T> {
         if has_freed && unless_full(self.log.append(&batch.writes))? {
             return Ok(true);
         }
-        // If any dequeued batch may use the reserve, this batch may use it too, because batches must be written in
-        // order.
+        // If any dequeued batch is allowed to use the log's reserved disk space, this batch is too. Batches are written
+        // in order, so this batch would otherwise block the later batch.
         Ok(self.reserved > 0 && unless_full(self.log.append_reserved(&batch.writes))?)
     }
 
-    /// Writes all queued truncations out of order. Returns true if any new truncation became durable.
+    /// Writes the queued truncations ahead of the batches that precede them, to free space in a full log. Returns true
+    /// if any new truncation became durable.
     fn truncate_ahead(&mut self) -> Result<bool, LogError> {
         let mut found = {
             let queue = self.shared.queue.lock();
@@ -430,8 +434,8 @@ fn unless_full(result: Result<(), LogError>) -> Result<bool, LogError> {
     }
 }
 
-/// Returns each group's highest queued truncation. Truncations after a `Create` or `Tombstone` are ignored, because
-/// they apply to a replica that is not in the log yet.
+/// Returns the highest slot through which the queued writes truncate each group. A truncation queued after a `Create`
+/// or `Tombstone` of its group is ignored, because it applies to a replica that is not in the log yet.
 fn truncations<'a>(waiting: impl Iterator<Item = &'a Write>) -> BTreeMap<GroupId, Slot> {
     let (mut found, mut others) = (BTreeMap::new(), BTreeSet::new());
     for write in waiting {

@@ -125,7 +125,8 @@ struct Inner {
     trash: Trash,
     /// Serialises SST ingestions.
     loading: Mutex<()>,
-    /// True if the last ingestion failed but the manifest may list its file. Changed only while `loading` is held.
+    /// True if the last SST ingestion failed, but RocksDB's manifest on disk might list the SST file anyway. Changed
+    /// only while the `loading` lock is held.
     is_load_in_doubt: AtomicBool,
     /// Called whenever a background ingestion finishes or fails.
     on_ingested: Mutex<Option<Box<dyn Fn() + Send>>>,
@@ -399,12 +400,13 @@ impl Store for RocksStore {
     fn load(&self, pairs: &[(Vec<u8>, Bytes)]) -> Result<(), StoreError> {
         self.inject_fault()?;
         let _guard = self.inner.loading.lock();
-        // After a fatal error, keep the last ingested file: it may have to be restored when the store is reopened.
+        // After a fatal error, return before touching the SST file of the previous ingestion. Reopening the store might
+        // need to restore that file.
         self.fatal_error().map_or(Ok(()), Err)?;
         self.clean_up_failed_ingestion()?;
         let bytes: usize = pairs.iter().map(|(key, value)| key.len() + value.len()).sum();
-        // An incoming snapshot must leave enough disk space for a flush, because the node can free space only after a
-        // flush.
+        // Reject incoming snapshot data that would leave too little disk space to flush the memtables. The node can
+        // free disk space only after such a flush.
         if self.free_bytes().is_some_and(|free| free < self.needed_bytes() + bytes as u64) {
             return Err(StoreError::NoSpace);
         }
@@ -412,7 +414,8 @@ impl Store for RocksStore {
         let path = dir.join(INGEST_FILE);
         let loaded = ingest_table(&self.inner, &dir, &path, pairs);
         if loaded.is_err() && self.fatal_error().is_none() && !self.inner.is_load_in_doubt.load(Ordering::Relaxed) {
-            // On a full disk, the leftover file could block the flushes that free space.
+            // Delete the SST file of the failed ingestion. On a full disk, it could occupy the space that a flush
+            // needs, and the node can free space only after a flush.
             let _ = std::fs::remove_file(&path);
         }
         loaded
@@ -525,7 +528,7 @@ impl Read for RocksView {
         Ok(found.map(|value| Bytes::copy_from_slice(&value)))
     }
 
-    /// Estimates the size from the current SST files, regardless of the snapshot.
+    /// Estimates the size of a key range from the store's current SST files, and not as of this view's snapshot.
     fn size_between(&self, start: &[u8], end: &[u8]) -> Option<u64> {
         self.inner.db.get_approximate_sizes(&[rocksdb::Range::new(start, end.max(start))]).first().copied()
     }

@@ -47,7 +47,8 @@ impl Log for ScriptedLog {
 }
 
 struct Fixture {
-    /// Dropped first, so that a blocked fsync succeeds and the handle can join the thread.
+    /// This field is dropped before `handle`. Dropping it unblocks a pending mock fsync, so that `handle` can join the
+    /// log thread.
     sync: Sender<Result<(), LogError>>,
     handle: LogHandle,
     calls: Receiver<Call>,
@@ -153,7 +154,8 @@ impl Log for InitiallyFullLog {
     }
 }
 
-/// A driver that did not know that the log is full would submit client writes, and these would block all later batches.
+/// The driver must learn at startup that the log is full. It would otherwise submit client writes, which cannot be
+/// appended and would block all later batches.
 #[test]
 fn initially_full_log_is_reported_before_any_write() {
     let (events_in, events) = channel();
@@ -180,7 +182,8 @@ fn batches_wait_in_order_for_space() {
     fixture.submit(1, false).unwrap();
     assert!(matches!(fixture.events.recv(), Ok(LogEvent::Space(Space::Full))));
     assert_eq!(fixture.handle.space(), Space::Full);
-    // A batch that may use the reserve lets the earlier batch use it too.
+    // Batch 2 is allowed to use the log's reserved disk space, so batch 1, which is queued ahead of it, uses that space
+    // too.
     fixture.submit(2, true).unwrap();
     fixture.expect(&[Call::Reserved(1), Call::Reserved(2), Call::Sync]);
     fixture.sync.send(Ok(())).unwrap();
@@ -211,7 +214,7 @@ fn fsync_is_retried_after_full_disk() {
     assert!(fixture.events.iter().any(|event| matches!(event, LogEvent::Synced(WriteId(2)))));
 }
 
-/// A mock log that accepts only reserved appends and counts the rejected attempts.
+/// A mock of a full log. It accepts only `append_reserved`, and counts the rejected calls to `append`.
 struct CountingFullLog(Arc<std::sync::atomic::AtomicU64>);
 
 impl Log for CountingFullLog {

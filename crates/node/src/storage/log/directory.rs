@@ -1,4 +1,5 @@
-//! The files in the log directory: the lock, the segments and the durable mark.
+//! The files in the log directory: the lock file, the segments, and the mark file, which records how much of the log is
+//! known to be fsynced.
 
 use super::format::{MARK_BYTES, Mark};
 use super::{LogError, LogSettings};
@@ -16,7 +17,8 @@ const LOCK_NAME: &str = "LOCK";
 const MARK_NAME: &str = "mark";
 const SEGMENT_SUFFIX: &str = ".segment";
 const UNFINISHED_SUFFIX: &str = ".unfinished";
-/// The distance between the mark's two copies. They are in different blocks, so one torn write cannot corrupt both.
+/// The distance in bytes between the two copies of the durable mark in the mark file. The copies are in different disk
+/// blocks, so one torn write cannot corrupt both.
 const MARK_SPACING: u64 = 4096;
 /// New files are zero-filled one page at a time. A larger write would create a large page cache folio, and every later
 /// fsync of one byte would process the whole folio.
@@ -28,7 +30,8 @@ pub(super) const FILL_STEP_BYTES: u64 = 1 << 20;
 /// The number of file descriptors reserved for segments, in case connections exhaust the limit.
 const RESERVED_DESCRIPTORS: usize = 16;
 
-/// A preallocated segment file. Only its header identifies the segment, so a recycled file keeps its name.
+/// A preallocated segment file. The segment ID is stored in the file's header and not in its name, so the file is not
+/// renamed when it is reused for a new segment.
 #[derive(Debug)]
 pub(super) struct SegmentFile {
     pub(super) file: File,
@@ -189,8 +192,9 @@ impl Directory {
         // A file that cannot be deleted still counts towards `total_bytes`. It is recycled after the next startup.
         if std::fs::remove_file(&segment.path).is_ok() {
             self.total_bytes.fetch_sub(segment.capacity, Ordering::Relaxed);
-            // Make the deletion durable. The ID of a torn segment is reused, so its file would be a duplicate if it
-            // reappeared after a crash. An error can be ignored here, because the next log write would fail too.
+            // Fsync the directory to make the deletion durable. The ID of a segment that a crash left incomplete is
+            // reused, so two files could have the same ID if the deleted file reappeared after another crash. An fsync
+            // error can be ignored here, because the next log write would fail too.
             let _ = self.fsync();
         }
     }
@@ -221,7 +225,8 @@ fn disable_copy_on_write(path: &Path, dir: &File) -> bool {
     false
 }
 
-/// The file that stores the durable mark. Updates alternate between two copies, and each update is fsynced.
+/// The file that stores the durable mark: the highest record sequence number known to be fsynced. Updates alternate
+/// between two copies of the mark, and each update is fsynced.
 #[derive(Debug)]
 pub(super) struct MarkFile {
     file: File,
@@ -274,7 +279,8 @@ impl MarkFile {
         Ok(Self { file, path, mark })
     }
 
-    /// Durably records that all records through `durable` are on disk. Does nothing if the mark is already that high.
+    /// Durably notes in the mark file that all log records through sequence number `durable` are on disk. Does nothing
+    /// if the file already holds that number or a higher one.
     pub(super) fn advance(&mut self, durable: u64) -> Result<(), LogError> {
         if durable <= self.mark.durable {
             return Ok(());

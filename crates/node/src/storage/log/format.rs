@@ -37,8 +37,8 @@ pub(super) enum RecordKind {
     Writes,
     /// All log state except the entries. Every segment starts with a checkpoint.
     Checkpoint,
-    /// Written whenever the log is opened. Its random nonce changes the checksum chain, so that leftover records from
-    /// before a crash cannot continue the chain.
+    /// Written whenever the log is opened. Each record stores the checksum of its predecessor, and a random nonce makes
+    /// this record's checksum new. Leftover records from before a crash therefore cannot pass as its successors.
     Opening,
 }
 
@@ -98,7 +98,8 @@ impl SegmentHeader {
         }))
     }
 
-    /// Returns the tag that every record in this segment carries.
+    /// Returns the tag that every record in this segment carries: a hash of the log ID and the segment ID. The tag
+    /// distinguishes this segment's records from stale records in a reused file.
     pub(super) fn tag(&self) -> u32 {
         let mut hasher = crc32fast::Hasher::new();
         hasher.update(&self.log.to_le_bytes());
@@ -136,7 +137,7 @@ impl Mark {
     }
 }
 
-/// Pads `out` to its fixed size and puts the checksum of everything else at offset 12.
+/// Pads `out` with zeros to `SIZE` bytes, computes the checksum of the result, and stores that checksum at offset 12.
 fn seal<const SIZE: usize>(out: BytesMut) -> [u8; SIZE] {
     let mut bytes = [0; SIZE];
     bytes[..out.len()].copy_from_slice(&out);

@@ -127,7 +127,7 @@ impl LogError {
 /// The log's free space level, ordered from least to most space.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Space {
-    /// Only writes that may use the reserve are accepted.
+    /// The log accepts only essential writes, such as truncations, which are allowed to use its reserved disk space.
     Full,
     /// No new segment can be allocated. The active segment still has space, but client writes should be rejected.
     Low,
@@ -151,9 +151,10 @@ pub struct LogSettings {
     /// An old segment's live entries are copied to the end of the log once they occupy at most this percentage of
     /// `segment_bytes`. This rewrite lets the segment be freed.
     pub rewrite_percent: u64,
-    /// The number of newer segments that must be closed before a segment is rewritten.
+    /// The number of newer segments that must be closed before an old segment's live entries can be copied to the end
+    /// of the log.
     pub rewrite_after: u32,
-    /// The maximum number of bytes rewritten between two fsyncs.
+    /// The maximum number of bytes copied from old segments to the end of the log between two fsyncs.
     pub rewrite_step_bytes: u64,
 }
 
@@ -180,8 +181,8 @@ pub trait Log: Send + 'static {
     /// have taken effect. Any other error is fatal.
     fn append(&mut self, writes: &[Write]) -> Result<(), LogError>;
 
-    /// Like [`Log::append`], but may use the reserved space. This is for configuration entries, truncations and
-    /// tombstones, which are needed to free a full disk.
+    /// Like [`Log::append`], but may use the space that the log reserves for when the disk is full. Use this for
+    /// configuration entries, truncations and tombstones, because the node needs these writes to free disk space.
     fn append_reserved(&mut self, writes: &[Write]) -> Result<(), LogError>;
 
     /// Fsyncs everything appended so far. After an error other than a rejection, the disk contents are unknown and the

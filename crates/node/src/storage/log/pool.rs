@@ -10,18 +10,19 @@ use std::time::{Duration, Instant};
 /// The delay before allocation is retried on a full disk.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// The number of reserve files. On a full disk, the first takes essential writes such as truncations. The second takes
-/// the next checkpoint, which is needed to free the truncated segments.
+/// The number of segment files kept in reserve for when the disk is full. The first file stores essential writes such
+/// as truncations. The second file stores the next checkpoint, without which the truncated segments cannot be freed.
 const RESERVES: usize = 2;
 
-/// The reserves that a new segment may use if no other file is available.
+/// Specifies which reserve files (files kept for when the disk is full) a new segment may use if no other file is
+/// available.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ReserveAccess {
     /// No reserves.
     None,
     /// All reserves but the last.
     AllButLast,
-    /// All reserves, because starting this segment frees other segments.
+    /// The new segment may use even the last reserve file, because its checkpoint frees other segments.
     All,
 }
 
@@ -35,7 +36,7 @@ pub(super) struct Pool {
     pinned: Vec<Arc<SegmentFile>>,
     /// Files that are used only on a full disk.
     reserves: Vec<Arc<SegmentFile>>,
-    /// The required size of each reserve. It is at least twice the size of a checkpoint.
+    /// The required size of each file in `reserves`. It is at least twice the size of a checkpoint.
     reserve_bytes: u64,
     preallocation: Option<Preallocation>,
     /// The threads that are deleting files. A deletion takes milliseconds.
@@ -70,7 +71,8 @@ impl Pool {
         pool
     }
 
-    /// Returns a free file to the pool. Missing reserves are refilled first.
+    /// Returns a file that is no longer needed to the pool. If `reserves` lacks a file and this file is large enough,
+    /// it goes there.
     pub(super) fn release(&mut self, file: Arc<SegmentFile>) {
         if Arc::strong_count(&file) > 1 {
             self.pinned.push(file);
@@ -78,7 +80,8 @@ impl Pool {
             self.remove(file);
         } else if self.lacks_reserve() && file.capacity >= self.reserve_bytes {
             self.reserves.push(file);
-            // An undersized reserve is kept until its replacement arrives.
+            // A reserve file that has become too small is kept until a larger file replaces it. If that has just
+            // happened, release the smallest reserve file.
             if self.reserves.len() > RESERVES {
                 let small = self.smallest_reserve(0).map(|smallest| self.reserves.swap_remove(smallest));
                 small.into_iter().for_each(|small| self.release(small));
@@ -99,13 +102,13 @@ impl Pool {
         self.reserves.iter().filter(|reserve| reserve.capacity >= self.reserve_bytes).count() < RESERVES
     }
 
-    /// Returns the index of the smallest reserve with at least `bytes`.
+    /// Returns the index of the smallest file in `reserves` that can hold `bytes` bytes.
     fn smallest_reserve(&self, bytes: u64) -> Option<usize> {
         let fitting = self.reserves.iter().enumerate().filter(|(_, reserve)| reserve.capacity >= bytes);
         fitting.min_by_key(|(_, reserve)| reserve.capacity).map(|(index, _)| index)
     }
 
-    /// Deletes the smallest of `file` and the free files.
+    /// Deletes one file: the smallest among `file` and the pool's free files. The other files are kept as free files.
     fn remove_smallest(&mut self, mut file: Arc<SegmentFile>) {
         if let Some(smallest) = self.free.iter_mut().min_by_key(|free| free.capacity)
             && smallest.capacity < file.capacity
@@ -179,7 +182,8 @@ impl Pool {
         self.last_failure = Some((Instant::now(), bytes));
     }
 
-    /// Collects preallocated files and starts preallocating a missing one. This is cheap if there is nothing to do.
+    /// Adds a file whose preallocation has finished to the pool, and starts preallocating another file if the pool
+    /// needs one. This is cheap if there is nothing to do.
     pub(super) fn refill(&mut self) {
         self.release_unpinned();
         self.directory.descriptors.refill();
@@ -192,8 +196,9 @@ impl Pool {
             let fitting = self.free.swap_remove(fitting);
             self.release(fitting);
         }
-        // Also preallocate while space is reported as low. Perhaps only one large record did not fit, and retrying
-        // shows whether normal records still do.
+        // While space is reported as low, preallocate a file even if the pool has a free one. The failed allocation
+        // might have been for one unusually large record, and a new attempt shows whether there is still space for
+        // normal records.
         let lacking = self.lacks_reserve() || self.free.is_empty() || self.space() < Space::Enough;
         if !lacking || self.preallocation.is_some() || !self.may_allocate() {
             return;
@@ -203,8 +208,8 @@ impl Pool {
             Some((_, bytes)) if !self.free.is_empty() => bytes,
             _ => self.next_bytes,
         };
-        // Spread the work over a third of the previous segment's lifetime. Do not pause if space is low, because writes
-        // are waiting.
+        // Spread the zero-filling of the new file over a third of the time for which the previous segment was active.
+        // If space is low, fill the file at full speed, because writes are waiting for it.
         let is_low = self.lacks_reserve() || self.last_failure.is_some();
         let throttle = self.last_take.filter(|_| !is_low).map_or(Duration::ZERO, |(_, lasted)| lasted / 3);
         // If the thread cannot be spawned, the file is created on demand.
@@ -216,7 +221,7 @@ impl Pool {
         self.preallocation.iter_mut().for_each(Preallocation::unthrottle);
     }
 
-    /// Allocates any missing reserves synchronously, as far as disk space allows.
+    /// Synchronously allocates any files that are missing from `reserves`, as far as disk space allows.
     pub(super) fn fill_reserves(&mut self) -> Result<(), LogError> {
         while self.lacks_reserve() && self.may_allocate() {
             match self.directory.create_segment(self.reserve_bytes) {
@@ -277,7 +282,8 @@ impl Pool {
 
 impl Drop for Pool {
     fn drop(&mut self) {
-        // The directory must stay locked until no file is being created or deleted.
+        // Wait for the background threads, because the log directory must stay locked while they create or delete
+        // files.
         drop(self.preallocation.take().map(Preallocation::finish));
         for removing in self.removing.drain(..) {
             let _ = removing.join();

@@ -1,7 +1,7 @@
 //! Preallocates the next segment file on a background thread.
 //!
-//! Zero-filling at full speed would delay log fsyncs for a large part of a second. The thread therefore pauses between
-//! steps until the file is needed soon.
+//! Zero-filling the file at full speed would delay log fsyncs for a large part of a second. The thread therefore fills
+//! the file in steps and pauses between them. It stops pausing once the log is about to need the file.
 
 use super::LogError;
 use super::directory::{Directory, FILL_STEP_BYTES, SegmentFile};
@@ -10,14 +10,15 @@ use std::sync::mpsc::{Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// The maximum pause after a step. At this rate the load on the disk is negligible.
+/// The maximum pause between two steps of zero-filling a file. With pauses this long, the load on the disk is
+/// negligible.
 const MAX_PAUSE: Duration = Duration::from_millis(40);
 
 /// A preallocation in progress.
 #[derive(Debug)]
 pub(super) struct Preallocation {
     thread: JoinHandle<Result<SegmentFile, LogError>>,
-    /// Dropping this sender ends the pauses. Nothing is ever sent on it.
+    /// Dropping this sender makes the thread fill the rest of the file without pausing. Nothing is ever sent on it.
     throttle: Option<Sender<()>>,
 }
 

@@ -66,7 +66,8 @@ impl LogReader {
         self.state.lock().replicas.get(&group)?.truncation_point(bytes)
     }
 
-    /// Returns the runs to read and their files. Holding a file prevents it from being recycled.
+    /// Returns the runs of consecutive entries to read, each with its segment file. A file is not reused for another
+    /// segment while the caller holds its `Arc`.
     fn runs(&self, group: GroupId, first: Slot, max_bytes: usize) -> Vec<(Run, Arc<SegmentFile>)> {
         let state = self.state.lock();
         let mut found = Vec::new();
@@ -76,7 +77,8 @@ impl LogReader {
             if !state.is_written(&run) || bytes > max_bytes || found.len() == MAX_RUNS {
                 break;
             }
-            // The first run is not counted, because an unknown part of it precedes the requested slot.
+            // The first run of entries does not count towards `max_bytes`, because an unknown share of its bytes
+            // belongs to slots before `first`.
             bytes += if found.is_empty() { 0 } else { run.length as usize };
             next = run.end();
             found.push((run, segment.file.clone()));

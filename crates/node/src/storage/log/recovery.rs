@@ -136,7 +136,7 @@ fn create_empty(
     Ok((log, recovered))
 }
 
-/// Replays an existing log and opens its head segment for appending.
+/// Replays an existing log and opens its newest valid segment (the head) for appending.
 #[expect(clippy::too_many_arguments, reason = "called once; a struct would only repeat the names")]
 fn reopen(
     settings: LogSettings,
@@ -180,9 +180,9 @@ fn reopen(
     })?;
     check_end(&head.bytes, &head.header, &end, proven)?;
     if let Some(from) = unproven {
-        // Write and fsync the records that are not known to be durable. An fsync alone is not enough: after a failed
-        // fsync, the kernel may treat unwritten pages as clean. These records may declare older segments free, so they
-        // must be durable before those segments are reused.
+        // Write again, and then fsync, the records that are not known to be durable. An fsync alone is not enough: if
+        // an earlier fsync failed, the kernel might treat unwritten pages as clean. These records can declare older
+        // segments free, so they must be durable before those segments are reused.
         file.write_at(&head.bytes[from..end.offset], from as u64)?;
         file.fsync()?;
     }
@@ -210,8 +210,8 @@ fn erase_header_if_torn(file: &SegmentFile, head: u32) -> Result<(), LogError> {
         return Ok(());
     }
     match file.write_at(&[0; SEGMENT_HEADER_BYTES], 0) {
-        // Ignoring `NoSpace` is safe. Only a full copy-on-write file system rejects an overwrite, and no new records
-        // can be appended there either.
+        // Leaving the header in place on `NoSpace` is safe. Only a full copy-on-write file system rejects an overwrite.
+        // Such a file system also rejects new records, so there are none that a later recovery could lose.
         Err(LogError::NoSpace) => Ok(()),
         written => written.and_then(|()| file.fsync()),
     }
@@ -256,7 +256,8 @@ fn replay_closed(state: &mut State, extent: Extent, header: SegmentHeader, file:
     Ok(())
 }
 
-/// Visits a segment's records until the sequence numbers or the checksum chain break.
+/// Calls `visit` for each record of a segment. Stops at the first record that is invalid, is out of sequence, or does
+/// not carry the previous record's checksum.
 fn replay(
     bytes: &[u8],
     header: &SegmentHeader,
@@ -314,9 +315,10 @@ fn check_end(bytes: &[u8], header: &SegmentHeader, end: &End, proven: u64) -> Re
     if end.sequence < proven {
         return corrupt(proven);
     }
-    // Look for valid records after the first invalid one. They do not prove corruption by themselves, because the
-    // records of one fsync may reach the disk out of order. The log is corrupt only if such a record's durable mark
-    // shows that the invalid record had been fsynced.
+    // Look for valid records after the first invalid record. Finding one does not by itself prove corruption, because
+    // the records of one fsync can reach the disk out of order. However, each record stores the highest sequence number
+    // that had been fsynced when the record was created. The log is corrupt only if that number covers the invalid
+    // record.
     let tag = header.tag();
     for offset in (end.offset..bytes.len()).step_by(ALIGNMENT) {
         if looks_like_record(bytes, offset, tag)

@@ -126,8 +126,8 @@ impl SegmentLog {
         if self.failed {
             return Err(LogError::Failed("an earlier I/O error was fatal".to_owned()));
         }
-        // While a reserve file is in use, reject ordinary batches. The remaining space is needed for batches that free
-        // segments.
+        // Reject ordinary batches while the log is using one of the files that it reserves for a full disk. The
+        // remaining space is needed for batches that free segments.
         if !may_use_reserve && !self.pool.has_reserves() && self.freeing.is_empty() {
             self.pool.refill();
             self.restore_reserves()?;
@@ -165,11 +165,12 @@ impl SegmentLog {
         self.place(start, may_use_reserve)
     }
 
-    /// Applies a batch of truncations only in memory, because the log has no space to append it. Returns true if a
-    /// segment now has no live entries.
+    /// Applies a batch of truncations only in memory, because the log has no space to append the batch. Returns true if
+    /// a segment now has no live entries.
     ///
-    /// The next checkpoint records the truncations. It may use the last reserve file, because it frees that segment. A
-    /// crash before the checkpoint is harmless: it only restores entries that are no longer needed.
+    /// The next checkpoint makes the truncations durable. That checkpoint frees the emptied segment, so it is allowed
+    /// to use the last of the files reserved for a full disk. A crash before the checkpoint is harmless: recovery then
+    /// only restores entries that are no longer needed.
     fn truncate_early(&mut self, writes: &[Write]) -> bool {
         let mut state = self.state.lock();
         let truncations: Option<Vec<_>> = writes
@@ -247,10 +248,10 @@ impl SegmentLog {
         self.chain = header.write(&mut self.pending[start..]);
     }
 
-    /// Frees the segments without live entries, and returns false if there are none.
+    /// Frees the segments that have no live entries. Returns false if there is no such segment.
     ///
-    /// Only a checkpoint can free segments, so this may start a new segment. That segment may be too small for the
-    /// caller's next record.
+    /// Only the checkpoint at the start of a segment can free older segments, so this call might start a new segment.
+    /// The new segment is not guaranteed to have space for the caller's next record.
     fn recycle(&mut self) -> Result<bool, LogError> {
         if self.freeing.is_empty() {
             if self.state.lock().segments.values().all(|segment| segment.live_bytes > 0) {
@@ -262,11 +263,13 @@ impl SegmentLog {
         Ok(true)
     }
 
-    /// Starts a new segment if space is low and its checkpoint would free older segments. Normally only an append
-    /// starts a segment. A full log receives no appends, so it would stay full without this step.
+    /// Starts a new segment if disk space is low and the new segment's checkpoint would free older segments. The freed
+    /// files refill the reserve that the log keeps for a full disk. Normally only an append starts a segment, but a
+    /// full log receives no appends, so it would stay full without this step.
     fn restore_reserves(&mut self) -> Result<(), LogError> {
         let dead = || self.state.lock().segments.range(..self.last_id).filter(|(_, old)| old.live_bytes == 0).count();
-        // The new segment uses one file, so a net gain needs two empty segments.
+        // Starting a new segment uses up one file, so the number of free files grows only if at least two old segments
+        // have no live entries.
         let gains = match self.pool.space() {
             Space::Full => !self.freeing.is_empty() || dead() > 0,
             Space::Low => dead() > 1,
@@ -305,7 +308,8 @@ impl SegmentLog {
             self.pool.release(file);
             return Err(error);
         }
-        // Encode the checkpoint again, now that the closed segment's extent is final.
+        // Encode the checkpoint again. It records where the previous segment ends, which is final only now that the
+        // segment is closed.
         record.truncate(RECORD_HEADER_BYTES + 1);
         let mut state = self.state.lock();
         record.put_slice(&state.checkpoint());
@@ -337,7 +341,8 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// Writes and fsyncs the active segment's pending records, and records its extent.
+    /// Writes and fsyncs the active segment's buffered records, and notes where the segment ends, for later
+    /// checkpoints.
     fn close_active(&mut self) -> Result<(), LogError> {
         self.write_pending()?;
         let Some(active) = &self.active else { return Ok(()) };
@@ -383,7 +388,8 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// Queues the live runs of old, nearly empty segments for rewriting.
+    /// Queues the live entries of old, nearly empty segments to be copied to the end of the log, so that those segments
+    /// can be freed.
     fn choose_rewrites(&mut self) {
         if !self.rewrites.is_empty() {
             return;
@@ -400,7 +406,8 @@ impl SegmentLog {
         }
     }
 
-    /// Rewrites one run at the end of the log. Returns its size, or zero if it is no longer live in its old segment.
+    /// Copies one run of consecutive entries from an old segment to the end of the log. Returns the run's size in
+    /// bytes, or zero if the old segment's copy of the run is no longer needed.
     fn rewrite(&mut self, rewrite: Rewrite) -> Result<u64, LogError> {
         let found = {
             let state = self.state.lock();
@@ -436,7 +443,8 @@ impl Log for SegmentLog {
             active.file.fsync().map_err(|error| fatal(&mut self.failed, error))?;
             self.durable = self.sequence;
         }
-        // Update the mark file on a segment's first fsync, so that recovery can detect the loss of that segment.
+        // On a segment's first fsync, store the durable sequence number in the separate mark file. If the whole segment
+        // file is later lost, recovery can tell from that number that records are missing.
         if self.mark.mark.durable < active.header.first_sequence {
             advance_mark(&mut self.mark, self.durable, &mut self.failed)?;
         }
@@ -458,7 +466,7 @@ impl Log for SegmentLog {
         {
             match self.rewrite(rewrite) {
                 Ok(bytes) => rewritten += bytes,
-                // Skip this run. `choose_rewrites` will queue it again.
+                // Skip these entries for now. `choose_rewrites` will queue them for copying again.
                 Err(error @ LogError::Transient(_)) => tracing::warn!(%error, "cannot rewrite old log entries"),
                 Err(error) if error.is_rejection() => {
                     self.rewrites.push_front(rewrite);
@@ -467,7 +475,7 @@ impl Log for SegmentLog {
                 Err(error) => return Err(error),
             }
         }
-        // Make the rewritten entries readable. They need no fsync yet.
+        // Write the copied entries from the buffer to the file, so that readers can read them. They need no fsync yet.
         ignore_rejection(self.write_pending())
     }
 
@@ -480,12 +488,14 @@ impl Log for SegmentLog {
     }
 }
 
-/// Advances the durable mark. A rejection, such as a full disk, is not fatal.
+/// Records in the mark file that the log is fsynced through sequence number `durable`. An error that leaves the log
+/// usable, such as a full disk, is not fatal.
 fn advance_mark(mark: &mut MarkFile, durable: u64, failed: &mut bool) -> Result<(), LogError> {
     mark.advance(durable).map_err(|error| if error.is_rejection() { error } else { fatal(failed, error) })
 }
 
-/// Ignores a rejection of an operation that can be retried later.
+/// Turns an error that leaves the log unchanged and usable into `Ok`. Use this for operations that can be retried
+/// later.
 fn ignore_rejection(result: Result<(), LogError>) -> Result<(), LogError> {
     result.or_else(|error| if error.is_rejection() { Ok(()) } else { Err(error) })
 }

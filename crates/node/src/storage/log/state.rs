@@ -13,7 +13,8 @@ use std::sync::Arc;
 /// The location of consecutive entries from one write. Each run uses 24 bytes of memory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Run {
-    /// The first live slot. The write itself may start at a lower slot.
+    /// The first slot of this run. The write on disk can start at a lower slot, if its first entries have since been
+    /// truncated or overwritten.
     pub(super) first: u64,
     /// The number of live slots.
     pub(super) count: u32,
@@ -46,16 +47,18 @@ pub(super) struct Replica {
     pub(super) inviter: Option<ReplicaName>,
     pub(super) hard: HardState,
     pub(super) truncated: Slot,
-    /// The sequence number and file offset of the write that created the replica. Earlier entries belong to a previous
-    /// incarnation.
+    /// The sequence number and file offset of the write that created the replica. Entries of this group that were
+    /// written earlier belong to a previous replica of the group on this node.
     pub(super) created_at: (u64, u32),
-    /// The live runs in slot order, without overlaps.
+    /// The file locations of the replica's entries, as runs of consecutive slots. The runs are in slot order and do not
+    /// overlap.
     pub(super) runs: VecDeque<Run>,
 }
 
 impl Replica {
-    /// Returns the runs of the slots after `applied`. The slot `applied` itself is included if the log contains every
-    /// slot from its truncation point through `applied`.
+    /// Returns the file locations of the entries after slot `applied`. The entry at `applied` is included too if the
+    /// log contains every slot from its truncation point through `applied`. Its presence tells the caller that the log
+    /// has no gap before that slot.
     pub(super) fn unapplied(&self, applied: Slot) -> impl Iterator<Item = Run> {
         let mut next = self.truncated.0.saturating_add(1);
         for run in self.runs.iter().take_while(|run| run.first <= applied.0) {
@@ -83,7 +86,8 @@ impl Replica {
 pub(super) struct Segment {
     pub(super) file: Arc<SegmentFile>,
     pub(super) extent: Extent,
-    /// The total size of the frames that live runs refer to.
+    /// The total size of this segment's writes that still contain live entries. An entry is live until it is truncated,
+    /// overwritten or removed with its replica.
     pub(super) live_bytes: u64,
 }
 
@@ -277,7 +281,8 @@ impl State {
         }
     }
 
-    /// Indexes the entries of a write in a closed segment. The checkpoint already covers all other kinds of write.
+    /// Indexes the entries of an `Accept` write that recovery found in a closed segment. Other kinds of write are
+    /// ignored, because the newest checkpoint already includes their effects.
     pub(super) fn apply_old(&mut self, write: &Write, place: FrameLocation) {
         if let Write::Accept { group, first, entries, .. } = write
             && self.replicas.get(group).is_some_and(|replica| replica.created_at < (place.sequence, place.offset))
@@ -301,7 +306,8 @@ impl State {
         let after =
             if follows { replica.runs.len() } else { replica.runs.partition_point(|old| old.end() <= run.first) };
         if let Some(old) = replica.runs.get_mut(after).filter(|old| (old.first, old.count) == (run.first, run.count)) {
-            // The same slots were rewritten, so the neighbouring runs are unaffected.
+            // The new run covers exactly the slots of an existing run, so replace that run and leave its neighbours
+            // unchanged.
             discharge(&mut self.segments, old);
             charge(&mut self.segments, &run);
             *old = run;

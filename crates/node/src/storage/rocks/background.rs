@@ -154,7 +154,8 @@ impl Background {
         });
     }
 
-    /// Records an error if it indicates corruption. Corruption is persisted in the marker file and is fatal.
+    /// If `error` indicates corruption, records it as fatal and writes the marker file that keeps the store from being
+    /// reopened.
     pub(super) fn record_if_corrupt(&self, error: &StoreError) {
         if let StoreError::Corrupt(what) = error {
             corruption::mark(&self.path, what);
@@ -181,7 +182,8 @@ impl Background {
         self.changed.notify_all();
     }
 
-    /// Records a failed ingestion as a manifest error. RocksDB may have reported the same error already.
+    /// Records a failed SST ingestion, and handles it like a failed write to RocksDB's manifest. RocksDB might already
+    /// have reported the same error to the listener.
     pub(super) fn load_failed(&self, text: String) {
         self.failed(MANIFEST, text);
     }
@@ -240,7 +242,8 @@ impl ErrorHandling {
         if !is_known || !text.starts_with("IO error") || is_missing || leaves_manifest_in_doubt(text) {
             Self::Fatal
         } else if reason == COMPACTION && text.contains("No space left on device") {
-            // Do not clear this error: it makes RocksDB check for free space before each later compaction.
+            // Do not clear an out-of-space error from a compaction. While the error is set, RocksDB checks for free
+            // space before each later compaction.
             Self::LeaveToRocksDb
         } else {
             Self::Clear
@@ -311,7 +314,8 @@ unsafe extern "C" fn on_flushed(state: *mut c_void, _: *mut ffi::rocksdb_t, info
     background.update(|status| status.is_manifest_in_doubt = status.failed_flushes > status.failed_before_flush);
 }
 
-/// Lowers the priority of a thread that is about to compact. A compaction only has to finish before level 0 fills up.
+/// Lowers the priority of a thread that is about to compact. Compactions are not urgent: they only have to finish
+/// before RocksDB's level 0 fills up.
 unsafe extern "C" fn on_compacting(_: *mut c_void, _: *mut ffi::rocksdb_t, _: *const ffi::rocksdb_compactionjobinfo_t) {
     crate::priority::lower_thread_priority();
 }

@@ -84,7 +84,7 @@ fn torn_tail_keeps_complete_records() {
     let last = *torn.ends.last().unwrap();
     for cut in torn.ends[torn.synced]..=last {
         let whole = torn.ends.iter().filter(|end| **end <= cut).count() - 1;
-        // A cut in a record's padding leaves the record valid.
+        // A record stays valid if the file is cut off within the padding after that record.
         let expected = |batches: usize| torn.models[batches].recovered();
         let fill: fn(&mut Vec<u8>, usize) = |bytes, cut| bytes[cut..].fill(0xEE);
         for corrupt in [fill, Vec::truncate] {
@@ -127,7 +127,7 @@ fn changed_byte_below_mark_is_corruption() {
 #[test]
 fn truncation_below_mark_is_corruption() {
     let torn = torn(3, 0);
-    // Skip the last record's padding, where a cut loses nothing.
+    // Do not cut the file off within the padding after the last fsynced record, because that would lose no data.
     for cut in 0..torn.ends[torn.synced] - 8 {
         let result = reopen(torn.directory.path(), |bytes| bytes.truncate(cut));
         assert!(matches!(result, Err(LogError::Corrupt(_))), "cut at {cut}: {result:?}");
@@ -166,7 +166,8 @@ fn missing_or_invalid_mark_file_is_corruption() {
     let bytes = std::fs::read(&mark).unwrap();
     std::fs::remove_file(&mark).unwrap();
     assert!(matches!(recover(torn.directory.path(), small()), Err(LogError::Corrupt(_))));
-    // One corrupt copy is tolerated, but not two.
+    // The mark file holds two copies of the durable mark. The file can be opened if one copy is corrupt, but not if
+    // both are.
     let mut corrupt = bytes.clone();
     corrupt[20] ^= 1;
     std::fs::write(&mark, &corrupt).unwrap();

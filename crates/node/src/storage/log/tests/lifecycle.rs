@@ -148,7 +148,7 @@ fn new_incarnation_does_not_recover_old_entries() {
     let directory = scratch();
     let (mut log, _) = open(directory.path());
     let mut model = Model::default();
-    // Group 2 keeps the first segment live, so group 1's old entries remain in that file.
+    // An entry of group 2 keeps the first segment from being freed, so group 1's old entries remain in that file.
     append_to_both(
         &mut log,
         &mut model,
@@ -293,8 +293,8 @@ fn truncation_succeeds_when_live_entries_fill_reserve() {
     }
 }
 
-/// Creates a full log with only one reserve, as older releases did. The returned settings leave space for little more
-/// than a checkpoint.
+/// Creates a full log that has only one reserve file instead of two, as older releases did. The returned settings leave
+/// space for little more than a checkpoint.
 fn full_log_of_older_release(directory: &Path, uses_reserve: bool) -> (LogSettings, u64) {
     let (mut log, _) = recover(directory, full()).unwrap();
     let slot = fill(&mut log);
